@@ -14,6 +14,12 @@ pub const NODE_ID_BYTES: usize = 40;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub [u8; NODE_ID_BYTES]);
 
+impl Default for NodeId {
+    fn default() -> Self {
+        NodeId::NONE
+    }
+}
+
 impl NodeId {
     /// What a packet has in the place of a name that is missing.
     pub const NONE: NodeId = NodeId([0; NODE_ID_BYTES]);

@@ -1,7 +1,7 @@
 //! The intervals that derive from `cluster-lossless-timeout`, in milliseconds.
 
 /// The timeouts of this node.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Timing {
     /// `cluster-lossless-timeout`: the length of a lease, and the silence after which a primary can be replaced.
     pub lease_ms: i64,

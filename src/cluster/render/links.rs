@@ -25,7 +25,7 @@ pub fn links(cluster: &Cluster, reply: &mut Reply<'_>, usage: impl Fn(LinkId) ->
     }
     reply.array(all.len());
     for (id, link, way) in all {
-        let (of, usage) = (&cluster.links[&link], usage(link));
+        let (of, usage) = (&cluster.members().links[&link], usage(link));
         // Redis's `events`: a connected link waits to read, and one with a queue or without a connection waits to write.
         let waits = usage.queued_bytes > 0 || !of.is_connected;
         let events = match (of.is_connected, waits) {

@@ -157,7 +157,7 @@ fn details(cluster: &Cluster, node: &Node, reply: &mut Reply<'_>, client: Transp
 /// For this node the observed offset, which is newer than that of its last packet.
 fn offset(cluster: &Cluster, node: &Node) -> u64 {
     match node.is_myself() {
-        true => cluster.observed.repl_offset,
+        true => cluster.env.observed.repl_offset,
         false => node.repl_offset,
     }
 }

@@ -73,8 +73,8 @@ fn replicas_are_those_of_a_primary() {
 #[test]
 fn info_has_the_lines_of_redis_in_their_order() {
     let mut cluster = cluster(Endpoint::Ip);
-    cluster.counters.sent[0] = 3;
-    cluster.counters.sent[3] = 1;
+    cluster.env.counters.sent[0] = 3;
+    cluster.env.counters.sent[3] = 1;
     let text = info(&cluster);
     let expected = "cluster_state:fail\r\ncluster_slots_assigned:16378\r\ncluster_slots_ok:3\r\ncluster_slots_pfail:0\r\n\
         cluster_slots_fail:16375\r\ncluster_known_nodes:3\r\ncluster_size:1\r\ncluster_current_epoch:5\r\n\

@@ -13,7 +13,10 @@ use crate::resp::ErrorReply;
 pub fn nodes(cluster: &Cluster, client: Transport) -> String {
     let mut text = String::new();
     for (key, _) in cluster.nodes().iter() {
-        cluster.line(key).write(&mut text, Reader::Client(client));
+        cluster
+            .members()
+            .line(key)
+            .write(&mut text, Reader::Client(client));
         text.push('\n');
     }
     text
@@ -33,7 +36,10 @@ pub fn replicas(
     }
     let line = |key: &NodeKey| {
         let mut text = String::new();
-        cluster.line(*key).write(&mut text, Reader::Client(client));
+        cluster
+            .members()
+            .line(*key)
+            .write(&mut text, Reader::Client(client));
         text
     };
     Ok(node.replicas.iter().map(line).collect())
@@ -79,15 +85,17 @@ pub fn info(cluster: &Cluster) -> String {
         let all: u64 = counts.iter().sum();
         put(&format!("cluster_stats_messages_{way}"), &all);
     };
-    put_counts("sent", &cluster.counters.sent);
-    put_counts("received", &cluster.counters.received);
+    put_counts("sent", &cluster.env.counters.sent);
+    put_counts("received", &cluster.env.counters.received);
     put(
         "total_cluster_links_buffer_limit_exceeded",
-        &cluster.counters.links_over_limit,
+        &cluster.env.counters.links_over_limit,
     );
     for (name, value) in crate::cluster::migration::status::info_fields(cluster.jobs()) {
         put(name, &value);
     }
-    cluster.lossless_info(put);
+    cluster
+        .lossless()
+        .info(cluster.members(), &cluster.env, cluster.health.is_down, put);
     text
 }

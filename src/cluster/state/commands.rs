@@ -49,16 +49,17 @@ impl Cluster {
     /// CLUSTER ADDSLOTS and ADDSLOTSRANGE, with ranges of first and last slot.
     pub fn add_slots(&mut self, now_ms: i64, ranges: &[(Slot, Slot)]) -> Result<(), ErrorReply> {
         if self.is_lossless() {
-            self.now_ms = now_ms;
-            return self.record_added_slots(self.checked_slots(ranges, |_, _| None)?);
+            self.env.now_ms = now_ms;
+            let slots = self.checked_slots(ranges, |_, _| None)?;
+            return self.with_lossless(|it, cx| it.record_added_slots(cx, slots));
         }
         let is_busy = |cluster: &Self, slot| {
             let owner = cluster.owner(slot);
             owner.is_some().then(|| ErrorReply::slot_is_busy(slot))
         };
         for slot in self.checked_slots(ranges, is_busy)?.iter() {
-            self.importing.remove(&slot);
-            self.bind(slot, self.myself);
+            self.members.importing.remove(&slot);
+            self.members.bind(&mut self.env, slot, self.members.myself);
         }
         self.changed(now_ms)
     }
@@ -75,14 +76,14 @@ impl Cluster {
     }
 
     fn delete_slots(&mut self, now_ms: i64, slots: SlotSet) -> Result<(), ErrorReply> {
-        self.now_ms = now_ms;
+        self.env.now_ms = now_ms;
         if self.is_lossless() {
-            self.record_deleted_slots(slots);
+            self.with_lossless(|it, cx| it.record_deleted_slots(cx, slots));
             return Ok(());
         }
         for slot in slots.iter() {
-            self.importing.remove(&slot);
-            self.unbind(slot);
+            self.members.importing.remove(&slot);
+            self.members.unbind(&mut self.env, slot);
         }
         self.changed(now_ms)
     }
@@ -118,16 +119,6 @@ impl Cluster {
         self.delete_slots(now_ms, self.me().slots.clone())
     }
 
-    /// Whether SETSLOT NODE depends on the slot's keys here: this node owns the slot, or is moving it away.
-    pub fn may_hold_keys(&self, slot: Slot) -> bool {
-        self.owner(slot) == Some(self.myself) || self.migrating.contains_key(&slot)
-    }
-
-    /// Whether clients can write new keys of the slot here: this node owns it, and is not moving it away.
-    pub fn may_gain_keys(&self, slot: Slot) -> bool {
-        self.owner(slot) == Some(self.myself) && !self.migrating.contains_key(&slot)
-    }
-
     /// Whether this node, a primary, would accept a CLUSTER SETSLOT now.
     pub fn check_set_slot(&self, slot: Slot, action: SetSlot<'_>) -> Result<(), ErrorReply> {
         match self.me().is_replica() {
@@ -144,10 +135,11 @@ impl Cluster {
         slot: Slot,
         action: SetSlot<'_>,
     ) -> Result<(), ErrorReply> {
-        self.now_ms = now_ms;
+        self.env.now_ms = now_ms;
         self.check_set_slot(slot, action)?;
         if self.is_lossless() {
-            return self.record_set_slot(slot, action, self.set_slot_peer(slot, action)?);
+            let peer = self.set_slot_peer(slot, action)?;
+            return self.with_lossless(|it, cx| it.record_set_slot(cx, slot, action, peer));
         }
         self.apply_set_slot(slot, action)?;
         self.changed(now_ms)
@@ -155,19 +147,19 @@ impl Cluster {
 
     /// CLUSTER SETSLOT from this replica's primary. It is ignored if it does not fit this node's view, which the bus corrects.
     pub fn set_slot_of_primary(&mut self, now_ms: i64, slot: Slot, action: SetSlot<'_>) {
-        self.now_ms = now_ms;
+        self.env.now_ms = now_ms;
         if !self.is_lossless()
             && self.me().primary.is_some()
             && self.apply_set_slot(slot, action).is_ok()
         {
-            self.save_by_tick();
-            self.check_health_soon();
+            self.env.save_by_tick();
+            self.env.check_health_soon();
         }
     }
 
     /// Validates a CLUSTER SETSLOT for this node's replica group, and returns the node that it names.
     fn set_slot_peer(&self, slot: Slot, action: SetSlot<'_>) -> Result<NodeKey, ErrorReply> {
-        let primary = self.primary_of(self.myself);
+        let primary = self.members.primary_of(self.members.myself);
         let is_ours = self.owner(slot) == Some(primary);
         // The membership record checks the owner itself, since this node's copy may be behind.
         let checks_owner = !self.is_lossless();
@@ -180,12 +172,13 @@ impl Cluster {
             }
             SetSlot::Migrating(id) | SetSlot::Importing(id) => {
                 let key = self.find(id);
-                self.only_primary(key.ok_or_else(|| ErrorReply::setslot_unknown_node(id))?)
+                self.members
+                    .only_primary(key.ok_or_else(|| ErrorReply::setslot_unknown_node(id))?)
             }
             SetSlot::Stable => Ok(primary),
             SetSlot::Node { id, keys } => {
                 let key = self.find(id).ok_or_else(|| ErrorReply::unknown_node(id))?;
-                match self.only_primary(key)? != primary && is_ours && keys > 0 {
+                match self.members.only_primary(key)? != primary && is_ours && keys > 0 {
                     true => Err(ErrorReply::slot_has_keys(slot)),
                     false => Ok(key),
                 }
@@ -196,88 +189,80 @@ impl Cluster {
     fn apply_set_slot(&mut self, slot: Slot, action: SetSlot<'_>) -> Result<(), ErrorReply> {
         let peer = self.set_slot_peer(slot, action)?;
         match action {
-            SetSlot::Migrating(_) => drop(self.migrating.insert(slot, peer)),
+            SetSlot::Migrating(_) => drop(self.members.migrating.insert(slot, peer)),
             SetSlot::Importing(_) => {
-                self.importing.insert(slot, peer);
-                self.with_jobs(self.now_ms, |jobs, cx| jobs.forget_copies_in(cx, slot));
+                self.members.importing.insert(slot, peer);
+                self.with_jobs(self.env.now_ms, |jobs, cx| jobs.forget_copies_in(cx, slot));
             }
-            SetSlot::Stable => self.close_slot(slot),
-            SetSlot::Node { .. } if self.me().is_replica() => self.assign_on_replica(slot, peer),
+            SetSlot::Stable => self.members.close_slot(slot),
+            SetSlot::Node { .. } if self.me().is_replica() => {
+                self.members.assign_on_replica(&mut self.env, slot, peer)
+            }
             SetSlot::Node { keys, .. } => self.assign(slot, peer, keys),
         }
         Ok(())
     }
 
-    fn assign_on_replica(&mut self, slot: Slot, key: NodeKey) {
-        let primary = self.primary_of(self.myself);
-        self.migrating.remove(&slot);
-        if key == primary {
-            self.importing.remove(&slot);
-        }
-        // The loss of the last slot is left to the new owner's claim, on which this replica follows that node.
-        if self.owner(slot) != Some(primary) || self.nodes[primary].slot_count > 1 {
-            self.unbind(slot);
-            self.bind(slot, key);
-        }
-    }
-
     fn assign(&mut self, slot: Slot, key: NodeKey, keys: usize) {
-        let (was_mine, is_mine) = (self.owner(slot) == Some(self.myself), key == self.myself);
+        let (was_mine, is_mine) = (
+            self.owner(slot) == Some(self.members.myself),
+            key == self.members.myself,
+        );
         if keys == 0 {
-            self.migrating.remove(&slot);
+            self.members.migrating.remove(&slot);
         }
-        self.unbind(slot);
-        self.bind(slot, key);
+        self.members.unbind(&mut self.env, slot);
+        self.members.bind(&mut self.env, slot, key);
         if was_mine
             && !is_mine
             && self.me().slot_count == 0
-            && self.settings.allow_replica_migration
+            && self.env.settings.allow_replica_migration
         {
-            let name = self.nodes[key].name_for_log();
-            self.note(
+            let name = self.members.nodes[key].name_for_log();
+            self.env.note(
                 log::Level::Info,
                 format!(
                     "Configuration change detected. Reconfiguring myself as a replica of {name}"
                 ),
             );
             self.replicate_from(key);
-            self.save_durably();
+            self.env.save_durably();
         }
-        if is_mine && self.importing.remove(&slot).is_some() {
-            if self.bump_epoch() {
-                self.note(
+        if is_mine && self.members.importing.remove(&slot).is_some() {
+            if self.members.bump_epoch(&mut self.env) {
+                self.env.note(
                     log::Level::Info,
                     format!("configEpoch updated after importing slot {slot}"),
                 );
             }
-            self.todo.pong = true; // one for all slots of this turn
+            self.env.todo.pong = true; // one for all slots of this turn
         }
     }
 
     /// CLUSTER BUMPEPOCH: whether the epoch has changed, and the epoch that this node has now.
     pub fn bump(&mut self, now_ms: i64) -> (bool, u64) {
-        self.now_ms = now_ms;
+        self.env.now_ms = now_ms;
         (
-            !self.is_lossless() && self.bump_epoch(),
+            !self.is_lossless() && self.members.bump_epoch(&mut self.env),
             self.me().config_epoch,
         )
     }
 
     /// CLUSTER SET-CONFIG-EPOCH.
     pub fn set_config_epoch(&mut self, now_ms: i64, epoch: i64) -> Result<(), ErrorReply> {
-        self.now_ms = now_ms;
+        self.env.now_ms = now_ms;
         let Ok(wanted) = u64::try_from(epoch) else {
             return Err(ErrorReply::invalid_config_epoch(epoch));
         };
-        if self.nodes.len() > 1 {
+        if self.members.nodes.len() > 1 {
             return Err(ErrorReply::CONFIG_EPOCH_NOT_ALONE);
         }
         if self.me().config_epoch != 0 {
             return Err(ErrorReply::CONFIG_EPOCH_IS_SET);
         }
-        self.me_mut().config_epoch = wanted;
-        self.current_epoch = self.current_epoch.max(wanted);
-        self.note(
+        self.members.me_mut().config_epoch = wanted;
+        self.members.current_epoch = self.members.current_epoch.max(wanted);
+        self.env.note(
             log::Level::Info,
             format!("configEpoch set to {epoch} via CLUSTER SET-CONFIG-EPOCH"),
         );
@@ -286,9 +271,9 @@ impl Cluster {
 
     /// CLUSTER SAVECONFIG: the turn saves, and the answer waits for that.
     pub fn save_config(&mut self, now_ms: i64) {
-        self.now_ms = now_ms;
-        self.save_durably();
-        self.save_lossless_again();
+        self.env.now_ms = now_ms;
+        self.env.save_durably();
+        self.lossless.save_again(&self.env);
     }
 
     /// CLUSTER MEET. `port_text` is the port as the client wrote it.
@@ -300,36 +285,37 @@ impl Cluster {
         port: i64,
         bus_port: i64,
     ) -> Result<(), ErrorReply> {
-        self.now_ms = now_ms;
+        self.env.now_ms = now_ms;
         let port_of = |port: i64| u16::try_from(port).ok().filter(|port| *port != 0);
         let (Some(ip_text), Some(port), Some(bus_port)) =
             (literal(ip), port_of(port), port_of(bus_port))
         else {
             return Err(ErrorReply::meet_address(ip, port_text));
         };
-        let address = Address::of_wire(ip_text, port, 0, bus_port, self.settings.tls);
-        self.start_handshake(address, NodeFlags::MEET);
+        let address = Address::of_wire(ip_text, port, 0, bus_port, self.env.settings.tls);
+        self.members
+            .start_handshake(&mut self.env, address, NodeFlags::MEET);
         Ok(())
     }
 
     /// CLUSTER FORGET.
     pub fn forget_node(&mut self, now_ms: i64, id: &[u8]) -> Result<(), ErrorReply> {
-        self.now_ms = now_ms;
+        self.env.now_ms = now_ms;
         let Some(key) = self.find(id) else {
             // Another node may have passed the FORGET on already.
             return match NodeId::parse(id) {
-                Some(id) if self.is_forgotten(&id) => Ok(()),
+                Some(id) if self.members.is_forgotten(&self.env, &id) => Ok(()),
                 _ => Err(ErrorReply::unknown_node(id)),
             };
         };
-        if key == self.myself {
+        if key == self.members.myself {
             return Err(ErrorReply::FORGET_MYSELF);
         }
         if self.me().is_replica() && self.me().primary == Some(key) {
             return Err(ErrorReply::FORGET_PRIMARY);
         }
         match self.is_lossless() {
-            true => self.record_forget(self.nodes[key].id),
+            true => self.lossless.record_forget(self.members.nodes[key].id),
             false => self.forget(key, FORGET_MS),
         }
         Ok(())
@@ -337,22 +323,26 @@ impl Cluster {
 
     /// CLUSTER REPLICATE.
     pub fn replicate(&mut self, now_ms: i64, id: &[u8], has_keys: bool) -> Result<(), ErrorReply> {
-        self.now_ms = now_ms;
+        self.env.now_ms = now_ms;
         let key = self.find(id).ok_or_else(|| ErrorReply::unknown_node(id))?;
-        if key == self.myself {
+        if key == self.members.myself {
             return Err(ErrorReply::REPLICATE_MYSELF);
         }
-        if self.nodes[key].is_replica() {
+        if self.members.nodes[key].is_replica() {
             return Err(ErrorReply::REPLICATE_REPLICA);
         }
         let me = self.me();
         if me.is_primary()
-            && (me.slot_count > 0 || has_keys || self.is_recorded_primary(self.myself))
+            && (me.slot_count > 0
+                || has_keys
+                || self
+                    .lossless
+                    .is_recorded_primary(&self.members, self.members.myself))
         {
             return Err(ErrorReply::REPLICATE_NOT_EMPTY);
         }
         if me.primary != Some(key) {
-            self.leave_group();
+            self.lossless.leave_group(&mut self.env);
         }
         self.replicate_from(key);
         self.changed(now_ms)
@@ -360,19 +350,19 @@ impl Cluster {
 
     /// CLUSTER FAILOVER.
     pub fn failover(&mut self, now_ms: i64, how: Failover) -> Result<(), ErrorReply> {
-        self.now_ms = now_ms;
-        if how == Failover::Takeover && self.record_takeover() {
+        self.env.now_ms = now_ms;
+        if how == Failover::Takeover && self.with_lossless(|it, cx| it.record_takeover(cx)) {
             return Ok(());
         }
         if !self.me().is_replica() {
             return Err(ErrorReply::CLUSTER_FAILOVER_OF_PRIMARY);
         }
         if how == Failover::Force {
-            self.check_in_sync()?;
+            self.lossless.check_in_sync(&self.env)?;
         }
         let primary = self.me().primary;
         let primary = primary.ok_or(ErrorReply::FAILOVER_UNKNOWN_PRIMARY)?;
-        let node = &self.nodes[primary];
+        let node = &self.members.nodes[primary];
         if how == Failover::Plain && (node.has_failed() || node.outbound.is_none()) {
             return Err(ErrorReply::FAILOVER_PRIMARY_DOWN);
         }
@@ -381,10 +371,10 @@ impl Cluster {
             Failover::Force => "Forced failover user request accepted.",
             Failover::Takeover => "Taking over the master (user request).",
         };
-        self.note(log::Level::Info, text.to_owned());
+        self.env.note(log::Level::Info, text.to_owned());
         if how == Failover::Takeover {
             self.end_manual_failover();
-            self.bump_epoch();
+            self.members.bump_epoch(&mut self.env);
             self.take_over();
         } else {
             self.start_manual_failover(primary, how == Failover::Force);
@@ -394,73 +384,68 @@ impl Cluster {
 
     /// CLUSTER RESET.
     pub fn reset(&mut self, now_ms: i64, is_hard: bool, has_keys: bool) -> Result<(), ErrorReply> {
-        self.now_ms = now_ms;
+        self.env.now_ms = now_ms;
         if !self.me().is_replica() && has_keys {
             return Err(ErrorReply::RESET_NOT_EMPTY);
         }
         if self.me().is_replica() {
-            self.with_jobs(self.now_ms, |jobs, cx| jobs.forget_tracked(cx));
-            self.set_as_primary(self.myself);
-            self.act(Action::StopReplicating);
-            self.act(Action::DropAllKeys);
+            self.with_jobs(self.env.now_ms, |jobs, cx| jobs.forget_tracked(cx));
+            self.members
+                .set_as_primary(&mut self.env, self.members.myself);
+            self.env.act(Action::StopReplicating);
+            self.env.act(Action::DropAllKeys);
         } else {
-            self.act(Action::DropSharedCatalog);
+            self.env.act(Action::DropSharedCatalog);
         }
-        self.close_slots();
+        self.members.close_slots(&mut self.env);
         self.end_manual_failover();
         self.drop_election();
-        for key in self.nodes.keys() {
-            self.unbind_all(key);
+        for key in self.members.nodes.keys() {
+            self.members.unbind_all(&mut self.env, key);
         }
-        for key in self.nodes.keys() {
-            if key != self.myself {
-                self.remove_node(key);
+        for key in self.members.nodes.keys() {
+            if key != self.members.myself {
+                self.members.remove_node(&mut self.env, key);
             }
         }
-        self.clear_forgotten();
-        self.reset_lossless();
+        self.members.clear_forgotten();
         self.rebalance = Default::default();
         if is_hard {
-            (self.current_epoch, self.last_vote_epoch) = (0, 0);
-            let id = NodeId::random(&mut self.random);
-            let shard_id = NodeId::random(&mut self.random);
-            self.nodes.rename(self.myself, id);
-            let me = self.me_mut();
+            (self.members.current_epoch, self.last_vote_epoch) = (0, 0);
+            let id = NodeId::random(&mut self.env.random);
+            let shard_id = NodeId::random(&mut self.env.random);
+            self.members.nodes.rename(self.members.myself, id);
+            let me = self.members.me_mut();
             (me.config_epoch, me.shard_id) = (0, shard_id);
-            self.note(
+            self.env.note(
                 log::Level::Info,
                 "configEpoch set to 0 via CLUSTER RESET HARD".to_owned(),
             );
-            self.note(log::Level::Info, format!("Node hard reset, now I'm {id}"));
+            self.env
+                .note(log::Level::Info, format!("Node hard reset, now I'm {id}"));
         }
-        self.save_durably();
-        self.check_health_soon();
+        self.with_lossless(|it, cx| it.reset(cx));
+        self.env.save_durably();
+        self.env.check_health_soon();
         Ok(())
     }
 
     /// CLUSTER COUNT-FAILURE-REPORTS.
     pub fn failure_reports(&mut self, now_ms: i64, id: &[u8]) -> Result<usize, ErrorReply> {
-        self.now_ms = now_ms;
+        self.env.now_ms = now_ms;
         let key = self.find(id).ok_or_else(|| ErrorReply::unknown_node(id))?;
-        Ok(self.report_count(key))
+        Ok(self.members.report_count(&self.env, key))
     }
 
     /// The node of that name as a client has written it.
     pub fn find(&self, id: &[u8]) -> Option<NodeKey> {
-        self.nodes.find(&NodeId(id.try_into().ok()?))
-    }
-
-    fn only_primary(&self, key: NodeKey) -> Result<NodeKey, ErrorReply> {
-        match self.nodes[key].is_replica() {
-            true => Err(ErrorReply::SETSLOT_TARGET_REPLICA),
-            false => Ok(key),
-        }
+        self.members.nodes.find(&NodeId(id.try_into().ok()?))
     }
 
     fn changed(&mut self, now_ms: i64) -> Result<(), ErrorReply> {
-        self.now_ms = now_ms;
-        self.save_soon();
-        self.check_health_soon();
+        self.env.now_ms = now_ms;
+        self.env.save_soon();
+        self.env.check_health_soon();
         Ok(())
     }
 }

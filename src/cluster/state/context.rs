@@ -4,9 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Cluster, Counters, Jobs, Node, NodeKey, Nodes, Observed, Rebalancer, Todo};
+use super::env::Todo;
+use super::membership::Membership;
+use super::{Cluster, Counters, Jobs, Node, NodeKey, Nodes, Observed, Rebalancer};
 use crate::base::random::Random;
-use crate::base::slot::{SLOTS, Slot};
+use crate::base::slot::Slot;
 use crate::cluster::lossless::change::Change;
 use crate::cluster::lossless::record::Record;
 use crate::cluster::migration::JobId;
@@ -42,8 +44,7 @@ pub struct Context<'a> {
     pub(super) observed: Observed,
     pub(super) nodes: &'a Nodes,
     pub(super) myself: NodeKey,
-    owners: &'a [Option<NodeKey>; SLOTS],
-    unclaimed: &'a SlotSet,
+    members: &'a Membership,
     pub(super) migrating: &'a BTreeMap<Slot, NodeKey>,
     pub(super) importing: &'a BTreeMap<Slot, NodeKey>,
 
@@ -79,12 +80,12 @@ impl<'a> Context<'a> {
     }
 
     pub(super) fn owner(&self, slot: Slot) -> Option<NodeKey> {
-        self.owners[usize::from(slot)]
+        self.members.owner(slot)
     }
 
     /// Whether no node claims the slot.
     pub(super) fn is_free(&self, slot: Slot) -> bool {
-        self.owner(slot).is_none() || self.unclaimed.contains(slot)
+        self.members.is_free(slot)
     }
 
     pub(super) fn is_lossless(&self) -> bool {
@@ -135,12 +136,13 @@ impl Cluster {
 
     /// The rebalancer's coordinator and its status, as far as this node knows them.
     pub fn rebalance_status(&self) -> (Option<NodeId>, Status) {
-        self.rebalance.status(&self.nodes, self.settings.rebalance)
+        self.rebalance
+            .status(&self.members.nodes, self.env.settings.rebalance)
     }
 
     /// Whether an import has to wait before it asks for the handoff, because the record has no group for this node yet.
     pub fn lacks_group(&self) -> bool {
-        self.is_lossless() && self.led_group().is_none()
+        self.is_lossless() && self.lossless.led_group().is_none()
     }
 
     /// Calls the migration jobs, and applies their requests.
@@ -168,33 +170,32 @@ impl Cluster {
     }
 
     fn split(&mut self, now_ms: i64) -> (&mut Rebalancer, Context<'_>, &mut Jobs) {
-        self.now_ms = now_ms;
+        self.env.now_ms = now_ms;
         let ids = self.jobs.active().iter().map(|job| job.id);
         let proposed_handoffs = ids
-            .filter(|id| self.is_pending(|it| handoff_of(it) == Some(*id)))
+            .filter(|id| self.lossless.is_pending(|it| handoff_of(it) == Some(*id)))
             .collect();
         let cx = Context {
             now_ms,
-            settings: &self.settings,
-            observed: self.observed,
-            nodes: &self.nodes,
-            myself: self.myself,
-            owners: &self.slots,
-            unclaimed: &self.unclaimed,
-            migrating: &self.migrating,
-            importing: &self.importing,
+            settings: &self.env.settings,
+            observed: self.env.observed,
+            nodes: &self.members.nodes,
+            myself: self.members.myself,
+            members: &self.members,
+            migrating: &self.members.migrating,
+            importing: &self.members.importing,
             is_down: self.is_down(),
             is_failing_over: self.manual.is_running(),
             may_be_stale: self.may_be_stale(),
-            is_turning_lossless: self.is_turning_lossless(),
-            awaits_confirmation: self.awaits_confirmation(),
-            record: self.record().cloned(),
-            leads_group: self.led_group().is_some(),
+            is_turning_lossless: self.lossless.is_turning_on(),
+            awaits_confirmation: self.lossless.awaits_confirmation(&self.members),
+            record: self.lossless.record().cloned(),
+            leads_group: self.lossless.led_group().is_some(),
             proposed_handoffs,
-            random: &mut self.random,
-            counters: &mut self.counters,
-            todo: &mut self.todo,
-            actions: &mut self.actions,
+            random: &mut self.env.random,
+            counters: &mut self.env.counters,
+            todo: &mut self.env.todo,
+            actions: &mut self.env.actions,
             requests: Vec::new(),
         };
         (&mut self.rebalance, cx, &mut self.jobs)
@@ -203,38 +204,37 @@ impl Cluster {
     fn apply_request(&mut self, request: Request) {
         match request {
             Request::ClaimSlots(slots) => {
-                slots.iter().for_each(|slot| self.take_slot(slot));
+                slots
+                    .iter()
+                    .for_each(|slot| self.members.take_slot(&mut self.env, slot));
                 // Always a new epoch: voters then refuse a replica of this node that does not know of the slots, and send it an UPDATE.
-                self.take_epoch_after(self.highest_epoch());
+                self.members
+                    .take_epoch_after(&mut self.env, self.members.highest_epoch());
                 self.check_health();
                 // The cores must have the slots before any node redirects clients here.
                 self.publish_map();
                 self.broadcast_pong();
             }
             Request::AdoptSlot(slot) => {
-                self.take_slot(slot);
-                self.todo.pong = true;
+                self.members.take_slot(&mut self.env, slot);
+                self.env.todo.pong = true;
             }
             Request::NewEpoch { above, skips } => {
-                self.take_epoch_after(self.highest_epoch().max(above).saturating_add(skips));
-                self.todo.pong = true;
+                self.members.take_epoch_after(
+                    &mut self.env,
+                    self.members
+                        .highest_epoch()
+                        .max(above)
+                        .saturating_add(skips),
+                );
+                self.env.todo.pong = true;
             }
             Request::Ping(link) => self.send_gossip(link, Kind::Ping),
-            Request::Propose(change) => self.propose(*change),
+            Request::Propose(change) => self.lossless.propose(*change),
             Request::JobStarted { is_automatic } => {
-                self.rebalance.note_job_start(self.now_ms, is_automatic)
+                self.rebalance.note_job_start(self.env.now_ms, is_automatic)
             }
             Request::JobEnded(id, failure) => self.rebalance.note_job_end(id, failure),
         }
-    }
-
-    fn take_slot(&mut self, slot: Slot) {
-        self.unbind(slot);
-        self.bind(slot, self.myself);
-    }
-
-    fn take_epoch_after(&mut self, epoch: u64) {
-        self.current_epoch = epoch;
-        self.me_mut().config_epoch = self.next_epoch();
     }
 }

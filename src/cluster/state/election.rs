@@ -9,7 +9,6 @@ use super::super::action::Action;
 use super::super::flags::NodeFlags;
 use super::super::packet::{self, Header, Kind, MessageFlags};
 use super::Cluster;
-use super::node::Node;
 use super::table::NodeKey;
 use crate::base::slot::Slot;
 
@@ -102,11 +101,11 @@ impl Cluster {
     pub(super) fn on_auth_ack(&mut self, sender: NodeKey, header: &Header) {
         let mut requests = self.election.requests.iter_mut();
         if let Some(request) = requests.rfind(|request| request.epoch <= header.current_epoch)
-            && self.nodes[sender].is_voter()
+            && self.members.nodes[sender].is_voter()
             && !request.votes.contains(&sender)
         {
             request.votes.push(sender);
-            self.todo.election = true;
+            self.env.todo.election = true;
         }
     }
 
@@ -115,36 +114,39 @@ impl Cluster {
         let is_manual = self.manual.can_start();
         if self.is_lossless() {
             if is_manual {
-                self.seek_promotion("manual failover");
+                self.lossless
+                    .seek_promotion(&mut self.env, "manual failover");
             }
             return;
         }
         let Some(primary) = self.me().primary.filter(|_| self.me().is_replica()) else {
             return;
         };
-        let is_due =
-            is_manual || self.nodes[primary].has_failed() && !self.settings.replica_no_failover;
-        if !is_due || self.nodes[primary].slot_count == 0 {
+        let is_due = is_manual
+            || self.members.nodes[primary].has_failed() && !self.env.settings.replica_no_failover;
+        if !is_due || self.members.nodes[primary].slot_count == 0 {
             return self.drop_election();
         }
         // As in Redis, a node that is loading does not stand for election.
-        if self.observed.is_loading {
+        if self.env.observed.is_loading {
             return self.hinder(Hindrance::Loading);
         }
-        if !is_manual && self.observed.has_diverged {
+        if !is_manual && self.env.observed.has_diverged {
             return self.hinder(Hindrance::Diverged);
         }
         if !is_manual && !self.election.is_invited && self.data_is_too_old() {
             return self.hinder(Hindrance::DataAge);
         }
-        let timeout_ms = self.settings.election_ms();
+        let timeout_ms = self.env.settings.election_ms();
         let first = self.election.requests.first();
-        let age_ms = first.map_or(0, |request| self.now_ms - request.sent_ms);
+        let age_ms = first.map_or(0, |request| self.env.now_ms - request.sent_ms);
         if self.election.scheduled_ms.is_none() || age_ms > 2 * timeout_ms {
             return self.schedule(primary);
         }
         let Some(best) = self.election.best() else {
-            return match self.election.scheduled_ms <= Some(self.now_ms - self.delay_ms(primary)) {
+            return match self.election.scheduled_ms
+                <= Some(self.env.now_ms - self.delay_ms(primary))
+            {
                 true => self.ask(),
                 false => self.hinder(Hindrance::Delay),
             };
@@ -155,18 +157,18 @@ impl Cluster {
         }
         if votes < self.health.quorum() {
             let may_retry = !is_manual && self.election.requests.len() < REQUESTS_MAX;
-            return match may_retry && self.now_ms >= self.election.retry_ms {
+            return match may_retry && self.env.now_ms >= self.election.retry_ms {
                 true => self.ask(),
                 false => self.hinder(Hindrance::Votes),
             };
         }
-        self.note(
+        self.env.note(
             log::Level::Info,
             "Failover election won: I'm the new master.".to_owned(),
         );
         if self.me().config_epoch < epoch {
-            self.me_mut().config_epoch = epoch;
-            self.note(
+            self.members.me_mut().config_epoch = epoch;
+            self.env.note(
                 log::Level::Info,
                 format!("configEpoch set to {epoch} after successful failover"),
             );
@@ -179,14 +181,14 @@ impl Cluster {
     /// Whether the data are older than the operator accepts. Those of a replica that has never followed its primary
     /// always are, however young it is: the primary may come back with all that it had acknowledged.
     fn data_is_too_old(&self) -> bool {
-        let Some(max_ms) = self.settings.data_age_max_ms() else {
+        let Some(max_ms) = self.env.settings.data_age_max_ms() else {
             return false;
         };
-        let Some(seen_ms) = self.observed.primary_seen_ms else {
+        let Some(seen_ms) = self.env.observed.primary_seen_ms else {
             return true;
         };
-        let timeout_ms = self.settings.timeout_ms();
-        let mut age_ms = self.now_ms - seen_ms;
+        let timeout_ms = self.env.settings.timeout_ms();
+        let mut age_ms = self.env.now_ms - seen_ms;
         // Do not count the time that it took to detect the failure.
         if age_ms > timeout_ms {
             age_ms -= timeout_ms;
@@ -198,22 +200,22 @@ impl Cluster {
         // After an expired election, the random delay keeps two candidates from colliding again.
         self.election.is_announced &= self.election.requests.is_empty();
         self.election.requests.clear();
-        self.election.scheduled_ms = Some(self.now_ms);
-        self.election.jitter_ms = self.random.below(self.base_delay_ms() as u64) as i64;
+        self.election.scheduled_ms = Some(self.env.now_ms);
+        self.election.jitter_ms = self.env.random.below(self.base_delay_ms() as u64) as i64;
         let (delay_ms, (ahead, tied)) = (self.delay_ms(primary), self.rank(primary));
-        let (rank, offset) = (ahead + tied, self.observed.repl_offset);
-        self.note(
+        let (rank, offset) = (ahead + tied, self.env.observed.repl_offset);
+        self.env.note(
             log::Level::Info,
             format!("Start of election delayed for {delay_ms} milliseconds (rank #{rank}, offset {offset})."),
         );
-        self.todo.election = true;
-        for key in self.nodes[primary].replicas.clone() {
+        self.env.todo.election = true;
+        for key in self.members.nodes[primary].replicas.clone() {
             self.exchange_state(key);
         }
     }
 
     fn base_delay_ms(&self) -> i64 {
-        (self.settings.timeout_ms() / TIMEOUT_PER_DELAY).clamp(1, DELAY_MS_MAX)
+        (self.env.settings.timeout_ms() / TIMEOUT_PER_DELAY).clamp(1, DELAY_MS_MAX)
     }
 
     /// The delay of the election, by what is known now.
@@ -222,8 +224,8 @@ impl Cluster {
             return 0;
         }
         let (ahead, tied) = self.rank(primary);
-        let failed_ms = self.nodes[primary].fail_ms;
-        let knows_offsets = (self.candidates(primary))
+        let failed_ms = self.members.nodes[primary].fail_ms;
+        let knows_offsets = (self.members.candidates(primary))
             .all(|other| other.data_received_ms >= failed_ms || other.flags.has(NodeFlags::PFAIL));
         let turn = 2 * tied + self.groups_ahead(primary);
         let base_ms = self.base_delay_ms();
@@ -237,20 +239,11 @@ impl Cluster {
         }
     }
 
-    /// The replicas of `primary` that may stand for election, except this node.
-    pub(super) fn candidates(&self, primary: NodeKey) -> impl Iterator<Item = &Node> {
-        let excluded = NodeFlags::MYSELF | NodeFlags::NO_FAILOVER | NodeFlags::FAIL;
-        let replicas = self.nodes[primary].replicas.iter();
-        replicas
-            .map(|key| &self.nodes[*key])
-            .filter(move |node| !node.flags.has(excluded))
-    }
-
     /// How many other candidates have more data, and how many have the same data and a smaller node ID.
     fn rank(&self, primary: NodeKey) -> (i64, i64) {
-        let (offset, id) = (self.observed.repl_offset, self.my_id());
+        let (offset, id) = (self.env.observed.repl_offset, self.my_id());
         let (mut ahead, mut tied) = (0, 0);
-        for other in self.candidates(primary) {
+        for other in self.members.candidates(primary) {
             ahead += i64::from(other.repl_offset > offset);
             tied += i64::from(other.repl_offset == offset && other.id < id);
         }
@@ -260,27 +253,27 @@ impl Cluster {
     /// How many other groups are about to hold an election and go first, since simultaneous elections split the votes.
     /// Groups are ordered by shard ID, as in Valkey.
     fn groups_ahead(&self, primary: NodeKey) -> i64 {
-        let shard_id = self.nodes[primary].shard_id;
-        let ahead = self.nodes.iter().filter(|(key, node)| {
+        let shard_id = self.members.nodes[primary].shard_id;
+        let ahead = self.members.nodes.iter().filter(|(key, node)| {
             node.is_voter()
                 && node.shard_id < shard_id
-                && (node.has_failed() || self.is_overdue(*key))
-                && self.candidates(*key).next().is_some()
+                && (node.has_failed() || self.members.is_overdue(&self.env, *key))
+                && self.members.candidates(*key).next().is_some()
         });
         ahead.count() as i64
     }
 
     fn ask(&mut self) {
-        let epoch = self.next_epoch();
+        let epoch = self.members.next_epoch(&mut self.env);
         let backoff_ms = self.base_delay_ms().max(RETRY_MS_MIN) << self.election.requests.len();
-        let jitter_ms = self.random.below(backoff_ms as u64) as i64;
-        self.election.retry_ms = self.now_ms + backoff_ms + jitter_ms;
+        let jitter_ms = self.env.random.below(backoff_ms as u64) as i64;
+        self.election.retry_ms = self.env.now_ms + backoff_ms + jitter_ms;
         self.election.requests.push(Request {
             epoch,
-            sent_ms: self.now_ms,
+            sent_ms: self.env.now_ms,
             votes: Vec::new(),
         });
-        self.note(
+        self.env.note(
             log::Level::Info,
             format!("Starting a failover election for epoch {epoch}."),
         );
@@ -288,8 +281,12 @@ impl Cluster {
         if self.manual.is_running() {
             header.message.0 |= MessageFlags::FORCE_ACK;
         }
-        self.broadcast(Kind::AuthRequest, packet::plain(Kind::AuthRequest, &header));
-        self.check_health_soon();
+        self.members.broadcast(
+            &mut self.env,
+            Kind::AuthRequest,
+            packet::plain(Kind::AuthRequest, &header),
+        );
+        self.env.check_health_soon();
     }
 
     /// Makes this node the primary, with all slots of the old one, under its present epoch.
@@ -297,15 +294,16 @@ impl Cluster {
         let Some(old) = self.me().primary.filter(|_| self.me().is_replica()) else {
             return;
         };
-        self.set_as_primary(self.myself);
-        self.act(Action::StopReplicating);
-        let slots: Vec<Slot> = self.nodes[old].slots.iter().collect();
+        self.members
+            .set_as_primary(&mut self.env, self.members.myself);
+        self.env.act(Action::StopReplicating);
+        let slots: Vec<Slot> = self.members.nodes[old].slots.iter().collect();
         for slot in slots {
-            self.unbind(slot);
-            self.bind(slot, self.myself);
+            self.members.unbind(&mut self.env, slot);
+            self.members.bind(&mut self.env, slot, self.members.myself);
         }
         self.check_health();
-        self.save_durably();
+        self.env.save_durably();
         // As in Redis, these packets have the flag PAUSED, so the manual failover ends after them.
         self.broadcast_pong();
         self.end_manual_failover();
@@ -314,27 +312,27 @@ impl Cluster {
 
     fn hinder(&mut self, hindrance: Hindrance) {
         let is_same = self.election.hindrance == Some(hindrance);
-        if is_same && self.now_ms - self.election.logged_ms < LOG_AGAIN_MS {
+        if is_same && self.env.now_ms - self.election.logged_ms < LOG_AGAIN_MS {
             return;
         }
         self.election.hindrance = Some(hindrance);
-        let quiet_ms = self.settings.timeout_ms() + LOG_QUIET_MS;
-        let failed_ms = self.me().primary.map(|key| &self.nodes[key]);
+        let quiet_ms = self.env.settings.timeout_ms() + LOG_QUIET_MS;
+        let failed_ms = self.me().primary.map(|key| &self.members.nodes[key]);
         let failed_ms = failed_ms.filter(|node| node.has_failed());
         // Divergence needs an operator, so it is logged at once.
         let may_pass = hindrance != Hindrance::Diverged;
-        if may_pass && failed_ms.is_some_and(|node| self.now_ms - node.fail_ms < quiet_ms) {
+        if may_pass && failed_ms.is_some_and(|node| self.env.now_ms - node.fail_ms < quiet_ms) {
             return;
         }
-        self.election.logged_ms = self.now_ms;
-        self.note(
+        self.election.logged_ms = self.env.now_ms;
+        self.env.note(
             log::Level::Info,
             format!("Currently unable to failover: {}", hindrance.text()),
         );
         if matches!(hindrance, Hindrance::Votes | Hindrance::Expired) {
             let quorum = self.health.quorum();
             let votes = self.election.best().map_or(0, |best| best.votes.len());
-            self.note(
+            self.env.note(
                 log::Level::Info,
                 format!("Needed quorum: {quorum}. Number of votes received so far: {votes}"),
             );

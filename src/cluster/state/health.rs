@@ -58,9 +58,9 @@ impl Cluster {
     /// Another node gets answers from one that this node cannot reach. A lossless primary then still serves, and leases rule out a
     /// split brain, so the cluster stays up.
     pub(super) fn on_reached_by_other(&mut self, key: NodeKey) {
-        let node = &self.nodes[key];
-        if self.is_lossless() && node.is_voter() && self.is_overdue(key) {
-            let until_ms = self.now_ms + INDIRECT_TIMEOUTS * self.settings.timeout_ms();
+        let node = &self.members.nodes[key];
+        if self.is_lossless() && node.is_voter() && self.members.is_overdue(&self.env, key) {
+            let until_ms = self.env.now_ms + INDIRECT_TIMEOUTS * self.env.settings.timeout_ms();
             self.health.indirect.retain(|(id, _)| *id != node.id);
             self.health.indirect.push((node.id, until_ms));
         }
@@ -68,13 +68,17 @@ impl Cluster {
 
     /// Checks whether the cluster is up.
     pub(super) fn check_health(&mut self) {
-        self.todo.health = false;
-        let now_ms = self.now_ms;
+        self.env.todo.health = false;
+        let now_ms = self.env.now_ms;
         let is_lossless = self.is_lossless();
         self.health
             .indirect
             .retain(|(_, until_ms)| is_lossless && *until_ms > now_ms);
-        let voters = self.nodes.iter().filter(|(_, node)| node.is_voter());
+        let voters = self
+            .members
+            .nodes
+            .iter()
+            .filter(|(_, node)| node.is_voter());
         let (mut size, mut reachable) = (0, 0);
         for (_, node) in voters {
             size += 1;
@@ -91,7 +95,7 @@ impl Cluster {
             return;
         }
         self.health.size = size;
-        let mut is_down = self.settings.require_full_coverage && !self.is_covered();
+        let mut is_down = self.env.settings.require_full_coverage && !self.is_covered();
         is_down |= self.may_be_stale();
         if reachable < self.health.quorum() {
             is_down = true;
@@ -100,21 +104,30 @@ impl Cluster {
         if is_down == self.health.is_down {
             return;
         }
-        let rejoin_ms = self.settings.timeout_ms().clamp(REJOIN_MS.0, REJOIN_MS.1);
+        let rejoin_ms = self
+            .env
+            .settings
+            .timeout_ms()
+            .clamp(REJOIN_MS.0, REJOIN_MS.1);
         let since_ms = self.health.minority_ms;
         let too_soon = since_ms.is_some_and(|since_ms| now_ms - since_ms < rejoin_ms);
         if !is_down && must_wait && too_soon {
             return;
         }
         self.health.is_down = is_down;
-        self.todo.map = true;
+        self.env.todo.map = true;
         let (level, word) = match is_down {
             true => (log::Level::Warn, "fail"),
             false => (log::Level::Info, "ok"),
         };
-        self.note(level, format!("Cluster state changed: {word}"));
-        if let Some(error) = self.missing_primary().filter(|_| is_down) {
-            self.note(
+        self.env
+            .note(level, format!("Cluster state changed: {word}"));
+        if let Some(error) = self
+            .lossless
+            .missing_primary(&self.members, self.health.is_down)
+            .filter(|_| is_down)
+        {
+            self.env.note(
                 level,
                 String::from_utf8_lossy(error.as_bytes()).into_owned(),
             );
@@ -124,12 +137,16 @@ impl Cluster {
     /// Whether every slot has an owner that has not failed.
     fn is_covered(&self) -> bool {
         let mut last = None;
-        self.slots.iter().all(|owner| {
+        self.members.slots.iter().all(|owner| {
             let Some(key) = owner else {
                 return false;
             };
             // Neighbouring slots mostly have the same owner.
-            if last != Some(*key) && self.health.is_missing(&self.nodes[*key], NodeFlags::FAIL) {
+            if last != Some(*key)
+                && self
+                    .health
+                    .is_missing(&self.members.nodes[*key], NodeFlags::FAIL)
+            {
                 return false;
             }
             last = Some(*key);

@@ -37,9 +37,9 @@ impl Manual {
         self.is_running() && !self.can_start && self.offset.is_some()
     }
 
-    /// Whether `key` asked this primary.
-    pub(super) fn is_for(&self, key: NodeKey) -> bool {
-        self.is_running() && self.replica == Some(key)
+    /// The replica that has asked this primary.
+    pub(super) fn replica(&self) -> Option<NodeKey> {
+        self.replica
     }
 }
 
@@ -51,23 +51,25 @@ impl Cluster {
 
     /// A replica asks this node to pause its writes.
     pub(super) fn on_mf_start(&mut self, link: LinkId, sender: NodeKey) {
-        if !self.me().is_primary() || self.nodes[sender].primary != Some(self.myself) {
+        if !self.me().is_primary()
+            || self.members.nodes[sender].primary != Some(self.members.myself)
+        {
             return;
         }
         // The replica would claim the granted slots too, and its epoch could beat that of their new owner.
         if self.jobs.has_granted() {
             let text = "Manual failover refused: slots are being handed off. Repeat CLUSTER FAILOVER when the migration has ended.";
-            return self.note(log::Level::Warn, text.to_owned());
+            return self.env.note(log::Level::Warn, text.to_owned());
         }
         self.end_manual_failover();
-        self.manual.ends_ms = Some(self.now_ms + self.settings.manual_failover_timeout_ms);
+        self.manual.ends_ms = Some(self.env.now_ms + self.env.settings.manual_failover_timeout_ms);
         self.manual.replica = Some(sender);
-        self.nodes.set_due(sender, 0);
-        self.act(Action::PauseWrites {
-            until_ms: self.now_ms + self.settings.manual_failover_timeout_ms * PAUSES,
+        self.members.nodes.set_due(sender, 0);
+        self.env.act(Action::PauseWrites {
+            until_ms: self.env.now_ms + self.env.settings.manual_failover_timeout_ms * PAUSES,
         });
-        let name = self.nodes[sender].name_for_log();
-        self.note(
+        let name = self.members.nodes[sender].name_for_log();
+        self.env.note(
             log::Level::Info,
             format!("Manual failover requested by replica {name}."),
         );
@@ -78,19 +80,20 @@ impl Cluster {
     /// Begins a manual failover on this replica. With `force` the primary is not asked.
     pub(super) fn start_manual_failover(&mut self, primary: NodeKey, force: bool) {
         self.end_manual_failover();
-        self.manual.ends_ms = Some(self.now_ms + self.settings.manual_failover_timeout_ms);
+        self.manual.ends_ms = Some(self.env.now_ms + self.env.settings.manual_failover_timeout_ms);
         // Do not wait for an earlier election to time out.
         self.drop_election();
         if force {
             self.manual.can_start = true;
-            self.todo.election = true;
+            self.env.todo.election = true;
         } else {
             // The primary may not know yet that this node is its replica.
-            if let Some(link) = self.nodes[primary].outbound {
+            if let Some(link) = self.members.nodes[primary].outbound {
                 self.send_gossip(link, Kind::Ping);
             }
             let packet = packet::plain(Kind::MfStart, &self.header());
-            self.send_to(primary, Kind::MfStart, packet);
+            self.members
+                .send_to(&mut self.env, primary, Kind::MfStart, packet);
         }
     }
 
@@ -100,8 +103,8 @@ impl Cluster {
             return;
         }
         self.manual.offset = Some(offset);
-        self.todo.manual = true;
-        self.note(
+        self.env.todo.manual = true;
+        self.env.note(
             log::Level::Info,
             format!("Received replication offset for paused master manual failover: {offset}"),
         );
@@ -111,12 +114,12 @@ impl Cluster {
     pub(super) fn manual_step(&mut self) {
         // Without a link the two offsets may be equal and count different bytes, or none.
         if self.manual.waits_for_offset()
-            && self.observed.is_linked
-            && self.manual.offset == Some(self.observed.repl_offset)
+            && self.env.observed.is_linked
+            && self.manual.offset == Some(self.env.observed.repl_offset)
         {
             self.manual.can_start = true;
-            self.todo.election = true;
-            self.note(
+            self.env.todo.election = true;
+            self.env.note(
                 log::Level::Info,
                 "All master replication stream processed, manual failover can start.".to_owned(),
             );
@@ -128,9 +131,10 @@ impl Cluster {
         if self
             .manual
             .ends_ms
-            .is_some_and(|ends_ms| ends_ms < self.now_ms)
+            .is_some_and(|ends_ms| ends_ms < self.env.now_ms)
         {
-            self.note(log::Level::Warn, "Manual failover timed out.".to_owned());
+            self.env
+                .note(log::Level::Warn, "Manual failover timed out.".to_owned());
             self.end_manual_failover();
         }
     }
@@ -138,7 +142,7 @@ impl Cluster {
     /// Ends the manual failover, whatever the outcome.
     pub(super) fn end_manual_failover(&mut self) {
         if std::mem::take(&mut self.manual).replica.is_some() {
-            self.act(Action::ResumeWrites);
+            self.env.act(Action::ResumeWrites);
         }
     }
 

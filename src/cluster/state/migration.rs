@@ -13,54 +13,46 @@ impl Cluster {
         let Some(primary) = self.me().primary.filter(|_| self.me().is_replica()) else {
             return;
         };
-        if !self.settings.allow_replica_migration || !self.is_spare_copy() {
+        if !self.env.settings.allow_replica_migration || !self.lossless.is_spare_copy(&self.env) {
             return;
         }
         let mut any_orphan = false;
         let mut most = 0;
-        for (key, node) in self.nodes.iter() {
+        for (key, node) in self.members.nodes.iter() {
             let counts = !node.is_myself()
                 && !node.flags.has(NodeFlags::NO_ADDRESS | NodeFlags::HANDSHAKE)
                 && node.is_primary()
                 && !node.has_failed();
             if counts {
-                let working = self.working_replicas(key);
+                let working = self.members.working_replicas(key);
                 most = most.max(working);
-                any_orphan |= self.is_orphan(key) && node.slot_count > 0;
+                any_orphan |= self.members.is_orphan(key) && node.slot_count > 0;
             }
         }
         let is_of_the_best = most >= 2
-            && !self.nodes[primary].has_failed()
-            && self.working_replicas(primary) == most;
+            && !self.members.nodes[primary].has_failed()
+            && self.members.working_replicas(primary) == most;
         if any_orphan && is_of_the_best {
             self.migrate(primary, most);
         }
-    }
-
-    fn is_orphan(&self, key: NodeKey) -> bool {
-        let node = &self.nodes[key];
-        node.is_primary()
-            && !node.has_failed()
-            && node.flags.has(NodeFlags::MIGRATE_TO)
-            && self.working_replicas(key) == 0
     }
 
     fn migrate(&mut self, primary: NodeKey, most: usize) {
         if self.health.is_down {
             return;
         }
-        let reachable = self.nodes[primary].replicas.iter().filter(|key| {
-            let flags = self.nodes[**key].flags;
+        let reachable = self.members.nodes[primary].replicas.iter().filter(|key| {
+            let flags = self.members.nodes[**key].flags;
             !flags.has(NodeFlags::PFAIL | NodeFlags::FAIL)
         });
-        if reachable.count() as i64 <= self.settings.migration_barrier {
+        if reachable.count() as i64 <= self.env.settings.migration_barrier {
             return;
         }
         let mut target: Option<NodeKey> = None;
         let mut candidate = self.my_id();
-        for key in self.nodes.keys() {
-            let (is_orphan, now_ms) = (self.is_orphan(key), self.now_ms);
-            let node = &mut self.nodes[key];
+        for key in self.members.nodes.keys() {
+            let (is_orphan, now_ms) = (self.members.is_orphan(key), self.env.now_ms);
+            let node = &mut self.members.nodes[key];
             if is_orphan {
                 node.orphaned_ms.get_or_insert(now_ms);
                 if node.slot_count > 0 {
@@ -70,23 +62,25 @@ impl Cluster {
                 node.orphaned_ms = None;
             }
             // Of all replicas of the primaries with the most replicas, the one with the smallest name moves.
-            if self.nodes[key].is_primary() && self.working_replicas(key) == most {
-                let replicas = self.nodes[key].replicas.iter();
-                let smallest = replicas.map(|replica| self.nodes[*replica].id).min();
+            if self.members.nodes[key].is_primary() && self.members.working_replicas(key) == most {
+                let replicas = self.members.nodes[key].replicas.iter();
+                let smallest = replicas
+                    .map(|replica| self.members.nodes[*replica].id)
+                    .min();
                 candidate = smallest.map_or(candidate, |id| id.min(candidate));
             }
         }
         let Some(target) = target.filter(|_| candidate == self.my_id()) else {
             return;
         };
-        let since_ms = self.nodes[target].orphaned_ms;
-        if since_ms.is_some_and(|since_ms| self.now_ms - since_ms > DELAY_MS) {
-            let name = self.nodes[target].name_for_log();
-            self.note(
+        let since_ms = self.members.nodes[target].orphaned_ms;
+        if since_ms.is_some_and(|since_ms| self.env.now_ms - since_ms > DELAY_MS) {
+            let name = self.members.nodes[target].name_for_log();
+            self.env.note(
                 log::Level::Info,
                 format!("Migrating to orphaned master {name}"),
             );
-            self.leave_group();
+            self.lossless.leave_group(&mut self.env);
             self.replicate_from(target);
         }
     }

@@ -4,7 +4,8 @@ use super::super::action::{Action, LinkId};
 use super::super::flags::NodeFlags;
 use super::super::lossless::message::Envelope;
 use super::super::packet::{
-    self, Body, Extensions, GossipSection, Header, Kind, Light, Message, MessageFlags, Packet,
+    self, Body, Extension, Extensions, GossipSection, Header, Kind, Light, Message, MessageFlags,
+    Packet,
 };
 use super::super::rebalance::message::Message as RebalanceMessage;
 use super::Cluster;
@@ -13,33 +14,39 @@ use super::table::NodeKey;
 impl Cluster {
     /// One whole packet, as [`packet::frame`] has cut it from the stream of `link`.
     pub fn packet(&mut self, now_ms: i64, link: LinkId, bytes: &[u8]) {
-        self.now_ms = now_ms;
-        if !self.links.contains_key(&link) {
+        self.env.now_ms = now_ms;
+        if !self.members.links.contains_key(&link) {
             return; // closed while this was on its way
         }
         let packet = match packet::decode(bytes) {
             Ok(packet) => packet,
             Err(ignored) => {
-                self.note_stranger(&format!("Received {ignored}"));
+                self.env.note_stranger(&format!("Received {ignored}"));
                 return;
             }
         };
-        if let Some(received) = self.counters.received.get_mut(usize::from(packet.kind())) {
+        if let Some(received) = self
+            .env
+            .counters
+            .received
+            .get_mut(usize::from(packet.kind()))
+        {
             *received += 1;
         }
         match packet {
             Packet::Full { header, body } => self.on_full(link, &header, body),
             Packet::Light(light) => self.on_light(link, light),
         }
+        self.send_queued_gossip();
     }
 
     /// The data on a link are not those of the bus's protocol.
     pub fn bad_frame(&mut self, now_ms: i64, link: LinkId, bad: packet::BadFrame) {
-        self.now_ms = now_ms;
-        if let Some(of) = self.links.get(&link) {
+        self.env.now_ms = now_ms;
+        if let Some(of) = self.members.links.get(&link) {
             let text = format!("Closing the cluster link with {}: {bad}", of.peer_ip);
-            self.note_stranger(&text);
-            self.close_link(link);
+            self.env.note_stranger(&text);
+            self.members.close_link(&mut self.env, link);
         }
     }
 
@@ -47,20 +54,20 @@ impl Cluster {
         if let Light::Module(message) = &light
             && let Some(envelope) = Envelope::from_packet(message)
         {
-            return self.on_envelope(link, envelope);
+            return self.with_lossless(|it, cx| it.on_envelope(cx, link, envelope));
         }
-        let bound = self.links.get(&link).and_then(|of| of.node);
-        let Some(sender) = bound.filter(|key| !self.nodes[*key].is_in_handshake()) else {
+        let bound = self.members.links.get(&link).and_then(|of| of.node);
+        let Some(sender) = bound.filter(|key| !self.members.nodes[*key].is_in_handshake()) else {
             // A light header names no sender, so the link must be one whose node is known.
-            self.close_link(link);
+            self.members.close_link(&mut self.env, link);
             return;
         };
-        self.nodes[sender].data_received_ms = self.now_ms;
+        self.members.nodes[sender].data_received_ms = self.env.now_ms;
         match light {
             Light::Publish(message) => self.deliver(message),
             Light::Module(packet) => {
                 if let Some(message) = RebalanceMessage::from_packet(&packet) {
-                    self.with_rebalancer(self.now_ms, |it, cx, jobs| {
+                    self.with_rebalancer(self.env.now_ms, |it, cx, jobs| {
                         it.on_message(cx, jobs, sender, message)
                     });
                 }
@@ -69,10 +76,11 @@ impl Cluster {
     }
 
     fn on_full(&mut self, link: LinkId, header: &Header, body: Body<'_>) {
-        if self.refuses_node(link, header) {
+        if self.with_lossless(|it, cx| it.refuses_node(cx, link, header)) {
             return;
         }
-        let sender = self.sender(link, header);
+        let sender = self.members.sender(&mut self.env, link, header);
+        self.send_queued_gossip();
         if let Some(sender) = sender {
             self.on_header(sender, header);
         }
@@ -104,7 +112,7 @@ impl Cluster {
             (Body::MfStart, Some(sender)) => self.on_mf_start(link, sender),
             (Body::Module(_), Some(_)) => {} // there are no modules here
             (Body::Unknown(kind), Some(_)) => {
-                self.note(
+                self.env.note(
                     log::Level::Debug,
                     format!("Received packet of unknown type {kind}"),
                 );
@@ -113,48 +121,24 @@ impl Cluster {
     }
 
     fn deliver(&mut self, message: Message<'_>) {
-        self.act(Action::Deliver {
+        self.env.act(Action::Deliver {
             is_sharded: message.is_sharded,
             channel: message.channel.to_vec(),
             message: message.message.to_vec(),
         });
     }
 
-    /// The sender of a packet: the node that the link belongs to, whatever the header says, or else the one that the
-    /// header names. An accepted link belongs to the first known node that sends on it.
-    fn sender(&mut self, link: LinkId, header: &Header) -> Option<NodeKey> {
-        let of = self.links.get_mut(&link)?;
-        let (bound, is_inbound) = (of.node, of.is_inbound);
-        let is_first = !std::mem::replace(&mut of.has_spoken, true);
-        if let Some(key) = bound
-            && !self.nodes[key].is_in_handshake()
-        {
-            if is_inbound {
-                self.is_known_to(key);
-            }
-            return Some(key);
-        }
-        let key = self.nodes.find(&header.sender)?;
-        if self.nodes[key].is_in_handshake() {
-            return None; // a temporary name that the sender has guessed
-        }
-        if bound.is_none() && key != self.myself {
-            self.bind_inbound(link, key);
-            if !is_first {
-                self.is_known_to(key);
-            }
-        }
-        Some(key)
-    }
-
     /// Handles what every packet of a known node says.
     fn on_header(&mut self, sender: NodeKey, header: &Header) {
-        if sender == self.myself {
+        if sender == self.members.myself {
             return;
         }
-        self.current_epoch = self.current_epoch.max(header.current_epoch);
-        let (now_ms, has_recorded_epoch) = (self.now_ms, self.is_recorded_primary(sender));
-        let node = &mut self.nodes[sender];
+        self.members.current_epoch = self.members.current_epoch.max(header.current_epoch);
+        let (now_ms, has_recorded_epoch) = (
+            self.env.now_ms,
+            self.lossless.is_recorded_primary(&self.members, sender),
+        );
+        let node = &mut self.members.nodes[sender];
         let supported = node
             .supports_lossless
             .replace(header.message.has(MessageFlags::LOSSLESS));
@@ -167,11 +151,11 @@ impl Cluster {
             && !has_recorded_epoch
         {
             node.config_epoch = header.config_epoch;
-            self.save_durably();
+            self.env.save_durably();
         }
         // A node that has forgotten this one sends no status, and corrects an outdated record only in reply to one.
         if supported.is_none() {
-            self.send_status(sender);
+            self.with_lossless(|it, cx| it.send_status(cx, sender));
         }
         if self.me().is_replica()
             && self.me().primary == Some(sender)
@@ -191,97 +175,90 @@ impl Cluster {
         gossip: GossipSection<'_>,
         extensions: Extensions<'_>,
     ) {
-        if let Some(key) = sender.filter(|key| *key != self.myself) {
+        if let Some(key) = sender.filter(|key| *key != self.members.myself) {
             // Set before the PONG is sent, so that the answer to another node's first ping has this node's names.
             let reads_extensions = header.message.has(MessageFlags::EXTENSIONS);
-            let flags = &mut self.nodes[key].flags;
+            let flags = &mut self.members.nodes[key].flags;
             flags.put(NodeFlags::EXTENSIONS, reads_extensions);
             let reads_light = header.flags.has(NodeFlags::LIGHT_PUBLISH);
             flags.put(NodeFlags::LIGHT_PUBLISH, reads_light);
         }
         if kind != Kind::Pong {
-            self.learn_own_address(link, kind);
+            self.members.learn_own_address(&mut self.env, link, kind);
             if sender.is_none() && kind == Kind::Meet {
                 self.on_meet(link, header, gossip);
             }
             // Unknown nodes get an answer too: by it they learn that they are unknown.
             self.send_gossip(link, Kind::Pong);
         }
-        let opened = self.links.get(&link).filter(|of| !of.is_inbound);
+        let opened = self.members.links.get(&link).filter(|of| !of.is_inbound);
         if let Some(key) = opened.and_then(|of| of.node) {
-            let is_in_handshake = self.nodes[key].is_in_handshake();
+            let is_in_handshake = self.members.nodes[key].is_in_handshake();
             if is_in_handshake {
-                if !self.on_handshake(link, key, sender, header) {
+                if !self
+                    .members
+                    .on_handshake(&mut self.env, link, key, sender, header)
+                {
                     return;
                 }
-            } else if self.nodes[key].id != header.sender {
-                self.on_stranger(link, key);
+            } else if self.members.nodes[key].id != header.sender {
+                self.members.on_stranger(&mut self.env, link, key);
                 return;
             }
             if kind == Kind::Pong {
-                self.reached(key);
+                self.members
+                    .reached(&mut self.env, key, self.lossless.is_on());
             }
             if is_in_handshake {
-                self.introduce(key);
+                self.members.introduce(&self.env, key);
             }
         }
-        let Some(sender) = sender.filter(|key| *key != self.myself) else {
+        let Some(sender) = sender.filter(|key| *key != self.members.myself) else {
             return;
         };
-        let flags = &mut self.nodes[sender].flags;
+        let flags = &mut self.members.nodes[sender].flags;
         let no_failover = header.flags.has(NodeFlags::NO_FAILOVER);
         flags.put(NodeFlags::NO_FAILOVER, no_failover);
         if kind == Kind::Ping {
-            self.update_address(sender, link, header);
+            self.members
+                .update_address(&mut self.env, sender, link, header);
             self.probe_outbound_link(sender);
         }
-        self.on_role(sender, header);
+        if header.primary.is_none() || self.lossless.is_recorded_primary(&self.members, sender) {
+            self.members.set_as_primary(&mut self.env, sender);
+        } else {
+            self.members.set_as_replica(&mut self.env, sender, header);
+        }
         if !self.is_lossless() {
             self.on_claims(sender, header);
             self.on_replica_report(sender, header);
-            self.todo.election |= self.election.is_delayed();
-            self.resolve_collision(sender, header.config_epoch);
+            self.env.todo.election |= self.election.is_delayed();
+            // During a handoff, a new epoch would beat the claim of the target.
+            if !self.jobs.is_handing_off() {
+                self.members
+                    .resolve_collision(&mut self.env, sender, header.config_epoch);
+            }
         }
         self.on_gossip(Some(sender), gossip);
-        self.on_extensions(sender, extensions);
+        for extension in extensions.iter() {
+            if let Extension::Forgotten { id, ttl_s } = extension {
+                self.on_forgotten(sender, id, ttl_s);
+            }
+        }
+        self.members
+            .on_extensions(&mut self.env, sender, extensions);
     }
 
     /// An unknown node wants to join. Its gossip cannot add other nodes.
     fn on_meet(&mut self, link: LinkId, header: &Header, gossip: GossipSection<'_>) {
-        let Some(of) = self.links.get(&link) else {
+        let Some(of) = self.members.links.get(&link) else {
             return;
         };
-        let address = header.address(of.peer_ip, self.settings.tls);
+        let address = header.address(of.peer_ip, self.env.settings.tls);
         if !address.ip.is_empty() && address.bus_port != 0 {
-            self.start_handshake(address, NodeFlags::NONE);
+            self.members
+                .start_handshake(&mut self.env, address, NodeFlags::NONE);
         }
         self.on_gossip(None, gossip);
-    }
-
-    /// Takes over whether the sender is a primary, or whose replica it is.
-    fn on_role(&mut self, sender: NodeKey, header: &Header) {
-        if header.primary.is_none() || self.is_recorded_primary(sender) {
-            self.set_as_primary(sender);
-            return;
-        }
-        if !self.nodes[sender].is_replica() {
-            self.unbind_all(sender);
-            let flags = &mut self.nodes[sender].flags;
-            flags.put(NodeFlags::PRIMARY | NodeFlags::MIGRATE_TO, false);
-            flags.put(NodeFlags::REPLICA, true);
-            self.save_soon();
-            self.check_health_soon();
-        }
-        let primary = self.nodes.find(&header.primary);
-        let Some(primary) = primary.filter(|key| *key != sender) else {
-            return;
-        };
-        if self.nodes[sender].primary != Some(primary) {
-            self.attach(sender, primary);
-            let shard_id = self.nodes[primary].shard_id;
-            self.set_shard_id(sender, shard_id);
-            self.save_soon();
-            self.todo.map = true;
-        }
     }
 }

@@ -60,25 +60,11 @@ impl Cluster {
         self.may_be_stale() && self.restart.as_ref().is_some_and(|it| it.is_yielding)
     }
 
-    /// The message flags by which a replica describes its data to a restarted primary.
-    pub(super) fn restart_flags(&self) -> u8 {
-        let observed = &self.observed;
-        if !self.me().is_replica() {
-            0
-        } else if observed.startup == StartupData::Loading {
-            MessageFlags::LOADING
-        } else if observed.has_data && observed.primary_seen_ms.is_none() {
-            MessageFlags::FROM_FILES
-        } else {
-            0
-        }
-    }
-
     /// Records what a ping says about the data of a replica.
     pub(super) fn on_replica_report(&mut self, sender: NodeKey, header: &Header) {
-        let node = &self.nodes[sender];
+        let node = &self.members.nodes[sender];
         if let Some(restart) = &mut self.restart
-            && node.primary == Some(self.myself)
+            && node.primary == Some(self.members.myself)
         {
             let report = (header.offset, header.message);
             restart.reports.insert(node.id, report);
@@ -103,18 +89,23 @@ impl Cluster {
             self.restart = Some(restart);
             return;
         }
-        self.check_health_soon();
+        self.env.check_health_soon();
         // A node clears FAIL only when its own ping is answered. Gossip can postpone that ping, but a new link cannot.
         for id in restart.told_ms.keys() {
-            if let Some(link) = self.nodes.find(id).and_then(|key| self.nodes[key].inbound) {
-                self.close_link(link);
+            if let Some(link) = self
+                .members
+                .nodes
+                .find(id)
+                .and_then(|key| self.members.nodes[key].inbound)
+            {
+                self.members.close_link(&mut self.env, link);
             }
         }
     }
 
     /// Returns false when this node may serve its own data.
     fn continue_restart(&mut self, restart: &mut Restart) -> bool {
-        match self.observed.startup {
+        match self.env.observed.startup {
             StartupData::Loading => return true,
             StartupData::Complete => return false,
             StartupData::Nothing | StartupData::UpTo(_) => {}
@@ -122,9 +113,9 @@ impl Cluster {
         let replicas = || self.me().replicas.iter().copied();
         let (barred, successors): (Vec<_>, Vec<_>) = replicas()
             .filter(|key| self.has_newer_data(restart, *key))
-            .partition(|key| self.nodes[*key].flags.has(NodeFlags::NO_FAILOVER));
+            .partition(|key| self.members.nodes[*key].flags.has(NodeFlags::NO_FAILOVER));
         let reason = if !successors.is_empty() {
-            if restart.deadline_ms.is_none_or(|end| self.now_ms < end) {
+            if restart.deadline_ms.is_none_or(|end| self.env.now_ms < end) {
                 self.yield_to(restart, &successors);
                 return true;
             }
@@ -136,7 +127,7 @@ impl Cluster {
         } else {
             return false;
         };
-        self.note(
+        self.env.note(
             log::Level::Warn,
             format!("A replica has newer data, but {reason}. This node remains the primary, and a full sync will discard that data."),
         );
@@ -144,11 +135,11 @@ impl Cluster {
     }
 
     fn has_newer_data(&self, restart: &Restart, key: NodeKey) -> bool {
-        let Some((offset, flags)) = restart.reports.get(&self.nodes[key].id) else {
+        let Some((offset, flags)) = restart.reports.get(&self.members.nodes[key].id) else {
             return false;
         };
         let is_from_files = flags.has(MessageFlags::FROM_FILES);
-        match self.observed.startup {
+        match self.env.observed.startup {
             // If both have started from files, the primary's win: they may be a restored backup.
             StartupData::UpTo(own) => *offset > own && !is_from_files,
             _ => *offset > 0 || is_from_files,
@@ -157,44 +148,51 @@ impl Cluster {
 
     /// Whether a replica may still turn out to have newer data.
     fn awaits_report(&self, restart: &Restart, key: NodeKey) -> bool {
-        let node = &self.nodes[key];
-        let is_empty = self.observed.startup == StartupData::Nothing;
+        let node = &self.members.nodes[key];
+        let is_empty = self.env.observed.startup == StartupData::Nothing;
         let is_reachable = !node.flags.has(NodeFlags::PFAIL | NodeFlags::FAIL);
         if let Some((_, flags)) = restart.reports.get(&node.id) {
             return is_empty && is_reachable && flags.has(MessageFlags::LOADING);
         }
         // A replica that is not running does not delay a primary that has data.
-        let is_running = (node.outbound).is_some_and(|link| self.links[&link].is_connected);
-        let waited_ms = self.now_ms - restart.started_ms;
+        let is_running = (node.outbound).is_some_and(|link| self.members.links[&link].is_connected);
+        let waited_ms = self.env.now_ms - restart.started_ms;
         waited_ms < WRITABLE_MS
-            || is_reachable && (is_empty || is_running) && waited_ms < self.settings.timeout_ms()
+            || is_reachable
+                && (is_empty || is_running)
+                && waited_ms < self.env.settings.timeout_ms()
     }
 
     /// Sends FAIL to the voters, and to the successors once a majority has it, so that no vote request overtakes it.
     fn yield_to(&mut self, restart: &mut Restart, successors: &[NodeKey]) {
         if !std::mem::replace(&mut restart.is_yielding, true) {
-            let name = self.nodes[successors[0]].name_for_log();
-            self.note(
+            let name = self.members.nodes[successors[0]].name_for_log();
+            self.env.note(
                 log::Level::Warn,
                 format!("This primary restarted with less data than its replica {name}. Requesting a failover."),
             );
         }
-        let voters = self.nodes.iter().filter(|(_, node)| node.is_voter());
+        let voters = self
+            .members
+            .nodes
+            .iter()
+            .filter(|(_, node)| node.is_voter());
         let voters: Vec<NodeKey> = voters.map(|(key, _)| key).collect();
         let mut confirmed = 0;
         for key in &voters {
-            confirmed += usize::from(*key == self.myself || self.send_own_failure(restart, *key));
+            confirmed +=
+                usize::from(*key == self.members.myself || self.send_own_failure(restart, *key));
         }
         if confirmed <= voters.len() / 2 {
             return;
         }
         // With everything at stake there is time for a second election, which Redis begins after two election timeouts.
-        let elections = match self.observed.startup {
+        let elections = match self.env.observed.startup {
             StartupData::Nothing => 3,
             _ => 1,
         };
-        let wait_ms = (elections * self.settings.election_ms()).max(YIELD_MS_MIN);
-        restart.deadline_ms.get_or_insert(self.now_ms + wait_ms);
+        let wait_ms = (elections * self.env.settings.election_ms()).max(YIELD_MS_MIN);
+        restart.deadline_ms.get_or_insert(self.env.now_ms + wait_ms);
         for key in successors {
             self.send_own_failure(restart, *key);
         }
@@ -202,18 +200,18 @@ impl Cluster {
 
     /// Sends FAIL about this node if that is due. Returns whether the receiver has answered a ping that followed one.
     fn send_own_failure(&mut self, restart: &mut Restart, key: NodeKey) -> bool {
-        let (node, now_ms) = (&self.nodes[key], self.now_ms);
+        let (node, now_ms) = (&self.members.nodes[key], self.env.now_ms);
         let told = restart.told_ms.get(&node.id).copied();
         let is_due = told.is_none_or(|(_, last_ms)| now_ms - last_ms >= REPEAT_MS);
         let is_idle = node.ping_sent_ms == 0;
-        let is_linked = (node.outbound).is_some_and(|link| self.links[&link].has_spoken);
+        let is_linked = (node.outbound).is_some_and(|link| self.members.links[&link].has_spoken);
         let is_confirmed =
             told.is_some_and(|(first_ms, _)| is_idle || node.answered_ping_ms > first_ms);
         if is_due && is_idle && is_linked {
             let first_ms = told.map_or(now_ms, |(first_ms, _)| first_ms);
             restart.told_ms.insert(node.id, (first_ms, now_ms));
             let packet = packet::fail(&self.header(), self.my_id());
-            self.send_to(key, Kind::Fail, packet);
+            self.members.send_to(&mut self.env, key, Kind::Fail, packet);
             self.exchange_state(key);
         }
         is_confirmed

@@ -153,7 +153,7 @@ fn votes_are_refused_for_the_reasons_of_redis() {
         let mut cluster = pair();
         connect(&mut cluster, NOW + 100);
         let key = cluster.find(B.as_bytes()).unwrap();
-        cluster.nodes[key].flags.put(NodeFlags::FAIL, true);
+        cluster.members.nodes[key].flags.put(NodeFlags::FAIL, true);
         let mut request = header(C, 3, half());
         (request.config_epoch, request.primary) = (2, id(B));
         change(&mut cluster, &mut request);
@@ -164,7 +164,7 @@ fn votes_are_refused_for_the_reasons_of_redis() {
     let primary = |cluster: &mut Cluster| cluster.find(B.as_bytes()).unwrap();
     assert!(granted(&|_, _| ()));
     assert!(
-        !granted(&|cluster, _| cluster.current_epoch = 4),
+        !granted(&|cluster, _| cluster.members.current_epoch = 4),
         "an old epoch"
     );
     assert!(
@@ -173,7 +173,7 @@ fn votes_are_refused_for_the_reasons_of_redis() {
     );
     let is_up = |cluster: &mut Cluster| {
         let key = primary(cluster);
-        cluster.nodes[key].flags.put(NodeFlags::FAIL, false);
+        cluster.members.nodes[key].flags.put(NodeFlags::FAIL, false);
     };
     assert!(!granted(&|cluster, _| is_up(cluster)), "its primary is up");
     assert!(
@@ -186,7 +186,7 @@ fn votes_are_refused_for_the_reasons_of_redis() {
     assert!(
         !granted(&|cluster, _| {
             let key = primary(cluster);
-            cluster.nodes[key].last_vote = Some((id(D), NOW));
+            cluster.members.nodes[key].last_vote = Some((id(D), NOW));
         }),
         "voted for another replica of this primary a moment ago"
     );
@@ -203,7 +203,9 @@ fn votes_are_refused_for_the_reasons_of_redis() {
         "a stranger asks"
     );
     assert!(
-        !granted(&|cluster, _| cluster.unbind_all(cluster.myself)),
+        !granted(&|cluster, _| cluster
+            .members
+            .unbind_all(&mut cluster.env, cluster.members.myself)),
         "who has no slots has no vote"
     );
 }
@@ -448,7 +450,7 @@ fn of_two_primaries_under_one_epoch_the_smaller_name_moves() {
     let (_, turn) = receive(&mut cluster, NOW, 2, &ping(&header(B, 2, half()), &[]));
     assert_eq!(cluster.me().config_epoch, 1);
     assert!(turn.save.is_none_or(|save| !save.is_durable));
-    cluster.me_mut().config_epoch = 2;
+    cluster.members.me_mut().config_epoch = 2;
     let (_, turn) = receive(&mut cluster, NOW, 2, &ping(&header(B, 2, half()), &[]));
     assert_eq!((cluster.me().config_epoch, cluster.current_epoch()), (3, 3));
     assert!(turn.save.is_some_and(|save| save.is_durable));
@@ -659,7 +661,7 @@ fn setslot_refuses_what_redis_refuses() {
     set(9000, SetSlot::Importing(b)).unwrap();
     set(1, node(b, 0)).unwrap();
     set(9000, node(A.as_bytes(), 5)).unwrap();
-    assert!(cluster.migrating.is_empty() && cluster.importing.is_empty());
+    assert!(cluster.members.migrating.is_empty() && cluster.members.importing.is_empty());
     // What came here is under an epoch above all others.
     assert_eq!((cluster.me().config_epoch, cluster.current_epoch()), (3, 3));
     let mut replica = replica();
@@ -796,7 +798,7 @@ fn a_reset_leaves_a_primary_alone_and_a_hard_one_another_node() {
     assert!(cluster.my_id() != id(A) && cluster.current_epoch() == 0);
     assert_eq!(
         cluster.find(cluster.my_id().as_bytes()),
-        Some(cluster.myself)
+        Some(cluster.members.myself)
     );
 }
 
@@ -843,8 +845,8 @@ fn keys_without_an_owner_are_adopted_at_a_start() {
     let mut cluster = pair();
     cluster.del_slots(NOW, &[(3, 3)]).unwrap();
     cluster.adopt_keys(NOW, &[3, 4, 9000].into_iter().collect());
-    assert_eq!(cluster.owner(3), Some(cluster.myself));
-    assert!(cluster.importing.contains_key(&9000) && cluster.importing.len() == 1);
+    assert_eq!(cluster.owner(3), Some(cluster.members.myself));
+    assert!(cluster.members.importing.contains_key(&9000) && cluster.members.importing.len() == 1);
 }
 
 #[test]
@@ -870,7 +872,7 @@ fn messages_go_to_all_and_sharded_ones_to_the_group() {
 fn a_light_header_follows_a_full_one_that_was_sent_after_the_receiver_knew_this_node() {
     let mut cluster = pair();
     connect(&mut cluster, NOW);
-    let outbound = cluster.nodes[cluster.find(B.as_bytes()).unwrap()].outbound;
+    let outbound = cluster.members.nodes[cluster.find(B.as_bytes()).unwrap()].outbound;
     let mut of_b = header(B, 2, half());
     of_b.flags.put(NodeFlags::LIGHT_PUBLISH, true);
     let light = packet::light_publish(false, b"c", b"m");

@@ -100,7 +100,7 @@ pub(super) fn slot_given(ask: &ClusterAsk) -> Option<Slot> {
 fn keys_needed(cluster: &Cluster, ask: &ClusterAsk) -> Option<Option<Slot>> {
     if let Some(slot) = slot_given(ask) {
         // Only the node that a slot leaves may hold keys of it: the others need not ask their cores.
-        return cluster.may_hold_keys(slot).then_some(Some(slot));
+        return cluster.members().may_hold_keys(slot).then_some(Some(slot));
     }
     let words = ["FLUSHSLOTS", "REPLICATE", "RESET"];
     let of_all = words.iter().any(|word| is_word(ask, 1, word));
@@ -183,8 +183,8 @@ impl Bus {
             return self.finish_cluster(cx, replication, asker, answer);
         }
         let cluster = &self.cluster;
-        let gains_keys =
-            !cluster.me().is_replica() && slot.is_none_or(|slot| cluster.may_gain_keys(slot));
+        let gains_keys = !cluster.me().is_replica()
+            && slot.is_none_or(|slot| cluster.members().may_gain_keys(slot));
         let wanted = Wanted::Command(Box::new(ask.clone()));
         let count = CoreAsk::CountKeys(slot);
         match gains_keys {
@@ -228,7 +228,7 @@ impl Bus {
             return self.finish_cluster(cx, replication, asker, answer);
         }
         let mut given = asks.iter().filter_map(slot_given);
-        let gains_keys = given.any(|slot| self.cluster.may_gain_keys(slot));
+        let gains_keys = given.any(|slot| self.cluster.members().may_gain_keys(slot));
         let wanted = Wanted::Changes(asks, Box::default());
         let count = CoreAsk::SlotsWithKeys;
         match gains_keys {
@@ -248,9 +248,11 @@ impl Bus {
         let mut run = |(at, ask)| {
             let has_keys = slot_given(ask).is_some_and(|slot| with_keys.contains(slot));
             let outcome = self.run_cluster(cx, replication, ask, usize::from(has_keys));
-            self.lossless
-                .tickets
-                .extend(self.cluster.take_ticket().map(|ticket| (ticket, at)));
+            self.lossless.tickets.extend(
+                self.cluster
+                    .with_lossless(|it, _| it.take_ticket())
+                    .map(|ticket| (ticket, at)),
+            );
             answer_of(outcome)
         };
         CoreAnswer::Each(asks.iter().enumerate().map(&mut run).collect())

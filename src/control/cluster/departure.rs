@@ -53,9 +53,12 @@ impl Departure {
         let cluster = &mut bus.cluster;
         let is_demoting = cluster.me().is_replica() && !replication.upstream.is_replica();
         if cluster.is_lossless() {
-            cluster.observe_health(cluster.own_health().max(NodeHealth::Stopping));
-            return !cluster.continue_leaving(is_paused && replication.is_committed(offset))
-                && !is_demoting;
+            cluster.with_lossless(|it, cx| {
+                it.observe_health(cx, it.own_health().max(NodeHealth::Stopping))
+            });
+            return !cluster.with_lossless(|it, cx| {
+                it.continue_leaving(cx, is_paused && replication.is_committed(offset))
+            }) && !is_demoting;
         }
         if !self.wants_failover || !cluster.me().is_voter() {
             return !is_demoting;

@@ -89,9 +89,14 @@ impl Bus {
         let is_lossless = self.cluster.is_lossless();
         let held_ms = self.saves.check_stall(cx, self.cluster.nodes().len() > 1);
         let disk = self.disk.tick(cx, self.lossless.running_save(), held_ms);
-        self.cluster.observe_health(match is_stopping {
-            true => disk.max(NodeHealth::Stopping),
-            false => disk,
+        self.cluster.with_lossless(|it, cx| {
+            it.observe_health(
+                cx,
+                match is_stopping {
+                    true => disk.max(NodeHealth::Stopping),
+                    false => disk,
+                },
+            )
         });
 
         // What a replica applies but cannot log would pile up in memory.
@@ -105,7 +110,7 @@ impl Bus {
         self.set_silence(if hangs {
             Some("a shard is unresponsive")
         } else if is_lossless {
-            (cx.is_in_final_save && self.cluster.is_awaited())
+            (cx.is_in_final_save && self.cluster.lossless().is_awaited())
                 .then_some("the final snapshot is being saved")
         } else {
             let stays_silent =

@@ -147,12 +147,12 @@ pub(super) fn write_commit_stats(text: &mut String, replication: &Replication) {
 impl Bus {
     /// When the control core has to wake up for lossless failover.
     pub fn due_ms(&self) -> Option<i64> {
-        self.cluster.lossless_due_ms()
+        self.cluster.lossless().due_ms()
     }
 
     /// Fails with the reason if `cluster-lossless` cannot be enabled.
     pub fn check_lossless_support(&self) -> Result<(), String> {
-        self.cluster.check_lossless_support()
+        self.cluster.members().check_lossless_support()
     }
 
     /// Reports a completed save and a due tick to the state machine.
@@ -169,7 +169,7 @@ impl Bus {
             .take_if(|save| writer.is_some_and(|writer| writer.completed() >= *save))
             .is_some()
         {
-            self.cluster.lossless_saved(now_ms);
+            self.cluster.with_lossless(|it, cx| it.on_saved(cx, now_ms));
         }
         if driver.releases_output && !self.saves.is_holding() {
             driver.releases_output = false;
@@ -177,14 +177,16 @@ impl Bus {
         }
         if self
             .cluster
-            .lossless_due_ms()
+            .lossless()
+            .due_ms()
             .is_some_and(|due_ms| due_ms <= now_ms)
         {
             let proof = driver.proof(cx, replication, now_ms);
             self.progress
                 .tick(cx, replication, &mut self.cluster, &proof, now_ms);
-            self.cluster
-                .lossless_tick(now_ms, boot_ms(), &replication.lossless_status(), proof);
+            self.cluster.with_lossless(|it, cx| {
+                it.tick(cx, now_ms, boot_ms(), &replication.lossless_status(), proof)
+            });
         }
     }
 
@@ -195,7 +197,11 @@ impl Bus {
         answer: CoreAnswer,
     ) -> Option<CoreAnswer> {
         let mut tickets = std::mem::take(&mut self.lossless.tickets);
-        tickets.extend(self.cluster.take_ticket().map(|ticket| (ticket, 0)));
+        tickets.extend(
+            self.cluster
+                .with_lossless(|it, _| it.take_ticket())
+                .map(|ticket| (ticket, 0)),
+        );
         if tickets.is_empty() {
             return Some(answer);
         }
@@ -213,7 +219,7 @@ impl Bus {
         if replies.is_empty() {
             return;
         }
-        for (ticket, outcome) in self.cluster.take_outcomes() {
+        for (ticket, outcome) in self.cluster.with_lossless(|it, _| it.take_outcomes()) {
             let waiting = replies
                 .iter_mut()
                 .find_map(|reply| Some((reply.tickets.remove(&ticket)?, &mut reply.answer)));
@@ -268,14 +274,15 @@ impl Bus {
         waited_ms: i64,
     ) -> bool {
         let cluster = &mut self.cluster;
-        let is_turning = cluster.is_turning_lossless() && waited_ms < TURNING_MS_MAX;
+        let is_turning = cluster.lossless().is_turning_on() && waited_ms < TURNING_MS_MAX;
         match message {
             ControlMessage::Link(link, LinkEvent::Replaces { empties, .. })
                 if replication.upstream.is_live_link(*link) =>
             {
-                let is_ready = !cluster.is_being_promoted() && cluster.revoke_proof();
+                let is_ready = !cluster.lossless().is_being_promoted(cluster.members())
+                    && cluster.with_lossless(|it, cx| it.revoke_proof(cx));
                 if is_ready && *empties {
-                    cluster.discard_incarnation();
+                    cluster.with_lossless(|it, _| it.discard_incarnation());
                 }
                 is_ready
             }
@@ -290,9 +297,11 @@ impl Bus {
                         return true;
                     }
                     self.lossless.unproven_until_ms = steady_ms() + SETTLE_MS;
-                    cluster.revoke_proof()
+                    cluster.with_lossless(|it, cx| it.revoke_proof(cx))
                 }
-                ControlAsk::Cluster(ask) if is_word(ask, 1, "RESET") => cluster.revoke_proof(),
+                ControlAsk::Cluster(ask) if is_word(ask, 1, "RESET") => {
+                    cluster.with_lossless(|it, cx| it.revoke_proof(cx))
+                }
                 ControlAsk::Cluster(ask) => {
                     !is_turning
                         || ask.from_primary
@@ -318,7 +327,7 @@ impl Bus {
         }
         let is_intact = self.cluster.is_lossless() && !cx.has_diverged() && !self.seen.is_loading;
         is_intact.then(|| FinalState {
-            state: self.cluster.durable_state(),
+            state: self.cluster.lossless().durable_state(),
             config: cx.config.clone(),
             has_snapshot,
             position: self.progress.finish(replication),

@@ -271,7 +271,7 @@ impl Bus {
         });
         let primary = cluster.me().primary.filter(|_| cluster.me().is_replica());
         let primary = primary.map(|key| cluster.nodes()[key].address);
-        cluster.start_lossless(boot.lossless);
+        cluster.with_lossless(|it, cx| it.start(cx, boot.lossless));
         let seen = cluster.observed();
         let waker = cx.waker.clone();
         let writer = FileWriter::start("nodes-conf", boot.file, move || waker.wake());
@@ -378,7 +378,13 @@ impl Bus {
     /// Once the data are loaded: this node takes over slots that have keys here and no owner.
     fn adopt_keys(&mut self, cx: &mut Context) {
         let is_loading = cx.observatory.snapshots.loading.blocks_data();
-        if is_loading || self.has_adopted || self.cluster.awaits_confirmation() {
+        if is_loading
+            || self.has_adopted
+            || self
+                .cluster
+                .lossless()
+                .awaits_confirmation(self.cluster.members())
+        {
             return;
         }
         self.has_adopted = true;

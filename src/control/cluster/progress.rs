@@ -59,7 +59,7 @@ impl Progress {
         }
         self.streamed = replication.data_position().or(self.streamed);
         let position = self.streamed.unwrap_or(self.loaded);
-        cluster.compare_data(position, self.streamed.is_none());
+        cluster.with_lossless(|it, cx| it.compare_data(cx, position, self.streamed.is_none()));
 
         let refreshes = now_ms >= self.refresh_ms;
         let is_due = (refreshes || position != self.recorded) && self.worker.unfinished() == 0;

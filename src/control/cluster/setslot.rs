@@ -107,7 +107,7 @@ impl Bus {
         changes: Changes,
     ) {
         let mut given = changes.asks.iter().filter_map(slot_given);
-        if !given.any(|slot| self.cluster.may_hold_keys(slot)) {
+        if !given.any(|slot| self.cluster.members().may_hold_keys(slot)) {
             return self.replicate_changes(cx, replication, changes, &SlotSet::default());
         }
         let wanted = Wanted::Replicate(changes, Box::default());

@@ -3,10 +3,11 @@
 //! A node cannot detect that its whole directory was rolled back, as by a volume snapshot. The comparison keeps it from overwriting
 //! newer copies. It only orders members of the in-sync set, so a position that lags costs no write.
 
+use super::Lossless;
+use super::context::Context;
 use crate::cluster::lossless::message::Message;
 use crate::cluster::lossless::policy::DataPosition;
 use crate::cluster::lossless::record::Member;
-use crate::cluster::state::Cluster;
 
 /// For this many leases a report is valid, and reports are awaited.
 const REPORT_LEASES: i64 = 2;
@@ -32,21 +33,21 @@ impl Comparison {
     }
 }
 
-impl Cluster {
+impl Lossless {
     /// Called before each tick with the position of this node's data.
-    pub fn compare_data(&mut self, own: DataPosition, is_from_files: bool) {
-        let state = &mut self.lossless.comparison;
+    pub fn compare_data(&mut self, cx: &mut Context<'_>, own: DataPosition, is_from_files: bool) {
+        let state = &mut self.comparison;
         (state.own, state.is_from_files) = (own, is_from_files);
         let Some(record) = self.record().filter(|_| is_from_files) else {
             return;
         };
-        let has_keepers = record.has_majority(|keeper| self.has_link_from(keeper.node));
+        let has_keepers = record.has_majority(|keeper| cx.members.has_link_from(keeper.node));
         let others = self.other_members();
         // A record that was rolled back too may lack members.
-        let is_alone = others.is_empty() && self.me().replicas.is_empty();
-        let now_ms = self.lossless.clock.now_ms;
-        let recent_ms = now_ms - REPORT_LEASES * self.timing().lease_ms;
-        let state = &mut self.lossless.comparison;
+        let is_alone = others.is_empty() && cx.members.me().replicas.is_empty();
+        let now_ms = self.clock.now_ms;
+        let recent_ms = now_ms - REPORT_LEASES * self.timing.lease_ms;
+        let state = &mut self.comparison;
         if !has_keepers {
             state.isolated_ms = now_ms;
         }
@@ -61,15 +62,16 @@ impl Cluster {
                 "Node {} has newer data than this restarted node, and goes first in a failover",
                 member.node
             );
-            self.note(log::Level::Info, text);
+            cx.env.note(log::Level::Info, text);
         }
         for member in others {
-            self.report_position(member);
+            self.report_position(cx, member);
         }
     }
 
     pub(super) fn on_position(
         &mut self,
+        cx: &mut Context<'_>,
         member: Member,
         position: DataPosition,
         wants_reply: bool,
@@ -77,14 +79,12 @@ impl Cluster {
         if !self.other_members().contains(&member) {
             return;
         }
-        let state = &mut self.lossless.comparison;
+        let state = &mut self.comparison;
         if state.is_from_files {
             state.reports.retain(|(other, ..)| *other != member);
-            state
-                .reports
-                .push((member, position, self.lossless.clock.now_ms));
+            state.reports.push((member, position, self.clock.now_ms));
         } else if wants_reply {
-            self.report_position(member);
+            self.report_position(cx, member);
         }
     }
 
@@ -96,13 +96,13 @@ impl Cluster {
         members.copied().filter(|member| *member != own).collect()
     }
 
-    fn report_position(&mut self, to: Member) {
+    fn report_position(&mut self, cx: &mut Context<'_>, to: Member) {
         // Others must not wait for a node that will not seek promotion.
         let abstains = self.led_group().is_some()
-            || self.observed.has_diverged
+            || cx.env.observed.has_diverged
             || !self.own_health().can_take_role()
-            || self.me().is_replica() && self.settings.replica_no_failover;
-        let state = &self.lossless.comparison;
+            || cx.members.me().is_replica() && cx.env.settings.replica_no_failover;
+        let state = &self.comparison;
         let message = Message::Position {
             member: self.identity().member,
             position: if abstains {
@@ -112,6 +112,6 @@ impl Cluster {
             },
             is_from_files: state.is_from_files,
         };
-        self.tell(to.node, message);
+        self.tell(cx, to.node, message);
     }
 }

@@ -2,13 +2,17 @@
 
 use std::sync::Arc;
 
+use super::Lossless;
+use super::context::Context;
 use crate::cluster::lossless::change::{Command, Proposal};
 use crate::cluster::lossless::keeper::{Keeper, RaftMessage};
 use crate::cluster::lossless::message::Message;
 use crate::cluster::lossless::placement::{self, Candidate, Location};
 use crate::cluster::lossless::record::{Generation, Phase, Record, Voter};
 use crate::cluster::lossless::report::NodeHealth;
-use crate::cluster::state::{Cluster, Node};
+use crate::cluster::state::Node;
+use crate::cluster::state::env::Env;
+use crate::cluster::state::membership::Membership;
 use crate::cluster::{NodeFlags, NodeId};
 
 /// An unreachable keeper is replaced after this long, which leaves time for a restart.
@@ -18,66 +22,60 @@ const REVIEW_TICKS: u64 = 4;
 /// Changes of slots reach uninvolved nodes after this delay per known node. It bounds the leader's traffic during resharding.
 const BROADCAST_MS_PER_NODE: i64 = 2;
 
-impl Cluster {
+impl Lossless {
     pub(super) fn is_raft_leader(&self) -> bool {
-        self.lossless
-            .keeper
-            .as_deref()
-            .is_some_and(Keeper::is_leader)
+        self.keeper.as_deref().is_some_and(Keeper::is_leader)
     }
 
     /// The generation that follows the latest one.
-    pub(super) fn next_generation(&mut self) -> Generation {
+    pub(super) fn next_generation(&mut self, env: &mut Env) -> Generation {
         let last = self
-            .lossless
             .latest
             .as_ref()
             .map_or(0, |record| record.version.generation.number);
         Generation {
             number: last + 1,
-            nonce: self.random.next_u64(),
+            nonce: env.random.next_u64(),
         }
     }
 
     /// Publishes the first record of a generation, and stands for election as its leader.
-    pub(super) fn begin_generation(&mut self, record: Record) {
+    pub(super) fn begin_generation(&mut self, cx: &mut Context<'_>, record: Record) {
         let record = Arc::new(record);
-        self.learn(record.clone());
-        self.tell_all(Message::Record(record));
-        if let Some(keeper) = &mut self.lossless.keeper {
+        self.learn(cx, record.clone());
+        self.tell_all(cx, Message::Record(record));
+        if let Some(keeper) = &mut self.keeper {
             keeper.campaign();
         }
     }
 
     /// Takes note of a committed record, from this node's keeper or from any other node.
-    pub(super) fn learn(&mut self, record: Arc<Record>) {
+    pub(super) fn learn(&mut self, cx: &mut Context<'_>, record: Arc<Record>) {
         if let Some(known) = self
-            .lossless
             .latest
             .as_ref()
             .filter(|known| !record.supersedes(known))
         {
             if record.cluster != known.cluster && record.phase == Phase::On {
-                self.note_stranger("A known node belongs to another lossless cluster. Use CLUSTER RESET on a node before adding it.");
+                cx.env.note_stranger("A known node belongs to another lossless cluster. Use CLUSTER RESET on a node before adding it.");
             }
             return;
         }
-        self.lossless.latest = Some(record.clone());
-        self.lossless.is_dirty = true;
+        self.latest = Some(record.clone());
+        self.is_dirty = true;
         self.update_keeper(&record);
-        self.adopt_when_durable();
+        self.adopt_when_durable(cx);
     }
 
     /// Starts or stops this node's keeper, as `record` demands.
     pub(super) fn update_keeper(&mut self, record: &Arc<Record>) {
-        let (node, state) = (self.my_id(), &mut self.lossless);
-        Keeper::update(&mut state.keeper, record, node, state.storage.disk);
+        let node = self.node;
+        Keeper::update(&mut self.keeper, record, node, self.storage.disk);
     }
 
     /// Returns false if the sender and this node disagree about the keepers.
-    pub(super) fn on_raft_message(&mut self, message: RaftMessage) -> bool {
+    pub(super) fn on_raft_message(&mut self, env: &mut Env, message: RaftMessage) -> bool {
         let Some(keeper) = self
-            .lossless
             .keeper
             .as_mut()
             .filter(|keeper| keeper.id() == message.to)
@@ -87,36 +85,35 @@ impl Cluster {
         let is_known = keeper.record().keeper(message.from).is_some();
         if keeper.receive(message).is_err() {
             let text = "The Raft file of this node is older than what it has acknowledged. It rejoins as a new keeper.";
-            self.note(log::Level::Warn, text.to_owned());
-            self.renew_disk();
+            env.note(log::Level::Warn, text.to_owned());
+            self.renew_disk(env);
         }
         is_known
     }
 
     /// Sends the keeper's messages, and spreads what it has committed.
-    pub(super) fn advance_keeper(&mut self) {
-        let (Some(keeper), Some(known)) = (&mut self.lossless.keeper, self.lossless.latest.clone())
-        else {
+    pub(super) fn advance_keeper(&mut self, cx: &mut Context<'_>) {
+        let (Some(keeper), Some(known)) = (&mut self.keeper, self.latest.clone()) else {
             return;
         };
         let messages = keeper.advance();
         let (record, is_leader) = (keeper.record().clone(), keeper.is_leader());
         for message in messages {
             if let Some(voter) = record.keeper(message.to).or(known.keeper(message.to)) {
-                self.tell(voter.node, Message::Raft(message));
+                self.tell(cx, voter.node, Message::Raft(message));
             }
         }
         if record.version <= known.version {
             return;
         }
-        self.learn(record.clone());
+        self.learn(cx, record.clone());
         if is_leader {
-            self.spread(&known, &record);
+            self.spread(cx, &known, &record);
         }
     }
 
     /// On the leader: sends a new record to the nodes that wait for it, and schedules it for the others.
-    fn spread(&mut self, old: &Record, new: &Arc<Record>) {
+    fn spread(&mut self, cx: &mut Context<'_>, old: &Record, new: &Arc<Record>) {
         let is_same = |a: &Record, b: &Record| {
             (a.last_epoch, a.phase, &a.keepers, &a.handoffs)
                 == (b.last_epoch, b.phase, &b.keepers, &b.handoffs)
@@ -126,8 +123,8 @@ impl Cluster {
                     .eq(b.groups.iter().map(|group| &group.replicas))
         };
         if !is_same(old, new) {
-            self.lossless.broadcast_ms = None;
-            return self.tell_all(Message::Record(new.clone()));
+            self.broadcast_ms = None;
+            return self.tell_all(cx, Message::Record(new.clone()));
         }
         let changed = new
             .groups
@@ -142,33 +139,30 @@ impl Cluster {
         );
         waiting.dedup();
         for node in waiting {
-            self.tell(node, Message::Record(new.clone()));
+            self.tell(cx, node, Message::Record(new.clone()));
         }
-        let delay_ms = self.nodes.len() as i64 * BROADCAST_MS_PER_NODE;
-        self.lossless
-            .broadcast_ms
-            .get_or_insert(self.now_ms + delay_ms);
+        let delay_ms = cx.members.nodes.len() as i64 * BROADCAST_MS_PER_NODE;
+        self.broadcast_ms.get_or_insert(cx.env.now_ms + delay_ms);
     }
 
-    pub(super) fn send_proposal(&mut self) {
-        let (timing, state) = (self.timing(), &mut self.lossless);
+    pub(super) fn send_proposal(&mut self, cx: &mut Context<'_>) {
+        let timing = self.timing;
         // A newer record may contain the receipt of the proposal in flight.
         let is_latest = |record: &Arc<Record>| {
-            state
-                .latest
+            self.latest
                 .as_ref()
                 .is_some_and(|latest| latest.version == record.version)
         };
-        let Some(record) = state.adopted.clone().filter(is_latest) else {
+        let Some(record) = self.adopted.clone().filter(is_latest) else {
             return;
         };
         if let Some((proposal, relay)) =
-            state
-                .proposals
-                .next(&record, state.clock.now_ms, timing, &mut self.random)
+            self.proposals
+                .next(&record, self.clock.now_ms, timing, &mut cx.env.random)
         {
             for voter in &record.keepers {
                 self.tell(
+                    cx,
                     voter.node,
                     Message::Propose {
                         proposal: proposal.clone(),
@@ -179,12 +173,13 @@ impl Cluster {
         }
     }
 
-    pub(super) fn on_proposal(&mut self, proposal: Proposal, relay: bool) {
-        match &mut self.lossless.keeper {
+    pub(super) fn on_proposal(&mut self, cx: &mut Context<'_>, proposal: Proposal, relay: bool) {
+        match &mut self.keeper {
             Some(keeper) if keeper.is_leader() => keeper.propose(proposal),
             Some(keeper) if relay => {
                 if let Some(leader) = keeper.record().keeper(keeper.leader()).copied() {
                     self.tell(
+                        cx,
                         leader.node,
                         Message::Propose {
                             proposal,
@@ -197,37 +192,41 @@ impl Cluster {
         }
     }
 
-    pub(super) fn tick_keeper(&mut self) {
-        let Some(record) = self.lossless.latest.clone() else {
+    pub(super) fn tick_keeper(&mut self, cx: &mut Context<'_>) {
+        let Some(record) = self.latest.clone() else {
             return;
         };
         if self
-            .lossless
             .broadcast_ms
-            .take_if(|due_ms| *due_ms <= self.now_ms)
+            .take_if(|due_ms| *due_ms <= cx.env.now_ms)
             .is_some()
         {
-            self.tell_all(Message::Record(record.clone()));
+            self.tell_all(cx, Message::Record(record.clone()));
         }
         // The Raft library requires that earlier input has been processed before a lone keeper elects itself.
-        self.advance_keeper();
-        if let Some(keeper) = &mut self.lossless.keeper {
+        self.advance_keeper(cx);
+        if let Some(keeper) = &mut self.keeper {
             keeper.observe(&record);
-            keeper.tick(&mut self.random);
+            keeper.tick(&mut cx.env.random);
         }
         if self.is_raft_leader()
-            && (self.lossless.clock.ticks.is_multiple_of(REVIEW_TICKS)
+            && (self.clock.ticks.is_multiple_of(REVIEW_TICKS)
                 || record.keepers.len().is_multiple_of(2))
-            && let Some(command) = self.next_keeper_change(&record)
-            && let Some(keeper) = &mut self.lossless.keeper
+            && let Some(command) = self.next_keeper_change(cx, &record)
+            && let Some(keeper) = &mut self.keeper
         {
             keeper.reconfigure(&command);
         }
     }
 
     /// The best keepers, given the current ones and the `disk` numbers that are excluded.
-    pub(super) fn choose_keepers(&self, current: &[Voter], retired: &[u64]) -> Vec<(NodeId, u64)> {
-        let candidates = self.nodes.iter().filter_map(|(_, node)| {
+    pub(super) fn choose_keepers(
+        &self,
+        members: &Membership,
+        current: &[Voter],
+        retired: &[u64],
+    ) -> Vec<(NodeId, u64)> {
+        let candidates = members.nodes.iter().filter_map(|(_, node)| {
             let voter = current.iter().rfind(|voter| voter.node == node.id);
             let disk = self
                 .status_of(node.id)
@@ -237,7 +236,7 @@ impl Cluster {
             let is_unreachable = node
                 .flags
                 .has(NodeFlags::PFAIL | NodeFlags::FAIL | NodeFlags::NO_ADDRESS);
-            let health = self.lossless.reports.of(node.id).health;
+            let health = self.reports.of(node.id).health;
             let is_eligible = is_keeper || !is_unreachable && health.can_take_role();
             (!retired.contains(&disk) && is_eligible).then_some(Candidate {
                 node: node.id,
@@ -253,12 +252,12 @@ impl Cluster {
     }
 
     pub(super) fn location(&self, node: &Node) -> Location {
-        Location::new(self.lossless.reports.of(node.id).zone, node.address.ip)
+        Location::new(self.reports.of(node.id).zone, node.address.ip)
     }
 
     /// Whether a keeper still has its file and can save it, as far as this node knows.
     pub(super) fn can_vote(&self, voter: &Voter) -> bool {
-        self.lossless.reports.of(voter.node).health != NodeHealth::DiskStalled
+        self.reports.of(voter.node).health != NodeHealth::DiskStalled
             && self
                 .status_of(voter.node)
                 .is_none_or(|status| status.disk == voter.disk)
@@ -270,13 +269,13 @@ impl Cluster {
     }
 
     /// The next step toward the best keepers. No step leaves the running keepers without a majority.
-    fn next_keeper_change(&mut self, record: &Record) -> Option<Command> {
-        let wanted = self.choose_keepers(&record.keepers, &record.retired);
-        let lease_ms = self.timing().lease_ms;
+    fn next_keeper_change(&mut self, cx: &mut Context<'_>, record: &Record) -> Option<Command> {
+        let wanted = self.choose_keepers(cx.members, &record.keepers, &record.retired);
+        let lease_ms = self.timing.lease_ms;
         let is_missing =
             |(_, disk): &&(NodeId, u64)| record.keepers.iter().all(|voter| voter.disk != *disk);
         if let Some(&(node, disk)) = wanted.iter().find(is_missing) {
-            self.tell(node, Message::Ping);
+            self.tell(cx, node, Message::Ping);
             return self
                 .was_heard(node, lease_ms)
                 .then_some(Command::AddKeeper { node, disk });
@@ -291,7 +290,7 @@ impl Cluster {
             (
                 is_running(voter),
                 !record.retired.contains(&voter.disk),
-                voter.node == self.my_id(),
+                voter.node == self.node,
             )
         })?;
         let running = record

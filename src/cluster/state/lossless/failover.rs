@@ -1,5 +1,7 @@
 //! Heartbeats and promotions in this node's group, and the replication policy that results from them.
 
+use super::Lossless;
+use super::context::Context;
 use crate::cluster::lossless::change::Change;
 use crate::cluster::lossless::message::{Grant, Heartbeat, Message};
 use crate::cluster::lossless::policy::{
@@ -9,7 +11,8 @@ use crate::cluster::lossless::record::{Group, Record};
 use crate::cluster::lossless::report::NodeHealth;
 use crate::cluster::lossless::suspicion::{Probes, Suspicion};
 use crate::cluster::lossless::tenure::{Inputs, Tenure};
-use crate::cluster::state::Cluster;
+use crate::cluster::state::env::Env;
+use crate::cluster::state::membership::Membership;
 use crate::cluster::{Action, NodeId};
 use crate::resp::ErrorReply;
 
@@ -53,55 +56,55 @@ impl Role {
     }
 }
 
-impl Cluster {
+impl Lossless {
     /// What replication has to do. Changes are reported as [`Action::SetPolicy`].
     pub fn policy(&self) -> &Policy {
-        &self.lossless.role.policy
+        &self.role.policy
     }
 
     /// The reply for this node's slots while lossless failover keeps it from serving them.
     pub(in crate::cluster) fn outage(&self) -> Option<&ErrorReply> {
-        self.lossless.role.outage.as_ref()
+        self.role.outage.as_ref()
     }
 
     /// Whether this node has restarted as a primary, and its view of the slots may be outdated.
-    pub fn awaits_confirmation(&self) -> bool {
-        self.me().is_primary() && self.own_group().is_some() && self.led_group().is_none()
+    pub fn awaits_confirmation(&self, members: &Membership) -> bool {
+        members.me().is_primary() && self.own_group(members).is_some() && self.led_group().is_none()
     }
 
     /// Whether this node is or may soon be a primary, so that a full sync must not replace its data.
-    pub fn is_being_promoted(&self) -> bool {
-        self.me().is_primary()
+    pub fn is_being_promoted(&self, members: &Membership) -> bool {
+        members.me().is_primary()
             || self.is_pending(|change| {
                 matches!(change, Change::Promote { .. } | Change::TakeOver { .. })
             })
     }
 
     /// At startup: the previous run may have granted a lease just before it ended.
-    pub(super) fn assume_granted_lease(&mut self) {
-        let until_ms = self.now_ms + self.timing().lease_ms;
-        self.lossless.role.granted.push((NodeId::NONE, until_ms));
+    pub(super) fn assume_granted_lease(&mut self, env: &Env) {
+        let until_ms = env.now_ms + self.timing.lease_ms;
+        self.role.granted.push((NodeId::NONE, until_ms));
     }
 
     /// Stops being the primary of a group. Held output is discarded unless `releases`.
-    pub(super) fn end_tenure(&mut self, releases: bool) {
-        let role = &mut self.lossless.role;
+    pub(super) fn end_tenure(&mut self, env: &mut Env, releases: bool) {
+        let role = &mut self.role;
         if role.tenure.take().is_none() {
             return;
         }
-        role.run = self.random.next_u64();
+        role.run = env.random.next_u64();
         if let (Policy::Primary(rule), false) = (&role.policy, releases) {
             let rule = CommitRule {
                 lease_until_ms: 0,
                 is_stalled: true,
                 ..rule.clone()
             };
-            role.ending = Some((rule, self.now_ms + ENDING_MS));
+            role.ending = Some((rule, env.now_ms + ENDING_MS));
         }
     }
 
     /// Begins a tenure if a new record has promoted this node. `previous` is its group in the record before.
-    pub(super) fn update_role(&mut self, previous: Option<&Group>) {
+    pub(super) fn update_role(&mut self, env: &mut Env, previous: Option<&Group>) {
         let Some(group) = self.led_group() else {
             return;
         };
@@ -116,13 +119,9 @@ impl Cluster {
                 ),
                 count => (log::Level::Info, format!("Replicas in sync: {count}")),
             };
-            self.note(level, text);
+            env.note(level, text);
         }
-        let (timing, now_ms, role) = (
-            self.timing(),
-            self.lossless.clock.now_ms,
-            &mut self.lossless.role,
-        );
+        let (timing, now_ms, role) = (self.timing, self.clock.now_ms, &mut self.role);
         if role
             .tenure
             .as_ref()
@@ -139,13 +138,18 @@ impl Cluster {
         (role.has_served, role.heartbeat_ms) = (true, now_ms);
     }
 
-    pub(super) fn tick_role(&mut self, boot_ms: i64, replication: &ReplicationStatus) {
-        let (now_ms, role) = (self.lossless.clock.now_ms, &mut self.lossless.role);
+    pub(super) fn tick_role(
+        &mut self,
+        cx: &mut Context<'_>,
+        boot_ms: i64,
+        replication: &ReplicationStatus,
+    ) {
+        let (now_ms, role) = (self.clock.now_ms, &mut self.role);
         role.ending
-            .take_if(|(_, until_ms)| *until_ms <= self.now_ms);
+            .take_if(|(_, until_ms)| *until_ms <= cx.env.now_ms);
         role.linked_epoch = replication.linked_epoch;
         role.has_served |= replication.linked_epoch.is_some();
-        if self.observed.is_loading {
+        if cx.env.observed.is_loading {
             role.loaded_ms = now_ms;
         }
         // A primary that replicates this node has stopped using its lease.
@@ -156,22 +160,24 @@ impl Cluster {
                 .any(|link| link.id.node == node && link.state == ReplicaState::Online)
         };
         let is_primary = role.tenure.is_some();
-        role.granted
-            .retain(|(node, until_ms)| *until_ms >= self.now_ms && !(is_primary && follows(*node)));
+        role.granted.retain(|(node, until_ms)| {
+            *until_ms >= cx.env.now_ms && !(is_primary && follows(*node))
+        });
         let Some(record) = self.record().cloned() else {
             return;
         };
         match record.group_of(&self.identity().member) {
             Some(group) if group.primary == self.identity() => {
-                self.tick_primary(&record, group, boot_ms, replication)
+                self.tick_primary(cx, &record, group, boot_ms, replication)
             }
-            Some(group) => self.tick_standby(&record, group),
-            None => self.lossless.role.suspicion.on_contact(now_ms),
+            Some(group) => self.tick_standby(cx, &record, group),
+            None => self.role.suspicion.on_contact(now_ms),
         }
     }
 
     fn tick_primary(
         &mut self,
+        cx: &mut Context<'_>,
         record: &Record,
         group: &Group,
         boot_ms: i64,
@@ -179,42 +185,42 @@ impl Cluster {
     ) {
         // The status describes the policy in force, which lags behind a promotion by one turn.
         if !matches!(self.policy(), Policy::Primary(rule) if rule.epoch == group.epoch) {
-            if !self.lossless.storage.has_old_proof {
-                self.tick_soon();
+            if !self.storage.has_old_proof {
+                self.tick_soon(cx.env);
             }
             return;
         }
         let inputs = Inputs {
             group,
             replication,
-            reports: &self.lossless.reports,
-            timing: self.timing(),
-            now_ms: self.lossless.clock.now_ms,
+            reports: &self.reports,
+            timing: self.timing,
+            now_ms: self.clock.now_ms,
             boot_ms,
-            replicas_min: self.settings.replicas_min,
-            is_sole_primary: self.lossless.role.granted.is_empty(),
+            replicas_min: cx.env.settings.replicas_min,
+            is_sole_primary: self.role.granted.is_empty(),
             is_proposing: self.is_pending(|change| {
                 matches!(change, Change::AddReplica(_) | Change::RemoveReplica(_))
             }),
         };
-        let role = &mut self.lossless.role;
+        let role = &mut self.role;
         let tenure = role.tenure.as_mut().expect("a promotion begins a tenure");
         let mut changes = tenure.tick(&inputs);
         let Inputs { now_ms, timing, .. } = inputs;
         let is_starting = tenure.is_starting(now_ms, timing);
         if is_starting {
-            let clock = &mut self.lossless.clock;
-            clock.due_ms = clock.due_ms.min(self.now_ms + STARTING_TICK_MS);
+            let clock = &mut self.clock;
+            clock.due_ms = clock.due_ms.min(cx.env.now_ms + STARTING_TICK_MS);
         }
         if is_starting || now_ms >= role.heartbeat_ms {
             role.heartbeat_ms = now_ms + timing.heartbeat_ms() - timing.tick_ms() / 2;
             for (node, heartbeat) in tenure.heartbeats(now_ms, boot_ms) {
-                self.tell(node, Message::Heartbeat(heartbeat));
+                self.tell(cx, node, Message::Heartbeat(heartbeat));
             }
         }
         // A primary that is at fault itself, or has not completed its promotion, keeps the replicas that could replace it.
         let health = self.own_health();
-        if self.observed.is_replicating || health.gives_way() && health != NodeHealth::Stopping {
+        if cx.env.observed.is_replicating || health.gives_way() && health != NodeHealth::Stopping {
             changes.retain(|(change, _)| !matches!(change, Change::RemoveReplica(member) if self.is_successor(member.node)));
         }
         // A primary that can send but not receive would remove the replicas that could replace it, and never learn the outcome.
@@ -225,7 +231,7 @@ impl Cluster {
         {
             changes.retain(|change| !is_removal(change));
             for keeper in &record.keepers {
-                self.tell(keeper.node, Message::Ping);
+                self.tell(cx, keeper.node, Message::Ping);
             }
         }
         let described = changes
@@ -247,37 +253,37 @@ impl Cluster {
                 )),
                 _ => None,
             });
-        self.propose_and_log(described.collect());
+        self.propose_and_log(cx.env, described.collect());
     }
 
-    fn propose_and_log(&mut self, changes: Vec<(Change, String)>) {
+    fn propose_and_log(&mut self, env: &mut Env, changes: Vec<(Change, String)>) {
         if changes.is_empty() {
             return;
         }
-        let logged = std::mem::take(&mut self.lossless.role.logged);
+        let logged = std::mem::take(&mut self.role.logged);
         for (change, text) in changes {
             if !logged.contains(&change) {
-                self.note(log::Level::Info, text);
+                env.note(log::Level::Info, text);
             }
-            self.lossless.role.logged.push(change.clone());
+            self.role.logged.push(change.clone());
             self.propose(change);
         }
     }
 
     /// On a member that is not the running primary: a replica, or a primary that has restarted with its data.
-    fn tick_standby(&mut self, record: &Record, group: &Group) {
-        let (timing, now_ms, epoch) = (self.timing(), self.lossless.clock.now_ms, group.epoch);
+    fn tick_standby(&mut self, cx: &mut Context<'_>, record: &Record, group: &Group) {
+        let (timing, now_ms, epoch) = (self.timing, self.clock.now_ms, group.epoch);
         let (was_primary, offset) = (
-            group.primary_node() == self.my_id(),
-            self.observed.repl_offset,
+            group.primary_node() == self.node,
+            cx.env.observed.repl_offset,
         );
         // After a crash, the promotion can then complete while the lease runs out.
-        let patience_ms = match self.has_link_from(group.primary_node()) {
+        let patience_ms = match cx.members.has_link_from(group.primary_node()) {
             true => timing.suspicion_ms(),
             false => timing.suspicion_ms() / 2,
         };
         let can_serve = self.own_health().can_take_role();
-        let role = &mut self.lossless.role;
+        let role = &mut self.role;
         if role.suspicion.epoch != epoch {
             role.suspicion = Suspicion::new(epoch, now_ms);
         }
@@ -288,21 +294,21 @@ impl Cluster {
         };
         if group.is_empty()
             || !can_serve
-            || self.observed.is_loading
-            || self.observed.has_diverged
+            || cx.env.observed.is_loading
+            || cx.env.observed.has_diverged
             || now_ms - role.loaded_ms < leases * timing.lease_ms
         {
             return;
         }
         let silence_ms = role.suspicion.silence_ms(now_ms);
         if was_primary {
-            return self.seek_promotion("this primary has restarted with all its data");
+            return self.seek_promotion(cx.env, "this primary has restarted with all its data");
         }
-        if self.settings.replica_no_failover || silence_ms < patience_ms {
+        if cx.env.settings.replica_no_failover || silence_ms < patience_ms {
             return;
         }
         if role.suspicion.is_due(record, offset, now_ms, timing) {
-            self.seek_promotion(&format!(
+            self.seek_promotion(cx.env, &format!(
                 "the primary has been silent for {silence_ms} ms, and the keepers cannot reach it"
             ));
         }
@@ -312,143 +318,142 @@ impl Cluster {
             .map(|member| member.node)
             .filter(|node| !record.is_keeper(*node));
         for node in record.keepers.iter().map(|voter| voter.node).chain(rivals) {
-            self.tell(node, Message::Suspect { epoch, offset });
+            self.tell(cx, node, Message::Suspect { epoch, offset });
         }
-    }
-
-    pub(super) fn has_link_from(&self, node: NodeId) -> bool {
-        self.nodes
-            .find(&node)
-            .is_some_and(|key| key == self.myself || self.nodes[key].inbound.is_some())
     }
 
     /// The group in which this node is in sync and could be promoted.
-    pub(super) fn promotable_group(&self) -> Option<&Group> {
+    pub(super) fn promotable_group(&self, env: &Env) -> Option<&Group> {
         self.record()?
             .group_of(&self.identity().member)
-            .filter(|_| !self.observed.is_loading && !self.observed.has_diverged)
+            .filter(|_| !env.observed.is_loading && !env.observed.has_diverged)
     }
 
     /// Proposes this node as the primary of its group, if it is in sync.
-    pub(in crate::cluster::state) fn seek_promotion(&mut self, reason: &str) {
-        if self.lossless.comparison.must_wait() {
+    pub(in crate::cluster::state) fn seek_promotion(&mut self, env: &mut Env, reason: &str) {
+        if self.comparison.must_wait() {
             return;
         }
-        if let Some(epoch) = self.promotable_group().map(|group| group.epoch) {
-            self.propose_and_log(vec![(
-                Change::Promote { epoch },
-                format!("Requesting promotion: {reason}"),
-            )]);
+        if let Some(epoch) = self.promotable_group(env).map(|group| group.epoch) {
+            self.propose_and_log(
+                env,
+                vec![(
+                    Change::Promote { epoch },
+                    format!("Requesting promotion: {reason}"),
+                )],
+            );
         }
     }
 
-    pub(super) fn on_heartbeat(&mut self, sender: NodeId, heartbeat: Heartbeat) {
+    pub(super) fn on_heartbeat(
+        &mut self,
+        cx: &mut Context<'_>,
+        sender: NodeId,
+        heartbeat: Heartbeat,
+    ) {
         let epoch = heartbeat.epoch;
         let is_current = |group: Option<&Group>| {
             group.is_some_and(|group| (group.primary_node(), group.epoch) == (sender, epoch))
         };
-        if !is_current(self.own_group())
+        if !is_current(self.own_group(cx.members))
             || !is_current(
-                self.lossless
-                    .latest
+                self.latest
                     .as_ref()
                     .and_then(|record| record.led_by(sender)),
             )
         {
             return;
         }
-        let (timing, state) = (self.timing(), &mut self.lossless);
+        let timing = self.timing;
         // A lease that cannot reach the primary would only delay its replacement. So would one for a heartbeat that has waited
         // out a pause of this node.
         let is_heard = i64::from(heartbeat.unanswered_ms) < timing.suspicion_ms()
-            && self.now_ms - state.clock.ticked_ms < timing.suspicion_ms();
+            && cx.env.now_ms - self.clock.ticked_ms < timing.suspicion_ms();
         if is_heard {
-            state.role.suspicion = Suspicion::new(epoch, state.clock.now_ms);
-            let until_ms = self.now_ms + timing.lease_ms;
-            state
-                .role
+            self.role.suspicion = Suspicion::new(epoch, self.clock.now_ms);
+            let until_ms = cx.env.now_ms + timing.lease_ms;
+            self.role
                 .granted
                 .retain(|earlier| earlier.0 != sender || earlier.1 > until_ms);
-            state.role.granted.push((sender, until_ms));
+            self.role.granted.push((sender, until_ms));
         }
         let grant = Grant {
             epoch,
             sent_ms: heartbeat.sent_ms,
             lease_ms: if is_heard { timing.lease_ms as u32 } else { 0 },
-            incarnation: state.storage.incarnation,
-            is_linked: state.role.linked_epoch == Some(epoch)
-                && self.observed.is_linked
-                && !self.observed.is_loading,
+            incarnation: self.storage.incarnation,
+            is_linked: self.role.linked_epoch == Some(epoch)
+                && cx.env.observed.is_linked
+                && !cx.env.observed.is_loading,
         };
-        self.tell(sender, Message::Grant(grant));
+        self.tell(cx, sender, Message::Grant(grant));
     }
 
     pub(super) fn on_grant(&mut self, sender: NodeId, grant: Grant) {
-        if let Some(tenure) = &mut self.lossless.role.tenure {
-            tenure.on_grant(sender, grant, self.lossless.clock.now_ms);
+        if let Some(tenure) = &mut self.role.tenure {
+            tenure.on_grant(sender, grant, self.clock.now_ms);
         }
     }
 
-    pub(super) fn on_suspect(&mut self, sender: NodeId, epoch: u64, offset: u64) {
-        if self.lossless.role.suspicion.epoch == epoch && sender != self.my_id() {
-            self.lossless.role.suspicion.on_rival(sender, offset);
+    pub(super) fn on_suspect(
+        &mut self,
+        cx: &mut Context<'_>,
+        sender: NodeId,
+        epoch: u64,
+        offset: u64,
+    ) {
+        if self.role.suspicion.epoch == epoch && sender != self.node {
+            self.role.suspicion.on_rival(sender, offset);
         }
-        let record = self
-            .lossless
-            .latest
-            .as_ref()
-            .filter(|_| self.lossless.keeper.is_some());
+        let record = self.latest.as_ref().filter(|_| self.keeper.is_some());
         let Some(group) =
             record.and_then(|record| record.groups.iter().find(|group| group.epoch == epoch))
         else {
             return;
         };
-        let (primary, timing) = (group.primary_node(), self.timing());
-        let is_connected = self.has_link_from(primary);
-        self.tell(primary, Message::Probe { epoch });
-        if self.lossless.role.probes.on_request(
-            epoch,
-            is_connected,
-            self.lossless.clock.now_ms,
-            timing,
-        ) {
-            self.tell(sender, Message::Confirm { epoch });
+        let (primary, timing) = (group.primary_node(), self.timing);
+        let is_connected = cx.members.has_link_from(primary);
+        self.tell(cx, primary, Message::Probe { epoch });
+        if self
+            .role
+            .probes
+            .on_request(epoch, is_connected, self.clock.now_ms, timing)
+        {
+            self.tell(cx, sender, Message::Confirm { epoch });
         }
     }
 
     pub(super) fn on_confirm(&mut self, sender: NodeId, epoch: u64) {
-        if self.lossless.role.suspicion.epoch == epoch {
-            self.lossless
-                .role
+        if self.role.suspicion.epoch == epoch {
+            self.role
                 .suspicion
-                .on_confirmation(sender, self.lossless.clock.now_ms);
+                .on_confirmation(sender, self.clock.now_ms);
         }
     }
 
-    pub(super) fn on_probe(&mut self, sender: NodeId, epoch: u64) {
+    pub(super) fn on_probe(&mut self, cx: &mut Context<'_>, sender: NodeId, epoch: u64) {
         // A node that has not heard of the epoch is about to learn of its promotion.
-        let is_serving = self.lossless.latest.as_ref().is_some_and(|record| {
+        let is_serving = self.latest.as_ref().is_some_and(|record| {
             record.last_epoch < epoch
                 || record
-                    .led_by(self.my_id())
+                    .led_by(self.node)
                     .is_some_and(|group| group.primary == self.identity())
         });
-        self.tell(sender, Message::ProbeReply { epoch, is_serving });
+        self.tell(cx, sender, Message::ProbeReply { epoch, is_serving });
     }
 
     pub(super) fn on_probe_reply(&mut self, epoch: u64, is_serving: bool) {
-        self.lossless
-            .role
+        self.role
             .probes
-            .on_reply(epoch, is_serving, self.lossless.clock.now_ms);
+            .on_reply(epoch, is_serving, self.clock.now_ms);
     }
 
     /// The policy for replication, and the reply to clients if this node cannot serve its slots.
-    fn derive_policy(&self) -> (Policy, Option<ErrorReply>) {
-        let (role, identity) = (&self.lossless.role, self.identity());
-        let Some(group) = self.own_group() else {
+    fn derive_policy(&self, members: &Membership) -> (Policy, Option<ErrorReply>) {
+        let (role, identity) = (&self.role, self.identity());
+        let Some(group) = self.own_group(members) else {
             let policy = match &role.ending {
-                Some((rule, _)) if self.me().is_primary() => Policy::Primary(rule.clone()),
+                Some((rule, _)) if members.me().is_primary() => Policy::Primary(rule.clone()),
                 // The primary of its group is not in the node table.
                 _ if self
                     .record()
@@ -458,9 +463,9 @@ impl Cluster {
                 }
                 _ => Policy::Asynchronous,
             };
-            return (policy, self.lossless.switch.outage());
+            return (policy, self.switch.outage());
         };
-        let is_fenced = self.lossless.storage.has_old_proof;
+        let is_fenced = self.storage.has_old_proof;
         if group.primary_node() != identity.member.node {
             let token = LinkToken {
                 replica: identity.member.replica_id(),
@@ -488,21 +493,21 @@ impl Cluster {
         }
     }
 
-    pub(super) fn publish_policy(&mut self) {
-        let (policy, outage) = self.derive_policy();
-        if policy != self.lossless.role.policy {
-            self.lossless.role.policy = policy.clone();
-            self.act(Action::SetPolicy(Box::new(policy)));
+    pub(super) fn publish_policy(&mut self, cx: &mut Context<'_>) {
+        let (policy, outage) = self.derive_policy(cx.members);
+        if policy != self.role.policy {
+            self.role.policy = policy.clone();
+            cx.env.act(Action::SetPolicy(Box::new(policy)));
         }
-        if outage != self.lossless.role.outage {
-            if let Some(error) = outage.as_ref().filter(|_| self.is_lossless()) {
-                self.note(
+        if outage != self.role.outage {
+            if let Some(error) = outage.as_ref().filter(|_| self.is_on()) {
+                cx.env.note(
                     log::Level::Warn,
                     String::from_utf8_lossy(error.as_bytes()).into_owned(),
                 );
             }
-            self.lossless.role.outage = outage;
-            self.todo.map = true;
+            self.role.outage = outage;
+            cx.env.todo.map = true;
         }
     }
 }

@@ -5,6 +5,8 @@
 
 use std::cmp::Reverse;
 
+use super::Lossless;
+use super::context::Context;
 use crate::base::crc64::crc64;
 use crate::base::sort::ColdSort;
 use crate::cluster::NodeId;
@@ -13,7 +15,7 @@ use crate::cluster::lossless::policy::ReplicationStatus;
 use crate::cluster::lossless::record::Group;
 use crate::cluster::lossless::report::{NodeHealth, Report};
 use crate::cluster::lossless::timing::Timing;
-use crate::cluster::state::Cluster;
+use crate::cluster::state::env::Env;
 
 /// The leases after which the next replica is invited. The first may be unable to reach the keepers.
 const INVITATION_LEASES: i64 = 4;
@@ -40,20 +42,20 @@ impl Handover {
     }
 }
 
-impl Cluster {
+impl Lossless {
     /// The verdict on this node.
     pub fn own_health(&self) -> NodeHealth {
-        self.lossless.handover.health
+        self.handover.health
     }
 
     /// Sets the verdict from what the driver has observed, and from this node's view of the cluster.
-    pub fn observe_health(&mut self, observed: NodeHealth) {
-        let health = match self.is_lossless() && self.is_isolated() {
+    pub fn observe_health(&mut self, cx: &mut Context<'_>, observed: NodeHealth) {
+        let health = match self.is_on() && cx.members.is_isolated(cx.env) {
             true => observed.max(NodeHealth::Isolated),
             false => observed,
         };
         if health != self.own_health() {
-            self.lossless.handover = Handover {
+            self.handover = Handover {
                 health,
                 ..Handover::default()
             };
@@ -61,58 +63,44 @@ impl Cluster {
                 NodeHealth::Ok | NodeHealth::Stopping => log::Level::Info,
                 _ => log::Level::Warn,
             };
-            self.note(level, format!("Node health changed: {}", health.word()));
-            self.adopt_when_durable();
-            self.tick_soon();
+            cx.env
+                .note(level, format!("Node health changed: {}", health.word()));
+            self.adopt_when_durable(cx);
+            self.tick_soon(cx.env);
         }
     }
 
-    /// Whether this node is in a minority as a primary, or would be. A replica concludes that sooner, so that it is not invited when
-    /// the other primaries have failed for its whole group.
-    fn is_isolated(&self) -> bool {
-        let (own, is_replica) = (self.primary_of(self.myself), self.me().is_replica());
-        let (mut voters, mut lost) = (0, 0);
-        for (key, node) in self.nodes.iter().filter(|(_, node)| node.is_voter()) {
-            let is_lost = !self.is_reachable(node.id) || is_replica && self.is_overdue(key);
-            voters += 1;
-            lost += usize::from(key != own && is_lost);
-        }
-        lost > 0 && 2 * lost >= voters
-    }
-
-    pub(super) fn report(&self) -> Report {
-        let (health, zone) = (self.own_health(), &self.settings.zone);
+    pub(super) fn report(&self, env: &Env) -> Report {
+        let (health, zone) = (self.own_health(), &env.settings.zone);
         Report {
             run: self.identity().run,
             health,
             can_lead: health == NodeHealth::Ok
-                && !self.settings.replica_no_failover
-                && !self.lossless.comparison.must_wait()
-                && self.promotable_group().is_some(),
+                && !env.settings.replica_no_failover
+                && !self.comparison.must_wait()
+                && self.promotable_group(env).is_some(),
             zone: (!zone.is_empty()).then(|| crc64(zone.as_bytes())),
         }
     }
 
-    pub(super) fn broadcast_report_change(&mut self) {
-        let (node, report) = (self.my_id(), self.report());
-        if self.lossless.reports.update(node, report) {
-            self.tell_all(Message::Report(report));
+    pub(super) fn broadcast_report_change(&mut self, cx: &mut Context<'_>) {
+        let (node, report) = (self.node, self.report(cx.env));
+        if self.reports.update(node, report) {
+            self.tell_all(cx, Message::Report(report));
         }
     }
 
     /// Whether a member of this node's group would accept a handover.
     pub(super) fn is_successor(&self, node: NodeId) -> bool {
-        self.lossless.reports.of(node).can_lead && self.was_heard(node, self.timing().lease_ms)
+        self.reports.of(node).can_lead && self.was_heard(node, self.timing.lease_ms)
     }
 
     /// Invites a replica if this primary has to give way. A node that cannot even save its promotion does so too.
-    pub(super) fn tick_handover(&mut self, replication: &ReplicationStatus) {
-        let (record, timing) = (self.lossless.latest.clone(), self.timing());
-        let group = record
-            .as_ref()
-            .and_then(|record| record.led_by(self.my_id()));
+    pub(super) fn tick_handover(&mut self, cx: &mut Context<'_>, replication: &ReplicationStatus) {
+        let (record, timing) = (self.latest.clone(), self.timing);
+        let group = record.as_ref().and_then(|record| record.led_by(self.node));
         let Some(group) = group.filter(|it| self.own_health().gives_way() && !it.is_empty()) else {
-            self.lossless.handover.due_ms = None;
+            self.handover.due_ms = None;
             return;
         };
         let mut replicas: Vec<NodeId> = group.replicas.iter().map(|member| member.node).collect();
@@ -120,7 +108,7 @@ impl Cluster {
             // There are no heartbeats to show who is alive.
             replicas
                 .iter()
-                .for_each(|node| self.tell(*node, Message::Ping));
+                .for_each(|node| self.tell(cx, *node, Message::Ping));
         }
         replicas.retain(|node| self.is_successor(*node));
         replicas.cold_sort_by_key(|node| {
@@ -130,20 +118,17 @@ impl Cluster {
                 .find(|link| link.id.node == *node);
             Reverse(link.map(|link| link.acked))
         });
-        let attempt = self
-            .lossless
-            .handover
-            .attempt(self.lossless.clock.now_ms, timing);
+        let attempt = self.handover.attempt(self.clock.now_ms, timing);
         if let Some(at) = attempt.and_then(|attempt| attempt.checked_rem(replicas.len())) {
-            self.tell(replicas[at], Message::HandOver { epoch: group.epoch });
+            self.tell(cx, replicas[at], Message::HandOver { epoch: group.epoch });
         }
     }
 
-    pub(super) fn on_hand_over(&mut self, sender: NodeId, epoch: u64) {
+    pub(super) fn on_hand_over(&mut self, env: &mut Env, sender: NodeId, epoch: u64) {
         let is_current = |group: &Group| (group.primary_node(), group.epoch) == (sender, epoch);
-        if self.report().can_lead && self.promotable_group().is_some_and(is_current) {
-            let health = self.lossless.reports.of(sender).health.word();
-            self.seek_promotion(&format!("the primary hands over ({health})"));
+        if self.report(env).can_lead && self.promotable_group(env).is_some_and(is_current) {
+            let health = self.reports.of(sender).health.word();
+            self.seek_promotion(env, &format!("the primary hands over ({health})"));
         }
     }
 
@@ -157,28 +142,29 @@ impl Cluster {
 
     /// Continues to take a stopping node out of its in-sync set. `is_drained` says that a primary has paused and committed its writes.
     /// Returns false once that is complete, or if it is impossible.
-    pub fn continue_leaving(&mut self, is_drained: bool) -> bool {
-        if is_drained && !std::mem::replace(&mut self.lossless.handover.is_drained, true) {
-            self.tick_soon();
+    pub fn continue_leaving(&mut self, cx: &Context<'_>, is_drained: bool) -> bool {
+        if is_drained && !std::mem::replace(&mut self.handover.is_drained, true) {
+            self.tick_soon(cx.env);
         }
-        let (Some(record), Some(group)) = (self.record(), self.promotable_group()) else {
+        let (Some(record), Some(group)) = (self.record(), self.promotable_group(cx.env)) else {
             return false;
         };
         let primary = group.primary_node();
-        let can_leave = if primary == self.my_id() {
+        let can_leave = if primary == self.node {
             group
                 .replicas
                 .iter()
                 .any(|member| self.is_successor(member.node))
         } else {
-            let report = self.lossless.reports.of(primary);
+            let report = self.reports.of(primary);
             report != Report::default()
                 && report.health.can_take_role()
-                && self.has_link_from(primary)
-                && group.replicas.len() > self.settings.replicas_min
+                && cx.members.has_link_from(primary)
+                && group.replicas.len() > cx.env.settings.replicas_min
         };
         can_leave
             && !group.is_empty()
-            && record.has_majority(|voter| self.can_vote(voter) && self.has_link_from(voter.node))
+            && record
+                .has_majority(|voter| self.can_vote(voter) && cx.members.has_link_from(voter.node))
     }
 }

@@ -2,52 +2,65 @@
 
 use std::fmt::Display;
 
+use super::Lossless;
 use crate::base::sort::ColdSort;
+use crate::cluster::NodeId;
 use crate::cluster::lossless::placement::{Domain, Location};
-use crate::cluster::state::Cluster;
-use crate::cluster::{NodeFlags, NodeId};
+use crate::cluster::state::env::Env;
+use crate::cluster::state::membership::Membership;
 use crate::resp::ErrorReply;
 
-impl Cluster {
-    pub(super) fn is_reachable(&self, node: NodeId) -> bool {
-        let unreachable = NodeFlags::PFAIL | NodeFlags::FAIL | NodeFlags::NO_ADDRESS;
-        self.nodes
-            .find(&node)
-            .is_some_and(|key| !self.nodes[key].flags.has(unreachable))
-    }
-
-    fn reachable_locations(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<Location> {
+impl Lossless {
+    fn reachable_locations(
+        &self,
+        members: &Membership,
+        nodes: impl Iterator<Item = NodeId>,
+    ) -> Vec<Location> {
         let keys = nodes
-            .filter(|node| self.is_reachable(*node))
-            .filter_map(|node| self.nodes.find(&node));
-        keys.map(|key| self.location(&self.nodes[key])).collect()
+            .filter(|node| members.is_reachable(*node))
+            .filter_map(|node| members.nodes.find(&node));
+        keys.map(|key| self.location(&members.nodes[key])).collect()
     }
 
     /// Explains why the cluster, or this replica's group, is down, if an unreachable primary has not been replaced.
-    pub(in crate::cluster::state) fn missing_primary(&self) -> Option<ErrorReply> {
+    pub(in crate::cluster::state) fn missing_primary(
+        &self,
+        members: &Membership,
+        is_down: bool,
+    ) -> Option<ErrorReply> {
         self.record()?;
-        let (_, primary) = self.nodes.iter().find(|(key, node)| {
-            let matters = self.health.is_down || self.me().primary == Some(*key);
-            matters && node.is_voter() && !self.is_reachable(node.id)
+        let (_, primary) = members.nodes.iter().find(|(key, node)| {
+            let matters = is_down || members.me().primary == Some(*key);
+            matters && node.is_voter() && !members.is_reachable(node.id)
         })?;
         Some(ErrorReply::lossless_no_successor(primary.id))
     }
 
     /// Calls `put` with the name and value of each field. A node that has never seen the mode has none.
-    pub(in crate::cluster) fn lossless_info(&self, mut put: impl FnMut(&str, &dyn Display)) {
+    pub(in crate::cluster) fn info(
+        &self,
+        members: &Membership,
+        env: &Env,
+        is_down: bool,
+        mut put: impl FnMut(&str, &dyn Display),
+    ) {
         let mut put =
             |name: &str, value: &dyn Display| put(&format!("cluster_lossless_{name}"), value);
         let Some(record) = self.record() else {
-            if self.settings.lossless {
+            if self.is_enabled {
                 put("state", &"starting");
-                put("reason", &self.lossless.switch.obstacle);
-            } else if self.lossless.is_used {
+                put("reason", &self.switch.obstacle);
+            } else if self.is_used {
                 put("state", &"off");
             }
             return;
         };
         put("state", &"on");
-        if let Some(error) = self.outage().cloned().or_else(|| self.missing_primary()) {
+        if let Some(error) = self
+            .outage()
+            .cloned()
+            .or_else(|| self.missing_primary(members, is_down))
+        {
             let text = String::from_utf8_lossy(error.as_bytes());
             put(
                 "reason",
@@ -57,18 +70,18 @@ impl Cluster {
         put("record_version", &record.version.index);
         put("keepers", &record.keepers.len());
         let voters = record.keepers.iter().filter(|voter| self.can_vote(voter));
-        let voters = self.reachable_locations(voters.map(|voter| voter.node));
+        let voters = self.reachable_locations(members, voters.map(|voter| voter.node));
         put("keepers_reachable", &voters.len());
         put("health", &self.own_health().word());
-        let role = match &self.lossless.keeper {
+        let role = match &self.keeper {
             Some(keeper) if keeper.is_leader() => "leader",
             Some(_) => "keeper",
             None => "none",
         };
         put("role", &role);
-        let is_in_sync = match self.me().is_replica() {
-            true => self.promotable_group().is_some(),
-            false => !self.awaits_confirmation(),
+        let is_in_sync = match members.me().is_replica() {
+            true => self.promotable_group(env).is_some(),
+            false => !self.awaits_confirmation(members),
         };
         put("in_sync", &u8::from(is_in_sync));
         let mut groups: Vec<_> = record
@@ -86,17 +99,17 @@ impl Cluster {
                 .count(),
         );
         let survives = |domain: Domain| {
-            let mut copies = groups
-                .iter()
-                .map(|group| self.reachable_locations(group.members().map(|member| member.node)));
+            let mut copies = groups.iter().map(|group| {
+                self.reachable_locations(members, group.members().map(|member| member.node))
+            });
             2 * domain.survivors(&voters) > record.keepers.len()
-                && copies.all(|copies| domain.survivors(&copies) > self.settings.replicas_min)
+                && copies.all(|copies| domain.survivors(&copies) > env.settings.replicas_min)
         };
         put("survives_host_loss", &u8::from(survives(Domain::Host)));
-        if self
+        if members
             .nodes
             .iter()
-            .any(|(_, node)| self.lossless.reports.of(node.id).zone.is_some())
+            .any(|(_, node)| self.reports.of(node.id).zone.is_some())
         {
             put("survives_zone_loss", &u8::from(survives(Domain::Zone)));
         }

@@ -4,6 +4,7 @@
 //! - `commands.rs`: the CLUSTER subcommands that change the record
 //! - `comparison.rs`: a restarted member lets one with more data go first
 //! - `consensus.rs`: running the keeper, proposing changes, and learning new records
+//! - `context.rs`: what this part receives from the cluster, and what it can request
 //! - `durability.rs`: saving and restoring the state, and this node's incarnation
 //! - `failover.rs`: heartbeats, promotions, and the resulting replication policy
 //! - `handover.rs`: this node's health, and giving way to a replica
@@ -15,6 +16,7 @@
 mod commands;
 mod comparison;
 mod consensus;
+mod context;
 mod durability;
 mod failover;
 mod handover;
@@ -26,7 +28,8 @@ mod transport;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use super::Cluster;
+use super::env::Env;
+use super::membership::Membership;
 use crate::cluster::lossless::change::Change;
 use crate::cluster::lossless::file::Proof;
 use crate::cluster::lossless::keeper::Keeper;
@@ -37,10 +40,16 @@ use crate::cluster::lossless::record::{Group, Identity, Member, Phase, Record, V
 use crate::cluster::lossless::report::Reports;
 use crate::cluster::lossless::timing::Timing;
 use crate::cluster::{LinkId, NodeId};
+use context::Context;
 
 /// The state of lossless failover.
 #[derive(Default)]
-pub(super) struct Lossless {
+pub struct Lossless {
+    /// This node's ID.
+    node: NodeId,
+    /// `cluster-lossless`.
+    is_enabled: bool,
+    timing: Timing,
     /// The node has had the setting, a file or a message of this mode. Until then nothing here runs.
     is_used: bool,
     /// Something has happened since the last turn.
@@ -82,86 +91,84 @@ struct Clock {
     due_ms: i64,
 }
 
-impl Cluster {
+impl Lossless {
+    pub(super) fn new(node: NodeId) -> Self {
+        Lossless {
+            node,
+            ..Lossless::default()
+        }
+    }
+
     /// Whether the membership record governs the cluster.
-    pub fn is_lossless(&self) -> bool {
+    pub fn is_on(&self) -> bool {
         self.record().is_some()
     }
 
     /// The record, while the mode is on.
     pub(super) fn record(&self) -> Option<&Arc<Record>> {
-        self.lossless
-            .adopted
+        self.adopted
             .as_ref()
             .filter(|record| record.phase == Phase::On)
     }
 
     fn identity(&self) -> Identity {
         let member = Member {
-            node: self.my_id(),
-            incarnation: self.lossless.storage.incarnation,
+            node: self.node,
+            incarnation: self.storage.incarnation,
         };
         Identity {
             member,
-            run: self.lossless.role.run,
+            run: self.role.run,
         }
     }
 
     /// The group of which this process is the primary.
     pub(super) fn led_group(&self) -> Option<&Group> {
         self.record()?
-            .led_by(self.my_id())
+            .led_by(self.node)
             .filter(|group| group.primary == self.identity())
     }
 
     /// The group of this node or its primary, whether or not this node is in sync.
-    fn own_group(&self) -> Option<&Group> {
+    fn own_group(&self, members: &Membership) -> Option<&Group> {
         self.record()?
-            .led_by(self.nodes[self.primary_of(self.myself)].id)
-    }
-
-    fn timing(&self) -> Timing {
-        Timing {
-            lease_ms: self.settings.lossless_timeout_ms,
-            node_timeout_ms: self.settings.timeout_ms(),
-        }
+            .led_by(members.nodes[members.primary_of(members.myself)].id)
     }
 
     /// Proposes a change, unless it is pending already.
     pub(super) fn propose(&mut self, change: Change) {
         if !self.is_pending(|other| *other == change) {
-            let (by, now_ms) = (self.identity(), self.lossless.clock.now_ms);
-            self.lossless.proposals.push(by, change, None, now_ms);
-            self.lossless.is_dirty = true;
+            let (by, now_ms) = (self.identity(), self.clock.now_ms);
+            self.proposals.push(by, change, None, now_ms);
+            self.is_dirty = true;
         }
     }
 
     /// Whether this node has proposed such a change, and does not know the outcome.
     pub(super) fn is_pending(&self, matches: impl Fn(&Change) -> bool) -> bool {
-        self.lossless.proposals.pending().any(matches)
+        self.proposals.pending().any(matches)
     }
 
-    /// When [`Cluster::lossless_tick`] has to be called next. `None` while the mode is off.
-    pub fn lossless_due_ms(&self) -> Option<i64> {
-        let state = &self.lossless;
-        let has_record = [&state.latest, &state.adopted]
+    /// When [`Lossless::tick`] has to be called next. `None` while the mode is off.
+    pub fn due_ms(&self) -> Option<i64> {
+        let has_record = [&self.latest, &self.adopted]
             .into_iter()
             .flatten()
             .any(|record| record.phase != Phase::Off);
-        (self.settings.lossless || has_record || state.role.is_ending())
-            .then_some(state.clock.due_ms)
+        (self.is_enabled || has_record || self.role.is_ending()).then_some(self.clock.due_ms)
     }
 
     /// Runs the timers. `boot_ms` is the clock of leases, and `proof` says why the data would survive a crash now.
-    pub fn lossless_tick(
+    pub fn tick(
         &mut self,
+        cx: &mut Context<'_>,
         now_ms: i64,
         boot_ms: i64,
         replication: &ReplicationStatus,
         proof: Proof,
     ) {
-        self.now_ms = now_ms;
-        let (tick_ms, clock) = (self.timing().tick_ms(), &mut self.lossless.clock);
+        cx.env.now_ms = now_ms;
+        let (tick_ms, clock) = (self.timing.tick_ms(), &mut self.clock);
         clock.now_ms += (now_ms - clock.ticked_ms).clamp(0, 2 * tick_ms);
         clock.ticked_ms = now_ms;
         // A new record causes an extra call, which must not speed up the periodic work.
@@ -171,41 +178,41 @@ impl Cluster {
             clock.next_ms = (clock.next_ms + tick_ms).max(clock.now_ms + tick_ms / 2);
         }
         clock.due_ms = now_ms + clock.next_ms - clock.now_ms;
-        self.lossless.is_dirty = true;
-        self.tick_storage(proof);
+        self.is_dirty = true;
+        self.tick_storage(cx.env, proof);
         if is_periodic {
-            self.tick_keeper();
-            self.tick_topology();
+            self.tick_keeper(cx);
+            self.tick_topology(cx);
         }
-        self.tick_switch();
-        self.tick_role(boot_ms, replication);
-        self.tick_handover(replication);
-        self.tick_commands();
+        self.tick_switch(cx);
+        self.tick_role(cx, boot_ms, replication);
+        self.tick_handover(cx, replication);
+        self.tick_commands(cx);
     }
 
     /// Makes the next tick due at once.
-    fn tick_soon(&mut self) {
-        self.lossless.clock.due_ms = self.now_ms;
+    fn tick_soon(&mut self, env: &Env) {
+        self.clock.due_ms = env.now_ms;
     }
 
-    /// Does the work that the events of this turn have caused.
-    pub(super) fn end_lossless_turn(&mut self) {
-        if !self.lossless.is_used || !(self.lossless.is_dirty || self.todo.map) {
-            return;
+    /// Does the work that earlier events have caused. Returns false if there was none.
+    fn step(&mut self, cx: &mut Context<'_>) -> bool {
+        if !std::mem::take(&mut self.is_dirty) {
+            return false;
         }
-        while std::mem::take(&mut self.lossless.is_dirty) {
-            self.send_proposal();
-            while let Some(message) = self.lossless.loopback.pop_front() {
-                self.dispatch(self.my_id(), message);
-            }
-            self.advance_keeper();
-            if self.todo.map {
-                self.with_jobs(self.now_ms, |jobs, cx| jobs.check_owners(cx)); // a new record may let a migration propose its next step
-            }
+        self.send_proposal(cx);
+        while let Some(message) = self.loopback.pop_front() {
+            self.dispatch(cx, self.node, message);
         }
-        self.broadcast_status_change();
-        self.broadcast_report_change();
-        self.publish_policy();
-        self.begin_lossless_save();
+        self.advance_keeper(cx);
+        true
+    }
+
+    /// Publishes and saves the results of a turn.
+    fn publish_changes(&mut self, cx: &mut Context<'_>) {
+        self.broadcast_status_change(cx);
+        self.broadcast_report_change(cx);
+        self.publish_policy(cx);
+        self.begin_save(cx.env);
     }
 }

@@ -3,12 +3,17 @@
 //! When all nodes have the setting and the same view of the slots, the owner of slot 0 starts a Raft group, whose leader records that
 //! view. Nodes defer commands that would change it in between.
 
+use super::Lossless;
+use super::context::Context;
 use crate::base::crc64;
+use crate::base::slot::SLOTS;
 use crate::cluster::lossless::change::Change;
 use crate::cluster::lossless::message::{Consent, Message, Status};
 use crate::cluster::lossless::record::{Phase, Record, Voter};
+use crate::cluster::lossless::timing::Timing;
 use crate::cluster::packet::{Header, MessageFlags};
-use crate::cluster::state::{Cluster, Node};
+use crate::cluster::state::Node;
+use crate::cluster::state::membership::Membership;
 use crate::cluster::{LinkId, NodeFlags};
 use crate::resp::ErrorReply;
 
@@ -48,84 +53,74 @@ fn describe(node: &Node) -> String {
     format!("node {} (port {port})", node.id)
 }
 
-impl Cluster {
+impl Lossless {
     pub(super) fn status(&self) -> Status {
         Status {
             identity: self.identity(),
-            disk: self.lossless.storage.disk,
-            consent: self.lossless.switch.consent,
+            disk: self.storage.disk,
+            consent: self.switch.consent,
         }
     }
 
-    pub(super) fn broadcast_status_change(&mut self) {
-        let (status, switch) = (self.status(), &self.lossless.switch);
-        let is_starting = self.settings.lossless && !self.is_lossless();
-        let is_old =
-            |at_ms: i64| self.now_ms - at_ms >= self.nodes.len() as i64 * STATUS_MS_PER_NODE;
+    pub(super) fn broadcast_status_change(&mut self, cx: &mut Context<'_>) {
+        let (status, switch) = (self.status(), &self.switch);
+        let is_starting = self.is_enabled && !self.is_on();
+        let is_old = |at_ms: i64| {
+            cx.env.now_ms - at_ms >= cx.members.nodes.len() as i64 * STATUS_MS_PER_NODE
+        };
         if switch
             .announced
             .is_none_or(|(last, at_ms)| last != status || is_starting && is_old(at_ms))
         {
-            self.lossless.switch.announced = Some((status, self.now_ms));
-            self.tell_all(Message::Status(status));
+            self.switch.announced = Some((status, cx.env.now_ms));
+            self.tell_all(cx, Message::Status(status));
         }
     }
 
     /// Follows a change of the settings.
-    pub(in crate::cluster::state) fn configure_lossless(&mut self) {
-        if self.settings.lossless {
-            self.begin_using_lossless();
+    pub(in crate::cluster::state) fn configure(&mut self, cx: &mut Context<'_>) {
+        self.is_enabled = cx.env.settings.lossless;
+        self.timing = Timing {
+            lease_ms: cx.env.settings.lossless_timeout_ms,
+            node_timeout_ms: cx.env.settings.timeout_ms(),
+        };
+        if self.is_enabled {
+            self.begin_using(cx.env);
         }
-        self.lossless.switch.refuses_clients &= self.settings.lossless;
-        self.update_consent();
+        self.switch.refuses_clients &= self.is_enabled;
+        self.update_consent(cx);
     }
 
     /// Whether the mode is about to be turned on, so that commands that change slots or roles must wait.
-    pub fn is_turning_lossless(&self) -> bool {
+    pub fn is_turning_on(&self) -> bool {
         let is_recorded = self
-            .lossless
             .latest
             .as_ref()
             .is_some_and(|record| record.phase == Phase::On);
-        !self.is_lossless()
-            && (is_recorded || matches!(self.lossless.switch.consent, Consent::Ready(_)))
-    }
-
-    /// Fails with the reason if the cluster has a node that cannot take part.
-    pub fn check_lossless_support(&self) -> Result<(), String> {
-        match self
-            .nodes
-            .iter()
-            .find(|(_, node)| node.supports_lossless == Some(false))
-        {
-            Some((_, node)) => Err(format!(
-                "{} is Redis, Valkey or an older Slotwise, which cannot take part in lossless failover. Replace or upgrade it first",
-                describe(node)
-            )),
-            None => Ok(()),
-        }
+        !self.is_on() && (is_recorded || matches!(self.switch.consent, Consent::Ready(_)))
     }
 
     /// While the mode is on, closes the link of a node that cannot take part, and returns true.
     pub(in crate::cluster::state) fn refuses_node(
         &mut self,
+        cx: &mut Context<'_>,
         link: LinkId,
         header: &Header,
     ) -> bool {
-        let refuses = self.is_lossless() && !header.message.has(MessageFlags::LOSSLESS);
+        let refuses = self.is_on() && !header.message.has(MessageFlags::LOSSLESS);
         if refuses {
-            let (ip, port) = (self.links[&link].peer_ip, header.port);
-            self.note_stranger(&format!(
+            let (ip, port) = (cx.members.links[&link].peer_ip, header.port);
+            cx.env.note_stranger(&format!(
                 "Refusing the node at {ip}:{port}: Redis, Valkey and older Slotwise nodes cannot join a lossless cluster. Set 'cluster-lossless no' on all nodes first."
             ));
-            self.close_link(link);
+            cx.members.close_link(cx.env, link);
         }
         refuses
     }
 
     /// All nodes whose names are known, with their consent.
-    fn consents(&self) -> impl Iterator<Item = (&Node, Consent)> {
-        let nodes = self
+    fn consents<'a>(&self, members: &'a Membership) -> impl Iterator<Item = (&'a Node, Consent)> {
+        let nodes = members
             .nodes
             .iter()
             .map(|(_, node)| node)
@@ -141,38 +136,36 @@ impl Cluster {
     }
 
     /// A hash of the nodes and their slots, or why this node cannot agree to start yet.
-    fn stable_view(&self) -> Result<u64, String> {
-        self.check_lossless_support()?;
-        let has_open_slots =
-            self.me().is_primary() && !(self.migrating.is_empty() && self.importing.is_empty());
-        let obstacle = if self
+    fn stable_view(&self, cx: &Context<'_>) -> Result<u64, String> {
+        cx.members.check_lossless_support()?;
+        let has_open_slots = cx.members.me().is_primary()
+            && !(cx.members.migrating.is_empty() && cx.members.importing.is_empty());
+        let obstacle = if cx
+            .members
             .nodes
             .iter()
             .map(|(_, node)| node.slot_count)
             .sum::<usize>()
-            < self.slots.len()
+            < SLOTS
         {
             "not all slots are assigned"
-        } else if has_open_slots || !self.jobs.active().is_empty() {
+        } else if has_open_slots || cx.has_jobs {
             "slots are being migrated"
-        } else if self.manual.is_running()
-            || self.may_be_stale()
-            || self.me().is_voter() && self.observed.is_loading
-        {
+        } else if cx.is_failing_over || cx.members.me().is_voter() && cx.env.observed.is_loading {
             "this node is loading or failing over"
         } else {
             let hash =
                 |node: &Node| crc64::update(crc64::crc64(node.id.as_bytes()), node.slots.to_wire());
             return Ok(self
-                .consents()
+                .consents(cx.members)
                 .fold(0, |sum: u64, (node, _)| sum.wrapping_add(hash(node))));
         };
         Err(obstacle.to_owned())
     }
 
     /// The first other node that does not share `view`, with the reason.
-    fn dissent(&self, view: u64) -> Option<String> {
-        self.consents()
+    fn dissent(&self, members: &Membership, view: u64) -> Option<String> {
+        self.consents(members)
             .filter(|(node, _)| !node.is_myself())
             .find_map(|(node, consent)| {
                 let reason = match consent {
@@ -192,11 +185,14 @@ impl Cluster {
             })
     }
 
-    fn update_consent(&mut self) {
-        let (consent, obstacle) = match self.settings.lossless {
+    fn update_consent(&mut self, cx: &mut Context<'_>) {
+        let (consent, obstacle) = match self.is_enabled {
             false => (Consent::Disabled, String::new()),
-            true if self.is_lossless() => (Consent::Enabled, String::new()),
-            true => match self.stable_view().map(|view| (view, self.dissent(view))) {
+            true if self.is_on() => (Consent::Enabled, String::new()),
+            true => match self
+                .stable_view(cx)
+                .map(|view| (view, self.dissent(cx.members, view)))
+            {
                 Err(obstacle) => (Consent::Enabled, obstacle),
                 Ok((view, Some(obstacle))) => (Consent::Stable(view), obstacle),
                 Ok((view, None)) => (
@@ -205,87 +201,104 @@ impl Cluster {
                 ),
             },
         };
-        let switch = &mut self.lossless.switch;
+        let switch = &mut self.switch;
         if switch.obstacle != obstacle {
-            switch.log_ms = (!obstacle.is_empty()).then_some(self.now_ms + LOG_AFTER_MS);
+            switch.log_ms = (!obstacle.is_empty()).then_some(cx.env.now_ms + LOG_AFTER_MS);
         }
         (switch.consent, switch.obstacle) = (consent, obstacle);
         if switch
             .log_ms
-            .take_if(|at_ms| *at_ms <= self.now_ms)
+            .take_if(|at_ms| *at_ms <= cx.env.now_ms)
             .is_some()
         {
             let text = format!(
                 "Lossless failover is not on yet, because {}.",
                 switch.obstacle
             );
-            self.note(log::Level::Warn, text);
+            cx.env.note(log::Level::Warn, text);
         }
     }
 
-    pub(super) fn tick_switch(&mut self) {
+    pub(super) fn tick_switch(&mut self, cx: &mut Context<'_>) {
         // The first nodes that adopt the record withdraw their consent, which must not release the deferred commands here.
-        if self.is_lossless()
+        if self.is_on()
             || !self
-                .lossless
                 .latest
                 .as_ref()
                 .is_some_and(|record| record.phase == Phase::On)
         {
-            self.update_consent();
+            self.update_consent(cx);
         }
-        let own = self.lossless.switch.consent;
-        let is_agreed =
-            matches!(own, Consent::Ready(_)) && self.consents().all(|(_, consent)| consent == own);
+        let own = self.switch.consent;
+        let is_agreed = matches!(own, Consent::Ready(_))
+            && self.consents(cx.members).all(|(_, consent)| consent == own);
         let is_present = |voter: &Voter| {
-            self.nodes
+            cx.members
+                .nodes
                 .find(&voter.node)
                 .and(self.status_of(voter.node))
                 .is_some_and(|status| status.disk == voter.disk)
         };
-        let record = self.lossless.latest.as_ref();
+        let record = self.latest.as_ref();
         match record.map_or(Phase::Off, |record| record.phase) {
             Phase::Starting if self.is_raft_leader() && is_agreed => {
-                let voters = self.nodes.iter().filter(|(_, node)| node.is_voter());
+                let voters = cx.members.nodes.iter().filter(|(_, node)| node.is_voter());
                 let primaries = voters.filter_map(|(_, node)| {
                     Some((self.status_of(node.id)?.identity, node.slots.clone()))
                 });
                 self.propose(Change::TurnOn {
-                    last_epoch: self.highest_epoch(),
+                    last_epoch: cx.members.highest_epoch(),
                     primaries: primaries.collect(),
                 });
             }
             Phase::Starting | Phase::On
-                if self.is_raft_leader() && self.is_disabled_everywhere() =>
+                if self.is_raft_leader() && self.is_disabled_everywhere(cx.members) =>
             {
                 self.propose(Change::TurnOff)
             }
             Phase::On => {}
             Phase::Starting if record.is_some_and(|record| record.has_majority(is_present)) => {}
-            _ if is_agreed && self.owner(0) == Some(self.myself) => {
+            _ if is_agreed && cx.members.owner(0) == Some(cx.members.myself) => {
                 let cluster = record
                     .map(|record| record.cluster)
-                    .unwrap_or_else(|| self.random.next_u64());
+                    .unwrap_or_else(|| cx.env.random.next_u64());
                 let founder = Voter {
                     id: 0,
-                    node: self.my_id(),
-                    disk: self.lossless.storage.disk,
+                    node: self.node,
+                    disk: self.storage.disk,
                 };
-                let keepers = self.choose_keepers(&[founder], &[]);
-                let record = Record::new(cluster, self.next_generation(), &keepers);
-                self.begin_generation(record);
+                let keepers = self.choose_keepers(cx.members, &[founder], &[]);
+                let record = Record::new(cluster, self.next_generation(cx.env), &keepers);
+                self.begin_generation(cx, record);
             }
             _ => {}
         }
     }
 
     /// Whether every reachable node has reported `cluster-lossless no`.
-    fn is_disabled_everywhere(&self) -> bool {
-        !self.settings.lossless
-            && self.consents().all(|(node, consent)| {
+    fn is_disabled_everywhere(&self, members: &Membership) -> bool {
+        !self.is_enabled
+            && self.consents(members).all(|(node, consent)| {
                 node.flags
                     .has(NodeFlags::PFAIL | NodeFlags::FAIL | NodeFlags::NO_ADDRESS)
                     || consent == Consent::Disabled && self.status_of(node.id).is_some()
             })
+    }
+}
+
+impl Membership {
+    /// Fails with the reason if the cluster has a node that cannot take part.
+    pub fn check_lossless_support(&self) -> Result<(), String> {
+        match self
+            .nodes
+            .iter()
+            .find(|(_, node)| node.supports_lossless == Some(false))
+        {
+            Some((_, node)) => Err(format!(
+                "{} is Redis, Valkey or an older Slotwise, which cannot take part in lossless failover. Replace or upgrade it first",
+                describe(node)
+            )),
+            None => Ok(()),
+        }
     }
 }

@@ -1,25 +1,22 @@
 //! Members of the cluster: handshakes, addresses, and nodes that were removed (specification, 2.3 to 2.7).
 
-use super::super::action::Action;
-use super::super::action::LinkId;
-use super::super::address::{Address, IpText};
-use super::super::flags::NodeFlags;
-use super::super::node_id::NodeId;
-use super::super::packet::{Header, Kind};
-use super::links::Binding;
-use super::node::{Introduction, Node};
-use super::table::NodeKey;
-use super::{Cluster, HANDSHAKES_MAX, NODES_MAX};
+use super::{Binding, Membership};
+use crate::cluster::address::{Address, IpText};
+use crate::cluster::packet::{Header, Kind};
+use crate::cluster::state::env::Env;
+use crate::cluster::state::node::Introduction;
+use crate::cluster::state::{HANDSHAKES_MAX, NODES_MAX, Node, NodeKey};
+use crate::cluster::{Action, LinkId, NodeFlags, NodeId};
 
 /// How often a node is sent MEET again that does not seem to know this one.
 const INTRODUCTIONS: u8 = 10;
 /// How much later than a handshake may last: the other node's began when the MEET came.
 const INTRODUCED_BEHIND_MS: i64 = 1000;
 
-impl Cluster {
+impl Membership {
     /// Begins a handshake with a node of which only the address is known, unless one is under way.
-    pub(super) fn start_handshake(&mut self, address: Address, flags: NodeFlags) {
-        let tls = self.settings.tls;
+    pub fn start_handshake(&mut self, env: &mut Env, address: Address, flags: NodeFlags) {
+        let tls = env.settings.tls;
         let is_same = |other: &Address| {
             other.ip == address.ip
                 && other.bus_port == address.bus_port
@@ -35,21 +32,22 @@ impl Cluster {
         }
         if count >= HANDSHAKES_MAX || self.nodes.len() >= NODES_MAX {
             let ip = address.ip;
-            self.note_stranger(&format!(
+            env.note_stranger(&format!(
                 "Skipping the handshake with {ip}: {count} handshakes are already in progress"
             ));
             return;
         }
-        let id = NodeId::random(&mut self.random);
-        let shard_id = NodeId::random(&mut self.random);
-        let mut node = Node::new(id, shard_id, flags | NodeFlags::HANDSHAKE, self.now_ms);
+        let id = NodeId::random(&mut env.random);
+        let shard_id = NodeId::random(&mut env.random);
+        let mut node = Node::new(id, shard_id, flags | NodeFlags::HANDSHAKE, env.now_ms);
         node.address = address;
         self.nodes.insert(node);
     }
 
     /// A packet has come on the link that this node opened for a handshake. Returns whether the link is still open.
-    pub(super) fn on_handshake(
+    pub fn on_handshake(
         &mut self,
+        env: &mut Env,
         link: LinkId,
         key: NodeKey,
         sender: Option<NodeKey>,
@@ -57,15 +55,15 @@ impl Cluster {
     ) -> bool {
         if let Some(sender) = sender {
             // A known node, perhaps at another address, or one that does not know this node.
-            self.update_address(sender, link, header);
-            self.remove_node(key);
+            self.update_address(env, sender, link, header);
+            self.remove_node(env, key);
             if sender != self.myself && self.nodes[sender].inbound.is_none() {
-                self.introduce(sender);
+                self.introduce(env, sender);
             }
             return false;
         }
         if !header.sender.is_valid() {
-            self.remove_node(key);
+            self.remove_node(env, key);
             return false;
         }
         self.nodes.rename(key, header.sender);
@@ -74,25 +72,25 @@ impl Cluster {
             .put(NodeFlags::HANDSHAKE | NodeFlags::MEET, false);
         node.flags |= header.flags & (NodeFlags::PRIMARY | NodeFlags::REPLICA);
         let text = format!("Handshake with node {} completed.", node.id);
-        self.note(log::Level::Debug, text);
-        self.save_soon();
+        env.note(log::Level::Debug, text);
+        env.save_soon();
         true
     }
 
     /// Begins to watch whether `key`, which this node has met, knows this node too. Each has a handshake of its own with the
     /// other, and one of the two may end without an answer: on a busy machine, or when a link breaks. In Redis 7.2 the cluster
     /// then stays in two parts, of which one does not know the nodes of the other.
-    pub(super) fn introduce(&mut self, key: NodeKey) {
+    pub fn introduce(&mut self, env: &Env, key: NodeKey) {
         self.nodes[key].introduction = Some(Introduction {
-            last_ms: self.now_ms,
+            last_ms: env.now_ms,
             left: INTRODUCTIONS,
         });
-        self.ping_at_once(key);
+        self.ping_at_once(env, key);
     }
 
     /// `key` has sent a second packet on its link, which it does only if it knows this node. So that it soon learns the same of
     /// this node, it is pinged.
-    pub(super) fn is_known_to(&mut self, key: NodeKey) {
+    fn is_known_to(&mut self, env: &Env, key: NodeKey) {
         if let Some(link) = self.nodes[key].outbound
             && let Some(link) = self.links.get_mut(&link)
             && link.binding == Binding::Unknown
@@ -101,25 +99,25 @@ impl Cluster {
         }
         if self.nodes[key].introduction.is_some() {
             self.nodes[key].introduction = None;
-            self.ping_at_once(key);
+            self.ping_at_once(env, key);
         }
     }
 
-    fn ping_at_once(&mut self, key: NodeKey) {
+    fn ping_at_once(&mut self, env: &Env, key: NodeKey) {
         let node = &self.nodes[key];
         let link = node.outbound.filter(|link| self.links[link].is_connected);
         if let Some(link) = link.filter(|_| node.ping_sent_ms == 0) {
-            self.send_gossip(link, Kind::Ping);
+            self.queue_gossip(env, link, Kind::Ping);
         }
     }
 
     /// Sends MEET again to a node that answers and has had no link to this one for longer than a handshake takes: it does not
     /// know this node, and nothing else would ever tell it. It is not told for ever, since an operator may have made it forget this
     /// one.
-    pub(super) fn introduce_again(&mut self, key: NodeKey) {
+    pub(super) fn introduce_again(&mut self, env: &mut Env, key: NodeKey) {
         let (now_ms, pause_ms) = (
-            self.now_ms,
-            self.settings.handshake_ms() + INTRODUCED_BEHIND_MS,
+            env.now_ms,
+            env.settings.handshake_ms() + INTRODUCED_BEHIND_MS,
         );
         let node = self.nodes.aside(key);
         let Some(introduction) = &mut node.introduction else {
@@ -140,16 +138,16 @@ impl Cluster {
             introduction.last_ms = now_ms;
             introduction.left -= 1;
             let name = node.name_for_log();
-            self.note(
+            env.note(
                 log::Level::Info,
                 format!("Node {name} does not seem to know this node: sending MEET again"),
             );
-            self.send_gossip(link, Kind::Meet);
+            self.queue_gossip(env, link, Kind::Meet);
         }
     }
 
     /// Another node answers at the address of `key`.
-    pub(super) fn on_stranger(&mut self, link: LinkId, key: NodeKey) {
+    pub fn on_stranger(&mut self, env: &mut Env, link: LinkId, key: NodeKey) {
         let node = &mut self.nodes[key];
         node.flags.put(NodeFlags::NO_ADDRESS, true);
         node.address = Address::NONE;
@@ -157,61 +155,61 @@ impl Cluster {
             "A different node replied at the address of node {}",
             node.id
         );
-        self.note(log::Level::Debug, text);
-        self.close_link(link);
-        self.save_soon();
-        self.todo.map = true;
+        env.note(log::Level::Debug, text);
+        self.close_link(env, link);
+        env.save_soon();
+        env.todo.map = true;
     }
 
     /// Takes over the address from which `key` has sent a PING.
-    pub(super) fn update_address(&mut self, key: NodeKey, link: LinkId, header: &Header) {
+    pub fn update_address(&mut self, env: &mut Env, key: NodeKey, link: LinkId, header: &Header) {
         let Some(of) = self.links.get(&link) else {
             return;
         };
         if self.nodes[key].outbound == Some(link) || key == self.myself {
             return;
         }
-        let address = header.address(of.peer_ip, self.settings.tls);
+        let address = header.address(of.peer_ip, env.settings.tls);
         if address.ip.is_empty() || address == self.nodes[key].address {
             return;
         }
-        self.move_to(key, address);
+        self.move_to(env, key, address);
         let node = &self.nodes[key];
         let text = format!(
             "Address updated for node {}, now {}:{}",
             node.name_for_log(),
             address.ip,
-            address.client_port(self.settings.tls)
+            address.client_port(env.settings.tls)
         );
-        self.note(log::Level::Info, text);
+        env.note(log::Level::Info, text);
     }
 
     /// Takes over the address of `key`.
-    pub(super) fn move_to(&mut self, key: NodeKey, address: Address) {
+    pub fn move_to(&mut self, env: &mut Env, key: NodeKey, address: Address) {
         if self.nodes[key].address == address {
             return;
         }
         if let Some(link) = self.nodes[key].outbound {
-            self.close_link(link);
+            self.close_link(env, link);
         }
         let node = &mut self.nodes[key];
         node.address = address;
         node.flags.put(NodeFlags::NO_ADDRESS, false);
         let id = node.id;
         if self.me().is_replica() && self.me().primary == Some(key) {
-            self.act(Action::Replicate {
+            env.act(Action::Replicate {
                 id,
                 address,
                 has_its_data: true,
             });
         }
-        self.save_soon();
-        self.check_health_soon();
+        env.save_soon();
+        env.check_health_soon();
     }
 
     /// Takes over this node's own address: the one at which another node has connected.
-    pub(super) fn learn_own_address(&mut self, link: LinkId, kind: Kind) {
-        if self.settings.announce_ip.is_some()
+    pub fn learn_own_address(&mut self, env: &mut Env, link: LinkId, kind: Kind) {
+        if env.settings.announce_ip.is_some()
             || kind != Kind::Meet && !self.me().address.ip.is_empty()
         {
             return;
@@ -224,44 +222,44 @@ impl Cluster {
             return;
         }
         self.me_mut().address.ip = ip;
-        self.note(
+        env.note(
             log::Level::Info,
             format!("IP address for this node updated to {ip}"),
         );
-        self.save_soon();
-        self.todo.map = true;
+        env.save_soon();
+        env.todo.map = true;
     }
 
     /// Removes a node, and keeps gossip from adding it again for a while.
-    pub(super) fn forget(&mut self, key: NodeKey, ttl_ms: i64) {
-        self.expire_forgotten();
-        let until_ms = self.now_ms.saturating_add(ttl_ms);
+    pub fn ban(&mut self, env: &mut Env, key: NodeKey, ttl_ms: i64) {
+        self.expire_forgotten(env);
+        let until_ms = env.now_ms.saturating_add(ttl_ms);
         self.forgotten.insert(self.nodes[key].id, until_ms);
-        self.remove_node(key);
-        self.save_soon();
-        self.check_health_soon();
+        self.remove_node(env, key);
+        env.save_soon();
+        env.check_health_soon();
     }
 
     /// Whether gossip must not add the node again.
-    pub(super) fn is_forgotten(&mut self, id: &NodeId) -> bool {
-        self.expire_forgotten();
+    pub fn is_forgotten(&mut self, env: &Env, id: &NodeId) -> bool {
+        self.expire_forgotten(env);
         self.forgotten.contains_key(id)
     }
 
-    fn expire_forgotten(&mut self) {
-        let now_ms = self.now_ms;
+    fn expire_forgotten(&mut self, env: &Env) {
+        let now_ms = env.now_ms;
         self.forgotten.retain(|_, until_ms| *until_ms >= now_ms);
     }
 
     /// Allows gossip to add all removed nodes again.
-    pub(super) fn clear_forgotten(&mut self) {
+    pub fn clear_forgotten(&mut self) {
         self.forgotten.clear();
     }
 
     /// Takes a node out of the table and out of everything that refers to it.
-    pub(super) fn remove_node(&mut self, key: NodeKey) {
+    pub fn remove_node(&mut self, env: &mut Env, key: NodeKey) {
         assert_ne!(key, self.myself, "this node stays");
-        self.unbind_all(key);
+        self.unbind_all(env, key);
         self.migrating.retain(|_, to| *to != key);
         self.importing.retain(|_, from| *from != key);
         for other in self.nodes.keys() {
@@ -273,11 +271,36 @@ impl Cluster {
         }
         let (outbound, inbound) = (self.nodes[key].outbound, self.nodes[key].inbound);
         for link in outbound.into_iter().chain(inbound) {
-            self.close_link(link);
+            self.close_link(env, link);
         }
-        self.manual_replica_gone(key);
-        let id = self.nodes.remove(key).id;
-        self.remove_lossless_peer(id);
-        self.todo.map = true;
+        self.nodes.remove(key);
+        env.todo.map = true;
+    }
+
+    /// The sender of a packet: the node that the link belongs to, whatever the header says, or else the one that the
+    /// header names. An accepted link belongs to the first known node that sends on it.
+    pub fn sender(&mut self, env: &mut Env, link: LinkId, header: &Header) -> Option<NodeKey> {
+        let of = self.links.get_mut(&link)?;
+        let (bound, is_inbound) = (of.node, of.is_inbound);
+        let is_first = !std::mem::replace(&mut of.has_spoken, true);
+        if let Some(key) = bound
+            && !self.nodes[key].is_in_handshake()
+        {
+            if is_inbound {
+                self.is_known_to(env, key);
+            }
+            return Some(key);
+        }
+        let key = self.nodes.find(&header.sender)?;
+        if self.nodes[key].is_in_handshake() {
+            return None; // a temporary name that the sender has guessed
+        }
+        if bound.is_none() && key != self.myself {
+            self.bind_inbound(env, link, key);
+            if !is_first {
+                self.is_known_to(env, key);
+            }
+        }
+        Some(key)
     }
 }

@@ -1,20 +1,16 @@
 //! Finds out which nodes take part in distributed queries. Those that do announce a secret in their pings to Slotwise nodes.
 
-use super::Cluster;
+use super::Membership;
 use crate::cluster::NodeFlags;
 use crate::cluster::members::{Access, Member};
 use crate::cluster::migration::Secret;
 use crate::cluster::packet::Kind;
+use crate::cluster::state::env::Env;
 
 /// A node that answers this many pings without a secret is an older version. The first ones may precede its own handshake.
 const PINGS_MAX: u8 = 15;
 
-impl Cluster {
-    /// Makes this node take part.
-    pub fn announce_query_secret(&mut self, secret: Secret) {
-        self.me_mut().access = Access::Granted(secret);
-    }
-
+impl Membership {
     pub(super) fn query_secret(&self) -> Option<Secret> {
         match self.me().access {
             Access::Granted(secret) => Some(secret),
@@ -22,7 +18,7 @@ impl Cluster {
         }
     }
 
-    pub(super) fn query_members(&self) -> impl Iterator<Item = Member> {
+    pub fn query_members(&self) -> impl Iterator<Item = Member> {
         let nodes = self
             .nodes
             .iter()
@@ -46,8 +42,8 @@ impl Cluster {
             })
     }
 
-    /// Asks for missing secrets without waiting for the regular pings, and publishes changes.
-    pub(super) fn tick_members(&mut self) {
+    /// Asks for missing secrets without waiting for the regular pings.
+    pub fn request_secrets(&mut self, env: &Env) {
         if self.query_secret().is_none() {
             return;
         }
@@ -62,10 +58,8 @@ impl Cluster {
                 && let Some(link) = node.outbound.filter(|link| self.links[link].is_connected)
             {
                 self.nodes.aside(key).access = Access::Unknown(pings + 1);
-                self.send_gossip(link, Kind::Ping);
+                self.queue_gossip(env, link, Kind::Ping);
             }
         }
-        let published = self.published.iter().flat_map(|map| &map.facts().members);
-        self.todo.map |= !self.query_members().eq(published.cloned());
     }
 }
