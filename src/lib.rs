@@ -26,7 +26,7 @@ pub mod config;
 /// TLS without I/O: certificates, handshakes and records.
 pub mod tls;
 
-/// A blocking client for other servers, which the command-line tools share.
+/// Connections to other servers: a blocking client, and a non-blocking connection.
 pub(crate) mod remote;
 
 /// Effects: the commands that reproduce a shard's writes in the AOF and on replicas.

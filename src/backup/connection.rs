@@ -1,16 +1,17 @@
 //! A blocking connection to a server, with TLS and authentication.
 
-use std::io::{self, BufRead, Read};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 pub use crate::remote::Address;
 use crate::remote::Client;
+use crate::resp::encode_command;
 use crate::resp::value::Value;
 use crate::tls::{self, ClientConfig};
 
-/// The longest reply line.
-const LINE_MAX: u64 = 64 * 1024;
+/// Bytes read at a time.
+const CHUNK: usize = 256 << 10;
 
 /// How to connect and log in.
 pub struct Access {
@@ -39,17 +40,17 @@ impl Connection {
         let socket = address
             .connect(access.timeout)
             .map_err(|error| format!("Can't connect to {address}: {error}"))?;
-        let peer = match (&access.tls, address) {
+        let stream = match (&access.tls, address) {
             (Some(config), Address::Tcp(host, _)) => {
                 let name = access.sni.as_ref().unwrap_or(host);
-                let peer = tls::meet(&socket, config.clone(), name, access.timeout);
-                Some(peer.map_err(|why| format!("TLS handshake with {address} failed: {why}"))?)
+                tls::meet(socket, config.clone(), name, access.timeout)
+                    .map_err(|why| format!("TLS handshake with {address} failed: {why}"))?
             }
-            _ => None,
+            _ => tls::Stream::new(socket, None),
         };
         let mut connection = Connection {
             address: address.clone(),
-            client: Client::new(tls::Stream::new(socket, peer)),
+            client: Client::new(stream),
             has_answered: false,
         };
         if let Some(password) = &access.password {
@@ -74,15 +75,15 @@ impl Connection {
 
     /// Sends a command and returns its reply, which may be an error reply.
     pub fn ask(&mut self, command: &[&[u8]]) -> Result<Value, String> {
-        let reply = self.client.call(command);
+        let reply = self.client.call(encode_command(command));
         self.answered(reply)?
-            .map_err(|bytes| self.unexpected(&bytes))
+            .map_err(|_| self.unexpected(&self.client.input))
     }
 
     /// Explains why a reply is missing.
     fn answered<T>(&mut self, reply: io::Result<T>) -> Result<T, String> {
         self.has_answered |= reply.is_ok();
-        let hint = match self.client.is_tls() {
+        let hint = match self.client.stream.is_tls() {
             _ if self.has_answered => "Check the server's log.",
             true => "If it requires a client certificate, give --cert and --key.",
             false => "If this is a TLS port, give --tls.",
@@ -92,7 +93,8 @@ impl Connection {
 
     /// Sends a command and returns the first line of its reply, which begins with `+` or `$`.
     pub fn request(&mut self, command: &[&[u8]]) -> Result<Vec<u8>, String> {
-        let line = self.client.send(command).and_then(|()| self.line());
+        let sent = self.client.stream.send_all(encode_command(command));
+        let line = sent.and_then(|()| self.line());
         let line = self.answered(line)?;
         match line.split_first() {
             Some((b'+' | b'$', _)) => Ok(line),
@@ -104,29 +106,21 @@ impl Connection {
     /// The next line that is not empty. A server sends empty ones while it prepares a snapshot.
     fn line(&mut self) -> io::Result<Vec<u8>> {
         loop {
-            let mut line = Vec::new();
-            if Read::take(self.client.input(), LINE_MAX).read_until(b'\n', &mut line)? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-            line.truncate(line.trim_ascii_end().len());
-            if !line.is_empty() {
-                return Ok(line);
+            match self.client.take_line()? {
+                Some(line) if line.is_empty() => {}
+                Some(line) => return Ok(line),
+                None => _ = self.client.fill(CHUNK)?,
             }
         }
     }
 
     /// Appends at most `limit` received bytes to `into`, and at least one.
     pub fn receive(&mut self, into: &mut Vec<u8>, limit: u64) -> Result<(), String> {
-        let count = match self.client.input().fill_buf() {
-            Ok([]) => return Err(self.lost(&io::ErrorKind::UnexpectedEof.into())),
-            Ok(bytes) => {
-                let count = limit.min(bytes.len() as u64) as usize;
-                into.extend_from_slice(&bytes[..count]);
-                count
-            }
-            Err(error) => return Err(self.lost(&error)),
-        };
-        self.client.input().consume(count);
+        if self.client.input.is_empty() {
+            self.client.fill(CHUNK).map_err(|error| self.lost(&error))?;
+        }
+        let count = limit.min(self.client.input.len() as u64) as usize;
+        into.extend_from_slice(self.client.input.drain(..count).as_slice());
         Ok(())
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::base::sys;
 use crate::remote::{Address, Client};
+use crate::resp::encode_command;
 use crate::resp::value::Value;
 use crate::tls::{self, Stream};
 
@@ -38,7 +39,7 @@ impl Connection {
     /// Like `call`, but returns `None` if the server closes the connection instead of replying.
     pub fn call_or_close(&mut self, command: &[&[u8]]) -> Result<Option<Value>, String> {
         const INVALID: &str = "Error: the reply is not RESP2, or is too large for slotwise-cli. Check the port and --tls, or use redis-cli.";
-        match self.0.call(command) {
+        match self.0.call(encode_command(command)) {
             Ok(reply) => reply.map(Some).map_err(|_| INVALID.to_owned()),
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(None),
             Err(error) => Err(format!("Error: {}", reason(error))),
@@ -66,7 +67,5 @@ fn connect(address: &Address, options: &Options) -> Result<Stream, String> {
     }
     let config = tls::of_client(files).map_err(|error| error.to_string())?;
     let host = options.sni.as_ref().unwrap_or(&options.host);
-    let peer = tls::meet(&socket, config, host, TIMEOUT);
-    let peer = peer.map_err(|failure| format!("SSL_connect failed: {failure}"))?;
-    Ok(Stream::new(socket, Some(peer)))
+    tls::meet(socket, config, host, TIMEOUT).map_err(|why| format!("SSL_connect failed: {why}"))
 }

@@ -23,7 +23,7 @@ use crate::pubsub::{Change, Invalidation, Publication, Whereabouts};
 use crate::replication::Cut;
 use crate::replication::commit::Dependency;
 use crate::replication::report::Report;
-use crate::tls::Peer;
+use crate::tls::{Peer, Stream};
 
 use super::control_message::ControlAsk;
 use super::fragment::Fragment;
@@ -188,8 +188,8 @@ pub enum CoreMessage {
     Linked {
         /// Its place among the connections.
         place: Place,
-        /// The socket, which the receiver owns, and the peer if the link uses TLS.
-        link: Option<(RawFd, Option<Box<Peer>>)>,
+        /// `None` if connecting has failed.
+        link: Option<Stream>,
     },
     /// The worker for which this connection's query waits has finished.
     QueryReady(Place),

@@ -1,72 +1,107 @@
-//! A blocking RESP2 client. Its errors are plain I/O errors, because each tool words its own advice.
+//! A blocking RESP2 client. Its errors are plain I/O errors, because each caller words its own advice.
 
-use std::io::{self, BufRead, BufReader, ErrorKind, Read};
+use std::io::{self, ErrorKind};
+use std::mem::MaybeUninit;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use crate::resp::value::Value;
-use crate::resp::write_command;
-use crate::tls::Stream;
+use crate::resp::encode_command;
+use crate::resp::value::{REPLY_MAX, Value, ValueError};
+use crate::tls::{Stream, is_wait};
 
-/// Bytes read at a time.
-const CHUNK: usize = 256 * 1024;
+/// Reads grow with the reply, between these sizes.
+const READ_MIN: usize = 16 << 10;
+const READ_MAX: usize = 256 << 10;
+const LINE_MAX: usize = 64 << 10;
 
-struct Input(Stream);
+/// One connection, with the timeouts of its socket.
+pub struct Client {
+    /// Another thread may send on it, or shut it down.
+    pub stream: Arc<Stream>,
+    /// Bytes that were received and not consumed.
+    pub input: Vec<u8>,
+    /// The size of the longest reply that is accepted.
+    pub reply_max: usize,
+}
 
-impl Read for Input {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+impl Client {
+    /// Uses a connected stream.
+    pub fn new(stream: Stream) -> Client {
+        Client {
+            stream: Arc::new(stream),
+            input: Vec::new(),
+            reply_max: REPLY_MAX,
+        }
+    }
+
+    /// Sends a request and receives its reply. The socket's read timeout ends the wait with `WouldBlock`.
+    pub fn call(&mut self, request: Vec<u8>) -> io::Result<Result<Value, ValueError>> {
+        self.stream.send_all(request)?;
+        self.receive(Duration::MAX, &|| Err(ErrorKind::WouldBlock.into()))
+    }
+
+    /// Waits up to `limit` for the next reply. `on_silence` runs after each read timeout, and ends the wait by failing. An invalid
+    /// reply stays in `input`.
+    pub fn receive(
+        &mut self,
+        limit: Duration,
+        on_silence: &dyn Fn() -> io::Result<()>,
+    ) -> io::Result<Result<Value, ValueError>> {
+        let begun = Instant::now();
         loop {
-            match self.0.read(into) {
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                read => return read,
+            match Value::read_up_to(&self.input, self.reply_max) {
+                Ok(Some((value, length))) => {
+                    self.input = self.input.split_off(length);
+                    return Ok(Ok(value));
+                }
+                Ok(None) if begun.elapsed() >= limit => return Err(ErrorKind::TimedOut.into()),
+                Ok(None) => {}
+                Err(invalid) => return Ok(Err(invalid)),
+            }
+            match self.fill(self.input.len().clamp(READ_MIN, READ_MAX)) {
+                Err(error) if is_wait(&error) => on_silence()?,
+                result => _ = result?,
             }
         }
+    }
+
+    /// Removes a complete line from `input`, and returns it without its terminator. A full sync begins with lines that are not RESP.
+    pub fn take_line(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let Some(end) = memchr::memchr(b'\n', &self.input) else {
+            return match self.input.len() {
+                0..=LINE_MAX => Ok(None),
+                _ => Err(io::Error::other("a reply line is too long")),
+            };
+        };
+        let mut line: Vec<u8> = self.input.drain(..=end).take(end).collect();
+        line.pop_if(|last| *last == b'\r');
+        Ok(Some(line))
+    }
+
+    /// Appends between one and `limit` received bytes to `input`, and returns their number. A closed connection is `UnexpectedEof`.
+    pub fn fill(&mut self, limit: usize) -> io::Result<usize> {
+        let mut chunk = vec![0; limit];
+        loop {
+            match self.stream.read(&mut chunk) {
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Ok(0) => return Err(io::Error::new(ErrorKind::UnexpectedEof, "connection lost")),
+                read => return read.inspect(|count| self.input.extend(&chunk[..*count])),
+            }
+        }
+    }
+
+    /// Whether the server has neither closed the connection nor sent anything since the last reply.
+    pub fn is_reusable(&self) -> bool {
+        let (socket, flags) = (self.stream.socket(), libc::MSG_PEEK | libc::MSG_DONTWAIT);
+        let peeked = socket.recv_with_flags(&mut [MaybeUninit::uninit()], flags);
+        self.input.is_empty() && peeked.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
     }
 }
 
-/// One connection.
-pub struct Client(BufReader<Input>);
-
-impl Client {
-    /// Uses a connected stream, with the timeouts of its socket.
-    pub fn new(stream: Stream) -> Client {
-        Client(BufReader::with_capacity(CHUNK, Input(stream)))
-    }
-
-    /// Whether the connection is encrypted.
-    pub fn is_tls(&self) -> bool {
-        self.0.get_ref().0.is_tls()
-    }
-
-    /// Sends a command.
-    pub fn send(&self, command: &[&[u8]]) -> io::Result<()> {
-        let mut request = Vec::new();
-        write_command(&mut request, command);
-        self.0.get_ref().0.send_all(request)
-    }
-
-    /// Sends a command and waits for its reply. The inner error has the bytes of an invalid or oversized reply. If the server
-    /// closes the connection, the outer one is `UnexpectedEof`.
-    pub fn call(&mut self, command: &[&[u8]]) -> io::Result<Result<Value, Vec<u8>>> {
-        self.send(command)?;
-        let mut reply = Vec::new();
-        loop {
-            let before = reply.len();
-            match self.0.fill_buf()? {
-                [] => return Err(ErrorKind::UnexpectedEof.into()),
-                bytes => reply.extend_from_slice(bytes),
-            }
-            match Value::read(&reply) {
-                Ok(None) => self.0.consume(reply.len() - before),
-                Ok(Some((value, length))) => {
-                    self.0.consume(length - before);
-                    return Ok(Ok(value));
-                }
-                Err(_) => return Ok(Err(reply)),
-            }
-        }
-    }
-
-    /// The received bytes, for a reply that is not RESP, such as a snapshot.
-    pub fn input(&mut self) -> &mut dyn BufRead {
-        &mut self.0
+/// An AUTH request. An empty `user` is the default user.
+pub fn auth_request(user: &[u8], password: &[u8]) -> Vec<u8> {
+    match user {
+        [] => encode_command(&[b"AUTH", password]),
+        _ => encode_command(&[b"AUTH", user, password]),
     }
 }

@@ -1,10 +1,13 @@
-//! Blocking connections to other servers. No core may use them.
+//! Connections to other servers. Their replies are parsed by `resp/value.rs`.
 //!
-//! - `address.rs`: where a server listens, and connecting to it
-//! - `client.rs`: requests and replies, with or without TLS
+//! - `client.rs`: the blocking client, for tools and helper threads; no core may use it
+//! - `connect.rs`: opens every outgoing socket
+//! - `polled.rs`: the non-blocking connection of a Sentinel's event loop
 
-mod address;
 mod client;
+mod connect;
+mod polled;
 
-pub use address::Address;
-pub use client::Client;
+pub use client::{Client, auth_request};
+pub use connect::{Address, dial, start_connecting};
+pub use polled::{Input, Polled};

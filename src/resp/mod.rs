@@ -18,4 +18,4 @@ pub mod value;
 
 pub use error::ErrorReply;
 pub use reply::{LENT_MIN, Lent, Reply};
-pub use request::{Args, Caller, Key, Span, write_command};
+pub use request::{Args, Caller, Key, Span, encode_command, write_command};

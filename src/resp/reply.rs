@@ -4,7 +4,7 @@
 //! here and nowhere else.
 //!
 //! A reply can have a memory budget. It is compared only when the buffer must grow, so writing costs no more with it. Beyond the
-//! budget, values are dropped, and whoever set the budget must call [`Reply::check`] and discard the reply.
+//! budget, values are dropped, and the caller that set the budget must call [`Reply::check`] and discard the reply.
 
 use super::encode;
 use super::error::ErrorReply;

@@ -406,6 +406,13 @@ pub fn write_command(out: &mut Vec<u8>, parts: &[&[u8]]) {
     write_parts(out, parts.len(), parts.iter().copied());
 }
 
+/// A command as RESP.
+pub fn encode_command(parts: &[&[u8]]) -> Vec<u8> {
+    let mut out = Vec::new();
+    write_command(&mut out, parts);
+    out
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

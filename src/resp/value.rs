@@ -1,7 +1,7 @@
-//! Parses the RESP2 replies of other servers, for Sentinel, the dashboard and the command-line tools.
+//! Parses the RESP2 replies of other servers.
 
-/// Bytes of a reply at most. INFO, the longest that is asked for, takes some kilobytes.
-const REPLY_MAX: usize = 16 << 20;
+/// The default limit for the size of a reply.
+pub const REPLY_MAX: usize = 16 << 20;
 /// Arrays within arrays at most.
 const DEPTH_MAX: usize = 8;
 
@@ -24,15 +24,26 @@ pub enum Value {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ValueError;
 
+impl From<ValueError> for std::io::Error {
+    fn from(_: ValueError) -> Self {
+        Self::other("the reply is invalid or too long")
+    }
+}
+
 impl Value {
     /// Reads one reply at the beginning of `bytes`, and returns its length as well. `None` while it is incomplete.
     ///
     /// # Errors
     /// When `bytes` is no reply, or one that is longer than any that is asked for.
     pub fn read(bytes: &[u8]) -> Result<Option<(Value, usize)>, ValueError> {
+        Value::read_up_to(bytes, REPLY_MAX)
+    }
+
+    /// Like [`Value::read`], for a reply of up to `limit` bytes.
+    pub fn read_up_to(bytes: &[u8], limit: usize) -> Result<Option<(Value, usize)>, ValueError> {
         let mut at = 0;
-        let read = read(bytes, &mut at, 0)?;
-        if read.is_none() && bytes.len() > REPLY_MAX {
+        let read = read(bytes, &mut at, 0, limit)?;
+        if read.is_none() && bytes.len() > limit {
             return Err(ValueError);
         }
         Ok(read.map(|value| (value, at)))
@@ -57,21 +68,26 @@ impl Value {
 
 fn line<'a>(bytes: &'a [u8], at: &mut usize) -> Option<&'a [u8]> {
     let rest = &bytes[*at..];
-    let end = rest.windows(2).position(|pair| pair == b"\r\n")?;
+    let end = memchr::memmem::find(rest, b"\r\n")?;
     *at += end + 2;
     Some(&rest[..end])
 }
 
-fn length(text: &[u8]) -> Result<Option<usize>, ValueError> {
+fn length(text: &[u8], limit: usize) -> Result<Option<usize>, ValueError> {
     let text = std::str::from_utf8(text).map_err(|_| ValueError)?;
     match text.parse::<i64>().map_err(|_| ValueError)? {
         -1 => Ok(None),
-        length if (0..=REPLY_MAX as i64).contains(&length) => Ok(Some(length as usize)),
+        length if (0..=limit as i64).contains(&length) => Ok(Some(length as usize)),
         _ => Err(ValueError),
     }
 }
 
-fn read(bytes: &[u8], at: &mut usize, depth: usize) -> Result<Option<Value>, ValueError> {
+fn read(
+    bytes: &[u8],
+    at: &mut usize,
+    depth: usize,
+    limit: usize,
+) -> Result<Option<Value>, ValueError> {
     let Some(&kind) = bytes.get(*at) else {
         return Ok(None);
     };
@@ -89,7 +105,7 @@ fn read(bytes: &[u8], at: &mut usize, depth: usize) -> Result<Option<Value>, Val
             let number = std::str::from_utf8(text).map_err(|_| ValueError)?;
             Value::Integer(number.parse().map_err(|_| ValueError)?)
         }
-        b'$' => match length(text)? {
+        b'$' => match length(text, limit)? {
             None => Value::Bulk(None),
             Some(length) => {
                 let Some(body) = bytes.get(*at..*at + length + 2) else {
@@ -100,10 +116,10 @@ fn read(bytes: &[u8], at: &mut usize, depth: usize) -> Result<Option<Value>, Val
             }
         },
         _ => {
-            let count = length(text)?.unwrap_or(0);
+            let count = length(text, limit)?.unwrap_or(0);
             let mut items = Vec::new(); // an announced count costs nothing until its elements follow
             for _ in 0..count {
-                match read(bytes, at, depth + 1)? {
+                match read(bytes, at, depth + 1, limit)? {
                     Some(item) => items.push(item),
                     None => return Ok(None),
                 }

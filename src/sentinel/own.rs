@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use crate::base::random::Random;
-use crate::resp::request::write_command;
+use crate::resp::request::encode_command;
 
 use super::instance::{Instance, Kind};
 use super::link::{Asked, Links, Who};
@@ -336,9 +336,7 @@ impl Own {
 
 /// A request as bytes.
 pub(super) fn request_of(words: &[&str]) -> Vec<u8> {
-    let mut request = Vec::new();
     let words: Vec<Vec<u8>> = words.iter().map(|word| bytes_of(word)).collect();
     let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-    write_command(&mut request, &words);
-    request
+    encode_command(&words)
 }

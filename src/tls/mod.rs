@@ -5,21 +5,18 @@
 //! of `handshakes.rs` run handshakes on sockets, so that no core waits for one.
 //!
 //! - `certificate.rs`: loads certificates and private keys
-//! - `dial.rs`: opens a blocking connection to another server
 //! - `error.rs`: why a configuration or a handshake failed
 //! - `ffi.rs`: OpenSSL functions that the `openssl` crate does not expose
 //! - `files.rs`: the files that certificates and keys come from, and whether they have changed since
 //! - `keys.rs`: the traffic keys of TLS 1.3
 //! - `library.rs`: OpenSSL's record layer
 //! - `records.rs`: the record layer of TLS 1.3, in place
-//! - `session.rs`: TLS from the first byte of a connection to its last
 //! - `settings.rs`: translates the `tls-` directives into OpenSSL contexts
 //! - `stream.rs`: a connected socket with or without TLS, for the links between servers
 
 mod certificate;
 mod channel;
 mod context;
-mod dial;
 mod error;
 mod ffi;
 mod files;
@@ -28,7 +25,6 @@ mod handshakes;
 mod keys;
 mod library;
 mod records;
-mod session;
 mod settings;
 mod stream;
 
@@ -38,12 +34,10 @@ mod tests;
 pub use certificate::Facts;
 pub use channel::{Channel, Ending, Opened};
 pub use context::{Context, Shared, Watcher, of_client};
-pub use dial::dial;
 pub use error::{ContextError, Failure};
 pub use handshake::{Handshake, Peer, Progress};
 pub use handshakes::{Handshakes, Outcome, Secured};
 pub use keys::capture_secrets;
 pub use library::library_bytes;
-pub use session::Session;
 pub use settings::{ClientConfig, Serving};
-pub use stream::{Stream, meet};
+pub use stream::{Stream, is_wait, meet};

@@ -183,16 +183,19 @@ impl Stream {
     /// Sends all bytes on a blocking socket.
     pub fn send_all(&self, mut bytes: Vec<u8>) -> io::Result<()> {
         self.seal(&mut bytes);
-        let mut rest = &bytes[..];
-        while !rest.is_empty() {
-            match self.socket().send_with_flags(rest, libc::MSG_NOSIGNAL) {
-                Ok(sent) => rest = &rest[sent..],
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
+        send_all(&self.socket, &bytes)
     }
+}
+
+fn send_all(socket: &Socket, mut bytes: &[u8]) -> io::Result<()> {
+    while !bytes.is_empty() {
+        match socket.send_with_flags(bytes, libc::MSG_NOSIGNAL) {
+            Ok(sent) => bytes = &bytes[sent..],
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 /// Performs the client's part of a handshake on a socket that waits. The peer may take this long.
@@ -200,30 +203,23 @@ impl Stream {
 /// # Errors
 /// Why there is no connection.
 pub fn meet(
-    socket: &Socket,
+    socket: Socket,
     config: Arc<ClientConfig>,
     host: &str,
     patience: Duration,
-) -> Result<Peer, Failure> {
+) -> Result<Stream, Failure> {
     let begun = Instant::now();
     let mut handshake = Handshake::of_client(config, host)?;
     let (mut out, mut chunk, mut received) = (Vec::new(), vec![0; 16 * 1024], 0);
     loop {
         let progress = handshake.advance(&chunk[..received], &mut out);
-        let mut unsent = &out[..];
-        while !unsent.is_empty() {
-            match socket.send_with_flags(unsent, libc::MSG_NOSIGNAL) {
-                Ok(sent) => unsent = &unsent[sent..],
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(_) => break, // shows below, unless the handshake has failed anyway
-            }
-        }
+        send_all(&socket, &out).ok(); // the next read reports a failure
         out.clear();
         if let Progress::Done(peer) = progress? {
-            return Ok(peer);
+            return Ok(Stream::new(socket, Some(peer)));
         }
         received = loop {
-            match (&mut &*socket).read(&mut chunk) {
+            match (&socket).read(&mut chunk) {
                 Ok(0) => return Err(Failure::Ended),
                 Ok(count) => break count,
                 Err(error) if is_wait(&error) && begun.elapsed() < patience => {}
@@ -252,7 +248,8 @@ impl Tunnel {
     }
 }
 
-fn is_wait(error: &io::Error) -> bool {
+/// Whether a read or write has only timed out or was interrupted.
+pub fn is_wait(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut | io::ErrorKind::Interrupted

@@ -15,7 +15,7 @@ use crate::acl::{Need, User, Users};
 use crate::command::permit;
 use crate::command::table::commands;
 use crate::observe::Observatory;
-use crate::resp::request::{Caller, OwnedArgs, write_command};
+use crate::resp::request::{Caller, OwnedArgs, encode_command};
 use crate::resp::value::Value;
 use crate::search::schema::Schema;
 use crate::shard::search::DB;
@@ -168,10 +168,8 @@ impl Connections {
 
 /// One request and its reply; nothing when the connection has ended.
 async fn exchange(stream: &mut UnixStream, words: &[&str]) -> Option<Value> {
-    let mut request = Vec::new();
     let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-    write_command(&mut request, &words);
-    stream.write_all(&request).await.ok()?;
+    stream.write_all(&encode_command(&words)).await.ok()?;
     let mut reply = Vec::new();
     let mut piece = vec![0; 64 << 10];
     loop {

@@ -25,7 +25,7 @@ use crate::base::number::parse_i64;
 use crate::base::slot::{SLOTS, Slot};
 use crate::cluster::{NodeId, SlotSet};
 use crate::resp::ErrorReply;
-use crate::resp::request::write_command;
+use crate::resp::request::encode_command;
 
 /// The reply to SYNC.
 pub const SYNC_ACCEPTED: &str = "RDBCHANNELSYNCSLOTS";
@@ -234,9 +234,7 @@ impl Message {
 /// A RESP array of bulk strings.
 fn array<'a>(words: impl IntoIterator<Item = &'a str>) -> Vec<u8> {
     let parts: Vec<&[u8]> = words.into_iter().map(str::as_bytes).collect();
-    let mut out = Vec::new();
-    write_command(&mut out, &parts);
-    out
+    encode_command(&parts)
 }
 
 /// The value of an option among pairs of names and values.

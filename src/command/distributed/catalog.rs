@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use super::flushes;
-use super::links::{Network, command_request, decoded, is_transient, node_request, with_retries};
+use super::links::{Network, decoded, is_transient, node_request, with_retries};
 use super::request::words_of;
 use super::workers::{CATALOG, REQUESTS};
 use crate::base::number::parse_i64;
@@ -22,7 +22,7 @@ use crate::command::spec::{Group, Run};
 use crate::command::table::Registered;
 use crate::mesh::sync::lock;
 use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use crate::resp::{ErrorReply, Reply, encode_command};
 use crate::search::catalog::{Catalog, Definition};
 use crate::search::stamps::{Kind, Name, Stamps};
 use crate::shard::Shard;
@@ -193,7 +193,7 @@ fn run_change(network: &Network, change: &Change) -> Result<Vec<u8>, ErrorReply>
         return Err(ErrorReply::INDEX_DIFFERS);
     }
     let words: Vec<_> = change.words.iter().map(Vec::as_slice).collect();
-    call_once(network, me, command_request(&words))
+    call_once(network, me, encode_command(&words))
 }
 
 /// Some clients create and drop an index on every primary. So each node may repeat such a change once, if it is the last of its name.
@@ -295,7 +295,7 @@ fn reachable(network: &Network) -> impl Iterator<Item = &Member> {
 }
 
 pub(super) fn merge_request(entries: &[u8]) -> Vec<u8> {
-    command_request(&[MERGE_WORDS[0], MERGE_WORDS[1], entries])
+    encode_command(&[MERGE_WORDS[0], MERGE_WORDS[1], entries])
 }
 
 fn summary_of(network: &Network, node: NodeId) -> Result<Summary, ErrorReply> {

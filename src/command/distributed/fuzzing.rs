@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::links::{content_start, decoded};
+use super::links::decoded;
 use super::participant::parse;
 use super::request::{Request, Settings};
 use crate::base::clock::TickScale;
@@ -24,7 +24,6 @@ pub fn exchange(
 ) -> Result<(), ErrorReply> {
     let mut shard = Shard::new(0, 1, Arc::default(), 1);
     let entries = transmit(export(definitions)?);
-    content_start(&entries).ok();
     merge(&mut shard, &entries)?;
     run_lines(&mut shard, writes)?;
     let mut request = decoded(&transmit(encode(&Request {

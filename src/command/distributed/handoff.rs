@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::catalog::reconcile_with;
-use super::links::{Network, command_request, with_retries};
+use super::links::{Network, with_retries};
 use super::workers::CATALOG;
 use crate::cluster::NodeId;
 use crate::cluster::migration::transfer::Transfer;
-use crate::resp::ErrorReply;
+use crate::resp::{ErrorReply, encode_command};
 use crate::search::catalog::Catalog;
 use crate::shard::Shard;
 
@@ -49,7 +49,7 @@ fn add_dictionaries(
         let terms: Vec<&[u8]> = terms.iter().map(|term| &term[..]).collect();
         let head: [&[u8]; 2] = [b"FT.DICTADD", name];
         for batch in terms.chunks(TERMS_MAX) {
-            network.call(target, command_request(&[&head[..], batch].concat()))?;
+            network.call(target, encode_command(&[&head[..], batch].concat()))?;
         }
     }
     Ok(())

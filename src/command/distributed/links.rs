@@ -1,13 +1,10 @@
 //! Blocking connections to the client ports of cluster nodes, this one included. Only workers use them, one request at a time.
 
-use std::io::{self, ErrorKind};
-use std::mem::MaybeUninit;
-use std::net::ToSocketAddrs;
+use std::io;
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::acl::User;
-use crate::base::number::parse_u64;
 use crate::base::sys::entropy;
 use crate::base::wire::{Wire, decode};
 use crate::cluster::members::{Access, Member};
@@ -17,28 +14,27 @@ use crate::command::table::catalog;
 use crate::config::Config;
 use crate::mesh::sync::lock;
 use crate::observe::Observatory;
-use crate::resp::{ErrorReply, write_command};
-use crate::tls::{self, Stream};
+use crate::remote::{Client, auth_request, dial};
+use crate::resp::value::Value;
+use crate::resp::{ErrorReply, encode_command};
+use crate::tls::is_wait;
 
 /// The user of connections between nodes. ACL SETUSER refuses names with a space.
 pub(crate) const NODE_USER: &[u8] = b"internal query";
 /// The version of the requests of FT._NODE and of their replies.
 pub(super) const PROTOCOL: &[u8] = b"1";
 
-/// After this much silence, a new connection checks whether the node is alive.
-const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// The limit for connecting is `cluster-node-timeout`, within these bounds.
 const CONNECT_MS: (i64, i64) = (1000, 5000);
 const REPLY_TIME_MAX: Duration = Duration::from_secs(60);
 const RETRY_TIME_MAX: Duration = Duration::from_secs(2);
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(50);
 const IDLE_MAX: Duration = Duration::from_secs(30);
-const LINE_BYTES_MAX: usize = 64 << 10;
-const REPLY_BYTES_MAX: u64 = 1 << 30;
+const REPLY_BYTES_MAX: usize = 1 << 30;
 
 static CURRENT: Mutex<Option<Network>> = Mutex::new(None);
 /// Unused connections, oldest first. A secret identifies one run of one node.
-static IDLE: Mutex<Vec<(Secret, Stream, Instant)>> = Mutex::new(Vec::new());
+static IDLE: Mutex<Vec<(Secret, Client, Instant)>> = Mutex::new(Vec::new());
 
 /// The password of [`NODE_USER`] on this node, which it announces on the cluster bus.
 pub(crate) fn secret() -> Secret {
@@ -73,13 +69,7 @@ pub(crate) fn node_user() -> Arc<User> {
 
 /// A request for FT._NODE.
 pub(super) fn node_request(verb: &str, payload: &[u8]) -> Vec<u8> {
-    command_request(&[b"FT._NODE", PROTOCOL, verb.as_bytes(), payload])
-}
-
-pub(super) fn command_request(words: &[&[u8]]) -> Vec<u8> {
-    let mut out = Vec::new();
-    write_command(&mut out, words);
-    out
+    encode_command(&[b"FT._NODE", PROTOCOL, verb.as_bytes(), payload])
 }
 
 pub(super) fn decoded<T: Wire>(bytes: &[u8]) -> Result<T, ErrorReply> {
@@ -125,7 +115,7 @@ impl Network {
         lock(&CURRENT).clone().ok_or(ErrorReply::CLUSTER_DOWN)
     }
 
-    /// Sends a request, and returns the content of a bulk reply or the line of any other.
+    /// Sends a request, and returns the content of a bulk reply or the line of a status or integer.
     pub(super) fn call(&self, node: NodeId, request: Vec<u8>) -> Result<Vec<u8>, ErrorReply> {
         self.send(node, request)?.receive()
     }
@@ -160,14 +150,14 @@ impl Network {
             }
             Access::Unsupported => return Err(ErrorReply::QUERY_LACKS_SLOTS),
         };
-        let stream = take_idle(secret).map_or_else(|| self.connect(member, secret), Ok);
-        let sent = stream.and_then(|stream| stream.send_all(request).map(|()| stream));
-        let stream = sent.map_err(|error| self.io_failure(member, &error))?;
+        let client = take_idle(secret).map_or_else(|| self.connect(member, secret), Ok);
+        let sent = client.and_then(|client| client.stream.send_all(request).map(|()| client));
+        let client = sent.map_err(|error| self.io_failure(member, &error))?;
         Ok(Call {
             network: self,
             member,
             secret,
-            stream,
+            client,
         })
     }
 
@@ -180,28 +170,20 @@ impl Network {
         )
     }
 
-    fn connect(&self, member: &Member, secret: Secret) -> io::Result<Stream> {
-        let (config, (host, port), begun) = (&self.config, self.address(member), Instant::now());
-        let timeout = Duration::from_millis(
-            config
-                .cluster_node_timeout_ms
-                .clamp(CONNECT_MS.0, CONNECT_MS.1) as u64,
-        );
-        let address = (host, port).to_socket_addrs()?.next();
+    fn connect(&self, member: &Member, secret: Secret) -> io::Result<Client> {
+        let (config, begun) = (&self.config, Instant::now());
+        let node_timeout_ms = config.cluster_node_timeout_ms;
+        let timeout =
+            Duration::from_millis(node_timeout_ms.clamp(CONNECT_MS.0, CONNECT_MS.1) as u64);
         let certificates = config.tls_cluster.then_some(&self.observatory.tls);
-        let stream = tls::dial(
-            address.ok_or(ErrorKind::AddrNotAvailable)?,
-            host,
-            config,
-            certificates,
-            timeout,
-        )?;
-        stream.socket().set_read_timeout(Some(SILENCE_MAX))?;
-        stream.send_all(command_request(&[b"AUTH", NODE_USER, &secret.0]))?;
-        match read_reply(&stream, begun + timeout, &|| Ok(()))? {
-            Ok(_) => Ok(stream),
-            Err(error) => Err(io::Error::other(String::from_utf8_lossy(error.as_bytes()))),
+        let mut client = Client::new(dial(self.address(member), config, certificates, timeout)?);
+        client.stream.send_all(auth_request(NODE_USER, &secret.0))?;
+        let time_left = timeout.saturating_sub(begun.elapsed());
+        if let Value::Error(text) = client.receive(time_left, &|| Ok(()))?? {
+            return Err(io::Error::other(String::from_utf8_lossy(&text)));
         }
+        client.reply_max = REPLY_BYTES_MAX;
+        Ok(client)
     }
 
     fn failure(&self, member: &Member, code: &str, reason: &str) -> ErrorReply {
@@ -210,7 +192,7 @@ impl Network {
 
     /// A timeout is not transient, since a retry would wait as long again.
     fn io_failure(&self, member: &Member, error: &io::Error) -> ErrorReply {
-        match is_timeout(error) {
+        match is_wait(error) {
             true => self.failure(member, "CLUSTERDOWN", "it does not answer"),
             false => self.failure(member, "TRYAGAIN", &error.to_string()),
         }
@@ -222,7 +204,7 @@ pub(super) struct Call<'a> {
     network: &'a Network,
     member: &'a Member,
     secret: Secret,
-    stream: Stream,
+    client: Client,
 }
 
 impl Call<'_> {
@@ -231,17 +213,22 @@ impl Call<'_> {
     }
 
     /// After the outer error, it is unknown whether the node has run the request.
-    pub fn receive_reply(self) -> Result<Result<Vec<u8>, ErrorReply>, ErrorReply> {
-        let Call {
-            network,
-            member,
-            secret,
-            stream,
-        } = self;
+    pub fn receive_reply(mut self) -> Result<Result<Vec<u8>, ErrorReply>, ErrorReply> {
+        let (network, member, secret) = (self.network, self.member, self.secret);
+        // After each second of silence, a new connection checks whether the node is alive.
         let probe = || network.connect(member, secret).map(drop);
-        let reply = read_reply(&stream, Instant::now() + REPLY_TIME_MAX, &probe);
-        let reply = reply.map_err(|error| network.io_failure(member, &error))?;
-        lock(&IDLE).push((secret, stream, Instant::now()));
+        let reply = self
+            .client
+            .receive(REPLY_TIME_MAX, &probe)
+            .and_then(|reply| Ok(reply?));
+        let reply = match reply.map_err(|error| network.io_failure(member, &error))? {
+            Value::Bulk(Some(content)) => Ok(content),
+            Value::Status(text) => Ok([b"+", &text[..]].concat()),
+            Value::Integer(number) => Ok(format!(":{number}").into_bytes()),
+            Value::Error(text) => Err(ErrorReply::text(&text[..])),
+            Value::Bulk(None) | Value::Array(_) => return Err(ErrorReply::NODE_MESSAGE),
+        };
+        lock(&IDLE).push((secret, self.client, Instant::now()));
         Ok(reply.map_err(|error| match error.code() {
             b"LOADING" | b"BUSY" | b"CLUSTERDOWN" | b"MASTERDOWN" | b"READONLY" => network.failure(
                 member,
@@ -254,71 +241,14 @@ impl Call<'_> {
 }
 
 /// The most recently used connection that the node has not closed.
-fn take_idle(secret: Secret) -> Option<Stream> {
+fn take_idle(secret: Secret) -> Option<Client> {
     loop {
         let mut idle = lock(&IDLE);
         let at = idle.iter().rposition(|it| it.0 == secret)?;
-        let (_, stream, _) = idle.remove(at);
+        let (_, client, _) = idle.remove(at);
         drop(idle);
-        let peeked = stream.socket().recv_with_flags(
-            &mut [MaybeUninit::uninit()],
-            libc::MSG_PEEK | libc::MSG_DONTWAIT,
-        );
-        if peeked.is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
-            return Some(stream);
+        if client.is_reusable() {
+            return Some(client);
         }
     }
-}
-
-fn is_timeout(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)
-}
-
-fn read_reply(
-    stream: &Stream,
-    deadline: Instant,
-    on_silence: &dyn Fn() -> io::Result<()>,
-) -> io::Result<Result<Vec<u8>, ErrorReply>> {
-    let (mut input, mut chunk) = (Vec::new(), [0; 16 << 10]);
-    while Instant::now() < deadline {
-        match stream.read(&mut chunk) {
-            Ok(0) => return Err(io::Error::other("it has closed the connection")),
-            Ok(count) => input.extend_from_slice(&chunk[..count]),
-            Err(error) if is_timeout(&error) => on_silence()?,
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-        if let Some(start) = content_start(&input)? {
-            input.truncate(input.len() - 2);
-            if let Some(error) = input.strip_prefix(b"-") {
-                return Ok(Err(ErrorReply::text(error)));
-            }
-            input.drain(..start);
-            return Ok(Ok(input));
-        }
-    }
-    Err(ErrorKind::TimedOut.into())
-}
-
-/// Where the content of a line or a bulk string starts. `None` while it is incomplete.
-pub(super) fn content_start(input: &[u8]) -> io::Result<Option<usize>> {
-    let invalid = || io::Error::other("its reply is invalid or exceeds 1 GB");
-    let Some(end) = memchr::memmem::find(input, b"\r\n") else {
-        return (input.len() <= LINE_BYTES_MAX)
-            .then_some(None)
-            .ok_or_else(invalid);
-    };
-    let (start, len) = match input[..end].strip_prefix(b"$") {
-        Some(len) => (
-            end + 2,
-            parse_u64(len)
-                .filter(|it| *it <= REPLY_BYTES_MAX)
-                .ok_or_else(invalid)? as usize,
-        ),
-        None => (0, end),
-    };
-    let missing = (start + len + 2)
-        .checked_sub(input.len())
-        .ok_or_else(invalid)?;
-    Ok((missing == 0).then_some(start))
 }

@@ -6,13 +6,13 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use socket2::{Domain, SockAddr, Socket, Type};
+use socket2::{SockAddr, Socket};
 
 use crate::base::clock::steady_ms;
 use crate::base::seldom::Seldom;
@@ -26,6 +26,7 @@ use crate::control::context::Context;
 use crate::control::replication::Replication;
 use crate::engine::SharedLinks;
 use crate::mesh::control_message::ControlMessage;
+use crate::remote::start_connecting;
 use crate::ring::{Completion, Operation, Ring};
 use crate::tls::{Channel, Peer, Secured};
 
@@ -314,7 +315,7 @@ impl Bus {
             self.broken.push(link);
             return;
         }
-        match connect(cx, ip, port) {
+        match start_connecting(ip.as_str(), port, &cx.config) {
             Ok(socket) => {
                 let mut wire = Wire::new(socket, false);
                 self.pending.await_writable(&mut cx.ring, link, &mut wire);
@@ -471,7 +472,6 @@ impl Bus {
                 self.broken.push(link);
                 return;
             }
-            let _ = wire.socket.set_tcp_nodelay(true); // it only makes packets faster
             if !cx.config.tls_cluster {
                 self.begin_wire(cx, link, None);
                 return;
@@ -584,24 +584,5 @@ impl Bus {
             wire.input = input;
             wire.input.drain(..at);
         }
-    }
-}
-
-fn connect(cx: &Context, ip: &IpText, port: u16) -> io::Result<Socket> {
-    let invalid = |_| io::Error::from(io::ErrorKind::InvalidInput);
-    let ip: IpAddr = ip.as_str().parse().map_err(invalid)?;
-    let address = SocketAddr::new(ip, port);
-    let socket = Socket::new(Domain::for_address(address), Type::STREAM.cloexec(), None)?;
-    let source = cx.config.bind_source_addr.parse::<IpAddr>();
-    if let Ok(source) = source
-        && source.is_ipv4() == ip.is_ipv4()
-    {
-        socket.set_reuse_address(true)?;
-        socket.bind(&SocketAddr::new(source, 0).into())?;
-    }
-    socket.set_nonblocking(true)?;
-    match socket.connect(&address.into()) {
-        Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => Err(error),
-        _ => Ok(socket),
     }
 }

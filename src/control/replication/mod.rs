@@ -25,7 +25,6 @@ pub(in crate::control) use replicas::replica::Replicas;
 use replicas::stream::ReplicationStream;
 use replicas::wait::Waits;
 use role::Upstream;
-pub(in crate::control) use upstream::link::dial;
 
 /// Work that waits for the merge.
 type Continuation = Box<dyn FnOnce(&mut Replication, &mut Context)>;

@@ -1,12 +1,7 @@
 //! Clients of a Sentinel: their sockets, their input, and the replies to send.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read, Write};
-use std::os::fd::AsRawFd;
-
-use mio::unix::SourceFd;
-use mio::{Interest, Registry, Token};
-use socket2::Socket;
+use std::io;
 
 use crate::acl::Users;
 use crate::base::seldom::Seldom;
@@ -14,9 +9,10 @@ use crate::command::client::Client;
 use crate::command::connection::ConnectionFacts;
 use crate::observe::CoreCounters;
 use crate::pubsub::{Publication, Registry as Subscribers, Topic};
+use crate::remote::{Input, Polled};
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::request::{OwnedArgs, Span};
-use crate::tls::{Failure, Session};
+use crate::tls::Failure;
 
 /// One for each cause of a failed handshake: each is logged, however often the others come.
 static TLS_FAILED: [Seldom; Failure::CAUSES] = [const { Seldom::new() }; Failure::CAUSES];
@@ -26,29 +22,13 @@ const UNREAD_MAX: usize = 32 << 20;
 /// Bytes of a request at most.
 const REQUEST_MAX: usize = 1 << 20;
 
-/// The state of a client's socket after a read.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Input {
-    /// More may be available without a further event from the poll.
-    More,
-    /// Nothing is available now.
-    Drained,
-    /// The client has closed its sending side. It may still read replies.
-    Ended,
-}
-
 /// A connection of a client.
 pub(super) struct Served {
     pub client: Client,
-    pub out: Vec<u8>,
+    pub link: Polled,
     /// It is closed once its replies have been sent.
     pub closes: bool,
-    socket: Socket,
-    session: Session,
-    /// Bytes for the socket.
-    unsent: Vec<u8>,
     parser: Parser,
-    input: Vec<u8>,
 }
 
 /// All clients, by the token of the poll.
@@ -59,28 +39,14 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    pub fn add(
-        &mut self,
-        token: usize,
-        (socket, session): (Socket, Session),
-        client: Client,
-        registry: &Registry,
-    ) -> io::Result<()> {
-        socket.set_nonblocking(true)?;
-        let both = Interest::READABLE | Interest::WRITABLE;
-        registry.register(&mut SourceFd(&socket.as_raw_fd()), Token(token), both)?;
+    pub fn add(&mut self, token: usize, link: Polled, client: Client) {
         let served = Served {
             client,
-            out: Vec::new(),
+            link,
             closes: false,
-            socket,
-            session,
-            unsent: Vec::new(),
             parser: Parser::default(),
-            input: Vec::new(),
         };
         self.open.insert(token, served);
-        Ok(())
     }
 
     /// Ends a client's connection and its subscriptions.
@@ -88,9 +54,7 @@ impl Clients {
         let Some(mut served) = self.open.remove(&token) else {
             return;
         };
-        if let Session::Speaks(channel) = &mut served.session {
-            let _ = served.socket.write(&channel.farewell()); // a courtesy
-        }
+        served.link.close();
         let Some(mut subscriptions) = served.client.subscriptions.take() else {
             return;
         };
@@ -118,7 +82,7 @@ impl Clients {
         for token in receivers.drain(..) {
             if let Some(served) = self.open.get_mut(&token) {
                 let bytes = publication.message().bytes(served.client.resp3);
-                served.out.extend(bytes);
+                served.link.output.extend(bytes);
             }
         }
         let patterns = self.subscribers.patterns(channel.as_bytes());
@@ -129,7 +93,10 @@ impl Clients {
                 .subscribers(Topic::Pattern, &pattern, &mut receivers);
             for token in receivers.drain(..) {
                 if let Some(served) = self.open.get_mut(&token) {
-                    served.out.extend(message.bytes(served.client.resp3));
+                    served
+                        .link
+                        .output
+                        .extend(message.bytes(served.client.resp3));
                 }
             }
         }
@@ -139,8 +106,9 @@ impl Clients {
     pub fn flush(&mut self, counters: &CoreCounters) {
         let mut gone = Vec::new();
         for (token, served) in &mut self.open {
-            counters.bytes_out.add(served.out.len() as u64);
-            if served.flush().is_err() || served.closes && served.has_sent() {
+            counters.bytes_out.add(served.link.output.len() as u64);
+            if served.link.flush(UNREAD_MAX).is_err() || served.closes && served.link.queued() == 0
+            {
                 gone.push(*token);
             }
         }
@@ -169,7 +137,7 @@ impl Clients {
             if !stays || served.client.has_lost_subscriptions(&before) {
                 served.closes = true;
                 if served.client.id != asker {
-                    served.out.clear();
+                    served.link.output.clear();
                 }
             }
         }
@@ -179,11 +147,13 @@ impl Clients {
 impl Served {
     pub fn facts(&self) -> ConnectionFacts {
         ConnectionFacts {
-            input_bytes: self.input.len(),
-            input_free: self.input.capacity() - self.input.len(),
-            output_capacity: self.out.capacity(),
-            output_bytes: self.out.len() + self.unsent.len(),
-            total_bytes: self.input.capacity() + self.out.capacity() + size_of::<Served>(),
+            input_bytes: self.link.input.len(),
+            input_free: self.link.input.capacity() - self.link.input.len(),
+            output_capacity: self.link.output.capacity(),
+            output_bytes: self.link.queued(),
+            total_bytes: self.link.input.capacity()
+                + self.link.output.capacity()
+                + size_of::<Served>(),
             closing: self.closes,
             ..ConnectionFacts::default()
         }
@@ -191,25 +161,19 @@ impl Served {
 
     /// Reads one buffer of input, so that a long pipeline does not delay monitoring.
     pub fn read(&mut self, counters: &CoreCounters) -> io::Result<Input> {
-        let mut buffer = [0; 16 * 1024];
-        let count = match self.socket.read(&mut buffer) {
-            Ok(0) => return Ok(Input::Ended),
-            Ok(count) => count,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(Input::Drained),
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(Input::More),
-            Err(error) => return Err(error),
-        };
+        let (input, count) = self.link.read(|failure| {
+            if let Some(more) = TLS_FAILED[failure.cause()].due() {
+                let peer = &self.client.peer;
+                log::warn!("Error accepting a client connection: {failure} (addr={peer}){more}");
+            }
+            io::Error::other(failure.to_string())
+        })?;
         counters.bytes_in.add(count as u64);
-        let bytes = &mut buffer[..count];
-        let received = self
-            .session
-            .receive(bytes, &mut self.input, &mut self.unsent);
-        let is_open = received.map_err(|failure| self.refuse(&failure))?;
-        if self.input.len() > REQUEST_MAX {
+        if self.link.input.len() > REQUEST_MAX {
             counters.input_limit_closed.add(1);
             return Err(io::ErrorKind::FileTooLarge.into());
         }
-        Ok(if is_open { Input::More } else { Input::Ended })
+        Ok(input)
     }
 
     /// The next request, if it has come whole. An error is to be sent to the client before its connection is closed.
@@ -219,52 +183,18 @@ impl Served {
             authenticated: self.client.authenticated,
         };
         let mut spans: Vec<Span> = Vec::new();
-        match self.parser.next(&self.input, 0, limits, &mut spans) {
+        match self.parser.next(&self.link.input, 0, limits, &mut spans) {
             Parsed::Incomplete { .. } => Ok(None),
             Parsed::Failed(why) => Err(why),
             Parsed::Request(length) => {
                 let words = spans.iter().map(|span| {
                     let start = span.start as usize;
-                    &self.input[start..start + span.length as usize]
+                    &self.link.input[start..start + span.length as usize]
                 });
                 let args: OwnedArgs = words.collect();
-                self.input.drain(..length);
+                self.link.input.drain(..length);
                 Ok(Some(args))
             }
-        }
-    }
-
-    /// Whether nothing waits to be sent.
-    fn has_sent(&self) -> bool {
-        self.out.is_empty() && self.unsent.is_empty()
-    }
-
-    /// A handshake has failed: the log says why, and the client is told.
-    fn refuse(&mut self, failure: &Failure) -> io::Error {
-        if let Some(more) = TLS_FAILED[failure.cause()].due() {
-            let peer = &self.client.peer;
-            log::warn!("Error accepting a client connection: {failure} (addr={peer}){more}");
-        }
-        let _ = self.socket.write(&self.unsent);
-        io::Error::other(failure.to_string())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.session
-            .send(std::mem::take(&mut self.out), &mut self.unsent);
-        let mut sent = 0;
-        while sent < self.unsent.len() {
-            match self.socket.write(&self.unsent[sent..]) {
-                Ok(count) => sent += count,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        self.unsent.drain(..sent);
-        match self.unsent.len() {
-            0..UNREAD_MAX => Ok(()),
-            _ => Err(io::ErrorKind::StorageFull.into()),
         }
     }
 }

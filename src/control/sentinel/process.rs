@@ -21,12 +21,13 @@ use crate::control::accept::{keep_alive, names, refusal, refuse};
 use crate::control::listen::Listener;
 use crate::control::logging;
 use crate::observe::{Observatory, Shown};
+use crate::remote::{Input, Polled};
 use crate::script::CoreScripts;
 use crate::sentinel::{Action, Ending, Level, Sentinel, Turn};
-use crate::tls::{Session, Watcher};
+use crate::tls::{Handshake, Watcher};
 use crate::web;
 
-use super::clients::{Clients, Input};
+use super::clients::Clients;
 use super::file::SentinelFile;
 use super::servers::{Event, Servers};
 
@@ -263,22 +264,15 @@ impl SentinelProcess {
         );
         self.next_token += 1;
         let registry = self.poll.registry();
-        let session = match self.observatory.tls.get().filter(|_| tls) {
-            None => Session::Plain,
-            Some(context) => match Session::of_server(context.clients.clone()) {
-                Ok(session) => session,
-                Err(failure) => {
-                    log::warn!("Accepting client connection: {failure}");
-                    return;
-                }
-            },
+        let context = self.observatory.tls.get().filter(|_| tls);
+        let handshake = context.map(|it| Handshake::of_server(it.clients.clone()));
+        let link = match handshake.transpose() {
+            Ok(handshake) => Polled::new(socket, handshake, registry, Token(self.next_token)),
+            Err(failure) => return log::warn!("Accepting client connection: {failure}"),
         };
-        let connection = (socket, session);
-        if let Err(error) = self
-            .clients
-            .add(self.next_token, connection, client, registry)
-        {
-            log::warn!("Accepting client connection: {error}");
+        match link {
+            Ok(link) => self.clients.add(self.next_token, link, client),
+            Err(error) => log::warn!("Accepting client connection: {error}"),
         }
     }
 
@@ -337,14 +331,11 @@ impl SentinelProcess {
                 port,
             } => {
                 let token = Token(SERVERS_FROM + connection as usize);
-                let bind = self.config.bind_source_addr.parse().ok();
+                let (config, tls) = (&self.config, &self.observatory.tls);
                 let registry = self.poll.registry();
-                let context = self.observatory.tls.get();
-                let context = context.filter(|_| self.config.tls_replication);
-                let tls = context.map(|context| context.outgoing.clone());
                 let begun =
                     self.servers
-                        .connect(connection, (&ip, port), bind, tls, registry, token);
+                        .connect(connection, (&ip, port), config, tls, registry, token);
                 if begun.is_err() {
                     self.sentinel.closed(connection);
                 }

@@ -46,9 +46,9 @@ impl SentinelProcess {
                 Ok(Some(request)) => request,
                 Ok(None) => return,
                 Err(why) => {
-                    served.out.extend(b"-ERR Protocol error: ");
-                    served.out.extend(why);
-                    served.out.extend(b"\r\n");
+                    served.link.output.extend(b"-ERR Protocol error: ");
+                    served.link.output.extend(why);
+                    served.link.output.extend(b"\r\n");
                     served.closes = true;
                     return;
                 }
@@ -136,7 +136,7 @@ impl SentinelProcess {
         let mode = served.client.reply_mode;
         // A successful SHUTDOWN has no reply.
         if mode == ReplyMode::On && !self.stops {
-            served.out.extend(out);
+            served.link.output.extend(out);
         }
         served.client.reply_mode = match mode {
             ReplyMode::SkipNext => ReplyMode::Skip,
@@ -292,7 +292,7 @@ impl SentinelProcess {
                 killed += 1;
                 served.closes = true;
                 if served.client.id != asker {
-                    served.out.clear();
+                    served.link.output.clear();
                 }
             }
         }

@@ -1,18 +1,15 @@
 //! Connections to watched servers: requests out, replies in.
 
 use std::collections::HashMap;
-use std::io::{self, Read, Write};
-use std::net::{IpAddr, SocketAddr};
-use std::os::fd::AsRawFd;
-use std::sync::Arc;
+use std::io;
 
-use mio::unix::SourceFd;
-use mio::{Interest, Registry, Token};
-use socket2::{Domain, SockAddr, Socket, Type};
+use mio::{Registry, Token};
 
 use crate::base::seldom::Seldom;
+use crate::config::Config;
+use crate::remote::{Input, Polled, start_connecting};
 use crate::resp::value::Value;
-use crate::tls::{ClientConfig, Failure, Session};
+use crate::tls::{self, Failure, Handshake};
 
 static TLS_FAILED: Seldom = Seldom::new();
 
@@ -20,14 +17,10 @@ static TLS_FAILED: Seldom = Seldom::new();
 const UNSENT_MAX: usize = 16 << 20;
 
 struct Server {
-    socket: Socket,
+    link: Polled,
     connected: bool,
     /// The connection can be used, and the Sentinel knows it.
     is_told: bool,
-    session: Session,
-    /// Bytes for the socket.
-    unsent: Vec<u8>,
-    unread: Vec<u8>,
 }
 
 /// What has happened on a connection.
@@ -47,47 +40,26 @@ pub(super) struct Servers {
 }
 
 impl Servers {
-    /// Begins to connect, from `bind` if that is given, over TLS with `tls`.
+    /// Begins to connect, over TLS if `tls-replication` is set.
     pub fn connect(
         &mut self,
         connection: u64,
         (ip, port): (&str, u16),
-        bind: Option<IpAddr>,
-        tls: Option<Arc<ClientConfig>>,
+        config: &Config,
+        certificates: &tls::Shared,
         registry: &Registry,
         token: Token,
     ) -> io::Result<()> {
-        let ip: IpAddr = ip
-            .parse()
-            .map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
-        let address = SocketAddr::new(ip, port);
-        let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
-        socket.set_nonblocking(true)?;
-        socket.set_tcp_nodelay(true)?;
-        if let Some(from) = bind.filter(|from| from.is_ipv4() == ip.is_ipv4()) {
-            socket.bind(&SockAddr::from(SocketAddr::new(from, 0)))?;
-        }
-        if let Err(error) = socket.connect(&SockAddr::from(address))
-            && error.raw_os_error() != Some(libc::EINPROGRESS)
-        {
-            return Err(error);
-        }
-        let both = Interest::READABLE | Interest::WRITABLE;
-        registry.register(&mut SourceFd(&socket.as_raw_fd()), token, both)?;
-        let mut unsent = Vec::new();
-        let session = match tls {
-            None => Session::Plain,
-            Some(config) => {
-                Session::of_client(config, &ip.to_string(), &mut unsent).map_err(failed)?
-            }
-        };
+        let socket = start_connecting(ip, port, config)?;
+        let context = certificates.get().filter(|_| config.tls_replication);
+        let handshake = context.map(|it| Handshake::of_client(it.outgoing.clone(), ip));
+        let handshake = handshake.transpose().map_err(failed)?;
+        let mut link = Polled::new(socket, handshake, registry, token)?;
+        link.start_handshake().map_err(failed)?;
         let server = Server {
-            socket,
+            link,
             connected: false,
             is_told: false,
-            session,
-            unsent,
-            unread: Vec::new(),
         };
         self.open.insert(connection, server);
         Ok(())
@@ -103,8 +75,8 @@ impl Servers {
         let Some(server) = self.open.get_mut(&connection) else {
             return true; // closed in the same turn
         };
-        server.session.send(request.to_vec(), &mut server.unsent);
-        !server.connected || server.flush().is_ok()
+        server.link.output.extend_from_slice(request);
+        !server.connected || server.link.flush(UNSENT_MAX).is_ok()
     }
 
     /// The connection is ready to be read or written.
@@ -132,68 +104,35 @@ fn failed(failure: Failure) -> io::Error {
 impl Server {
     fn advance(&mut self, events: &mut Vec<Event>) -> io::Result<()> {
         if !self.connected {
-            if let Some(error) = self.socket.take_error()? {
+            if let Some(error) = self.link.socket.take_error()? {
                 return Err(error);
             }
-            if self.socket.peer_addr().is_err() {
+            if self.link.socket.peer_addr().is_err() {
                 return Ok(()); // still connecting
             }
             self.connected = true;
         }
-        self.flush()?;
-        let mut buffer = [0; 16 * 1024];
-        let mut has_ended = false;
-        while !has_ended {
-            match self.socket.read(&mut buffer) {
-                Ok(0) => has_ended = true,
-                Ok(count) => {
-                    let bytes = &mut buffer[..count];
-                    let received = self
-                        .session
-                        .receive(bytes, &mut self.unread, &mut self.unsent);
-                    has_ended = !received.map_err(failed)?;
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
+        let mut input = Input::More;
+        while input == Input::More {
+            (input, _) = self.link.read(failed)?;
         }
-        self.flush()?;
-        if !self.is_told && self.session.is_open() {
+        self.link.flush(UNSENT_MAX)?;
+        if !self.is_told && self.link.is_established() {
             self.is_told = true;
-            let local = self.socket.local_addr()?.as_socket();
+            let local = self.link.socket.local_addr()?.as_socket();
             events.push(Event::Connected(
                 local.map_or_else(String::new, |local| local.ip().to_string()),
             ));
         }
         let mut at = 0;
-        while let Some((value, length)) = Value::read(&self.unread[at..])
-            .map_err(|_| io::Error::from(io::ErrorKind::InvalidData))?
-        {
+        while let Some((value, length)) = Value::read(&self.link.input[at..])? {
             at += length;
             events.push(Event::Received(value));
         }
-        self.unread.drain(..at);
-        match has_ended {
+        self.link.input.drain(..at);
+        match input == Input::Ended {
             true => Err(io::ErrorKind::UnexpectedEof.into()),
             false => Ok(()),
-        }
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        let mut sent = 0;
-        while sent < self.unsent.len() {
-            match self.socket.write(&self.unsent[sent..]) {
-                Ok(count) => sent += count,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-        self.unsent.drain(..sent);
-        match self.unsent.len() {
-            0..UNSENT_MAX => Ok(()),
-            _ => Err(io::ErrorKind::StorageFull.into()),
         }
     }
 }

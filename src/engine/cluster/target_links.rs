@@ -4,20 +4,18 @@
 //! the connections, for the ring's tokens. Its input is the other server's replies, one line for each request, in order.
 
 use std::collections::VecDeque;
-use std::net::{TcpStream, ToSocketAddrs};
-use std::os::fd::{IntoRawFd, RawFd};
+use std::os::fd::AsRawFd;
 use std::time::Duration;
-
-use socket2::{SockRef, Socket};
 
 use crate::base::affinity::Helper;
 use crate::command::client::Migration;
 use crate::command::key_copy::{Answer, Failure, PIECE_BYTES};
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
+use crate::remote::Address;
 use crate::resp::write_command;
 use crate::ring::Completion;
-use crate::tls::{self, Channel, Peer};
+use crate::tls::{self, Stream};
 
 use crate::engine::clients::connections::Connections;
 use crate::engine::context::Context;
@@ -149,32 +147,25 @@ impl TargetLinks {
         cx: &mut Context,
         connections: &mut Connections,
         place: Place,
-        link: Option<(RawFd, Option<Box<Peer>>)>,
+        link: Option<Stream>,
     ) {
         let Some(at) = self.target_at(place) else {
-            link.into_iter()
-                .for_each(|(fd, _)| crate::base::sys::close(fd)); // the link was dropped while it was connecting
-            return;
+            return; // the link was dropped while it was connecting
         };
-        let Some((fd, peer)) = link else {
+        let Some(stream) = link else {
             self.fail_link(cx, connections, at, Failure::Connect);
             return;
         };
         let target = &mut self.targets[at];
-        target.fd = Some(fd);
-        target.tls = peer.map(|peer| peer.channel);
-        target.receiving = true;
-        cx.ring.receive(fd, place.token());
+        cx.ring.receive(stream.as_raw_fd(), place.token());
+        (target.stream, target.receiving) = (Some(stream), true);
         self.send_on_link(cx, at);
     }
 
     /// Passes the requests that wait on a link to the ring, unless a send is running.
     fn send_on_link(&mut self, cx: &mut Context, at: usize) {
         let target = &mut self.targets[at];
-        let Some(fd) = target
-            .fd
-            .filter(|_| !target.sending && target.failed.is_none())
-        else {
+        let (Some(stream), false, None) = (&target.stream, target.sending, target.failed) else {
             return;
         };
         let Some(mut bytes) = target.out.pop_front() else {
@@ -187,12 +178,11 @@ impl TargetLinks {
             target.out.pop_front();
         }
         if !bytes.is_empty() {
-            if let Some(channel) = &mut target.tls {
-                channel.seal(&mut bytes);
-            }
+            stream.seal(&mut bytes);
             (target.sending, target.sent) = (true, 0);
             cx.poll_again(!target.out.is_empty());
-            cx.ring.send(fd, target.place.token(), bytes, 0, false);
+            cx.ring
+                .send(stream.as_raw_fd(), target.place.token(), bytes, 0, false);
         }
     }
 
@@ -211,14 +201,15 @@ impl TargetLinks {
         let target = &mut self.targets[at];
         let sent = completion.result.max(0) as usize;
         let retry = completion.result == -libc::EAGAIN || completion.result == -libc::EINTR;
-        if let Some(fd) = target.fd
+        if let Some(stream) = &target.stream
             && target.failed.is_none()
             && (retry || completion.result > 0)
             && target.sent + sent < bytes.len()
         {
             target.sent += sent;
             let from = target.sent;
-            cx.ring.send(fd, completion.token, bytes, from, true);
+            cx.ring
+                .send(stream.as_raw_fd(), completion.token, bytes, from, true);
             return;
         }
         target.sending = false;
@@ -256,20 +247,12 @@ impl TargetLinks {
             }
         }
         let target = &mut self.targets[at];
-        let mut has_ended = false;
-        match &mut target.tls {
-            None => target.input.extend_from_slice(bytes),
-            Some(channel) => {
-                let opened = channel.open(bytes);
-                let parts = opened.parts();
-                parts
-                    .iter()
-                    .for_each(|part| target.input.extend_from_slice(part));
-                has_ended = opened.ending.is_some();
-            }
-        }
+        let stream = target
+            .stream
+            .as_ref()
+            .expect("only a connected link receives");
+        let has_ended = !stream.receive(bytes, &mut target.input);
         let mut taken = 0;
-
         while let Some(end) = memchr::memchr(b'\n', &target.input[taken..]) {
             let line = target.input[taken..taken + end].trim_ascii_end().to_vec();
             taken += end + 1;
@@ -287,9 +270,9 @@ impl TargetLinks {
         }
         target.input.drain(..taken);
         let is_over = has_ended || target.input.len() > LINE_MAX;
-        if let (false, Some(fd)) = (target.receiving, target.fd) {
+        if !target.receiving {
             target.receiving = true;
-            cx.ring.receive(fd, target.place.token());
+            cx.ring.receive(stream.as_raw_fd(), target.place.token());
         }
         if is_over {
             self.fail_link(cx, connections, at, Failure::Read);
@@ -307,8 +290,8 @@ impl TargetLinks {
         let target = &mut self.targets[at];
         target.failed = Some(failure);
         target.name = Default::default(); // the next MIGRATE makes a new link
-        if let Some(fd) = target.fd {
-            crate::base::sys::shutdown_socket(fd);
+        if let Some(stream) = &target.stream {
+            stream.shut_down();
         }
         target.out.clear();
         let batches = std::mem::take(&mut target.batches);
@@ -327,9 +310,7 @@ impl TargetLinks {
         if target.receiving || target.sending {
             return;
         }
-        let target = self.targets.swap_remove(at);
-        target.fd.into_iter().for_each(crate::base::sys::close);
-        connections.free_place(target.place);
+        connections.free_place(self.targets.swap_remove(at).place);
     }
 
     /// Regular work: closes links that have timed out or are unused.
@@ -341,7 +322,7 @@ impl TargetLinks {
             if target.failed.is_some() {
                 // It is freed when the ring has finished its operations.
             } else if target.batches.front().is_some_and(late) {
-                let failure = match target.fd {
+                let failure = match target.stream {
                     Some(_) => Failure::Timeout,
                     None => Failure::Connect,
                 };
@@ -372,9 +353,7 @@ struct Target {
     name: (Vec<u8>, Vec<u8>),
     place: Place,
     /// `None` while connecting.
-    fd: Option<RawFd>,
-    /// The TLS channel, if the target uses TLS.
-    tls: Option<Box<Channel>>,
+    stream: Option<Stream>,
     receiving: bool,
     sending: bool,
     failed: Option<Failure>,
@@ -392,28 +371,16 @@ fn connect(
     (host, port): &(Vec<u8>, Vec<u8>),
     timeout: Duration,
     tls: Option<&tls::Context>,
-) -> Option<(RawFd, Option<Box<Peer>>)> {
+) -> Option<Stream> {
     let host = std::str::from_utf8(host).ok()?;
     let port: u16 = std::str::from_utf8(port).ok()?.parse().ok()?;
-    let addresses = (host, port).to_socket_addrs().ok()?;
-    let stream = addresses
-        .into_iter()
-        .find_map(|address| TcpStream::connect_timeout(&address, timeout).ok())?;
-    stream.set_nodelay(true).ok()?;
+    let socket = Address::Tcp(host.to_owned(), port).connect(timeout).ok()?;
     // Otherwise the kernel would retransmit the requests of a failed MIGRATE, and they could arrive after those of its repetition.
-    SockRef::from(&stream)
-        .set_linger(Some(Duration::ZERO))
-        .ok()?;
+    socket.set_linger(Some(Duration::ZERO)).ok()?;
     let Some(context) = tls else {
-        return Some((stream.into_raw_fd(), None));
+        return Some(Stream::new(socket, None));
     };
-    stream.set_read_timeout(Some(timeout)).ok()?;
-    let socket = Socket::from(stream);
-    match tls::meet(&socket, context.outgoing.clone(), host, timeout) {
-        Ok(peer) => Some((socket.into_raw_fd(), Some(Box::new(peer)))),
-        Err(failure) => {
-            log::warn!("MIGRATE can't connect to {host}:{port} over TLS: {failure}");
-            None
-        }
-    }
+    tls::meet(socket, context.outgoing.clone(), host, timeout)
+        .inspect_err(|why| log::warn!("MIGRATE can't connect to {host}:{port} over TLS: {why}"))
+        .ok()
 }

@@ -2,7 +2,6 @@
 //! (`reader.rs`), so that neither connecting nor TLS nor a slow peer delays a core.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -11,12 +10,12 @@ use crate::base::affinity::Helper;
 use crate::cluster::migration::transfer::{Cargo, Order, Outbox, Report, Signals, Transfer, lock};
 use crate::cluster::migration::{ChannelId, Message, Secret};
 use crate::config::Config;
-use crate::control::replication::dial;
 use crate::engine::SharedLinks;
 use crate::mesh::control_message::ControlMessage;
 use crate::mesh::message::CoreMessage;
 use crate::observe::Observatory;
-use crate::resp::request::write_command;
+use crate::remote::{Client, auth_request, dial};
+use crate::resp::value::Value;
 use crate::tls::Stream;
 
 /// Small chunks are joined up to this size for one system call.
@@ -58,7 +57,6 @@ pub(super) enum Origin {
 struct State {
     stream: Option<Arc<Stream>>,
     import: Option<Arc<Transfer>>,
-    is_authenticated: bool,
     is_closed: bool,
 }
 
@@ -123,17 +121,6 @@ impl Channel {
         state.unwrap_or_else(PoisonError::into_inner).import.clone()
     }
 
-    /// Called by the reader when the peer has accepted AUTH.
-    pub(super) fn set_authenticated(&self) {
-        lock(&self.state).is_authenticated = true;
-        self.changed.notify_all();
-    }
-
-    fn await_authenticated(&self) {
-        let waits = |state: &mut State| !state.is_authenticated && !state.is_closed;
-        drop(self.changed.wait_while(lock(&self.state), waits));
-    }
-
     /// Ends the channel. Messages are still sent, unless data is queued before them.
     pub(super) fn close(&self) {
         let mut state = lock(&self.state);
@@ -146,19 +133,39 @@ impl Channel {
         }
     }
 
+    /// Sends a request, and waits for its reply until the channel is closed.
+    fn call(&self, client: &mut Client, request: Vec<u8>) -> io::Result<Value> {
+        client.stream.send_all(request)?;
+        let on_silence = || match lock(&self.state).is_closed {
+            true => Err(io::ErrorKind::TimedOut.into()),
+            false => Ok(()),
+        };
+        Ok(client.receive(Duration::MAX, &on_silence)??)
+    }
+
     /// The writer's thread.
     fn run(self: &Arc<Self>, origin: Origin, around: &Surroundings) -> Result<(), String> {
         let timeout = Duration::from_secs(around.config.repl_timeout_s.max(1).into());
-        let (stream, input, auth) = match origin {
-            Origin::Accepted(stream, input) => (stream, input, None),
+        let lost = |error: io::Error| format!("Connection lost: {error}");
+        let client = match origin {
+            Origin::Accepted(stream, input) => Client {
+                input,
+                ..Client::new(stream)
+            },
             Origin::Dialed(ip, port, secret) => {
-                let stream = connect(&ip, port, around, timeout);
-                let stream =
-                    stream.map_err(|error| format!("Unable to connect to {ip}:{port}: {error}"))?;
-                (stream, Vec::new(), auth_request(secret, &around.config))
+                let mut client = around
+                    .connect(&ip, port, timeout)
+                    .map_err(|error| format!("Unable to connect to {ip}:{port}: {error}"))?;
+                if let Some(request) = around.auth_request(secret)
+                    && let Value::Error(text) = self.call(&mut client, request).map_err(lost)?
+                {
+                    let text = String::from_utf8_lossy(&text);
+                    return Err(format!("Failed to AUTH to the other node: {text}"));
+                }
+                client
             }
         };
-        let lost = |error: io::Error| format!("Connection lost: {error}");
+        let stream = client.stream.clone();
         let socket = stream.socket();
         // The state machine times a silent peer out, and closes the channel.
         let prepared = socket
@@ -167,17 +174,11 @@ impl Channel {
         prepared
             .and_then(|()| socket.set_write_timeout(Some(timeout)))
             .map_err(lost)?;
-        let stream = Arc::new(stream);
         lock(&self.state).stream = Some(stream.clone());
-        let (incoming, authenticates) = (stream.clone(), auth.is_some());
         self.spawn("slots-reader", around.clone(), move |channel, around| {
-            Reader::new(channel, &incoming, around).run(input, authenticates)
+            Reader::new(channel, &client.stream.clone(), around).run(client)
         });
         let mut outcome = Ok(());
-        if let Some(request) = auth {
-            outcome = stream.send_all(request);
-            self.await_authenticated(); // a Slotwise peer refuses a migration request while a reply is pending
-        }
         while outcome.is_ok() {
             let chunks = self.outbox.take(SEND_BYTES);
             let sizes: Vec<_> = chunks
@@ -205,31 +206,18 @@ impl Channel {
     }
 }
 
-pub(super) fn connect(
-    ip: &str,
-    port: u16,
-    around: &Surroundings,
-    timeout: Duration,
-) -> io::Result<Stream> {
-    let address: IpAddr = ip.parse().map_err(io::Error::other)?;
-    dial(
-        SocketAddr::new(address, port),
-        ip,
-        &around.config,
-        &around.observatory,
-        timeout,
-    )
-}
-
-/// The AUTH for a peer: its internal secret, or else the credentials that a replica would use.
-pub(super) fn auth_request(secret: Option<Secret>, config: &Config) -> Option<Vec<u8>> {
-    let (user, password): (&[u8], &[u8]) = (config.masteruser.as_ref(), config.masterauth.as_ref());
-    let mut request = Vec::new();
-    match secret {
-        Some(secret) => write_command(&mut request, &[b"AUTH", Secret::USER, &secret.0]),
-        None if password.is_empty() => return None,
-        None if user.is_empty() => write_command(&mut request, &[b"AUTH", password]),
-        None => write_command(&mut request, &[b"AUTH", user, password]),
+impl Surroundings {
+    pub fn connect(&self, ip: &str, port: u16, timeout: Duration) -> io::Result<Client> {
+        let certificates = self.config.tls_replication.then_some(&self.observatory.tls);
+        dial((ip, port), &self.config, certificates, timeout).map(Client::new)
     }
-    Some(request)
+
+    /// The AUTH for a peer: its internal secret, or else the credentials that a replica would use.
+    pub fn auth_request(&self, secret: Option<Secret>) -> Option<Vec<u8>> {
+        let (user, password) = (&self.config.masteruser, &self.config.masterauth);
+        match secret {
+            Some(secret) => Some(auth_request(Secret::USER, &secret.0)),
+            None => (!password.is_empty()).then(|| auth_request(user, password)),
+        }
+    }
 }

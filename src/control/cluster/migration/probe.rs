@@ -9,17 +9,17 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use super::channel::{Surroundings, auth_request, connect};
+use super::channel::Surroundings;
 use crate::base::affinity::Helper;
 use crate::base::module::Module;
 use crate::cluster::migration::ForeignTarget;
 use crate::cluster::migration::transfer::Signals;
 use crate::keyspace::{Peer, built_in_modules};
-use crate::resp::request::write_command;
+use crate::resp::write_command;
 
 /// The limit for connecting, and again for the replies. The copy waits meanwhile.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The limit for all replies together.
+/// The limit for each reply.
 const REPLY_BYTES_MAX: usize = 4096;
 
 /// Returns a cell that a thread fills. Without a foreign target it is filled at once: Slotwise fails the job by itself.
@@ -58,33 +58,25 @@ fn ask(
     modules: Vec<Module>,
     around: &Surroundings,
 ) -> io::Result<(bool, Vec<Module>)> {
-    let stream = connect(&target.ip.to_string(), target.port, around, TIMEOUT)?;
-    stream.socket().set_nonblocking(false)?;
-    stream.socket().set_read_timeout(Some(TIMEOUT))?;
-    stream.socket().set_write_timeout(Some(TIMEOUT))?;
-    let auth = auth_request(target.secret, &around.config);
-    let auth_lines = usize::from(auth.is_some());
-    let mut requests = auth.unwrap_or_default();
+    let mut client = around.connect(&target.ip.to_string(), target.port, TIMEOUT)?;
+    client.reply_max = REPLY_BYTES_MAX;
+    let auth = around.auth_request(target.secret);
+    let mut requests = auth.clone().unwrap_or_default();
     write_command(&mut requests, &[b"ARSET"]);
     for module in &modules {
         write_command(&mut requests, &[command_of(*module)]);
     }
-    stream.send_all(requests)?;
-    let (mut replies, mut len, began) = ([0; REPLY_BYTES_MAX], 0, Instant::now());
-    while memchr::memchr_iter(b'\n', &replies[..len]).count() < auth_lines + 1 + modules.len() {
-        match stream.read(&mut replies[len..]) {
-            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            Ok(_) if began.elapsed() > TIMEOUT => return Err(io::ErrorKind::TimedOut.into()),
-            Ok(count) => len += count,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
+    client.stream.send_all(requests)?;
+    let began = Instant::now();
+    let mut next_reply = || client.receive(TIMEOUT.saturating_sub(began.elapsed()), &|| Ok(()));
+    if auth.is_some() {
+        next_reply()??;
     }
-    let mut lines = replies[..len].split(|byte| *byte == b'\n').skip(auth_lines);
-    let has_arrays = command_exists(lines.next().unwrap_or_default())?;
+    let mut next_exists = || command_exists(next_reply()??.line().unwrap_or_default());
+    let has_arrays = next_exists()?;
     let mut present = Vec::new();
-    for (module, line) in modules.into_iter().zip(lines) {
-        present.extend(command_exists(line)?.then_some(module));
+    for module in modules {
+        present.extend(next_exists()?.then_some(module));
     }
     Ok((has_arrays, present))
 }
@@ -102,14 +94,12 @@ fn command_of(module: Module) -> &'static [u8] {
 
 /// Interprets the reply to a command without arguments. Permissions are only checked for commands that exist.
 fn command_exists(line: &[u8]) -> io::Result<bool> {
-    if line.starts_with(b"-ERR wrong number of arguments") || line.starts_with(b"-NOPERM") {
+    if line.starts_with(b"ERR wrong number of arguments") || line.starts_with(b"NOPERM") {
         Ok(true)
-    } else if line.starts_with(b"-ERR unknown command") {
+    } else if line.starts_with(b"ERR unknown command") {
         Ok(false)
     } else {
-        Err(io::Error::other(
-            line.trim_ascii().escape_ascii().to_string(),
-        ))
+        Err(io::Error::other(line.escape_ascii().to_string()))
     }
 }
 
@@ -121,12 +111,12 @@ mod tests {
     fn only_a_definite_reply_decides_whether_a_command_exists() {
         for (line, exists) in [
             (
-                "-ERR wrong number of arguments for 'cf.add' command\r",
+                "ERR wrong number of arguments for 'cf.add' command",
                 Some(true),
             ),
-            ("-NOPERM User mover has no permissions\r", Some(true)),
-            ("-ERR unknown command 'CF.ADD'\r", Some(false)),
-            ("-NOAUTH Authentication required.\r", None),
+            ("NOPERM User mover has no permissions", Some(true)),
+            ("ERR unknown command 'CF.ADD'", Some(false)),
+            ("NOAUTH Authentication required.", None),
             ("", None),
         ] {
             assert_eq!(command_exists(line.as_bytes()).ok(), exists, "{line}");

@@ -17,6 +17,7 @@ use crate::command::keys::routed_places;
 use crate::command::table::commands;
 use crate::mesh::message::CoreMessage;
 use crate::persistence::rdb::{self, Restoring};
+use crate::remote::Client;
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::request::{Args, Caller};
 use crate::script::Metadata;
@@ -64,22 +65,22 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads, beginning with `input`, until the channel ends, and returns the reason. If this node `authenticates`, the first reply is to its AUTH.
-    pub(super) fn run(mut self, mut input: Vec<u8>, mut authenticates: bool) -> Result<(), String> {
+    /// Reads until the channel ends, and returns the reason.
+    pub(super) fn run(mut self, mut client: Client) -> Result<(), String> {
         let limits = Limits {
             bulk_max: COMMAND_MAX as u64,
             authenticated: true,
         };
         let (mut parser, mut spans) = (Parser::default(), Vec::new());
-        let mut chunk = vec![0; READ_BYTES];
         loop {
+            let input = &mut client.input;
             let mut rest = &input[..];
             while let Some(&first) = rest.first() {
                 if first != b'*' {
                     let Some(end) = memchr::memchr(b'\n', rest) else {
                         break;
                     };
-                    self.on_line(rest[..end].trim_ascii(), &mut authenticates)?;
+                    self.on_line(rest[..end].trim_ascii())?;
                     rest = &rest[end + 1..];
                     continue;
                 }
@@ -114,26 +115,24 @@ impl<'a> Reader<'a> {
                 input.shrink_to(4 * READ_BYTES);
             }
             self.dispatch(UNAPPLIED_MAX)?;
-            match self.stream.read(&mut chunk) {
-                Ok(0) => return Err(CLOSED.to_owned()),
-                Ok(count) => input.extend_from_slice(&chunk[..count]),
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(format!("Connection lost: {error}")),
-            }
+            client
+                .fill(READ_BYTES)
+                .map_err(|error| match error.kind() {
+                    ErrorKind::UnexpectedEof => CLOSED.to_owned(),
+                    _ => format!("Connection lost: {error}"),
+                })?;
         }
     }
 
-    fn on_line(&mut self, line: &[u8], authenticates: &mut bool) -> Result<(), String> {
+    fn on_line(&mut self, line: &[u8]) -> Result<(), String> {
         let Some((kind, text)) = line.split_first() else {
             self.report(Message::Alive); // Redis sends newlines while it waits for a snapshot
             return Ok(());
         };
         let text = String::from_utf8_lossy(text).into_owned();
-        match (kind, std::mem::take(authenticates)) {
-            (b'+', true) => self.channel.set_authenticated(),
-            (b'-', true) => return Err(format!("Failed to AUTH to the other node: {text}")),
-            (b'+', false) => self.report(Message::Status(text)),
-            (b'-', false) => self.report(Message::Error(text)),
+        match kind {
+            b'+' => self.report(Message::Status(text)),
+            b'-' => self.report(Message::Error(text)),
             _ => return Err("Protocol error: expected a command or a status".to_owned()),
         }
         Ok(())

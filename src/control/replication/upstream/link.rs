@@ -21,7 +21,7 @@ use crate::observe::Observatory;
 use crate::replication::handshake::{Beginning, Handshake, Offer, Settings, step_level};
 use crate::replication::link::{Attempt, FeedMessage, LinkEvent, PrimaryLink};
 use crate::replication::report::LinkState;
-use crate::tls::{self, Stream};
+use crate::tls::Stream;
 
 /// Time between two attempts, and between two acknowledgements.
 const SECOND: Duration = Duration::from_secs(1);
@@ -548,7 +548,7 @@ pub(in crate::control) fn dial(
     timeout: Duration,
 ) -> io::Result<Stream> {
     let certificates = config.tls_replication.then_some(&observatory.tls);
-    tls::dial(address, host, config, certificates, timeout)
+    crate::remote::dial((host, address.port()), config, certificates, timeout)
 }
 
 /// Sends all of it, waiting for room.
