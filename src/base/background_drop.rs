@@ -1,8 +1,10 @@
 //! Frees large temporary data on another thread, wherever it is dropped: after an error, a disconnect or an expiry.
 
 use std::ops::{Deref, DerefMut};
+use std::sync::LazyLock;
+use std::time::Duration;
 
-use super::affinity::Helper;
+use super::pool::{Fallback, Pool};
 
 /// Less than this is freed in a fraction of a millisecond.
 const INLINE_BYTES_MAX: usize = 1 << 20;
@@ -59,7 +61,9 @@ impl<T: Send> Drop for BackgroundDrop<T> {
     }
 }
 
-/// At the thread limit, the failed spawn drops the value here.
-fn free(value: Box<dyn Send>) {
-    Helper::named("free").spawn(move || drop(value)).ok();
+/// Drops a value on another thread, or on this one at the thread limit.
+pub fn free(value: Box<dyn Send>) {
+    static POOL: LazyLock<Pool> =
+        LazyLock::new(|| Pool::new("free", 64, Duration::ZERO, Fallback::Caller));
+    POOL.submit(move || drop(value));
 }

@@ -18,7 +18,7 @@ use crate::base::{
 use crate::cli;
 use crate::command::table;
 use crate::config::{
-    CommandLine, CompatVersion, Config, Invocation, Loaded, Pin, Supervised, Surroundings,
+    CommandLine, CompatVersion, Config, Invocation, Loaded, Origin, Pin, Supervised, Surroundings,
 };
 use crate::control::descriptors::{self, Budget};
 use crate::control::{
@@ -119,10 +119,14 @@ fn run_as(mode: Mode, line: &CommandLine, only_checks: bool) -> Result<(), Strin
     Ok(())
 }
 
-/// What reading a configuration needs of the system.
-pub(super) struct System;
+/// What reading a configuration needs of the system. The function implements [`Surroundings::take_line`].
+pub(super) struct System<'a>(pub &'a mut dyn FnMut(Origin<'_>, usize, &[u8]) -> bool);
 
-impl Surroundings for System {
+impl Surroundings for System<'_> {
+    fn take_line(&mut self, origin: Origin<'_>, number: usize, line: &[u8]) -> bool {
+        (self.0)(origin, number, line)
+    }
+
     fn include(
         &mut self,
         directory: &[u8],
@@ -177,7 +181,7 @@ impl Surroundings for System {
 
 /// The configuration, and the absolute path of its file.
 pub(super) fn read_config(line: &CommandLine) -> Result<(Loaded, Option<PathBuf>), String> {
-    read_config_in(line, &mut System)
+    read_config_in(line, &mut System(&mut |_, _, _| false))
 }
 
 pub(super) fn read_config_in(

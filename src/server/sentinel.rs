@@ -9,9 +9,7 @@ use std::sync::atomic::AtomicBool;
 
 use crate::base::{clock, huge_pages, sys, words};
 use crate::command::table;
-use crate::config::{
-    CommandLine, Config, LoadError, Origin, Source, Supervised, Surroundings, load,
-};
+use crate::config::{CommandLine, Config, LoadError, Origin, Source, Supervised, load};
 use crate::control::descriptors::Budget;
 use crate::control::{ProcessTitle, SentinelFile, SentinelParts, SentinelProcess, listen};
 use crate::control::{logging, sentinel_surroundings};
@@ -51,27 +49,7 @@ struct SentinelLine {
 #[derive(Default)]
 struct Collector(Vec<SentinelLine>);
 
-impl Surroundings for Collector {
-    fn include(
-        &mut self,
-        directory: &[u8],
-        pattern: &[u8],
-    ) -> Result<Vec<(String, Vec<u8>)>, String> {
-        System.include(directory, pattern)
-    }
-
-    fn is_command(&self, name: &str) -> bool {
-        System.is_command(name)
-    }
-
-    fn check_user(&self, lines: &[Vec<Vec<u8>>]) -> Result<(), String> {
-        System.check_user(lines)
-    }
-
-    fn working_directory(&self) -> Vec<u8> {
-        System.working_directory()
-    }
-
+impl Collector {
     fn take_line(&mut self, origin: Origin<'_>, number: usize, line: &[u8]) -> bool {
         let Some(arguments) = words::split(line).filter(|_| is_sentinel_line(line)) else {
             return false;
@@ -84,9 +62,7 @@ impl Surroundings for Collector {
         });
         true
     }
-}
 
-impl Collector {
     /// The lines to apply. A Sentinel saves its whole state in its main file, so after the first startup that file
     /// supersedes declarations in includes and on the command line.
     fn lines(&self, main_file: Origin<'_>) -> Vec<SentinelLine> {
@@ -142,7 +118,9 @@ fn read(line: &CommandLine) -> Result<Read, String> {
         },
     ];
     let mut collector = Collector::default();
-    let loaded = load(&sources, &mut collector).map_err(|error| error.to_string())?;
+    let mut take_line =
+        |origin: Origin<'_>, number, line: &[u8]| collector.take_line(origin, number, line);
+    let loaded = load(&sources, &mut System(&mut take_line)).map_err(|error| error.to_string())?;
     if loaded.config.cluster_lossless {
         return Err("Can't use 'cluster-lossless yes' in a Sentinel, which can promote a replica that lacks writes. Use three \
             servers with 'cluster-enabled yes' instead".to_owned());

@@ -564,28 +564,6 @@ impl Listpack {
         needle.matches(&self.bytes()[pos.offset()..])
     }
 
-    /// Visits entries by index in one walk; `sorted` ascends and may repeat itself. With `group` 2 the indexes count
-    /// pairs and the visitor gets the first of each; it may look further with [`Listpack::after`]. This is how draws
-    /// such as SRANDMEMBER -100 cost one walk: draw the indexes, sort them, visit, and put the answers back in place.
-    pub fn visit_sorted(
-        &self,
-        sorted: impl IntoIterator<Item = usize>,
-        group: usize,
-        mut visit: impl FnMut(usize, Pos),
-    ) {
-        let (mut pos, mut index) = (self.first(), 0);
-        for wanted in sorted {
-            assert!(wanted >= index, "indexes must ascend");
-            for _ in 0..(wanted - index) * group {
-                assert!(pos != self.end(), "an index out of range");
-                pos = self.after(pos);
-            }
-            index = wanted;
-            assert!(pos != self.end(), "an index out of range");
-            visit(index, pos);
-        }
-    }
-
     #[inline]
     fn write_entry(&mut self, at: usize, needle: &Needle<'_>) {
         needle.write(&mut self.run.body_mut()[at - thin::PREFIX..][..needle.entry_bytes()]);

@@ -29,7 +29,7 @@ use smallvec::SmallVec;
 
 use super::seal::Unsealed;
 use super::writer::{Deferred, Failure, Writer};
-use crate::base::affinity::Helper;
+use crate::base::background_drop;
 use crate::base::clock::{origin_unix_us, uptime_us};
 use crate::base::number::{format_i64, format_u64};
 use crate::base::slot::Slot;
@@ -279,9 +279,7 @@ impl Drop for LogFile {
         if let Some(file) = self.file.take()
             && self.synced.load(Ordering::Relaxed) > CLOSED_HERE_MAX
         {
-            // If no thread can be started, the file is closed here.
-            let thread = Helper::named("closing");
-            let _ = thread.spawn(move || drop(file));
+            background_drop::free(Box::new(file));
         }
     }
 }

@@ -41,11 +41,6 @@ impl Index {
         (0..self.fields.len()).filter_map(|field| self.vector_index(field))
     }
 
-    /// The number of vectors that wait to be linked into a graph, or unlinked.
-    pub fn pending_vectors(&self) -> usize {
-        self.vector_indexes().map(VectorIndex::backlog).sum()
-    }
-
     /// Whether [`Index::link_vectors`] has work to do.
     pub fn needs_maintenance(&self) -> bool {
         self.vector_indexes().any(VectorIndex::needs_maintenance)

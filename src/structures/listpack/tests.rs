@@ -254,31 +254,6 @@ fn every_operation_equals_that_of_a_vector() {
 }
 
 #[test]
-fn visits_by_sorted_index_reach_single_entries_and_pairs() {
-    let pack = pack(&[b"a", b"1", b"b", b"2", b"c", b"3"]);
-    let mut seen = Vec::new();
-    pack.visit_sorted([0, 0, 2], 2, |index, pos| {
-        seen.push((
-            index,
-            pack.at(pos).to_vec(),
-            pack.at(pack.after(pos)).to_vec(),
-        ));
-    });
-    let pair = |i, k: &[u8], v: &[u8]| (i, k.to_vec(), v.to_vec());
-    assert_eq!(
-        seen,
-        [
-            pair(0, b"a", b"1"),
-            pair(0, b"a", b"1"),
-            pair(2, b"c", b"3")
-        ]
-    );
-    let mut single = Vec::new();
-    pack.visit_sorted([1, 5], 1, |_, pos| single.push(pack.at(pos)));
-    assert_eq!(single, [Item::Int(1), Item::Int(3)]);
-}
-
-#[test]
 fn from_65535_entries_on_the_count_is_unknown_and_still_right() {
     let mut pack = Listpack::new();
     for _ in 0..65534 {
