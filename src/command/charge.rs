@@ -6,11 +6,10 @@
 
 use smallvec::SmallVec;
 
-use crate::base::slot::shard_of;
 use crate::command::spec::Flags;
 use crate::command::table::Registered;
 use crate::resp::request::{Args, Key};
-use crate::shard::{Cost, Shard, SlotCost};
+use crate::shard::{Cost, Shard};
 
 use super::routing::{Keys, keys_of};
 
@@ -34,19 +33,16 @@ pub fn charge<'a>(
     if args.caller.from_script {
         return;
     }
-    let Some(Key {
-        slot, bytes: name, ..
-    }) = first_key(command, args)
-    else {
+    let Some(first) = first_key(command, args) else {
         return;
     };
     let mut shards: SmallVec<[&mut Shard; 1]> = shards.into_iter().collect();
     let count = shards[0].keyspace.shards();
-    let owner = shard_of(slot, count);
+    let owner = first.shard(count);
     let Some(shard) = shards.iter_mut().find(|shard| shard.index == owner) else {
         return;
     };
-    let cost = SlotCost {
+    let cost = Cost {
         cpu_ns,
         bytes_in: args.wire_bytes() as u64,
         bytes_out: match args.caller.primary {
@@ -54,26 +50,17 @@ pub fn charge<'a>(
             false => bytes as u64,
         },
     };
-    if !args.caller.primary {
-        shard.charge_load(slot, name, cost, command.spec.flags.has(Flags::QUICK));
-    }
-    if let Some(costs) = &mut shard.slot_costs {
-        costs.add(slot, cost); // all keys are in one slot
-    }
-    let cost = Cost {
-        ns: cost.cpu_ns,
-        bytes: cost.bytes_in + cost.bytes_out,
-    };
-    if !shard.count_for_keys(slot, cost) {
+    let is_quick = command.spec.flags.has(Flags::QUICK);
+    if !shard.charge(&first, cost, is_quick, args.caller.primary) {
         return;
     }
     let mut keys = Keys::new();
     keys_of(command, args, &mut keys);
-    let share = cost.share(keys.len());
+    let key_count = keys.len() as u64;
     for key in keys.into_iter().map(Key::new) {
         let owner = key.shard(count);
         if let Some(shard) = shards.iter_mut().find(|shard| shard.index == owner) {
-            shard.charge_key(&key, share);
+            shard.charge_key(&key, cost, key_count);
         }
     }
 }

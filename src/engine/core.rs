@@ -11,9 +11,9 @@ use crate::acl::Users;
 use crate::config::Config;
 use crate::maintenance::{Defrag, Expiry};
 use crate::mesh::{Links, Place};
-use crate::observe::{Observatory, Popular};
+use crate::observe::Observatory;
 use crate::ring::{Completion, Operation, Ring};
-use crate::shard::Shard;
+use crate::shard::{Popular, Shard};
 use crate::transaction::Transaction;
 
 use crate::engine::clients::Clients;

@@ -18,7 +18,6 @@
 //! - `metric_names.rs`: which field of INFO becomes which metric
 //! - `metrics.rs`: metrics for Prometheus, with the names and labels of the widely used Redis exporter
 //! - `paths.rs`: requests by execution path, and the scripts that need several shards
-//! - `popular.rs`: samples which keys clients ask for most
 //! - `primary_link.rs`: statistics of a replica's link to its primary
 //! - `rates.rs`: rates: how much happens each second now
 //! - `replication.rs`: INFO's section on replication, from the report of the control core
@@ -49,7 +48,6 @@ mod memory;
 mod metric_names;
 pub mod metrics;
 mod paths;
-mod popular;
 mod primary_link;
 mod rates;
 mod replication;
@@ -68,5 +66,4 @@ pub use lossless::LosslessInfo;
 pub use lost_replicas::LostReplicas;
 pub use memory::{MemoryFacts, STARTUP_BYTES, ratio};
 pub use paths::{ExclusiveCause, Path, PathCounters, PathTotals, ScriptCause, most_frequent};
-pub(crate) use popular::Popular;
 pub use window::Shown;

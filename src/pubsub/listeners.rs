@@ -2,8 +2,7 @@
 //! subscriber could see the order of writes to a key.
 
 use super::audience::{Audience, Subscription};
-use super::pushes::{ON_EVENT_CHANNEL, ON_KEY_CHANNEL, event_channel};
-use super::subkeys::ON_SUBKEY_CHANNELS;
+use super::notifications::{ON_EVENT_CHANNEL, ON_KEY_CHANNEL, ON_SUBKEY_CHANNELS, event_channel};
 use super::subscriptions::Topic;
 
 /// The bits of `notify-keyspace-events` for events that no request orders: expired and evicted keys.

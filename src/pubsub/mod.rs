@@ -8,14 +8,14 @@
 //!
 //! - `listeners.rs`: the subscriptions that can receive keyspace notifications
 //! - `message.rs`: messages as clients read them
-//! - `subkeys.rs`: notifications that name hash fields
+//! - `notifications.rs`: keyspace and subkey notifications
 
 mod audience;
 mod listeners;
 mod message;
+mod notifications;
 mod pushes;
 mod registry;
-mod subkeys;
 mod subscriptions;
 mod tracking;
 

@@ -8,13 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::audience::{Audience, Cores, Subscription};
 use super::message::Publication;
-use super::subkeys::ON_SUBKEY_CHANNELS;
+use super::notifications::{ON_EVENT_CHANNEL, ON_KEY_CHANNEL, ON_SUBKEY_CHANNELS};
 use super::subscriptions::Topic;
 use super::tracking::{Group, Readers, Tracker, Tracking};
-
-/// Bits of `notify-keyspace-events` that say on which channels events appear: `K` and `E`.
-pub(super) const ON_KEY_CHANNEL: u32 = 1;
-pub(super) const ON_EVENT_CHANNEL: u32 = 1 << 1;
 
 /// Something to be delivered.
 #[derive(Debug)]
@@ -48,15 +44,6 @@ pub enum Change {
 /// Set in `PendingPushes::attention` while some client tracks keys. The bits for Redis's letters are far lower.
 const TRACKED: u32 = 1 << 31;
 
-/// Sets `name` to the channel of a keyspace notification.
-pub(super) fn event_channel(name: &mut Vec<u8>, kind: &str, db: usize, about: &[u8]) {
-    let db = crate::base::number::format_i64(db as i64);
-    name.clear();
-    for part in [b"__", kind.as_bytes(), b"@", &db, b"__:", about] {
-        name.extend_from_slice(part);
-    }
-}
-
 /// The messages of one shard, and what is known of their receivers.
 #[derive(Debug, Default)]
 pub struct PendingPushes {
@@ -73,7 +60,7 @@ pub struct PendingPushes {
     /// Numbers the messages of several shards in one step.
     numbers: Option<Arc<AtomicU64>>,
     /// A reused buffer for names of channels.
-    name: Vec<u8>,
+    pub(super) name: Vec<u8>,
 }
 
 impl PendingPushes {
@@ -115,25 +102,6 @@ impl PendingPushes {
     #[inline]
     pub fn wants(&self, class: u32) -> bool {
         self.attention & class != 0
-    }
-
-    /// Publishes an event of a key, unless there are no subscribers.
-    #[cold]
-    pub fn event(&mut self, db: usize, event: &str, key: &[u8]) {
-        if self.audience.is_empty() {
-            return;
-        }
-        let mut name = std::mem::take(&mut self.name);
-        for (bit, kind, about, payload) in [
-            (ON_KEY_CHANNEL, "keyspace", key, event.as_bytes()),
-            (ON_EVENT_CHANNEL, "keyevent", event.as_bytes(), key),
-        ] {
-            if self.attention & bit != 0 {
-                event_channel(&mut name, kind, db, about);
-                self.publish(Topic::Channel, &name, payload);
-            }
-        }
-        self.name = name;
     }
 
     /// Leaves a message for all subscribers. Returns the number of receivers: all whose subscription has been

@@ -11,8 +11,6 @@
 //! - `export.rs`: copies migrating slots while commands change them
 //! - `field_expiry.rs`: expiry of hash fields
 //! - `held.rs`: shards that one core holds together
-//! - `hot_keys.rs`: the cost of each key during a HOTKEYS session
-//! - `hottest.rs`: the most requested keys, which each core publishes once a second
 //! - `ingest.rs`: values from other shards and from files
 //! - `key_size.rs`: the mean size of a key, estimated from a sample
 //! - `subkeys.rs`: changes of hash fields and their notifications
@@ -21,8 +19,7 @@
 //! - `saving.rs`: snapshots of all shards
 //! - `search/`: its search indexes
 //! - `shards.rs`: access to several shards at once, for commands with keys on more than one
-//! - `load_meter.rs`: sampled CPU time and size per slot, for the rebalancer
-//! - `slot_costs.rs`: CPU and network use per slot, for CLUSTER SLOT-STATS
+//! - `load/`: load accounting by slot and by key
 //! - `slots.rs`: the keys of one hash slot, for a cluster
 //! - `snapshot.rs`: a shard's interface to its snapshot scan
 //! - `snapshot_scan.rs`: the snapshot scan, which serializes a shard as of the snapshot point
@@ -40,17 +37,14 @@ mod evict;
 mod export;
 mod field_expiry;
 pub mod held;
-mod hot_keys;
-mod hottest;
 mod ingest;
 mod key_size;
-mod load_meter;
+mod load;
 mod long_reply;
 mod migrating;
 pub mod saving;
 pub mod search;
 mod shards;
-mod slot_costs;
 mod slots;
 mod snapshot;
 mod snapshot_scan;
@@ -63,12 +57,11 @@ mod upkeep;
 pub use access::{ExpiryChange, Ttl, usage};
 pub use evict::{Eviction, QUANTILES, threshold};
 pub use field_expiry::FieldAccess;
-pub use hot_keys::{Cost, HotKeys, HotKeysOptions};
-pub use hottest::{Hot, Hottest};
 pub use key_size::key_bytes;
+pub(crate) use load::Popular;
+pub use load::{Cost, Hot, HotKeys, HotKeysOptions, Hottest};
 pub use long_reply::{BatchLimit, Elements, IncrementalReply, REPLY_BATCH_BYTES};
 pub use shards::Shards;
-pub use slot_costs::SlotCost;
 #[cfg(test)]
 pub use snapshot_scan::Progress;
 pub use state::{Class, Shard, TRACKING_EVICTION_BATCH};

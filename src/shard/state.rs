@@ -25,14 +25,11 @@ use crate::structures::quicklist;
 
 use super::copy_on_write::CopyOnWrite;
 use super::evict::Evictor;
-use super::hot_keys::HotKeys;
-use super::hottest::Hottest;
 use super::key_size::MeanKeySize;
-use super::load_meter::LoadMeter;
+use super::load::{HotKeys, Hottest, LoadMeter, SlotCosts};
 use super::long_reply::IncrementalReply;
 use super::migrating::MigrationFence;
 use super::search::{Indexes, LocalIndex};
-use super::slot_costs::SlotCosts;
 use super::transfers::Transfers;
 use super::upkeep::Upkeep;
 
@@ -444,17 +441,6 @@ impl Shard {
             self.pushes.set_events(config.notify_keyspace_events);
             self.limit_tracking(TRACKING_EVICTION_BATCH);
         }
-    }
-
-    /// Starts or stops measuring the cost of slots, as configured.
-    pub(super) fn count_costs(&mut self) {
-        if !(self.config.cluster_enabled && self.config.cluster_slot_stats_enabled) {
-            self.slot_costs = None;
-        } else if self.slot_costs.is_none() {
-            self.slot_costs = Some(Box::new(SlotCosts::new(self.keyspace.shards())));
-        }
-        self.configure_load_meter();
-        self.update_charging();
     }
 
     /// Resets the counters (CONFIG RESETSTAT).

@@ -1,6 +1,6 @@
 //! HOTKEYS (Redis 8.6): the keys whose commands take most time, or most bytes of the network, during a session.
 //!
-//! Each shard counts for its own keys (`shard/hot_keys.rs`). The commands here run with all shards.
+//! Each shard counts for its own keys (`shard/load/hot_keys.rs`). The commands here run with all shards.
 
 use std::sync::Arc;
 
@@ -348,8 +348,8 @@ fn get(shards: &mut Shards<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     };
     let of_slots = !wanted.slots.is_empty();
     let of_sample = of_slots && wanted.sample > 1;
-    let us = |cost: Cost| (cost.ns / 1000) as i64;
-    let bytes = |cost: Cost| cost.bytes as i64;
+    let us = |cost: Cost| (cost.cpu_ns / 1000) as i64;
+    let bytes = |cost: Cost| cost.bytes() as i64;
 
     reply.array(1);
     let pairs = 7 + 2 * usize::from(of_slots) + 2 * usize::from(of_sample);

@@ -3,6 +3,7 @@
 //! Replicas get the request and derive these changes, as in Redis. A shard's AOF must replay alone, so a change that comes from another
 //! shard is logged there as `TS._APPLY`. A rule counts only while both ends name each other, so deleting a key needs no other shard.
 
+use crate::base::key_link::linked_slots;
 use crate::base::number::{format_i64, parse_i64};
 use crate::base::slot::{Slot, key_slot, shard_of};
 use crate::command::keys::key_places;
@@ -17,7 +18,7 @@ use crate::resp::request::{Args, Caller, Key, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Class, Shard, Shards};
 use crate::structures::series::{
-    Aggregator, Buckets, Compacted, DuplicatePolicy, Link, Sample, Series, linked_slots,
+    Aggregator, Buckets, Compacted, DuplicatePolicy, Link, Sample, Series,
 };
 
 /// A change to the series `key` that concerns its link to `other`.

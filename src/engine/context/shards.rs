@@ -1,12 +1,12 @@
 //! Maps keys and commands to shards.
 
+use crate::base::key_link::has_links;
 use crate::base::slot::{Slot, key_slot, shard_of};
 use crate::command::keys::key_places;
 use crate::command::table::Registered;
 use crate::command::timeseries::linked_shards;
 use crate::resp::request::Args;
 use crate::shard::Shard;
-use crate::structures::series::has_links;
 use crate::transaction::{Owners, plan};
 
 use crate::engine::context::Context;

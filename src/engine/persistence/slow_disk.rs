@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use smallvec::{SmallVec, smallvec};
 
+use crate::base::key_link::has_links;
 use crate::base::seldom::Seldom;
 use crate::base::slot::{Slot, key_slot};
 use crate::command::keys::key_places;
@@ -23,7 +24,6 @@ use crate::persistence::aof::writer::Writer;
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::request::{Args, Caller};
 use crate::shard::Shard;
-use crate::structures::series::has_links;
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::connections::Connections;

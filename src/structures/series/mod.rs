@@ -5,12 +5,11 @@
 //! - `labels.rs`: labels and the filters on them
 //! - `aggregate.rs`: time buckets and their aggregators
 //! - `scan.rs`: range queries, one chunk at a time
-//! - `rule.rs`: compaction rules; `link.rs`: the references between their sources and destinations
+//! - `rule.rs`: compaction rules
 
 mod aggregate;
 mod chunk;
 mod labels;
-mod link;
 mod rule;
 mod samples;
 mod scan;
@@ -18,10 +17,10 @@ mod scan;
 mod tests;
 mod value;
 
+pub use crate::base::key_link::Link;
 pub use aggregate::{Aggregator, Buckets, Summary};
 pub use chunk::{Chunk, ChunkState, Sample};
 pub use labels::{LABELS_MAX, Labels, Matcher};
-pub use link::{Link, has_links, linked_slots};
 pub use rule::{Compacted, OpenBucket, RULES_MAX, Rule};
 pub use samples::Samples;
 pub use scan::{Aggregation, EMPTY_BUCKETS_MAX, RangeQuery, Rows, Scan, TooManyBuckets};

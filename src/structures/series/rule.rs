@@ -1,8 +1,8 @@
 //! A compaction rule. It lives in its source, summarizes the bucket of the newest sample, and returns what its destination must store.
 
+use super::Link;
 use super::aggregate::{Aggregator, Buckets, Summary};
 use super::chunk::Sample;
-use super::link::Link;
 use super::samples::Samples;
 
 /// The most rules of one series.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::base::hash::hash;
+use crate::base::key_link::linked_slots;
 use crate::base::random::Random;
 use crate::base::slot::key_slot;
 

@@ -2,10 +2,10 @@
 
 use std::ops::RangeInclusive;
 
+use super::Link;
 use super::aggregate::{Aggregator, Buckets};
 use super::chunk::{Chunk, Sample};
 use super::labels::Labels;
-use super::link::Link;
 use super::rule::{Compacted, Rule};
 use super::samples::Samples;
 use crate::base::relocate::{Cursor, Relocate, Relocator};

@@ -1,8 +1,12 @@
-//! Subkey notifications: keyspace events that name the affected hash fields. docs/notifications.md has their formats.
+//! Keyspace notifications, and subkey notifications, which name the affected hash fields. docs/notifications.md has their formats.
 
-use super::pushes::{PendingPushes, event_channel};
+use super::pushes::PendingPushes;
 use super::subscriptions::Topic;
 use crate::base::number::append_i64;
+
+/// Bits of `notify-keyspace-events` that say on which channels events appear: `K` and `E`.
+pub(super) const ON_KEY_CHANNEL: u32 = 1;
+pub(super) const ON_EVENT_CHANNEL: u32 = 1 << 1;
 
 // The bits of `S`, `T`, `I` and `V` in `notify-keyspace-events`.
 const BY_KEY: u32 = 1 << 18;
@@ -11,7 +15,35 @@ const BY_FIELD: u32 = 1 << 20;
 const BY_EVENT_AND_KEY: u32 = 1 << 21;
 pub(super) const ON_SUBKEY_CHANNELS: u32 = BY_KEY | BY_EVENT | BY_FIELD | BY_EVENT_AND_KEY;
 
+/// Sets `name` to the channel of a keyspace notification.
+pub(super) fn event_channel(name: &mut Vec<u8>, kind: &str, db: usize, about: &[u8]) {
+    let db = crate::base::number::format_i64(db as i64);
+    name.clear();
+    for part in [b"__", kind.as_bytes(), b"@", &db, b"__:", about] {
+        name.extend_from_slice(part);
+    }
+}
+
 impl PendingPushes {
+    /// Publishes an event of a key, unless there are no subscribers.
+    #[cold]
+    pub fn event(&mut self, db: usize, event: &str, key: &[u8]) {
+        if self.audience.is_empty() {
+            return;
+        }
+        let mut name = std::mem::take(&mut self.name);
+        for (bit, kind, about, payload) in [
+            (ON_KEY_CHANNEL, "keyspace", key, event.as_bytes()),
+            (ON_EVENT_CHANNEL, "keyevent", event.as_bytes(), key),
+        ] {
+            if self.wants(bit) {
+                event_channel(&mut name, kind, db, about);
+                self.publish(Topic::Channel, &name, payload);
+            }
+        }
+        self.name = name;
+    }
+
     /// Whether subkey notifications of this class are enabled and may have a subscriber.
     #[inline]
     pub fn wants_subkeys(&self, class: u32) -> bool {

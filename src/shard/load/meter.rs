@@ -5,13 +5,13 @@
 
 use std::ops::Range;
 
-use super::key_size::{SAMPLES, key_bytes};
-use super::slot_costs::SlotCost;
-use super::state::Shard;
+use super::Cost;
 use crate::base::slot::Slot;
 use crate::cluster::SlotSet;
 use crate::cluster::rebalance::message::{Loads, SlotLoad};
 use crate::config::RebalanceMode;
+use crate::shard::Shard;
+use crate::shard::key_size::{SAMPLES, key_bytes};
 
 /// Within each second, the sampling period grows by one after this many timed commands, divided by the rebalancer's interval in
 /// seconds, up to a limit. A long interval collects enough samples at a lower rate.
@@ -104,14 +104,14 @@ impl Shard {
     }
 
     /// Counts a command whose first key is `key`, if this iteration is timed.
-    pub fn charge_load(&mut self, slot: Slot, key: &[u8], cost: SlotCost, is_quick: bool) {
+    pub(super) fn charge_load(&mut self, slot: Slot, key: &[u8], cost: Cost, is_quick: bool) {
         if let Some(meter) = self.load_meter.as_mut().filter(|it| it.is_timing()) {
             let own_ns = if is_quick {
                 cost.cpu_ns.min(QUICK_NS_MAX)
             } else {
                 cost.cpu_ns
             };
-            let ns = own_ns + REQUEST_NS + (cost.bytes_in + cost.bytes_out) / BYTES_PER_NS;
+            let ns = own_ns + REQUEST_NS + cost.bytes() / BYTES_PER_NS;
             meter.add(self.keyspace.table_index(slot), key, ns * meter.period);
         }
     }

@@ -7,9 +7,10 @@ use std::sync::Arc;
 
 use crate::base::slot::Slot;
 use crate::resp::request::Key;
+use crate::shard::Shard;
 use crate::structures::top_keys::TopKeys;
 
-use super::state::Shard;
+use super::Cost;
 
 /// Sets of 16 keys that have a sum, for each measure.
 const SETS: usize = 64;
@@ -35,32 +36,6 @@ pub struct HotKeysOptions {
     pub until: Option<i64>,
     /// CPU time that the process had used by then, in user mode and in the kernel, milliseconds.
     pub cpu_ms: (u64, u64),
-}
-
-/// Time and bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Cost {
-    /// Nanoseconds.
-    pub ns: u64,
-    /// Bytes of requests and replies.
-    pub bytes: u64,
-}
-
-impl Cost {
-    /// Adds another one.
-    pub fn add(&mut self, other: Cost) {
-        self.ns += other.ns;
-        self.bytes += other.bytes;
-    }
-
-    /// The part of each of this many keys.
-    pub fn share(self, keys: usize) -> Cost {
-        let keys = keys.max(1) as u64;
-        Cost {
-            ns: self.ns / keys,
-            bytes: self.bytes / keys,
-        }
-    }
 }
 
 /// One shard's part of a session.
@@ -123,33 +98,9 @@ impl HotKeys {
         self.sampled.add(cost);
         true
     }
-
-    /// Adds the cost of a command to a key of this shard.
-    pub fn charge(&mut self, hash: u64, key: &[u8], cost: Cost) {
-        if self.wanted.time {
-            self.by_time.add(hash, key, cost.ns);
-        }
-        if self.wanted.bytes {
-            self.by_bytes.add(hash, key, cost.bytes);
-        }
-    }
 }
 
 impl Shard {
-    /// Whether the cost of commands is measured, for their slots or for their keys.
-    #[inline]
-    pub fn is_charging(&self) -> bool {
-        self.is_charging
-    }
-
-    /// Recomputes `is_charging`.
-    pub(super) fn update_charging(&mut self) {
-        let session = self.hot_keys.as_ref();
-        let is_open = session.is_some_and(|session| session.ended(self.steady_ms).is_none());
-        let is_sampled = self.load_meter.as_ref().is_some_and(|it| it.is_timing());
-        self.is_charging = self.slot_costs.is_some() || is_open || is_sampled;
-    }
-
     /// This shard's part of the last HOTKEYS session.
     pub fn hot_keys(&self) -> Option<&HotKeys> {
         self.hot_keys.as_deref()
@@ -170,7 +121,7 @@ impl Shard {
     }
 
     /// Counts a command for the session, if there is one. See [`HotKeys::count`].
-    pub fn count_for_keys(&mut self, slot: Slot, cost: Cost) -> bool {
+    pub(super) fn count_for_keys(&mut self, slot: Slot, cost: Cost) -> bool {
         let random = &mut self.random;
         match &mut self.hot_keys {
             Some(session) if session.ended(self.steady_ms).is_none() => {
@@ -184,10 +135,18 @@ impl Shard {
         }
     }
 
-    /// See [`HotKeys::charge`].
-    pub fn charge_key(&mut self, key: &Key<'_>, cost: Cost) {
-        if let Some(session) = &mut self.hot_keys {
-            session.charge(key.hash, key.bytes, cost);
+    /// Charges a key of this shard its share of a command with `keys` keys.
+    pub fn charge_key(&mut self, key: &Key<'_>, cost: Cost, keys: u64) {
+        let Some(session) = &mut self.hot_keys else {
+            return;
+        };
+        if session.wanted.time {
+            session.by_time.add(key.hash, key.bytes, cost.cpu_ns / keys);
+        }
+        if session.wanted.bytes {
+            session
+                .by_bytes
+                .add(key.hash, key.bytes, cost.bytes() / keys);
         }
     }
 }
@@ -206,11 +165,15 @@ mod tests {
         };
         let mut session = HotKeys::new(Arc::new(wanted));
         assert_eq!((session.ended(49), session.ended(60)), (None, Some(50)));
-        let one = Cost { ns: 10, bytes: 7 };
+        let one = Cost {
+            cpu_ns: 10,
+            bytes_in: 3,
+            bytes_out: 4,
+        };
         assert!(!session.count(4, one, |_| 0), "another slot");
         assert!(!session.count(9, one, |_| 1), "not sampled");
         assert!(session.count(9, one, |_| 0));
-        let bytes = [session.all, session.selected, session.sampled].map(|cost| cost.bytes);
+        let bytes = [session.all, session.selected, session.sampled].map(Cost::bytes);
         assert_eq!(bytes, [21, 14, 7]);
         session.stop(20);
         assert_eq!(session.ended(60), Some(20));

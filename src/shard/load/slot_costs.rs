@@ -3,25 +3,15 @@
 //! It is only measured if `cluster-slot-stats-enabled` is set; then the core that runs a command on the shard adds to its slot.
 //! A slot that moves to another node begins at zero when it comes back.
 
+use super::Cost;
 use crate::base::slot::{SLOTS, Slot};
-
-/// The cost of the commands for one slot.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SlotCost {
-    /// CPU time in nanoseconds.
-    pub cpu_ns: u64,
-    /// Bytes of requests.
-    pub bytes_in: u64,
-    /// Bytes of replies.
-    pub bytes_out: u64,
-}
 
 /// The costs of all slots of one shard.
 #[derive(Clone, Debug)]
 pub struct SlotCosts {
     shards: usize,
     /// By slot divided by the number of shards.
-    costs: Vec<SlotCost>,
+    costs: Vec<Cost>,
 }
 
 impl SlotCosts {
@@ -29,21 +19,18 @@ impl SlotCosts {
     pub fn new(shards: usize) -> Self {
         SlotCosts {
             shards,
-            costs: vec![SlotCost::default(); SLOTS.div_ceil(shards)],
+            costs: vec![Cost::default(); SLOTS.div_ceil(shards)],
         }
     }
 
     /// The cost of one of the shard's slots.
-    pub fn of(&self, slot: Slot) -> SlotCost {
+    pub fn of(&self, slot: Slot) -> Cost {
         self.costs[usize::from(slot) / self.shards]
     }
 
     /// Adds to the cost of one of the shard's slots.
-    pub fn add(&mut self, slot: Slot, cost: SlotCost) {
-        let sum = &mut self.costs[usize::from(slot) / self.shards];
-        sum.cpu_ns += cost.cpu_ns;
-        sum.bytes_in += cost.bytes_in;
-        sum.bytes_out += cost.bytes_out;
+    pub fn add(&mut self, slot: Slot, cost: Cost) {
+        self.costs[usize::from(slot) / self.shards].add(cost);
     }
 
     /// Resets all slots of shard `index` for which `stays` is false.
@@ -51,7 +38,7 @@ impl SlotCosts {
         for (at, cost) in self.costs.iter_mut().enumerate() {
             let slot = at * self.shards + index;
             if slot < SLOTS && !stays(slot as Slot) {
-                *cost = SlotCost::default();
+                *cost = Cost::default();
             }
         }
     }
@@ -64,7 +51,7 @@ mod tests {
     #[test]
     fn a_slot_is_charged_alone_and_forgotten_when_it_goes() {
         let mut costs = SlotCosts::new(3);
-        let one = SlotCost {
+        let one = Cost {
             cpu_ns: 5,
             bytes_in: 7,
             bytes_out: 9,
@@ -73,8 +60,8 @@ mod tests {
         costs.add(16_382, one);
         costs.add(2, one);
         assert_eq!(costs.of(16_382).bytes_out, 18);
-        assert_eq!(costs.of(5), SlotCost::default());
+        assert_eq!(costs.of(5), Cost::default());
         costs.retain(2, |slot| slot == 2);
-        assert_eq!((costs.of(2), costs.of(16_382)), (one, SlotCost::default()));
+        assert_eq!((costs.of(2), costs.of(16_382)), (one, Cost::default()));
     }
 }
