@@ -17,7 +17,7 @@
 //! - `title.rs`: the process's title, which follows the configuration (`set-proc-title`)
 //! - `tls.rs`: TLS on the control core
 //! - `users.rs`: changes of users
-//! - `window.rs`: what the control core publishes for the thread that serves metrics and the web page
+//! - `window.rs`: what the control core publishes for the thread that serves metrics and the dashboard
 //! - `cluster/`: the cluster bus
 //! - `replication/`: replication as the control core performs it
 //! - `sentinel/`: a Sentinel at work: one thread, which does what `sentinel/` decides

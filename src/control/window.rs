@@ -1,4 +1,4 @@
-//! What the control core publishes for the thread that serves metrics and the web page, and the connections that it
+//! What the control core publishes for the thread that serves metrics and the dashboard, and the connections that it
 //! gets from there.
 
 use std::sync::Arc;

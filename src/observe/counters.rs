@@ -420,7 +420,7 @@ pub struct Observatory {
     pub indexing_behind_until_ms: std::sync::atomic::AtomicI64,
     /// DEBUG MOVE-CLIENTS: clients move from core to core all the time.
     pub clients_wander: AtomicBool,
-    /// The settings and the role, as the control core publishes them for metrics and the web page.
+    /// The settings and the role, as the control core publishes them for metrics and the dashboard.
     pub window: Window,
     memory_peak: AtomicU64,
     /// When the peak was noticed, in Unix seconds.

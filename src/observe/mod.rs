@@ -26,7 +26,7 @@
 //! - `sentinel_metrics.rs`: the metrics that only a Sentinel has
 //! - `slowlog.rs`: the command logs: the last commands that took long, or whose request or reply was large
 //! - `striped.rs`: a sum that every core both changes and reads
-//! - `window.rs`: what the control core publishes for the thread that serves metrics and the web page
+//! - `window.rs`: what the control core publishes for the thread that serves metrics and the dashboard
 //! - `latencies.rs`: INFO's section on latencies: percentiles of the durations of each command
 
 mod allocator;

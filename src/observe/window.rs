@@ -1,4 +1,4 @@
-//! What the control core publishes for the thread that serves metrics and the web page, which never asks a core with
+//! What the control core publishes for the thread that serves metrics and the dashboard, which never asks a core with
 //! keys for it.
 
 use std::os::fd::OwnedFd;

@@ -88,7 +88,7 @@ impl Stream {
         })
     }
 
-    /// Ends the connection: whoever reads from it finds its end.
+    /// Shuts the connection down, so that a blocked reader gets end-of-file.
     pub fn shut_down(&self) {
         let _ = self.socket.shutdown(Shutdown::Both); // it may have ended by itself
     }

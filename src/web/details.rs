@@ -1,5 +1,5 @@
-//! What the page shows besides curves, out of the replies to commands. All text comes from users: it goes out as JSON strings,
-//! and the page puts it in as text.
+//! The dashboard's tables, built from command replies. All text comes from users: it goes out as JSON strings,
+//! and the dashboard inserts it as text.
 
 use serde_json::{Map, Value as Json, json};
 

@@ -20,7 +20,7 @@ use crate::resp::value::Value;
 use crate::search::schema::Schema;
 use crate::shard::search::DB;
 
-/// How long the server may take to answer a question of the page.
+/// How long the server may take to answer a command of the dashboard.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// How long a rejected request waits for its entry in ACL LOG.
 const DENIAL_TIMEOUT: Duration = Duration::from_secs(1);

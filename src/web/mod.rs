@@ -1,13 +1,13 @@
-//! Metrics, a page that shows the server at work, and answers for probes, over HTTP (`http-port`).
+//! Metrics, the dashboard and probes, over HTTP (`http-port`).
 //!
 //! All of it is served by a thread of its own, which reads the counters of all cores and asks none of them. What only a core
 //! knows (the list of clients, the migration log) is asked over an ordinary connection, logged in as the user of
-//! the page, whose permissions hold.
+//! the dashboard, whose permissions hold.
 //!
 //! - `reading.rs`: the counters of one moment, and what has happened since another one
 //! - `history.rs`: the last hour
 //! - `door.rs`: who may look, and commands asked as a client
-//! - `details.rs`: replies of such commands for the page
+//! - `details.rs`: replies of such commands for the dashboard
 //! - `cluster.rs`: the cluster view
 //! - `problems.rs`: the status banner: what is wrong, and the remedy
 //! - `incident.rs`: the cluster nodes that are at fault

@@ -261,7 +261,7 @@ impl Reading {
 }
 
 impl Second {
-    /// For the page: an array, since there are thousands.
+    /// For the dashboard: an array, since there are thousands.
     pub fn json(&self) -> Value {
         json!([
             self.at_s,

@@ -4,7 +4,7 @@ const PAGE: &str = include_str!("runbook.html");
 const LOSSLESS: &str = include_str!("../../docs/failover.md");
 const CLUSTER: &str = include_str!("../../docs/cluster.md");
 
-/// The page for the cluster's failover mode.
+/// The runbook for the cluster's failover mode.
 pub(super) fn render(is_lossless: bool) -> String {
     let (file, text) = match is_lossless {
         true => ("docs/failover.md", section(LOSSLESS, "\n## Runbook\n")),

@@ -46,7 +46,7 @@ use super::runbook;
 const PAGE: &str = include_str!("page.html");
 /// Connections at the same time; more are closed at once.
 const CONNECTIONS_MAX: usize = 128;
-/// Seconds that a page may be behind before it is let go.
+/// Seconds that a dashboard may lag before its event stream is closed.
 const BEHIND_MAX: usize = 8;
 /// The hottest keys that are shown.
 const KEYS_SHOWN: usize = 8;
@@ -67,7 +67,7 @@ const OF_SENTINEL: &[Section] = &[
     Section::Stats,
     Section::Cpu,
 ];
-/// What the page shows of INFO.
+/// The parts of INFO that the dashboard shows.
 const SHOWN: &[Section] = &[
     Section::Server,
     Section::Clients,
@@ -77,7 +77,7 @@ const SHOWN: &[Section] = &[
     Section::Cluster,
     Section::Keyspace,
 ];
-/// The page needs nothing from anywhere else, and nobody else may show it within a page of his.
+/// The dashboard loads nothing from other origins, and no other site may frame it.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; \
      img-src data:; frame-ancestors 'none'; base-uri 'none'; form-action 'none'";
 
@@ -395,7 +395,7 @@ impl Site {
                 now["second"] = second.json();
                 Bytes::from(format!("data: {now}\n\n"))
             });
-            // A page that does not keep up comes back by itself.
+            // A dashboard that falls behind reconnects by itself.
             page.events.try_send(event.clone()).is_ok()
         });
         watched.pages = pages;
