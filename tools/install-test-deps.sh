@@ -17,12 +17,15 @@ install_missing() {
     [ -z "$missing" ] || install_packages $missing
 }
 
-# python_packages ENVIRONMENT REQUIREMENTS
+# python_packages ENVIRONMENT REQUIREMENTS PREFERRED_PYTHON
 python_packages() {
     cmp -s "$2" "$1/requirements.txt" && return
-    python3 -c 'import ensurepip, venv' 2>/dev/null || install_packages python3 python3-venv || return
+    python=$3
+    "$python" -c 'import ensurepip, tomllib, venv' 2>/dev/null || python=python3
+    "$python" -c 'import ensurepip, venv' 2>/dev/null || install_packages python3 python3-venv || return
     say "installing Python packages in $1"
-    python3 -m venv "$1" && "$1/bin/pip" install -q --no-compile --disable-pip-version-check -r "$2" &&
+    [ -x "$1/bin/pip" ] || "$python" -m venv "$1" || return
+    "$1/bin/pip" install -q --no-compile --disable-pip-version-check -r "$2" &&
         cp "$2" "$1/requirements.txt"
 }
 
@@ -66,5 +69,6 @@ conda_program cargo-deny 0.19.0 target/cargo-deny
 node_packages
 monitoring_agents
 { cargo fmt --version && cargo clippy --version; } >/dev/null 2>&1 || rustup component add rustfmt clippy
-python_packages target/venv-search tests/requirements-search.txt
-python_packages target/venv tests/requirements.txt
+python_packages target/venv-search tests/requirements-search.txt python3
+# A distribution's Python is built with PGO, and runs the tests faster than one from pyenv.
+python_packages target/venv tests/requirements.txt /usr/bin/python3

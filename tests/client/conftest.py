@@ -2,4 +2,4 @@
 
 import pytest
 
-pytest.register_assert_rewrite("dataset_kit", "process_kit", "replication_kit")
+pytest.register_assert_rewrite("dataset_kit", "process_kit", "replication_kit", "sentinel_kit")

@@ -1,5 +1,6 @@
 """The pytest options, markers and fixtures that all black-box tests share. docs/testing.md describes their use."""
 
+import gc
 import os
 import random
 import re
@@ -29,6 +30,7 @@ def pytest_addoption(parser):
 
 
 def pytest_configure(config):
+    gc.set_threshold(20_000)  # parsing a long reply would otherwise start hundreds of collections
     for marker in (
         "shards(*variants, soak=()): run once per variant: a shard count, optionally with -epoll or -tls; `soak` adds variants to --soak",
         "min_shards(count): leave out variants with fewer shards",
@@ -88,6 +90,10 @@ def pytest_collection_modifyitems(config, items):
     if not config.option.soak:
         config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("soak")])
         items[:] = [item for item in items if not item.get_closest_marker("soak")]
+
+
+def pytest_collection_finish():
+    gc.freeze()  # later collections need not visit the test modules
 
 
 def pytest_runtest_setup(item):

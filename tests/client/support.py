@@ -307,22 +307,24 @@ class Node(tuple):
     def value(self):
         """The reply as plain Python: bytes, int, float, bool, None, list, or dict for a map."""
         kind, payload = self
-        if kind in b"*~>":
+        if kind == b"$" or kind == b"+":
+            return payload
+        if kind == b":" or kind == b"(":
+            return int(payload)
+        if kind in (b"*", b"~", b">"):
             return None if payload is None else [child.value() for child in payload]
-        if kind in b"%":
+        if kind == b"%":
             items = [child.value() for child in payload]
             return {freeze(items[i]): items[i + 1] for i in range(0, len(items), 2)}
-        if kind in b":(":
-            return int(payload)
-        if kind in b",":
+        if kind == b",":
             return float(payload)
-        if kind in b"#":
+        if kind == b"#":
             return payload == b"t"
-        if kind in b"_":
+        if kind == b"_":
             return None
-        if kind in b"-!":
+        if kind in (b"-", b"!"):
             return ErrorReply(payload)
-        if kind in b"=":
+        if kind == b"=":
             return payload[4:]
         return payload
 
@@ -342,7 +344,9 @@ class Incomplete(Exception):
     """More bytes are needed."""
 
 
-AGGREGATES = b"*~>%|"
+# Types by their first byte. Parsing and encoding take a large part of the tests' CPU time, so they avoid copies.
+LINES, BULKS, AGGREGATES = ({byte: bytes([byte]) for byte in kinds} for kinds in (b"+-:,#(_", b"$=!", b"*~>%|"))
+BULK_HEADERS = [b"$%d\r\n" % size for size in range(256)]
 
 
 def parse(buffer, start):
@@ -350,43 +354,45 @@ def parse(buffer, start):
     end_of_line = buffer.find(b"\r\n", start)
     if end_of_line < 0:
         raise Incomplete
-    kind = bytes(buffer[start:start + 1])
-    line = bytes(buffer[start + 1:end_of_line])
-    after = end_of_line + 2
-    if kind in (b"+", b"-", b":", b",", b"#", b"(", b"_"):
-        return Node((kind, line)), after
-    if kind in (b"$", b"=", b"!"):
+    first, line, after = buffer[start], buffer[start + 1:end_of_line], end_of_line + 2
+    if first in LINES:
+        return Node((LINES[first], bytes(line))), after
+    if first in BULKS:
         size = int(line)
         if size == -1:
-            return Node((kind, None)), after
-        if len(buffer) < after + size + 2:
+            return Node((BULKS[first], None)), after
+        end = after + size
+        if len(buffer) < end + 2:
             raise Incomplete
-        if buffer[after + size:after + size + 2] != b"\r\n":
+        if buffer[end] != 13 or buffer[end + 1] != 10:
             raise ProtocolError(f"bulk of {size} bytes does not end in CRLF")
-        return Node((kind, bytes(buffer[after:after + size]))), after + size + 2
-    if kind and kind in AGGREGATES:
+        return Node((BULKS[first], bytes(buffer[after:end]))), end + 2
+    if kind := AGGREGATES.get(first):
         count = int(line)
         if count == -1:
             return Node((kind, None)), after
         children = []
-        for _ in range(count * 2 if kind in b"%|" else count):
+        for _ in range(count * 2 if first in b"%|" else count):
             child, after = parse(buffer, after)
             children.append(child)
         if kind == b"|":
             return parse(buffer, after)
         return Node((kind, tuple(children))), after
-    raise ProtocolError(f"unknown reply type {kind!r} before {bytes(buffer[start:start + 60])!r}")
+    raise ProtocolError(f"unknown reply type at {bytes(buffer[start:start + 60])!r}")
 
 
 def encode(*args):
     """One request as a RESP array of bulks. Text becomes UTF-8, numbers their decimal form."""
     parts = [b"*%d\r\n" % len(args)]
     for arg in args:
-        if isinstance(arg, str):
+        if type(arg) is str:
             arg = arg.encode()
+        elif type(arg) is int:
+            arg = b"%d" % arg
         elif not isinstance(arg, (bytes, bytearray)):
             arg = str(arg).encode()
-        parts.append(b"$%d\r\n%s\r\n" % (len(arg), arg))
+        size = len(arg)
+        parts += BULK_HEADERS[size] if size < 256 else b"$%d\r\n" % size, arg, b"\r\n"
     return b"".join(parts)
 
 

@@ -20,7 +20,7 @@ def test_the_documented_uses_of_the_search_libraries(server):
     url = f"redis://127.0.0.1:{server.port}"
     # Nothing is inherited: LangChain's variables could turn on its tracing service.
     environment = {"REDIS_URL": url, "REDIS_OM_URL": url, "OPENBLAS_NUM_THREADS": "1"}
-    done = subprocess.run([python, "-B", "-W", "ignore", "-m", "unittest", "discover", "-p", "with_*.py"], cwd=SCENARIOS, env=environment,
+    done = subprocess.run([python, "-W", "ignore", "-m", "unittest", "discover", "-p", "with_*.py"], cwd=SCENARIOS, env=environment,
                           stdin=subprocess.DEVNULL, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
     scenarios = sum(len(re.findall(r"def test_", path.read_text())) for path in SCENARIOS.glob("with_*.py"))

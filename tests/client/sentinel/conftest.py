@@ -1,10 +1,7 @@
 """Runs the Sentinel tests over mixes of Slotwise, Redis and Valkey nodes."""
 
 import pytest
-
-pytest.register_assert_rewrite("sentinel_kit")
-
-from sentinel_kit import Deployment  # noqa: E402
+from sentinel_kit import Deployment
 
 # The kinds of the primary and its two replicas.
 MIXES = ["s4,r,s1"]

@@ -194,6 +194,7 @@ def test_an_acl_file_is_loaded_saved_and_loaded_anew_whole_or_not_at_all(servers
         assert connect_as(server, "alice").call("PING") == b"PONG"
 
 
+@pytest.mark.shards(4)
 @pytest.mark.parametrize(("extra", "text", "words"), [
     (("--aclfile", "users.acl"), "user alice on\nuser alice on\n", "Duplicate user 'alice' found on line 2"),
     (("--aclfile", "users.acl"), "nonsense\n", "users.acl:1 should start with user keyword"),
@@ -210,6 +211,7 @@ def test_a_bad_acl_file_or_user_line_stops_the_start(servers, extra, text, words
     assert words in server.log_tail()
 
 
+@pytest.mark.shards(4)
 @pytest.mark.parametrize("file, line", [
     *((file, f"user alice on {rules}") for file in ("users.acl", "start.conf") for rules in ("hunter2", "#hunter2", "(+nosuch >hunter2)")),
     ("users.acl", "user alice\ton\t>hunter2"), ("start.conf", 'user alice on ">hunter2'), ("start.conf", "requirepass my hunter2"),

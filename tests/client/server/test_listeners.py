@@ -56,6 +56,7 @@ def test_one_client_too_many_reads_why(servers):
             client.close()
 
 
+@pytest.mark.shards("2-epoll", 4)
 @pytest.mark.root
 @pytest.mark.parametrize(("mode", "password", "refused"), [("yes", "", True), ("no", "", False), ("yes", "x", False)])
 def test_a_client_from_elsewhere_is_refused_in_protected_mode(private_network, servers, mode, password, refused):
@@ -162,6 +163,7 @@ def test_idle_connections_cost_little(servers, size):
         wait_until(lambda: open_files(server.pid) < 200, 20, "the descriptors")
 
 
+@pytest.mark.shards("2-epoll", 4)
 def test_an_idle_client_is_closed_after_timeout_and_a_busy_one_is_not(servers):
     def ping_and_check_idle():
         """Returns whether the idle client had been closed before the PING."""

@@ -45,6 +45,7 @@ def test_what_keeps_the_server_from_starting_is_one_clear_line(server, scratch, 
     assert server.alive(), "the server that has the port"
 
 
+@pytest.mark.shards(4)
 def test_a_node_whose_directory_has_moved_is_the_same_node_after_a_restart(servers):
     with servers.slotwise("--cluster-enabled", "yes", "--enable-protected-configs", "yes") as server:
         moved = os.path.join(server.dir, "moved")
@@ -82,6 +83,7 @@ def test_the_program_tells_its_version_and_help(option, text):
     assert done.returncode == 0 and text in done.stdout, done
 
 
+@pytest.mark.shards(4)
 def test_the_configuration_can_come_from_standard_input(servers, shards):
     server = servers.slotwise()
     with open(server.log_path, "ab") as log:
