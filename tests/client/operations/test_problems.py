@@ -7,8 +7,10 @@ import random
 import resource
 
 import pytest
+from cluster_kit import configure
+from lossless_kit import LOSSLESS, PATIENT
 from support import wait_until
-from web_kit import Site
+from web_kit import ClusterSite, Site
 
 
 def test_a_replica_reports_a_lost_link_and_divergence(servers):
@@ -113,3 +115,17 @@ def test_fragmentation_is_reported_when_most_values_are_deleted(servers, seed):
         site.wait_for_problem("warning", "fragmentation is high.*activedefrag")
         client.must("FLUSHALL")
         site.wait_for_no_problems()
+
+
+def test_a_lossless_cluster_on_one_host_or_in_one_zone_gets_a_notice_until_it_is_spread(clusters):
+    def has_notice(domain):
+        return any(f"loss of one {domain}" in text for text in site.problems())
+
+    site = ClusterSite(clusters, "sss", 1, *LOSSLESS, *PATIENT)
+    site.wait_for_problem("notice", "loss of one host would stop some slots. Spread the nodes")
+    assert not has_notice("zone"), "no node has a zone"
+    configure(site.nodes, "availability-zone", "a")
+    site.wait_for_problem("notice", "loss of one zone would stop some slots")
+    for node, zone in zip(site.nodes, "abc"):
+        configure([node], "availability-zone", zone)
+    wait_until(lambda: not has_notice("zone"), 20, "the notice to disappear")
