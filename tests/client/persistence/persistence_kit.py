@@ -5,6 +5,7 @@ import os
 import shutil
 import signal
 import subprocess
+import tarfile
 import tempfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +14,7 @@ from pathlib import Path
 
 import programs
 import pytest
-from support import default_slotwise, scratch_root, wait_until
+from support import ROOT, default_slotwise, scratch_root, wait_until
 
 AOF = ("--appendonly", "yes")
 DEBUG = ("--enable-debug-command", "yes")
@@ -23,6 +24,14 @@ LOOSE = (
     "--list-max-listpack-size", "2", "--list-compress-depth", "1",
 )
 HOLD_US = 2_000_000_000  # a delay that outlasts any test
+
+
+def unpack_release(manifest_version, directory):
+    """Unpacks the files that an earlier release wrote."""
+    os.makedirs(directory, exist_ok=True)
+    with tarfile.open(ROOT / f"tests/client/stored/version-{manifest_version}.tar.xz") as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has no filters
+        archive.extractall(directory)
 
 
 class Place:

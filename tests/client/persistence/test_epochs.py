@@ -4,13 +4,12 @@ import itertools
 import random
 import re
 import subprocess
-import tarfile
 from pathlib import Path
 
 import programs
 import pytest
 from cluster_kit import key_in
-from persistence_kit import AOF, DEBUG, files, info, kill, rewritten, stall_rewrite, succeeds
+from persistence_kit import AOF, DEBUG, files, info, kill, rewritten, stall_rewrite, succeeds, unpack_release
 from process_kit import repeating
 from support import ErrorReply, encode, wait_until
 
@@ -218,8 +217,7 @@ def test_epochs_resume_when_a_full_disk_has_room_again(servers, small_disk):
 def test_logs_with_the_earlier_annotations_are_loaded_continued_and_restored(servers, scratch, version, has_lost_power):
     """A server of manifest 2 with four shards set all KEYS to "retained", deleted them, rewrote its AOF, set them to "synced", marked an
     epoch, set them to "written", and was killed."""
-    with tarfile.open(Path(__file__).parents[1] / "stored" / "version-2.tar.xz") as archive:
-        archive.extractall(directory := scratch / "data", filter="data")
+    unpack_release(2, directory := scratch / "data")
     edit_manifest(directory, "slotwise-manifest", version)
     edit_manifest(directory, "boot", "an-earlier-boot" if has_lost_power else Path("/proc/sys/kernel/random/boot_id").read_text().strip())
     value = b"synced" if has_lost_power else b"written"

@@ -4,14 +4,13 @@ import fcntl
 import os
 import random
 import shutil
-import tarfile
 import time
 
 import dataset_kit
 import pytest
 from dataset_kit import Values, fill, timeless
-from persistence_kit import AOF, DEBUG, LOOSE, Place, info, killed, redis, refusal, rewritten, running, start, tool
-from support import ROOT, wait_until
+from persistence_kit import AOF, DEBUG, LOOSE, Place, info, killed, redis, refusal, rewritten, running, start, tool, unpack_release
+from support import wait_until
 
 pytestmark = pytest.mark.shards(1, 4, soak=(2, 3, 5, 8))
 expensive = pytest.mark.shards(4, soak=(1, 2, 3, 5, 8))
@@ -424,10 +423,8 @@ EARLIER = (
 @pytest.mark.parametrize("name, words, digest", EARLIER, ids=[name + "-aof" * bool(words) for name, words, _ in EARLIER])
 def test_files_of_the_first_release_still_load(servers, name, words, digest, is_copy):
     """Among the sets is one that was made from Redis's files, rewritten and gone on with under other shards."""
-    stored = ROOT / "tests" / "client" / "stored" / "version-1.tar.xz"
     with Place() as place:
-        with tarfile.open(stored) as archive:
-            archive.extractall(place.path, filter="data")
+        unpack_release(1, place.path)
         path = os.path.join(place.path, name)
         if is_copy:
             shutil.copytree(path, path + ".copy", copy_function=shutil.copyfile)

@@ -1,9 +1,12 @@
-"""Two builds with the same version store the same formats."""
+"""Two builds with the same version store the same formats, and those of the last release still load."""
 
 import json
 
+import pytest
 import stored_formats
-from support import ROOT
+from lossless_kit import LOSSLESS, wait_until_in_sync
+from persistence_kit import AOF, succeeds, unpack_release
+from support import ROOT, wait_until
 
 
 def test_a_stored_format_changes_only_with_the_version():
@@ -11,3 +14,20 @@ def test_a_stored_format_changes_only_with_the_version():
     assert stored_formats.describe() == pinned["formats"], "raise the version in Cargo.toml, then run tests/client/stored_formats.py"
     assert stored_formats.version() == pinned["version"], "run tests/client/stored_formats.py"
     assert f"\n## {pinned['version']}\n" in (ROOT / "docs/changelog.md").read_text()
+
+
+@pytest.mark.parametrize("name", ["snapshot", "log", "base", "lossless"])
+def test_every_type_in_the_files_of_the_last_0_2_build_still_loads(servers, client, scratch, name):
+    """A server with two shards wrote the samples that do not expire, an index with one document, and a function."""
+    unpack_release(3, scratch)
+    succeeds("check", scratch / name)
+    options = {"snapshot": (), "lossless": (*AOF, *LOSSLESS, "--cluster-enabled", "yes")}.get(name, AOF)
+    with servers.slotwise("--dir", str(scratch / name), *options, shards=3) as server, server.client() as loaded:
+        if name == "lossless":
+            wait_until_in_sync([server])
+        keys = {key.decode() for key in loaded.must("KEYS", "*")} - {"doc:1"}
+        assert len(keys) == 22
+        stored_formats.create(client, keys)
+        assert {key: loaded.must("DUMP", key) for key in keys} == {key: client.must("DUMP", key) for key in keys}
+        assert loaded.must("FCALL", "one", 0) == 1
+        wait_until(lambda: loaded.call("FT.SEARCH", "index", "run", "NOCONTENT") == [1, b"doc:1"], 10, "the index")
