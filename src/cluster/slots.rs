@@ -44,10 +44,37 @@ impl SlotSet {
     /// All slots from `first` to `last`.
     pub fn range(first: Slot, last: Slot) -> Self {
         let mut set = SlotSet::default();
-        for slot in first..=last {
-            set.insert(slot);
-        }
+        set.insert_range(first, last);
         set
+    }
+
+    /// Adds all slots from `first` to `last`.
+    pub fn insert_range(&mut self, first: Slot, last: Slot) {
+        let (first, end) = (usize::from(first), usize::from(last) + 1);
+        let whole = first.next_multiple_of(8).min(end)..(end / 8 * 8).max(first);
+        if !whole.is_empty() {
+            self.bytes_mut()[whole.start / 8..whole.end / 8].fill(u8::MAX);
+        }
+        for slot in (first..whole.start).chain(whole.end..end) {
+            self.insert(slot as Slot);
+        }
+    }
+
+    /// The set in words of 64 slots, of which there may be none if it is empty.
+    fn words(&self) -> impl Iterator<Item = u64> {
+        let words = self
+            .0
+            .as_deref()
+            .map_or(&[][..], |it| it.as_chunks::<8>().0);
+        words.iter().map(|word| u64::from_le_bytes(*word))
+    }
+
+    /// Whether all its slots are in `other`.
+    pub fn is_subset(&self, other: &SlotSet) -> bool {
+        let theirs = other.words().chain(std::iter::repeat(0));
+        self.words()
+            .zip(theirs)
+            .all(|(own, theirs)| own & !theirs == 0)
     }
 
     /// Whether `slot` is in the set.
@@ -82,24 +109,22 @@ impl SlotSet {
 
     /// Whether there is no slot in it.
     pub fn is_empty(&self) -> bool {
-        self.to_wire().iter().all(|byte| *byte == 0)
+        self.words().all(|word| word == 0)
     }
 
     /// How many slots are in it.
     pub fn len(&self) -> usize {
-        let bytes = self.to_wire().iter();
-        bytes.map(|byte| byte.count_ones() as usize).sum()
+        self.words().map(|word| word.count_ones() as usize).sum()
     }
 
     /// The slots, ascending.
     pub fn iter(&self) -> impl Iterator<Item = Slot> + '_ {
-        self.to_wire().iter().enumerate().flat_map(|(at, byte)| {
-            let mut bits = *byte;
+        self.words().enumerate().flat_map(|(at, mut bits)| {
             std::iter::from_fn(move || {
                 (bits != 0).then(|| {
                     let bit = bits.trailing_zeros();
                     bits &= bits - 1;
-                    (at * 8) as Slot + bit as Slot
+                    (at * 64) as Slot + bit as Slot
                 })
             })
         })
@@ -175,6 +200,8 @@ mod tests {
             (64, 127),
             (65, 130),
             (1, 62),
+            (2, 5),
+            (8, 15),
             (16383, 16383),
         ] {
             assert_eq!(SlotSet::range(first, last).ranges(), [(first, last)]);
