@@ -207,10 +207,10 @@ impl Membership {
         env.check_health_soon();
     }
 
-    /// Takes over this node's own address: the one at which another node has connected.
+    /// Takes over this node's own address: the one at which another node has connected. The stored one may be that of an earlier host.
     pub fn learn_own_address(&mut self, env: &mut Env, link: LinkId, kind: Kind) {
         if env.settings.announce_ip.is_some()
-            || kind != Kind::Meet && !self.me().address.ip.is_empty()
+            || kind != Kind::Meet && self.has_learned_address && !self.me().address.ip.is_empty()
         {
             return;
         }
@@ -218,6 +218,7 @@ impl Membership {
             .links
             .get(&link)
             .map_or(IpText::EMPTY, |of| of.local_ip);
+        self.has_learned_address |= !ip.is_empty();
         if ip.is_empty() || ip == self.me().address.ip {
             return;
         }

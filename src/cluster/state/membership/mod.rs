@@ -35,6 +35,8 @@ pub use links::{Binding, Link};
 pub struct Membership {
     pub(super) nodes: Nodes,
     pub(super) myself: NodeKey,
+    /// Another node has shown this one its address since startup.
+    has_learned_address: bool,
     pub(in crate::cluster) links: BTreeMap<LinkId, Link>,
     next_link: u64,
     /// The owner of each slot.
@@ -65,6 +67,7 @@ impl Membership {
             next_link: 0,
             slots: Box::new([None; SLOTS]),
             unclaimed: SlotSet::default(),
+            has_learned_address: false,
             migrating: BTreeMap::new(),
             importing: BTreeMap::new(),
             current_epoch: 0,
