@@ -63,6 +63,8 @@ pub struct Node {
     pub data_received_ms: i64,
     /// When it was found to have failed.
     pub fail_ms: i64,
+    /// When it last turned from a replica of this node into a primary.
+    pub promoted_ms: Option<i64>,
     /// Which of its replicas last got this node's vote, and when.
     pub last_vote: Option<(NodeId, i64)>,
     /// Since when it has no working replica, as a replica that might move to it sees it.
@@ -106,6 +108,7 @@ impl Node {
             pong_received_ms: 0,
             data_received_ms: 0,
             fail_ms: 0,
+            promoted_ms: None,
             last_vote: None,
             orphaned_ms: None,
             repl_offset: 0,

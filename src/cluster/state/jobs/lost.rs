@@ -27,8 +27,11 @@ impl Jobs {
             return;
         }
         self.copies = self.copies.iter().chain(slots.iter()).collect();
-        // A node keeps its shard ID after CLUSTER RESET SOFT, so only the loss of most slots at once shows a failover.
-        if is_of_group && (1..=slots.len()).contains(&cx.me().slot_count) {
+        // A node keeps its shard ID after CLUSTER RESET SOFT, so that alone shows no failover. A claim in the packet that
+        // announces the promotion does, and so does the loss of most slots at once.
+        let kept = cx.me().slot_count;
+        let is_promotion = cx.nodes[claimer].promoted_ms == Some(cx.now_ms);
+        if is_of_group && kept > 0 && (is_promotion || kept <= slots.len()) {
             self.rejoin_ms = Some(cx.now_ms);
             cx.save_durably();
         }

@@ -37,6 +37,9 @@ impl Membership {
             return;
         }
         let had_primary = self.nodes[key].primary.is_some();
+        if self.nodes[key].primary == Some(self.myself) {
+            self.nodes[key].promoted_ms = Some(env.now_ms);
+        }
         self.detach(key);
         let node = &mut self.nodes[key];
         node.flags.put(NodeFlags::REPLICA, false);
