@@ -18,6 +18,8 @@ pub struct Request {
     pub is_pubsubshard: bool,
     /// MIGRATE.
     pub is_migrate: bool,
+    /// RESTORE-ASKING, which MIGRATE sends.
+    pub is_restore: bool,
     /// The connection has just sent ASKING, or the command implies it (RESTORE-ASKING).
     pub is_asking: bool,
     /// The connection has sent READONLY.
@@ -124,6 +126,9 @@ pub fn decide(
     // MIGRATE must be able to move the keys of a slot that is being moved, whoever owns it.
     if placed.motion != Motion::Still && request.is_migrate {
         return Ok(());
+    }
+    if map.is_split(slot) && !request.is_restore && !request.is_pubsubshard {
+        return Err(ErrorReply::SLOT_IS_SPLIT);
     }
     let presence = match placed.needs_presence(request) {
         true => presence,
@@ -280,6 +285,7 @@ mod tests {
         is_write: true,
         is_pubsubshard: false,
         is_migrate: false,
+        is_restore: false,
         is_asking: false,
         is_readonly: false,
         transport: Transport {

@@ -65,6 +65,8 @@ pub struct MapFacts {
     pub is_replica: bool,
     /// Slots that are being moved, ascending.
     pub open: Vec<OpenSlot>,
+    /// Split slots, each with a node that has keys of it but is not its owner. No node serves them.
+    pub split: Vec<(Slot, NodeId)>,
     /// An atomic migration is running.
     pub has_jobs: bool,
     /// Slots whose writers wait for an atomic migration.
@@ -100,6 +102,8 @@ pub struct SlotMap {
     holds_writes: bool,
     has_all_slots: bool,
     own_slots: SlotSet,
+    /// See [`SlotMap::has_channels`].
+    channels: SlotSet,
     /// The digest of each node's slots, by its place.
     digests: Vec<i64>,
     hidden_digest: i64,
@@ -112,6 +116,18 @@ pub struct SlotMap {
 fn range_digest(first: usize, end: usize) -> i64 {
     let hash = |bound: usize| xxhash_rust::xxh3::xxh3_64(&(bound as u32).to_le_bytes());
     (hash(first) ^ hash(end)) as i64
+}
+
+/// The number of equal owners at the start of a slice.
+fn run_length(owners: &[u16]) -> usize {
+    let block = [owners[0]; 32];
+    let blocks = owners.as_chunks::<32>().0.iter();
+    let length = blocks.take_while(|it| **it == block).count() * block.len();
+    length
+        + owners[length..]
+            .iter()
+            .take_while(|it| **it == owners[0])
+            .count()
 }
 
 impl SlotMap {
@@ -131,46 +147,57 @@ impl SlotMap {
         let nodes = facts.nodes.len();
         assert!(nodes < usize::from(NOBODY) && usize::from(facts.myself) < nodes);
         assert!(facts.open.is_sorted_by_key(|open| open.slot));
-        let (mut owners, mut serves) = (Box::new([NOBODY; SLOTS]), SlotSet::default());
-        for slot in 0..SLOTS as Slot {
-            let Some(at) = owner(slot) else {
-                continue;
-            };
-            assert!(usize::from(at) < nodes, "an owner is among the nodes");
-            owners[usize::from(slot)] = at;
-            if at == facts.myself && !facts.is_down && facts.outage.is_none() {
-                serves.insert(slot);
+        let mut owners = Box::new([NOBODY; SLOTS]);
+        for (slot, at) in owners.iter_mut().enumerate() {
+            *at = owner(slot as Slot).unwrap_or(NOBODY);
+        }
+        let primary = facts.primary.unwrap_or(facts.myself);
+        let (mut own_slots, mut channels) = (SlotSet::default(), SlotSet::default());
+        let (mut digests, mut first) = (vec![0; nodes], 0);
+        let (mut is_complete, mut has_all_slots) = (true, true);
+        while let Some(&at) = owners.get(first) {
+            let end = first + run_length(&owners[first..]);
+            if at != NOBODY {
+                digests[usize::from(at)] ^= range_digest(first, end);
             }
+            if at == facts.myself {
+                own_slots.insert_range(first as Slot, end as Slot - 1);
+            }
+            if at == facts.myself || at == primary {
+                channels.insert_range(first as Slot, end as Slot - 1);
+            }
+            is_complete &= at != NOBODY;
+            has_all_slots &= at == primary;
+            first = end;
+        }
+        for open in facts.open.iter().filter(|it| it.importing_from.is_some()) {
+            channels.insert(open.slot);
+        }
+        let mut serves = own_slots.clone();
+        if facts.is_down || facts.outage.is_some() {
+            serves.clear();
         }
         for slot in facts
             .open
             .iter()
             .map(|open| open.slot)
+            .chain(facts.split.iter().map(|(slot, _)| *slot))
             .chain(facts.held.iter())
         {
             serves.remove(slot);
         }
-        let (mut digests, mut first) = (vec![0; nodes], 0);
-        for run in owners.chunk_by(|a, b| a == b) {
-            if let Some(digest) = digests.get_mut(usize::from(run[0])) {
-                *digest ^= range_digest(first, first + run.len());
-            }
-            first += run.len();
-        }
         let hidden = facts.hidden.ranges().into_iter();
-        let primary = facts.primary.unwrap_or(facts.myself);
         SlotMap {
-            own_slots: (0..SLOTS as Slot)
-                .filter(|slot| owners[usize::from(*slot)] == facts.myself)
-                .collect(),
+            own_slots,
+            channels,
             digests,
             hidden_digest: hidden.fold(0, |all, (first, last)| {
                 all ^ range_digest(first.into(), usize::from(last) + 1)
             }),
             has_frozen_slots: !facts.frozen.is_empty(),
-            is_complete: !owners.contains(&NOBODY),
+            is_complete,
             serves: *serves.to_wire(),
-            has_all_slots: owners.iter().all(|owner| *owner == primary),
+            has_all_slots,
             owners,
             holds_writes: !facts.held.is_empty(),
             facts,
@@ -205,12 +232,17 @@ impl SlotMap {
                 .is_some_and(|open| open.migrating_to.is_some())
     }
 
-    /// Whether the slot is another node's, and is being moved here key by key.
-    pub fn is_importing(&self, slot: Slot) -> bool {
-        self.is_here(slot)
-            && self
-                .owner_at(slot)
-                .is_some_and(|at| at != self.facts.myself)
+    /// Whether an abandoned migration has left keys of the slot on several nodes.
+    pub fn is_split(&self, slot: Slot) -> bool {
+        self.facts.split.iter().any(|it| it.0 == slot)
+    }
+
+    /// Whether `node` may send keys of the slot: from its owner, or to its owner if the slot is split.
+    pub fn is_source(&self, slot: Slot, node: NodeId) -> bool {
+        match self.is_split(slot) {
+            true => self.own_slots.contains(slot) && self.facts.split.contains(&(slot, node)),
+            false => self.owner(slot).is_some_and(|owner| owner.id == node),
+        }
     }
 
     /// The reply for a slot that this node would serve, if lossless failover prevents that.
@@ -311,6 +343,9 @@ impl SlotMap {
                 .clone()
                 .unwrap_or(ErrorReply::CLUSTER_DOWN));
         }
+        if !self.facts.split.is_empty() {
+            return Err(ErrorReply::SLOT_IS_SPLIT);
+        }
         self.is_complete
             .then_some(())
             .ok_or(ErrorReply::SLOT_NOT_SERVED)
@@ -331,12 +366,12 @@ impl SlotMap {
 
     /// Whether clients may stay subscribed to the slot's sharded channels. ASKING admits them while the slot is imported.
     pub fn has_channels(&self, slot: Slot) -> bool {
-        self.is_of_my_group(slot) || self.is_here(slot)
+        self.channels.contains(slot)
     }
 
     /// Whether this map lacks the channels of a slot that `old` has.
     pub fn drops_channels_of(&self, old: &SlotMap) -> bool {
-        (0..SLOTS as Slot).any(|slot| old.has_channels(slot) && !self.has_channels(slot))
+        !old.channels.is_subset(&self.channels)
     }
 }
 

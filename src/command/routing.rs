@@ -22,6 +22,7 @@ pub fn request_of(flags: Flags, caller: &Caller, is_write: bool) -> Request {
         is_write,
         is_pubsubshard: flags.has(Flags::SHARDED),
         is_migrate: flags.has(Flags::MOVES_KEYS),
+        is_restore: flags.has(Flags::ASKING),
         is_asking: caller.asking || flags.has(Flags::ASKING),
         is_readonly: caller.readonly,
         transport: caller.into(),
@@ -81,6 +82,9 @@ pub fn require_whole_slots(
         ..request_of(Flags::NONE, caller, false)
     };
     route::decide_slot(map, slot.unwrap_or(0), &request)?;
+    if slot.is_none() && !map.facts().split.is_empty() {
+        return Err(ErrorReply::SLOT_IS_SPLIT);
+    }
     let facts = map.facts();
     let is_moving = match slot {
         Some(slot) => {
@@ -123,6 +127,7 @@ pub fn routing_of<'a>(
 pub fn of_transaction(request: Request) -> Request {
     Request {
         is_migrate: false,
+        is_restore: false,
         ..request
     }
 }

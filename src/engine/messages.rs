@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 
-use crate::base::slot::{SLOTS, Slot};
 use crate::command::client::Client;
 use crate::command::connection::list_lines;
 use crate::mesh::control_message::ControlMessage;
@@ -261,7 +260,6 @@ impl Core {
                     let (from, ticket) = asker;
                     return self.cx.mail.defer(CoreMessage::Ask { from, ticket, ask });
                 };
-                let used = (0..SLOTS as Slot).filter(|slot| shard.slot_len(*slot) > 0);
                 answer = match ask {
                     CoreAsk::CountKeys(Some(slot)) => {
                         CoreAnswer::Count(shard.keys_to_migrate(slot))
@@ -270,7 +268,7 @@ impl Core {
                     CoreAsk::MeasureSlots(range) => {
                         CoreAnswer::Loads(Box::new(shard.measure_slots(range)))
                     }
-                    _ => CoreAnswer::Slots(Box::new(used.collect())),
+                    _ => CoreAnswer::Slots(Box::new(shard.slots_with_keys())),
                 };
             }
             CoreAsk::Clients(ClientsAsk::List(filter)) => {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::base::slot::{Slot, key_slot};
+use crate::cluster::SlotSet;
 use crate::resp::request::Key;
 
 use super::slots::DB;
@@ -61,10 +62,16 @@ impl Shard {
         }
     }
 
-    /// Whether a key has an intent that is in effect, which requires its slot to be migrating.
+    /// Whether a key has an intent that is in effect, which requires its slot to be migrating or split.
     pub fn has_intent(&self, name: &[u8]) -> bool {
         self.keyspace.intents.contains(name)
-            && (self.slot_map.as_ref()).is_some_and(|map| map.is_migrating(key_slot(name)))
+            && (self.slot_map.as_ref())
+                .is_some_and(|map| map.is_migrating(key_slot(name)) || map.is_split(key_slot(name)))
+    }
+
+    /// See [`SlotMap::is_split`](crate::cluster::SlotMap::is_split).
+    pub fn is_split(&self, slot: Slot) -> bool {
+        self.slot_map.as_ref().is_some_and(|map| map.is_split(slot))
     }
 
     /// The keys that an interrupted MIGRATE may have left on the target too.
@@ -106,6 +113,21 @@ impl Shard {
         names.filter(move |name| {
             key_slot(name) == slot && self.keyspace.find(DB, &Key::new(name)).is_none()
         })
+    }
+
+    /// The slots that have keys here, including deleted ones that a target may still have.
+    pub fn slots_with_keys(&self) -> SlotSet {
+        let is_empty = self.keyspace.db(DB).keys() == 0;
+        let tables = 0..if is_empty { 0 } else { self.keyspace.slots() };
+        let own = tables.map(|index| self.keyspace.slot_at(index));
+        let pending = self
+            .claimed
+            .iter()
+            .map(|name| &**name)
+            .chain(self.interrupted_keys());
+        own.filter(|slot| self.keyspace.slot_len(DB, *slot) > 0)
+            .chain(pending.map(key_slot))
+            .collect()
     }
 
     /// How many keys MIGRATE must handle before a slot can be given away.

@@ -78,6 +78,10 @@ pub enum SlotChange {
         to: Identity,
         has_keys: bool,
     },
+    /// Ends a migration whose target may have keys. The slot is split until that has sent SETSLOT STABLE without any.
+    Split,
+    /// Gives a split slot to the proposer. It stays split, since the old owner may have keys.
+    TakeSplit,
 }
 
 /// Why a change was not applied.
@@ -115,6 +119,17 @@ impl Record {
     /// The ID of the last proposal of `node` that was applied.
     pub fn last_proposal(&self, node: NodeId) -> Option<u64> {
         self.receipts.get(&node).map(|receipt| receipt.proposal)
+    }
+
+    /// The split slots, each with a primary that must return keys to its owner. Such a group both imports and migrates the slot.
+    pub fn split_slots(&self) -> impl Iterator<Item = (Slot, NodeId)> {
+        self.groups.iter().flat_map(|group| {
+            let slots = group
+                .migrating
+                .keys()
+                .filter(|it| group.importing.contains_key(it));
+            slots.map(|slot| (*slot, group.primary_node()))
+        })
     }
 
     /// Applies the entry at `version.index`. Returns false if it has no effect.
@@ -377,6 +392,23 @@ impl Record {
                 let at = self.position(|group| group.primary == *by)?;
                 self.groups[at].importing.insert(slot, from);
                 self.groups[at].successor = None;
+            }
+            SlotChange::Split | SlotChange::TakeSplit => {
+                let proposer = self.position(|group| group.primary == *by)?;
+                let old = self.position(|group| group.slots.contains(slot))?;
+                let new = if change == SlotChange::Split {
+                    old
+                } else {
+                    proposer
+                };
+                self.assign(slot, new);
+                let owner = self.groups[new].primary_node();
+                for (at, group) in self.groups.iter_mut().enumerate() {
+                    if at != new && (at == old || group.importing.contains_key(&slot)) {
+                        group.migrating.insert(slot, owner);
+                        group.importing.insert(slot, owner);
+                    }
+                }
             }
             SlotChange::Stable => {
                 if let Ok(at) = self.position(|group| group.primary_node() == node) {

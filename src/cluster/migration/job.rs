@@ -172,6 +172,8 @@ pub(in crate::cluster) struct Attempt {
     pub confirmed_ms: Option<i64>,
     /// The target has applied everything.
     pub is_sealed: bool,
+    /// The target is ready to ask for the handoff.
+    pub is_secured: bool,
     /// This node has proposed its part of the handoff to the membership record, which now decides the outcome.
     pub is_recorded: bool,
     /// Why it has asked the record to cancel the handoff.

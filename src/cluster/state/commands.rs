@@ -24,7 +24,10 @@ pub enum SetSlot<'a> {
     /// Keys come from that node.
     Importing(&'a [u8]),
     /// The slot is no longer being moved.
-    Stable,
+    Stable {
+        /// Keys of the slot that are here. They matter in lossless mode.
+        keys: usize,
+    },
     /// The slot belongs to that node.
     Node {
         /// The name of the new owner.
@@ -175,7 +178,7 @@ impl Cluster {
                 self.members
                     .only_primary(key.ok_or_else(|| ErrorReply::setslot_unknown_node(id))?)
             }
-            SetSlot::Stable => Ok(primary),
+            SetSlot::Stable { .. } => Ok(primary),
             SetSlot::Node { id, keys } => {
                 let key = self.find(id).ok_or_else(|| ErrorReply::unknown_node(id))?;
                 match self.members.only_primary(key)? != primary && is_ours && keys > 0 {
@@ -194,7 +197,7 @@ impl Cluster {
                 self.members.importing.insert(slot, peer);
                 self.with_jobs(self.env.now_ms, |jobs, cx| jobs.forget_copies_in(cx, slot));
             }
-            SetSlot::Stable => self.members.close_slot(slot),
+            SetSlot::Stable { .. } => self.members.close_slot(slot),
             SetSlot::Node { .. } if self.me().is_replica() => {
                 self.members.assign_on_replica(&mut self.env, slot, peer)
             }

@@ -45,18 +45,12 @@ impl Cluster {
                     .map(|key| place(*key, &mut keys)),
             });
         }
-        // Neighbouring slots mostly have the same owner, so its place is remembered.
-        let mut owners: Vec<Option<u16>> = Vec::with_capacity(SLOTS);
-        let mut last: Option<(NodeKey, u16)> = None;
-        for owner in self.members.slots.iter() {
-            owners.push(owner.map(|key| match last {
-                Some((known, at)) if known == key => at,
-                _ => {
-                    let at = place(key, &mut keys);
-                    last = Some((key, at));
-                    at
-                }
-            }));
+        let mut owners = vec![None; SLOTS];
+        for (key, node) in self.members.nodes.iter().filter(|it| it.1.slot_count > 0) {
+            let at = place(key, &mut keys);
+            for (first, last) in node.slots.ranges() {
+                owners[usize::from(first)..=usize::from(last)].fill(Some(at));
+            }
         }
         let node = |node: &Node| MapNode {
             id: node.id,
@@ -83,6 +77,7 @@ impl Cluster {
             primary,
             is_replica: self.me().is_replica(),
             open,
+            split: self.lossless.split_slots(&self.members),
             held: self.jobs.held().iter().chain(frozen.iter()).collect(),
             frozen,
             has_jobs: !self.jobs.active().is_empty(),

@@ -666,7 +666,7 @@ fn setslot_refuses_what_redis_refuses() {
     assert_eq!((cluster.me().config_epoch, cluster.current_epoch()), (3, 3));
     let mut replica = replica();
     assert_eq!(
-        text(replica.set_slot(NOW, 1, SetSlot::Stable)),
+        text(replica.set_slot(NOW, 1, SetSlot::Stable { keys: 0 })),
         "ERR Please use SETSLOT only with masters."
     );
 }

@@ -132,18 +132,7 @@ fn count_keys_in_slot(
 ) -> Result<(), ErrorReply> {
     in_cluster(&shard.config)?;
     let slot = slot_in(args, ErrorReply::INVALID_SLOT_TO_COUNT)?;
-    // If the target reports keys, `redis-cli --cluster fix` reassigns the slot before it moves them, which loses writes.
-    // Otherwise it resumes the migration.
-    let is_hidden = shard.config.cluster_lossless
-        && shard
-            .slot_map
-            .as_ref()
-            .is_some_and(|map| map.is_importing(slot));
-    reply.count(if is_hidden {
-        0
-    } else {
-        shard.keys_to_migrate(slot)
-    });
+    reply.count(shard.keys_to_migrate(slot));
     Ok(())
 }
 

@@ -205,14 +205,23 @@ fn restore(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
     let options = restore_options(args)?;
     let (db, key) = (args.db(), args.key(1));
     if let Some((source, token)) = options.source {
-        let owner = shard.slot_map.as_ref().and_then(|map| map.owner(key.slot));
-        if owner.is_none_or(|owner| owner.id != source) {
+        if !(shard.slot_map.as_ref()).is_some_and(|map| map.is_source(key.slot, source)) {
             return Err(ErrorReply::STALE_SOURCE);
         }
         shard
             .migration_fence
             .admit(key.slot, token)
             .map_err(ErrorReply::superseded)?;
+        if shard.is_split(key.slot) {
+            if shard.claimed.contains(key.bytes) {
+                return Err(ErrorReply::KEY_IS_MIGRATING);
+            }
+            // Of two copies, the one with an intent is current, and is sent with REPLACE. Others are equal.
+            if shard.has_intent(key.bytes) || !options.replace && shard.has_key(key.bytes) {
+                reply.ok();
+                return Ok(());
+            }
+        }
     }
     if !options.replace && shard.write(&args.caller, &key).is_some() {
         return Err(ErrorReply::BUSY_KEY);

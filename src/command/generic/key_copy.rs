@@ -47,7 +47,7 @@ pub struct KeyCopy {
     is_in_exec: bool,
     /// Whether the MIGRATE began on a primary, and not on a writable replica.
     was_primary: bool,
-    /// This node, if the target shall refuse the requests once it has lost their slot. The keys then get intents.
+    /// This node, if the target shall refuse the requests once it has lost their slot.
     source: Option<NodeId>,
     /// The fencing token to send with `source`. In a cluster, all keys are on one shard.
     fencing_token: i64,
@@ -195,10 +195,11 @@ impl KeyCopy {
         self.was_primary && shard.is_replica
     }
 
-    /// Whether a key keeps an intent if its copy may remain on the other server. Redis and Valkey replicas cannot apply one.
+    /// Whether a key has an intent while its copy may be on the other server. Redis and Valkey replicas cannot apply one.
     fn leaves_intent(&self, shard: &Shard, name: &[u8]) -> bool {
         let is_supported = |map: &SlotMap| map.is_migrating(key_slot(name)) && !map.is_mixed();
-        self.source.is_some()
+        // The keys of a split slot cannot change, so their copies stay current.
+        self.source.is_some() && !shard.is_split(key_slot(name))
             || !self.what.copy && shard.slot_map.as_deref().is_some_and(is_supported)
     }
 
@@ -211,7 +212,8 @@ impl KeyCopy {
         self.has_claimed = true;
         held.iter_mut()
             .for_each(|shard| shard.end_obsolete_intents());
-        self.what.keys.retain(|name| {
+        let mut keys = std::mem::take(&mut self.what.keys);
+        keys.retain(|name| {
             let Some(shard) = shard_for(held, name) else {
                 return false;
             };
@@ -220,7 +222,7 @@ impl KeyCopy {
             if !(exists || was_interrupted) || !shard.claimed.insert(name.clone()) {
                 return false;
             }
-            if self.source.is_some() {
+            if self.leaves_intent(shard, name) {
                 shard.set_intent(name, true);
             }
             if was_interrupted {
@@ -229,6 +231,7 @@ impl KeyCopy {
             self.claimed.insert(name.clone(), was_interrupted);
             true
         });
+        self.what.keys = keys;
         true
     }
 

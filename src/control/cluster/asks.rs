@@ -96,8 +96,17 @@ pub(super) fn slot_given(ask: &ClusterAsk) -> Option<Slot> {
     gives.then(|| slot(&ask.args[2]).ok())?
 }
 
+/// The slot of a SETSLOT ... STABLE that depends on its keys.
+fn slot_closed(cluster: &Cluster, ask: &ClusterAsk) -> Option<Slot> {
+    let closes = cluster.is_lossless() && is_word(ask, 1, "SETSLOT") && is_word(ask, 3, "STABLE");
+    closes.then(|| slot(&ask.args[2]).ok())?
+}
+
 /// Which keys a subcommand needs to have counted: `Some(None)` for all, or those of one slot.
 fn keys_needed(cluster: &Cluster, ask: &ClusterAsk) -> Option<Option<Slot>> {
+    if let Some(slot) = slot_closed(cluster, ask) {
+        return Some(Some(slot));
+    }
     if let Some(slot) = slot_given(ask) {
         // Only the node that a slot leaves may hold keys of it: the others need not ask their cores.
         return cluster.members().may_hold_keys(slot).then_some(Some(slot));
@@ -223,7 +232,12 @@ impl Bus {
     ) {
         // An earlier change may make this node the owner of a slot that a later one gives away. So the cores are asked even
         // if no slot with keys is given away now.
-        if self.cluster.me().is_replica() || !asks.iter().any(|ask| slot_given(ask).is_some()) {
+        let needs_keys = |ask| {
+            slot_given(ask)
+                .or(slot_closed(&self.cluster, ask))
+                .is_some()
+        };
+        if self.cluster.me().is_replica() || !asks.iter().any(needs_keys) {
             let answer = self.run_changes(cx, replication, &asks, &SlotSet::default());
             return self.finish_cluster(cx, replication, asker, answer);
         }
@@ -246,7 +260,8 @@ impl Bus {
         with_keys: &SlotSet,
     ) -> CoreAnswer {
         let mut run = |(at, ask)| {
-            let has_keys = slot_given(ask).is_some_and(|slot| with_keys.contains(slot));
+            let slot = slot_given(ask).or(slot_closed(&self.cluster, ask));
+            let has_keys = slot.is_some_and(|slot| with_keys.contains(slot));
             let outcome = self.run_cluster(cx, replication, ask, usize::from(has_keys));
             self.lossless.tickets.extend(
                 self.cluster

@@ -45,7 +45,7 @@ pub(super) fn parse(ask: &ClusterAsk, keys: usize) -> Result<Request<'_>, ErrorR
         [id, rest @ ..] if is("MIGRATING") => (SetSlot::Migrating(id), rest),
         [id, rest @ ..] if is("IMPORTING") => (SetSlot::Importing(id), rest),
         [id, rest @ ..] if is("NODE") => (SetSlot::Node { id, keys }, rest),
-        rest if is("STABLE") => (SetSlot::Stable, rest),
+        rest if is("STABLE") => (SetSlot::Stable { keys }, rest),
         _ => return Err(ErrorReply::SETSLOT_ACTION),
     };
     let is_timeout = |word: &[u8]| word.eq_ignore_ascii_case(b"TIMEOUT");

@@ -13,7 +13,7 @@ use crate::engine::transaction::multi::Exec;
 pub fn needs_key_count(command: &Registered, args: &Args<'_>) -> bool {
     command.parent == Some("CLUSTER")
         && match command.spec.name {
-            "SETSLOT" => args.is(3, "NODE"),
+            "SETSLOT" => args.is(3, "NODE") || args.is(3, "STABLE"),
             name => matches!(name, "FLUSHSLOTS" | "REPLICATE" | "RESET"),
         }
 }

@@ -156,7 +156,9 @@ impl Core {
         // A request that arrives after a failover must not overwrite what was written since.
         let is_fenced = !what.copy && self.cx.links.lossless.tracked_term().is_some();
         let source = (self.cx.slots.map().zip(what.keys.front()))
-            .filter(|(map, key)| is_fenced && map.is_migrating(key_slot(key)))
+            .filter(|(map, key)| {
+                is_fenced && (map.is_migrating(key_slot(key)) || map.is_split(key_slot(key)))
+            })
             .map(|(map, _)| map.my_id());
         let is_primary = !self.cx.observatory.replication.is_replica.load(Relaxed);
         let mut migrating = Box::new(Migrating {
@@ -238,9 +240,11 @@ impl Core {
             Progress::Copying => self.migrations.copying.push(place),
             Progress::Send(pieces, lines) => {
                 let (cx, connections) = (&mut self.cx, &mut self.clients.connections);
+                if migrating.exec.is_none() {
+                    self.aof.flush_all(cx, &mut held); // the intents precede the keys
+                }
                 // The writes of an EXEC cannot be committed before it ends.
                 if dependency.is_some() && migrating.exec.is_none() {
-                    self.aof.flush_all(cx, &mut held);
                     let condition = dependency.at(cx.covering_stamp());
                     cx.commit_gates
                         .push_back((condition, Gated::Migration(place, pieces, lines)));

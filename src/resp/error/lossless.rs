@@ -15,6 +15,10 @@ texts! {
     LOSSLESS_NO_MAJORITY = "CLUSTERDOWN No majority of the keepers has answered. The change may still take effect when they return";
     /// A command was rejected by the record.
     LOSSLESS_OUTDATED = "TRYAGAIN The role of a node has changed or is not confirmed yet. Check CLUSTER NODES and repeat the command";
+    /// A request for a split slot, or a change of it.
+    SLOT_IS_SPLIT = "TRYAGAIN An unfinished migration has left keys of a hash slot on two nodes. Run redis-cli --cluster fix";
+    /// SETSLOT STABLE would split a slot, which an older node cannot record.
+    SPLIT_UNSUPPORTED = "ERR Keys of this slot may be on two nodes. Finish its migration with MIGRATE and SETSLOT NODE, or upgrade all nodes first";
     /// CLUSTER FAILOVER FORCE.
     LOSSLESS_NOT_IN_SYNC = "ERR This replica is not in sync and may lack acknowledged writes. Wait until it is, or accept the loss with CLUSTER FAILOVER TAKEOVER";
     /// DEBUG RELOAD NOSAVE on a primary.

@@ -334,13 +334,37 @@ def test_a_source_overtakes_the_fencing_token_of_a_faster_clock(clusters):
     assert asking(target, "GET", KEY) == b"1"
 
 
-@pytest.mark.parametrize("added", [0, 5], ids=["equal-counts", "target-has-more"])
-def test_fix_resumes_an_interrupted_migration(clusters, added):
-    source, target = lossless_cluster(clusters, 2, 0)
+@pytest.mark.parametrize("is_abandoned", [False, True], ids=["open", "abandoned"])
+@pytest.mark.parametrize("larger", [0, 1], ids=["source-has-more", "target-has-more"])
+def test_fix_loses_nothing_after_an_interrupted_migration(clusters, larger, is_abandoned):
+    source, target = nodes = lossless_cluster(clusters, 2, 0)
+    added, moved = [key(SLOT, number) for number in range(5)], key(SLOT, "moved")
+    assert [ask(source, "SET", name, 1) for name in (moved, *added)] == [b"OK"] * 6
     interrupt_migrate(source, target)
     assert ask(source, "INCR", OTHER) == 2
-    for number in range(added):
-        assert asking(target, "SET", key(SLOT, number), 1) == b"OK"
+    assert ask(source, *migrate(target, "KEYS", moved, *added * larger)) == b"OK"
+    assert ask(target, "CLUSTER", "COUNTKEYSINSLOT", SLOT) == 3 + 5 * larger
+    if is_abandoned:
+        assert [ask(node, "CLUSTER", "SETSLOT", SLOT, "STABLE") for node in nodes] == [b"OK"] * 2
+        assert all(b"keys of a hash slot on two nodes" in asking(node, "INCR", moved) for node in nodes)
     cli("--cluster", "fix", address(source), "--cluster-yes")
-    assert ask(target, "MGET", KEY, OTHER) == [None, b"2"]
-    assert [ask(node, "CLUSTER", "COUNTKEYSINSLOT", SLOT) for node in (source, target)] == [0, 1 + added]
+    wait_until(lambda: ask(nodes[larger], "MGET", KEY, OTHER, moved, *added) == [None, b"2", *[b"1"] * 6], 20, "all keys on the owner")
+    assert ask(nodes[1 - larger], "CLUSTER", "COUNTKEYSINSLOT", SLOT) == 0
+
+
+@pytest.mark.parametrize("is_replaced", [False, True], ids=["restart", "failover"])
+def test_a_key_stays_deleted_after_a_crash_of_the_source_in_the_default_mode(clusters, is_replaced):
+    source, target, replica = form(clusters, "ss", AOF, replicas=[("s", 0)])
+    open_slot(source, target, ("MSET", KEY, 1, OTHER, 1))
+    assert ask(source, "CLUSTER", "SAVECONFIG") == b"OK"
+    with held_migrate(source, target, "KEYS", KEY, OTHER):
+        wait_until(lambda: ask(target, "DBSIZE") == 2, 20, "the copies")
+        up_to_date(source)
+        kill(source)
+    if is_replaced:
+        assert ask(replica, "CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+        source = replica
+    else:
+        source.start()
+    wait_until(lambda: is_ok(target) and ask(source, "DEL", KEY) == 1, 20, "a working cluster")
+    check_completion(source, target)

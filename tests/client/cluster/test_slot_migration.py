@@ -1,6 +1,8 @@
 """Atomic slot migration between Slotwise nodes, in the Redis and the Valkey dialect: what clients see, and what failures leave."""
 
 import os
+import re
+from pathlib import Path
 
 import pytest
 from cluster_kit import agree, ask, configure, field, is_ok, kill, node_id
@@ -369,3 +371,37 @@ def test_a_slot_can_return_key_by_key_right_after_its_import(clusters):
     assert ask(target, "CLUSTER", "SETSLOT", 0, "MIGRATING", node_id(source)) == b"OK"
     assert ask(source, "CLUSTER", "SETSLOT", 0, "NODE", node_id(source)) == b"OK"
     wait_until(lambda: ask(target, "GET", key(0)).startswith(b"MOVED"), 10, "the target to accept the claim")
+
+
+def test_a_replaced_primary_hands_over_more_slots_than_its_successor_knew(clusters):
+    source, old, new = form(clusters, "ss", AOF, replicas=[("s", 1)])
+    migrate(REDIS, old, source, (8192, OTHER - 1))
+    data = fill(source)
+    wait_until(lambda: agree([source, old, new]), 20, "one view of the slots")
+    assert ask(new, "CLUSTER", "SAVECONFIG") == b"OK"
+    kill(new)
+    migrate(REDIS, source, old)
+    kill(old)
+    kill(source)
+    conf = Path(new.dir, "nodes.conf")
+    conf.write_text(re.sub(r"currentEpoch \d+", "currentEpoch 100", conf.read_text()))  # as if it had heard of other elections
+    new.start()
+    assert ask(new, "CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    source.start()
+    old.start()
+    wait_until(lambda: ask(old, "ROLE")[0] == b"slave" and is_ok(new), 30, "the old primary to replicate its successor")
+    assert_serves(new, data)
+
+
+def test_an_import_from_valkey_waits_for_a_handoff_of_its_target(clusters):
+    middle, last, valkey = form(clusters, "ssv")
+    configure([middle, last], PAUSE_TIMEOUT, 600000)
+    data = fill(valkey, slots=[OTHER])
+    hold_at_takeover(VALKEY, middle, last)
+    start(VALKEY, valkey, middle, (OTHER, OTHER))
+    wait_until(lambda: stored(middle) == len(data), 20, "the snapshot")
+    began = field(middle, "uptime_in_seconds", ("INFO",))
+    wait_until(lambda: field(middle, "uptime_in_seconds", ("INFO",)) >= began + 2, 20, "longer than a takeover would wait")
+    ask(last, "DEBUG", "SLOTMIGRATION", "PREVENT-FAILOVER", 0)
+    finish(VALKEY, valkey, middle)
+    assert_serves(middle, data)

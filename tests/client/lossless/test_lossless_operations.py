@@ -43,7 +43,8 @@ def test_a_key_by_key_migration_survives_failovers_at_both_ends(clusters):
             history.advance()
         cli("--cluster", "fix", address(nodes[0]), "--cluster-yes")
         wait_until(lambda: agree(nodes), 20, "the slot to be closed")
-    migration.assert_serves(primaries(nodes)[1], data)
+    (owner,) = [node for node in primaries(nodes) if ask(node, "CLUSTER", "COUNTKEYSINSLOT", 0) > 0]
+    migration.assert_serves(owner, data)
 
 
 @pytest.mark.shards(1, soak=(4,))

@@ -127,6 +127,16 @@ impl Jobs {
         self.active.iter().any(Job::is_handing_off)
     }
 
+    /// Whether a Redis or Valkey source has been asked for its handoff. It cannot be told to start again, so no handoff of this
+    /// node may get in its way.
+    pub(super) fn awaits_foreign_grant(&self) -> bool {
+        self.active.iter().any(|job| {
+            job.direction == Direction::Import
+                && !job.attempt.accepts_refusal
+                && matches!(job.stage, Stage::Streaming | Stage::Paused | Stage::Granted)
+        })
+    }
+
     /// Whether another node may be taking slots that this node has granted to it.
     pub(in crate::cluster) fn has_granted(&self) -> bool {
         let mut jobs = self.active.iter();
@@ -624,6 +634,7 @@ impl Jobs {
             Dialect::Redis if is_open => ErrorReply::SLOTS_NOT_STABLE,
             Dialect::Valkey if !cx.importing.is_empty() => ErrorReply::MANUALLY_IMPORTED,
             Dialect::Valkey if is_open => ErrorReply::MANUALLY_MIGRATED,
+            _ if cx.has_split_slots() => ErrorReply::SLOT_IS_SPLIT,
             _ if cx.observed.is_loading => ErrorReply::LOADING,
             _ if cx.awaits_confirmation || cx.may_be_stale => ErrorReply::LOSSLESS_OUTDATED,
             _ if self.active.len() + jobs > JOBS_MAX => ErrorReply::TOO_MANY_MIGRATIONS,
@@ -739,6 +750,12 @@ impl Jobs {
 }
 
 impl Context<'_> {
+    /// A forgotten node does not count.
+    fn has_split_slots(&self) -> bool {
+        let mut split = self.record.iter().flat_map(|record| record.split_slots());
+        split.any(|(_, node)| self.nodes.find(&node).is_some())
+    }
+
     /// Fails if the slots must not change hands now, because another node may be taking this node's place.
     pub(super) fn check_can_hand_off(&self) -> Handled {
         if self.is_failing_over {

@@ -228,6 +228,7 @@ impl Jobs {
 
     /// Throttles or releases the writers, and begins the handoff once the target is close enough.
     pub(super) fn pace_export(&mut self, cx: &mut Context<'_>, at: usize) -> Handled {
+        let may_pause = !self.prevents_pause && !self.awaits_foreign_grant();
         let (now_ms, limits) = (cx.now_ms, self.limits);
         let job = &mut self.active[at];
         if !matches!(job.stage, Stage::Snapshot | Stage::Streaming) {
@@ -243,7 +244,7 @@ impl Jobs {
             }
             Dialect::Valkey => progress.backlog <= limits.unsent_max,
         };
-        let ready_ms = attempt.ready_ms.filter(|_| !self.prevents_pause);
+        let ready_ms = attempt.ready_ms.filter(|_| may_pause);
         if ready_ms.is_some() && is_close {
             attempt.paused_ms = now_ms;
             attempt.held_ms.get_or_insert(now_ms);

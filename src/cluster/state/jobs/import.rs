@@ -205,6 +205,11 @@ impl Jobs {
 
     /// Tells the source that this node has the snapshot.
     fn request_pause(&mut self, cx: &mut Context<'_>, at: usize) {
+        self.active[at].attempt.is_secured = true;
+        // This node takes no slots during its own handoff, and a Redis or Valkey source would not start again.
+        if self.is_handing_off() && !self.active[at].attempt.accepts_refusal {
+            return;
+        }
         let source_epoch = self.source_epoch(cx, at);
         let job = &mut self.active[at];
         job.attempt.source_epoch = source_epoch;
@@ -306,7 +311,9 @@ impl Jobs {
         let waited_ms = cx.now_ms - job.changed_ms;
         match job.stage {
             Stage::Retrying if waited_ms >= SECOND_MS => self.retry_import(cx, at),
-            Stage::Securing if waited_ms >= SECURE_MS_MAX => self.request_pause(cx, at),
+            Stage::Securing if job.attempt.is_secured || waited_ms >= SECURE_MS_MAX => {
+                self.request_pause(cx, at)
+            }
             // After a stall of this process, a STREAM-EOF in the socket may be older than the source's pause timeout.
             Stage::Streaming if self.is_stale(cx, self.ticked_ms.max(job.changed_ms)) => {
                 self.fail_job(cx, at, "This node was stalled during the handoff");

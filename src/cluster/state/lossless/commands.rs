@@ -148,12 +148,24 @@ impl Lossless {
         for slot in released.iter() {
             self.commands.released.0.remove(slot);
         }
+        let in_transit = released
+            .iter()
+            .find(|slot| self.is_in_transit(cx.members, *slot));
+        let change = match in_transit {
+            None => Change::AddSlots { slots, released },
+            Some(slot) if slots.len() > 1 => return Err(ErrorReply::slot_is_busy(slot)),
+            Some(slot) => {
+                self.check_can_split(cx.members)?;
+                Change::SetSlot(slot, SlotChange::TakeSplit)
+            }
+        };
         self.create_group_if_none(cx.members);
-        self.begin_command(Goal::Commit, Change::AddSlots { slots, released });
+        self.begin_command(Goal::Commit, change);
         Ok(())
     }
 
-    /// CLUSTER DELSLOTS and FLUSHSLOTS. As in Redis, deleting another node's slot only prepares this node to take it.
+    /// CLUSTER DELSLOTS and FLUSHSLOTS. As in Redis, deleting another node's slot only prepares this node to take it. So does deleting one
+    /// in transit. The change is then empty, but waiting for it brings this node's record up to date.
     pub(in crate::cluster::state) fn record_deleted_slots(
         &mut self,
         cx: &mut Context<'_>,
@@ -168,12 +180,16 @@ impl Lossless {
         let earlier = earlier
             .iter()
             .filter(|_| cx.env.now_ms - earlier_ms < RELEASE_MS);
-        let foreign = slots
+        let deleted: SlotSet = slots
             .iter()
-            .filter(|slot| cx.members.owner(*slot) != Some(cx.members.myself));
+            .filter(|slot| !self.is_in_transit(cx.members, *slot))
+            .collect();
+        let foreign = slots.iter().filter(|slot| {
+            cx.members.owner(*slot) != Some(cx.members.myself) || !deleted.contains(*slot)
+        });
         self.commands.released = (earlier.chain(foreign).collect(), cx.env.now_ms);
         if changes_record {
-            self.begin_command(Goal::Commit, Change::DeleteSlots(slots));
+            self.begin_command(Goal::Commit, Change::DeleteSlots(deleted));
             cx.env.todo.map = true;
         }
     }
@@ -186,18 +202,18 @@ impl Lossless {
         action: SetSlot<'_>,
         peer: NodeKey,
     ) -> Result<(), ErrorReply> {
+        let names_owner = cx.members.owner(slot) == Some(peer);
+        if let Some(reply) = self.reply_if_split(cx.members, slot, action, names_owner) {
+            return reply;
+        }
         let node = cx.members.nodes[peer].id;
         let is_open =
             cx.members.migrating.contains_key(&slot) || cx.members.importing.contains_key(&slot);
         let change = match action {
             SetSlot::Migrating(_) => SlotChange::Migrating(node),
             SetSlot::Importing(_) => SlotChange::Importing(node),
-            SetSlot::Stable => SlotChange::Stable,
-            SetSlot::Node { .. }
-                if cx.members.owner(slot) == Some(peer)
-                    && !is_open
-                    && !self.is_pending(|_| true) =>
-            {
+            SetSlot::Stable { keys } => self.closing_change(cx.members, slot, keys)?,
+            SetSlot::Node { .. } if names_owner && !is_open && !self.is_pending(|_| true) => {
                 return Ok(());
             }
             SetSlot::Node { keys, .. } => {

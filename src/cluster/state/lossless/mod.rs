@@ -21,6 +21,7 @@ mod durability;
 mod failover;
 mod handover;
 mod info;
+mod split;
 mod switch;
 mod topology;
 mod transport;

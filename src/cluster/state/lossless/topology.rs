@@ -31,6 +31,10 @@ impl Lossless {
             led => self.end_tenure(cx.env, led.is_some()),
         }
         let old = self.adopted.replace(record.clone());
+        cx.env.todo.map |= !old
+            .iter()
+            .flat_map(|it| it.split_slots())
+            .eq(record.split_slots());
         let is_new_generation =
             old.is_some_and(|old| old.version.generation != record.version.generation);
         if is_on || was_on && record.phase == Phase::Off {
