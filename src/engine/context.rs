@@ -27,6 +27,7 @@ use crate::shard::Shard;
 use crate::transaction::Transaction;
 
 use crate::engine::background::Cron;
+use crate::engine::clients::monitor::MonitorQueue;
 use crate::engine::clock::Clock;
 use crate::engine::cluster::slots::Slots;
 use crate::engine::core::{Core, SharedLinks};
@@ -50,6 +51,7 @@ pub(crate) struct Context {
     pub table: &'static CommandTable,
     /// The server's clients in MONITOR mode: core and client ID.
     pub monitors: Arc<Vec<(u16, u64)>>,
+    pub monitor_queue: MonitorQueue,
     pub role: Role,
     pub gates: Gates,
     pub pause: Pause,
@@ -97,6 +99,7 @@ impl Context {
             users,
             table: commands(),
             monitors: Arc::default(),
+            monitor_queue: MonitorQueue::default(),
             role: Role::default(),
             gates: Gates::default(),
             pause: Pause::default(),

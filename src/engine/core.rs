@@ -282,6 +282,7 @@ impl Core {
             self.clients.take_served(&mut self.cx);
         }
         self.flush_pushes();
+        self.clients.flush_monitors(&mut self.cx);
         self.clients.end_input(&mut self.cx);
         if self.following.is_on() {
             self.following.settle_feed(&mut self.cx, &mut self.clients);
@@ -305,7 +306,7 @@ impl Core {
         }
         if self.command_log.slow_runs() > 0 {
             self.command_log
-                .write_slow_runs(&self.cx, &mut self.clients.connections, None);
+                .write_slow_runs(&mut self.cx, &mut self.clients.connections, None);
         }
     }
 

@@ -143,9 +143,13 @@ impl Core {
                 CoreMessage::InputDrained { number },
             ),
             CoreMessage::InputDrained { number } => self.clients.on_drained(&mut self.cx, number),
-            CoreMessage::Monitor { client, lines } => {
-                self.clients.write_monitor(&mut self.cx, client, &lines)
-            }
+            CoreMessage::Monitor {
+                client,
+                lines,
+                hold,
+            } => self
+                .clients
+                .write_monitor(&mut self.cx, client, lines, hold),
             CoreMessage::Stall { until } => {
                 std::thread::sleep(until.saturating_duration_since(std::time::Instant::now()));
             }

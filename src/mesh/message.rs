@@ -138,6 +138,8 @@ pub enum CoreMessage {
         client: u64,
         /// The lines, as RESP.
         lines: Vec<u8>,
+        /// In lossless mode: what they need, and a token that lives until the writes of their commands have stamps.
+        hold: (Dependency, std::sync::Weak<()>),
     },
     /// DEBUG SLEEP on another core: the receiver stops serving until the same time.
     Stall {

@@ -1,7 +1,13 @@
 //! MONITOR and the command logs.
 
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Acquire;
+use std::sync::atomic::fence;
+use std::sync::{Arc, Weak};
+
 use crate::base::clock::{TickScale, ticks, unix_us};
 use crate::command::client::Client;
+use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::command::trace;
 use crate::config::Config;
@@ -9,11 +15,13 @@ use crate::mesh::control_message::{ControlAsk, ControlMessage};
 use crate::mesh::fragment::{Cause, SlowRun};
 use crate::mesh::message::CoreMessage;
 use crate::net::Connection;
+use crate::replication::commit::Dependency;
 use crate::resp::request::Args;
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::connections::Connections;
 use crate::engine::context::Context;
+use crate::engine::replication::commit_gates::Gated;
 
 /// The server's monitors, and this turn's slow commands.
 pub(crate) struct CommandLog {
@@ -122,35 +130,26 @@ impl CommandLog {
     }
 
     /// Logs the turn's slow and large commands. Those that another core sent have gone back to it with their replies. `being_served` is a
-    /// connection that is not in its place because its command is running, which may read the slow log.
+    /// connection that is not in its place because its command is running, which may read the slow log. A lossless primary logs
+    /// writes when they are committed, so that SLOWLOG never has to wait.
     #[cold]
     pub fn write_slow_runs(
         &mut self,
-        cx: &Context,
+        cx: &mut Context,
         connections: &mut Connections,
         being_served: Option<&Connection>,
     ) {
         for run in std::mem::take(&mut self.slow_runs) {
-            let client = connections
-                .iter()
-                .chain(being_served)
-                .map(|connection| &connection.client)
-                .find(|client| client.id == run.client);
-            let whose = client.map_or(("", &b""[..]), |client| {
-                (&client.peer[..], &client.name[..])
-            });
-            let is_logged = trace::log(
-                &cx.observatory,
-                &cx.config,
-                (cx.table.by_id(run.command), run.words),
-                whose,
-                (run.cause, run.amount),
-                cx.clock.unix_ms(),
-            );
-            if is_logged && matches!(run.cause, Cause::Slow) {
-                cx.counters()
-                    .slow_commands
-                    .count(run.command.into(), run.amount);
+            let (spec, dependency) = (cx.table.by_id(run.command).spec, on_all_writes(cx));
+            let may_write = spec.flags.any(Flags::WRITE.and(Flags::MAY_REPLICATE))
+                || matches!(spec.run, Run::Script { .. });
+            if !may_write || !dependency.is_some() {
+                write_slow_run(cx, connections, being_served, run);
+            } else if being_served.is_some() || cx.scripting.runs() {
+                self.slow_runs.push(run); // its writes may have no stamp yet
+            } else {
+                let condition = dependency.at(cx.covering_stamp());
+                cx.commit_gates.push_back((condition, Gated::LogEntry(run)));
             }
         }
     }
@@ -204,16 +203,100 @@ impl CommandLog {
     }
 }
 
+/// Adds an entry to the command logs.
+pub fn write_slow_run(
+    cx: &Context,
+    connections: &Connections,
+    being_served: Option<&Connection>,
+    run: SlowRun,
+) {
+    let client = connections
+        .iter()
+        .chain(being_served)
+        .map(|connection| &connection.client)
+        .find(|client| client.id == run.client);
+    let whose = client.map_or(("", &b""[..]), |client| {
+        (&client.peer[..], &client.name[..])
+    });
+    let is_logged = trace::log(
+        &cx.observatory,
+        &cx.config,
+        (cx.table.by_id(run.command), run.words),
+        whose,
+        (run.cause, run.amount),
+        cx.clock.unix_ms(),
+    );
+    if is_logged && matches!(run.cause, Cause::Slow) {
+        cx.counters()
+            .slow_commands
+            .count(run.command.into(), run.amount);
+    }
+}
+
+/// What output needs that can show any earlier write of a lossless primary.
+fn on_all_writes(cx: &Context) -> Dependency {
+    let term = cx.links.lossless.tracked_term();
+    term.map_or_else(Dependency::default, |term| Dependency::new(term, true))
+}
+
+/// Lines are sent when their command starts, which keeps their order. In lossless mode the receiver queues them until the sender's
+/// turn has ended, because only then does a commit gate cover the command's writes.
+#[derive(Default)]
+pub(crate) struct MonitorQueue {
+    /// The token of the lines that this core has sent in this turn.
+    turn: Option<Arc<()>>,
+    /// Received lines with their client, oldest first.
+    lines: VecDeque<(u64, Vec<u8>, Dependency, Weak<()>)>,
+}
+
 impl Clients {
-    pub fn write_monitor(&mut self, cx: &mut Context, client: u64, lines: &[u8]) {
-        // Lines may still arrive after the client has stopped monitoring (RESET).
-        let places = self
-            .connections
-            .find(|it| it.client.id == client && it.client.monitor);
-        if let Some(mut connection) = places.first().and_then(|it| self.connections.take(*it)) {
-            connection.output.buffer().extend_from_slice(lines);
-            connection.output.close_reply();
-            self.put_back(cx, connection);
+    pub fn write_monitor(
+        &mut self,
+        cx: &mut Context,
+        client: u64,
+        lines: Vec<u8>,
+        (dependency, turn): (Dependency, Weak<()>),
+    ) {
+        cx.monitor_queue
+            .lines
+            .push_back((client, lines, dependency, turn));
+        self.write_queued_lines(cx);
+    }
+
+    /// Releases the lines of this turn, and writes those that other cores have released.
+    #[inline]
+    pub fn flush_monitors(&mut self, cx: &mut Context) {
+        if let Some(turn) = cx.monitor_queue.turn.take() {
+            cx.covering_stamp();
+            drop(turn);
+            for &(core, _) in cx.monitors.clone().iter() {
+                cx.send(core.into(), CoreMessage::Complete);
+            }
+        }
+        if !cx.monitor_queue.lines.is_empty() {
+            self.write_queued_lines(cx);
+        }
+    }
+
+    fn write_queued_lines(&mut self, cx: &mut Context) {
+        while cx
+            .monitor_queue
+            .lines
+            .front()
+            .is_some_and(|(.., turn)| turn.strong_count() == 0)
+            && let Some((client, lines, dependency, _)) = cx.monitor_queue.lines.pop_front()
+        {
+            fence(Acquire); // pairs with the drop of the token
+            // Lines may still arrive after the client has stopped monitoring (RESET).
+            let places = self
+                .connections
+                .find(|it| it.client.id == client && it.client.monitor);
+            if let Some(mut connection) = places.first().and_then(|it| self.connections.take(*it)) {
+                connection.dependency.merge(dependency);
+                connection.output.buffer().extend_from_slice(&lines);
+                connection.output.close_reply();
+                self.put_back(cx, connection);
+            }
         }
     }
 }
@@ -257,9 +340,21 @@ pub fn send_to_monitors(cx: &mut Context, lines: Vec<u8>) {
     if lines.is_empty() {
         return;
     }
+    let dependency = on_all_writes(cx);
+    let turn = match dependency.is_some() {
+        true => Arc::downgrade(cx.monitor_queue.turn.get_or_insert_default()),
+        false => Weak::new(),
+    };
     for &(core, client) in cx.monitors.clone().iter() {
-        let lines = lines.clone();
-        cx.send(core.into(), CoreMessage::Monitor { client, lines });
+        let (lines, hold) = (lines.clone(), (dependency, turn.clone()));
+        cx.send(
+            core.into(),
+            CoreMessage::Monitor {
+                client,
+                lines,
+                hold,
+            },
+        );
     }
 }
 

@@ -36,7 +36,7 @@ impl Core {
     ) -> Step {
         if self.command_log.slow_runs() > 0 {
             self.command_log.write_slow_runs(
-                &self.cx,
+                &mut self.cx,
                 &mut self.clients.connections,
                 Some(connection),
             ); // the command may be SLOWLOG or LATENCY

@@ -9,10 +9,12 @@ use std::collections::VecDeque;
 use crate::base::clock::boot_ms;
 use crate::mesh::Place;
 use crate::mesh::control_message::ControlMessage;
+use crate::mesh::fragment::SlowRun;
 use crate::mesh::message::{BusMessage, Writer};
 use crate::net::{Connection, Held};
 use crate::replication::commit::{Condition, Verdict};
 
+use crate::engine::clients::monitor::write_slow_run;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 
@@ -26,6 +28,8 @@ pub(crate) enum Gated {
     },
     /// Confirmations that the pushes behind earlier gates have been sent.
     PushAcks(Vec<Writer>),
+    /// An entry for the command logs that may show a write.
+    LogEntry(SlowRun),
     /// Published messages for other nodes.
     Bus(Vec<Box<BusMessage>>),
     /// The requests of a connection's MIGRATE, and the number of their replies.
@@ -116,6 +120,12 @@ impl Core {
                     clients.resume(cx, &mut connection);
                 }
                 clients.put_back(cx, connection);
+            }
+            Gated::LogEntry(mut run) => {
+                if !is_released {
+                    run.words.truncate(1);
+                }
+                write_slow_run(cx, &clients.connections, None, run);
             }
             Gated::PushAcks(writers) => clients.outbox.acks.on_committed(writers),
             Gated::Bus(messages) => {

@@ -113,7 +113,7 @@ def test_every_kind_of_write_waits(group):
 
 #: Commands that report on connections, the server or the cluster, or that control them. All others must wait for uncommitted data.
 WITHOUT_DATA = """acl asking auth bgrewriteaof bgsave client cluster command commandlog config debug discard echo exec failover ft.config
-    function|kill function|stats hello hotkeys info lastsave latency lolwut memory module monitor multi pfselftest ping psubscribe psync
+    function|kill function|stats hello info lastsave latency lolwut memory module monitor multi pfselftest ping psubscribe psync
     pubsub punsubscribe quit readonly readwrite replconf replicaof reset role save script select shutdown slaveof slowlog ssubscribe
     subscribe sunsubscribe sync time unsubscribe unwatch wait waitaof watch""".split()
 READ = "return redis.call('GET', KEYS[1])"
@@ -154,6 +154,29 @@ def test_no_command_reveals_an_uncommitted_write(group, in_multi):
         held.assert_silent()
         answered = {request: client.read()[0].value() for request, client in clients.items() if readable(client, 0)}
     assert not answered
+
+
+def test_monitor_and_the_command_logs_show_a_write_only_when_it_is_committed(group):
+    primary, replica, held = group
+    configure([primary], "slowlog-log-slower-than", 0)
+    configure([primary], "commandlog-request-larger-than", 1)
+    reports = ("SLOWLOG GET -1", "COMMANDLOG GET -1 LARGE-REQUEST", "INFO everything", "CLIENT LIST")
+    for number, key in enumerate(KEYS):
+        secret, watcher = f"secret{number}", held.connect(("WATCH", key), ("MULTI",))
+        write = ("SET", key, secret) if number % 2 else ("EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", 1, key, secret)
+        ask(primary, "SLOWLOG", "RESET")
+        with primary.client() as monitor:
+            monitor.call("MONITOR")
+            with held.without(replica):
+                held.run(write, b"OK")
+                held.run(("EXEC",), None, watcher)
+                for report in reports:
+                    assert secret not in str(ask(primary, *report.split())), report
+                while readable(monitor, 0):
+                    assert secret.encode() not in monitor.read()[0].value()
+            while secret.encode() not in monitor.read()[0].value():
+                pass
+        wait_until(lambda secret=secret: all(secret in str(ask(primary, *it.split())) for it in reports[:2]), 10, "the log entries")
 
 
 def test_a_function_call_waits_for_its_library_and_for_the_values_that_it_keeps(group):
