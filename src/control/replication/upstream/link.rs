@@ -28,7 +28,9 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The same after copies that could not be taken in: twice as long for each, up to so many seconds.
 const UNUSABLE_PAUSE_MAX_S: u32 = 60;
 /// With a token, commits wait for this link. The time between attempts begins at this and grows by a quarter, up to a second.
-const FIRST_RETRY: Duration = Duration::from_millis(20);
+const FIRST_RETRY: Duration = Duration::from_millis(3);
+/// How often a pause between attempts checks whether the link has ended.
+const POLL: Duration = Duration::from_millis(20);
 /// Bytes read at a time.
 pub(in crate::control::replication) const CHUNK: usize = 128 * 1024;
 /// Bytes of the stream in the applying core's hands beyond which no more are read.
@@ -231,7 +233,7 @@ impl Thread {
                 retry = first_retry;
             }
             while since.elapsed() < pause && !self.is_over() {
-                std::thread::sleep(pause.saturating_sub(since.elapsed()).min(FIRST_RETRY));
+                std::thread::sleep(pause.saturating_sub(since.elapsed()).min(POLL));
             }
         }
         self.drop_connection();
