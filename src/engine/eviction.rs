@@ -187,7 +187,7 @@ impl Memory {
     pub fn memory_configured(&mut self, cx: &mut Context, clients: &mut Clients) {
         // A replica does not evict. Its primary does, and sends the deletions.
         let is_exempt = cx.role.is_replica
-            && (cx.config.replica_ignore_maxmemory || cx.config.cluster_lossless);
+            && (cx.config.replica_ignore_maxmemory || cx.observatory.replication.is_lossless());
         self.is_limited = cx.config.maxmemory > 0 && !is_exempt;
         self.tolerance = Tolerance::new(cx.shards);
         self.threshold = Threshold::default();

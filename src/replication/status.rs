@@ -23,6 +23,8 @@ pub struct Status {
     pub link_is_up: AtomicBool,
     /// This replica failed to apply a write of its primary and has not completed a full sync since.
     pub diverged: AtomicBool,
+    /// Lossless mode is on for this node, whatever its own `cluster-lossless` says.
+    pub is_lossless: AtomicBool,
     /// Replicas that have acknowledged something within `min-replicas-max-lag` seconds.
     pub good_replicas: AtomicU32,
     /// Replicas of any state.
@@ -58,6 +60,11 @@ pub struct Status {
 }
 
 impl Status {
+    /// Whether lossless mode is on for this node.
+    pub fn is_lossless(&self) -> bool {
+        self.is_lossless.load(Relaxed)
+    }
+
     /// Whether a primary has too few good replicas to accept writes.
     pub fn lacks(&self, config: &Config) -> bool {
         config.min_replicas_max_lag > 0

@@ -18,7 +18,7 @@ use crate::config::AppendFsync;
 use crate::control::context::Context;
 use crate::control::replication::Replication;
 use crate::mesh::control_message::{ControlAsk, ControlMessage};
-use crate::mesh::message::CoreAnswer;
+use crate::mesh::message::{CoreAnswer, CoreAsk};
 use crate::replication::link::LinkEvent;
 
 /// The directives on which the proof of this node's data depends.
@@ -99,6 +99,11 @@ impl Driver {
 
     pub fn set_policy(&mut self, cx: &mut Context, replication: &mut Replication, policy: Policy) {
         self.releases_output = policy == Policy::Asynchronous;
+        // The mode overrides the directives that let a replica change its data.
+        let is_on = !self.releases_output;
+        if cx.observatory.replication.is_lossless.swap(is_on, Relaxed) != is_on {
+            cx.ask_all(CoreAsk::Configure(cx.config.clone()), None);
+        }
         if !self.releases_output {
             replication.set_policy(cx, policy);
         }

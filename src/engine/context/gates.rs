@@ -40,8 +40,8 @@ impl Context {
             ..
         } = self.role;
         // A local FLUSHALL would leave an in-sync replica without its data.
-        self.gates.read_only =
-            is_replica && (self.config.replica_read_only || self.config.cluster_lossless);
+        self.gates.read_only = is_replica
+            && (self.config.replica_read_only || self.observatory.replication.is_lossless());
         self.gates.stale = is_replica && !link_is_up && !self.config.replica_serve_stale_data;
         self.update_write_gate();
         self.update_expiry_mode();

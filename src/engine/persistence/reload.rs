@@ -168,6 +168,16 @@ pub fn end_reload(transactions: &mut Transactions) -> Held {
     came_back.map(|(held, _)| held).unwrap_or_default()
 }
 
+/// Whether DEBUG RELOAD NOSAVE could leave a lossless primary without acknowledged writes, or with an AOF of other data.
+fn may_discard_writes(cx: &Context, held: &Held, flushes: bool) -> bool {
+    let status = &cx.observatory.snapshots;
+    let changes = held.iter().map(|shard| shard.effects.changes()).sum();
+    let is_saved = status.begun.load(Relaxed) > 0
+        && !status.saves.has_failed()
+        && status.unsaved(changes) == 0;
+    flushes && !is_saved || cx.config.appendonly || cx.links.lossless.is_fenced.load(Relaxed)
+}
+
 /// Announces that data are being loaded, and does what comes before reading.
 fn prepare_to_reload(
     cx: &mut Context,
@@ -175,7 +185,7 @@ fn prepare_to_reload(
     held: &mut Held,
     what: Reload,
 ) -> Result<Reading, ErrorReply> {
-    if matches!(what, Reload::Snapshot { saves: false, .. })
+    if matches!(what, Reload::Snapshot { saves: false, flushes, .. } if may_discard_writes(cx, held, flushes))
         && cx.links.lossless.tracked_term().is_some()
     {
         return Err(ErrorReply::LOSSLESS_RELOAD);

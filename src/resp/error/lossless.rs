@@ -4,7 +4,7 @@ use super::ErrorReply;
 
 texts! {
     /// A restarted primary that has its data.
-    LOSSLESS_RESTARTED = "CLUSTERDOWN This primary has restarted, and waits for a majority of the keepers to confirm or replace it";
+    LOSSLESS_RESTARTED = "CLUSTERDOWN This primary has restarted, and waits for a majority of the keepers to confirm or replace it. It first compares its data with its in-sync replicas. Start them, or use CLUSTER FORGET if they are lost";
     /// A restarted primary that may lack data.
     LOSSLESS_NO_COPY = "CLUSTERDOWN This primary has restarted without all acknowledged writes, and no in-sync replica has taken over. Start one, or accept the loss with CLUSTER FAILOVER TAKEOVER on the node of this group with the most data";
     /// An isolated primary.
@@ -22,7 +22,7 @@ texts! {
     /// CLUSTER FAILOVER FORCE.
     LOSSLESS_NOT_IN_SYNC = "ERR This replica is not in sync and may lack acknowledged writes. Wait until it is, or accept the loss with CLUSTER FAILOVER TAKEOVER";
     /// DEBUG RELOAD NOSAVE on a primary.
-    LOSSLESS_RELOAD = "ERR NOSAVE could discard acknowledged writes of this lossless primary. Omit it, or restore the snapshot with slotwise-dump";
+    LOSSLESS_RELOAD = "ERR NOSAVE could discard acknowledged writes of this lossless primary. It needs appendonly no, and NOFLUSH or a SAVE after the last write. Omit it, or restore the snapshot with slotwise-dump";
     /// CLUSTER ADDSLOTS.
     LOSSLESS_SLOTS_ON_REPLICA = "ERR Slots can only be added to a master";
 }
