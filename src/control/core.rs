@@ -256,12 +256,7 @@ impl Control {
             ));
             let hangs = self.heartbeat.check_cores(&self.cx);
             if let Some(bus) = &mut self.bus {
-                bus.check_health(
-                    &mut self.cx,
-                    &mut self.replication,
-                    hangs,
-                    self.shutdown.is_under_way(),
-                );
+                bus.check_health(&mut self.cx, hangs, self.shutdown.is_under_way());
             }
             self.pruning.prune_retained(&self.cx, now);
             self.cx.observatory.snapshots.set_key_delay(&self.cx.config);

@@ -9,7 +9,6 @@ use crate::cluster::lossless::report::NodeHealth;
 use crate::config::AppendFsync;
 use crate::control::context::Context;
 use crate::control::core::CRON;
-use crate::control::replication::Replication;
 
 /// A disk is slow after this many times `cluster-lossless-timeout` without progress.
 const SLOW_LEASES: i64 = 4;
@@ -79,13 +78,7 @@ impl DiskMonitor {
 
 impl Bus {
     /// Called ten times a second, before [`Bus::cron`]. `hangs` says that a shard is unresponsive.
-    pub fn check_health(
-        &mut self,
-        cx: &mut Context,
-        replication: &mut Replication,
-        hangs: bool,
-        is_stopping: bool,
-    ) {
+    pub fn check_health(&mut self, cx: &mut Context, hangs: bool, is_stopping: bool) {
         let is_lossless = self.cluster.is_lossless();
         let held_ms = self.saves.check_stall(cx, self.cluster.nodes().len() > 1);
         let disk = self.disk.tick(cx, self.lossless.running_save(), held_ms);
@@ -99,11 +92,7 @@ impl Bus {
             )
         });
 
-        // What a replica applies but cannot log would pile up in memory.
         let cannot_log = cx.observatory.snapshots.log.write_error.load(Relaxed) != 0;
-        let ignores_errors = cx.config.replica_ignore_disk_write_errors && !is_lossless;
-        replication.upstream.is_suspended = cannot_log && !ignores_errors;
-
         // Without a handover, the only way to be replaced is to appear failed. A stall of nodes.conf has that effect by itself.
         let holds_replies = disk == NodeHealth::DiskStalled && held_ms == 0
             || cannot_log && cx.config.appendfsync == AppendFsync::Always;

@@ -41,8 +41,8 @@ pub(in crate::control) struct Upstream {
     /// The link's thread could not be started. The next tick allows another attempt.
     cannot_link: bool,
     pub(super) link_policy: LinkPolicy,
-    /// This cluster node keeps no link, because its AOF cannot be written.
-    pub is_suspended: bool,
+    /// This replica keeps no link, because its AOF cannot be written.
+    is_suspended: bool,
     /// The last link's number.
     generation: u64,
     /// The selected database, if the data are at a known offset of the history, from which a partial sync can continue.
@@ -128,6 +128,15 @@ impl Upstream {
         let status = &cx.observatory.replication;
         status.set_timeout(cx.config.repl_timeout_s);
         self.cannot_link = false;
+        // What a replica applies but cannot log would pile up in memory.
+        let suspends = cx.observatory.snapshots.log.write_error.load(Relaxed) != 0
+            && (status.is_lossless() || !cx.config.replica_ignore_disk_write_errors);
+        if suspends && !self.is_suspended && self.is_replica() {
+            log::warn!(
+                "Replica was unable to write command to disk. Replication resumes when the AOF can be written."
+            );
+        }
+        self.is_suspended = suspends;
     }
 
     /// Whether the data set is being loaded, or a full sync is about to replace it.

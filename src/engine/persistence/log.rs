@@ -269,10 +269,9 @@ impl Aof {
         if !is_repeated {
             log::warn!("Error writing to the AOF file: {error}");
         }
-        // A cluster node has to stay, because the others need its vote. After a failed sync the file has a gap.
-        let can_wait = cx.config.cluster_enabled
-            && sys::is_disk_full(error)
-            && cx.observatory.snapshots.log.sync_error.load(Relaxed) == 0;
+        // After a failed sync the file has a gap.
+        let can_wait =
+            sys::is_disk_full(error) && cx.observatory.snapshots.log.sync_error.load(Relaxed) == 0;
         if self.always && !can_wait {
             log::error!(
                 "Can't recover from AOF write error when the AOF fsync policy is 'always'. Exiting..."

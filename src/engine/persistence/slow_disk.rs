@@ -238,6 +238,13 @@ pub fn note_read_of(
     }
 }
 
+/// Before a request is refused: an error such as MISCONF depends on no data, so it must not wait for the disk.
+pub fn note_refusal(cx: &Context, connection: &mut Connection) {
+    if cx.gates.notes_reads && connection.batch.is_none() {
+        is_unaffected(cx, connection);
+    }
+}
+
 /// Whether all output that this connection still has to get is independent of unwritten data.
 pub fn is_unaffected(cx: &Context, connection: &mut Connection) -> bool {
     if connection.unaffected.is {

@@ -328,13 +328,9 @@ impl Following {
         true
     }
 
-    /// The stream writes while the disk accepts no data. A cluster node keeps running, and suspends its link (`control/cluster/health.rs`).
+    /// The stream writes while the disk accepts no data. The control core may suspend the link.
     #[cold]
     fn warn_of_disk_error(&mut self, cx: &Context) {
-        assert!(
-            cx.config.replica_ignore_disk_write_errors || cx.config.cluster_enabled,
-            "Replica was unable to write command to disk."
-        );
         if let Some(feed) = &mut self.feed
             && cx.clock.steady_ms() > feed.trouble_logged_ms + TROUBLE_LOGGED_EVERY_MS
         {

@@ -20,7 +20,7 @@ use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::eviction::Room;
 use crate::engine::persistence::load::check_loading;
-use crate::engine::persistence::slow_disk::note_read;
+use crate::engine::persistence::slow_disk::{note_read, note_refusal};
 use crate::engine::persistence::snapshot::waits_for_snapshot;
 use crate::engine::replication::role::is_being_promoted;
 use crate::engine::request::parse::Found;
@@ -220,6 +220,7 @@ impl Core {
             args,
             self.cx.gates,
         ) {
+            note_refusal(&self.cx, connection);
             return Some(
                 self.clients
                     .reject(&mut self.cx, connection, command, args, refusal),

@@ -1,13 +1,15 @@
 """The append-only files as an operator meets them."""
 
+import contextlib
 import os
+import resource
 import shutil
 import signal
 import time
 
 import pytest
 from persistence_kit import AOF, HOLD_US, files, info, kill, redis_check, refusal, rewritten, stall_rewrite, until_sigterm
-from support import ErrorReply, wait_until
+from support import ErrorReply, readable, wait_until
 
 pytestmark = pytest.mark.shards(1, 4, "2-epoll", soak=(2,))
 expensive = pytest.mark.shards(4, soak=(1, 2, "2-epoll"))
@@ -455,3 +457,32 @@ def test_a_torn_command_is_cut_off_unless_aof_load_truncated_is_no(servers, dire
     with run(servers, directory, *AOF) as server:
         with server.client() as client:
             assert client.call("DBSIZE") == 100, "everything but the torn end is there"
+
+
+@pytest.mark.parametrize("gets_space", [True, False])
+def test_appendfsync_always_holds_a_reply_while_the_disk_is_full(servers, gets_space):
+    server = servers.slotwise(*AOF, "--appendfsync", "always", "--save", "").start()
+    limits, keys = resource.getrlimit(resource.RLIMIT_FSIZE), list("abcd")
+    resource.prlimit(server.pid, resource.RLIMIT_FSIZE, (100_000, limits[1]))
+
+    def reports_error():
+        with contextlib.suppress(TimeoutError), server.client(timeout=1) as client:  # a request that arrives with the write waits too
+            ping, write, status = client.call("PING"), client.call("DEL", "other"), info(client, "aof_last_write_status")
+            return status == "err" and ping.startswith(b"MISCONF") and write.startswith(b"MISCONF")
+        return False
+
+    with server.client() as writer:
+        writer.send("MSET", *(word for key in keys for word in (key, "x" * (200_000 if key == "a" else 1))))
+        wait_until(reports_error, 5, "the error by which a Sentinel detects it")
+        assert not readable(writer)
+        if gets_space:
+            resource.prlimit(server.pid, resource.RLIMIT_FSIZE, limits)
+            assert writer.read()[0].value() == b"OK"
+            server.process.kill()
+        else:
+            server.process.terminate()
+            with pytest.raises(ConnectionError):
+                writer.read()
+    server.process.wait(30)
+    with server.start().client() as client:
+        assert client.call("EXISTS", *keys) == (4 if gets_space else 0)

@@ -251,7 +251,7 @@ def small_disk(scratch):
 
 @pytest.mark.root
 @pytest.mark.ends("replica")
-def test_a_replica_that_cannot_write_its_log_ends_or_is_told_to_go_on(topology, small_disk):
+def test_a_replica_that_cannot_write_its_log_waits_or_is_told_to_go_on(topology, small_disk):
     primary = topology.primary()
     replica = topology.replica(primary, "--dir", str(small_disk), "--appendonly", "yes", "--replica-ignore-disk-write-errors", "yes")
     with primary.client() as client:
@@ -263,11 +263,12 @@ def test_a_replica_that_cannot_write_its_log_ends_or_is_told_to_go_on(topology, 
         fill("second")
         wait_same(primary, replica)
         replica.logged("Replica is applying a command even though it is unable to write to disk.")
-        replica.server.may_crash = True
         replica.config(replica_ignore_disk_write_errors="no")
-        fill("third")
-        wait_until(lambda: not replica.alive(), 20, "the replica to end")
-        assert "Replica was unable to write command to disk." in replica.log(), "it says why"
+        wait_until(lambda: replica.info()["master_link_status"] == "down", 20, "the replica to disconnect")
+        replica.logged("Replica was unable to write command to disk.")
+        client.must("SET", "third", 1)
+        subprocess.run(["mount", "-o", "remount,size=64m", small_disk], check=True)
+        wait_same(primary, replica)
 
 
 @pytest.mark.ends("replica")
