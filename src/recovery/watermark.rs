@@ -110,7 +110,7 @@ impl Watermark {
                 new.synced.raise(Extent::measure(config, true)?);
             }
         }
-        if new == old {
+        if new == old && !syncs {
             return Ok(());
         }
         let mut bytes = [HEADER, &borsh::to_vec(&new)?].concat();
@@ -118,7 +118,10 @@ impl Watermark {
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(false);
         let mut file = opened(|| options.open(path(config)))?;
-        file.write_all(&bytes)?;
+        // An earlier call may have written the same content without syncing it.
+        if new != old {
+            file.write_all(&bytes)?;
+        }
         if syncs { file.sync_data() } else { Ok(()) }
     }
 

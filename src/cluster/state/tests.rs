@@ -936,3 +936,25 @@ fn strangers_who_speak_something_else_leave_one_line_a_minute() {
     assert_eq!(lines_at(NOW + 59_000), 0);
     assert_eq!(lines_at(NOW + 61_000), 1);
 }
+
+#[test]
+fn a_replaced_primary_moves_its_last_slots_to_its_successor_after_a_restart() {
+    for (mark, jobs) in [
+        ("", vec![]),
+        (" replaced 1", vec![(id(B), SlotSet::range(0, 9))]),
+    ] {
+        let first = restored(&format!(
+            "{A} 10.0.0.1:6379@16379,,tls-port=0,shard-id={A} myself,master - 0 0 1 connected 0-9\n\
+             {B} 10.0.0.2:6379@16379,,tls-port=0,shard-id={A} master - 0 0 2 connected 10-16383\n\
+             vars currentEpoch 2 lastVoteEpoch 0{mark}\n"
+        ));
+        let mut cluster = restored(&first.conf().to_text(false));
+        cluster.tick(NOW + 100);
+        let begun = cluster
+            .jobs()
+            .active()
+            .iter()
+            .map(|job| (job.target, job.slots.clone()));
+        assert_eq!(begun.collect::<Vec<_>>(), jobs);
+    }
+}

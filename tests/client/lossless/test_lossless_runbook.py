@@ -1,12 +1,14 @@
 """The runbook of docs/failover.md, and other operator actions that change a node's data or membership."""
 
+import re
 import shutil
 import subprocess
+import tarfile
 from pathlib import Path
 
 import pytest
-from cluster_kit import address, ask, cli, configure, field, is_primary, kill, know_each_other, log_of, node_id, ready, shut_down, up_to_date
-from lossless_kit import AOF, in_sync, join, lossless_cluster, primary_first, wait_for_reply, wait_until_in_sync
+from cluster_kit import DEBUG, address, ask, cli, configure, field, is_primary, kill, know_each_other, log_of, node_id, ready, shut_down, up_to_date
+from lossless_kit import AOF, LOSSLESS, PATIENT, in_sync, join, lossless_cluster, primary_first, status, wait_for_reply, wait_until_in_sync
 from support import default_slotwise, wait_until
 
 pytestmark = pytest.mark.shards(2, soak=(1, 4))
@@ -47,13 +49,33 @@ def test_local_commands_leave_no_member_without_its_data(clusters):
     assert ask(primary, "SAVE") == ask(replica, "SAVE") == b"OK"
     write(primary, "value")
     configure([replica], "replica-read-only", "no")
-    assert ask(replica, "FLUSHALL").startswith(b"READONLY")
+    for setting in ("no", "yes"):  # the mode stays on
+        configure([replica], "cluster-lossless", setting)
+        assert ask(replica, "FLUSHALL").startswith(b"READONLY")
     assert ask(primary, "DEBUG", "RELOAD", "NOSAVE").startswith(b"ERR NOSAVE")
     assert ask(replica, "DEBUG", "RELOAD", "NOSAVE") == b"OK"
     assert_all_have(nodes, b"value")
+    assert ask(primary, "SAVE") == ask(primary, "DEBUG", "RELOAD", "NOSAVE") == b"OK"
+    wait_for_reply(primary, ("SET", "other", 1), b"OK")
+    assert_all_have(nodes, b"value")
+    configure(nodes, "cluster-lossless", "no")
+    wait_for_reply(replica, ("FLUSHALL",), b"OK")
 
 
-def test_a_lost_majority_returns_after_takeover_and_forget(clusters):
+def test_a_dead_primary_is_replaced_by_a_new_node(clusters):
+    old, *rest = primary_first(lossless_cluster(clusters))
+    write(old, "value")
+    name = node_id(old)
+    kill(old)
+    for node in primary_first(rest):
+        wait_for_reply(node, ("CLUSTER", "FORGET", name), b"OK")
+    new = clusters.node(extra=(*LOSSLESS, *PATIENT, *DEBUG))
+    add_again(new, primary_first(rest))
+    assert_all_have([*rest, new], b"value")
+
+
+@pytest.mark.parametrize("reaches_survivor", [True, False])
+def test_a_lost_majority_returns_after_takeover_and_forget(clusters, reaches_survivor):
     *lost, survivor = nodes = primary_first(lossless_cluster(clusters, extra=AOF))
     write(lost[0], "before")
     names = [node_id(node) for node in lost]
@@ -64,12 +86,20 @@ def test_a_lost_majority_returns_after_takeover_and_forget(clusters):
         assert ask(survivor, "CLUSTER", "FORGET", name) == b"OK"
     wait_for_reply(survivor, ("GET", "key"), b"before")
     write(survivor, "after")
-    for node in lost:
-        node.start()
-    for node in lost:
-        wait_for_reply(node, ("SET", "key", "split brain"), address(survivor).encode())
-    for node in lost:
-        assert ask(node, "CLUSTER", "RESET", "HARD") == b"OK"
+    if reaches_survivor:
+        for node in lost:
+            node.start()
+        for node in lost:
+            wait_for_reply(node, ("SET", "key", "split brain"), address(survivor).encode())
+        for node in lost:
+            assert ask(node, "CLUSTER", "RESET", "HARD") == b"OK"
+    else:
+        with survivor.suspended():
+            for node in lost:
+                shutil.rmtree(node.dir)
+                Path(node.dir).mkdir()
+                node.start()
+                assert ask(node, "SET", "key", "split brain").startswith(b"CLUSTERDOWN")
     for count, node in enumerate(lost):
         add_again(node, [survivor, *lost[:count]])
     assert_all_have(nodes, b"after")
@@ -122,6 +152,59 @@ def test_a_primary_with_incomplete_files_does_not_overwrite_its_replicas(cluster
         node.command += ("--cluster-lossless-timeout", "800")
         node.start()
     assert_all_have(nodes, b"second")
+
+
+@pytest.mark.parametrize("options", [("--cluster-node-timeout", "600000"), ("--cluster-node-timeout", "1000", "--min-replicas-to-write", "1")])
+def test_a_rolled_back_primary_waits_for_a_replica_that_starts_late(clusters, scratch, options):
+    nodes = lossless_cluster(clusters, 3, 1, AOF)
+    primary, replica = group = primary_first(nodes[2::3])
+    write(primary, "first")
+    with primary.suspended():
+        shutil.copytree(primary.dir, scratch / "copy")
+    write(primary, "second")
+    stop_together(group)
+    shutil.copytree(scratch / "copy", primary.dir, dirs_exist_ok=True)
+    primary.command += ("--cluster-lossless-timeout", "200", *options)
+    primary.start()
+    wait_until(lambda: field(primary, "uptime_in_seconds") >= 3, 20, "many leases to pass")
+    assert b"waits for" in ask(primary, "GET", "key")
+    replica.command += ("--cluster-lossless-timeout", "400")
+    replica.start()
+    wait_for_reply(replica, ("GET", "key"), b"second")
+
+
+def test_a_rolled_back_primary_does_not_overwrite_replicas_that_must_not_fail_over(clusters, scratch):
+    primary, replica, _ = nodes = primary_first(lossless_cluster(clusters, extra=(*AOF, "--cluster-replica-no-failover", "yes")))
+    write(primary, "first")
+    with primary.suspended():
+        shutil.copytree(primary.dir, scratch / "copy")
+    write(primary, "second")
+    assert ask(replica, "CONFIG", "SET", "cluster-node-timeout", 2000, "cluster-lossless-timeout", 500) == b"OK"
+    written = field(replica, "uptime_in_seconds")
+    wait_until(lambda: field(replica, "uptime_in_seconds") > written + 6, 20, "two node timeouts to pass")
+    kill(primary)
+    shutil.copytree(scratch / "copy", primary.dir, dirs_exist_ok=True)
+    primary.start()
+    wait_until(lambda: "has newer data" in log_of(primary), 20, "the comparison")
+    assert ask(replica, "CLUSTER", "FAILOVER", "FORCE") == b"OK"
+    assert_all_have(nodes, b"second")
+
+
+def test_a_cluster_restarts_from_the_files_of_release_5607830(clusters, scratch):
+    """The archive has the directories of a primary and two replicas of that release after SIGKILL, named by port."""
+    with tarfile.open(Path(__file__).parents[1] / "stored" / "lossless-1.tar.xz") as archive:
+        archive.extractall(scratch, filter="data")
+    nodes = {path.name: clusters.node(extra=(*LOSSLESS, *DEBUG)) for path in scratch.iterdir()}
+    for port, node in nodes.items():
+        kill(node)
+        shutil.copytree(scratch / port, node.dir, dirs_exist_ok=True)
+        conf = Path(node.dir, "nodes.conf")
+        conf.write_text(re.sub(r"(\d+)@\d+", lambda old: f"{nodes[old[1]].port}@{nodes[old[1]].port + 10000}", conf.read_text()))
+        node.command += AOF
+    for node in nodes.values():
+        node.start()
+        assert status(node)["state"] == "on" and "no longer in sync" not in log_of(node)
+    assert_all_have(list(nodes.values()), b"value")
 
 
 @pytest.mark.parametrize("change", [corrupt_and_repair, truncate])

@@ -8,9 +8,12 @@ use super::context::Context;
 use crate::cluster::lossless::message::Message;
 use crate::cluster::lossless::policy::DataPosition;
 use crate::cluster::lossless::record::Member;
+use crate::cluster::lossless::timing::Timing;
 
 /// For this many leases a report is valid, and reports are awaited.
 const REPORT_LEASES: i64 = 2;
+/// The least age of a position that a watermark is expected to have reached.
+const SAMPLE_MS_MIN: i64 = 2000;
 
 /// The positions of this node and of the other members of its group.
 #[derive(Default)]
@@ -24,12 +27,28 @@ pub(super) struct Comparison {
     isolated_ms: i64,
     awaits_report: bool,
     is_behind: bool,
+    /// Until when this node waits for an absent member, because it has no other copy to compare with.
+    absent_until_ms: i64,
+    /// This replica's position at two earlier heartbeats, and the time of the later one. The primary's watermark has long passed the first.
+    samples: ([DataPosition; 2], i64),
 }
 
 impl Comparison {
     /// Whether another member has more data, or may be about to say so.
     pub fn must_wait(&self) -> bool {
         self.is_from_files && (self.awaits_report || self.is_behind)
+    }
+
+    /// Whether an automatic promotion has to wait for a member that is not running.
+    pub fn awaits_member(&self, now_ms: i64) -> bool {
+        self.is_from_files && now_ms < self.absent_until_ms
+    }
+
+    pub fn on_heartbeat(&mut self, now_ms: i64, timing: Timing) {
+        let ([_, later], at_ms) = self.samples;
+        if now_ms - at_ms >= timing.stall_ms().max(SAMPLE_MS_MIN) {
+            self.samples = ([later, self.own], now_ms);
+        }
     }
 }
 
@@ -44,7 +63,7 @@ impl Lossless {
         let has_keepers = record.has_majority(|keeper| cx.members.has_link_from(keeper.node));
         let others = self.other_members();
         // A record that was rolled back too may lack members.
-        let is_alone = others.is_empty() && cx.members.me().replicas.is_empty();
+        let is_alone = cx.members.nodes.len() == 1;
         let now_ms = self.clock.now_ms;
         let recent_ms = now_ms - REPORT_LEASES * self.timing.lease_ms;
         let state = &mut self.comparison;
@@ -59,14 +78,36 @@ impl Lossless {
         let was_behind = std::mem::replace(&mut state.is_behind, ahead.is_some());
         if let Some((member, ..)) = ahead.filter(|_| !was_behind) {
             let text = format!(
-                "Node {} has newer data than this restarted node, and goes first in a failover",
+                "Node {} has newer data than this restarted node, and goes first in a failover. If it has cluster-replica-no-failover, run CLUSTER FAILOVER FORCE on it",
                 member.node
             );
             cx.env.note(log::Level::Info, text);
         }
-        for member in others {
-            self.report_position(cx, member);
+        if self.awaits_absent(cx, &others) {
+            self.comparison.absent_until_ms = now_ms + REPORT_LEASES * self.timing.lease_ms;
         }
+        for member in others {
+            self.report_position(cx, member, false);
+        }
+    }
+
+    /// Whether only absent members could show that this node lacks data, and they still have time to start. Under
+    /// `min-replicas-to-write` that time is unlimited while this node could not serve without them.
+    fn awaits_absent(&self, cx: &Context<'_>, others: &[Member]) -> bool {
+        let is_present = |member: &Member| {
+            cx.members.has_link_from(member.node)
+                && self.reports.of(member.node).health.can_take_role()
+        };
+        let has_copy = |member: &Member| {
+            is_present(member)
+                && self
+                    .status_of(member.node)
+                    .is_some_and(|status| status.identity.member == *member)
+        };
+        let has_time = self.clock.now_ms - self.comparison.isolated_ms
+            < self.timing.node_timeout_ms
+            || cx.env.settings.replicas_min > 0 && !others.iter().any(is_present);
+        has_time && !others.iter().all(is_present) && !others.iter().any(has_copy)
     }
 
     pub(super) fn on_position(
@@ -84,7 +125,11 @@ impl Lossless {
             state.reports.retain(|(other, ..)| *other != member);
             state.reports.push((member, position, self.clock.now_ms));
         } else if wants_reply {
-            self.report_position(cx, member);
+            let ([settled, _], _) = state.samples;
+            // A sample beyond the current position is from another group.
+            let is_rolled_back =
+                position != DataPosition::default() && position < settled && settled <= state.own;
+            self.report_position(cx, member, is_rolled_back);
         }
     }
 
@@ -96,12 +141,14 @@ impl Lossless {
         members.copied().filter(|member| *member != own).collect()
     }
 
-    fn report_position(&mut self, cx: &mut Context<'_>, to: Member) {
-        // Others must not wait for a node that will not seek promotion.
+    fn report_position(&mut self, cx: &mut Context<'_>, to: Member, is_rolled_back: bool) {
+        // Others must not wait for a node that will not seek promotion, unless they lack more than a lagging watermark explains.
         let abstains = self.led_group().is_some()
             || cx.env.observed.has_diverged
             || !self.own_health().can_take_role()
-            || cx.members.me().is_replica() && cx.env.settings.replica_no_failover;
+            || cx.members.me().is_replica()
+                && cx.env.settings.replica_no_failover
+                && !is_rolled_back;
         let state = &self.comparison;
         let message = Message::Position {
             member: self.identity().member,

@@ -294,6 +294,7 @@ impl Lossless {
         };
         if group.is_empty()
             || !can_serve
+            || self.comparison.awaits_member(now_ms)
             || cx.env.observed.is_loading
             || cx.env.observed.has_diverged
             || now_ms - role.loaded_ms < leases * timing.lease_ms
@@ -370,6 +371,7 @@ impl Lossless {
         let is_heard = i64::from(heartbeat.unanswered_ms) < timing.suspicion_ms()
             && cx.env.now_ms - self.clock.ticked_ms < timing.suspicion_ms();
         if is_heard {
+            self.comparison.on_heartbeat(self.clock.now_ms, timing);
             self.role.suspicion = Suspicion::new(epoch, self.clock.now_ms);
             let until_ms = cx.env.now_ms + timing.lease_ms;
             self.role
