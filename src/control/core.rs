@@ -382,33 +382,10 @@ impl Control {
             ControlMessage::Applied(link, bytes) => {
                 self.replication.on_applied(&mut self.cx, link, &bytes)
             }
-            ControlMessage::FeedEnded {
-                link,
-                core,
-                executed,
-                db,
-                broken,
-            } => self
-                .replication
-                .on_feed_ended(&mut self.cx, link, core, executed, db, broken),
-            ControlMessage::PiecesExecuted {
-                link,
-                core,
-                executed,
-                taken,
-                db,
-            } => self.replication.upstream.on_pieces_executed(
-                &mut self.cx,
-                &mut self.replication.stream,
-                &mut self.replication.replicas,
-                link,
-                core,
-                (executed, taken, db),
-            ),
-            ControlMessage::WantsRest(link, wants) => self
-                .replication
-                .upstream
-                .on_wants_rest(&self.cx, link, wants),
+            ControlMessage::FeedEnded { link, db, broken } => {
+                self.replication
+                    .on_feed_ended(&mut self.cx, link, db, broken)
+            }
             ControlMessage::Replica(candidate) => match (candidate.request, &mut self.bus) {
                 (SyncRequest::Slots(request), Some(bus)) => bus.on_migration_caller(
                     &self.cx,

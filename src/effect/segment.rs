@@ -29,8 +29,6 @@ pub struct Segment {
     len: usize,
     /// The database that must be selected at its start, and the one that is selected at its end.
     dbs: Option<(u32, u32)>,
-    /// The shard that produced it, unless it must be applied in order with all shards.
-    pub source: Option<u16>,
 }
 
 /// The commands of a cross-shard transaction, or of one shard's part of it.
@@ -227,8 +225,8 @@ impl TransactionBody {
 }
 
 impl Block<'_> {
-    /// Encodes a block of `shard`, and passes the results to `take` in order.
-    pub fn encode(self, shard: u16, mut take: impl FnMut(Encoded)) {
+    /// Encodes a block, and passes the results to `take` in order.
+    pub fn encode(self, mut take: impl FnMut(Encoded)) {
         let mut encoder = Encoder { block: self, at: 0 };
         loop {
             let marks = encoder.block.marks;
@@ -241,12 +239,8 @@ impl Block<'_> {
                 });
             let rest = (marks.len(), encoder.block.bytes.len());
             let (count, end) = next.map_or(rest, |(index, at, _)| (index, at));
-            let mut local = encoder.read(count, end, None);
+            let local = encoder.read(count, end, None);
             if local.len > 0 {
-                // Published messages keep one order over all shards.
-                let mut within = marks[..count].iter();
-                let publishes = within.any(|mark| matches!(mark.what, Marked::ReplicasOnly { .. }));
-                local.source = (!publishes).then_some(shard);
                 take(Encoded::Local(local));
             }
             let Some((_, start, part)) = next else {

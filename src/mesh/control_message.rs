@@ -54,29 +54,10 @@ pub enum ControlMessage {
     Link(u64, LinkEvent),
     /// Bytes of the stream of this link have been applied.
     Applied(u64, Vec<bytes::Bytes>),
-    /// How many bytes of its pieces a core has executed, and how many it has consumed.
-    PiecesExecuted {
-        /// The link.
-        link: u64,
-        /// The core.
-        core: u16,
-        /// Bytes executed.
-        executed: u64,
-        /// Bytes consumed: an unfinished command at the end counts as consumed.
-        taken: u64,
-        /// The selected database.
-        db: u32,
-    },
-    /// The first core wants the stream of this link to rest between two commands, or no longer wants that.
-    WantsRest(u64, bool),
-    /// The stream of this link has ended on a core.
+    /// The stream of this link has ended.
     FeedEnded {
         /// The link.
         link: u64,
-        /// The core.
-        core: u16,
-        /// Bytes of it that were executed there.
-        executed: u64,
         /// The selected database.
         db: u32,
         /// It contained data that no primary sends, and cannot be continued.

@@ -190,7 +190,7 @@ impl Flow {
         let (mut marks, mut is_new) = (std::mem::take(&mut self.marks), false);
         let block = effects.hand_on(&mut marks);
         if !self.is_lost {
-            block.encode(self.shard as u16, |encoded| is_new |= self.send(encoded));
+            block.encode(|encoded| is_new |= self.send(encoded));
         }
         marks.clear();
         marks.shrink_to(MARKS_KEPT);

@@ -51,7 +51,6 @@ mod tests {
             state: ReplicaState::Online,
             offset: 0,
             lag_s: 0,
-            flows: 0,
         };
         let mut state = LostReplicas::default();
         let mut check = |ports: &[u16], now_ms, expected: Option<(usize, &str)>| {

@@ -17,28 +17,6 @@ const REFERENCE_COUNT_BYTES: usize = 32;
 /// Bytes freed at a time: a replica that has caught up leaves thousands of chunks, which take milliseconds.
 const TRIMMED_MAX: u64 = 1 << 20;
 
-/// Bytes of the stream that one shard alone has produced, or that must be applied in order with all others. A run holds
-/// whole commands and whole transactions, and ends where the next one begins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Run {
-    from: u64,
-    source: Option<u16>,
-    db: Option<u32>,
-}
-
-/// What is known of the bytes from one number on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stretch {
-    /// The shard that alone has produced them, if there is one.
-    pub source: Option<u16>,
-    /// The selected database, if a run begins here and the database is known.
-    pub db: Option<u32>,
-    /// A run begins here.
-    pub is_start: bool,
-    /// The number of the first byte after them.
-    pub end: u64,
-}
-
 #[derive(Debug)]
 struct Chunk {
     /// The number of its first byte.
@@ -51,10 +29,6 @@ struct Chunk {
 /// See the head of the file.
 #[derive(Debug)]
 pub struct Backlog {
-    /// Which shard each range of bytes came from. Recorded only while parallel flows need it.
-    runs: Option<VecDeque<Run>>,
-    /// The next bytes begin a run of their own.
-    sealed: bool,
     chunks: VecDeque<Chunk>,
     /// The sum of the chunks' `memory`.
     chunk_memory: usize,
@@ -73,8 +47,6 @@ impl Backlog {
     /// An empty backlog, whose next byte has the number `next`.
     pub fn new(next: u64) -> Self {
         Backlog {
-            runs: None,
-            sealed: false,
             chunks: VecDeque::new(),
             chunk_memory: 0,
             tail: BytesMut::new(),
@@ -92,52 +64,7 @@ impl Backlog {
             .for_each(|chunk| chunk.from += offset);
         self.next += offset;
         self.first += offset;
-        self.runs
-            .iter_mut()
-            .flatten()
-            .for_each(|run| run.from += offset);
         self
-    }
-
-    /// Records from here on which shard bytes come from.
-    pub fn note_sources(&mut self) {
-        self.runs.get_or_insert_default();
-    }
-
-    /// The next bytes come from shard `source` alone, or from no single shard; `db` is selected there.
-    #[inline]
-    pub fn begin_run(&mut self, source: Option<u16>, db: Option<u32>) {
-        let Some(runs) = &mut self.runs else {
-            return;
-        };
-        let from = self.next;
-        match runs.back_mut() {
-            Some(last) if last.source == source && !self.sealed => {}
-            Some(last) if last.from == from => *last = Run { from, source, db },
-            _ => runs.push_back(Run { from, source, db }),
-        }
-        self.sealed = false;
-    }
-
-    /// All bytes so far have been sent to a replica: the next ones begin a run of their own.
-    pub fn seal(&mut self) {
-        self.sealed = true;
-    }
-
-    /// What is known of the bytes from number `at` on, which must exist.
-    pub fn stretch(&self, at: u64) -> Stretch {
-        let runs = self.runs.as_ref();
-        let behind = runs.map_or(0, |runs| runs.partition_point(|run| run.from <= at));
-        let run = |at: usize| runs.and_then(|runs| runs.get(at));
-        let end = run(behind).map_or(self.next, |run| run.from);
-        let here = behind.checked_sub(1).and_then(run);
-        let is_start = here.is_some_and(|run| run.from == at);
-        Stretch {
-            source: here.and_then(|run| run.source),
-            db: here.and_then(|run| run.db).filter(|_| is_start),
-            is_start,
-            end,
-        }
     }
 
     /// The number of the first byte held.
@@ -157,8 +84,7 @@ impl Backlog {
 
     /// Bytes of memory it takes.
     pub fn memory(&self) -> usize {
-        let runs = self.runs.as_ref().map_or(0, VecDeque::capacity);
-        let index = self.chunks.capacity() * size_of::<Chunk>() + runs * size_of::<Run>();
+        let index = self.chunks.capacity() * size_of::<Chunk>();
         self.chunk_memory + self.tail.capacity() + index
     }
 
@@ -233,11 +159,6 @@ impl Backlog {
         }
         if self.chunks.capacity() > 8 * self.chunks.len().max(8) {
             self.chunks.shrink_to(2 * self.chunks.len());
-        }
-        if let Some(runs) = &mut self.runs {
-            while runs.get(1).is_some_and(|second| second.from <= self.first) {
-                runs.pop_front();
-            }
         }
         has_more
     }
@@ -359,42 +280,6 @@ mod tests {
         });
         let addresses = |at: usize| queues[at].slices().map(<[u8]>::as_ptr);
         assert!(addresses(0).eq(addresses(1)));
-    }
-
-    #[test]
-    fn it_is_known_where_bytes_come_from_as_far_as_that_was_noted() {
-        let mut backlog = Backlog::new(1);
-        backlog.begin_run(Some(1), Some(0));
-        backlog.append(b"abc");
-        backlog.note_sources();
-        backlog.append(b"d");
-        for (source, db) in [(Some(1), 0), (Some(1), 0), (None, 3), (Some(2), 3)] {
-            backlog.begin_run(source, Some(db));
-            backlog.append(b"xy");
-        }
-        backlog.begin_run(None, Some(9)); // nothing comes of it
-        backlog.begin_run(Some(2), Some(5));
-        backlog.append(b"z");
-        backlog.seal();
-        backlog.begin_run(Some(2), None);
-        backlog.append(b"z");
-        let known = |at: u64| {
-            let stretch = backlog.stretch(at);
-            (stretch.source, stretch.db, stretch.is_start, stretch.end)
-        };
-        assert_eq!(known(1), (None, None, false, 5));
-        assert_eq!(known(5), (Some(1), Some(0), true, 9));
-        assert_eq!(known(7), (Some(1), None, false, 9));
-        assert_eq!(known(9), (None, Some(3), true, 11));
-        assert_eq!(known(11), (Some(2), Some(3), true, 13));
-        assert_eq!(known(13), (Some(2), Some(5), true, 14));
-        assert_eq!(known(14), (Some(2), None, true, 15));
-        backlog.begin_run(None, None);
-        backlog.append(&bytes(1, 5 * CHUNK_MAX));
-        backlog.trim(0, None);
-        let first = backlog.first();
-        assert_eq!(backlog.stretch(first).end, backlog.next());
-        assert_eq!(backlog.runs.as_ref().unwrap().len(), 1);
     }
 
     #[test]

@@ -21,8 +21,6 @@ pub struct Settings {
     pub position: Option<(Replid, u64)>,
     /// The other end is to become the primary of this server.
     pub failover: bool,
-    /// The number of parallel flows that this replica can use; 0 asks for none.
-    pub flows: u16,
     /// In lossless mode: the token that the primary must accept.
     pub token: Option<LinkToken>,
     /// The previous attempt failed a moment ago, so the steps of this one are not logged.
@@ -61,50 +59,16 @@ pub fn step_level(is_quiet: bool) -> log::Level {
     }
 }
 
-/// The capability by which a replica asks for flows; their number follows. Other servers ignore it.
+/// The prefix of the capability by which a primary recognizes a Slotwise replica. Before 0.3.0 a number above zero could follow.
 pub const FLOWS: &[u8] = b"flows:";
 /// The capability by which a replica asks whether its primary is Slotwise. Other servers reply with a plain OK.
 pub const IDENTIFY: &[u8] = b"identify";
 /// The status with which Slotwise replies.
 pub const IDENTITY: &str = "OK slotwise";
-/// The word at the end of the reply to PSYNC that offers flows; their number and a name follow.
-pub const OFFER: &str = "FLOWS";
-/// The first argument of PSYNC to ask for one of them: the name follows. The flow's number is in the place of the offset.
-pub const FLOW_OF: &[u8] = b"flow-of:";
 
 /// What this replica tells of itself to a Valkey primary, which chooses by it which files it sends: without it such a primary
 /// does not send hashes with fields that expire. Other servers do not know the option.
 pub const VALKEY_VERSION: &[u8] = b"9.1.0";
-
-/// Flows that a primary has offered. The stream then comes in frames, whether the flows are connected or not.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Offer {
-    /// How many.
-    pub flows: u16,
-    /// The name to ask for them by.
-    pub name: Replid,
-}
-
-impl Offer {
-    /// The words that are added to the reply to PSYNC.
-    pub fn words(&self) -> String {
-        format!(" {OFFER} {} {}", self.flows, self.name)
-    }
-
-    /// The request for one of them.
-    pub fn request(&self, number: u16) -> Vec<u8> {
-        let name = [FLOW_OF, self.name.as_bytes()].concat();
-        command(&[b"PSYNC", &name, number.to_string().as_bytes()])
-    }
-
-    fn parse<'a>(mut words: impl Iterator<Item = &'a [u8]>) -> Option<Offer> {
-        words.find(|word| *word == OFFER.as_bytes())?;
-        let flows = words.next().and_then(parse_i64)?;
-        let flows = u16::try_from(flows).ok().filter(|flows| *flows > 0)?;
-        let name = words.next().and_then(Replid::parse)?;
-        Some(Offer { flows, name })
-    }
-}
 
 /// What the primary will send next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -169,7 +133,6 @@ pub struct Handshake {
     settings: Settings,
     /// Replies that are missing, the next one at the end.
     awaits: Vec<Await>,
-    offer: Option<Offer>,
     is_slotwise: bool,
 }
 
@@ -190,15 +153,9 @@ impl Handshake {
         let handshake = Handshake {
             settings,
             awaits: vec![Await::Ping],
-            offer: None,
             is_slotwise: false,
         };
         (handshake, command(&[b"PING"]))
-    }
-
-    /// The flows that the primary has offered with its reply to PSYNC.
-    pub fn offer(&self) -> Option<Offer> {
-        self.offer
     }
 
     /// Whether the primary has identified itself as Slotwise.
@@ -297,8 +254,6 @@ impl Handshake {
             send.extend(command(&[b"REPLCONF", b"ip-address", &settings.address]));
             awaits.push(Await::Option("ip-address"));
         }
-        let flows = [FLOWS, settings.flows.to_string().as_bytes()].concat();
-        // Also when there are none: so a Slotwise knows that this is one, which reads all that it writes.
         let capabilities: [&[u8]; 9] = [
             b"REPLCONF",
             b"capa",
@@ -306,7 +261,7 @@ impl Handshake {
             b"capa",
             b"psync2",
             b"capa",
-            &flows,
+            b"flows:0",
             b"capa",
             IDENTIFY,
         ];
@@ -375,7 +330,6 @@ impl Handshake {
                 .filter(|word| !word.is_empty());
             let id = words.next().and_then(Replid::parse);
             let offset = words.next().and_then(parse_i64);
-            self.offer = Offer::parse(words);
             return match (id, offset.and_then(|offset| u64::try_from(offset).ok())) {
                 (Some(id), Some(offset)) => {
                     log::info!("Full resync from master: {id}:{offset}");
@@ -400,7 +354,6 @@ impl Handshake {
                 .split(|byte| *byte == b' ')
                 .filter(|word| !word.is_empty());
             let id = words.next().and_then(Replid::parse);
-            self.offer = Offer::parse(words);
             return Ok(Next::begin(Beginning::Continue(id)));
         }
         if self.settings.token.is_some() {
@@ -520,34 +473,6 @@ mod tests {
             (&next.send[..], next.begins),
             (&b"SYNC\r\n"[..], Some(Beginning::Legacy))
         );
-    }
-
-    #[test]
-    fn flows_are_asked_for_as_a_capability_and_offered_behind_the_reply() {
-        let with_flows = Settings {
-            flows: 4,
-            ..settings()
-        };
-        let (mut handshake, _) = Handshake::begin(with_flows.clone());
-        let sent = handshake.on_line(b"+PONG").unwrap().send;
-        let sent = String::from_utf8(sent).unwrap();
-        assert!(sent.contains("$6\r\npsync2\r\n$4\r\ncapa\r\n$7\r\nflows:4\r\n"));
-        let offer = Offer {
-            flows: 3,
-            name: id(b'c'),
-        };
-        let (offered, words) = (Some(offer), offer.words());
-        for (line, expected) in [
-            (format!("+CONTINUE {}{words}", id(b'b')), offered),
-            (format!("+FULLRESYNC {} 42{words}", id(b'b')), offered),
-            (format!("+CONTINUE {}", id(b'b')), None),
-            (format!("+CONTINUE {} FLOWS 0 {}", id(b'b'), id(b'c')), None),
-            (format!("+FULLRESYNC {} 42 FLOWS 3", id(b'b')), None),
-        ] {
-            let (mut handshake, _) = at_psync(with_flows.clone());
-            assert!(handshake.on_line(line.as_bytes()).unwrap().begins.is_some());
-            assert_eq!(handshake.offer(), expected, "{line}");
-        }
     }
 
     #[test]

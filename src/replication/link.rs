@@ -2,7 +2,7 @@
 //! messages between them.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU64, fence};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, fence};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::cluster::lossless::policy::LinkToken;
 use crate::config::Config;
 use crate::persistence::snapshot::StreamPlace;
 use crate::replication::report::LinkState;
-use crate::replication::{Piece, Replid, Status};
+use crate::replication::{Replid, Status};
 use crate::tls::Stream;
 
 /// One link of this replica to its primary. REPLICAOF ends it and begins another.
@@ -46,18 +46,9 @@ pub struct PrimaryLink {
     pub copy_total: AtomicI64,
     /// Bytes of it received.
     pub copy_read: AtomicU64,
-    /// For each way, bytes of the stream that the applying core has consumed.
-    taken: Mutex<Vec<u64>>,
+    /// Bytes of the stream that the applying core has consumed.
+    taken: Mutex<u64>,
     taken_moved: Condvar,
-    /// The number of the connection; late messages of earlier ones are ignored.
-    pub connection: AtomicU64,
-    /// Number of parallel flows, if the stream comes in frames; zero for a plain stream.
-    pub flows: AtomicU16,
-    /// Bytes received over flows.
-    pub flow_bytes: AtomicU64,
-    /// A flow has broken: the next connection uses none.
-    pub flows_failed: AtomicBool,
-    flow_sockets: Mutex<Vec<Arc<Stream>>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -120,30 +111,6 @@ impl PrimaryLink {
         if let Some(socket) = &*lock(&self.socket) {
             socket.shut_down();
         }
-        for socket in &*lock(&self.flow_sockets) {
-            socket.shut_down();
-        }
-    }
-
-    /// Adds a flow to connection `connection`. False if that has ended.
-    pub fn add_flow(&self, connection: u64, socket: Arc<Stream>) -> bool {
-        let mut sockets = lock(&self.flow_sockets);
-        let is_wanted = self.connection.load(Relaxed) == connection && !self.is_stopped();
-        if is_wanted {
-            sockets.push(socket);
-        }
-        is_wanted
-    }
-
-    /// Ends a connection together with its flows.
-    pub fn end_connection(&self) {
-        let mut sockets = lock(&self.flow_sockets);
-        self.connection.fetch_add(1, Relaxed);
-        for socket in sockets.drain(..) {
-            socket.shut_down();
-        }
-        drop(sockets);
-        self.taken_moved.notify_all();
     }
 
     /// Whether everything that the primary sent before it closed the connection has been read.
@@ -208,26 +175,16 @@ impl PrimaryLink {
         }
     }
 
-    /// Begins a stream over `ways` ways.
-    pub fn begin_ways(&self, ways: usize) {
-        *lock(&self.taken) = vec![0; ways];
-    }
-
-    /// Notes how many bytes of a way the applying core has consumed since the stream began.
-    pub fn note_taken(&self, way: usize, bytes: u64) {
-        if let Some(taken) = lock(&self.taken).get_mut(way) {
-            *taken = bytes;
-        }
+    /// Notes how many bytes  the applying core has consumed since the stream began.
+    pub fn note_taken(&self, bytes: u64) {
+        *lock(&self.taken) = bytes;
         self.taken_moved.notify_all();
     }
 
-    /// Waits until the applying core has consumed all but `most` of the `sent` bytes of a way, or for `longest`.
-    pub fn wait_for_room(&self, way: usize, sent: u64, most: u64, longest: Duration) -> bool {
+    /// Waits until the applying core has consumed all but `most` of the `sent` bytes , or for `longest`.
+    pub fn wait_for_room(&self, sent: u64, most: u64, longest: Duration) -> bool {
         let taken = lock(&self.taken);
-        let is_full = |taken: &mut Vec<u64>| {
-            let taken = taken.get(way).copied().unwrap_or(0);
-            sent.saturating_sub(taken) > most && !self.is_stopped()
-        };
+        let is_full = |taken: &mut u64| sent.saturating_sub(*taken) > most && !self.is_stopped();
         let waited = self.taken_moved.wait_timeout_while(taken, longest, is_full);
         let (mut taken, _) = waited.unwrap_or_else(PoisonError::into_inner);
         !is_full(&mut taken)
@@ -260,15 +217,6 @@ pub enum LinkEvent {
         migrations: Vec<Vec<u8>>,
         /// Notified when the stream may come.
         answer: mpsc::Sender<()>,
-    },
-    /// Bytes have arrived over a way of a stream in frames: way 0 is the connection itself, the others are flows.
-    Arrived {
-        /// The connection's number.
-        connection: u64,
-        /// The way.
-        way: usize,
-        /// The bytes.
-        bytes: Vec<u8>,
     },
     /// The link is down. A copy that had begun is dropped.
     Lost {
@@ -309,17 +257,11 @@ pub enum FeedMessage {
         history: Replid,
         /// The offset before the first byte.
         offset: u64,
-        /// Several cores apply it, and each gets its pieces.
-        in_pieces: bool,
     },
     /// Bytes of the stream.
     Bytes(u64, Vec<u8>),
-    /// Bytes of the stream for this core, if several cores apply it: everything before them has been sent to a core.
-    Pieces(u64, Vec<Piece>),
-    /// The stream rests between two commands, with this database selected, until the core no longer needs that.
-    Rests(u64, u32),
     /// The stream has ended: commands that have not begun are dropped.
     End(u64),
-    /// All cores have ended the stream. The offset that the data correspond to, if the stream can be continued from there.
+    /// The control core has handled its end. The offset that the data correspond to, if the stream can be continued from there.
     Ended(Option<StreamPlace>),
 }

@@ -14,11 +14,6 @@ pub struct Merge {
 }
 
 impl Merge {
-    /// The database of the last command; 0 before the first SELECT.
-    pub fn db(&self) -> u32 {
-        self.db.unwrap_or(0)
-    }
-
     /// Returns the database at a barrier. A replica may begin there without knowing it, so a SELECT precedes the next command.
     pub fn barrier(&mut self) -> u32 {
         self.db.take().unwrap_or(0)
@@ -26,11 +21,6 @@ impl Merge {
 
     /// Appends a segment, and returns by how many bytes the stream has grown.
     pub fn append(&mut self, segment: Segment, mut backlog: Option<&mut Backlog>) -> u64 {
-        if let Some(backlog) = &mut backlog
-            && segment.len() > 0
-        {
-            backlog.begin_run(segment.source, Some(self.db()));
-        }
         let mut bytes = 0;
         for chunk in segment.into_chunks(&mut self.db) {
             bytes += chunk.len() as u64;

@@ -12,9 +12,7 @@
 //! - `milestones.rs`: offsets of the stream at past moments, for WAIT
 //! - `peer.rs`: what a replica says of itself before it asks for the stream (REPLCONF), and what it then asks for
 //! - `psync.rs`: whether a replica may continue where it stopped: PSYNC's decision
-//! - `reassembly.rs`: parallel flows, the replica's side
 //! - `report.rs`: what INFO replication and ROLE say, as the control core knows it at one moment
-//! - `spread.rs`: parallel flows, the primary's side
 //! - `standing.rs`: how a replica's data relate to its primary's
 //! - `status.rs`: what every core knows about this server's part in replication
 //! - `translate.rs`: rewrites the stream for Valkey replicas
@@ -34,9 +32,7 @@ mod merge;
 mod milestones;
 mod peer;
 pub mod psync;
-mod reassembly;
 pub mod report;
-mod spread;
 mod standing;
 mod status;
 mod translate;
@@ -49,8 +45,6 @@ pub use key_count::KeyCount;
 pub use merge::Merge;
 pub use milestones::Milestones;
 pub use peer::{Filter, PeerFacts, SlotsRequest, SyncRequest, Wanted};
-pub use reassembly::{Piece, Reassembly};
-pub use spread::Spread;
 pub use standing::Standing;
 pub use status::Status;
 pub use translate::Translator;

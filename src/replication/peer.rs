@@ -53,13 +53,11 @@ pub struct PeerFacts {
     pub takes_marked: bool,
     /// It knows that a history may have two names.
     pub knows_two_histories: bool,
-    /// The number of parallel flows that it can use.
-    pub flows: u16,
     /// It wants the copy and nothing after it.
     pub copy_only: bool,
     /// The parts of the copy that it wants.
     pub filter: Filter,
-    /// It is a Slotwise: only they name flows, be it none.
+    /// It has identified itself as Slotwise.
     pub is_slotwise: bool,
     /// It reads what Valkey 9.0 writes.
     pub reads_valkey: bool,
@@ -107,13 +105,6 @@ pub enum SyncRequest {
         /// It hands over: this server is to be the primary (FAILOVER).
         takes_over: bool,
     },
-    /// A flow of a replica that is already connected.
-    Flow {
-        /// The name that the replica's flows were offered under, as the peer wrote it.
-        offer: Vec<u8>,
-        /// Which of them.
-        number: u16,
-    },
     /// No replica, but the other node of an atomic slot migration.
     Slots(SlotsRequest),
 }
@@ -131,7 +122,7 @@ impl SyncRequest {
     /// The history it asks for, if it names one.
     pub fn history(&self) -> Option<Replid> {
         match self {
-            SyncRequest::Legacy | SyncRequest::Flow { .. } | SyncRequest::Slots(_) => None,
+            SyncRequest::Legacy | SyncRequest::Slots(_) => None,
             SyncRequest::Partial { id, .. } => Replid::parse(id),
         }
     }

@@ -37,8 +37,6 @@ pub struct ReplicaReport {
     pub offset: u64,
     /// Seconds since it last acknowledged something; 0 unless it is online.
     pub lag_s: u64,
-    /// Parallel flows in use.
-    pub flows: usize,
 }
 
 /// The state of a replica's link to its primary: ROLE's words.
@@ -114,8 +112,6 @@ pub struct LinkReport {
     pub down_s: i64,
     /// This server holds data of its primary and could take its place.
     pub has_data: bool,
-    /// Parallel flows in use, and bytes that they have carried.
-    pub flows: (u16, u64),
 }
 
 /// The whole report.

@@ -71,10 +71,7 @@ fn replconf(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
             if value == handshake::IDENTIFY {
                 status = handshake::IDENTITY;
             }
-            if let Some(flows) = value.strip_prefix(handshake::FLOWS) {
-                facts.is_slotwise = true;
-                facts.flows = parse_i64(flows).map_or(0, |flows| flows.clamp(0, 1 << 10) as u16);
-            }
+            facts.is_slotwise |= value.starts_with(handshake::FLOWS);
         } else if args.is(at, "ack") || args.is(at, "getack") {
             return Ok(Step::Done); // the client is no replica, and gets no reply
         } else if args.is(at, "rdb-only") {

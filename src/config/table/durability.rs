@@ -375,7 +375,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::YesNo,
         "no",
         AtRunTime,
-        Honoured,
+        Accepted("replication always uses one connection"),
     ),
     Directive::new(
         "repl-diskless-sync",

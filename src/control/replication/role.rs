@@ -18,7 +18,6 @@ use crate::control::replication::Replicas;
 use crate::control::replication::Replication;
 use crate::control::replication::lossless::LinkPolicy;
 use crate::control::replication::replicas::stream::ReplicationStream;
-use crate::control::replication::upstream::flows::Dispatcher;
 use crate::control::replication::upstream::link::Thread;
 
 use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage, Role};
@@ -47,10 +46,8 @@ pub(in crate::control) struct Upstream {
     generation: u64,
     /// The selected database, if the data are at a known offset of the history, from which a partial sync can continue.
     pub(super) cached_db: Option<u32>,
-    /// Cores are applying the stream: the first one, or several of them.
+    /// The first core is applying the stream.
     pub(super) feed: bool,
-    /// The frames that several cores apply, if the stream comes in frames.
-    pub(super) dispatcher: Option<Box<Dispatcher>>,
     /// The link's thread is replacing the data and has not reported the outcome.
     loading: bool,
     /// It has flushed the old data for that. A promotion then waits for the load: aborting it would leave no data.
@@ -124,7 +121,6 @@ impl Upstream {
 
     /// Called ten times a second.
     pub fn link_cron(&mut self, cx: &Context) {
-        self.give_pieces(cx); // a pause may be over
         let status = &cx.observatory.replication;
         status.set_timeout(cx.config.repl_timeout_s);
         self.cannot_link = false;
@@ -217,7 +213,7 @@ impl Upstream {
             link.stop();
             if self.feed {
                 let generation = link.generation;
-                self.end_feeds(cx, generation);
+                cx.tell_core(0, CoreMessage::Feed(FeedMessage::End(generation)));
             }
         }
     }
@@ -399,10 +395,6 @@ impl Upstream {
         };
         let of = |value: fn(&PrimaryLink) -> i64| link.map_or(0, value);
         let offset = stream.history.offset;
-        let flows = link.map_or((0, 0), |link| match self.dispatcher {
-            Some(_) => (link.flows.load(Relaxed), link.flow_bytes.load(Relaxed)),
-            None => (0, 0),
-        });
         let transfer = link
             .filter(|link| link.is_syncing.load(Relaxed))
             .map(|link| TransferReport {
@@ -427,7 +419,6 @@ impl Upstream {
                 false => ago(self.standing.down_since_ms().unwrap_or(0)),
             },
             has_data: self.has_primary_data(cx),
-            flows,
         })
     }
 
@@ -650,7 +641,6 @@ impl Replication {
                     history.break_off(id);
                 }
                 self.upstream.cached_db = Some(0);
-                self.replicas.drop_flows(cx, &mut self.stream);
                 Step::Announces(self.upstream.announce_role(cx, true))
             }
             (true, None) => {
@@ -758,11 +748,6 @@ impl Replication {
                 self.on_loaded(cx, &link, position, db, &answer);
             }
             _ if link.is_stopped() => {}
-            LinkEvent::Arrived {
-                connection,
-                way,
-                bytes,
-            } => self.upstream.on_arrived(cx, connection, way, bytes),
             LinkEvent::Attempt(answer) => {
                 cx.observatory.primary_link().on_attempt();
                 self.upstream.attempt_waits = Some(answer);
@@ -808,7 +793,7 @@ impl Replication {
         }
     }
 
-    /// Begins to apply the stream: on the first core, or on several if it comes over flows.
+    /// Begins to apply the stream on the first core.
     fn begin_feed(
         &mut self,
         cx: &mut Context,
@@ -819,22 +804,15 @@ impl Replication {
     ) {
         link.applied.store(offset, Relaxed);
         link.logged.store(0, Relaxed);
-        let flows = link.flows.load(Relaxed);
-        link.begin_ways(1 + usize::from(flows));
-        for core in 0..usize::from(flows.max(1)) {
-            let begin = FeedMessage::Begin {
-                link: link.clone(),
-                client: cx.next_client_id(),
-                addresses: link.addresses(),
-                db,
-                history: self.stream.history.id,
-                offset,
-                in_pieces: flows > 0,
-            };
-            cx.tell_core(core, CoreMessage::Feed(begin));
-        }
-        let dispatcher = (flows > 0).then(|| Box::new(Dispatcher::new(link, offset, db)));
-        self.upstream.dispatcher = dispatcher;
+        let begin = FeedMessage::Begin {
+            link: link.clone(),
+            client: cx.next_client_id(),
+            addresses: link.addresses(),
+            db,
+            history: self.stream.history.id,
+            offset,
+        };
+        cx.tell_core(0, CoreMessage::Feed(begin));
         self.upstream.feed = true;
         self.upstream.cached_db = Some(db);
         self.upstream.standing.follow();
@@ -881,7 +859,7 @@ impl Replication {
             self.failover_ended(cx, Err(()));
         }
         if self.upstream.feed {
-            self.upstream.end_feeds(cx, link.generation);
+            cx.tell_core(0, CoreMessage::Feed(FeedMessage::End(link.generation)));
         }
         if self.upstream.standing.lose(since_ms) {
             cx.observatory.primary_link().on_down(since_ms);
@@ -900,26 +878,8 @@ impl Replication {
         }
     }
 
-    /// A core has stopped applying the stream of a link.
-    pub fn on_feed_ended(
-        &mut self,
-        cx: &mut Context,
-        generation: u64,
-        core: u16,
-        executed: u64,
-        db: u32,
-        broken: bool,
-    ) {
-        let Some((db, broken)) = self.upstream.end_of_feeds(
-            cx,
-            &mut self.stream,
-            &mut self.replicas,
-            generation,
-            core,
-            (executed, db, broken),
-        ) else {
-            return; // other cores have not stopped
-        };
+    /// The first core has stopped applying the stream of a link.
+    pub fn on_feed_ended(&mut self, cx: &mut Context, generation: u64, db: u32, broken: bool) {
         if !self.upstream.feed {
             return; // the end has been handled already
         }

@@ -15,8 +15,6 @@ mod epoch;
 mod policy;
 mod release;
 
-pub use epoch::note_unlogged;
-
 use std::ops::DerefMut;
 use std::os::fd::RawFd;
 use std::sync::Arc;

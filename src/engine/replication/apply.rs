@@ -4,11 +4,6 @@
 //! Its replies are dropped; an error marks the replica as diverged. When everything up to some offset has been executed and no
 //! transaction is open there, the bytes up to that offset are *applied*: they are sent to the control core, which appends them
 //! to its own stream, and they are acknowledged. So a replica never reports an offset within a transaction.
-//!
-//! If the stream comes over parallel flows, several cores have such a connection. The control core gives each of them its
-//! pieces (`replication/reassembly.rs`), keeps their bytes and knows how far the whole stream is applied; the cores only report what
-//! they have executed. Pieces that a core has received are executed even if the link breaks, since other cores may have
-//! executed what follows them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -27,7 +22,7 @@ use crate::persistence::Trouble;
 use crate::persistence::aof::log::LogPosition;
 use crate::persistence::snapshot::StreamPlace;
 use crate::replication::link::{FeedMessage, PrimaryLink};
-use crate::replication::{ChunkQueue, KeyCount, Piece, Replid};
+use crate::replication::{ChunkQueue, KeyCount, Replid};
 use crate::resp::request::Args;
 
 use crate::engine::clients::Clients;
@@ -35,7 +30,7 @@ use crate::engine::clients::connections::Connections;
 use crate::engine::clients::monitor::feed_monitors;
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
-use crate::engine::persistence::log::{Aof, note_unlogged};
+use crate::engine::persistence::log::Aof;
 use crate::engine::transaction::pending::AllShardsTask;
 
 /// How often it is logged that the stream is applied although the disk accepts no data.
@@ -81,17 +76,11 @@ pub(crate) struct Feed {
     cutting: bool,
     /// When it was last logged that the disk accepts no data, Unix milliseconds.
     trouble_logged_ms: i64,
-    /// Pieces that have not been given to the connection; `None` if this core alone applies the stream.
-    pieces: Option<VecDeque<Piece>>,
-    /// The control core was asked to let the stream rest.
-    rest_wanted: bool,
     /// Bytes that had been executed when the running commands began.
     checkpoint: u64,
     /// In lossless mode: the last progress that was queued, and the progress that waits for the AOF, oldest first.
-    queued: Option<(u64, u64)>,
+    queued: Option<u64>,
     unlogged: VecDeque<Unlogged>,
-    /// The database that was selected after the applied pieces.
-    applied_db: u32,
     /// The control core has not been woken for the last applied bytes, and when it may be next.
     is_report_due: bool,
     next_report_ms: i64,
@@ -100,8 +89,6 @@ pub(crate) struct Feed {
 /// Progress that is reported when the AOF has its writes.
 struct Unlogged {
     executed: u64,
-    taken: u64,
-    db: u32,
     positions: Vec<LogPosition>,
     /// A split transaction that must be committed too; zero for none.
     commit: u64,
@@ -110,35 +97,12 @@ struct Unlogged {
 impl Feed {
     /// Whether no further command of the stream may begin.
     fn holds(&self, connection: &Connection) -> bool {
-        let waits = !self.tasks.is_empty() && self.pieces.is_none();
-        self.cutting || waits && connection.client.multi.is_none()
-    }
-
-    /// Whether the stream is ending, but everything that this core has received is still executed.
-    fn runs_out(&self) -> bool {
-        self.ending && self.pieces.is_some()
-    }
-
-    /// Whether CLIENT PAUSE stops the stream here. If several cores apply it, the control core sends no pieces during a pause,
-    /// and those sent before are executed, since all cores together must reach one offset.
-    fn pauses(&self, connection: &Connection) -> bool {
-        self.pieces.is_none() && connection.client.multi.is_none()
+        self.cutting || !self.tasks.is_empty() && connection.client.multi.is_none()
     }
 
     /// The offset up to which the stream is applied.
     fn offset(&self) -> u64 {
-        match self.pieces {
-            Some(_) => self.link.applied.load(Relaxed),
-            None => self.start + self.applied,
-        }
-    }
-
-    /// Notes how many bytes were executed and how many were consumed. True if either has changed, and has to be reported to the
-    /// control core.
-    fn note(&mut self, executed: u64, taken: u64) -> bool {
-        let is_new = executed > self.applied || taken > self.taken;
-        (self.applied, self.taken) = (executed.max(self.applied), taken.max(self.taken));
-        is_new
+        self.start + self.applied
     }
 
     /// Called before more commands begin. Under constant load no turn ends without running ones, and acknowledgements must not wait for that.
@@ -151,7 +115,7 @@ impl Feed {
         }
     }
 
-    /// Passes the bytes up to `executed` to the control core, if this core alone applies the stream.
+    /// Passes the bytes up to `executed` to the control core.
     fn report_applied(&mut self, cx: &Context, executed: u64) {
         if executed > self.applied {
             let bytes = self.take_applied(executed);
@@ -169,18 +133,6 @@ impl Feed {
             (self.is_report_due, self.next_report_ms) = (false, now_ms + REPORT_EVERY_MS);
             cx.links.control().wake_by_event();
         }
-    }
-
-    /// Reports the progress with its pieces, if several cores do.
-    fn report_pieces(&self, cx: &Context, executed: u64, taken: u64, db: u32) {
-        let (link, core) = (self.link.generation, cx.index as u16);
-        cx.links.tell_control(ControlMessage::PiecesExecuted {
-            link,
-            core,
-            executed,
-            taken,
-            db,
-        });
     }
 
     /// Takes the kept bytes up to `applied`.
@@ -252,7 +204,7 @@ impl Following {
         cx.counters().connected.add(1);
         cx.link().connections.fetch_add(1, Relaxed);
         connections.put(connection);
-        feed.link.note_taken(0, 0);
+        feed.link.note_taken(0);
         feed.place = place;
         self.feed = Some(Box::new(feed));
     }
@@ -348,10 +300,9 @@ impl Following {
             return;
         };
         feed.broken |= !connection.state.is_open();
-        if feed.ending && feed.pieces.is_none() || feed.broken || feed.cut {
+        if feed.ending || feed.broken || feed.cut {
             // Commands that have not begun are dropped; they will be requested again.
             feed.queue.clear();
-            feed.pieces.iter_mut().for_each(VecDeque::clear);
             feed.given -= connection.pending_input() as u64;
             connection.input = Vec::new();
             connection.input_at = 0;
@@ -366,24 +317,11 @@ impl Following {
                     feed.given - pending
                 }
             };
-            if feed.pieces.is_some() {
-                self.settle_pieces(cx, clients, executed);
-                return;
-            }
             feed.report_applied(cx, executed);
-        } else if !feed.broken && feed.pieces.is_none() {
+        } else if !feed.broken {
             feed.report_applied(cx, feed.checkpoint);
         }
-        let Some(feed) = &mut self.feed else {
-            return;
-        };
-        if feed.pieces.is_some() && !feed.broken {
-            return;
-        }
         // An unfinished request needs more input to run, so it counts as consumed.
-        let Some(connection) = clients.connections.get(feed.place.index as usize) else {
-            return;
-        };
         let in_multi = connection.client.multi.is_some();
         let taken = match connection.has_work() || feed.stalled {
             true => feed.given - pending,
@@ -391,88 +329,32 @@ impl Following {
         };
         if taken > feed.taken && !feed.cut {
             feed.taken = taken;
-            feed.link.note_taken(0, taken);
+            feed.link.note_taken(taken);
         }
         if is_idle && (feed.ending || feed.broken) {
             self.end_feed(cx, clients);
-        } else if is_idle
-            && !feed.tasks.is_empty()
-            && !feed.cutting
-            && !in_multi
-            && feed.pieces.is_none()
-        {
+        } else if is_idle && !feed.tasks.is_empty() && !feed.cutting && !in_multi {
             self.cut_between(cx);
         }
     }
 
-    /// The same if several cores apply the stream, while none of its commands is running here.
-    fn settle_pieces(&mut self, cx: &mut Context, clients: &mut Clients, executed: u64) {
-        let Some(feed) = &mut self.feed else {
-            return;
-        };
-        let place = feed.place.index;
-        let Some(connection) = clients.connections.get_mut(place as usize) else {
-            return;
-        };
-        let pending = connection.pending_input() as u64;
-        let goes_on = connection.has_work() || feed.stalled;
-        let db = connection.client.db;
-        let taken = if goes_on {
-            feed.given - pending
-        } else {
-            feed.given
-        };
-        let link = feed.link.generation;
-        let has_more = feed
-            .pieces
-            .as_ref()
-            .is_some_and(|pieces| !pieces.is_empty());
-        if has_more && !goes_on && !feed.cutting {
-            if pending > 0 {
-                feed.broken = true; // half a command before a change of the database
-            }
-            // The next piece has waited for the others to be executed.
-            connection.ready = true;
-            clients.connections.add_ready(place);
-        }
-        let is_over = feed.runs_out() && !goes_on && !has_more;
-        if !feed.tasks.is_empty() && !std::mem::replace(&mut feed.rest_wanted, true) {
-            cx.links.tell_control(ControlMessage::WantsRest(link, true));
-        }
-        let Some(feed) = &mut self.feed else {
-            return;
-        };
-        if feed.note(executed, taken) {
-            note_unlogged(cx); // the next epoch reports these commands as synced
-            feed.applied_db = db;
-            if feed.link.token.is_none() {
-                feed.report_pieces(cx, executed, taken, db);
-            }
-        }
-        if is_over {
-            self.end_feed(cx, clients);
-        }
-    }
-
-    /// In lossless mode: acknowledges what has been applied, as soon as the AOF has it. With pieces, the control core does so.
+    /// In lossless mode: acknowledges what has been applied, as soon as the AOF has it.
     pub fn report_logged(&mut self, cx: &mut Context, aof: &mut Aof, connections: &Connections) {
         let Some(feed) = self.feed.as_mut().filter(|it| it.link.token.is_some()) else {
             return;
         };
-        let (executed, taken, db) = (feed.applied, feed.taken, feed.applied_db);
+        let executed = feed.applied;
         let has_failed = |cx: &Context| cx.observatory.snapshots.log.write_error.load(Relaxed) != 0;
-        if feed.queued != Some((executed, taken))
+        if feed.queued != Some(executed)
             && !has_failed(cx)
             && let Some(connection) = connections.get(feed.place.index as usize)
         {
             let commit = connection.unlogged.commit;
             let positions = aof.log_applied(cx, commit);
             if !has_failed(cx) {
-                feed.queued = Some((executed, taken));
+                feed.queued = Some(executed);
                 feed.unlogged.push_back(Unlogged {
                     executed,
-                    taken,
-                    db,
                     positions,
                     commit,
                 });
@@ -485,12 +367,8 @@ impl Following {
         let Some(last) = feed.unlogged.drain(..count).next_back() else {
             return;
         };
-        match feed.pieces {
-            Some(_) => feed.report_pieces(cx, last.executed, last.taken, last.db),
-            None => feed
-                .link
-                .acknowledge_logged(feed.start + last.executed, &cx.observatory.replication),
-        }
+        feed.link
+            .acknowledge_logged(feed.start + last.executed, &cx.observatory.replication);
     }
 
     /// The stream rests between two commands, and everything before was reported: runs the tasks that waited for that.
@@ -505,10 +383,6 @@ impl Following {
                 Some(feed) => {
                     feed.cutting = false;
                     feed.stalled = true;
-                    if std::mem::take(&mut feed.rest_wanted) {
-                        let goes_on = ControlMessage::WantsRest(feed.link.generation, false);
-                        core.cx.links.tell_control(goes_on);
-                    }
                     std::mem::take(&mut feed.tasks)
                 }
                 None => return, // the stream has ended, and the tasks run without it
@@ -604,7 +478,7 @@ impl Following {
         let Some(mut connection) = clients.connections.take(feed.place) else {
             return;
         };
-        let (db, executed) = (connection.client.db, feed.applied);
+        let db = connection.client.db;
         connection.client.multi = None;
         connection.receiving = false;
         connection.output.clear();
@@ -613,7 +487,7 @@ impl Following {
         if feed.broken {
             feed.link.disconnect();
         }
-        report_feed_end(cx, feed.link.generation, executed, db, feed.broken);
+        report_feed_end(cx, feed.link.generation, db, feed.broken);
         self.left.extend(feed.tasks);
         self.ends = true;
     }
@@ -635,10 +509,8 @@ impl Following {
     pub fn cut_link(&mut self, place: Place) -> bool {
         match &mut self.feed {
             Some(feed) if feed.place == place => {
-                if feed.pieces.is_none() {
-                    feed.cut = true;
-                    feed.link.note_taken(0, u64::MAX); // the dropped commands count as consumed
-                }
+                feed.cut = true;
+                feed.link.note_taken(u64::MAX); // the dropped commands count as consumed
                 feed.link.disconnect();
                 true
             }
@@ -658,7 +530,6 @@ impl Core {
                 db,
                 history,
                 offset,
-                in_pieces,
             } => {
                 let (cx, (peer, local)) = (&mut self.cx, addresses);
                 let mut client = Client::new(
@@ -675,34 +546,12 @@ impl Core {
                     link,
                     history,
                     start: offset,
-                    applied_db: db,
-                    pieces: in_pieces.then(VecDeque::new),
                     ..Feed::default()
                 };
                 self.following
                     .begin_feed(cx, &mut self.clients.connections, client, feed);
             }
-            FeedMessage::Pieces(link, pieces) => {
-                if let Some(feed) = &mut self.following.feed
-                    && feed.link.generation == link
-                    && let Some(waiting) = &mut feed.pieces
-                {
-                    waiting.extend(pieces);
-                    self.run_feed();
-                }
-            }
             FeedMessage::Ended(place) => self.following.run_postponed_tasks(&mut self.cx, place),
-            FeedMessage::Rests(link, db) => {
-                if let Some(feed) = &self.following.feed
-                    && feed.link.generation == link
-                    && !feed.ending
-                    && let Some(connection) =
-                        self.clients.connections.get_mut(feed.place.index as usize)
-                {
-                    connection.client.db = db;
-                    self.following.cut_between(&mut self.cx);
-                }
-            }
             FeedMessage::Bytes(link, bytes) => {
                 if let Some(feed) = &mut self.following.feed
                     && feed.link.generation == link
@@ -718,11 +567,8 @@ impl Core {
                     && feed.link.generation == link
                 {
                     feed.ending = true;
-                    if feed.runs_out() {
-                        self.resume_feed();
-                    }
                 } else {
-                    report_feed_end(&self.cx, link, 0, 0, false);
+                    report_feed_end(&self.cx, link, 0, false);
                 }
             }
         }
@@ -744,7 +590,6 @@ impl Core {
                 feed.kept.push(bytes.into());
             }
         }
-        self.run_pieces(&mut connection);
         self.clients.put_back(&mut self.cx, connection);
     }
 
@@ -763,7 +608,7 @@ impl Core {
             && self.cx.shard.is_some()
             && !self.clients.outbox.is_choked()
             && !is_blocked
-            && (!self.cx.pause.is_on() || !feed.pauses(connection))
+            && (!self.cx.pause.is_on() || connection.client.multi.is_some())
             && connection.state.is_open()
             && !feed.holds(connection);
         if free {
@@ -778,28 +623,6 @@ impl Core {
             if connection.pending_input() >= connection.needs {
                 self.clients.make_ready(&mut self.cx, connection);
             }
-        }
-    }
-
-    /// Gives the received pieces to the connection. A piece that names a database waits until all pieces before it are
-    /// executed.
-    fn run_pieces(&mut self, connection: &mut Connection) {
-        while let Some(feed) = &mut self.following.feed
-            && let Some(pieces) = &mut feed.pieces
-            && let Some(first) = pieces.front()
-        {
-            let is_idle = !connection.has_work()
-                && connection.batch.is_none()
-                && connection.pending_input() == 0;
-            if first.db.is_some() && !is_idle {
-                return;
-            }
-            let Some(piece) = pieces.pop_front() else {
-                return;
-            };
-            connection.client.db = piece.db.unwrap_or(connection.client.db);
-            feed.start = piece.at.saturating_sub(feed.given);
-            self.give_to_feed(connection, &piece.bytes);
         }
     }
 
@@ -824,7 +647,7 @@ impl Core {
             return;
         };
         // A transaction that has begun runs to its end: tasks that wait for a rest in the stream wait for that.
-        let paused = self.cx.pause.is_on() && feed.pauses(connection);
+        let paused = self.cx.pause.is_on() && connection.client.multi.is_none();
         if is_blocked || paused || feed.holds(connection) {
             feed.stalled = true; // resumed when the script, the pause or the task has ended, or the disk has caught up
             return;
@@ -837,19 +660,12 @@ impl Core {
             self.following.replay_here(&mut self.cx, false);
             connection.output.clear();
         }
-        self.run_pieces(connection);
     }
 
     /// Regular work: resumes the stream after a script that ran too long, or a pause.
     pub(crate) fn feed_tick(&mut self) {
-        let in_pieces = self
-            .following
-            .feed
-            .as_ref()
-            .is_some_and(|feed| feed.pieces.is_some());
-        let busy = is_stream_blocked(&self.cx) || self.cx.pause.is_on() && !in_pieces;
-        if self.cx.index == 0
-            && let Some(feed) = &self.following.feed
+        let busy = is_stream_blocked(&self.cx) || self.cx.pause.is_on();
+        if let Some(feed) = &self.following.feed
             && feed.link.synced.load(Relaxed) < feed.offset()
         {
             self.aof.refresh_synced_offset(&self.cx);
@@ -857,7 +673,7 @@ impl Core {
         if let Some(feed) = &mut self.following.feed
             && feed.stalled
             && !busy
-            && (feed.tasks.is_empty() || feed.pieces.is_some())
+            && feed.tasks.is_empty()
             && !feed.cutting
         {
             self.resume_feed();
@@ -865,15 +681,9 @@ impl Core {
     }
 }
 
-fn report_feed_end(cx: &Context, link: u64, executed: u64, db: u32, broken: bool) {
-    let message = ControlMessage::FeedEnded {
-        link,
-        core: cx.index as u16,
-        executed,
-        db,
-        broken,
-    };
-    cx.links.tell_control(message);
+fn report_feed_end(cx: &Context, link: u64, db: u32, broken: bool) {
+    cx.links
+        .tell_control(ControlMessage::FeedEnded { link, db, broken });
 }
 
 /// Whether the stream has to wait for a busy script or for the disk.

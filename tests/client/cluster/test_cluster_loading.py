@@ -137,7 +137,7 @@ def test_slots_that_a_node_loses_while_it_starts_are_emptied_and_not_imported(cl
 
 
 def test_a_replica_that_is_reset_under_load_keeps_no_keys(clusters):
-    primary, replica = replica_group(clusters, 1, ("--repl-parallel-flows", "yes"))
+    primary, replica = replica_group(clusters, 1)
     with primary.client() as writer, replica.client() as admin:
         for number in range(3000):
             writer.send("SET", key_in(number), "x" * 100)

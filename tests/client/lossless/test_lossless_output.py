@@ -251,10 +251,9 @@ def test_a_connection_with_held_output_runs_no_more_requests(group):
 
 
 @pytest.mark.shards(4, "2-tls", soak=(1,))
-@pytest.mark.parametrize("options", [(), ("--repl-parallel-flows", "yes")], ids=["stream", "flows"])
 @pytest.mark.parametrize("fsync", ["everysec", "always"])
-def test_the_replica_has_each_write_when_it_is_answered(clusters, options, fsync):
-    primary, replica = lossless_cluster(clusters, 1, 1, (*LONG_LEASE, "--appendonly", "yes", "--appendfsync", fsync, *options))
+def test_the_replica_has_each_write_when_it_is_answered(clusters, fsync):
+    primary, replica = lossless_cluster(clusters, 1, 1, (*LONG_LEASE, "--appendonly", "yes", "--appendfsync", fsync))
     with primary.client() as writer, replica.client() as reader:
         reader.call("READONLY")
         for count in range(1, 30):

@@ -240,9 +240,8 @@ def test_a_repaired_primary_yields_to_its_replica_in_the_default_mode_too(cluste
     wait_for_reply(replica, ("GET", "key"), b"second")
 
 
-@pytest.mark.parametrize("flows", ["no", "yes"])
-def test_a_replica_with_the_right_offset_but_other_keys_joins_only_after_a_full_sync(clusters, flows):
-    primary, replica, _ = nodes = primary_first(lossless_cluster(clusters, extra=("--repl-parallel-flows", flows)))
+def test_a_replica_with_the_right_offset_but_other_keys_joins_only_after_a_full_sync(clusters):
+    primary, replica, _ = nodes = primary_first(lossless_cluster(clusters))
     name, full_syncs = node_id(replica), field(primary, "sync_full")
     assert ask(primary, "DEBUG", "SET-ACTIVE-EXPIRE", 0) == ask(primary, "SET", "expired", 1, "PX", 1) == b"OK"
     assert ask(primary, "HSETEX", "expired fields", "PX", 1, "FIELDS", 1, "field", 1) == 1

@@ -67,9 +67,8 @@ def follow(replica, primary):
     wait_until(lambda: b"master_link_status:up" in replica.must("INFO", "replication"), 20, "the full sync")
 
 
-@pytest.mark.parametrize("flows", ["no", "yes"])
-def test_four_shards_their_aof_and_a_replica_agree_with_one_shard(servers, seed, flows):
-    generator, options = random.Random(seed), (*OPTIONS, "--repl-parallel-flows", flows)
+def test_four_shards_their_aof_and_a_replica_agree_with_one_shard(servers, seed):
+    generator, options = random.Random(seed), OPTIONS
     server = servers.slotwise(*options, "--appendonly", "yes", shards=4).start()
     with (server.client() as client, servers.slotwise(*OPTIONS, shards=1).start().client() as model,
           servers.slotwise(*options, "--ts-retention-policy", "1", shards=3).start().client() as replica):

@@ -1,7 +1,7 @@
 """The `topology` fixture, and the parametrization of replication tests by what stands at the ends of the link.
 
-A variant is PRIMARY:REPLICA, each a kind of node (sN, r, r8 or v; see replication_kit.py), optionally followed by -flows (parallel
-flows), -dual (Valkey's dual-channel replication) or -tls. To choose variants:
+A variant is PRIMARY:REPLICA, each a kind of node (sN, r, r8 or v; see replication_kit.py), optionally followed by
+-dual (Valkey's dual-channel replication) or -tls. To choose variants:
 
     REPLICATION_ENDS=s2:s5,v:s4-dual tools/test.sh tests/client/replication
 
@@ -17,10 +17,10 @@ pytest.register_assert_rewrite("replication_helpers")
 
 DEFAULT_ENDS = ("s4:r", "r:s4", "s4:s1")
 SOAK_ENDS = (
-    *DEFAULT_ENDS, "r:r", "s1:r", "r:s1", "s2:s5", "s4:s4-flows", "s2:s4-flows", "s5:s3-flows", "s4:s4-tls",
+    *DEFAULT_ENDS, "r:r", "s1:r", "r:s1", "s2:s5", "s4:s4", "s2:s4", "s5:s3", "s4:s4-tls",
     *(ends + mode for ends in ("s1:v", "v:s1", "s4:v", "v:s4") for mode in ("", "-dual")),
 )
-MODES = ("flows", "dual", "tls")
+MODES = ("dual", "tls")
 
 
 def pytest_configure(config):
@@ -34,7 +34,7 @@ def pytest_configure(config):
 def parse(variant):
     ends, *modes = variant.split("-")
     if ends.count(":") != 1 or not set(modes) <= set(MODES):
-        raise pytest.UsageError(f"unknown ends {variant!r}: expected PRIMARY:REPLICA, optionally followed by -flows, -dual or -tls")
+        raise pytest.UsageError(f"unknown ends {variant!r}: expected PRIMARY:REPLICA, optionally followed by -dual or -tls")
     return *ends.split(":"), modes
 
 
@@ -73,7 +73,7 @@ def topology(request, servers):
     primary, replica, modes = parse(getattr(request, "param", "s4:s4"))
     if "tls" in modes:
         request.getfixturevalue("tls_everywhere")
-    made = Topology(servers, primary, replica, ("--repl-parallel-flows", "yes") if "flows" in modes else ())
+    made = Topology(servers, primary, replica, ())
     if "dual" in modes:
         made.valkey_options = ("--dual-channel-replication-enabled", "yes")
     yield made

@@ -117,7 +117,7 @@ def test_the_first_write_after_a_sync_goes_to_its_database(topology):
 
 
 @pytest.mark.soak
-@pytest.mark.ends("both", soak=("s1:r", "r:s1", "s4:s4-flows", "s4:v", "v:s4"))
+@pytest.mark.ends("both", soak=("s1:r", "r:s1", "s4:s4", "s4:v", "v:s4"))
 def test_values_of_more_than_64_mb_are_carried(topology):
     primary = topology.primary()
     big = b"0123456789abcdef" * (70 << 16)

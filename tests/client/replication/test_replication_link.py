@@ -590,7 +590,7 @@ def test_a_slow_link_catches_up(topology, size):
 
 
 @pytest.mark.soak
-@pytest.mark.ends("both", soak=("r:r", "s4:s4-flows"))
+@pytest.mark.ends("both", soak=("r:r", "s4:s4"))
 def test_a_copy_and_a_load_that_outlast_the_timeout_are_kept_alive(topology):
     """By files, since a copy straight to the sockets is in motion all the time; both ends take longer than repl-timeout."""
     keys, each_us = 1500, 6000

@@ -11,7 +11,7 @@ def occupy_control_thread(client):
     client.send("ACL", "SETUSER", "busy", "reset", *[f"~pattern:{number}:*" for number in range(12000)])
 
 
-@pytest.mark.ends("both", default=("s2:s2", "s16:s2-flows"), soak=("s2:r", "s16:s16"))
+@pytest.mark.ends("both", default=("s2:s2", "s16:s2"), soak=("s2:r", "s16:s16"))
 def test_replication_catches_up_with_pipelined_cross_shard_moves(topology):
     primary, replica = topology.pair()
     moves = [("LMOVE", LISTS[at % 16], LISTS[(at + 1) % 16], "LEFT", "RIGHT") for at in range(800)]

@@ -68,7 +68,7 @@ def test_info_tells_both_sides_of_a_link(topology):
     wait_same_offset(primary, replica)
     found = primary.info()
     assert [name for name in found if name not in VALKEY_FIELDS] == PRIMARY_FIELDS, "fields of the primary"
-    assert re.fullmatch(rf"ip=127\.0\.0\.1,port={replica.port},state=online,offset=\d+,lag=\d+(,flows=\d+|,type=replica)?", found["slave0"]), \
+    assert re.fullmatch(rf"ip=127\.0\.0\.1,port={replica.port},state=online,offset=\d+,lag=\d+(,type=replica)?", found["slave0"]), \
         found["slave0"]
     assert (found["role"], found["master_replid2"], found["second_repl_offset"], found["repl_backlog_active"]) == ("master", "0" * 40, "-1", "1")
     assert re.fullmatch("[0-9a-f]{40}", found["master_replid"]), found["master_replid"]
@@ -124,7 +124,7 @@ def test_clients_of_the_link_are_listed_by_their_type(topology):
     assert primary.must("CLIENT", "LIST", "TYPE", "slave").decode().count("\n") == 1
     assert primary.must("CLIENT", "LIST", "TYPE", "master") == b""
     line = replica.must("CLIENT", "LIST", "TYPE", "master").decode()
-    assert line.count("\n") == max(1, int(replica.info().get("master_link_flows", 0))), line
+    assert line.count("\n") == 1, line
     assert " flags=M " in line and f"addr=127.0.0.1:{primary.port}" in line, line
     assert replica.must("CLIENT", "KILL", "TYPE", "replica") == 0
     assert primary.must("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes") >= 0

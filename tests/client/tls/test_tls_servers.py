@@ -87,16 +87,6 @@ def test_a_link_that_was_cut_goes_on_where_it_stopped(node, fill, first, second)
         assert b"sync_full:1\r\n" in stats, "no second full sync"
 
 
-def test_parallel_flows_go_over_tls(node, fill):
-    with node("s2", "--repl-parallel-flows", "yes") as one, one.client() as primary:
-        with node("s2", "--repl-parallel-flows", "yes") as two, two.client() as replica:
-            replica.must("REPLICAOF", "127.0.0.1", one.tls_port)
-            wait_until(lambda: is_up(replica), 40, "the link")
-            wait_until(lambda: "parallel flows" in one.log_tail(), 20, "the flows")
-            fill(primary)
-            same(primary, replica)
-
-
 def test_who_speaks_plain_text_or_is_of_another_ca_gets_no_stream(node):
     with node("s") as one, one.client():
         for words, port, said in [

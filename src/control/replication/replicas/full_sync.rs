@@ -74,19 +74,13 @@ impl Replicas {
         if let Some(replica) = self.get_mut(place) {
             replica.stage = Stage::Waits;
         }
-        if !self.join(cx, stream, upstream, place) {
+        if !self.join(cx, stream, place) {
             self.begin_due_full_sync(cx, stream, upstream, steady_ms());
         }
     }
 
     /// Adds a replica to the full sync under way, if that goes through a file and has the data that the replica wants.
-    fn join(
-        &mut self,
-        cx: &mut Context,
-        stream: &mut ReplicationStream,
-        upstream: &Upstream,
-        place: u32,
-    ) -> bool {
+    fn join(&mut self, cx: &mut Context, stream: &mut ReplicationStream, place: u32) -> bool {
         let (Some(running), Some(replica)) = (&self.full_syncs.running, self.get(place)) else {
             return false;
         };
@@ -107,7 +101,7 @@ impl Replicas {
         }
         let number = running.number;
         log::info!("Waiting for end of BGSAVE for SYNC");
-        self.attach_to_full_sync(cx, stream, upstream, number, &point, place);
+        self.attach_to_full_sync(cx, stream, number, &point, place);
         true
     }
 
@@ -237,13 +231,11 @@ impl Replicas {
         &mut self,
         cx: &mut Context,
         stream: &mut ReplicationStream,
-        upstream: &Upstream,
         number: u64,
         point: &StreamPlace,
         place: u32,
     ) -> Vec<u8> {
         let is_disk_based = self.is_disk_based(number);
-        let offer = self.offer_flows(cx, stream, upstream, place);
         let Some(replica) = self.get_mut(place) else {
             return Vec::new();
         };
@@ -253,7 +245,7 @@ impl Replicas {
         let id = String::from_utf8_lossy(&point.id);
         let line = match replica.is_legacy {
             true => Vec::new(),
-            false => format!("+FULLRESYNC {id} {}{offer}\r\n", point.offset).into_bytes(),
+            false => format!("+FULLRESYNC {id} {}\r\n", point.offset).into_bytes(),
         };
         if is_disk_based {
             if !replica.write(&line) {
@@ -519,14 +511,9 @@ impl Replication {
             .collect();
         let mut targets = Vec::with_capacity(places.len());
         for place in places {
-            let preamble = self.replicas.attach_to_full_sync(
-                cx,
-                &mut self.stream,
-                &self.upstream,
-                copy,
-                &point,
-                place,
-            );
+            let preamble =
+                self.replicas
+                    .attach_to_full_sync(cx, &mut self.stream, copy, &point, place);
             let Some(replica) = self.replicas.get(place).filter(|_| form == Form::Diskless) else {
                 continue;
             };

@@ -1,11 +1,10 @@
 //! The replicas of this server.
 //!
 //! `stream.rs` is the stream that they follow; `replica.rs` keeps one replica's connection; `psync.rs` answers PSYNC;
-//! `full_sync.rs` schedules full syncs, which `transfer.rs` sends; `flows.rs` sends the stream to another Slotwise over several
-//! connections; `sender.rs` writes it to a socket; `wait.rs` is WAIT and WAITAOF; `report.rs` is what INFO and ROLE say of replicas.
+//! `full_sync.rs` schedules full syncs, which `transfer.rs` sends; `sender.rs` writes the stream to a socket;
+//! `wait.rs` is WAIT and WAITAOF; `report.rs` is what INFO and ROLE say of replicas.
 //! `verification.rs` checks the copy of a replica that joins the in-sync set.
 
-pub(in crate::control::replication) mod flows;
 pub(in crate::control::replication) mod full_sync;
 mod psync;
 pub(in crate::control::replication) mod replica;

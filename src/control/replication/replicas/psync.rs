@@ -6,7 +6,6 @@ use crate::control::context::Context;
 use crate::control::replication::Replication;
 use crate::control::replication::replicas::replica::{Replica, Replicas, Stage};
 use crate::control::replication::replicas::stream::ReplicationStream;
-use crate::control::replication::role::Upstream;
 use crate::replication::SyncRequest;
 use crate::replication::psync::{self, Refusal};
 use crate::resp::ErrorReply;
@@ -56,18 +55,16 @@ impl Replicas {
         &mut self,
         cx: &mut Context,
         stream: &mut ReplicationStream,
-        upstream: &Upstream,
         place: u32,
         next: u64,
     ) {
         let id = stream.history.id;
         let left = (stream.history.offset + 1).saturating_sub(next);
-        let offer = self.offer_flows(cx, stream, upstream, place);
         let Some(replica) = self.get_mut(place) else {
             return;
         };
         let line = match replica.facts.knows_two_histories {
-            true => format!("+CONTINUE {id}{offer}\r\n"),
+            true => format!("+CONTINUE {id}\r\n"),
             false => "+CONTINUE\r\n".to_owned(),
         };
         replica.stage = Stage::Follows;
@@ -138,13 +135,8 @@ impl Replication {
         if let SyncRequest::Partial { id, from, .. } = request {
             match self.stream.may_continue(&name, id, *from) {
                 Ok(next) => {
-                    self.replicas.accept_partial_sync(
-                        cx,
-                        &mut self.stream,
-                        &self.upstream,
-                        place,
-                        next,
-                    );
+                    self.replicas
+                        .accept_partial_sync(cx, &mut self.stream, place, next);
                     status.syncs_partial.fetch_add(1, Relaxed);
                     return Ok(());
                 }

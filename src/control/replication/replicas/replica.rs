@@ -23,7 +23,6 @@ use crate::command::spec::Flags;
 use crate::command::table::commands;
 use crate::control::context::Context;
 use crate::control::replication::Replication;
-use crate::control::replication::replicas::flows::{FlowPlaces, Flows};
 use crate::control::replication::replicas::full_sync::FullSyncs;
 use crate::control::replication::replicas::sender::Sender;
 use crate::control::replication::replicas::stream::ReplicationStream;
@@ -36,7 +35,7 @@ use crate::resp::request::Args;
 use crate::ring::{Completion, Operation};
 use crate::tls::Stream;
 
-/// Marks the tokens of replicas' operations. The lower half is twice the replica's place; odd numbers there are for flows.
+/// Marks the tokens of replicas' operations. The lower half is the replica's place.
 const TOKEN: u64 = 1 << 32;
 /// Bytes of the stream handed to a socket at a time.
 pub(in crate::control::replication) const SEND_MAX: usize = 128 * 1024;
@@ -46,7 +45,7 @@ const INPUT_MAX: usize = 64 * 1024;
 const KEEP_ALIVE: &[u8] = b"\n";
 
 pub(in crate::control::replication) fn token_of(place: u32) -> u64 {
-    TOKEN | u64::from(place) << 1
+    TOKEN | u64::from(place)
 }
 
 /// How far a replica is.
@@ -102,8 +101,6 @@ pub(in crate::control) struct Replica {
     over_soft_ms: i64,
     /// Its number in the order of connecting.
     came: u64,
-    /// The stream is sent to it in frames, and over flows when they are connected.
-    pub(in crate::control::replication) flows: Option<Box<Flows>>,
 }
 
 impl Replica {
@@ -167,8 +164,7 @@ impl Replica {
 
     /// Memory of its send buffers.
     pub(in crate::control::replication) fn buffers(&self) -> usize {
-        let flows = self.flows.as_ref().map_or(0, |flows| flows.memory());
-        self.sender.queued() + flows
+        self.sender.queued()
     }
 
     pub(in crate::control::replication) fn facts_for_list(&self) -> ConnectionFacts {
@@ -187,7 +183,6 @@ impl Replica {
 #[derive(Default)]
 pub(in crate::control) struct Replicas {
     pub(in crate::control::replication) places: Vec<Option<Box<Replica>>>,
-    pub(in crate::control::replication) flow_places: FlowPlaces,
     came: u64,
     /// When the last one left, in milliseconds on the steady clock.
     left_ms: i64,
@@ -332,20 +327,14 @@ impl Replicas {
         {
             return;
         }
-        let (mut bytes, mut sent) = (ChunkQueue::default(), 0);
-        match &mut replica.flows {
-            Some(flows) if flows.are_sending() => return,
-            Some(flows) => (bytes, sent) = flows.send(&mut cx.ring, backlog, &mut replica.next),
-            None => {
-                replica.next += backlog.read(replica.next, SEND_MAX, &mut bytes) as u64;
-                if let Some(translator) = &mut replica.translator {
-                    let mut commands = bytes.into_vec();
-                    translator.translate(&mut commands);
-                    bytes = commands.into();
-                }
-            }
+        let mut bytes = ChunkQueue::default();
+        replica.next += backlog.read(replica.next, SEND_MAX, &mut bytes) as u64;
+        if let Some(translator) = &mut replica.translator {
+            let mut commands = bytes.into_vec();
+            translator.translate(&mut commands);
+            bytes = commands.into();
         }
-        sent += replica.sender.send(&mut cx.ring, &replica.socket, bytes);
+        let sent = replica.sender.send(&mut cx.ring, &replica.socket, bytes);
         if replica.next < backlog.next() {
             replica.sender.wait(&mut cx.ring, &replica.socket); // continues in a later iteration
         }
@@ -425,9 +414,6 @@ impl Replicas {
         };
         replica.is_closed = true;
         sys::shutdown_socket(replica.fd());
-        if let Some(flows) = &replica.flows {
-            flows.shut_down();
-        }
         // A replica whose token is refused retries at short intervals.
         if replica.facts.token.is_none() || replica.stage != Stage::Asks {
             log::info!("Connection with replica {} lost.", replica.name());
@@ -443,11 +429,9 @@ impl Replicas {
     fn free_replica(&mut self, place: u32) {
         let slot = &mut self.places[place as usize];
         let is_free = |replica: &Replica| {
-            let flows_are = replica.flows.as_ref().is_none_or(|flows| flows.are_free());
-            replica.is_closed && !replica.receiving && !replica.sender.is_waiting() && flows_are
+            replica.is_closed && !replica.receiving && !replica.sender.is_waiting()
         };
         if slot.as_deref().is_some_and(is_free) {
-            self.flow_places.free(place);
             *slot = None;
         }
     }
@@ -520,9 +504,6 @@ impl Replicas {
 impl Replication {
     /// A connection has asked for the stream.
     pub fn on_candidate(&mut self, cx: &mut Context, candidate: Candidate) {
-        if let SyncRequest::Flow { .. } = candidate.request {
-            return self.replicas.on_flow_asked_for(cx, candidate);
-        }
         let Candidate {
             connection,
             facts,
@@ -578,7 +559,6 @@ impl Replication {
             is_closed: false,
             over_soft_ms: 0,
             came: self.replicas.came,
-            flows: None,
         }));
         cx.ring.receive(fd, token_of(place));
         self.take_or_refuse(cx, place, &request);
@@ -595,16 +575,10 @@ impl Replication {
 
     /// Handles a completion that belongs to a replica's connection. False if it does not.
     pub fn on_replica_completion(&mut self, cx: &mut Context, completion: &mut Completion) -> bool {
-        if let Some((place, number)) = self.replicas.flow_places.of(completion.token) {
-            self.replicas
-                .on_flow_completion(cx, &mut self.stream, place, number, completion);
-            self.replicas.free_replica(place);
-            return true;
-        }
         if completion.token >> 32 != TOKEN >> 32 {
             return false;
         }
-        let place = completion.token as u32 / 2;
+        let place = completion.token as u32;
         match completion.operation {
             Operation::Receive => self.on_replica_bytes(cx, place, completion),
             Operation::Writable => self

@@ -126,9 +126,7 @@ impl ReplicationStream {
     /// Appends to the stream.
     pub(in crate::control::replication) fn append(&mut self, bytes: &[u8]) {
         self.history.offset += bytes.len() as u64;
-        let db = self.has_flows().then(|| self.merge.db());
         if let Some(backlog) = &mut self.backlog {
-            backlog.begin_run(None, db);
             backlog.append(bytes);
         }
     }
@@ -271,7 +269,6 @@ impl Replication {
                         && let Some(request) = count.request()
                         && let Some(backlog) = backlog.as_mut()
                     {
-                        backlog.begin_run(None, Some(merge.db()));
                         backlog.append(&request);
                         history.offset += request.len() as u64;
                         counted = Some((count.replica, history.offset));

@@ -18,7 +18,7 @@ use crate::engine::SharedLinks;
 use crate::mesh::control_message::ControlMessage;
 use crate::mesh::message::CoreMessage;
 use crate::observe::Observatory;
-use crate::replication::handshake::{Beginning, Handshake, Offer, Settings, step_level};
+use crate::replication::handshake::{Beginning, Handshake, Settings, step_level};
 use crate::replication::link::{Attempt, FeedMessage, LinkEvent, PrimaryLink};
 use crate::replication::report::LinkState;
 use crate::tls::Stream;
@@ -246,7 +246,6 @@ impl Thread {
 
     fn drop_connection(&self) {
         self.link.disconnect();
-        self.link.end_connection();
         self.link.set_socket(None);
         self.link.last_io_ms.store(0, Relaxed);
     }
@@ -333,13 +332,7 @@ impl Thread {
         self.link.last_io_ms.store(steady_ms(), Relaxed);
         self.link.set_state(LinkState::Handshake);
         let mut incoming = Incoming::new(socket, self);
-        let (beginning, offer) = self.converse(attempt, is_quiet, &mut incoming)?;
-        let flows = offer.map_or(0, |offer| offer.flows);
-        if usize::from(flows) > self.links.shards() {
-            let text = format!("The primary offers {flows} flows, more than requested");
-            return Err(Failure::Told(text));
-        }
-        self.link.flows.store(flows, Relaxed);
+        let beginning = self.converse(attempt, is_quiet, &mut incoming)?;
         self.link
             .is_mute
             .store(beginning == Beginning::Legacy, Relaxed);
@@ -360,9 +353,6 @@ impl Thread {
             }
         };
         *was_up = true;
-        if let Some(offer) = offer {
-            self.start_flows(attempt, &incoming.socket, offer);
-        }
         self.stream(&mut incoming, offset)
     }
 
@@ -402,11 +392,8 @@ impl Thread {
         attempt: &Attempt,
         is_quiet: bool,
         incoming: &mut Incoming,
-    ) -> Result<(Beginning, Option<Offer>), Failure> {
+    ) -> Result<Beginning, Failure> {
         let config = &attempt.config;
-        let has_failed = self.link.flows_failed.swap(false, Relaxed);
-        let shards = self.links.shards();
-        let flows = config.repl_parallel_flows && shards > 1 && !has_failed;
         let settings = Settings {
             user: config.masteruser.clone(),
             password: config.masterauth.clone(),
@@ -418,7 +405,6 @@ impl Thread {
             address: config.replica_announce_ip.clone(),
             position: attempt.position,
             failover: attempt.failover,
-            flows: if flows { shards as u16 } else { 0 },
             token: self.link.token,
             is_quiet,
         };
@@ -440,7 +426,7 @@ impl Thread {
                         self.link
                             .is_slotwise
                             .store(handshake.is_slotwise(), Relaxed);
-                        return Ok((beginning, handshake.offer()));
+                        return Ok(beginning);
                     }
                 }
                 Err(refused) if attempt.failover && handshake.is_at_the_end() => {
@@ -476,7 +462,7 @@ impl Thread {
                 acknowledged = Instant::now();
                 continue;
             }
-            if sent > 0 && !link.wait_for_room(0, sent, UNAPPLIED_MAX, due) {
+            if sent > 0 && !link.wait_for_room(sent, UNAPPLIED_MAX, due) {
                 incoming.heard = Instant::now(); // nothing is read, so nothing can be heard
                 continue;
             }
@@ -512,10 +498,6 @@ impl Thread {
 
     fn hand_on(&self, bytes: Vec<u8>, sent: u64) -> u64 {
         let count = bytes.len() as u64;
-        if self.link.flows.load(Relaxed) > 0 {
-            self.tell_arrived(self.link.connection.load(Relaxed), 0, bytes);
-            return sent + count;
-        }
         self.link.received.fetch_add(count, Relaxed);
         let message = FeedMessage::Bytes(self.link.generation, bytes);
         self.tell_first(CoreMessage::Feed(message));

@@ -355,7 +355,7 @@ impl Aof {
 }
 
 /// Makes the next epoch include the writes on the home shard that are not appended yet.
-pub fn note_unlogged(cx: &Context) {
+fn note_unlogged(cx: &Context) {
     let shard = cx.shard.as_ref().or(cx.reserved_shard.as_ref());
     if shard.is_some_and(|shard| shard.log.is_some() && !shard.effects.is_empty()) {
         cx.observatory.snapshots.log.dirty.insert(cx.index);
