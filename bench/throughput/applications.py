@@ -163,7 +163,7 @@ def parse_options() -> argparse.Namespace:
     add("--rows", type=names_from(APPLICATIONS), default=list(APPLICATIONS), help=f"comma-separated, any of {', '.join(APPLICATIONS)} (default: all)")
     add("--aof", action="store_true", help="turn on the AOF in every server, with appendfsync everysec")
     add("--server-options", type=shlex.split, default=[], metavar="TEXT", help="for every server: '--appendfsync always', for example")
-    add("--slotwise-options", type=shlex.split, default=[], metavar="TEXT", help="for Slotwise only: '--pipeline-order relaxed', for example")
+    add("--slotwise-options", type=shlex.split, default=[], metavar="TEXT", help="for Slotwise only: '--borrow no', for example")
     add("--no-peers", action="store_true", help="compare with one shard only")
     add("--clients", type=positive, default=48, help="connections to each server (default: %(default)s)")
     add("--depth", type=positive, default=50, help="operations per pipeline (default: %(default)s)")

@@ -47,7 +47,6 @@ VARIANTS: dict[str, tuple[str, list[str]]] = {  # title, server arguments
     "acl": ("ACL user with a key pattern and command categories", []),
     "cluster": ("Cluster mode, one node, hash tags", ["--cluster-enabled", "yes"]),
     "zipf": ("Zipf keys", []),
-    "relaxed": ("`pipeline-order relaxed`", ["--pipeline-order", "relaxed"]),
     "script": ("Unpipelined script", []),
 }
 

@@ -29,8 +29,6 @@ pub struct Registered {
     pub parent: Option<&'static str>,
     /// It has [`Flags::QUICK`] or [`Flags::QUICK_IF_SMALL`].
     pub quick: bool,
-    /// For one key, and its effect may come before that of earlier commands of a pipeline on other shards.
-    pub plain: bool,
     /// How many requests it counts as, of those that a connection may run in one event-loop iteration.
     pub(crate) weight: u16,
     /// It has [`Flags::LINKED`], or is a script, which may call such a command.
@@ -227,7 +225,6 @@ impl CommandTable {
             subcommands,
             parent,
             quick: spec.flags.any(Flags::QUICK.and(Flags::QUICK_IF_SMALL)),
-            plain: matches!(spec.run, Run::Shard(_)) && !spec.flags.has(Flags::WAKES),
             weight: match spec.flags.has(Flags::CPU_INTENSIVE) {
                 true => CPU_INTENSIVE_WEIGHT,
                 false => 1,

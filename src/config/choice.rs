@@ -291,14 +291,6 @@ choices! {
         Uri = "URI",
     }
 
-    /// In which order the effects of one connection's pipelined commands on different shards happen
-    /// (`pipeline-order`).
-    PipelineOrder {
-        /// A run of plain single-key commands may be under way on several shards at once; replies keep their order.
-        Relaxed = "relaxed",
-        /// All commands take effect in request order.
-        Strict = "strict",
-    }
 }
 
 /// The code of a word, whatever its case.

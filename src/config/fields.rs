@@ -11,8 +11,8 @@ use std::path::PathBuf;
 use super::choice::{
     AppendFsync, ChannelDefault, CompatVersion, DisklessLoad, EndpointType, IoBackend, LogFormat,
     LogLevel, LogTimestampFormat, MaxmemoryPolicy, OnOom, OnTimeout, OomScoreAdj, Pin,
-    PipelineOrder, PropagationErrors, ProtectedAction, RdbVersion, RebalanceMode, SnapshotFiles,
-    Supervised, SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
+    PropagationErrors, ProtectedAction, RdbVersion, RebalanceMode, SnapshotFiles, Supervised,
+    SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
 };
 use super::directive::{self, Directive};
 use super::special::{
@@ -112,7 +112,6 @@ enums!(
     Scorer,
     OomScoreAdj,
     Pin,
-    PipelineOrder,
     PropagationErrors,
     ProtectedAction,
     SnapshotFiles,
@@ -259,8 +258,6 @@ fields! {
     move_clients: bool = "move-clients";
     /// Whether a core may run a small batch on the shard of a sleeping core.
     borrow: bool = "borrow";
-    /// How strictly one connection's pipelined commands are ordered across shards.
-    pipeline_order: PipelineOrder = "pipeline-order";
 
     /// Connections at most.
     maxclients: u32 = "maxclients";

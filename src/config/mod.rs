@@ -31,8 +31,8 @@ mod tests;
 pub use choice::{
     AppendFsync, ChannelDefault, CompatVersion, DisklessLoad, EndpointType, IoBackend, LogFormat,
     LogLevel, LogTimestampFormat, MaxmemoryPolicy, OnOom, OnTimeout, OomScoreAdj, Pin,
-    PipelineOrder, PropagationErrors, ProtectedAction, RdbVersion, RebalanceMode, SnapshotFiles,
-    Supervised, SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
+    PropagationErrors, ProtectedAction, RdbVersion, RebalanceMode, SnapshotFiles, Supervised,
+    SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
 };
 pub use command_line::{CommandLine, Invocation};
 pub use directive::{

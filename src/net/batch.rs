@@ -65,8 +65,6 @@ pub struct Batch {
     origin: Origin,
     sources: Vec<Source>,
     inline: Vec<u8>,
-    /// Long strings that belong into the inline replies.
-    inline_lent: Vec<Lent>,
     /// The fragments with their shards, in the order of first use. `None` while a fragment is running.
     fragments: Vec<(u16, Option<Box<Fragment>>)>,
     /// For each shard: one more than the index of its fragment, or zero.
@@ -82,8 +80,6 @@ pub struct Batch {
     execs: u32,
     /// The reply to every EXEC that spans shards, if the batch was refused as a whole.
     exec_refusal: Option<ErrorReply>,
-    /// The transaction on whose commit the inline replies depend.
-    inline_commit: u64,
     /// Number of fragments that are not back yet.
     running: usize,
     is_launched: bool,
@@ -152,12 +148,11 @@ impl Batch {
         self.sources.clear();
         self.sources.shrink_to(2048);
         self.inline.clear();
-        self.inline_lent.clear();
         self.last_shares.clear();
-        (self.running, self.execs, self.inline_commit) = (0, 0, 0);
+        (self.running, self.execs) = (0, 0);
         self.exec_refusal = None;
         (self.is_launched, self.revisits) = (false, false);
-        (self.order, self.requests) = (Order::Relaxed, 0);
+        (self.order, self.requests) = (Order::Split, 0);
     }
 
     /// Memory of its large replies so far, in bytes. Small ones are in buffers of the core.
@@ -168,7 +163,7 @@ impl Batch {
 
     /// Whether it has to run as a split transaction.
     pub fn is_split(&self) -> bool {
-        self.order == Order::Split && self.fragments.len() > 1
+        self.fragments.len() > 1
     }
 
     /// The shard of its first fragment, which also gets the requests without keys.
@@ -189,38 +184,20 @@ impl Batch {
         }
     }
 
-    /// Whether it has a fragment for this shard.
-    pub fn has_fragment(&self, shard: usize) -> bool {
-        self.indexes[shard] > 0
-    }
-
-    /// The buffer for a reply that the home core writes at once; `end_inline` must follow.
-    pub fn inline(&mut self) -> &mut Vec<u8> {
-        &mut self.inline
-    }
-
-    /// Ends an inline reply, into which these long strings belong.
+    /// Adds a reply that the home core writes at once.
     #[inline]
-    pub fn end_inline(&mut self, lent: &mut Vec<Lent>) {
-        if !lent.is_empty() {
-            self.inline_lent.append(lent);
-        }
+    pub fn reply_inline(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+        write(&mut self.inline);
         match self.sources.last_mut() {
             Some(Source::Inline(end)) => *end = self.inline.len(),
             _ => self.sources.push(Source::Inline(self.inline.len())),
         }
     }
 
-    /// The inline replies may be sent once this transaction is committed.
-    #[inline]
-    pub fn depend_on_commit(&mut self, commit: u64) {
-        self.inline_commit = self.inline_commit.max(commit);
-    }
-
     /// The transaction that must be committed before the replies are sent; zero for none.
     pub fn commit(&self) -> u64 {
         let fragments = self.returned().map(|fragment| fragment.commit);
-        fragments.fold(self.inline_commit, u64::max)
+        fragments.max().unwrap_or(0)
     }
 
     /// None of the fragments runs: sets the reply to each EXEC that spans shards.
@@ -228,15 +205,9 @@ impl Batch {
         self.exec_refusal = Some(error);
     }
 
-    /// Bytes of the inline replies.
-    pub fn inline_bytes(&self) -> usize {
-        let lent = self.inline_lent.iter().map(|lent| lent.text.len());
-        self.inline.len() + lent.sum::<usize>()
-    }
-
     /// The index of the fragment for a shard, which is created if there is none.
     #[inline]
-    pub fn index_of(&mut self, shard: usize, pool: &mut Pool) -> usize {
+    fn index_of(&mut self, shard: usize, pool: &mut Pool) -> usize {
         if self.indexes[shard] == 0 {
             let mut fragment = pool.fragments.pop().unwrap_or_default();
             (fragment.place, fragment.caller) = (self.origin.place, self.origin.caller);
@@ -421,11 +392,6 @@ impl Batch {
             .filter_map(|(_, fragment)| fragment.as_deref_mut())
     }
 
-    /// Whether the home core has written replies at once.
-    pub fn has_inline(&self) -> bool {
-        !self.inline.is_empty()
-    }
-
     /// Writes the replies in order. Returns the long strings that belong into them. Calls `count` for each request that was
     /// divided into shares, with its command, arguments, clock ticks and reply bytes.
     pub fn assemble(
@@ -453,7 +419,6 @@ impl Batch {
             match source {
                 Source::Inline(end) => {
                     let range = std::mem::replace(&mut inline_at, end)..end;
-                    move_lent(&mut self.inline_lent, &range, out.len(), &mut lent);
                     out.extend_from_slice(&self.inline[range]);
                 }
                 Source::Fragment(index, requests) => {
@@ -547,8 +512,7 @@ mod tests {
         for _ in 0..2 {
             let mut batch = pool.batch(Origin::default(), 2);
             add(&mut batch, &mut pool, "MSET a 1 b 2 c 3");
-            batch.inline().extend_from_slice(b"+QUEUED\r\n");
-            batch.end_inline(&mut Vec::new());
+            batch.reply_inline(|out| out.extend_from_slice(b"+QUEUED\r\n"));
             batch.begin_exec(Some(2));
             add(&mut batch, &mut pool, "MGET c b a");
             add(&mut batch, &mut pool, "INCR a");

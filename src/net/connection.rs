@@ -135,8 +135,6 @@ pub struct Connection {
 pub struct Unlogged {
     /// The round of log writes in which they were made.
     pub round: u64,
-    /// Later writes must not be logged before one of them.
-    pub is_ordered: bool,
     /// The last round in which it has written with lent shards.
     pub exclusive_round: u64,
     /// They are lost in a crash unless this split transaction commits; zero for none.
@@ -146,9 +144,8 @@ pub struct Unlogged {
 impl Unlogged {
     /// Notes a write.
     #[inline]
-    pub fn note(&mut self, round: u64, commit: u64, is_ordered: bool) {
+    pub fn note(&mut self, round: u64, commit: u64) {
         self.commit = self.commit.max(commit);
-        self.is_ordered = is_ordered | self.is_ordered & (self.round == round);
         self.round = round;
     }
 }

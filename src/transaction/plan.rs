@@ -1,6 +1,6 @@
 //! The planner: chooses the execution path for requests of one connection that were parsed together.
 //!
-//! It keeps two promises. Requests that are not plain take effect in pipeline order. And the requests for one hash slot run
+//! It keeps two promises. Requests take effect in pipeline order. And the requests for one hash slot run
 //! without other clients in between, up to the first that cannot join a batch. docs/design/shards.md has the table of paths.
 
 use smallvec::SmallVec;
@@ -21,10 +21,8 @@ const GATHER_COST: usize = 60;
 /// The order that a request needs among its neighbors, from the weakest to the strongest. A batch has the strongest of its requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Order {
-    /// With `pipeline-order relaxed`: it has one key and may overtake such requests for other shards.
-    #[default]
-    Relaxed,
     /// It can run in parallel with its neighbors, within one transaction: no data flows between shards.
+    #[default]
     Split,
     /// It runs after earlier requests have finished, and before later ones begin.
     Sequential,
@@ -77,13 +75,7 @@ pub fn plan<'a>(
             let has_tail = end - last > PARALLEL_MIN && may_cut(last + 1);
             (if has_tail { last + 1 } else { end }, orders[last])
         }
-        None => {
-            let count = first.unwrap_or(end);
-            match orders[..count].contains(&Order::Split) {
-                true => (count, Order::Split),
-                false => (count, Order::Relaxed),
-            }
-        }
+        None => (first.unwrap_or(end), Order::Split),
     };
     let fits = match batch {
         Some(Order::Sequential) => is_sequential(&order) || count < PARALLEL_MIN,
@@ -134,11 +126,10 @@ pub fn merge(set: &mut Owners, shards: &[u16]) {
 mod tests {
     use super::*;
 
-    /// A request is P, O, S, L or A for the variants of `Order`, followed by its slots. Even slots are on shard 0, odd ones on shard 1.
+    /// A request is O, S, L or A for the variants of `Order`, followed by its slots. Even slots are on shard 0, odd ones on shard 1.
     fn parse(requests: &str) -> (Vec<Order>, Vec<Need>) {
         let request = |text: &str| {
             let order = match text.as_bytes()[0] {
-                b'P' => Order::Relaxed,
                 b'O' => Order::Split,
                 b'S' => Order::Sequential,
                 b'L' => Order::Last,
@@ -161,33 +152,33 @@ mod tests {
 
     #[test]
     fn the_most_demanding_request_decides_the_order_of_a_batch() {
-        assert_eq!(planned("P1 P0 P3", None), Some((3, Order::Relaxed)));
-        assert_eq!(planned("O1 O01 P1", None), Some((3, Order::Split)));
-        assert_eq!(planned("P1 S0 O1", None), Some((3, Order::Sequential)));
+        assert_eq!(planned("O1 O0 O3", None), Some((3, Order::Split)));
+        assert_eq!(planned("O1 O01 O1", None), Some((3, Order::Split)));
+        assert_eq!(planned("O1 S0 O1", None), Some((3, Order::Sequential)));
     }
 
     #[test]
     fn requests_for_the_home_shard_run_at_once_if_it_is_available() {
-        assert_eq!(planned("O0 S2 P0 O", None), Some((4, Order::Alone)));
-        let (orders, needs) = parse("P0 P0");
+        assert_eq!(planned("O0 S2 O0 O", None), Some((4, Order::Alone)));
+        let (orders, needs) = parse("O0 O0");
         let away = plan(&orders, None, None, |index| &needs[index]);
-        assert_eq!(away, Some((2, Order::Relaxed)));
+        assert_eq!(away, Some((2, Order::Split)));
     }
 
     #[test]
     fn a_batch_ends_before_a_request_that_runs_alone_and_after_a_last_one() {
-        assert_eq!(planned("P1 A P1", None), Some((1, Order::Relaxed)));
-        assert_eq!(planned("P1 L1 P1", None), Some((2, Order::Last)));
-        assert_eq!(planned("A A P1", None), Some((2, Order::Alone)));
+        assert_eq!(planned("O1 A O1", None), Some((1, Order::Split)));
+        assert_eq!(planned("O1 L1 O1", None), Some((2, Order::Last)));
+        assert_eq!(planned("A A O1", None), Some((2, Order::Alone)));
         assert_eq!(planned("A", Some(Order::Split)), None);
     }
 
     #[test]
     fn long_parallel_runs_get_their_own_batch_unless_they_share_a_slot() {
-        let run = ["P1 P2"; PARALLEL_MIN / 2].join(" ");
+        let run = ["O1 O2"; PARALLEL_MIN / 2].join(" ");
         let plan = |requests: String| planned(&requests, None);
         let together = Some((PARALLEL_MIN + 1, Order::Sequential));
-        let apart = Some((PARALLEL_MIN, Order::Relaxed));
+        let apart = Some((PARALLEL_MIN, Order::Split));
         assert_eq!(plan(format!("{run} S3")), apart);
         assert_eq!(plan(format!("S3 {run}")), Some((1, Order::Sequential)));
         assert_eq!(plan(format!("{run} S2")), together);
@@ -199,8 +190,8 @@ mod tests {
         let (split, sequential) = (Some(Order::Split), Some(Order::Sequential));
         assert_eq!(planned("O0", split), Some((1, Order::Split)));
         assert_eq!(planned("S0", split), None);
-        assert_eq!(planned("P0", sequential), Some((1, Order::Sequential)));
-        assert_eq!(planned(&["P0"; PARALLEL_MIN].join(" "), sequential), None);
+        assert_eq!(planned("O0", sequential), Some((1, Order::Sequential)));
+        assert_eq!(planned(&["O0"; PARALLEL_MIN].join(" "), sequential), None);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Where clients connect, how the shards are laid out, and how much one client may take.
 
 use super::{BYTES, COUNT, INT_MAX, LONG_MAX, PORT, UINT_MAX, refused};
-use crate::config::choice::{IoBackend, Pin, PipelineOrder};
+use crate::config::choice::{IoBackend, Pin};
 use crate::config::directive::Change::{AtRunTime, AtStart, Settled};
 use crate::config::directive::Directive;
 use crate::config::directive::Role::{Accepted, Honoured};
@@ -108,10 +108,10 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     Directive::new(
         "pipeline-order",
         None,
-        Kind::Choice(PipelineOrder::NAMES),
+        Kind::Choice(&[("relaxed", 0), ("strict", 1)]),
         "strict",
         AtRunTime,
-        Honoured,
+        Accepted("pipelined commands always take effect in order"),
     ),
     Directive::new(
         "io-threads",

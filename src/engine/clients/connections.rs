@@ -445,8 +445,7 @@ impl Clients {
     pub fn write_reply(&mut self, connection: &mut Connection, write: impl FnOnce(&mut Reply<'_>)) {
         let resp3 = connection.client.resp3;
         if let Some(batch) = connection.batch.as_mut().filter(|it| !it.is_launched()) {
-            write(&mut Reply::new(batch.inline(), resp3));
-            return batch.end_inline(&mut Vec::new());
+            return batch.reply_inline(|out| write(&mut Reply::new(out, resp3)));
         }
         connection.output.lend(self.connections.spare_buffers()); // the reply may come long after the request was read
         let start = connection.output.buffer().len();

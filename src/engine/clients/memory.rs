@@ -212,8 +212,7 @@ impl Clients {
     #[cold]
     pub fn limit_replies(&mut self, cx: &mut Context, connection: &mut Connection) {
         self.limit_output(cx, connection);
-        let pending = connection.batch.as_ref().map_or(0, |it| it.inline_bytes());
-        if pending >= self.memory.reply_budget(cx, connection) {
+        if self.memory.reply_budget(cx, connection) == 0 {
             self.close_over_budget(cx, connection);
         }
     }

@@ -34,7 +34,7 @@ impl Round {
     /// Notes that a connection has made writes in this round which its later ones must follow.
     #[inline]
     pub fn note_writes(&self, connection: &mut Connection) {
-        connection.unlogged.note(self.number(), self.commit, true);
+        connection.unlogged.note(self.number(), self.commit);
     }
 
     /// Makes this round's replies wait until a split transaction is committed.

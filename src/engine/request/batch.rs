@@ -29,10 +29,7 @@ const PREFETCHED_MAX: usize = 3;
 
 impl CommandLog {
     fn write_replies(&mut self, cx: &mut Context, connection: &mut Connection, batch: &mut Batch) {
-        if batch.has_inline() {
-            // These replies reach the disk's gate only now, and so do the writes behind them.
-            connection.unlogged.round = cx.round.number();
-        } else if cx.gates.notes_reads {
+        if cx.gates.notes_reads {
             is_unaffected(cx, connection); // the replies have passed the gates of other cores
         }
         let start = connection.output.buffer().len();

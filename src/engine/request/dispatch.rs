@@ -18,9 +18,6 @@ use crate::engine::request::parse::{Found, Item, resolve_command};
 use crate::engine::request::pipeline::Flow;
 use crate::engine::request::plan::{Plan, needs_home_shard};
 
-/// The replies within a batch are compared with the client's limits from this size on.
-const LARGE_REPLIES: usize = 64 * 1024;
-
 /// The plan of a request, and what the request needs if that plan is sequential.
 type Planned<'a> = (&'a Plan, Option<&'a OnceCell<Need>>);
 
@@ -83,14 +80,8 @@ impl Core {
     ) -> Flow {
         let (command, is_alone) = (found.command, plan.order == Order::Alone);
         let owner = shard_of(found.slot, self.cx.shards);
-        if !plan.runs_inline
-            || owner != self.cx.index
-            || is_alone && self.cx.crosses_link(command, || *args)
-        {
+        if !is_alone || owner != self.cx.index || self.cx.crosses_link(command, || *args) {
             self.add_request(connection, plan, owner, command, args);
-            if let Some(batch) = &mut connection.batch {
-                batch.requests += u64::from(plan.runs_inline && !is_alone);
-            }
             return if is_alone { Flow::Stop } else { Flow::Next };
         }
         let Some(mut shard) = self.cx.shard.take() else {
@@ -98,24 +89,7 @@ impl Core {
         };
         if command.spec.flags.any(Flags::CHANGES) {
             let round = self.cx.round.number();
-            connection.unlogged.note(round, shard.uncommitted, is_alone);
-        }
-        if let Some(remote) = plan.remote.filter(|_| connection.batch.is_none()) {
-            let (batch, pool) = self.open_batch(connection, plan);
-            batch.index_of(remote.into(), pool); // so that this reply is not sent by itself
-        }
-        if let Some(batch) = &mut connection.batch {
-            let commit = self.cx.round.take_commit();
-            self.execute(&mut shard, command, handler, args, batch.inline());
-            batch.depend_on_commit(self.cx.round.take_commit());
-            self.cx.round.depend_on_commit(commit);
-            let is_large = !shard.shared_strings.is_empty() || batch.inline().len() > LARGE_REPLIES;
-            batch.end_inline(&mut shard.shared_strings);
-            self.restore_home(shard);
-            if is_large {
-                self.clients.limit_replies(&mut self.cx, connection);
-            }
-            return Flow::Next;
+            connection.unlogged.note(round, shard.uncommitted);
         }
         let out = connection.output.buffer();
         let start = out.len();

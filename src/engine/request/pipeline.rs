@@ -177,7 +177,7 @@ impl Core {
             let all = all.with_apart(cursor.long_arguments());
             flow = match self.plan(connection, (&all, items), &mut requests.needs) {
                 Ok(plan) => {
-                    if begun == 0 && items.len() > 1 && plan.runs_inline {
+                    if begun == 0 && items.len() > 1 && plan.order == Order::Alone {
                         self.reading.prefetch_parsed(&self.cx, &all, items);
                     }
                     self.run_plan(connection, &plan, (bytes, requests, begun), cursor)
@@ -223,7 +223,7 @@ impl Core {
             }
             let mut yields = false;
             match &mut connection.batch {
-                Some(batch) => batch.requests += u64::from(!plan.runs_inline || flow == Flow::Stop),
+                Some(batch) => batch.requests += 1,
                 None => yields = flow == Flow::Next && !self.may_continue(connection),
             }
             if connection.output.blocks() > 0 {
@@ -233,7 +233,7 @@ impl Core {
                 _ if !connection.state.is_open() => return Flow::Stop,
                 _ if yields => return Flow::Yield,
                 Flow::Stop => return flow,
-                Flow::Refused if !plan.runs_inline => break, // the plan has assumed that a MULTI or EXEC succeeds
+                Flow::Refused if plan.order != Order::Alone => break, // the plan has assumed that a MULTI or EXEC succeeds
                 _ => {}
             }
         }

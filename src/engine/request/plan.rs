@@ -17,7 +17,7 @@ use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::request::parse::Item;
 use crate::engine::request::pipeline::Flow;
-use crate::engine::request::window::{Window, need_of, observed_flags, plain_order};
+use crate::engine::request::window::{Window, need_of, observed_flags};
 
 /// How consecutive requests of one connection run.
 #[derive(Clone, Copy)]
@@ -26,10 +26,6 @@ pub(crate) struct Plan {
     pub count: usize,
     /// The order of the batch that they join, unless they run [`Order::Alone`].
     pub order: Order,
-    /// Those for the home shard run at once, without a fragment.
-    pub runs_inline: bool,
-    /// In relaxed order: another shard that one of them needs.
-    pub remote: Option<u16>,
     /// They are sequential, and return to a slot after they have left its shard.
     pub revisits: bool,
     /// It is a single request, and no other has been parsed behind it.
@@ -43,8 +39,6 @@ impl Plan {
         Plan {
             count,
             order,
-            runs_inline: order == Order::Alone,
-            remote: None,
             revisits: false,
             is_lone: false,
             scripts: ScriptSummary::default(),
@@ -99,22 +93,10 @@ impl Core {
             home: is_home_ready.then_some(cx.index as u16),
             observed: observed_flags(self),
         };
-        let mut plan = match self.plan_single_keys(connection, (all, items), conditions) {
-            Some(plan) => plan,
-            None => self.plan_in_full(connection, (all, items), needs, conditions)?,
-        };
-        if plan.order == Order::Relaxed {
-            // Only a fragment puts a client's own invalidations between its replies.
-            let (cx, batch) = (&self.cx, connection.batch.as_ref());
-            let defers = connection.tracks || batch.is_some_and(|it| it.has_fragment(cx.index));
-            plan.runs_inline = is_home_ready && !defers;
-            let keyed = items[..plan.count]
-                .iter()
-                .filter(|it| it.command.is_some_and(|it| it.plain));
-            let mut owners = keyed.map(|it| shard_of(it.slot, cx.shards) as u16);
-            plan.remote = owners.find(|owner| usize::from(*owner) != cx.index);
+        match self.plan_single_keys(connection, (all, items), conditions) {
+            Some(plan) => Ok(plan),
+            None => self.plan_in_full(connection, (all, items), needs, conditions),
         }
-        Ok(plan)
     }
 
     /// A shortcut for the most frequent input: commands with one key each, whose order no other client can observe.
@@ -125,34 +107,29 @@ impl Core {
         (all, items): (&Args<'_>, &[Item]),
         conditions: Conditions,
     ) -> Option<Plan> {
-        let (cx, client, order) = (&self.cx, &connection.client, plain_order(&self.cx));
-        let (is_relaxed, Conditions { open, home, .. }) = (order == Order::Relaxed, conditions);
+        let (cx, client, Conditions { open, home, .. }) =
+            (&self.cx, &connection.client, conditions);
+        let observed = conditions.observed?;
         let fits = |item: &Item| {
             item.command.is_some_and(|command| {
-                let is_unobserved = |flags| !command.spec.flags.any(flags);
-                let has_order = match is_relaxed {
-                    true => command.plain,
-                    false => {
-                        command.has_one_key() && conditions.observed.is_some_and(is_unobserved)
-                    }
-                };
-                has_order && !cx.crosses_link(command, || item.hashed_args(all))
+                command.has_one_key()
+                    && !command.spec.flags.any(observed)
+                    && !cx.crosses_link(command, || item.hashed_args(all))
             })
         };
-        let follows_writes = connection.unlogged.is_ordered || !is_relaxed;
         let applies = items.iter().all(fits)
             && client.multi.is_none()
             && may_batch(cx, client)
-            && !(client.heavy | client.subscribed | connection.tracks | cx.has_monitors())
-            && open.is_none_or(|open| open == order)
-            && !(follows_writes && self.aof.awaits_disk(cx, connection));
-        if !applies || is_relaxed {
-            return applies.then(|| Plan::new(items.len(), order));
+            && !(client.heavy | client.subscribed | connection.tracks)
+            && open.is_none_or(|open| open == Order::Split)
+            && !self.aof.awaits_disk(cx, connection);
+        if !applies {
+            return None;
         }
         let is_local = |item: &Item| Some(shard_of(item.slot, cx.shards) as u16) == home;
         let plan = match open.is_none() && items.iter().all(is_local) {
             true => Plan::new(items.len(), Order::Alone),
-            false => Plan::new(items.len(), order),
+            false => Plan::new(items.len(), Order::Split),
         };
         #[cfg(test)]
         {

@@ -18,7 +18,6 @@ use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{Lent, Reply};
 use crate::shard::Shard;
 use crate::structures::entry::Text;
-use crate::transaction::plan::Order;
 
 use crate::engine::clients::monitor::feed_monitors;
 use crate::engine::context::{Context, Held, shard_refs};
@@ -165,9 +164,7 @@ impl Core {
             fragment.job = Some(job);
         }
         batch.query = Some(running);
-        if is_split {
-            batch.order = Order::Split;
-        } else {
+        if !is_split {
             connection.state.wait_for(Awaited::Batch);
             for (shard, fragment) in batch.launch() {
                 self.exchange.pass_to(shard.into(), fragment);

@@ -11,7 +11,6 @@ use crate::command::keys::key_places;
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
-use crate::config::PipelineOrder;
 use crate::resp::request::Args;
 use crate::script::{Known, Length};
 use crate::transaction::plan::{Need, Order, Slots, merge};
@@ -36,8 +35,8 @@ pub(super) struct Window<'a> {
     needs: &'a [OnceCell<Need>],
     /// Requests with these flags have to be checked for an observer; `None` if all have to.
     observed: Option<Flags>,
-    /// The order of a plain request, if neither the client's state nor an observer has to be considered.
-    usual_order: Option<Order>,
+    /// Neither the client's state nor an observer affects the order of requests.
+    is_usual: bool,
     /// An earlier request has selected a database.
     has_selected: bool,
     /// The client watches keys, or an earlier request is a WATCH.
@@ -73,7 +72,7 @@ impl<'a> Window<'a> {
         client: &'a Client,
         (all, items): (&'a Args<'a>, &'a [Item]),
         needs: &'a [OnceCell<Need>],
-        Conditions { open, observed, .. }: Conditions,
+        Conditions { observed, .. }: Conditions,
     ) -> Self {
         let is_usual = observed == Some(Flags::NONE)
             && !(client.subscribed || client.tracking.is_some() || client.heavy)
@@ -87,7 +86,7 @@ impl<'a> Window<'a> {
             roles: SmallVec::new(),
             needs,
             observed,
-            usual_order: is_usual.then(|| plain_order(&core.cx)),
+            is_usual,
             has_selected: false,
             may_watch: client.watching.is_some(),
             publishes: false,
@@ -96,13 +95,11 @@ impl<'a> Window<'a> {
         let (mut span, mut is_in_multi) = (Span::default(), client.multi.is_some());
         for (index, item) in items.iter().enumerate() {
             let command = window.command(item);
-            if let (Some(command), Some(order), false) = (command, window.usual_order, is_in_multi)
+            if let Some(command) = command.filter(|_| is_usual && !is_in_multi)
                 && command.has_one_key()
                 && !core.cx.crosses_link(command, || item.hashed_args(all))
             {
-                window
-                    .orders
-                    .push(if command.plain { order } else { Order::Split });
+                window.orders.push(Order::Split);
                 window.roles.push(Role::Runs(command));
                 continue;
             }
@@ -115,7 +112,7 @@ impl<'a> Window<'a> {
                             && queue.any(|it| is_publish(it.command)))
             });
             let (order, role) = match command {
-                None => (plain_order(&core.cx), Role::Inert),
+                None => (Order::Split, Role::Inert),
                 Some(command) if command.spec.flags.has(Flags::IMMEDIATE) => {
                     let (name, at) = (command.spec.name, Some(index as u8));
                     let described = match is_in_multi && is_exec(command) {
@@ -149,25 +146,7 @@ impl<'a> Window<'a> {
                 break; // the plan ends here
             }
         }
-        if open > Some(Order::Relaxed) || window.orders.iter().any(|order| *order > Order::Relaxed)
-        {
-            window.order_observed_plain_requests();
-        }
         window
-    }
-
-    /// Plain requests may be observed in any order, but not across an ordered one.
-    fn order_observed_plain_requests(&mut self) {
-        if self.observed == Some(Flags::NONE) {
-            return;
-        }
-        for (index, item) in self.items.iter().enumerate().take(self.orders.len()) {
-            if let (Order::Relaxed, Role::Runs(command)) = (self.orders[index], self.roles[index])
-                && self.is_observed(command, &item.hashed_args(self.all))
-            {
-                self.orders[index] = Order::Sequential;
-            }
-        }
     }
 
     /// The command of a well-formed request.
@@ -203,7 +182,6 @@ impl<'a> Window<'a> {
             _ if !may_batch(cx, client) || client.heavy && flags.has(Flags::DECODES) => {
                 Order::Alone
             }
-            Run::Shard(_) if command.plain => plain_order(cx),
             // By itself, it waits for the exact number of receivers.
             Run::Publish(_) if is_lone => Order::Alone,
             Run::Keys { .. } | Run::Plan(_)
@@ -254,7 +232,7 @@ impl<'a> Window<'a> {
         if cx.crosses_link(command, || *args) {
             order = order.max(Order::Sequential);
         }
-        if self.usual_order.is_none() {
+        if !self.is_usual {
             order = order.max(self.order_for_observers(order, command, args));
         }
         (order, role)
@@ -377,19 +355,14 @@ impl<'a> Window<'a> {
                 Run::Any(_) | Run::Publish(_) | Run::Client(_)
             );
             order = order.max(match command.spec.run {
-                Run::Shard(_) if self.usual_order.is_some() && !command.follows_links => {
-                    Order::Split
-                }
+                Run::Shard(_) if self.is_usual && !command.follows_links => Order::Split,
                 Run::Client(_) if only_replies(command) => Order::Split,
                 Run::Client(_) => Order::Alone,
                 Run::Every { .. } => Order::Sequential,
                 _ if command.spec.flags.has(Flags::BLOCKING) && !self.client.subscribed => {
                     Order::Sequential
                 }
-                _ => match self.describe(command, &args).0 {
-                    Order::Relaxed if self.is_observed(command, &args) => Order::Sequential,
-                    order => order,
-                },
+                _ => self.describe(command, &args).0,
             });
         }
         let earlier = self.client.multi.as_ref().filter(|_| span.multi.is_none());
@@ -467,14 +440,6 @@ pub fn runs_in_fragment(cx: &Context, command: &Registered) -> bool {
 /// Whether a client command neither needs nor changes the client's state, so that any core can answer it.
 fn only_replies(command: &Registered) -> bool {
     matches!(command.spec.name, "PING" | "ECHO" | "TIME")
-}
-
-#[inline]
-pub(super) fn plain_order(cx: &Context) -> Order {
-    match cx.config.pipeline_order {
-        PipelineOrder::Relaxed => Order::Relaxed,
-        PipelineOrder::Strict => Order::Split,
-    }
 }
 
 fn is_publish(command: &Registered) -> bool {

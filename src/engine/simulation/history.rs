@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::number::parse_i64;
-use crate::config::{AppendFsync, Config, PipelineOrder};
+use crate::config::{AppendFsync, Config};
 
 use super::Verdict;
 use super::client::{Client, Record, Value};
@@ -27,7 +27,6 @@ const CLOCK_LAG_MS: i64 = 2;
 /// What the driver notes during a run.
 pub(super) struct History {
     now: u64,
-    is_strict: bool,
     syncs_always: bool,
     /// The server may refuse requests, or interrupt a pipeline to evict keys.
     may_refuse: bool,
@@ -269,7 +268,6 @@ impl History {
     pub fn new(config: &Config) -> Self {
         History {
             now: 0,
-            is_strict: config.pipeline_order == PipelineOrder::Strict,
             syncs_always: config.appendfsync == AppendFsync::Always,
             may_refuse: config.maxmemory > 0 || config.busy_reply_threshold_ms < 100,
             crashes: Vec::new(),
@@ -466,29 +464,15 @@ impl History {
     fn add_order_edges(&self, graph: &mut Graph<'_>) {
         let time = graph.nodes.len();
         (time..time + self.now as usize).for_each(|point| graph.add(point, point + 1, "time"));
-        // The last ordered operation of the current client, and the plain ones since then.
-        let (mut ordered, mut plain) = (None, Vec::new());
         for index in 0..time {
             let Node { client, record, .. } = graph.nodes[index];
-            if index == 0 || graph.nodes[index - 1].client != client {
-                (ordered, plain) = (None, Vec::new());
+            if index > 0 && graph.nodes[index - 1].client == client {
+                graph.add(index - 1, index, "pipeline order");
             }
             graph.add(time + record.sent as usize, index, "time");
             record
                 .answered
                 .inspect(|it| graph.add(index, time + *it as usize, "time"));
-            ordered.inspect(|it| graph.add(*it, index, "pipeline order"));
-            let is_plain = record.op.is_plain && !self.is_strict;
-            for &earlier in &plain {
-                let key = |index: usize| &graph.nodes[index].record.op.requests[0][1];
-                if !is_plain || key(earlier) == key(index) {
-                    graph.add(earlier, index, "pipeline order");
-                }
-            }
-            match is_plain {
-                true => plain.push(index),
-                false => (ordered, plain) = (Some(index), Vec::new()),
-            }
         }
     }
 

@@ -2,7 +2,7 @@
 
 use crate::base::random::Random;
 use crate::base::sim_scheduler::World;
-use crate::config::{Config, PipelineOrder};
+use crate::config::Config;
 
 use super::Simulation;
 use super::workload::Op;
@@ -45,9 +45,9 @@ fn request(name: &str, random: &mut Random) -> Op {
     }
 }
 
-fn profile(name: &str, order: PipelineOrder, shards: usize) -> Profile {
+fn profile(name: &str, shards: usize) -> Profile {
     let mut config = Config::default();
-    (config.shards, config.pipeline_order) = (shards as u32, order);
+    config.shards = shards as u32;
     let mut simulation = Simulation::start(1, config, 200, true);
     let mut random = Random::new(1);
     simulation.connect(vec![vec![request(name, &mut random)]], true);
@@ -94,22 +94,15 @@ fn profile(name: &str, order: PipelineOrder, shards: usize) -> Profile {
 #[test]
 #[cfg_attr(miri, ignore = "calls Lua")]
 fn pipelines_share_their_cross_core_work() {
-    use PipelineOrder::{Relaxed, Strict};
-    for (command, order) in [
-        ("GET", Relaxed),
-        ("SET", Relaxed),
-        ("MSET of 10", Relaxed),
-        ("EVAL, one key", Relaxed),
-        ("EXEC, two keys", Relaxed),
-        ("GET", Strict),
-        ("SET", Strict),
+    for name in [
+        "GET",
+        "SET",
+        "MSET of 10",
+        "EVAL, one key",
+        "EXEC, two keys",
     ] {
-        let name = format!(
-            "{command}{}",
-            if order == Strict { ", `strict`" } else { "" }
-        );
         for shards in [2, 8, 64] {
-            let it = profile(command, order, shards);
+            let it = profile(name, shards);
             let (messages, [inputs, lookups, bytes, copied]) = (it.messages, it.merge);
             println!(
                 "| {name} | {shards} | {messages:.2} | {:.3} | {:.2} | {:.2} % | {inputs:.3} | {lookups:.3} | {bytes:.0} | {copied:.0} |",
@@ -117,7 +110,7 @@ fn pipelines_share_their_cross_core_work() {
                 it.global,
                 100.0 * it.serial,
             );
-            if command.starts_with("MSET") {
+            if name.starts_with("MSET") {
                 assert!(
                     inputs * (DEPTH as f64) < 2.0,
                     "{shards} shards: a pipeline is merged as a whole"

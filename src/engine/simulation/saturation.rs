@@ -6,7 +6,7 @@
 use crate::base::random::Random;
 use crate::base::sim_scheduler::World;
 use crate::base::slot::{key_slot, shard_of};
-use crate::config::{Config, MaxmemoryPolicy, PipelineOrder};
+use crate::config::{Config, MaxmemoryPolicy};
 
 use super::client::{Client, Value};
 use super::workload::Op;
@@ -201,15 +201,11 @@ fn run(
     let (mut random, mut config) = (Random::new(!seed), Config::default());
     config.shards = pick(&mut random, &[2, 2, 3, 4]);
     config.borrow = !one_in(&mut random, 4);
-    config.pipeline_order = pick(
-        &mut random,
-        &[PipelineOrder::Relaxed, PipelineOrder::Strict],
-    );
     config.busy_reply_threshold_ms = 1_000_000;
     configure(&mut config, &mut random);
     let setup = format!(
-        "seed {seed} ({name}, {} shards, borrow {}, {:?})",
-        config.shards, config.borrow, config.pipeline_order
+        "seed {seed} ({name}, {} shards, borrow {})",
+        config.shards, config.borrow
     );
     let mut scenario = Scenario {
         simulation: Simulation::start(seed, config, pick(&mut random, &[50, 200]), false),

@@ -4,7 +4,7 @@
 //! the length in a write's reply tells exactly which writes came before it (`history.rs`).
 
 use crate::base::random::Random;
-use crate::config::{Config, PipelineOrder};
+use crate::config::Config;
 
 use super::history::Command;
 use super::{one_in, pick};
@@ -89,8 +89,6 @@ pub(super) enum Meaning {
 pub(super) struct Op {
     pub requests: Vec<Command>,
     pub meaning: Meaning,
-    /// It may overtake plain requests for other keys.
-    pub is_plain: bool,
     pub may_block: bool,
     /// Other clients may run between its neighbors in a pipeline.
     pub yields: bool,
@@ -123,15 +121,6 @@ fn words<const N: usize>(words: [&dyn AsRef<[u8]>; N]) -> Command {
 
 impl Op {
     pub fn new(request: Command, meaning: Meaning) -> Self {
-        let plain: [&[u8]; 7] = [
-            b"GET",
-            b"SET",
-            b"APPEND",
-            b"LRANGE",
-            b"LPOP",
-            b"SADD",
-            b"PEXPIRETIME",
-        ];
         let yielding: [&[u8]; 6] = [
             b"BLPOP",
             b"BLMOVE",
@@ -142,7 +131,6 @@ impl Op {
         ];
         let is_large = request.iter().any(|word| word.len() > 1000);
         Op {
-            is_plain: plain.contains(&&request[0][..]),
             may_block: request[0].starts_with(b"BL"),
             yields: yielding.contains(&&request[0][..]) || is_large,
             is_watched: false,
@@ -169,7 +157,6 @@ impl Op {
         let ops = || lines.iter().map(|line| Op::line(line));
         Op {
             requests: ops().flat_map(|op| op.requests).collect(),
-            is_plain: false,
             yields: ops().any(|op| op.yields),
             ..Op::line(lines[0]).with(meaning)
         }
@@ -216,7 +203,6 @@ pub(super) struct Workload {
     has_trackers: bool,
     /// The channels of the subscribers.
     channels: Vec<&'static str>,
-    is_strict: bool,
     tokens: u32,
 }
 
@@ -287,7 +273,6 @@ impl Workload {
             generators,
             has_trackers: one_in(random, 2),
             channels,
-            is_strict: config.pipeline_order == PipelineOrder::Strict,
             tokens: 0,
         }
     }
@@ -413,7 +398,6 @@ impl Workload {
         let mut watch = words([&"WATCH", &key]);
         watch.extend(one_in(random, 2).then(|| pick(random, &[key, "s0"]).into()));
         read.requests.insert(0, watch);
-        read.is_plain = false;
         let mut ops = vec![Op::new(
             words([&"APPEND", &key, &token]),
             Meaning::Appended(key, token),
@@ -597,11 +581,7 @@ impl Workload {
     /// A write that must keep its place in the pipeline, and whose keyspace event carries a token.
     fn event(&mut self, random: &mut Random) -> Op {
         let token = self.token();
-        let name = if self.is_strict && one_in(random, 2) {
-            "SADD"
-        } else {
-            "LPUSH"
-        };
+        let name = if one_in(random, 2) { "SADD" } else { "LPUSH" };
         Op::new(words([&name, &token, &"x"]), Meaning::Published(token))
     }
 

@@ -64,7 +64,7 @@ def interrupted(server, row, clients=12, rounds=40):
 
 # --- nobody in between ------------------------------------------------------------------------------------------------
 
-@pytest.mark.parametrize("options", [(), ("--pipeline-order", "relaxed"), ("--borrow", "no")], ids=["default", "relaxed", "no-borrow"])
+@pytest.mark.parametrize("options", [(), ("--borrow", "no")], ids=["default", "no-borrow"])
 def test_what_one_write_brings_for_a_shard_is_not_interrupted_by_others(options, servers, size):
     with servers.slotwise(*options) as server:
         for row in ROWS:

@@ -71,7 +71,7 @@ def test_a_pipeline_of_every_kind_of_command_keeps_the_order_of_its_replies(serv
     mixed_pipelines(server, random.Random(seed), size(2, 40))
 
 
-def test_a_relaxed_pipeline_on_own_keys_keeps_the_order_of_its_replies(servers, size, seed):
+def test_a_pipeline_keeps_its_order_although_an_older_configuration_relaxes_it(servers, size, seed):
     with servers.slotwise("--pipeline-order", "relaxed") as server:
         mixed_pipelines(server, random.Random(seed + 1), size(2, 40))
 

@@ -200,9 +200,8 @@ def case_seed(request, seed):
     return f"{seed} {request.node.name}"
 
 
-@pytest.mark.parametrize("order", ["relaxed", "strict"])
-def test_random_pipelines_get_the_replies_of_redis(servers, reference, borrow, order, case_seed, size):
-    with servers.slotwise(*borrow, "--pipeline-order", order) as server:
+def test_random_pipelines_get_the_replies_of_redis(servers, reference, borrow, case_seed, size):
+    with servers.slotwise(*borrow) as server:
         compare_replies(server, reference, case_seed, size(120, 5000))
         assert same_data(Node(reference, "r8"), Node(server, "s"))
 
@@ -249,17 +248,13 @@ def published(server, subscriber):
     return list(iter(lambda: tuple(subscriber.read()[0].value()[2:]), (b"end", b"")))
 
 
-@pytest.mark.parametrize("order", ["relaxed", "strict"])
-def test_keyspace_events_and_messages_of_random_pipelines_arrive_in_request_order(servers, reference, borrow, order, case_seed, size):
-    """With `relaxed`, only the order within each channel is compared, because plain commands for different keys may pass each other."""
-    with servers.slotwise(*borrow, "--pipeline-order", order) as server, server.client() as ours, reference.client() as theirs:
+def test_keyspace_events_and_messages_of_random_pipelines_arrive_in_request_order(servers, reference, borrow, case_seed, size):
+    with servers.slotwise(*borrow) as server, server.client() as ours, reference.client() as theirs:
         for subscriber in (ours, theirs):
             subscriber.must("CONFIG", "SET", "notify-keyspace-events", "KA")
             subscriber.must("PSUBSCRIBE", "*")
         compare_replies(server, reference, case_seed, size(60, 1000))
         found, expected = published(server, ours), published(reference, theirs)
-    if order == "relaxed":
-        found, expected = (sorted(events, key=lambda event: event[0]) for events in (found, expected))
     assert_same_sequence(found, expected)
 
 
