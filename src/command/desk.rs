@@ -128,7 +128,7 @@ impl Desk {
                 };
                 handler(&mut context, &args, &mut reply)
             }
-            Run::Shard(handler) | Run::Any(handler) | Run::Publish(handler) => {
+            Run::Shard(handler) | Run::Any(handler) => {
                 handler(&mut self.shard, &args, &mut reply)?;
                 Ok(Step::Done)
             }

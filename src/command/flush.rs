@@ -59,7 +59,7 @@ pub(super) const FLUSHALL: Command = Command {
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
         ..Docs::PLAIN
     },
-    run: Run::Whole(flushall),
+    run: Run::whole(flushall),
     ..Command::PLAIN
 };
 
@@ -86,7 +86,7 @@ pub(super) const FLUSHDB: Command = Command {
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
         ..Docs::PLAIN
     },
-    run: Run::Whole(flushdb),
+    run: Run::whole(flushdb),
     ..Command::PLAIN
 };
 
@@ -104,7 +104,7 @@ pub(super) const SWAPDB: Command = Command {
         arguments: &[Argument::integer("index1"), Argument::integer("index2")],
         ..Docs::PLAIN
     },
-    run: Run::Whole(swapdb),
+    run: Run::whole(swapdb),
     ..Command::PLAIN
 };
 

@@ -92,14 +92,6 @@ impl Harness {
                 .iter_mut()
                 .for_each(|shard| shard.effects.begin());
             let outcome = match command.spec.run {
-                Run::Cursor { begin, .. } if super::cursor_begins(args.get(1)) => {
-                    let mut held: Vec<&mut Shard> = self.shards.iter_mut().collect();
-                    begin(&mut Shards::new(&mut held, total), &args, &mut reply)
-                }
-                Run::Cursor { part: handler, .. } => {
-                    let slot = usize::from(super::cursor_slot(args.get(1)));
-                    handler(&mut self.shards[slot % total], &args, &mut reply)
-                }
                 Run::Every { part, merge } => {
                     every(&mut self.shards, part, merge, &args, &mut reply)
                 }
@@ -111,10 +103,7 @@ impl Harness {
                         &mut reply,
                     )
                 }
-                Run::Keys { plan, .. }
-                | Run::Plan(plan)
-                | Run::Reach { plan, .. }
-                | Run::Whole(plan) => {
+                Run::Keys { plan, .. } | Run::Plan(plan, _) => {
                     let mut held: Vec<&mut Shard> = self.shards.iter_mut().collect();
                     plan(&mut Shards::new(&mut held, total), &args, &mut reply)
                 }
@@ -122,9 +111,7 @@ impl Harness {
                     let mut held: Vec<&mut Shard> = self.shards.iter_mut().collect();
                     Query::run_atomically(begin, &mut held, Reader::default(), &args, &mut reply)
                 }
-                Run::Any(handler) | Run::Publish(handler) => {
-                    handler(&mut self.shards[0], &args, &mut reply)
-                }
+                Run::Any(handler) => handler(&mut self.shards[0], &args, &mut reply),
                 _ => panic!("{} needs a server", command.name),
             };
             for shard in &mut self.shards {

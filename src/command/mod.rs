@@ -108,7 +108,6 @@ mod versions;
 mod wait;
 
 pub(crate) use generic::key_copy;
-pub use generic::{cursor_begins, cursor_slot};
 pub use scripting::change_functions;
 pub use server::digest::digest_of;
 

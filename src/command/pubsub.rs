@@ -53,7 +53,7 @@ pub(super) const COMMANDS: &[Command] = &[
             arguments: &[Argument::string("channel"), Argument::string("message")],
             ..Docs::PLAIN
         },
-        run: Run::Publish(publish),
+        run: Run::Any(publish),
         ..Command::PLAIN
     },
     Command {
@@ -70,7 +70,7 @@ pub(super) const COMMANDS: &[Command] = &[
             arguments: &[],
             ..Docs::PLAIN
         },
-        run: Run::Container,
+        run: Run::CONTAINER,
         subcommands: SUBCOMMANDS,
     },
     Command {
@@ -118,7 +118,7 @@ pub(super) const COMMANDS: &[Command] = &[
             ],
             ..Docs::PLAIN
         },
-        run: Run::Publish(spublish),
+        run: Run::Any(spublish),
         ..Command::PLAIN
     },
     Command {

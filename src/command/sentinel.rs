@@ -46,7 +46,7 @@ pub(super) const COMMANDS: &[Command] = &[Command {
     arity: Arity::AtLeast(2),
     flags: Flags::ADMIN,
     subcommands: SUBCOMMANDS,
-    run: Run::Container,
+    run: Run::CONTAINER,
     ..subcommand(
         "SENTINEL",
         Arity::AtLeast(2),

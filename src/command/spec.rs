@@ -6,8 +6,10 @@
 pub use crate::acl::Category as Acl;
 use crate::base::bits::bits;
 use crate::base::module::Module;
+use crate::base::slot::Slot;
 use crate::command::client::{ClientFn, PlanFn, ShardFn};
 use crate::command::query::BeginFn;
+use crate::resp::ErrorReply;
 use crate::resp::Reply;
 use crate::resp::request::Args;
 
@@ -42,7 +44,7 @@ impl Command {
         acl: Acl::NONE,
         keys: &[],
         docs: Docs::PLAIN,
-        run: Run::Container,
+        run: Run::CONTAINER,
         subcommands: &[],
     };
 }
@@ -383,16 +385,8 @@ pub enum Run {
         /// How the parts' replies become one.
         merge: Merge,
     },
-    /// Several keys that depend on each other: one step over all shards concerned.
-    Plan(PlanFn),
-    /// As `Plan`, but some requests have keys that their arguments do not name (SORT with BY or GET): those are one step
-    /// over every shard.
-    Reach {
-        /// Runs with all these shards.
-        plan: PlanFn,
-        /// Whether a request may touch keys anywhere.
-        everything: fn(&Args<'_>) -> bool,
-    },
+    /// Runs atomically with all shards that it needs.
+    Plan(PlanFn, Extent),
     /// Every shard answers; the answers merge.
     Every {
         /// Runs on each shard.
@@ -400,20 +394,8 @@ pub enum Run {
         /// How the parts' replies become one.
         merge: Merge,
     },
-    /// Continues where the cursor in the first argument says, on the shard that it names: SCAN.
-    Cursor {
-        /// Runs on that shard.
-        part: ShardFn,
-        /// Begins an iteration, with all shards: a small database is shown whole.
-        begin: PlanFn,
-    },
     /// Has no key and needs only what every shard knows: runs on the home shard, or on one that is held already.
     Any(ShardFn),
-    /// Sends a message to subscribers. By itself it is delivered at once and its receivers are counted. Within a
-    /// transaction or a script the handler runs on any shard that is held, and the message is sent at the end.
-    Publish(ShardFn),
-    /// One step over every shard, lent whole: SWAPDB and what must see all of the keyspace at once.
-    Whole(PlanFn),
     /// Reads all shards in parallel, in phases that may yield: FT.SEARCH.
     Query(BeginFn),
     /// A script, whose commands may touch any key.
@@ -423,8 +405,45 @@ pub enum Run {
         /// It may not write.
         read_only: bool,
     },
-    /// A container: one of its subcommands runs.
-    Container,
+}
+
+impl Run {
+    /// For a command that only has subcommands. Its arity keeps it from running.
+    pub const CONTAINER: Run = Run::Client(|_, _, _| Err(ErrorReply::SYNTAX));
+
+    /// For a command whose keys depend on each other.
+    pub const fn plan(plan: PlanFn) -> Run {
+        Run::Plan(plan, Extent::Keys)
+    }
+
+    /// For a command that needs the whole keyspace, such as SWAPDB.
+    pub const fn whole(plan: PlanFn) -> Run {
+        Run::Plan(plan, Extent::All)
+    }
+}
+
+/// Which shards the requests of a [`Run::Plan`] need.
+#[derive(Clone, Copy)]
+pub enum Extent {
+    /// Those of their keys.
+    Keys,
+    /// All. Such a request runs between batches, because it may change how later ones are planned.
+    All,
+    /// It depends on the arguments: SORT with BY, or the cursor of SCAN.
+    ByArguments(fn(&Args<'_>) -> Scope),
+}
+
+/// Which shards one request needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// None, or any one.
+    Any,
+    /// Those of its declared keys.
+    Keys,
+    /// That of this hash slot.
+    Slot(Slot),
+    /// All.
+    All,
 }
 
 /// What the first argument of a command that runs a script is.
@@ -444,16 +463,11 @@ impl std::fmt::Debug for Run {
             Run::Client(_) => "Client",
             Run::Shard(_) => "Shard",
             Run::Keys { .. } => "Keys",
-            Run::Plan(_) => "Plan",
-            Run::Reach { .. } => "Reach",
+            Run::Plan(..) => "Plan",
             Run::Every { .. } => "Every",
-            Run::Cursor { .. } => "Cursor",
             Run::Any(_) => "Any",
-            Run::Publish(_) => "Publish",
-            Run::Whole(_) => "Whole",
             Run::Query(_) => "Query",
             Run::Script { .. } => "Script",
-            Run::Container => "Container",
         })
     }
 }

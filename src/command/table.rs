@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::acl::{Catalog, Entry, is_foreign_command};
 use crate::base::bytes::first_word;
+use crate::command::spec::{Extent, Scope};
 use crate::config::{CompatVersion, Config};
 use crate::resp::request::Args;
 
@@ -306,14 +307,37 @@ impl Registered {
         matches!(self.spec.run, Run::Shard(_))
     }
 
+    /// Which shards a well-formed request needs. A script may need more while it runs.
+    #[inline]
+    pub fn scope(&self, args: &Args<'_>) -> Scope {
+        match self.spec.run {
+            Run::Client(_) if self.spec.name != "WATCH" => Scope::Any,
+            Run::Any(_) => Scope::Any,
+            Run::Every { .. } | Run::Query(_) | Run::Plan(_, Extent::All) => Scope::All,
+            Run::Plan(_, Extent::ByArguments(scope)) => scope(args),
+            _ => Scope::Keys,
+        }
+    }
+
+    /// Whether it always holds all shards.
+    pub fn is_global(&self) -> bool {
+        matches!(self.spec.run, Run::Plan(_, Extent::All))
+    }
+
+    /// Whether it is PUBLISH or SPUBLISH.
+    #[inline]
+    pub fn publishes(&self) -> bool {
+        matches!(self.spec.run, Run::Any(_)) && self.spec.flags.has(Flags::MAY_REPLICATE)
+    }
+
     /// Whether it changes index definitions, aliases or spelling dictionaries.
     pub fn changes_search_catalog(&self) -> bool {
-        matches!(self.spec.run, Run::Whole(_)) && self.spec.docs.group == Group::Search
+        self.is_global() && self.spec.docs.group == Group::Search
     }
 
     /// The container itself, where it does something without a subcommand (COMMAND).
     pub fn bare(&'static self) -> Option<&'static Registered> {
-        (!matches!(self.spec.run, Run::Container)).then_some(self)
+        self.spec.arity.accepts(1).then_some(self)
     }
 
     /// A subcommand by its word, in any case.
@@ -406,7 +430,9 @@ mod tests {
                 "{} is prefetched at argument 1",
                 command.name
             );
-            assert!(!matches!(spec.run, Run::Container) || !spec.subcommands.is_empty());
+            assert!(
+                spec.subcommands.is_empty() || command.bare().is_none() || spec.name == "COMMAND"
+            );
         }
     }
 }

@@ -227,8 +227,8 @@ impl Executor {
                 let args = args.with_key(place, key.hash, key.slot);
                 handler(&mut self.shard, &args, &mut reply)
             }
-            Run::Keys { plan, .. } | Run::Plan(plan) | Run::Reach { plan, .. } => {
-                if self.total > 1 {
+            Run::Keys { plan, .. } | Run::Plan(plan, _) => {
+                if self.total > 1 && !command.is_global() {
                     for (place, _) in key_places(command.spec, args).unwrap_or_default() {
                         let key = args.key(place as usize);
                         if usize::from(key.slot) % self.total != self.shard.index {
@@ -239,13 +239,7 @@ impl Executor {
                 let mut held = [&mut *self.shard];
                 plan(&mut Shards::new(&mut held, self.total), args, &mut reply)
             }
-            Run::Whole(plan) => {
-                let mut held = [&mut *self.shard];
-                plan(&mut Shards::new(&mut held, self.total), args, &mut reply)
-            }
-            Run::Any(handler) | Run::Cursor { part: handler, .. } | Run::Publish(handler) => {
-                handler(&mut self.shard, args, &mut reply)
-            }
+            Run::Any(handler) => handler(&mut self.shard, args, &mut reply),
             Run::Every { part, .. } => part(&mut self.shard, args, &mut reply),
             Run::Script { source, .. } => return self.run_script(command, args, source),
             Run::Query(begin) if self.holds_all() => Query::run_atomically(
@@ -255,7 +249,7 @@ impl Executor {
                 args,
                 &mut reply,
             ),
-            Run::Client(_) | Run::Query(_) | Run::Container => Ok(()),
+            Run::Client(_) | Run::Query(_) => Ok(()),
         };
         Ok(outcome)
     }

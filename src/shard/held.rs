@@ -17,7 +17,7 @@ pub fn find_shard(held: &mut [impl DerefMut<Target = Shard>], index: usize) -> O
 }
 
 /// The held shards in the form that `Shards::new` takes.
-pub fn shard_refs(held: &mut Held) -> Vec<&mut Shard> {
+pub fn shard_refs(held: &mut [Box<Shard>]) -> Vec<&mut Shard> {
     held.iter_mut().map(|shard| &mut **shard).collect()
 }
 

@@ -36,7 +36,7 @@ pub(super) const COMMANDS: &[Command] = &[Command {
         arguments: &[],
         ..Docs::PLAIN
     },
-    run: Run::Container,
+    run: Run::CONTAINER,
     subcommands: SUBCOMMANDS,
 }];
 

@@ -49,7 +49,7 @@ pub(super) const BITOP: Command = Command {
         history: &[("8.2.0", "Added `DIFF`, `DIFF1`, `ANDOR` and `ONE`.")],
         ..Docs::PLAIN
     },
-    run: Run::Plan(bitop),
+    run: Run::plan(bitop),
     ..Command::PLAIN
 };
 

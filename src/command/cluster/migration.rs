@@ -152,7 +152,7 @@ pub(super) const TRIMSLOTS: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Whole(trimslots),
+    run: Run::whole(trimslots),
     ..Command::PLAIN
 };
 
@@ -180,7 +180,7 @@ pub(super) const FLUSHSLOT: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Whole(flushslot),
+    run: Run::whole(flushslot),
     ..Command::PLAIN
 };
 

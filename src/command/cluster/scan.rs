@@ -49,7 +49,7 @@ pub(super) const CLUSTERSCAN: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Whole(clusterscan),
+    run: Run::whole(clusterscan),
     ..Command::PLAIN
 };
 

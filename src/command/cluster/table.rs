@@ -38,7 +38,7 @@ pub(super) const CLUSTER: Command = Command {
         arguments: &[],
         ..Docs::PLAIN
     },
-    run: Run::Container,
+    run: Run::CONTAINER,
     subcommands: &[
         Command {
             name: "ADDSLOTS",
@@ -603,7 +603,7 @@ pub(super) const CLUSTER: Command = Command {
                 tips: &["nondeterministic_output", "request_policy:all_shards"],
                 ..Docs::PLAIN
             },
-            run: Run::Whole(slot_stats),
+            run: Run::whole(slot_stats),
             ..Command::PLAIN
         },
         Command {

@@ -120,7 +120,7 @@ const MERGE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(merge),
+    run: Run::plan(merge),
     ..Command::PLAIN
 };
 

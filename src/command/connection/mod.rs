@@ -63,7 +63,7 @@ pub(super) const COMMANDS: &[Command] = &[
             arguments: &[],
             ..Docs::PLAIN
         },
-        run: Run::Container,
+        run: Run::CONTAINER,
         subcommands: client::SUBCOMMANDS,
     },
     Command {

@@ -18,7 +18,7 @@ use crate::cluster::{NodeId, SlotMap};
 use crate::command::client::Client;
 use crate::command::query::{Origin, Outcome, Phase};
 use crate::command::search::{Entry, MERGE_WORDS, is_permitted, will_delete_documents};
-use crate::command::spec::{Group, Run};
+use crate::command::spec::Group;
 use crate::command::table::Registered;
 use crate::mesh::sync::lock;
 use crate::resp::request::Args;
@@ -95,7 +95,7 @@ pub(crate) fn is_shared_change(
     client: &Client,
     command: &Registered,
 ) -> bool {
-    matches!(command.spec.run, Run::Whole(_))
+    command.is_global()
         && command.spec.docs.group == Group::Search
         && command.spec.name.as_bytes() != MERGE_WORDS[0]
         && map.is_some_and(|map| map.shares_catalog())

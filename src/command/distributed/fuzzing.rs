@@ -83,9 +83,9 @@ fn run(shard: &mut Shard, words: OwnedArgs) -> Result<(), ErrorReply> {
     let reply = &mut Reply::new(&mut out, false);
     match commands().find(args.get(0)).map(|it| it.spec.run) {
         Some(Run::Shard(handler)) => handler(shard, &args, reply),
-        Some(
-            Run::Whole(plan) | Run::Plan(plan) | Run::Keys { plan, .. } | Run::Reach { plan, .. },
-        ) => plan(&mut Shards::new(&mut [shard], 1), &args, reply),
+        Some(Run::Plan(plan, _) | Run::Keys { plan, .. }) => {
+            plan(&mut Shards::new(&mut [shard], 1), &args, reply)
+        }
         _ => Err(ErrorReply::SYNTAX),
     }
 }

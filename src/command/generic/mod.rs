@@ -24,8 +24,6 @@ pub(super) mod scan;
 mod sort;
 mod wait;
 
-pub use scan::{cursor_begins, cursor_slot};
-
 pub(super) const COMMANDS: &[Command] = &[
     moves::COPY,
     exists::DEL,

@@ -34,7 +34,7 @@ pub(super) const COPY: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(copy),
+    run: Run::plan(copy),
     ..Command::PLAIN
 };
 
@@ -79,7 +79,7 @@ pub(super) const RENAME: Command = Command {
         arguments: &[Argument::key("key"), Argument::key_of("newkey", 1)],
         ..Docs::PLAIN
     },
-    run: Run::Plan(rename),
+    run: Run::plan(rename),
     ..Command::PLAIN
 };
 
@@ -108,7 +108,7 @@ pub(super) const RENAMENX: Command = Command {
         )],
         ..Docs::PLAIN
     },
-    run: Run::Plan(renamenx),
+    run: Run::plan(renamenx),
     ..Command::PLAIN
 };
 

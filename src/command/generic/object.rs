@@ -44,7 +44,7 @@ pub(super) const OBJECT: Command = Command {
         arguments: &[],
         ..Docs::PLAIN
     },
-    run: Run::Container,
+    run: Run::CONTAINER,
     subcommands: &[
         Command {
             name: "ENCODING",

@@ -11,6 +11,7 @@
 use crate::base::glob;
 use crate::base::number::{format_u64, parse_i64};
 use crate::base::slot::{SLOTS, Slot};
+use crate::command::spec::{Extent, Scope};
 use crate::keyspace::KeyEntry;
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
@@ -53,10 +54,7 @@ pub(super) const SCAN: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Cursor {
-        part: scan,
-        begin: scan_from_start,
-    },
+    run: Run::Plan(scan, Extent::ByArguments(scan_scope)),
     ..Command::PLAIN
 };
 
@@ -101,7 +99,7 @@ pub(super) const RANDOMKEY: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Whole(randomkey),
+    run: Run::whole(randomkey),
     ..Command::PLAIN
 };
 
@@ -115,15 +113,12 @@ const NAME_BYTES: usize = 32;
 /// Tries of RANDOMKEY while expired keys must stay where they are.
 const DRAWS_MAX: usize = 100;
 
-/// The slot at which the SCAN cursor `text` stands: the shard that owns it goes on. A cursor that does not parse stands
-/// anywhere; whichever shard gets it replies the error.
-pub fn cursor_slot(text: &[u8]) -> Slot {
-    cursor_of(text).map_or(0, slot_of)
-}
-
-/// Whether the SCAN cursor `text` begins an iteration.
-pub fn cursor_begins(text: &[u8]) -> bool {
-    cursor_of(text) == Some(0)
+/// An iteration begins with all shards, and continues on the one that its cursor names.
+fn scan_scope(args: &Args<'_>) -> Scope {
+    match cursor_of(args.get(1)) {
+        Some(0) => Scope::All,
+        cursor => Scope::Slot(cursor.map_or(0, slot_of)),
+    }
 }
 
 fn slot_of(cursor: u64) -> Slot {
@@ -238,26 +233,17 @@ impl Shown {
     }
 }
 
-fn scan(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+/// The first call goes on to the next shard while keys are wanted, so that a database with fewer keys than that is
+/// shown whole by one call, as applications and tests of small data sets rely on.
+fn scan(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let cursor = cursor_of(args.get(1)).ok_or(ErrorReply::INVALID_CURSOR)?;
     let filter = filter(args)?;
     let mut shown = Shown::new(&filter);
-    let next = scan_shard(shard, args.db(), cursor, &filter, &mut shown);
-    shown.reply(&format_u64(next), reply);
-    Ok(())
-}
-
-/// Begins an iteration: goes on to the next shard while keys are wanted, so that a database with fewer keys than that is
-/// shown whole by one call, as applications and tests of small data sets rely on.
-fn scan_from_start(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
-    let filter = filter(args)?;
-    let mut shown = Shown::new(&filter);
-    let mut next = 0;
-    for shard in shards.iter_mut() {
+    let mut next = cursor;
+    for shard in shards
+        .iter_mut()
+        .filter(|it| cursor == 0 || it.has_slot(slot_of(cursor)))
+    {
         next = scan_shard(shard, args.db(), next, &filter, &mut shown);
         let is_over = next == first_of_next(shard);
         if shown.left == 0 || !is_over {

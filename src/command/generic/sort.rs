@@ -17,6 +17,7 @@ use crate::command::spec::{
     Access, Acl, Argument, ArgumentKind, Arity, Begin, Command, Docs, Find, Flags, Group, KeySpec,
     Run,
 };
+use crate::command::spec::{Extent, Scope};
 use crate::command::string::with_bytes;
 use crate::config::CompatVersion;
 use crate::keyspace::{Downcast, Value};
@@ -108,10 +109,7 @@ pub(super) const SORT: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Reach {
-        plan: sort,
-        everything: reaches_everything,
-    },
+    run: Run::Plan(sort, Extent::ByArguments(scope)),
     ..Command::PLAIN
 };
 
@@ -132,10 +130,7 @@ pub(super) const SORT_RO: Command = Command {
         arguments: &ARGUMENTS,
         ..Docs::PLAIN
     },
-    run: Run::Reach {
-        plan: sort_ro,
-        everything: reaches_everything,
-    },
+    run: Run::Plan(sort_ro, Extent::ByArguments(scope)),
     ..Command::PLAIN
 };
 
@@ -665,6 +660,14 @@ fn score_of(text: &[u8]) -> Option<f64> {
     let is_blank = |byte: &u8| matches!(byte, b' ' | b'\t'..=b'\r');
     let blanks = text[..end].iter().take_while(|byte| is_blank(byte)).count();
     parse_f64(&text[blanks..end])
+}
+
+fn scope(args: &Args<'_>) -> Scope {
+    if reaches_everything(args) {
+        Scope::All
+    } else {
+        Scope::Keys
+    }
 }
 
 #[cfg(test)]

@@ -63,7 +63,7 @@ pub(super) const GEORADIUS: Command = Command {
         )),
         ..Docs::PLAIN
     },
-    run: Run::Plan(georadius),
+    run: Run::plan(georadius),
     ..Command::PLAIN
 };
 
@@ -132,7 +132,7 @@ pub(super) const GEORADIUSBYMEMBER: Command = Command {
         )),
         ..Docs::PLAIN
     },
-    run: Run::Plan(georadiusbymember),
+    run: Run::plan(georadiusbymember),
     ..Command::PLAIN
 };
 

@@ -129,7 +129,7 @@ pub(super) const GEOSEARCHSTORE: Command = Command {
         history: &[("7.0.0", "Unit names are accepted in upper case.")],
         ..Docs::PLAIN
     },
-    run: Run::Plan(geosearchstore),
+    run: Run::plan(geosearchstore),
     ..Command::PLAIN
 };
 

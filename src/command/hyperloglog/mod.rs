@@ -59,7 +59,7 @@ pub(super) const PFCOUNT: Command = Command {
         arguments: &[Argument::key("key").multiple()],
         ..Docs::PLAIN
     },
-    run: Run::Plan(pfcount),
+    run: Run::plan(pfcount),
     ..Command::PLAIN
 };
 
@@ -83,7 +83,7 @@ pub(super) const PFMERGE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(pfmerge),
+    run: Run::plan(pfmerge),
     ..Command::PLAIN
 };
 

@@ -62,7 +62,7 @@ pub(super) const MGET: Command = Command {
         arguments: &[KEY.multiple(), PATH],
         ..Docs::PLAIN
     },
-    run: Run::Plan(mget),
+    run: Run::plan(mget),
     ..Command::PLAIN
 };
 

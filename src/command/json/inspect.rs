@@ -128,7 +128,7 @@ pub(super) const DEBUG: Command = Command {
         )],
         ..Docs::PLAIN
     },
-    run: Run::Plan(debug),
+    run: Run::plan(debug),
     ..Command::PLAIN
 };
 

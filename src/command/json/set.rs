@@ -79,7 +79,7 @@ pub(super) const MSET: Command = Command {
         arguments: &[Argument::block("triplet", &[KEY, PATH, VALUE]).multiple()],
         ..Docs::PLAIN
     },
-    run: Run::Plan(mset),
+    run: Run::plan(mset),
     ..Command::PLAIN
 };
 

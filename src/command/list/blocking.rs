@@ -38,7 +38,7 @@ pub(super) const BLPOP: Command = Command {
         history: TIMEOUT_HISTORY,
         ..Docs::PLAIN
     },
-    run: Run::Plan(blpop),
+    run: Run::plan(blpop),
     ..Command::PLAIN
 };
 
@@ -57,7 +57,7 @@ pub(super) const BRPOP: Command = Command {
         history: TIMEOUT_HISTORY,
         ..Docs::PLAIN
     },
-    run: Run::Plan(brpop),
+    run: Run::plan(brpop),
     ..Command::PLAIN
 };
 
@@ -123,7 +123,7 @@ pub(super) const BLMPOP: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(blmpop),
+    run: Run::plan(blmpop),
     ..Command::PLAIN
 };
 
@@ -166,7 +166,7 @@ pub(super) const BLMOVE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(blmove),
+    run: Run::plan(blmove),
     ..Command::PLAIN
 };
 
@@ -213,7 +213,7 @@ pub(super) const BRPOPLPUSH: Command = Command {
         deprecated: Some(("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")),
         ..Docs::PLAIN
     },
-    run: Run::Plan(brpoplpush),
+    run: Run::plan(brpoplpush),
     ..Command::PLAIN
 };
 

@@ -368,7 +368,7 @@ pub(super) const LMOVE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(lmove),
+    run: Run::plan(lmove),
     ..Command::PLAIN
 };
 
@@ -399,7 +399,7 @@ pub(super) const RPOPLPUSH: Command = Command {
         deprecated: Some(("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments")),
         ..Docs::PLAIN
     },
-    run: Run::Plan(rpoplpush),
+    run: Run::plan(rpoplpush),
     ..Command::PLAIN
 };
 
@@ -500,7 +500,7 @@ pub(super) const LMPOP: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(lmpop),
+    run: Run::plan(lmpop),
     ..Command::PLAIN
 };
 

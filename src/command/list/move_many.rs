@@ -50,7 +50,7 @@ pub(super) const LMOVEM: Command = Command {
         ],
         ..LMOVE.docs
     },
-    run: Run::Plan(lmovem),
+    run: Run::plan(lmovem),
     ..LMOVE
 };
 
@@ -70,7 +70,7 @@ pub(super) const BLMOVEM: Command = Command {
         ],
         ..LMOVEM.docs
     },
-    run: Run::Plan(blmovem),
+    run: Run::plan(blmovem),
     ..LMOVE
 };
 

@@ -191,7 +191,7 @@ pub fn is_confined_call(site: &CallSite<'_>) -> bool {
         _ if command.spec.flags.has(Flags::PUBSUB) => false,
         // RENAME is common in scripts and rarely meets a link, so it relies on the links of the declared keys.
         _ if command.follows_links && !command.spec.flags.has(Flags::MOVES_VALUE) => false,
-        Run::Shard(_) | Run::Keys { .. } | Run::Plan(_) => {
+        Run::Shard(_) | Run::Keys { .. } | Run::Plan(..) => {
             !command.spec.keys.is_empty() && command.spec.keys.iter().all(is_declared)
         }
         // TIME, PING and SELECT, for example.

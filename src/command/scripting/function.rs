@@ -33,7 +33,7 @@ pub(super) const FUNCTION: Command = Command {
         arguments: &[],
         ..Docs::PLAIN
     },
-    run: Run::Container,
+    run: Run::CONTAINER,
     subcommands: &[
         Command {
             name: "DELETE",
@@ -50,7 +50,7 @@ pub(super) const FUNCTION: Command = Command {
                 tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
                 ..Docs::PLAIN
             },
-            run: Run::Whole(function_delete),
+            run: Run::whole(function_delete),
             ..Command::PLAIN
         },
         Command {
@@ -67,7 +67,7 @@ pub(super) const FUNCTION: Command = Command {
                 arguments: &[],
                 ..Docs::PLAIN
             },
-            run: Run::Whole(function_dump),
+            run: Run::whole(function_dump),
             ..Command::PLAIN
         },
         Command {
@@ -92,7 +92,7 @@ pub(super) const FUNCTION: Command = Command {
                 tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
                 ..Docs::PLAIN
             },
-            run: Run::Whole(function_flush),
+            run: Run::whole(function_flush),
             ..Command::PLAIN
         },
         Command {
@@ -150,7 +150,7 @@ pub(super) const FUNCTION: Command = Command {
                 tips: &["nondeterministic_output_order"],
                 ..Docs::PLAIN
             },
-            run: Run::Whole(function_list),
+            run: Run::whole(function_list),
             ..Command::PLAIN
         },
         Command {
@@ -171,7 +171,7 @@ pub(super) const FUNCTION: Command = Command {
                 tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
                 ..Docs::PLAIN
             },
-            run: Run::Whole(function_load),
+            run: Run::whole(function_load),
             ..Command::PLAIN
         },
         Command {
@@ -200,7 +200,7 @@ pub(super) const FUNCTION: Command = Command {
                 tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
                 ..Docs::PLAIN
             },
-            run: Run::Whole(function_restore),
+            run: Run::whole(function_restore),
             ..Command::PLAIN
         },
         Command {

@@ -22,7 +22,7 @@ pub(super) const SCRIPT: Command = Command {
         arguments: &[],
         ..Docs::PLAIN
     },
-    run: Run::Container,
+    run: Run::CONTAINER,
     subcommands: &[
         Command {
             name: "DEBUG",

@@ -18,7 +18,7 @@ pub(super) const ADD: Command = command(
     "FT.ALIASADD",
     Arity::Exactly(3),
     GROWS,
-    Run::Whole(|shards, args, reply| add(shards, args, false).map(|()| reply.ok())),
+    Run::whole(|shards, args, reply| add(shards, args, false).map(|()| reply.ok())),
     docs(
         "1.0.0",
         "O(1)",
@@ -31,7 +31,7 @@ pub(super) const UPDATE: Command = command(
     "FT.ALIASUPDATE",
     Arity::Exactly(3),
     GROWS,
-    Run::Whole(|shards, args, reply| set(shards, args, "FT.ALIASUPDATE").map(|()| reply.ok())),
+    Run::whole(|shards, args, reply| set(shards, args, "FT.ALIASUPDATE").map(|()| reply.ok())),
     docs(
         "1.0.0",
         "O(1)",
@@ -44,7 +44,7 @@ pub(super) const DELETE: Command = command(
     "FT.ALIASDEL",
     Arity::Exactly(2),
     Flags::WRITE,
-    Run::Whole(|shards, args, reply| delete(shards, args, false).map(|()| reply.ok())),
+    Run::whole(|shards, args, reply| delete(shards, args, false).map(|()| reply.ok())),
     docs("1.0.0", "O(1)", "Deletes an alias.", &[ALIAS]),
 );
 
@@ -64,12 +64,12 @@ pub(super) const LIST: Command = command(
 pub(super) const ADD_IF_NEW: Command = propagated(
     "FT._ALIASADDIFNX",
     ADD,
-    Run::Whole(|shards, args, reply| add(shards, args, true).map(|()| reply.ok())),
+    Run::whole(|shards, args, reply| add(shards, args, true).map(|()| reply.ok())),
 );
 pub(super) const DELETE_IF_FOUND: Command = propagated(
     "FT._ALIASDELIFX",
     DELETE,
-    Run::Whole(|shards, args, reply| delete(shards, args, true).map(|()| reply.ok())),
+    Run::whole(|shards, args, reply| delete(shards, args, true).map(|()| reply.ok())),
 );
 
 fn exists(shards: &mut Shards<'_>, args: &Args<'_>) -> bool {

@@ -34,7 +34,7 @@ pub(super) const CREATE: Command = command(
     "FT.CREATE",
     Arity::AtLeast(5),
     GROWS,
-    Run::Whole(|shards, args, reply| create(shards, args, false).map(|()| reply.ok())),
+    Run::whole(|shards, args, reply| create(shards, args, false).map(|()| reply.ok())),
     docs(
         "1.0.0",
         BACKFILLS,
@@ -70,7 +70,7 @@ pub(super) const ALTER: Command = command(
     "FT.ALTER",
     Arity::AtLeast(5),
     GROWS,
-    Run::Whole(|shards, args, reply| alter(shards, args, false).map(|()| reply.ok())),
+    Run::whole(|shards, args, reply| alter(shards, args, false).map(|()| reply.ok())),
     docs(
         "1.0.0",
         BACKFILLS,
@@ -88,7 +88,7 @@ pub(super) const SYNUPDATE: Command = command(
     "FT.SYNUPDATE",
     Arity::AtLeast(4),
     GROWS,
-    Run::Whole(synupdate),
+    Run::whole(synupdate),
     docs(
         "1.2.0",
         BACKFILLS,
@@ -108,7 +108,7 @@ pub(super) const DROPINDEX: Command = Command {
         "FT.DROPINDEX",
         Arity::AtLeast(2),
         Flags::WRITE,
-        Run::Whole(|shards, args, reply| {
+        Run::whole(|shards, args, reply| {
             dropindex(shards, args, false, false).map(|()| reply.ok())
         }),
         docs(
@@ -122,7 +122,7 @@ pub(super) const DROPINDEX: Command = Command {
 
 pub(super) const DROP: Command = Command {
     name: "FT.DROP",
-    run: Run::Whole(|shards, args, reply| {
+    run: Run::whole(|shards, args, reply| {
         dropindex(shards, args, true, false).map(|()| reply.ok())
     }),
     docs: Docs {
@@ -140,22 +140,22 @@ pub(super) const DROP: Command = Command {
 pub(super) const CREATE_IF_NEW: Command = propagated(
     "FT._CREATEIFNX",
     CREATE,
-    Run::Whole(|shards, args, reply| create(shards, args, true).map(|()| reply.ok())),
+    Run::whole(|shards, args, reply| create(shards, args, true).map(|()| reply.ok())),
 );
 pub(super) const ALTER_IF_NEW: Command = propagated(
     "FT._ALTERIFNX",
     ALTER,
-    Run::Whole(|shards, args, reply| alter(shards, args, true).map(|()| reply.ok())),
+    Run::whole(|shards, args, reply| alter(shards, args, true).map(|()| reply.ok())),
 );
 pub(super) const DROPINDEX_IF_FOUND: Command = propagated(
     "FT._DROPINDEXIFX",
     DROPINDEX,
-    Run::Whole(|shards, args, reply| dropindex(shards, args, false, true).map(|()| reply.ok())),
+    Run::whole(|shards, args, reply| dropindex(shards, args, false, true).map(|()| reply.ok())),
 );
 pub(super) const DROP_IF_FOUND: Command = propagated(
     "FT._DROPIFX",
     DROP,
-    Run::Whole(|shards, args, reply| dropindex(shards, args, true, true).map(|()| reply.ok())),
+    Run::whole(|shards, args, reply| dropindex(shards, args, true, true).map(|()| reply.ok())),
 );
 
 /// Changes the catalog of all shards. It is only copied if a running snapshot has it.

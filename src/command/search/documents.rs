@@ -30,7 +30,7 @@ const fn deprecated(
         name,
         arity,
         Flags::READONLY,
-        Run::Plan(plan),
+        Run::plan(plan),
         Docs {
             deprecated: Some(("2.0.0", replacement)),
             ..docs

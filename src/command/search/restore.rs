@@ -21,7 +21,7 @@ pub(super) const RESTORE_IF_NEW: Command = command(
         .and(Flags::ADMIN)
         .and(Flags::SYSTEM)
         .and(Flags::NOSCRIPT),
-    Run::Whole(restore),
+    Run::whole(restore),
     docs(
         "8.4.0",
         "O(1), and O(N) in the background, where N is the number of keys",

@@ -32,7 +32,7 @@ pub(super) const MERGE: Command = command(
         .and(Flags::ADMIN)
         .and(Flags::SYSTEM)
         .and(Flags::NOSCRIPT),
-    Run::Whole(merge),
+    Run::whole(merge),
     docs(
         "8.8.0",
         "O(N) in the size of the entries",

@@ -33,7 +33,7 @@ pub(super) const DICTADD: Command = command(
     "FT.DICTADD",
     Arity::AtLeast(3),
     GROWS,
-    Run::Whole(dictadd),
+    Run::whole(dictadd),
     docs(
         "1.4.0",
         "O(log N) per term",
@@ -46,7 +46,7 @@ pub(super) const DICTDEL: Command = command(
     "FT.DICTDEL",
     Arity::AtLeast(3),
     Flags::WRITE,
-    Run::Whole(dictdel),
+    Run::whole(dictdel),
     docs(
         "1.4.0",
         "O(log N) per term",

@@ -45,7 +45,7 @@ const fn subcommand(
             tips: &[],
             deprecated: None,
         },
-        run: Run::Whole(plan),
+        run: Run::whole(plan),
         subcommands: &[],
     }
 }
@@ -66,7 +66,7 @@ pub(super) const HOTKEYS: Command = Command {
         tips: &[],
         deprecated: None,
     },
-    run: Run::Container,
+    run: Run::CONTAINER,
     subcommands: &[
         subcommand(
             "GET",

@@ -86,7 +86,7 @@ pub(super) const COMMANDS: &[Command] = &[
             arguments: &[],
             ..Docs::PLAIN
         },
-        run: Run::Container,
+        run: Run::CONTAINER,
         subcommands: config::SUBCOMMANDS,
     },
     Command {
@@ -143,7 +143,7 @@ pub(super) const COMMANDS: &[Command] = &[
             arguments: &[],
             ..Docs::PLAIN
         },
-        run: Run::Container,
+        run: Run::CONTAINER,
         subcommands: memory::SUBCOMMANDS,
     },
     Command {
@@ -160,7 +160,7 @@ pub(super) const COMMANDS: &[Command] = &[
             arguments: &[],
             ..Docs::PLAIN
         },
-        run: Run::Container,
+        run: Run::CONTAINER,
         subcommands: module::SUBCOMMANDS,
     },
     Command {
@@ -177,7 +177,7 @@ pub(super) const COMMANDS: &[Command] = &[
             arguments: &[],
             ..Docs::PLAIN
         },
-        run: Run::Container,
+        run: Run::CONTAINER,
         subcommands: slowlog::COMMANDLOG_SUBCOMMANDS,
     },
     Command {
@@ -194,7 +194,7 @@ pub(super) const COMMANDS: &[Command] = &[
             arguments: &[],
             ..Docs::PLAIN
         },
-        run: Run::Container,
+        run: Run::CONTAINER,
         subcommands: slowlog::SUBCOMMANDS,
     },
     Command {
@@ -211,7 +211,7 @@ pub(super) const COMMANDS: &[Command] = &[
             arguments: &[],
             ..Docs::PLAIN
         },
-        run: Run::Container,
+        run: Run::CONTAINER,
         subcommands: latency::SUBCOMMANDS,
     },
     Command {

@@ -312,7 +312,7 @@ pub(super) const SINTER: Command = Command {
         tips: &["nondeterministic_output_order"],
         ..Docs::PLAIN
     },
-    run: Run::Plan(sinter),
+    run: Run::plan(sinter),
     ..Command::PLAIN
 };
 
@@ -352,7 +352,7 @@ pub(super) const SINTERCARD: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(sintercard),
+    run: Run::plan(sintercard),
     ..Command::PLAIN
 };
 
@@ -418,7 +418,7 @@ pub(super) const SINTERSTORE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(sinterstore),
+    run: Run::plan(sinterstore),
     ..Command::PLAIN
 };
 
@@ -452,7 +452,7 @@ pub(super) const SUNION: Command = Command {
         tips: &["nondeterministic_output_order"],
         ..Docs::PLAIN
     },
-    run: Run::Plan(sunion),
+    run: Run::plan(sunion),
     ..Command::PLAIN
 };
 
@@ -501,7 +501,7 @@ pub(super) const SUNIONSTORE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(sunionstore),
+    run: Run::plan(sunionstore),
     ..Command::PLAIN
 };
 
@@ -532,7 +532,7 @@ pub(super) const SDIFF: Command = Command {
         tips: &["nondeterministic_output_order"],
         ..Docs::PLAIN
     },
-    run: Run::Plan(sdiff),
+    run: Run::plan(sdiff),
     ..Command::PLAIN
 };
 
@@ -575,7 +575,7 @@ pub(super) const SDIFFSTORE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(sdiffstore),
+    run: Run::plan(sdiffstore),
     ..Command::PLAIN
 };
 
@@ -608,7 +608,7 @@ pub(super) const SUNIONCARD: Command = Command {
         ],
         ..SINTERCARD.docs
     },
-    run: Run::Plan(sunioncard),
+    run: Run::plan(sunioncard),
     ..SINTERCARD
 };
 
@@ -640,7 +640,7 @@ pub(super) const SDIFFCARD: Command = Command {
         arguments: SINTERCARD.docs.arguments,
         ..SUNIONCARD.docs
     },
-    run: Run::Plan(sdiffcard),
+    run: Run::plan(sdiffcard),
     ..SINTERCARD
 };
 

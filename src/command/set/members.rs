@@ -313,7 +313,7 @@ pub(super) const SMOVE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(smove),
+    run: Run::plan(smove),
     ..Command::PLAIN
 };
 

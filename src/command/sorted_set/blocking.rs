@@ -29,7 +29,7 @@ pub(super) const BZPOPMIN: Command = Command {
         history: TIMEOUT_HISTORY,
         ..Docs::PLAIN
     },
-    run: Run::Plan(bzpopmin),
+    run: Run::plan(bzpopmin),
     ..Command::PLAIN
 };
 
@@ -51,7 +51,7 @@ pub(super) const BZPOPMAX: Command = Command {
         history: TIMEOUT_HISTORY,
         ..Docs::PLAIN
     },
-    run: Run::Plan(bzpopmax),
+    run: Run::plan(bzpopmax),
     ..Command::PLAIN
 };
 
@@ -118,7 +118,7 @@ pub(super) const BZMPOP: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(bzmpop),
+    run: Run::plan(bzmpop),
     ..Command::PLAIN
 };
 

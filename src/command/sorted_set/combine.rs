@@ -55,7 +55,7 @@ pub(super) const ZUNION: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(zunion),
+    run: Run::plan(zunion),
     ..Command::PLAIN
 };
 
@@ -92,7 +92,7 @@ pub(super) const ZINTER: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(zinter),
+    run: Run::plan(zinter),
     ..Command::PLAIN
 };
 
@@ -114,7 +114,7 @@ pub(super) const ZDIFF: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(zdiff),
+    run: Run::plan(zdiff),
     ..Command::PLAIN
 };
 
@@ -136,7 +136,7 @@ pub(super) const ZINTERCARD: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(zintercard),
+    run: Run::plan(zintercard),
     ..Command::PLAIN
 };
 
@@ -179,7 +179,7 @@ pub(super) const ZUNIONSTORE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(zunionstore),
+    run: Run::plan(zunionstore),
     ..Command::PLAIN
 };
 
@@ -222,7 +222,7 @@ pub(super) const ZINTERSTORE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(zinterstore),
+    run: Run::plan(zinterstore),
     ..Command::PLAIN
 };
 
@@ -250,7 +250,7 @@ pub(super) const ZDIFFSTORE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(zdiffstore),
+    run: Run::plan(zdiffstore),
     ..Command::PLAIN
 };
 

@@ -79,7 +79,7 @@ pub(super) const ZMPOP: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(zmpop),
+    run: Run::plan(zmpop),
     ..Command::PLAIN
 };
 

@@ -247,7 +247,7 @@ pub(super) const ZRANGESTORE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(zrangestore),
+    run: Run::plan(zrangestore),
     ..Command::PLAIN
 };
 

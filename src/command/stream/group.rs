@@ -25,7 +25,7 @@ pub(super) const XGROUP: Command = Command {
         arguments: &[],
         ..Docs::PLAIN
     },
-    run: Run::Container,
+    run: Run::CONTAINER,
     subcommands: &[
         Command {
             name: "CREATE",

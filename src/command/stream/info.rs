@@ -31,7 +31,7 @@ pub(super) const XINFO: Command = Command {
         arguments: &[],
         ..Docs::PLAIN
     },
-    run: Run::Container,
+    run: Run::CONTAINER,
     subcommands: &[
         Command {
             name: "CONSUMERS",

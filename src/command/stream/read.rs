@@ -85,7 +85,7 @@ pub(super) const XREAD: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(xread),
+    run: Run::plan(xread),
     ..Command::PLAIN
 };
 
@@ -144,7 +144,7 @@ pub(super) const XREADGROUP: Command = Command {
         history: &[("8.4.0", "Added the `CLAIM` option.")],
         ..Docs::PLAIN
     },
-    run: Run::Plan(xreadgroup),
+    run: Run::plan(xreadgroup),
     ..Command::PLAIN
 };
 

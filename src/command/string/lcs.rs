@@ -39,7 +39,7 @@ pub(super) const LCS: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(lcs),
+    run: Run::plan(lcs),
     ..Command::PLAIN
 };
 

@@ -82,7 +82,7 @@ pub(super) const MSETNX: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(msetnx),
+    run: Run::plan(msetnx),
     ..Command::PLAIN
 };
 
@@ -182,7 +182,7 @@ pub(super) const MSETEX: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(msetex),
+    run: Run::plan(msetex),
     ..Command::PLAIN
 };
 

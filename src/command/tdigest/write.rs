@@ -99,7 +99,7 @@ pub(super) const MERGE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(merge),
+    run: Run::plan(merge),
     ..Command::PLAIN
 };
 

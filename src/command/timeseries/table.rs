@@ -320,7 +320,7 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
             ],
             ..Docs::PLAIN
         },
-        run: Run::Plan(rules::createrule),
+        run: Run::plan(rules::createrule),
         ..Command::PLAIN
     },
     Command {
@@ -337,7 +337,7 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
             arguments: &[Argument::key("source"), Argument::key("destination")],
             ..Docs::PLAIN
         },
-        run: Run::Plan(rules::deleterule),
+        run: Run::plan(rules::deleterule),
         ..Command::PLAIN
     },
     Command {
@@ -405,7 +405,7 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
             arguments: OF_NRANGE,
             ..Docs::PLAIN
         },
-        run: Run::Plan(|shards, args, reply| join::nrange(shards, args, reply, false)),
+        run: Run::plan(|shards, args, reply| join::nrange(shards, args, reply, false)),
         ..Command::PLAIN
     },
     Command {
@@ -422,7 +422,7 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
             arguments: OF_NRANGE,
             ..Docs::PLAIN
         },
-        run: Run::Plan(|shards, args, reply| join::nrange(shards, args, reply, true)),
+        run: Run::plan(|shards, args, reply| join::nrange(shards, args, reply, true)),
         ..Command::PLAIN
     },
     Command {
@@ -452,7 +452,7 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
             ],
             ..Docs::PLAIN
         },
-        run: Run::Plan(follow::read),
+        run: Run::plan(follow::read),
         ..Command::PLAIN
     },
     Command {

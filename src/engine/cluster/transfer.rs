@@ -317,7 +317,7 @@ fn run_imported(
             args = args.with_key(usize::from(command.first_key), key.hash, key.slot);
             is_imported(key.slot, shard)
         }
-        Run::Whole(_) => command.name == "function|restore",
+        _ if command.is_global() => command.name == "function|restore",
         _ => {
             let mut keys = Keys::new();
             keys_of(command, &args, &mut keys);
@@ -331,7 +331,7 @@ fn run_imported(
     shard.effects.begin();
     let outcome = match command.spec.run {
         Run::Shard(handler) => handler(shard, &args, reply),
-        Run::Keys { plan, .. } | Run::Plan(plan) | Run::Reach { plan, .. } | Run::Whole(plan) => {
+        Run::Keys { plan, .. } | Run::Plan(plan, _) => {
             plan(&mut Shards::new(&mut [&mut *shard], total), &args, reply)
         }
         _ => Err(ErrorReply::NOT_IMPORTED),

@@ -37,13 +37,6 @@ impl Context {
         owners
     }
 
-    /// The same with the shards that the command may reach through links.
-    pub fn owners_with_links(&self, command: &'static Registered, args: &Args<'_>) -> Owners {
-        let mut owners = self.owners_of(command, args);
-        self.add_linked(&mut owners, command, args);
-        owners
-    }
-
     /// Adds the shards that a request may reach through the links of its keys. The answer may change at any time.
     #[inline]
     pub fn add_linked(&self, owners: &mut Owners, command: &Registered, args: &Args<'_>) {

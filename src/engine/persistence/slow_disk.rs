@@ -14,7 +14,7 @@ use crate::base::key_link::has_links;
 use crate::base::seldom::Seldom;
 use crate::base::slot::{Slot, key_slot};
 use crate::command::keys::key_places;
-use crate::command::spec::{Command, Flags, Group, Run};
+use crate::command::spec::{Command, Extent, Flags, Group, Run};
 use crate::command::table::{CommandTable, Registered};
 use crate::config::AppendFsync;
 use crate::mesh::fragment::Fragment;
@@ -298,7 +298,7 @@ fn knows_no_data(spec: &Command) -> bool {
 
 /// The slots of the keys that a command reads, if it does nothing but read and reply; else `None`.
 fn read_slots(spec: &Command, args: &Args<'_>) -> Slots {
-    let reads = matches!(spec.run, Run::Keys { .. } | Run::Plan(_))
+    let reads = matches!(spec.run, Run::Keys { .. } | Run::Plan(_, Extent::Keys))
         && spec.flags.has(Flags::READONLY)
         && !spec.flags.has(Flags::BLOCKING);
     if !reads {

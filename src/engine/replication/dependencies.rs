@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use crate::base::slot::{Slot, key_slot};
 use crate::command::keys::key_places;
-use crate::command::spec::{Flags, Run};
+use crate::command::spec::{Flags, Run, Scope};
 use crate::command::table::Registered;
 use crate::effect::WriteStamps;
 use crate::replication::commit::Dependency;
@@ -150,9 +150,13 @@ impl Context {
     fn note_wide_command(&self, shard: &mut Shard, command: &Registered, args: &Args<'_>) {
         let (spec, has_written) = (command.spec, shard.effects.has_written());
         match spec.run {
+            _ if command.publishes() => return self.depend_on(self.push_dependency(shard)),
             Run::Any(_) => return,
-            Run::Publish(_) => return self.depend_on(self.push_dependency(shard)),
-            Run::Reach { everything, .. } if everything(args) => {
+            // SORT with BY or GET reads keys that it does not declare.
+            _ if command.first_key > 0
+                && !command.is_global()
+                && command.scope(args) == Scope::All =>
+            {
                 self.note_access(shard, None, false)
             }
             _ => {}
@@ -165,7 +169,7 @@ impl Context {
             }
         }
         // Without declared keys, assume that the command has read everything. Those that write a snapshot reply with no data.
-        let reads_all = (places.is_empty() || matches!(spec.run, Run::Whole(_)))
+        let reads_all = (places.is_empty() || command.is_global())
             && !matches!(spec.name, "SAVE" | "BGSAVE" | "BGREWRITEAOF");
         let writes_all = places.is_empty()
             && (has_written || spec.keys.is_empty() && spec.flags.has(Flags::WRITE));

@@ -410,7 +410,7 @@ fn prepare_request(
     }
     let has_more_keys = match command.spec.run {
         Run::Script { .. } => !matches!(args.get(2), b"0" | b"1"),
-        run => matches!(run, Run::Plan(_)),
+        run => matches!(run, Run::Plan(..)),
     };
     if has_more_keys {
         let places = key_places(command.spec, args).unwrap_or_default();
@@ -448,7 +448,7 @@ fn only_shard(cx: &Context, queue: &[Queued], first: Option<usize>) -> Option<us
         }
         let args = queued.args(Default::default());
         let mut owners = declared_need(cx, queued.command, &args, false).owners;
-        if matches!(queued.command.spec.run, Run::Publish(_)) {
+        if queued.command.publishes() {
             owners.extend(first.map(|it| it as u16));
         }
         plan::merge(&mut all, &owners);

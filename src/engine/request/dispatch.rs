@@ -6,12 +6,11 @@ use crate::base::slot::shard_of;
 use crate::command::client::ShardFn;
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
-use crate::command::{cursor_slot, transactions};
+use crate::command::transactions;
 use crate::net::{Awaited, Connection};
 use crate::resp::request::Args;
 use crate::transaction::plan::{Need, Order};
 
-use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::request::long_reply::Home;
 use crate::engine::request::parse::{Found, Item, resolve_command};
@@ -170,9 +169,4 @@ impl Core {
             Flow::Next
         }
     }
-}
-
-/// The shard that a SCAN cursor points to.
-pub fn cursor_owner(cx: &Context, args: &Args<'_>) -> usize {
-    usize::from(cursor_slot(args.opt(1).unwrap_or_default())) % cx.shards
 }

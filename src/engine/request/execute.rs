@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use crate::base::clock::ticks;
 use crate::command::client::{PlanFn, ShardFn};
-use crate::command::cursor_begins;
 use crate::command::keys::key_places;
 use crate::command::merge::merge;
 use crate::command::spec::{Flags, Merge, Run};
@@ -15,10 +14,9 @@ use crate::resp::request::Args;
 use crate::shard::{Shard, Shards};
 
 use crate::command::charge::charge;
-use crate::engine::context::{Held, begin_unit_on, find_shard, shard_refs};
+use crate::engine::context::{begin_unit_on, find_shard, shard_refs};
 use crate::engine::core::Core;
 use crate::engine::persistence::log::end_unit_on;
-use crate::engine::request::dispatch::cursor_owner;
 
 impl Core {
     /// Runs a handler on a held shard.
@@ -204,47 +202,10 @@ impl Core {
         None
     }
 
-    /// Runs any command whose keys are all on one shard. Like `execute_plan` it may have to wait.
-    pub(crate) fn run_on(
-        &mut self,
-        shard: &mut Shard,
-        command: &'static Registered,
-        args: &Args<'_>,
-        out: &mut Vec<u8>,
-    ) -> Option<Wait> {
-        match command.spec.run {
-            // The part of the only shard is not yet the reply.
-            Run::Every {
-                part,
-                merge: how @ Merge::With(_),
-            } => {
-                let mut reply = Vec::new();
-                self.execute(shard, command, part, args, &mut reply);
-                merge(how, args, &[reply], &mut Reply::new(out, args.caller.resp3));
-                None
-            }
-            Run::Shard(handler)
-            | Run::Cursor { part: handler, .. }
-            | Run::Any(handler)
-            | Run::Publish(handler)
-            | Run::Every { part: handler, .. } => {
-                self.execute(shard, command, handler, args, out);
-                None
-            }
-            Run::Keys { plan, .. }
-            | Run::Plan(plan)
-            | Run::Reach { plan, .. }
-            | Run::Whole(plan) => self.execute_plan(&mut [shard], command, plan, args, out),
-            Run::Client(_) | Run::Script { .. } | Run::Query(_) | Run::Container => {
-                unreachable!("{} does not run on a shard", command.name)
-            }
-        }
-    }
-
     /// Runs a command over held shards. Like `execute_plan` it may have to wait.
     pub(crate) fn run_held(
         &mut self,
-        held: &mut Held,
+        held: &mut [Box<Shard>],
         command: &'static Registered,
         args: &Args<'_>,
         out: &mut Vec<u8>,
@@ -261,14 +222,10 @@ impl Core {
                     self.execute(shard, command, handler, &args, out);
                 }
             }
-            Run::Cursor { begin, .. } if cursor_begins(args.opt(1).unwrap_or_default()) => {
-                self.execute_plan(&mut shard_refs(held), command, begin, args, out);
-            }
-            Run::Cursor { .. } => {
-                let owner = cursor_owner(&self.cx, args);
-                if let Some(shard) = find_shard(held, owner) {
-                    self.run_on(shard, command, args, out);
-                }
+            Run::Every { part, merge: how }
+                if held.len() == 1 && !matches!(how, Merge::With(_)) =>
+            {
+                self.execute(&mut held[0], command, part, args, out)
             }
             Run::Every { part, merge: how } => {
                 let (start, mut replies) = (out.len(), Vec::with_capacity(held.len()));
@@ -285,20 +242,20 @@ impl Core {
                 self.command_log
                     .ran(&mut self.cx, command, args, out.len() - start);
             }
-            Run::Keys { plan, .. }
-            | Run::Plan(plan)
-            | Run::Reach { plan, .. }
-            | Run::Whole(plan) => {
-                return self.execute_plan(&mut shard_refs(held), command, plan, args, out);
+            Run::Keys { plan, .. } | Run::Plan(plan, _) => {
+                return match held {
+                    [shard] => self.execute_plan(&mut [shard], command, plan, args, out),
+                    held => self.execute_plan(&mut shard_refs(held), command, plan, args, out),
+                };
             }
-            Run::Any(_) | Run::Publish(_) => {
+            Run::Any(handler) => {
                 // The home shard knows the subscriptions made by this transaction.
                 let home = held.iter().position(|shard| shard.index == self.cx.index);
                 if let Some(shard) = held.get_mut(home.unwrap_or(0)) {
-                    self.run_on(shard, command, args, out);
+                    self.execute(shard, command, handler, args, out);
                 }
             }
-            Run::Client(_) | Run::Script { .. } | Run::Query(_) | Run::Container => {
+            Run::Client(_) | Run::Script { .. } | Run::Query(_) => {
                 unreachable!("{} is run by the core that holds the shards", command.name)
             }
         }

@@ -280,7 +280,8 @@ fn is_quick(cx: &Context, fragment: &Fragment) -> bool {
         let command = cx.table.by_id(request.command);
         command.quick
             || command.spec.flags.any(Flags::FAST.and(Flags::BLOCKING))
-            || matches!(command.spec.run, Run::Script { .. } | Run::Publish(_))
+            || matches!(command.spec.run, Run::Script { .. })
+            || command.publishes()
     };
     !fragment.is_slow && (!fragment.execs.is_empty() || fragment.remaining().iter().all(is_quick))
 }

@@ -548,13 +548,13 @@ impl Execution<'_> {
                 return Reply::new(&mut self.out, false).ok();
             }
             // Other fragments may still run or be lost, so the message waits for the commit of the batch.
-            Run::Publish(_) if !fragment.is_sequential => {
+            Run::Any(handler) if command.publishes() && !fragment.is_sequential => {
                 let outer = core.clients.outbox.buffer_script(Some(Vec::new()));
-                core.run_on(shard, command, &args, out);
+                core.execute(shard, command, handler, &args, out);
                 let messages = core.clients.outbox.buffer_script(outer).unwrap_or_default();
                 return self.published.extend(messages.into_iter().map(|it| it.0));
             }
-            Run::Publish(_) => {
+            _ if command.publishes() => {
                 core.clients.outbox.is_publishing = true;
                 core.run_held(self.held, command, &args, &mut self.out);
                 (
@@ -563,7 +563,7 @@ impl Execution<'_> {
                 ) = (false, None);
                 return;
             }
-            _ if is_on_one => core.run_on(shard, command, &args, out),
+            _ if is_on_one => core.run_held(&mut self.held[self.at..=self.at], command, &args, out),
             _ => core.run_held(self.held, command, &args, &mut self.out),
         };
         if let Some(wait) = wait {

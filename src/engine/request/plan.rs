@@ -6,7 +6,7 @@ use std::cell::OnceCell;
 
 use crate::base::slot::shard_of;
 use crate::command::client::Client;
-use crate::command::spec::{Flags, Group, Run};
+use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::net::Connection;
 use crate::resp::request::Args;
@@ -209,9 +209,7 @@ pub fn needs_home_shard(cx: &Context, command: &'static Registered, args: &Args<
         Run::Client(_) => !command.spec.flags.any(Flags::LOADING.and(Flags::FAST)),
         Run::Query(_) => true,
         // It may be forwarded to another node, as a query.
-        Run::Whole(_) if command.spec.docs.group == Group::Search && cx.slots.map().is_some() => {
-            true
-        }
+        _ if command.changes_search_catalog() && cx.slots.map().is_some() => true,
         _ => {
             let owners = need_of(cx, command, args, false).owners;
             owners.iter().all(|shard| usize::from(*shard) == cx.index)

@@ -64,7 +64,7 @@ impl Core {
     ) {
         match command.spec.run {
             Run::Query(begin) => self.run_query_held(client, held, (command, begin), args, out),
-            Run::Whole(plan) => {
+            Run::Plan(plan, _) if command.is_global() => {
                 let plan = guarded(plan, &held[0], client, command, args);
                 self.execute_plan(&mut shard_refs(held), command, plan, args, out);
             }

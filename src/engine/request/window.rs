@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 use crate::base::slot::key_slot;
 use crate::command::client::Client;
 use crate::command::keys::key_places;
-use crate::command::spec::{Flags, Run};
+use crate::command::spec::{Flags, Run, Scope};
 use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
 use crate::resp::request::Args;
@@ -106,10 +106,10 @@ impl<'a> Window<'a> {
             window.publishes |= command.is_some_and(|command| {
                 let mut queue = client.multi.iter().flat_map(|multi| &multi.queue);
                 !client.primary
-                    && (is_publish(command)
+                    && (command.publishes()
                         || is_in_multi
                             && is_exec(command)
-                            && queue.any(|it| is_publish(it.command)))
+                            && queue.any(|it| it.command.publishes()))
             });
             let (order, role) = match command {
                 None => (Order::Split, Role::Inert),
@@ -183,24 +183,25 @@ impl<'a> Window<'a> {
                 Order::Alone
             }
             // By itself, it waits for the exact number of receivers.
-            Run::Publish(_) if is_lone => Order::Alone,
-            Run::Keys { .. } | Run::Plan(_)
+            _ if is_lone && command.publishes() => Order::Alone,
+            _ if command.is_global() => Order::Alone,
+            Run::Keys { .. } | Run::Plan(..)
                 if is_lone
                     && prefers_home(cx, client, command)
                     && on_one_shard() != Order::Split =>
             {
                 Order::Alone
             }
-            Run::Shard(_) | Run::Any(_) | Run::Publish(_) | Run::Every { .. } => Order::Split,
+            Run::Shard(_) | Run::Any(_) | Run::Every { .. } => Order::Split,
             Run::Keys { step, .. }
                 if (args.len() - 1).is_multiple_of(step.into()) && !args.has_long() =>
             {
                 Order::Split
             }
-            Run::Plan(_) if flags.has(Flags::BLOCKING) => Order::Last,
-            Run::Reach { everything, .. } if everything(args) => Order::Sequential,
+            Run::Plan(..) if flags.has(Flags::BLOCKING) => Order::Last,
+            Run::Plan(..) if command.scope(args) != Scope::Keys => Order::Sequential,
             Run::Keys { .. } => Order::Sequential,
-            Run::Plan(_) | Run::Reach { .. } => on_one_shard(),
+            Run::Plan(..) => on_one_shard(),
             Run::Script { .. } if client.primary || client.wants_debugger => Order::Alone,
             Run::Script { source, .. } => match cx
                 .scripting
@@ -259,8 +260,8 @@ impl<'a> Window<'a> {
                 Order::Sequential
             };
         }
-        let may_publish = matches!(run, Run::Publish(_))
-            || matches!(run, Run::Script { .. }) && order > Order::Split;
+        let may_publish =
+            command.publishes() || matches!(run, Run::Script { .. }) && order > Order::Split;
         if client.subscribed && (may_publish || self.is_observed(command, args)) {
             return Order::Last; // its own messages precede the replies to its later requests
         }
@@ -350,10 +351,7 @@ impl<'a> Window<'a> {
         let mut has_keyless = false;
         for (command, args) in self.queued(span, exec) {
             (flags, count) = (flags.and(command.spec.flags), count + 1);
-            has_keyless |= matches!(
-                command.spec.run,
-                Run::Any(_) | Run::Publish(_) | Run::Client(_)
-            );
+            has_keyless |= matches!(command.spec.run, Run::Any(_) | Run::Client(_));
             order = order.max(match command.spec.run {
                 Run::Shard(_) if self.is_usual && !command.follows_links => Order::Split,
                 Run::Client(_) if only_replies(command) => Order::Split,
@@ -442,10 +440,6 @@ fn only_replies(command: &Registered) -> bool {
     matches!(command.spec.name, "PING" | "ECHO" | "TIME")
 }
 
-fn is_publish(command: &Registered) -> bool {
-    matches!(command.spec.run, Run::Publish(_))
-}
-
 fn after(index: Option<u8>) -> usize {
     index.map_or(0, |index| usize::from(index) + 1)
 }
@@ -488,13 +482,14 @@ pub fn declared_need(
     args: &Args<'_>,
     is_wide: bool,
 ) -> Need {
-    let run = command.spec.run;
-    let has_one_key = match run {
+    let scope = command.scope(args);
+    let has_one_key = match command.spec.run {
         Run::Script { .. } => args.get(2) == b"1",
         _ => command.has_one_key(),
     };
-    let slots = match (run, args.hashed_key()) {
-        (Run::Client(_), _) if command.spec.name != "WATCH" => Slots::new(),
+    let slots = match (scope, args.hashed_key()) {
+        (Scope::Any, _) if !command.publishes() => Slots::new(),
+        (Scope::Slot(slot), _) => Slots::from_slice(&[slot]),
         (_, Some((_, key))) if has_one_key => Slots::from_slice(&[key.slot]),
         _ => {
             let places = key_places(command.spec, args).unwrap_or_default();
@@ -502,12 +497,7 @@ pub fn declared_need(
             keys.map(key_slot).collect()
         }
     };
-    let needs_all = match run {
-        Run::Every { .. } | Run::Whole(_) | Run::Query(_) => true,
-        Run::Reach { everything, .. } => everything(args),
-        _ => is_wide,
-    };
-    let owners = match needs_all {
+    let owners = match is_wide || scope == Scope::All {
         true => (0..cx.shards as u16).collect(),
         false => cx.owners_of_slots(&slots),
     };

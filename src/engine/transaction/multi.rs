@@ -31,6 +31,7 @@ use crate::engine::eviction::Room;
 use crate::engine::persistence::log::end_unit_on;
 use crate::engine::replication::apply::replay_held;
 use crate::engine::request::plan::Plan;
+use crate::engine::request::window::need_of;
 use crate::engine::transaction::pending::ShardsTask;
 
 /// Memory of a watched key beside its name: the client and the shard both keep it.
@@ -179,63 +180,40 @@ impl Core {
                 .ran_since(&mut self.cx, command, args, begun, 0);
         }
         let mut owners = Owners::new();
-        let mut all = false;
-        let mut travels = true;
-        // Some command needs a shard, but any will do.
-        let mut keyless = false;
+        // Whether the home core has to run it, and whether a command needs a shard although it has no key.
+        let (mut stays_home, mut keyless) = (false, false);
         for queued in &multi.queue {
-            let args = queued.args.args(connection.client.caller());
-            match queued.command.spec.run {
-                // DEBUG may need every shard, and is never used where speed matters.
-                Run::Client(_) if queued.command.name.starts_with("debug") => {
-                    (travels, all) = (false, true)
+            let (command, args) = (queued.command, queued.args(connection.client.caller()));
+            let needs_all = match command.spec.run {
+                // MIGRATE has keys. DEBUG may need every shard, and is never used where speed matters.
+                Run::Client(_) => {
+                    !command.spec.keys.is_empty()
+                        || command.name.starts_with("debug")
+                        || needs_key_count(command, &args)
                 }
-                Run::Client(_) if !queued.command.spec.keys.is_empty() => {
-                    (travels, all) = (false, true) // MIGRATE
-                }
-                Run::Client(_) if needs_key_count(queued.command, &args) => {
-                    (travels, all) = (false, true)
-                }
-                Run::Client(_) | Run::Container => {
-                    travels = false;
-                    // Subscriptions affect what is published later in the transaction.
-                    keyless |= queued.command.spec.flags.has(Flags::PUBSUB);
-                }
-                Run::Any(_) | Run::Publish(_) => keyless = true,
                 Run::Script { source, .. } => {
                     let known = self.cx.scripting.scripts().known(source, &args);
-                    let is_confined = known.is_some_and(|it| it.is_confined);
-                    all |= !is_confined || connection.client.primary;
-                    travels = false;
-                    let keys = self.cx.owners_with_links(queued.command, &args);
-                    keyless |= keys.is_empty();
-                    plan::merge(&mut owners, &keys);
+                    connection.client.primary || !known.is_some_and(|it| it.is_confined)
                 }
-                Run::Every { .. } | Run::Whole(_) | Run::Query(_) | Run::Cursor { .. } => {
-                    all = true
-                }
-                Run::Reach { everything, .. } if everything(&args) => all = true,
-                Run::Shard(_) | Run::Keys { .. } | Run::Plan(_) | Run::Reach { .. } => {
-                    let keys = self.cx.owners_with_links(queued.command, &args);
-                    plan::merge(&mut owners, &keys);
-                    if keys.is_empty() {
-                        self.cx.add_owner(&mut owners, b""); // it needs a shard to refuse its arguments on
-                    }
-                }
-            }
+                _ => false,
+            };
+            let need = need_of(&self.cx, command, &args, needs_all);
+            let is_client = matches!(command.spec.run, Run::Client(_));
+            stays_home |= is_client || matches!(command.spec.run, Run::Script { .. });
+            // Subscriptions affect what is published later in the transaction.
+            keyless |=
+                need.owners.is_empty() && !is_client || command.spec.flags.has(Flags::PUBSUB);
+            plan::merge(&mut owners, &need.owners);
         }
         for (_, key) in watching.iter().flat_map(|it| &it.keys) {
             self.cx.add_owner(&mut owners, key);
         }
-        if all {
-            owners = self.cx.everyone().into();
-        }
-        if keyless && (owners.is_empty() || !travels) {
+        if keyless && (owners.is_empty() || stays_home) {
             plan::merge(&mut owners, &[self.cx.index as u16]);
         }
         if let [one] = owners[..]
             && usize::from(one) != self.cx.index
-            && travels
+            && !stays_home
             && !multi.queue.is_empty()
             && may_still_run(&connection.client, &multi.queue)
         {

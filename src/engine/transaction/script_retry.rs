@@ -9,6 +9,7 @@
 //! attempt before it asks for all. Both attempts are transactions like any other, and the argument for these holds. The second
 //! attempt cannot fail, because there is no other shard.
 
+use crate::command::spec::Scope;
 use crate::command::table::Registered;
 use crate::pubsub::Outgoing;
 use crate::resp::request::Args;
@@ -68,21 +69,14 @@ pub fn needs_others(
     command: &'static Registered,
     args: &Args<'_>,
 ) -> bool {
-    use crate::command::spec::Run;
     let is_held = |owner: usize| held.iter().any(|shard| shard.index == owner);
-    match command.spec.run {
-        Run::Shard(_) => {
-            let key = args.key(usize::from(command.first_key));
-            !is_held(key.shard(cx.shards))
-        }
-        Run::Reach { everything, .. } if everything(args) => true,
-        Run::Keys { .. } | Run::Plan(_) | Run::Reach { .. } => {
-            let owners = cx.owners_of(command, args);
-            !owners.iter().all(|&owner| is_held(owner.into()))
-        }
-        Run::Every { .. } | Run::Whole(_) | Run::Query(_) | Run::Cursor { .. } => true,
-        Run::Any(_) | Run::Publish(_) | Run::Client(_) | Run::Script { .. } | Run::Container => {
-            false
-        }
+    match command.scope(args) {
+        _ if command.has_one_key() => !is_held(args.key(command.first_key.into()).shard(cx.shards)),
+        Scope::Any => false,
+        Scope::Keys => !cx
+            .owners_of(command, args)
+            .iter()
+            .all(|&it| is_held(it.into())),
+        Scope::Slot(_) | Scope::All => true,
     }
 }

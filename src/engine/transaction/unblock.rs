@@ -173,7 +173,7 @@ impl Core {
     /// Runs a blocked client's request again. False if the client has to wait on.
     fn rerun_waiter(&mut self, held: &mut [&mut Shard], waiter: &Arc<Waiter>) -> bool {
         let command = self.cx.table.by_id(waiter.command);
-        let Run::Plan(plan) = command.spec.run else {
+        let Run::Plan(plan, _) = command.spec.run else {
             unreachable!("only plans block, {} is none", command.name);
         };
         if self.memory.is_short() && command.spec.flags.has(Flags::DENYOOM) {
