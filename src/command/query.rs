@@ -22,7 +22,7 @@ use super::distributed::{IndexIdentity, NODE_USER, Signal, distribute, has_older
 use super::table::Registered;
 
 /// How long a query runs before it yields.
-const SLICE_NS: u64 = 500_000;
+const SLICE_NS: u64 = 250_000;
 /// A client that has left cannot be told from one that has only shut down its sending side, which may still read a quick reply.
 const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 

@@ -4,6 +4,8 @@
 //! it last had the shard.
 
 use crate::base::clock::ticks;
+use crate::command::query::Slice;
+use crate::net::Awaited;
 use crate::shard::TRACKING_EVICTION_BATCH;
 
 use crate::engine::cluster::transfer;
@@ -19,15 +21,13 @@ const CATCH_UP_NS: u64 = 1_000_000;
 /// It may then run for this fraction of that time, which makes a quarter of all time, and at most for `BURST_MAX_NS`.
 const SHARE_DIVISOR: u64 = 3;
 const BURST_MAX_NS: u64 = 20_000_000;
-/// The length of one step of a job.
-const STEP_NS: u64 = 250_000;
 
 /// A kind of incremental work on the home shard.
 struct Job {
     /// Whether it has work. Work that the shard keeps track of is unknown while the shard is lent.
     is_pending: fn(&Core) -> bool,
-    /// Works until a deadline, in clock ticks. Some jobs take a step of their own size instead.
-    step: fn(&mut Core, u64),
+    /// Works for at most about one slice.
+    step: fn(&mut Core, &Slice),
 }
 
 /// All jobs, in the order in which they take their steps.
@@ -51,9 +51,9 @@ const JOBS: [Job; 8] = [
     },
     Job {
         is_pending: |core| core.cx.shard.as_ref().is_some_and(|it| it.has_upkeep()),
-        step: |core, until| {
+        step: |core, slice| {
             if let Some(shard) = &mut core.cx.shard {
-                shard.run_upkeep(&|| ticks() >= until);
+                shard.run_upkeep(&|| slice.is_over());
             }
         },
     },
@@ -125,7 +125,8 @@ impl Core {
 
     /// Whether background work waits for the shard.
     pub(crate) fn awaits_shard(&self) -> bool {
-        self.cx.shard.is_none() && (self.has_pending_job() || self.memory.has_waiting())
+        self.cx.shard.is_none()
+            && (self.has_pending_job() || self.clients.suspended.has(Awaited::Memory))
     }
 
     /// Gives background work its share, if it has not run for a while. Called between inputs, and before the shard is lent.
@@ -149,7 +150,7 @@ impl Core {
         while self.has_pending_job() {
             for job in &JOBS {
                 if (job.is_pending)(self) {
-                    (job.step)(self, ticks() + self.cx.observatory.scale.ticks(STEP_NS));
+                    (job.step)(self, &Slice::unlimited(self.cx.observatory.scale).renewed());
                 }
             }
             if self.cx.shard.is_none() || ticks() >= until {

@@ -13,7 +13,7 @@ use crate::base::allocator::Allocation;
 use crate::base::clock::ticks;
 use crate::config::MaxmemoryPolicy;
 use crate::mesh::message::CoreMessage;
-use crate::net::{Awaited, Connection};
+use crate::net::Awaited;
 use crate::observe::CoreCounters;
 use crate::shard::{Eviction, QUANTILES, Shard, threshold};
 
@@ -129,8 +129,6 @@ pub(crate) struct Memory {
     is_pressing: bool,
     /// Other cores were woken in this iteration.
     has_delegated: bool,
-    /// Connections whose command waits for memory.
-    waiting: Vec<u32>,
     resample_at_ms: i64,
     /// Counts the attempts to evict from held shards.
     turn: usize,
@@ -148,7 +146,6 @@ impl Default for Memory {
             best_core: None,
             is_pressing: false,
             has_delegated: false,
-            waiting: Vec::new(),
             resample_at_ms: 0,
             turn: 0,
         }
@@ -169,11 +166,6 @@ impl Memory {
     /// Whether this core has keys to evict before it may sleep.
     pub fn is_pressing(&self) -> bool {
         self.is_pressing
-    }
-
-    /// Whether commands wait for memory.
-    pub fn has_waiting(&self) -> bool {
-        !self.waiting.is_empty()
     }
 
     /// Whether a command that needs memory has to call [`Memory::make_room`] first.
@@ -198,7 +190,7 @@ impl Memory {
         if !self.is_limited {
             self.is_pressing = false;
             record_excess(cx, 0);
-            self.resume_waiting(cx, clients);
+            clients.retry(cx, Awaited::Memory);
         }
     }
 
@@ -241,12 +233,6 @@ impl Memory {
         }
     }
 
-    /// Makes a connection's command wait until memory has been freed.
-    pub fn wait_for_memory(&mut self, connection: &mut Connection) {
-        connection.state.wait_for(Awaited::Memory);
-        self.waiting.push(connection.place.index);
-    }
-
     /// Once per iteration: evicts for a limited time if memory is used up, and resumes the commands that waited for that.
     #[inline]
     pub fn memory_tick(&mut self, cx: &mut Context, clients: &mut Clients) {
@@ -274,8 +260,8 @@ impl Memory {
             excess > 0 && !self.has_delegated && shard.as_deref().is_some_and(can_free);
         cx.shard = shard;
         record_excess(cx, excess);
-        if self.has_waiting() && self.room != Room::Later {
-            self.resume_waiting(cx, clients);
+        if clients.suspended.has(Awaited::Memory) && self.room != Room::Later {
+            clients.retry(cx, Awaited::Memory);
         }
     }
 
@@ -416,13 +402,6 @@ impl Memory {
                 self.has_delegated = true;
                 cx.send(core, CoreMessage::Evict);
             }
-        }
-    }
-
-    fn resume_waiting(&mut self, cx: &mut Context, clients: &mut Clients) {
-        for index in std::mem::take(&mut self.waiting) {
-            let connection = clients.connections.take_at(index as usize);
-            clients.wake_up(cx, connection, Awaited::Memory);
         }
     }
 }

@@ -3,6 +3,7 @@
 //! An idle core still wakes for the next deadline on its shard. A core that borrows the shard and sets an earlier one wakes it.
 
 use crate::base::allocator;
+use crate::net::Awaited;
 
 use crate::engine::clients::limits::IDLE_CRON_CONNECTIONS;
 use crate::engine::context::Context;
@@ -41,7 +42,7 @@ impl Core {
         activity(&self.cx) == self.idle.activity
             && !self.cx.pause.is_on()
             && !self.cx.cron.has_idle_client
-            && !self.memory.has_waiting()
+            && !self.clients.suspended.has(Awaited::Memory)
             && self.migrations.is_idle()
             && self.clients.connections.len() <= IDLE_CRON_CONNECTIONS
             && self.cx.shard.is_some()

@@ -18,7 +18,7 @@ use crate::engine::persistence::snapshot::{save_between, save_finally};
 use crate::engine::replication::full_sync::end_full_sync;
 use crate::engine::request::long_input::resume_reading;
 use crate::engine::request::pause::Pause;
-use crate::engine::transaction::pending::Pending;
+use crate::engine::request::suspend::Continuation;
 
 /// The core that has asked a question, and its ticket.
 pub type Asker = (u16, u64);
@@ -171,10 +171,8 @@ impl Core {
                     .cut_stream(&mut self.cx, &mut self.following, cut)
             }
 
-            CoreMessage::QueryReady(place) => self.on_query_ready(place),
-            CoreMessage::MigrateReady(place) => self.migrations.resume(place),
+            CoreMessage::Resume(place) => self.resume(place),
             CoreMessage::LoadingChanged => self.on_loading_changed(),
-            CoreMessage::Reloaded(place) => self.take_reloaded(place),
             CoreMessage::Feed(message) => self.on_feed(message),
             CoreMessage::BeginCopy {
                 empties,
@@ -347,8 +345,8 @@ impl Core {
         {
             let mut facts = connection.facts(self.cx.index);
             // The request that asks has left its input buffer; Redis counts it while it runs.
-            let pending = self.transactions.pending(connection.place.index);
-            if let Some(Pending::Answers { requests, .. }) = pending
+            let pending = self.clients.suspended.begun.get(&connection.place.index);
+            if let Some(Continuation::Answers { requests, .. }) = pending
                 && let [request, ..] = &requests[..]
             {
                 facts.input_bytes += request.args.wire_bytes();
@@ -435,14 +433,14 @@ pub fn has_mail(cx: &Context) -> bool {
 }
 
 /// Whether a message must wait for the running script, whose client is not in the connection table. Past the script's time
-/// limit only queries wait, and ACL changes, because that client must not miss them.
+/// limit only suspended requests wait, and ACL changes, because that client must not miss them.
 fn waits_for_script(cx: &Context, message: &CoreMessage) -> bool {
     match message {
         CoreMessage::Ask {
             ask: CoreAsk::SetUsers { .. },
             ..
         }
-        | CoreMessage::QueryReady(_) => true,
+        | CoreMessage::Resume(_) => true,
         CoreMessage::Ask { .. } | CoreMessage::Stop => !cx.gates.busy,
         _ => false,
     }

@@ -15,8 +15,8 @@ use crate::resp::request::{Args, OwnedArgs};
 
 use crate::engine::context::Context;
 use crate::engine::core::Core;
+use crate::engine::request::suspend::Continuation;
 use crate::engine::transaction::multi::Exec;
-use crate::engine::transaction::pending::Pending;
 
 /// A request that waits for answers, and the function that makes its reply from them.
 pub(crate) struct Asked {
@@ -101,7 +101,6 @@ impl Core {
             }
             _ => None,
         };
-        connection.state.wait_for(Awaited::Task);
         let place = connection.place;
         // A client that waits for the server to stop counts as blocked, as in Redis.
         let blocks = matches!(ask, Ask::Control(ControlAsk::Shutdown { .. }));
@@ -113,7 +112,7 @@ impl Core {
             Ask::Clients(_) => (self.cx.shards + 1) * requests.len(),
             Ask::Control(_) => 1,
         };
-        let pending = Pending::Answers {
+        let pending = Continuation::Answers {
             answers: vec![None; expected],
             requests,
             asked: self.cx.clock.last(),
@@ -121,7 +120,7 @@ impl Core {
             barrier: barrier.map(Box::new),
             exec,
         };
-        self.transactions.wait(place.index, pending);
+        self.clients.suspended.suspend(connection, pending);
         match ask {
             Ask::Cores(ask) => self.questions.ask_cores(&mut self.cx, place, 0, &ask),
             Ask::Clients(ask) => self.questions.ask_clients(&mut self.cx, place, 0, ask),
@@ -167,12 +166,16 @@ impl Core {
             return self.clients.answer_exec(&mut self.cx, connection, *exec);
         };
         let place = connection.place;
-        self.transactions.wait(place.index, Pending::Barrier(exec));
+        self.clients
+            .suspended
+            .suspend(connection, Continuation::Barrier(exec));
         self.questions.ask_control(&self.cx, place, 0, barrier);
     }
 
     fn on_barrier_passed(&mut self, place: Place, answer: &CoreAnswer) {
-        let Some(Pending::Barrier(mut exec)) = self.transactions.end_wait(place.index) else {
+        let Some(Continuation::Barrier(mut exec)) =
+            self.clients.suspended.begun.remove(&place.index)
+        else {
             return;
         };
         let Some(mut connection) = self.clients.connections.take(place) else {
@@ -194,11 +197,11 @@ impl Core {
         let Some(place) = self.questions.asked.remove(&ticket) else {
             return;
         };
-        let (answers, barrier) = match self.transactions.pending_mut(place.index) {
-            Some(Pending::Answers {
+        let (answers, barrier) = match self.clients.suspended.begun.get_mut(&place.index) {
+            Some(Continuation::Answers {
                 answers, barrier, ..
             }) => (answers, barrier),
-            Some(Pending::Barrier(_)) => return self.on_barrier_passed(place, &answer),
+            Some(Continuation::Barrier(_)) => return self.on_barrier_passed(place, &answer),
             _ => return,
         };
         // The answer to a barrier does not replace the answer to the request.
@@ -211,14 +214,14 @@ impl Core {
         {
             return self.questions.ask_control(&self.cx, place, 0, *barrier);
         }
-        let Some(Pending::Answers {
+        let Some(Continuation::Answers {
             answers,
             requests,
             asked,
             blocks,
             exec,
             ..
-        }) = self.transactions.end_wait(place.index)
+        }) = self.clients.suspended.begun.remove(&place.index)
         else {
             return;
         };

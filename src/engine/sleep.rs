@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crate::base::clock::ticks;
 use crate::mesh::Waiting;
+use crate::net::Awaited;
 use crate::shard::Shard;
 
 use crate::engine::core::{Core, TICK_MS};
@@ -122,7 +123,7 @@ impl Core {
         let has_corked_output = self.clients.connections.dirty() > 0;
         let naps = refuses
             || has_corked_output
-            || self.memory.has_waiting()
+            || self.clients.suspended.has(Awaited::Memory)
             || self.clients.outbox.is_choked();
         let limit = match naps {
             true => limit.min(NAP),

@@ -166,8 +166,6 @@ pub enum CoreMessage {
     Arrived(mpsc::Sender<()>),
     /// A load has begun or ended: the receiver reads the state again (`persistence/loading.rs`).
     LoadingChanged,
-    /// The thread that reads files again for this connection of the receiver has finished.
-    Reloaded(Place),
     /// To the core that applies the stream of a primary.
     Feed(FeedMessage),
     /// To the first core: prepare all shards for a full sync.
@@ -193,10 +191,8 @@ pub enum CoreMessage {
         /// `None` if connecting has failed.
         link: Option<Stream>,
     },
-    /// The worker for which this connection's query waits has finished.
-    QueryReady(Place),
-    /// The distributed queries before this connection's MIGRATE have finished.
-    MigrateReady(Place),
+    /// The work outside the event loop for which this connection's request is suspended has ended.
+    Resume(Place),
     /// From the control core: how many replicas have the client's writes.
     ReplicasHave {
         /// Its connection.

@@ -13,7 +13,7 @@
 pub enum Awaited {
     /// The fragments of its batch, and their commit.
     Batch,
-    /// Shards for an exclusive transaction, or answers from other cores.
+    /// Shards for an exclusive transaction, answers from other cores, or another thread.
     Task,
     /// A blocking command: data, replicas or the disk.
     Blocked,
@@ -21,12 +21,10 @@ pub enum Awaited {
     LongReply,
     /// The end of CLIENT PAUSE, a failover or snapshot backpressure.
     Pause,
-    /// The answers of other cluster nodes to its query.
-    Nodes,
     /// Eviction.
     Memory,
-    /// Subscriptions that other cores may have received before its PUBLISH.
-    Subscribers,
+    /// Subscriptions that other cores may have received before its PUBLISH: the number of the question to them.
+    Subscribers(u64),
     /// All shards to confirm its subscriptions.
     Confirmation,
     /// Its migration to another core.

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use crate::base::sys;
 use crate::mesh::Place;
-use crate::net::{Awaited, Connection, Output, Sent};
+use crate::net::{Connection, Output, Sent};
 use crate::resp::{ErrorReply, Reply};
 use crate::ring::Completion;
 
@@ -408,20 +408,6 @@ impl Clients {
         drop(connection); // with what was being sent: only then the sums are right
         if left > 0 {
             cx.account_replies(left);
-        }
-    }
-
-    /// Ends a connection's wait and resumes it.
-    pub fn wake_up(
-        &mut self,
-        cx: &mut Context,
-        connection: Option<Box<Connection>>,
-        wait: Awaited,
-    ) {
-        if let Some(mut connection) = connection {
-            connection.state.end_wait(wait);
-            self.resume(cx, &mut connection);
-            self.put_back(cx, connection);
         }
     }
 

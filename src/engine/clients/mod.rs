@@ -38,6 +38,7 @@ use crate::engine::clients::migration::Departures;
 use crate::engine::clients::outbox::Outbox;
 use crate::engine::clients::publish_barrier::PublishBarrier;
 use crate::engine::clients::subscriptions::Subscribers;
+use crate::engine::request::suspend::Suspended;
 
 /// See the module documentation.
 pub(crate) struct Clients {
@@ -48,8 +49,7 @@ pub(crate) struct Clients {
     pub subscribers: Subscribers,
     pub outbox: Outbox,
     pub barrier: PublishBarrier,
-    /// The indexes of connections whose request waits for the end of a pause.
-    pub paused: Vec<u32>,
+    pub suspended: Suspended,
 }
 
 impl Clients {
@@ -62,7 +62,7 @@ impl Clients {
             subscribers: Subscribers::new(shards),
             outbox: Outbox::default(),
             barrier: PublishBarrier::default(),
-            paused: Vec::new(),
+            suspended: Suspended::default(),
         }
     }
 }

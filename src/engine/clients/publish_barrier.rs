@@ -54,31 +54,6 @@ struct Owed {
 }
 
 impl PublishBarrier {
-    /// Whether other cores may have subscriptions that came before the connection's input. Then its next requests, of which
-    /// one publishes, wait for them.
-    pub fn must_wait(&mut self, cx: &mut Context, connection: &mut Connection) -> bool {
-        let turn = cx.counters().turns.get();
-        if self.looked_in != turn {
-            self.looked_in = turn;
-            self.number = self.request_drain(cx);
-        }
-        let number = self.number;
-        let question = self
-            .open
-            .iter_mut()
-            .rfind(|question| question.number == number);
-        let Some(question) = question else {
-            return false; // no core was asked, or all have answered
-        };
-        if connection.batch.is_some() {
-            return true; // it asks again when its batch has run
-        }
-        question.connections.push(connection.place);
-        self.fresh.push(connection.place);
-        connection.state.wait_for(Awaited::Subscribers);
-        true
-    }
-
     /// Asks the other cores that may have pending input. Returns the number of the question, or zero if there is no such core.
     fn request_drain(&mut self, cx: &mut Context) -> u64 {
         let own = cx.index;
@@ -104,7 +79,6 @@ impl PublishBarrier {
         self.open.push_back(Question {
             number,
             missing: whom.len(),
-            connections: Vec::new(),
         });
         for core in whom {
             if core == own && !has_departures {
@@ -122,11 +96,25 @@ struct Question {
     number: u64,
     /// Cores that have not answered.
     missing: usize,
-    /// Connections that wait for the answers.
-    connections: Vec<Place>,
 }
 
 impl Clients {
+    /// Whether other cores may have subscriptions that came before the connection's input. Its next requests, of which one
+    /// publishes, are then deferred.
+    pub fn awaits_subscribers(&mut self, cx: &mut Context, connection: &mut Connection) -> bool {
+        let (barrier, turn) = (&mut self.barrier, cx.counters().turns.get());
+        if std::mem::replace(&mut barrier.looked_in, turn) != turn {
+            barrier.number = barrier.request_drain(cx);
+        }
+        let is_open = barrier.open.iter().any(|it| it.number == barrier.number);
+        if is_open && connection.batch.is_none() {
+            barrier.fresh.push(connection.place);
+            self.suspended
+                .defer(cx, connection, Awaited::Subscribers(barrier.number));
+        }
+        is_open
+    }
+
     /// Sends an answer when the input has run that this core has or that lies in the kernel.
     pub fn answer_after_input(&mut self, cx: &mut Context, to: u16, answer: CoreMessage) {
         let since = cx.clock.turn();
@@ -188,7 +176,7 @@ impl Clients {
         if open[at].missing == 0
             && let Some(question) = open.remove(at)
         {
-            self.resume_publishers(cx, question);
+            self.retry(cx, Awaited::Subscribers(question.number));
         }
     }
 
@@ -196,14 +184,7 @@ impl Clients {
     /// commands are refused (BUSY).
     pub fn abandon_publish_barriers(&mut self, cx: &mut Context) {
         for question in std::mem::take(&mut self.barrier.open) {
-            self.resume_publishers(cx, question);
-        }
-    }
-
-    fn resume_publishers(&mut self, cx: &mut Context, question: Question) {
-        for place in question.connections {
-            let connection = self.connections.take(place);
-            self.wake_up(cx, connection, Awaited::Subscribers);
+            self.retry(cx, Awaited::Subscribers(question.number));
         }
     }
 }

@@ -63,15 +63,15 @@ fn a_publish_waits_only_for_cores_that_have_clients() {
     let mut connection = connect(&cx, &mut clients, 1);
     let place = connection.place;
     cx.counters().turns.add(1);
-    assert!(!clients.barrier.must_wait(&mut cx, &mut connection));
+    assert!(!clients.awaits_subscribers(&mut cx, &mut connection));
     cx.counters().turns.add(1);
     cx.links.core(1).connections.store(1, SeqCst);
-    assert!(clients.barrier.must_wait(&mut cx, &mut connection));
+    assert!(clients.awaits_subscribers(&mut cx, &mut connection));
     clients.put_back(&mut cx, connection);
     assert!(
         stored(&mut clients, place)
             .state
-            .waits_for(Awaited::Subscribers)
+            .waits_for(Awaited::Subscribers(1))
     );
     let [CoreMessage::DrainInput { from: 0, number }] = mail_of_other(&cx)[..] else {
         panic!("the other core is asked once");

@@ -24,6 +24,7 @@ use crate::engine::context::{Held, begin_unit_on};
 use crate::engine::core::{Core, TICK_MS};
 use crate::engine::persistence::log::end_unit_on;
 use crate::engine::replication::commit_gates::Gated;
+use crate::engine::request::suspend::Continuation;
 use crate::engine::transaction::multi::Exec;
 use crate::engine::transaction::pending::ShardsTask;
 
@@ -213,8 +214,10 @@ impl Core {
         if !migrating.turn.may_proceed(migrating.exec.is_none()) {
             migrating
                 .turn
-                .subscribe(self.cx.callback(CoreMessage::MigrateReady(place)));
-            connection.state.wait_for(Awaited::Task);
+                .subscribe(self.cx.callback(CoreMessage::Resume(place)));
+            self.clients
+                .suspended
+                .suspend(connection, Continuation::Migrate);
             self.migrations.under_way.insert(place.index, migrating);
             return Some(held);
         }

@@ -18,6 +18,7 @@ use crate::command::spec::Flags;
 use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
 use crate::keyspace::blocked::Waiter;
+use crate::net::Awaited;
 use crate::net::Connection;
 use crate::resp::ErrorReply;
 use crate::resp::request::{Args, Caller};
@@ -113,7 +114,7 @@ impl Clients {
             self.end_unserved_subscriptions(cx);
         }
         if old.is_some_and(|old| old.holds_writes()) {
-            self.resume_paused(cx);
+            self.retry(cx, Awaited::Pause);
         }
     }
 

@@ -503,7 +503,7 @@ impl Core {
     /// Syncs everything before the server ends and the last replies are sent.
     pub(crate) fn sync_at_end(&mut self) {
         self.cx.clock.read();
-        let mut shards = end_reload(&mut self.transactions);
+        let mut shards = end_reload(&mut self.clients.suspended);
         if self.cx.shard.is_none() {
             self.cx.shard = self.cx.link().parking.take();
         }

@@ -30,7 +30,7 @@ use crate::engine::clients::Clients;
 use crate::engine::context::{Context, Held, shard_refs};
 use crate::engine::core::Core;
 use crate::engine::persistence::log::Aof;
-use crate::engine::transaction::pending::{Pending, Transactions};
+use crate::engine::request::suspend::{Continuation, Suspended};
 
 /// Reads the files, after everything was prepared.
 type Reading = Box<dyn FnOnce(&mut Held) -> Outcome + Send>;
@@ -75,7 +75,7 @@ impl Core {
         let started = thread.spawn(move || {
             let (mut held, read) = take.recv().ok()?;
             let outcome = read(&mut held);
-            links.core(home).mail(CoreMessage::Reloaded(place));
+            links.core(home).mail(CoreMessage::Resume(place));
             links.core(home).wake_by_event();
             Some((held, outcome))
         });
@@ -113,16 +113,14 @@ impl Core {
             args,
             begun,
         };
-        self.transactions
-            .wait(place.index, Pending::Reloading(reloading));
+        self.clients
+            .suspended
+            .suspend(connection, Continuation::Reloading(reloading));
         None
     }
 
     /// The thread has ended: takes the shards back and answers the client.
-    pub(crate) fn take_reloaded(&mut self, place: Place) {
-        let Some(Pending::Reloading(reloading)) = self.transactions.end_wait(place.index) else {
-            unreachable!("who waits for a thread waits for nothing else");
-        };
+    pub(crate) fn take_reloaded(&mut self, place: Place, reloading: Reloading) {
         let Reloading {
             thread,
             command,
@@ -160,8 +158,11 @@ pub fn reload_held(cx: &mut Context, aof: &mut Aof, held: &mut Held, what: Reloa
 }
 
 /// Waits for the thread when the server stops, and returns the shards that it held.
-pub fn end_reload(transactions: &mut Transactions) -> Held {
-    let Some(Reloading { thread, .. }) = transactions.take_reloading() else {
+pub fn end_reload(suspended: &mut Suspended) -> Held {
+    let mut found = suspended
+        .begun
+        .extract_if(|_, it| matches!(it, Continuation::Reloading(_)));
+    let Some((_, Continuation::Reloading(Reloading { thread, .. }))) = found.next() else {
         return Held::new();
     };
     let came_back = thread.join().expect("a panic ends the process");

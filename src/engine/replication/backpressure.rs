@@ -1,6 +1,7 @@
 //! Makes writers wait while the control core is behind with the replication stream, so that a burst costs no full sync.
 
 use crate::engine::core::Core;
+use crate::net::Awaited;
 
 /// How often a core checks whether its writers may continue.
 const POLL_MS: i64 = 5;
@@ -18,7 +19,7 @@ impl Core {
         if cx.gates.stream_backpressure {
             cx.cron.bring_forward(cx.clock.steady_ms() + POLL_MS);
         } else if was_on {
-            self.clients.resume_paused(cx);
+            self.clients.retry(cx, Awaited::Pause);
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The consequences for a core if the server is a replica: it refuses some commands, keeps expired keys and evicts nothing.
 
 use crate::mesh::message::Role;
+use crate::net::Awaited;
 use crate::net::Connection;
 use crate::resp::ErrorReply;
 
@@ -36,7 +37,7 @@ impl Core {
         if role.has_become_replica {
             self.clients.unblock_for_role(&mut self.cx);
         }
-        self.clients.resume_paused(&mut self.cx);
+        self.clients.retry(&mut self.cx, Awaited::Pause);
     }
 }
 

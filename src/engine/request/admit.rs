@@ -40,7 +40,7 @@ impl Clients {
     ) -> Option<Flow> {
         let error = match route_by_slot(cx, &connection.client, command, args) {
             Routing::Proceed if transfer::holds_back(cx, command, args, &connection.client) => {
-                return Some(self.keep_waiting(cx, connection));
+                return Some(self.suspended.defer(cx, connection, Awaited::Pause));
             }
             Routing::Proceed => return None,
             Routing::Wait => return Some(Flow::Hold),
@@ -211,7 +211,11 @@ impl Core {
             && is_being_promoted(&self.cx)
             && may_write(&self.cx, command, args, &connection.client)
         {
-            return Some(self.clients.keep_waiting(&self.cx, connection));
+            return Some(
+                self.clients
+                    .suspended
+                    .defer(&self.cx, connection, Awaited::Pause),
+            );
         }
         if let Err(refusal) = admit::admit(
             &self.cx.config,
@@ -230,8 +234,11 @@ impl Core {
             return Some(self.clients.refuse_busy(&mut self.cx, connection, command));
         }
         if room == Room::Later {
-            self.memory.wait_for_memory(connection);
-            return Some(Flow::Hold);
+            return Some(
+                self.clients
+                    .suspended
+                    .defer(&self.cx, connection, Awaited::Memory),
+            );
         }
         if is_paused(&self.cx, command, args, &connection.client)
             || self.cx.gates.stream_backpressure
@@ -239,7 +246,11 @@ impl Core {
             || self.cx.gates.snapshot_memory_full
                 && waits_for_snapshot(&self.cx, command, args, &connection.client)
         {
-            return Some(self.clients.keep_waiting(&self.cx, connection));
+            return Some(
+                self.clients
+                    .suspended
+                    .defer(&self.cx, connection, Awaited::Pause),
+            );
         }
         if let Some(multi) = &mut connection.client.multi
             && !command.spec.flags.has(Flags::IMMEDIATE)
@@ -287,7 +298,7 @@ impl Core {
         if is_memory_full != self.cx.gates.snapshot_memory_full {
             self.cx.set_snapshot_memory_full(is_memory_full);
             if !is_memory_full {
-                self.clients.resume_paused(&mut self.cx);
+                self.clients.retry(&mut self.cx, Awaited::Pause);
             }
         }
     }

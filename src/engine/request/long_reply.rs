@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::clock::ticks;
+use crate::command::query::Slice;
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::keyspace::watch::WatchToken;
@@ -171,16 +172,16 @@ impl LongReplies {
 }
 
 impl Core {
-    /// Continues with one of them until the clock reaches `until`.
+    /// Continues with one of them for one slice.
     #[cold]
-    pub(crate) fn continue_long_replies(&mut self, until: u64) {
+    pub(crate) fn continue_long_replies(&mut self, slice: &Slice) {
         let Some(mut shard) = self.cx.shard.take() else {
             return;
         };
         if let Some(mut long) = self.long_replies.0.pop_front() {
             let begun = ticks();
             let outer = self.cx.dependency.take();
-            let is_whole = self.write_steps(&mut shard, &mut long, until);
+            let is_whole = self.write_steps(&mut shard, &mut long, slice);
             long.dependency.merge(self.cx.dependency.replace(outer));
             let now = ticks();
             self.cx.clock.restart(now);
@@ -195,7 +196,7 @@ impl Core {
     }
 
     /// Writes until the time is over; true if the reply is complete.
-    fn write_steps(&mut self, shard: &mut Shard, long: &mut LongReply, until: u64) -> bool {
+    fn write_steps(&mut self, shard: &mut Shard, long: &mut LongReply, slice: &Slice) -> bool {
         let args = long.args.args(long.caller);
         let key = args.key(usize::from(long.command.first_key));
         // A tracking client would cache the old value after its invalidation.
@@ -220,7 +221,7 @@ impl Core {
                 }
                 return true;
             }
-            if ticks() >= until {
+            if slice.is_over() {
                 return false;
             }
         }

@@ -12,6 +12,7 @@
 //! - `fragment.rs`: executes a fragment on its shard
 //! - `execute.rs`: runs a handler and counts it; `long_reply.rs` writes a long reply incrementally
 //! - `query.rs`: takes the jobs of a query to all shards
+//! - `suspend.rs`: suspends requests and resumes them
 //! - `refuse.rs`: answers requests that do not run; `busy.rs` those that arrive while a script is over its time limit
 
 pub(crate) mod admit;
@@ -32,5 +33,6 @@ pub(crate) mod pipeline;
 pub(crate) mod plan;
 pub(crate) mod query;
 mod refuse;
+pub(crate) mod suspend;
 mod wide;
 pub(crate) mod window;

@@ -12,7 +12,7 @@ use crate::command::spec::Flags;
 use crate::command::table::Registered;
 use crate::mesh::Place;
 use crate::mesh::message::CoreAnswer;
-use crate::net::{Awaited, Connection};
+use crate::net::Awaited;
 use crate::resp::request::Args;
 use crate::transaction::Transaction;
 
@@ -21,7 +21,6 @@ use crate::engine::clients::Clients;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::messages::Asker;
-use crate::engine::request::pipeline::Flow;
 
 /// CLIENT PAUSE, or the pause of a failover or shutdown, as one core applies it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -65,28 +64,7 @@ impl Clients {
     pub fn end_pause(&mut self, cx: &mut Context) {
         cx.pause = Pause::default();
         cx.update_expiry_mode();
-        self.resume_paused(cx);
-    }
-
-    /// Lets the requests that were stopped try again.
-    pub fn resume_paused(&mut self, cx: &mut Context) {
-        let paused = std::mem::take(&mut self.paused);
-        cx.counters().blocked.subtract(paused.len() as u64);
-        for index in paused {
-            let connection = self.connections.take_at(index as usize);
-            self.wake_up(cx, connection, Awaited::Pause);
-        }
-    }
-
-    /// Makes a request wait until [`Clients::resume_paused`], or first for the connection's batch.
-    pub fn keep_waiting(&mut self, cx: &Context, connection: &mut Connection) -> Flow {
-        if connection.batch.is_some() {
-            return Flow::Hold;
-        }
-        connection.state.wait_for(Awaited::Pause);
-        self.paused.push(connection.place.index);
-        cx.counters().blocked.add(1);
-        Flow::Hold
+        self.retry(cx, Awaited::Pause);
     }
 }
 
@@ -100,7 +78,7 @@ impl Core {
         tick_at_end_of_pause(&mut self.cx);
         self.cx.update_expiry_mode();
         if !pause.is_on() || pause.writes_only && !old.writes_only {
-            self.clients.resume_paused(&mut self.cx);
+            self.clients.retry(&mut self.cx, Awaited::Pause);
         }
         if !waits {
             return self.reply_to(asker, CoreAnswer::Done);

@@ -188,7 +188,7 @@ impl Core {
         let publishes =
             window.publishes && items[count - 1].end as usize > connection.drained_input;
         drop(window);
-        match publishes && self.clients.barrier.must_wait(&mut self.cx, connection) {
+        match publishes && self.clients.awaits_subscribers(&mut self.cx, connection) {
             true => Err(Flow::Hold),
             false => Ok(plan),
         }

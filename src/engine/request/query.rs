@@ -3,7 +3,7 @@
 //! Each round is a batch with one job in each fragment, so it is ordered, gated and refused like any other. The first slices of a
 //! phase are a split transaction. Unfinished jobs are then forwarded to the cores of their shards, and take turns as background work.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 
 use crate::base::clock::ticks;
 use crate::command::client::{Client, ReplyMode};
@@ -22,6 +22,7 @@ use crate::structures::entry::Text;
 use crate::engine::clients::monitor::feed_monitors;
 use crate::engine::context::{Context, Held, shard_refs};
 use crate::engine::core::Core;
+use crate::engine::request::suspend::Continuation;
 
 /// A job returns home after this many slices, where it ends if its client has gone or another job has failed.
 const SLICES_PER_ROUND: u32 = 64;
@@ -41,8 +42,6 @@ pub(crate) struct Queries {
     pub waiting: VecDeque<Box<Fragment>>,
     /// For first, second and later phases: a decaying maximum of the clock ticks of recent jobs.
     recent_ticks: [u64; 3],
-    /// The queries that wait for a worker, by the index of their connection.
-    suspended: HashMap<u32, Box<RunningQuery>>,
 }
 
 impl Queries {
@@ -140,9 +139,10 @@ impl Core {
     fn begin_round(&mut self, connection: &mut Connection, mut running: Box<RunningQuery>) {
         if let Some(signal) = running.query.awaited.take() {
             let place = connection.place;
-            connection.state.wait_for(Awaited::Nodes);
-            self.queries.suspended.insert(place.index, running);
-            return signal.subscribe(self.cx.callback(CoreMessage::QueryReady(place)));
+            self.clients
+                .suspended
+                .suspend(connection, Continuation::Query(running));
+            return signal.subscribe(self.cx.callback(CoreMessage::Resume(place)));
         }
         let mut batch = self.new_batch(connection);
         let RunningQuery {
@@ -198,13 +198,11 @@ impl Core {
     }
 
     /// Continues a query whose worker has finished.
-    pub(crate) fn on_query_ready(&mut self, place: Place) {
-        let running = self.queries.suspended.remove(&place.index);
-        let (Some(running), Some(mut connection)) = (running, self.clients.connections.take(place))
-        else {
+    pub(crate) fn on_query_ready(&mut self, place: Place, running: Box<RunningQuery>) {
+        let Some(mut connection) = self.clients.connections.take(place) else {
             unreachable!("a connection keeps its place while it waits");
         };
-        connection.state.end_wait(Awaited::Nodes);
+        connection.state.end_wait(Awaited::Task);
         self.advance_query(&mut connection, running);
         self.clients.put_back(&mut self.cx, connection);
     }

@@ -14,7 +14,8 @@ use crate::engine::clients::Clients;
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::request::busy::{busy_error, refuse_fragment};
-use crate::engine::transaction::pending::{Pending, ShardsTask, Transactions};
+use crate::engine::request::suspend::Continuation;
+use crate::engine::transaction::pending::{ShardsTask, Transactions};
 use crate::engine::transaction::split::note_logged;
 
 impl Transactions {
@@ -22,20 +23,22 @@ impl Transactions {
     /// them, and later changes by the script break them.
     #[cold]
     pub fn watch_while_busy(&mut self, cx: &mut Context, clients: &mut Clients, held: &mut Held) {
-        let pending = &self.pending;
+        let pending = &clients.suspended.begun;
         let has = |one: &u16| held.iter().any(|shard| shard.index == usize::from(*one));
         let watches = |transaction: &mut Arc<Transaction>| {
             let pending = pending.get(&transaction.place.index);
-            let is_watch = matches!(pending, Some(Pending::Lent(ShardsTask::Watch(..))));
+            let is_watch = matches!(pending, Some(Continuation::Lent(ShardsTask::Watch(..))));
             is_watch && transaction.participants.iter().all(has)
         };
         let watching: Vec<_> = self.to_schedule.extract_if(.., watches).collect();
         for transaction in watching {
             let place = transaction.place;
-            let pending = self.pending.remove(&place.index);
+            let pending = clients.suspended.begun.remove(&place.index);
             let connection = clients.connections.take(place);
-            if let (Some(Pending::Lent(ShardsTask::Watch(command, args))), Some(mut connection)) =
-                (pending, connection)
+            if let (
+                Some(Continuation::Lent(ShardsTask::Watch(command, args))),
+                Some(mut connection),
+            ) = (pending, connection)
             {
                 connection.state.end_wait(Awaited::Task);
                 let request = args.args(connection.client.caller());
@@ -60,10 +63,10 @@ impl Core {
         let transactions = &self.transactions;
         let waits = |transaction: &&Arc<Transaction>| {
             let is_stuck = runs_here || transaction.participants.iter().any(is_busy);
-            match transactions.pending(transaction.place.index) {
+            match self.clients.suspended.begun.get(&transaction.place.index) {
                 _ if matches!(transaction.work, Work::Batch { .. }) => true,
                 _ if transaction.is_split() => is_stuck,
-                Some(Pending::Lent(ShardsTask::Plan(..) | ShardsTask::Exec(_))) => is_stuck,
+                Some(Continuation::Lent(ShardsTask::Plan(..) | ShardsTask::Exec(_))) => is_stuck,
                 _ => false,
             }
         };
@@ -193,18 +196,18 @@ impl Core {
             refuse_fragment(&mut self.cx, &mut fragment);
             return self.on_fragment(fragment);
         }
-        let pending = self.transactions.pending.remove(&place.index);
+        let pending = self.clients.suspended.begun.remove(&place.index);
         let Some(mut connection) = self.clients.connections.take(place) else {
             return;
         };
         connection.state.end_wait(Awaited::Task);
         match pending {
-            Some(Pending::Lent(ShardsTask::Exec(exec))) => {
+            Some(Continuation::Lent(ShardsTask::Exec(exec))) => {
                 connection.client.watching = exec.watching;
                 self.clients
                     .refuse_busy(&mut self.cx, &mut connection, exec.command);
             }
-            Some(Pending::Lent(ShardsTask::Plan(command, ..))) => {
+            Some(Continuation::Lent(ShardsTask::Plan(command, ..))) => {
                 self.clients
                     .refuse_busy(&mut self.cx, &mut connection, command);
             }

@@ -1,13 +1,10 @@
-//! The transactions that this core has begun, and what each of their connections waits for.
+//! The transactions that this core has begun.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::base::clock::ticks;
 use crate::command::client::{PlanFn, Reload};
 use crate::command::table::Registered;
-use crate::mesh::control_message::ControlAsk;
-use crate::mesh::message::CoreAnswer;
 use crate::persistence::rdb::Restoring;
 use crate::resp::request::OwnedArgs;
 use crate::transaction::Transaction;
@@ -15,33 +12,7 @@ use crate::transaction::Transaction;
 use crate::engine::cluster::migrate::Migrating;
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
-use crate::engine::persistence::reload::Reloading;
-use crate::engine::questions::Asked;
 use crate::engine::transaction::multi::Exec;
-
-/// What a connection waits for.
-pub(crate) enum Pending {
-    /// Lent shards, and what to do with them.
-    Lent(ShardsTask),
-    /// Answers of other cores.
-    Answers {
-        answers: Vec<Option<CoreAnswer>>,
-        /// One request, or several that the control core answers together.
-        requests: Vec<Asked>,
-        /// Clock ticks when the question was asked.
-        asked: u64,
-        /// The client counts as blocked.
-        blocks: bool,
-        /// Requested after the answers, and awaited before the reply ([`ControlAsk::barrier`]).
-        barrier: Option<Box<ControlAsk>>,
-        /// An EXEC that continues after the answer.
-        exec: Option<Box<Exec>>,
-    },
-    /// A barrier before or after the commands of an EXEC.
-    Barrier(Box<Exec>),
-    /// A thread that holds all shards and reads files.
-    Reloading(Reloading),
-}
 
 /// What to do with lent shards for a connection.
 pub(crate) enum ShardsTask {
@@ -69,8 +40,6 @@ pub(crate) struct Transactions {
     pub(super) to_schedule: Vec<Arc<Transaction>>,
     /// In the queues, or gathering their shards.
     pub(super) under_way: Vec<Arc<Transaction>>,
-    /// What a connection waits for, by the index of its place.
-    pub(super) pending: HashMap<u32, Pending>,
     /// The transaction to which this core's shard was lent last, until it is back.
     pub(super) lent_to: Option<Arc<Transaction>>,
     /// Clock ticks when this core's shard was lent, until it is back.
@@ -129,36 +98,6 @@ impl Transactions {
     pub fn end_lending(&mut self) -> Option<u64> {
         let since = self.lent_since.take()?;
         Some(ticks().saturating_sub(since))
-    }
-
-    /// Makes the connection with this index wait.
-    pub fn wait(&mut self, index: u32, pending: Pending) {
-        self.pending.insert(index, pending);
-    }
-
-    /// What the connection with this index waits for.
-    pub fn pending(&self, index: u32) -> Option<&Pending> {
-        self.pending.get(&index)
-    }
-
-    /// The same, to be changed.
-    pub fn pending_mut(&mut self, index: u32) -> Option<&mut Pending> {
-        self.pending.get_mut(&index)
-    }
-
-    /// Ends the wait of the connection with this index.
-    pub fn end_wait(&mut self, index: u32) -> Option<Pending> {
-        self.pending.remove(&index)
-    }
-
-    /// Takes the thread that holds all shards and reads files, if there is one.
-    pub fn take_reloading(&mut self) -> Option<Reloading> {
-        let is_reload = |pending: &mut Pending| matches!(pending, Pending::Reloading(_));
-        let mut found = self.pending.extract_if(|_, pending| is_reload(pending));
-        match found.next() {
-            Some((_, Pending::Reloading(reloading))) => Some(reloading),
-            _ => None,
-        }
     }
 
     /// Takes the task for which a transaction was started, if any.

@@ -20,7 +20,8 @@ use crate::engine::persistence::log::Aof;
 use crate::engine::persistence::slow_disk::note_read_of;
 use crate::engine::replication::apply::replay_held;
 use crate::engine::request::forward::{BORROW_MAX, FRAGMENTS_AHEAD};
-use crate::engine::transaction::pending::{AllShardsTask, Pending, ShardsTask, Transactions};
+use crate::engine::request::suspend::Continuation;
+use crate::engine::transaction::pending::{AllShardsTask, ShardsTask};
 
 impl Aof {
     /// Hands in the outcomes of fragments that have run, once what they have recorded is written.
@@ -32,25 +33,6 @@ impl Aof {
                 self.submit_outcome(cx, transaction, own, outcome);
             }
         }
-    }
-}
-
-impl Transactions {
-    /// Makes a connection wait for an exclusive transaction, which is scheduled at the end of the turn.
-    pub fn enqueue(
-        &mut self,
-        cx: &Context,
-        connection: &mut Connection,
-        participants: Vec<u16>,
-        task: ShardsTask,
-    ) {
-        connection.state.wait_for(Awaited::Task);
-        cx.counters().transactions.add(1);
-        cx.counters().waits.add(1);
-        let place = connection.place;
-        self.pending.insert(place.index, Pending::Lent(task));
-        let transaction = Transaction::new(cx.index, place, participants, Work::Lend);
-        self.to_schedule.push(Arc::new(transaction));
     }
 }
 
@@ -68,14 +50,21 @@ impl Core {
         if !is_local {
             self.aof.flush_earlier_writes(&mut self.cx, connection);
         }
+        self.cx.counters().transactions.add(1);
         // A script over its time limit admits only WATCH.
         let may_run = !self.cx.scripting.runs() || matches!(task, ShardsTask::Watch(..));
         let Some(held) = may_run.then(|| self.borrow_all(&participants)).flatten() else {
-            return self
-                .transactions
-                .enqueue(&self.cx, connection, participants, task);
+            self.cx.counters().waits.add(1);
+            self.clients
+                .suspended
+                .suspend(connection, Continuation::Lent(task));
+            return self.transactions.add(Transaction::new(
+                self.cx.index,
+                connection.place,
+                participants,
+                Work::Lend,
+            ));
         };
-        self.cx.counters().transactions.add(1);
         let is_command = matches!(
             task,
             ShardsTask::Plan(..) | ShardsTask::Exec(_) | ShardsTask::Watch(..)
@@ -365,9 +354,14 @@ impl Core {
                 self.release_shards(held);
                 continue;
             }
-            let pending = self.transactions.pending.remove(&transaction.place.index);
+            let pending = self
+                .clients
+                .suspended
+                .begun
+                .remove(&transaction.place.index);
             let connection = self.clients.connections.take(transaction.place);
-            let (Some(Pending::Lent(task)), Some(mut connection)) = (pending, connection) else {
+            let (Some(Continuation::Lent(task)), Some(mut connection)) = (pending, connection)
+            else {
                 self.release_shards(held);
                 continue;
             };

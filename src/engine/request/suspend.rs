@@ -1,0 +1,118 @@
+//! Suspends requests, and resumes them.
+//!
+//! A request that has not begun stays in its connection's input: `defer` keeps the connection, and `retry` parses the request again.
+//! One that has begun leaves a [`Continuation`]. Work outside the event loop reports its end with `CoreMessage::Resume`.
+
+use std::collections::HashMap;
+
+use crate::mesh::Place;
+use crate::mesh::control_message::ControlAsk;
+use crate::mesh::message::CoreAnswer;
+use crate::net::{Awaited, Connection, RunningQuery};
+
+use crate::engine::clients::Clients;
+use crate::engine::context::Context;
+use crate::engine::core::Core;
+use crate::engine::persistence::reload::Reloading;
+use crate::engine::questions::Asked;
+use crate::engine::request::pipeline::Flow;
+use crate::engine::transaction::multi::Exec;
+use crate::engine::transaction::pending::ShardsTask;
+
+/// What a request that has begun waits for, with the state from which it continues.
+pub(crate) enum Continuation {
+    /// Lent shards, and what to do with them.
+    Lent(ShardsTask),
+    /// Answers of other cores.
+    Answers {
+        answers: Vec<Option<CoreAnswer>>,
+        /// One request, or several that the control core answers together.
+        requests: Vec<Asked>,
+        /// Clock ticks when the question was asked.
+        asked: u64,
+        /// The client counts as blocked.
+        blocks: bool,
+        /// Requested after the answers, and awaited before the reply ([`ControlAsk::barrier`]).
+        barrier: Option<Box<ControlAsk>>,
+        /// An EXEC that continues after the answer.
+        exec: Option<Box<Exec>>,
+    },
+    /// A barrier before or after the commands of an EXEC.
+    Barrier(Box<Exec>),
+    /// A thread that holds all shards and reads files.
+    Reloading(Reloading),
+    /// The thread that asks other cluster nodes.
+    Query(Box<RunningQuery>),
+    /// The distributed queries before its MIGRATE.
+    Migrate,
+}
+
+/// The suspended requests of a core. A connection keeps its place while it waits, even if it is closed.
+#[derive(Default)]
+pub(crate) struct Suspended {
+    /// Those that have begun, by the index of their connection.
+    pub begun: HashMap<u32, Continuation>,
+    /// The connections of the others, in order of arrival, for each reason that has any.
+    deferred: Vec<(Awaited, Vec<Place>)>,
+}
+
+impl Suspended {
+    /// Suspends a request that has begun.
+    pub fn suspend(&mut self, connection: &mut Connection, continuation: Continuation) {
+        connection.state.wait_for(Awaited::Task);
+        let earlier = self.begun.insert(connection.place.index, continuation);
+        assert!(earlier.is_none(), "a connection waits for one thing");
+    }
+
+    /// Suspends a request that has not begun. If the connection has a batch, the request is tried again after that instead.
+    pub fn defer(&mut self, cx: &Context, connection: &mut Connection, reason: Awaited) -> Flow {
+        if connection.batch.is_none() {
+            connection.state.wait_for(reason);
+            cx.counters().blocked.add((reason == Awaited::Pause).into());
+            match self.deferred.iter_mut().find(|it| it.0 == reason) {
+                Some((_, places)) => places.push(connection.place),
+                None => self.deferred.push((reason, vec![connection.place])),
+            }
+        }
+        Flow::Hold
+    }
+
+    /// Whether requests are deferred for this reason.
+    #[inline]
+    pub fn has(&self, reason: Awaited) -> bool {
+        self.deferred.iter().any(|it| it.0 == reason)
+    }
+}
+
+impl Clients {
+    /// Resumes the requests that were deferred for this reason.
+    pub fn retry(&mut self, cx: &mut Context, reason: Awaited) {
+        let found = self
+            .suspended
+            .deferred
+            .extract_if(.., |it| it.0 == reason)
+            .next();
+        for place in found.into_iter().flat_map(|it| it.1) {
+            cx.counters()
+                .blocked
+                .subtract((reason == Awaited::Pause).into());
+            if let Some(mut connection) = self.connections.take(place) {
+                connection.state.end_wait(reason);
+                self.resume(cx, &mut connection);
+                self.put_back(cx, connection);
+            }
+        }
+    }
+}
+
+impl Core {
+    /// Continues a request whose work outside the event loop has ended.
+    pub(crate) fn resume(&mut self, place: Place) {
+        match self.clients.suspended.begun.remove(&place.index) {
+            Some(Continuation::Query(running)) => self.on_query_ready(place, running),
+            Some(Continuation::Reloading(reloading)) => self.take_reloaded(place, reloading),
+            Some(Continuation::Migrate) => self.migrations.resume(place),
+            _ => unreachable!("the request waits for no work outside the event loop"),
+        }
+    }
+}
