@@ -73,7 +73,7 @@ impl<T> Gates<T> {
                 let may_leave = match held {
                     // An older gate holds output of this connection: that gate releases this output too.
                     Some((_, to)) => {
-                        *to = blocks;
+                        *to = blocks.max(*to);
                         None
                     }
                     None => Some(blocks),

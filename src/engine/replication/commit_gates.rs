@@ -90,14 +90,23 @@ impl Core {
 
     #[inline(never)]
     fn open_commit_gates_at(&mut self, now_ms: i64) {
+        let mut postponed = Vec::new();
         while let Some((condition, gated)) = self.cx.commit_gates.pop_front() {
             let verdict = self.cx.links.lossless.verdict(condition, now_ms);
             let runs_script = matches!(gated, Gated::Output { place, .. } if self.clients.connections.is_being_served(place));
-            if verdict == Verdict::Hold || runs_script {
-                return self.cx.commit_gates.push_front((condition, gated));
+            match verdict {
+                Verdict::Hold => {
+                    postponed.push((condition, gated));
+                    break;
+                }
+                _ if runs_script => postponed.push((condition, gated)),
+                _ => self.open_commit_gate(gated, verdict == Verdict::Release),
             }
-            self.open_commit_gate(gated, verdict == Verdict::Release);
         }
+        postponed
+            .into_iter()
+            .rev()
+            .for_each(|it| self.cx.commit_gates.push_front(it));
     }
 
     fn open_commit_gate(&mut self, gated: Gated, is_released: bool) {

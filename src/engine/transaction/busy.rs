@@ -66,7 +66,9 @@ impl Core {
             match self.clients.suspended.begun.get(&transaction.place.index) {
                 _ if matches!(transaction.work, Work::Batch { .. }) => true,
                 _ if transaction.is_split() => is_stuck,
-                Some(Continuation::Lent(ShardsTask::Plan(..) | ShardsTask::Exec(_))) => is_stuck,
+                Some(Continuation::Lent(
+                    ShardsTask::Plan(..) | ShardsTask::Exec(_) | ShardsTask::Watch(..),
+                )) => is_stuck,
                 _ => false,
             }
         };
@@ -210,6 +212,16 @@ impl Core {
             Some(Continuation::Lent(ShardsTask::Plan(command, ..))) => {
                 self.clients
                     .refuse_busy(&mut self.cx, &mut connection, command);
+            }
+            // The script may change the keys unnoticed, so the watch counts as broken.
+            Some(Continuation::Lent(ShardsTask::Watch(_, args))) => {
+                self.clients
+                    .watch_held(&self.cx, &mut connection, &args, &mut Held::new());
+                connection
+                    .client
+                    .watching
+                    .iter()
+                    .for_each(|it| it.token.set_broken());
             }
             _ => {}
         }

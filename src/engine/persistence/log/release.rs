@@ -264,12 +264,8 @@ impl Aof {
         }
     }
 
-    /// Opens the gates whose log positions are reached and sends what they held. A gate that holds output of the connection
-    /// whose script is running waits until the script has ended.
+    /// Opens the gates whose log positions are reached and sends what they held.
     pub fn open_gates(&mut self, cx: &mut Context, clients: &mut Clients) {
-        let connections = &clients.connections;
-        let runs_script = cx.scripting.runs();
-        let is_being_served = |one: &(Place, u64)| connections.get(one.0.index as usize).is_none();
         let Opened { outputs, rests } = self.gates.open(|gate| {
             gate.rest
                 .positions
@@ -277,9 +273,7 @@ impl Aof {
             if cx.links.commits.includes(gate.rest.commit) {
                 gate.rest.commit = 0;
             }
-            gate.rest.positions.is_empty()
-                && gate.rest.commit == 0
-                && !(runs_script && gate.outputs.iter().any(is_being_served))
+            gate.rest.positions.is_empty() && gate.rest.commit == 0
         });
         for (place, may_leave) in outputs {
             self.pass_gate(cx, clients, place, may_leave);
@@ -304,6 +298,13 @@ impl Aof {
         may_leave: Option<u64>,
     ) {
         let Some(mut connection) = clients.connections.take(place) else {
+            if clients.connections.is_being_served(place) {
+                // Its script is running. A gate without a condition keeps its output until then.
+                self.gates.push(Gate {
+                    outputs: vec![(place, may_leave.unwrap_or(0))],
+                    rest: Behind::default(),
+                });
+            }
             return;
         };
         connection.gates -= 1;
