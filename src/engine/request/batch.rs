@@ -370,7 +370,7 @@ impl Core {
             self.command_log
                 .write_replies(&mut self.cx, connection, &mut batch);
         }
-        if batch.order >= Order::Last {
+        if batch.order >= Order::Last && batch.returned().any(|it| it.writes) {
             self.clients.await_own_pushes(&self.cx, connection);
         }
         let has_blocked = blocked.is_some();

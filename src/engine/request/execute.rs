@@ -106,7 +106,7 @@ impl Core {
             );
             self.clients
                 .outbox
-                .collect_pushes(&self.cx, shard, args.caller.client);
+                .collect_pushes(&self.cx, shard, writer(command, args));
         }
     }
 
@@ -186,7 +186,7 @@ impl Core {
             remember_reads(&mut shards, command, args);
             self.clients
                 .outbox
-                .collect_pushes_of(&self.cx, &mut shards, args.caller.client);
+                .collect_pushes_of(&self.cx, &mut shards, writer(command, args));
         }
         if let Some(wait) = shards.take_wait()
             && !args.caller.deny_blocking
@@ -273,5 +273,14 @@ pub fn remember_reads(shards: &mut Shards<'_>, command: &'static Registered, arg
     for (place, _) in key_places(command.spec, args).unwrap_or_default() {
         let key = args.key(place as usize);
         shards.of(&key).remember_read(args.caller.client, key.bytes);
+    }
+}
+
+/// The client that has caused a command's pushes. A read only finds expired keys, so its reply does not wait for their invalidations.
+fn writer(command: &Registered, args: &Args<'_>) -> u64 {
+    if command.spec.flags.has(Flags::READONLY) {
+        0
+    } else {
+        args.caller.client
     }
 }
