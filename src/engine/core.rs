@@ -255,7 +255,7 @@ impl Core {
         self.aof.flush_home(&mut self.cx);
         self.aof.end_round(&mut self.cx);
         self.pass_on();
-        if self.aof.has_pending_output(&self.cx) {
+        if self.aof.has_pending_output(&self.cx) || !self.clients.outbox.for_bus.is_empty() {
             self.flush_pushes();
             self.gate_output();
         }

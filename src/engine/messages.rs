@@ -187,6 +187,10 @@ impl Core {
             } => self
                 .clients
                 .replicas_have(&mut self.cx, place, number, have),
+            CoreMessage::BusPublish(message) => self
+                .cx
+                .links
+                .tell_control(ControlMessage::BusPublish(message)),
             CoreMessage::Stop => self.cx.stopping = true,
         }
     }

@@ -210,6 +210,8 @@ pub enum CoreMessage {
     DropSharedCatalog,
     /// To the first core: a message from another node, for all subscribers here.
     BusDeliver(Box<BusMessage>),
+    /// From the receiver itself: a message for other nodes no longer waits for an fsync.
+    BusPublish(Box<BusMessage>),
     /// The server ends: send the replies that are ready, and stop.
     Stop,
 }

@@ -68,6 +68,7 @@ pub(super) struct Properties {
     pub scope: Scope,
     pub tagged_arguments: ArgumentSet,
     pub may_loop: bool,
+    pub may_publish: bool,
     pub is_stateful: bool,
 }
 
@@ -77,6 +78,7 @@ impl Properties {
         scope: Scope::Any,
         tagged_arguments: 0,
         may_loop: true,
+        may_publish: true,
         is_stateful: false,
     };
 
@@ -85,6 +87,14 @@ impl Properties {
         is_stateful: true,
         ..Properties::UNKNOWN
     };
+
+    /// Rules out PUBLISH if the source does not mention it.
+    pub fn with_source(mut self, source: &[u8]) -> Properties {
+        self.may_publish &= source
+            .windows(7)
+            .any(|it| it.eq_ignore_ascii_case(b"publish"));
+        self
+    }
 
     /// These properties, or those of a second analysis if only that confines the script.
     fn or_confined_by(self, second: impl FnOnce() -> Option<Properties>) -> Properties {

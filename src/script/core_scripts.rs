@@ -39,6 +39,8 @@ pub struct Known {
     pub confined_by_tags: Option<ArgumentSet>,
     /// Its running time is not bounded by the size of its data: it has recursion, or a loop other than over a table.
     pub may_loop: bool,
+    /// It may call PUBLISH or SPUBLISH by name.
+    pub may_publish: bool,
     /// It may use Lua state that changes between calls. So it cannot be rolled back, and runs with all shards in a shared interpreter.
     pub is_stateful: bool,
 }
@@ -54,6 +56,7 @@ impl Known {
             confined_by_tags: (properties.scope == Scope::Tagged)
                 .then_some(properties.tagged_arguments),
             may_loop: properties.may_loop,
+            may_publish: properties.may_publish,
             is_stateful: properties.is_stateful,
         }
     }
@@ -225,7 +228,8 @@ impl CoreScripts {
         *self.eval.borrow_mut() = Some(interpreter);
         let function = outcome.map_err(|text| ErrorReply::script_does_not_compile(&text))?;
         if let Some(check) = self.scripts.call_check() {
-            let analyze = || analysis::of_script(&function.dump(true), check);
+            let analyze =
+                || analysis::of_script(&function.dump(true), check).with_source(&script.body);
             script.reach.properties.get_or_init(analyze);
         }
         self.compiled.borrow_mut().insert(sha, script.clone());
@@ -322,7 +326,10 @@ impl CoreScripts {
         let names: Vec<&str> = functions.iter().map(|it| it.name.as_str()).collect();
         let results = interpreter.analyze(library.body(), &names, self.scripts.call_check());
         for (function, properties) in functions.iter().zip(results) {
-            function.reach.properties.get_or_init(|| properties);
+            function
+                .reach
+                .properties
+                .get_or_init(|| properties.with_source(library.body()));
         }
     }
 

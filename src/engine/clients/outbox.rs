@@ -66,8 +66,8 @@ pub(crate) struct Outbox {
     pub unsynced: Unsynced,
     /// A message was written to a client since the output was last gated.
     has_written: bool,
-    /// Collected messages for other nodes that have to pass a commit gate.
-    for_bus: Vec<Box<BusMessage>>,
+    /// Collected messages for other nodes that have to pass a commit gate, or wait for an fsync.
+    pub for_bus: Vec<Box<BusMessage>>,
     /// While a script runs: its messages, each with the client that caused it. They are dropped if it is rolled back.
     of_script: Option<Vec<(Outgoing, u64)>>,
     /// The cores that have to acknowledge pushes before a writer gets its reply.
@@ -265,7 +265,9 @@ impl Outbox {
                     channel,
                     message,
                 };
-                if self.collected.is_some() {
+                if self.collected.is_some()
+                    || cx.config.appendfsync == AppendFsync::Always && cx.config.appendonly
+                {
                     self.due = true;
                     self.for_bus.push(Box::new(message));
                 } else {
@@ -349,7 +351,7 @@ impl Clients {
     /// Whether there are messages or announcements to send at the end of the turn.
     #[inline]
     pub fn has_pushes(&self) -> bool {
-        self.outbox.due || self.subscribers.is_due()
+        self.outbox.due || self.subscribers.is_due() || !self.outbox.for_bus.is_empty()
     }
 
     /// Sends the messages collected so far.

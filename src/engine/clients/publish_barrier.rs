@@ -2,7 +2,7 @@
 //!
 //! A client may subscribe on one connection and publish on another without reading the confirmation in between. In Redis the
 //! subscription comes first, since one thread handles requests in the order in which they arrive. Here another core reads the
-//! first connection, and may not have got to it yet. So a core that is about to run PUBLISH, or an EXEC with one, asks the
+//! first connection, and may not have got to it yet. So a core that is about to run PUBLISH, or an EXEC or script with one, asks the
 //! others: each reads its pending input, announces new subscriptions and answers. A core that sleeps without input is
 //! not asked (`mesh/probes.rs`), so a PUBLISH on a quiet server wakes no core.
 //!
@@ -10,8 +10,7 @@
 //! settled on the other one, and is asked though it sleeps; the core that asks waits for its own such clients, too. This ends:
 //! only clients count that began to leave before the core had read its input, and a client settles whatever others wait for.
 //!
-//! One question in a turn serves all connections that were read before it (`Connection::drained_input`). PUBLISH in a script
-//! does not ask.
+//! One question in a turn serves all connections that were read before it (`Connection::drained_input`).
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::SeqCst;

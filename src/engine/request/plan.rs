@@ -51,6 +51,7 @@ impl Plan {
 pub(crate) struct ScriptSummary {
     pub longest: Length,
     pub has_stateful: bool,
+    pub may_publish: bool,
 }
 
 impl ScriptSummary {
@@ -59,6 +60,7 @@ impl ScriptSummary {
         ScriptSummary {
             longest: self.longest.max(script.length),
             has_stateful: self.has_stateful | script.is_stateful,
+            may_publish: self.may_publish | script.may_publish,
         }
     }
 }
@@ -185,8 +187,8 @@ impl Core {
             (0..count).for_each(|index| _ = need(index));
             plan.revisits = plan::revisits_a_slot((0..count).map(need));
         }
-        let publishes =
-            window.publishes && items[count - 1].end as usize > connection.drained_input;
+        let publishes = (window.publishes || plan.scripts.may_publish)
+            && items[count - 1].end as usize > connection.drained_input;
         drop(window);
         match publishes && self.clients.awaits_subscribers(&mut self.cx, connection) {
             true => Err(Flow::Hold),

@@ -124,6 +124,7 @@ impl<'a, 'b> Analysis<'a, 'b> {
             },
             tagged_arguments: self.tagged_arguments,
             may_loop: self.may_loop,
+            may_publish: self.scope == Scope::Any,
             is_stateful: false,
         })
     }

@@ -94,6 +94,11 @@ impl Aof {
         clients: &mut Clients,
         exchange: &mut Exchange,
     ) {
+        if !cx.scripting.runs() {
+            let messages = clients.outbox.for_bus.drain(..);
+            self.mails
+                .extend(messages.map(|it| (cx.index, CoreMessage::BusPublish(it))));
+        }
         if !cx.round.is_gating() {
             self.send_mails(cx);
             self.release(exchange);
