@@ -281,7 +281,6 @@ impl Core {
                 answer = CoreAnswer::Lines(self.list_clients(&filter))
             }
             CoreAsk::Clients(ClientsAsk::Kill(filter)) => {
-                self.clients.moving.note_kill(&self.cx, &filter);
                 let places = self.clients.connections.find(|it| it.client.fits(&filter));
                 answer = CoreAnswer::Count(places.len());
                 for place in places {

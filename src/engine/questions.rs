@@ -9,6 +9,7 @@ use crate::command::table::Registered;
 use crate::mesh::Place;
 use crate::mesh::control_message::{ControlAsk, ControlMessage, FailoverOrder};
 use crate::mesh::message::{Ask, ClientsAsk, CoreAnswer, CoreAsk, CoreMessage};
+use crate::mesh::sync::lock;
 use crate::net::{Awaited, Connection};
 use crate::resp::Reply;
 use crate::resp::request::{Args, OwnedArgs};
@@ -112,7 +113,10 @@ impl Core {
             Ask::Clients(_) => (self.cx.shards + 1) * requests.len(),
             Ask::Control(_) => 1,
         };
+        let is_for_all = !matches!(ask, Ask::Control(_));
+        *lock(&self.cx.links.open_questions) += usize::from(is_for_all);
         let pending = Continuation::Answers {
+            is_for_all,
             answers: vec![None; expected],
             requests,
             asked: self.cx.clock.last(),
@@ -220,11 +224,13 @@ impl Core {
             asked,
             blocks,
             exec,
+            is_for_all,
             ..
         }) = self.clients.suspended.begun.remove(&place.index)
         else {
             return;
         };
+        *lock(&self.cx.links.open_questions) -= usize::from(is_for_all);
         if blocks {
             self.cx.counters().blocked.subtract(1);
         }

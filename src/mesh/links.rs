@@ -210,6 +210,9 @@ pub struct Links<S, T> {
     pub probes: Probes,
     /// Held while a message to subscribers is put into several inboxes, so that all inboxes have the same order.
     messages: Mutex<()>,
+    /// The number of unanswered questions to all cores, such as CLIENT LIST. Clients change cores only under this lock while it is
+    /// zero, so each question finds every client once.
+    pub open_questions: Mutex<usize>,
     /// The stamps for all effects that are forwarded for replicas, in any stream.
     pub stamps: Stamps,
 }
@@ -230,6 +233,7 @@ impl<S, T: Sequenced> Links<S, T> {
             waiters: CrossShardWaiters::default(),
             probes: Probes::new(shards),
             messages: Mutex::new(()),
+            open_questions: Mutex::new(0),
             stamps: Stamps::default(),
         }
     }

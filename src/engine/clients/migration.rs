@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use crate::mesh::Place;
-use crate::mesh::message::{ClientFilter, CoreMessage};
+use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection, Counted, Leaving};
 
 use crate::engine::clients::Clients;
@@ -22,12 +22,8 @@ use crate::engine::request::long_input::resume_reading;
 
 /// Most places looked at for one message.
 const LOOKS_MAX: usize = 4096;
-/// A client is on its way for less than this.
-const TRAVEL_MS: i64 = 1000;
 /// For so long after the control core's message clients leave as soon as they can.
 const LEAVE_MS: i64 = 500;
-/// Number of CLIENT KILLs remembered for clients on their way. After more of them in that time, such a client may stay.
-const KILLS_MAX: usize = 256;
 
 /// Clients that come and go.
 #[derive(Default)]
@@ -36,8 +32,6 @@ pub(crate) struct Departures {
     next: usize,
     /// Clients that were busy when they were to leave.
     due: Option<Due>,
-    /// Filters of recent CLIENT KILLs, with their times: clients that were on their way then are closed when they arrive.
-    killed: VecDeque<(i64, ClientFilter)>,
     /// Clients that have begun to leave and have not settled: in which turn they began, and their places here.
     departures: VecDeque<(u64, Place)>,
 }
@@ -92,28 +86,6 @@ impl Departures {
     fn publish_departures(&self, cx: &Context) {
         let count = self.departures.len();
         cx.link().departures.store(count, SeqCst);
-    }
-
-    /// Remembers the filter of a CLIENT KILL.
-    pub fn note_kill(&mut self, cx: &Context, filter: &ClientFilter) {
-        if cx.shards > 1 {
-            let killed = &mut self.killed;
-            if killed.len() == KILLS_MAX {
-                killed.pop_front();
-            }
-            killed.push_back((cx.clock.steady_ms(), filter.clone()));
-        }
-    }
-
-    /// Whether a client that has just arrived was to be closed while it was on its way. A client that connected after a CLIENT
-    /// KILL is none of those that it was for.
-    fn was_killed(&self, cx: &Context, connection: &Connection) -> bool {
-        let client = &connection.client;
-        let since = client.created_ms.max(cx.clock.steady_ms() - TRAVEL_MS);
-        let kills = self.killed.iter().rev();
-        kills
-            .take_while(|(time, _)| *time > since)
-            .any(|(_, filter)| client.fits(filter))
     }
 }
 
@@ -204,7 +176,7 @@ impl Clients {
         }
         cx.counters().connected.add(1);
         cx.counters().taken_over.add(1);
-        if !connection.client.take_over(&cx.users) || self.moving.was_killed(cx, &connection) {
+        if !connection.client.take_over(&cx.users) {
             self.shut_down(cx, &mut connection);
         }
         resume_reading(cx, &mut connection);

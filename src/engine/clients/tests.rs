@@ -7,7 +7,7 @@ use crate::acl::Users;
 use crate::command::client::Client;
 use crate::command::table::{self, Registered};
 use crate::config::{self, Config};
-use crate::mesh::message::{ClientFilter, CoreMessage};
+use crate::mesh::message::CoreMessage;
 use crate::mesh::{Links, Place};
 use crate::net::{Awaited, Blocking, Connection};
 use crate::observe::Observatory;
@@ -208,26 +208,6 @@ fn the_largest_client_is_evicted_first() {
         [false, true]
     );
     assert!(cx.observatory.client_bytes.get() < 1 << 20);
-}
-
-#[test]
-fn a_client_that_was_killed_while_it_migrated_is_closed_on_arrival() {
-    let (mut cx, mut clients) = start();
-    let filter = ClientFilter {
-        ids: vec![2],
-        ..ClientFilter::default()
-    };
-    clients.moving.note_kill(&cx, &filter);
-    for id in [1, 2] {
-        let connection = connect(&cx, &mut Clients::new(2), id);
-        clients.take_over(&mut cx, 1, connection);
-    }
-    let closed: Vec<bool> = clients
-        .connections
-        .iter()
-        .map(|it| it.state.is_closed())
-        .collect();
-    assert_eq!(closed, [false, true]);
 }
 
 #[test]

@@ -5,6 +5,7 @@
 
 use crate::mesh::control_message::{Candidate, ControlMessage};
 use crate::mesh::message::Accepted;
+use crate::mesh::sync::lock;
 use crate::net::{Awaited, Connection, Held, Leaving};
 use crate::replication::SyncRequest;
 use crate::resp::ErrorReply;
@@ -60,6 +61,12 @@ impl Clients {
         let request = match connection.leaving.take()? {
             Leaving::ToControl(request) => *request,
             Leaving::ToCore(core) => {
+                let links = cx.links.clone();
+                let questions = lock(&links.open_questions);
+                if *questions > 0 {
+                    self.stay(cx, &mut connection);
+                    return Some(connection);
+                }
                 self.send_to_core(cx, connection, core);
                 return None;
             }

@@ -32,6 +32,8 @@ pub(crate) enum Continuation {
         asked: u64,
         /// The client counts as blocked.
         blocks: bool,
+        /// All data cores were asked.
+        is_for_all: bool,
         /// Requested after the answers, and awaited before the reply ([`ControlAsk::barrier`]).
         barrier: Option<Box<ControlAsk>>,
         /// An EXEC that continues after the answer.

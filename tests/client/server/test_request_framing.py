@@ -1,5 +1,6 @@
 """Requests are parsed and answered in order, however they are split and whichever core serves the client."""
 
+import contextlib
 import random
 import re
 import time
@@ -212,3 +213,17 @@ def test_quit_answers_and_closes_and_what_follows_it_does_not_run(server):
     with server.client() as client:
         assert client.call("EXISTS", "q:a", "q:b") == 2
         assert client.call("EXISTS", "q:c") == 0
+
+
+def test_client_list_shows_each_moving_client_once(servers):
+    with servers.slotwise("--shards", "4", "--enable-debug-command", "yes") as server, contextlib.ExitStack() as stack:
+        boss, *_ = clients = [stack.enter_context(server.client()) for _ in range(30)]
+        ids = [client.must("CLIENT", "ID") for client in clients]
+        boss.must("DEBUG", "MOVE-CLIENTS", "1")
+
+        def have_moved():
+            for _ in range(20):
+                assert [int(it) for it in re.findall(rb"(?m)^id=(\d+)", boss.must("CLIENT", "LIST")) if int(it) in ids] == ids
+            return moves(boss) > 150
+
+        wait_until(have_moved, 60, "the moves")
