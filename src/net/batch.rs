@@ -18,6 +18,8 @@ use crate::resp::request::{Args, Caller, OwnedArgs};
 use crate::resp::{ErrorReply, Lent, Reply};
 use crate::transaction::plan::Order;
 
+use super::rewind::Rewind;
+
 /// Where the next replies come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Source {
@@ -91,6 +93,8 @@ pub struct Batch {
     pub requests: u64,
     /// Watches that the client has ended. They are removed when the batch, which may begin them, has run.
     pub unwatched: Vec<Watching>,
+    /// The requests that are taken back if an earlier one blocks.
+    pub rewind: Rewind,
     /// The query of which it is one round. It then has no other requests.
     pub query: Option<Box<RunningQuery>>,
 }
@@ -150,7 +154,7 @@ impl Batch {
         self.inline.clear();
         self.last_shares.clear();
         (self.running, self.execs) = (0, 0);
-        self.exec_refusal = None;
+        (self.exec_refusal, self.rewind) = Default::default();
         (self.is_launched, self.revisits) = (false, false);
         (self.order, self.requests) = (Order::Split, 0);
     }
@@ -371,6 +375,21 @@ impl Batch {
         let is_unfinished = self.returned().any(|it| !it.remaining().is_empty());
         self.is_launched = !is_unfinished;
         is_unfinished
+    }
+
+    /// Drops the replies after the last request that its sequential fragment has run. Returns the number of those requests.
+    pub fn truncate(&mut self) -> usize {
+        let ran = self.fragment(0).ends.len();
+        let mut left = ran as u32;
+        self.sources.retain_mut(|source| {
+            let is_kept = left > 0;
+            if let Source::Fragment(_, count) = source {
+                *count = left.min(*count);
+                left -= *count;
+            }
+            is_kept
+        });
+        ran
     }
 
     /// Takes the messages that its requests have published.

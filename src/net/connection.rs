@@ -378,7 +378,12 @@ impl Connection {
             return false;
         };
         let from = self.input_at + at;
-        if length < LONG_MIN || from > self.input.len() || self.client.primary {
+        // Long arguments belong to the first request of the input, which a rewind would change.
+        let may_rewind = self
+            .batch
+            .as_ref()
+            .is_some_and(|it| it.rewind.is_possible());
+        if length < LONG_MIN || may_rewind || from > self.input.len() || self.client.primary {
             return false;
         }
         let long = self.long.get_or_insert_default();

@@ -4,12 +4,14 @@
 //! - `connection.rs`: a connection as its core keeps it
 //! - `long_input.rs`: long arguments of the request at the head of a connection's input
 //! - `output.rs`: replies on their way to a client: filled at one end, sent from the other, in blocks
+//! - `rewind.rs`: takes back the requests that follow one that has blocked
 //! - `state.rs`: the state machine of a connection
 
 mod batch;
 mod connection;
 mod long_input;
 mod output;
+mod rewind;
 mod state;
 
 pub use batch::{Batch, Origin, Pool, RunningQuery};

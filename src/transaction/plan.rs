@@ -26,7 +26,9 @@ pub enum Order {
     Split,
     /// It runs after earlier requests have finished, and before later ones begin.
     Sequential,
-    /// The same, and later requests cannot even be admitted before it has finished.
+    /// The same, and it may block. Later requests are then taken back, so they must not change the state of the client.
+    Blocking,
+    /// It is sequential, and later requests cannot even be admitted before it has finished.
     Last,
     /// It runs by itself, between batches.
     Alone,
@@ -73,12 +75,16 @@ pub fn plan<'a>(
         Some(_) => {
             let last = orders[..end].iter().rposition(is_sequential).unwrap_or(0);
             let has_tail = end - last > PARALLEL_MIN && may_cut(last + 1);
-            (if has_tail { last + 1 } else { end }, orders[last])
+            let strongest = orders[..end]
+                .iter()
+                .copied()
+                .fold(Order::Sequential, Order::max);
+            (if has_tail { last + 1 } else { end }, strongest)
         }
         None => (first.unwrap_or(end), Order::Split),
     };
     let fits = match batch {
-        Some(Order::Sequential) => is_sequential(&order) || count < PARALLEL_MIN,
+        Some(Order::Sequential | Order::Blocking) => is_sequential(&order) || count < PARALLEL_MIN,
         Some(_) => !is_sequential(&order),
         None => true,
     };

@@ -364,6 +364,14 @@ impl Core {
             self.clients.close_over_budget(&mut self.cx, connection);
         }
         let blocked = batch.returned().find_map(|it| it.blocked.clone());
+        if let Some(waiter) = blocked
+            .as_ref()
+            .filter(|_| batch.rewind.is_possible() && !connection.state.is_closed())
+        {
+            let ran = batch.truncate();
+            batch.rewind.restore(connection, ran);
+            connection.client.last_command = Some(self.cx.table.by_id(waiter.command));
+        }
         // A blocked request has no reply yet, and CLIENT REPLY SKIP is for that reply.
         let has_replies = blocked.is_none() || connection.client.reply_mode != ReplyMode::Skip;
         if has_replies && !connection.state.is_closed() {

@@ -118,6 +118,9 @@ impl Core {
         (fragment.published, fragment.blocked) = (published, blocked);
         fragment.client = client.map(|it| it as _);
         fragment.dependency.merge(self.cx.dependency.replace(outer));
+        if fragment.blocked.is_some() {
+            fragment.requests.truncate(fragment.ends.len());
+        }
         if needs_all {
             let restarted = fragment.ends.len();
             fragment.requests[restarted].shard = SEVERAL_SHARDS;
@@ -280,6 +283,9 @@ impl Execution<'_> {
                 if !is_served && !self.is_split {
                     break;
                 }
+            }
+            if self.blocked.is_some() {
+                break;
             }
         }
         if is_exclusive {

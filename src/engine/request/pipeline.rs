@@ -13,7 +13,7 @@
 
 use std::cell::OnceCell;
 
-use crate::command::spec::Run;
+use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::net::{Connection, LongInput};
 use crate::observe::{ExclusiveCause, Path};
@@ -25,6 +25,9 @@ use crate::transaction::plan::{Need, Order};
 use crate::engine::core::Core;
 use crate::engine::request::parse::{Item, Stop};
 use crate::engine::request::plan::Plan;
+
+/// The most requests of a batch after one that may block. If it does, planning them was wasted.
+const REWIND_MAX: u32 = 128;
 
 /// What follows a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -105,6 +108,9 @@ impl Core {
         }
         self.exchange.add_credit();
         self.count_unbatched(connection, cursor.requests);
+        if let Some(batch) = &mut connection.batch {
+            batch.rewind.keep(&bytes[..cursor.bytes]);
+        }
         self.launch_batch(connection);
         let spare = self.clients.connections.spare_buffers();
         spare.extend(connection.output.release());
@@ -223,7 +229,20 @@ impl Core {
             }
             let mut yields = false;
             match &mut connection.batch {
-                Some(batch) => batch.requests += 1,
+                Some(batch) => {
+                    batch.requests += 1;
+                    if batch.order >= Order::Blocking
+                        && item
+                            .command
+                            .is_some_and(|it| it.spec.flags.has(Flags::BLOCKING))
+                    {
+                        let requests = batch.fragment_for(0).requests.len();
+                        batch
+                            .rewind
+                            .mark(requests, connection.commands, cursor.bytes);
+                        cursor.budget = cursor.budget.min(REWIND_MAX);
+                    }
+                }
                 None => yields = flow == Flow::Next && !self.may_continue(connection),
             }
             if connection.output.blocks() > 0 {

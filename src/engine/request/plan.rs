@@ -183,7 +183,7 @@ impl Core {
         }
         let mut plan = Plan::new(count, order);
         (plan.is_lone, plan.scripts) = (items.len() == 1, window.scripts.get());
-        if matches!(order, Order::Sequential | Order::Last) {
+        if matches!(order, Order::Sequential | Order::Blocking | Order::Last) {
             (0..count).for_each(|index| _ = need(index));
             plan.revisits = plan::revisits_a_slot((0..count).map(need));
         }

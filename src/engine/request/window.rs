@@ -72,7 +72,7 @@ impl<'a> Window<'a> {
         client: &'a Client,
         (all, items): (&'a Args<'a>, &'a [Item]),
         needs: &'a [OnceCell<Need>],
-        Conditions { observed, .. }: Conditions,
+        Conditions { open, observed, .. }: Conditions,
     ) -> Self {
         let is_usual = observed == Some(Flags::NONE)
             && !(client.subscribed || client.tracking.is_some() || client.heavy)
@@ -93,6 +93,7 @@ impl<'a> Window<'a> {
             scripts: Cell::default(),
         };
         let (mut span, mut is_in_multi) = (Span::default(), client.multi.is_some());
+        let mut may_block = open == Some(Order::Blocking);
         for (index, item) in items.iter().enumerate() {
             let command = window.command(item);
             if let Some(command) = command.filter(|_| is_usual && !is_in_multi)
@@ -102,6 +103,11 @@ impl<'a> Window<'a> {
                 window.orders.push(Order::Split);
                 window.roles.push(Role::Runs(command));
                 continue;
+            }
+            if may_block && command.is_none_or(|it| matches!(it.spec.run, Run::Client(_))) {
+                window.orders.push(Order::Alone);
+                window.roles.push(Role::Inert);
+                break;
             }
             window.publishes |= command.is_some_and(|command| {
                 let mut queue = client.multi.iter().flat_map(|multi| &multi.queue);
@@ -140,6 +146,7 @@ impl<'a> Window<'a> {
                     window.describe(command, &item.hashed_args(all))
                 }
             };
+            may_block |= order == Order::Blocking;
             window.orders.push(order);
             window.roles.push(role);
             if order >= Order::Last {
@@ -198,7 +205,12 @@ impl<'a> Window<'a> {
             {
                 Order::Split
             }
-            Run::Plan(..) if flags.has(Flags::BLOCKING) => Order::Last,
+            Run::Plan(..) if flags.has(Flags::BLOCKING) => {
+                match client.is_plain() || client.is_plain_but_restricted() {
+                    true => Order::Blocking,
+                    false => Order::Last,
+                }
+            }
             Run::Plan(..) if command.scope(args) != Scope::Keys => Order::Sequential,
             Run::Keys { .. } => Order::Sequential,
             Run::Plan(..) => on_one_shard(),

@@ -243,3 +243,19 @@ def test_the_clients_of_one_core_do_not_starve_those_of_another(servers, command
         for sock in due:
             sock.close()
         assert longest < rounds_max * clients * depth
+
+
+def test_requests_behind_a_blocking_pop_run_once_and_only_after_it(servers):
+    queues = [f"queue:{n}" for n in range(8)]
+    ready = [request for queue in queues for request in [("RPUSH", queue, "job"), ("BLPOP", queue, 0), ("INCR", "done")]]
+    waiting = [request for queue in queues for request in [("BLPOP", queue, 0), ("INCR", "done")]]
+    with servers.slotwise("--shards", "4") as server, server.client() as worker, server.client() as producer:
+        worker.send_raw(b"".join(encode(*it) for it in [*ready, *waiting, ("SET", "long", "x" * 200_000), ("SELECT", 1), ("DBSIZE",)]))
+        assert [worker.read()[0].value() for _ in ready][2::3] == list(range(1, 9))
+        for done, queue in enumerate(queues, 8):
+            wait_until(lambda: b"cmd=blpop" in producer.must("CLIENT", "LIST"), 10, "the blocked worker")
+            assert int(producer.must("GET", "done")) == done
+            producer.must("RPUSH", queue, "late")
+            assert [worker.read()[0].value(), worker.read()[0].value()] == [[queue.encode(), b"late"], done + 1]
+        assert [worker.read()[0].value() for _ in range(3)][2] == 0
+        assert producer.must("STRLEN", "long") == 200_000
