@@ -23,7 +23,7 @@ use crate::engine::persistence::load::check_loading;
 use crate::engine::persistence::slow_disk::{note_read, note_refusal};
 use crate::engine::persistence::snapshot::waits_for_snapshot;
 use crate::engine::replication::role::is_being_promoted;
-use crate::engine::request::parse::Found;
+use crate::engine::request::parse::{Found, Item};
 use crate::engine::request::pause::{is_paused, may_write};
 use crate::engine::request::pipeline::Flow;
 
@@ -131,6 +131,24 @@ impl Core {
             note_read(&self.cx, connection, command, args, found.slot);
         }
         Ok(muted)
+    }
+
+    /// Whether all these requests, which have one key each, pass admission without any effect.
+    #[inline]
+    pub(super) fn admits_all(&self, client: &Client, items: &[Item]) -> bool {
+        let (cx, map) = (&self.cx, self.cx.slots.map());
+        let is_admitted = |item: &Item| {
+            item.command.is_some_and(|it| {
+                it.spec.arity.accepts(item.len())
+                    && it.weight == 1
+                    && (client.primary
+                        || !it.spec.flags.any(cx.gates.refused)
+                            && map.is_none_or(|map| map.serves(item.slot)))
+            })
+        };
+        (client.is_plain() || client.primary)
+            && !(cx.has_gates() || self.memory.is_short())
+            && items.iter().all(is_admitted)
     }
 
     /// The slow way: gates, MULTI's queue, CLIENT REPLY, CLIENT PAUSE, MONITOR. `None` lets the command run.

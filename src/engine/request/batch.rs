@@ -20,6 +20,7 @@ use crate::engine::clients::monitor::CommandLog;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::persistence::slow_disk::is_unaffected;
+use crate::engine::request::parse::Item;
 use crate::engine::request::plan::Plan;
 use crate::engine::request::window::{declared_need, runs_in_fragment};
 use crate::engine::transaction::multi::{forget_watch, forget_watches, note_watched};
@@ -160,6 +161,35 @@ impl Core {
         if !command.has_one_key() {
             prepare_request(&self.cx, connection, (plan, owner), command, args);
         }
+    }
+
+    /// Adds the requests of a plan that `is_admitted`.
+    #[inline(never)]
+    pub(super) fn add_admitted(
+        &mut self,
+        connection: &mut Connection,
+        plan: &Plan,
+        all: &Args<'_>,
+        items: &[Item],
+    ) {
+        let shards = self.cx.shards;
+        let (batch, pool) = self.open_batch(connection, plan);
+        let mut writes = false;
+        for item in items {
+            let command = item.command.expect("it was admitted");
+            writes |= batch
+                .push(
+                    shard_of(item.slot, shards),
+                    command,
+                    &item.hashed_args(all),
+                    pool,
+                )
+                .writes;
+        }
+        batch.requests += items.len() as u64;
+        connection.commands += items.len() as u64;
+        connection.has_written |= writes;
+        connection.client.last_command = items.last().and_then(|item| item.command);
     }
 
     /// Adds a request that needs the shards `owners` to the connection's sequential batch.

@@ -182,6 +182,15 @@ impl Core {
             let all = Args::new(bytes, &requests.spans, connection.client.caller());
             let all = all.with_apart(cursor.long_arguments());
             flow = match self.plan(connection, (&all, items), &mut requests.needs) {
+                Ok(plan)
+                    if plan.is_admitted
+                        && cursor.long.is_none()
+                        && items.len() <= cursor.budget as usize =>
+                {
+                    self.add_admitted(connection, &plan, &all, items);
+                    items.iter().for_each(|item| cursor.advance(item));
+                    Flow::Next
+                }
                 Ok(plan) => {
                     if begun == 0 && items.len() > 1 && plan.order == Order::Alone {
                         self.reading.prefetch_parsed(&self.cx, &all, items);

@@ -30,6 +30,8 @@ pub(crate) struct Plan {
     pub revisits: bool,
     /// It is a single request, and no other has been parsed behind it.
     pub is_lone: bool,
+    /// They have one key each, join a batch, and have passed admission together.
+    pub is_admitted: bool,
     pub scripts: ScriptSummary,
 }
 
@@ -41,6 +43,7 @@ impl Plan {
             order,
             revisits: false,
             is_lone: false,
+            is_admitted: false,
             scripts: ScriptSummary::default(),
         }
     }
@@ -131,7 +134,10 @@ impl Core {
         let is_local = |item: &Item| Some(shard_of(item.slot, cx.shards) as u16) == home;
         let plan = match open.is_none() && items.iter().all(is_local) {
             true => Plan::new(items.len(), Order::Alone),
-            false => Plan::new(items.len(), Order::Split),
+            false => Plan {
+                is_admitted: self.admits_all(client, items),
+                ..Plan::new(items.len(), Order::Split)
+            },
         };
         #[cfg(test)]
         {
