@@ -46,9 +46,8 @@ pub struct PrimaryLink {
     pub copy_total: AtomicI64,
     /// Bytes of it received.
     pub copy_read: AtomicU64,
-    /// Bytes of the stream that the applying core has consumed.
-    taken: Mutex<u64>,
-    taken_moved: Condvar,
+    /// Notified when `socket` is removed.
+    closed: Condvar,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -106,27 +105,44 @@ impl PrimaryLink {
         )
     }
 
-    /// Ends the connection: the thread that reads from it gets an end of file.
+    /// Ends the connection: its reader gets an end of file.
     pub fn disconnect(&self) {
-        if let Some(socket) = &*lock(&self.socket) {
+        self.disconnect_if(|_| true);
+    }
+
+    /// The same, unless another connection has replaced the one that `is_meant`.
+    pub fn disconnect_if(&self, is_meant: impl FnOnce(&mut Arc<Stream>) -> bool) {
+        if let Some(socket) = lock(&self.socket).take_if(is_meant) {
             socket.shut_down();
         }
+        self.closed.notify_all();
     }
 
     /// Whether everything that the primary sent before it closed the connection has been read.
     pub fn has_ended(&self) -> bool {
-        let socket = lock(&self.socket).clone();
-        let mut byte = [std::mem::MaybeUninit::uninit()];
-        let flags = libc::MSG_PEEK | libc::MSG_DONTWAIT;
-        socket
-            .is_none_or(|socket| matches!(socket.socket().recv_with_flags(&mut byte, flags), Ok(0)))
+        matches!(self.peek(), Ok(0))
+    }
+
+    /// Whether the socket has bytes that the applying core has not read.
+    pub fn has_unread(&self) -> bool {
+        matches!(self.peek(), Ok(1))
+    }
+
+    fn peek(&self) -> std::io::Result<usize> {
+        let (socket, flags) = (
+            lock(&self.socket).clone(),
+            libc::MSG_PEEK | libc::MSG_DONTWAIT,
+        );
+        socket.map_or(Ok(0), |it| {
+            it.socket()
+                .recv_with_flags(&mut [std::mem::MaybeUninit::uninit()], flags)
+        })
     }
 
     /// Ends the link permanently.
     pub fn stop(&self) {
         self.stopped.store(true, Relaxed);
         self.disconnect();
-        self.taken_moved.notify_all();
     }
 
     /// Whether the link has to end.
@@ -175,19 +191,12 @@ impl PrimaryLink {
         }
     }
 
-    /// Notes how many bytes  the applying core has consumed since the stream began.
-    pub fn note_taken(&self, bytes: u64) {
-        *lock(&self.taken) = bytes;
-        self.taken_moved.notify_all();
-    }
-
-    /// Waits until the applying core has consumed all but `most` of the `sent` bytes , or for `longest`.
-    pub fn wait_for_room(&self, sent: u64, most: u64, longest: Duration) -> bool {
-        let taken = lock(&self.taken);
-        let is_full = |taken: &mut u64| sent.saturating_sub(*taken) > most && !self.is_stopped();
-        let waited = self.taken_moved.wait_timeout_while(taken, longest, is_full);
-        let (mut taken, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        !is_full(&mut taken)
+    /// Waits until the connection has ended, or for `longest`. True if it has ended.
+    pub fn wait_until_closed(&self, longest: Duration) -> bool {
+        let waited = self
+            .closed
+            .wait_timeout_while(lock(&self.socket), longest, |it| it.is_some());
+        waited.unwrap_or_else(PoisonError::into_inner).0.is_none()
     }
 }
 
@@ -258,8 +267,17 @@ pub enum FeedMessage {
         /// The offset before the first byte.
         offset: u64,
     },
-    /// Bytes of the stream.
-    Bytes(u64, Vec<u8>),
+    /// The receiver reads the stream from now on.
+    Read {
+        /// The generation of the link.
+        link: u64,
+        /// Its connection.
+        stream: Arc<Stream>,
+        /// Another descriptor for that, which the receiver closes.
+        socket: Socket,
+        /// The first bytes of the stream, which have been read.
+        first: Vec<u8>,
+    },
     /// The stream has ended: commands that have not begun are dropped.
     End(u64),
     /// The control core has handled its end. The offset that the data correspond to, if the stream can be continued from there.

@@ -149,11 +149,6 @@ impl Connections {
         self.ready.len()
     }
 
-    /// Notes that a connection has kept input to execute.
-    pub fn add_ready(&mut self, index: u32) {
-        self.ready.push_back(index);
-    }
-
     /// Queues a connection for the execution of its kept input, unless it waits for something else.
     pub fn queue(&mut self, connection: &mut Connection) {
         if !connection.has_work() && connection.state.is_open() && connection.pending_input() > 0 {
@@ -461,7 +456,9 @@ impl Core {
             if !completion.more {
                 connection.receiving = false;
             }
-            if let Some(bytes) = completion.received.as_deref_mut()
+            if connection.client.primary && !connection.state.is_closed() {
+                self.on_stream_received(&mut connection, &mut completion, continues);
+            } else if let Some(bytes) = completion.received.as_deref_mut()
                 && !bytes.is_empty()
             {
                 self.cx.counters().bytes_in.add(bytes.len() as u64);

@@ -6,6 +6,7 @@
 //! to its own stream, and they are acknowledged. So a replica never reports an offset within a transaction.
 
 use std::collections::VecDeque;
+use std::os::fd::IntoRawFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 
@@ -24,6 +25,8 @@ use crate::persistence::snapshot::StreamPlace;
 use crate::replication::link::{FeedMessage, PrimaryLink};
 use crate::replication::{ChunkQueue, KeyCount, Replid};
 use crate::resp::request::Args;
+use crate::ring::Completion;
+use crate::tls::Stream;
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::connections::Connections;
@@ -31,6 +34,7 @@ use crate::engine::clients::monitor::feed_monitors;
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::persistence::log::Aof;
+use crate::engine::request::long_input::resume_reading;
 use crate::engine::transaction::pending::AllShardsTask;
 
 /// How often it is logged that the stream is applied although the disk accepts no data.
@@ -48,8 +52,8 @@ pub(crate) struct Feed {
     history: Replid,
     /// The offset before its first byte.
     start: u64,
-    /// Received bytes that have not been given to the connection.
-    queue: VecDeque<Vec<u8>>,
+    /// The connection to the primary, while this core reads it.
+    stream: Option<Arc<Stream>>,
     /// Bytes given to the connection so far.
     given: u64,
     /// Position of the first byte of the input that is being executed.
@@ -58,8 +62,6 @@ pub(crate) struct Feed {
     multi_from: Option<u64>,
     /// Bytes applied so far.
     applied: u64,
-    /// The last count reported to the thread that receives the stream.
-    taken: u64,
     /// Received bytes that have not been reported as applied yet.
     kept: ChunkQueue,
     /// The stream ends as soon as nothing of it is being executed.
@@ -198,13 +200,12 @@ impl Following {
         let place = connections.new_place();
         client.become_primary();
         let mut connection = Box::new(Connection::new(place, -1, client));
-        // It has no socket. Marking it as receiving and dirty keeps the ring from reading or sending.
+        // Marking it as receiving keeps the ring from reading until it has a socket, and as dirty, from ever sending.
         connection.receiving = true;
         connection.dirty = true;
         cx.counters().connected.add(1);
         cx.link().connections.fetch_add(1, Relaxed);
         connections.put(connection);
-        feed.link.note_taken(0);
         feed.place = place;
         self.feed = Some(Box::new(feed));
     }
@@ -301,8 +302,6 @@ impl Following {
         };
         feed.broken |= !connection.state.is_open();
         if feed.ending || feed.broken || feed.cut {
-            // Commands that have not begun are dropped; they will be requested again.
-            feed.queue.clear();
             feed.given -= connection.pending_input() as u64;
             connection.input = Vec::new();
             connection.input_at = 0;
@@ -321,16 +320,7 @@ impl Following {
         } else if !feed.broken {
             feed.report_applied(cx, feed.checkpoint);
         }
-        // An unfinished request needs more input to run, so it counts as consumed.
         let in_multi = connection.client.multi.is_some();
-        let taken = match connection.has_work() || feed.stalled {
-            true => feed.given - pending,
-            false => feed.given,
-        };
-        if taken > feed.taken && !feed.cut {
-            feed.taken = taken;
-            feed.link.note_taken(taken);
-        }
         if is_idle && (feed.ending || feed.broken) {
             self.end_feed(cx, clients);
         } else if is_idle && !feed.tasks.is_empty() && !feed.cutting && !in_multi {
@@ -480,7 +470,7 @@ impl Following {
         };
         let db = connection.client.db;
         connection.client.multi = None;
-        connection.receiving = false;
+        connection.receiving &= feed.stream.is_some();
         connection.output.clear();
         clients.shut_down(cx, &mut connection);
         clients.put_back(cx, connection);
@@ -510,7 +500,6 @@ impl Following {
         match &mut self.feed {
             Some(feed) if feed.place == place => {
                 feed.cut = true;
-                feed.link.note_taken(u64::MAX); // the dropped commands count as consumed
                 feed.link.disconnect();
                 true
             }
@@ -552,14 +541,23 @@ impl Core {
                     .begin_feed(cx, &mut self.clients.connections, client, feed);
             }
             FeedMessage::Ended(place) => self.following.run_postponed_tasks(&mut self.cx, place),
-            FeedMessage::Bytes(link, bytes) => {
+            FeedMessage::Read {
+                link,
+                stream,
+                socket,
+                first,
+            } => {
                 if let Some(feed) = &mut self.following.feed
                     && feed.link.generation == link
                     && !feed.ending
-                    && !feed.cut
+                    && let Some(mut connection) = self.clients.connections.take(feed.place)
                 {
-                    feed.queue.push_back(bytes);
-                    self.run_feed();
+                    let fd = socket.into_raw_fd();
+                    (connection.fd, connection.client.fd, connection.receiving) = (fd, fd, false);
+                    feed.stream = Some(stream);
+                    self.give_to_feed(&mut connection, first, false);
+                    resume_reading(&mut self.cx, &mut connection);
+                    self.clients.put_back(&mut self.cx, connection);
                 }
             }
             FeedMessage::End(link) => {
@@ -574,31 +572,61 @@ impl Core {
         }
     }
 
-    /// Gives received data to the connection, which executes it if it can.
-    fn run_feed(&mut self) {
-        let Some(feed) = &self.following.feed else {
+    /// Handles the completion of a receive from the primary. If it `continues`, the next one has more bytes.
+    pub(crate) fn on_stream_received(
+        &mut self,
+        connection: &mut Connection,
+        completion: &mut Completion,
+        continues: bool,
+    ) {
+        let Some(Feed {
+            link,
+            stream: Some(stream),
+            ..
+        }) = self.following.feed.as_deref()
+        else {
             return;
         };
-        let Some(mut connection) = self.clients.connections.take(feed.place) else {
-            return; // a caller further up is serving it
+        let (mut bytes, status) = (Vec::new(), &self.cx.observatory.replication);
+        let is_open = match completion.received.as_deref_mut() {
+            Some(received) if !received.is_empty() => stream.receive(received, &mut bytes),
+            _ => matches!(
+                -completion.result,
+                libc::ENOBUFS | libc::EINTR | libc::EAGAIN | libc::ECANCELED
+            ),
         };
-        while let Some(feed) = &mut self.following.feed
-            && let Some(bytes) = feed.queue.pop_front()
-        {
-            self.give_to_feed(&mut connection, &bytes);
-            if let Some(feed) = &mut self.following.feed {
-                feed.kept.push(bytes.into());
-            }
+        if !is_open {
+            link.disconnect_if(|it| Arc::ptr_eq(it, stream));
+        } else {
+            link.last_io_ms.store(self.cx.clock.steady_ms(), Relaxed);
         }
-        self.clients.put_back(&mut self.cx, connection);
+        status.bytes_in.fetch_add(bytes.len() as u64, Relaxed);
+        if completion.result == -libc::ENOBUFS {
+            self.cx.grow_buffers();
+        }
+        if let Some(feed) = self
+            .following
+            .feed
+            .as_mut()
+            .filter(|_| !is_open && !completion.more)
+        {
+            (feed.stream, connection.receiving) = (None, true);
+        }
+        self.give_to_feed(connection, bytes, continues);
     }
 
-    /// Executes the next bytes of the stream if that is possible now, or else keeps them.
-    fn give_to_feed(&mut self, connection: &mut Connection, bytes: &[u8]) {
-        let is_blocked = is_stream_blocked(&self.cx);
-        let Some(feed) = &mut self.following.feed else {
+    /// Executes the next bytes of the stream if that is possible now and no more follow, or else keeps them.
+    fn give_to_feed(&mut self, connection: &mut Connection, bytes: Vec<u8>, continues: bool) {
+        let is_blocked = is_stream_blocked(&self.cx) || continues && self.cx.shards > 1;
+        let Some(feed) = self
+            .following
+            .feed
+            .as_mut()
+            .filter(|it| !(it.ending || it.cut || bytes.is_empty()))
+        else {
             return;
         };
+        feed.link.received.fetch_add(bytes.len() as u64, Relaxed);
         feed.base = feed.given;
         feed.given += bytes.len() as u64;
         let free = !connection.state.is_waiting()
@@ -615,14 +643,15 @@ impl Core {
             feed.set_checkpoint(connection);
             connection.client.active_ms = self.cx.clock.steady_ms();
             self.following.replay_here(&mut self.cx, true);
-            self.on_bytes(connection, bytes);
+            self.on_bytes(connection, &bytes);
             self.following.replay_here(&mut self.cx, false);
             connection.output.clear();
         } else if connection.state.is_open() {
-            connection.keep_input(bytes);
-            if connection.pending_input() >= connection.needs {
-                self.clients.make_ready(&mut self.cx, connection);
-            }
+            connection.keep_input(&bytes);
+            self.clients.after_keeping(&mut self.cx, connection);
+        }
+        if let Some(feed) = &mut self.following.feed {
+            feed.kept.push(bytes.into());
         }
     }
 
@@ -637,7 +666,6 @@ impl Core {
             self.clients.make_ready(&mut self.cx, &mut connection);
             self.clients.connections.put(connection);
         }
-        self.run_feed();
     }
 
     /// Continues with the input that was kept.

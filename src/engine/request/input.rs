@@ -137,8 +137,10 @@ fn lacks_shard(cx: &Context, connection: &Connection) -> bool {
 
 /// Whether a connection has so much input to execute that reading it is paused.
 pub fn is_held_back(connection: &Connection) -> bool {
+    // A primary's stream can be stopped without a wait, by a pause for example.
+    let is_stopped = connection.client.primary && connection.pending_input() >= connection.needs;
     // A blocked client is still read, up to its limit: otherwise its disconnection would go unnoticed.
-    connection.has_work()
+    (connection.has_work() || is_stopped)
         && connection.blocked.is_none()
         && connection.pending_input() > BACKLOG_LOW
 }

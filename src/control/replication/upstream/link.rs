@@ -1,5 +1,5 @@
-//! The thread of a replica's link to its primary: it connects, talks until the copy or the stream comes, and hands on
-//! what comes. Whatever may take long there (names, connecting, files) holds up nobody else.
+//! The thread of a replica's link to its primary: it connects, talks until the copy or the stream comes, and passes
+//! the stream to the first core. Whatever may take long there (names, connecting, files) holds up nobody else.
 //!
 //! What it does to this server's data and history it asks of the control core and the first core (`replication/link.rs`),
 //! which do not listen once the link has been replaced by another one.
@@ -31,10 +31,6 @@ const UNUSABLE_PAUSE_MAX_S: u32 = 60;
 const FIRST_RETRY: Duration = Duration::from_millis(3);
 /// How often a pause between attempts checks whether the link has ended.
 const POLL: Duration = Duration::from_millis(20);
-/// Bytes read at a time.
-pub(in crate::control::replication) const CHUNK: usize = 128 * 1024;
-/// Bytes of the stream in the applying core's hands beyond which no more are read.
-pub(in crate::control::replication) const UNAPPLIED_MAX: u64 = 8 << 20;
 /// The longest line taken before the copy or the stream.
 const LINE_MAX: usize = 64 * 1024;
 
@@ -438,70 +434,39 @@ impl Thread {
         }
     }
 
-    /// Hands the stream on as it comes, and acknowledges what has been applied of it once a second.
+    /// Lets the first core read the stream, and acknowledges what has been applied once a second.
     fn stream(&self, incoming: &mut Incoming, offset: u64) -> Result<(), Failure> {
-        let link = &self.link;
+        let (link, status) = (&self.link, &self.observatory.replication);
         link.received.store(offset, Relaxed);
+        link.last_io_ms.store(steady_ms(), Relaxed);
         link.set_state(LinkState::Connected);
-        let mut sent = 0;
-        if !incoming.rest.is_empty() {
-            let rest = std::mem::take(&mut incoming.rest);
-            sent = self.hand_on(rest, sent);
-        }
-        let mut chunk = vec![0; CHUNK];
-        let mut acknowledged = Instant::now();
-        link.acknowledge(link.applied.load(Relaxed), &self.observatory.replication);
-        let mut patience = Duration::ZERO;
+        let mut first = std::mem::take(&mut incoming.rest);
+        incoming.socket.receive(&mut [], &mut first); // what TLS has decrypted ahead
+        self.tell_first(CoreMessage::Feed(FeedMessage::Read {
+            link: link.generation,
+            stream: incoming.socket.clone(),
+            socket: incoming.socket.socket().try_clone()?,
+            first,
+        }));
         loop {
+            link.acknowledge(link.applied.load(Relaxed), status);
+            let is_closed = link.wait_until_closed(SECOND);
             if self.is_over() {
                 return Err(Failure::Stopped);
             }
-            let due = SECOND.saturating_sub(acknowledged.elapsed());
-            if due.is_zero() {
-                link.acknowledge(link.applied.load(Relaxed), &self.observatory.replication);
-                acknowledged = Instant::now();
-                continue;
+            if link.has_unread() {
+                link.last_io_ms.store(steady_ms(), Relaxed);
             }
-            if sent > 0 && !link.wait_for_room(sent, UNAPPLIED_MAX, due) {
-                incoming.heard = Instant::now(); // nothing is read, so nothing can be heard
-                continue;
+            let is_silent =
+                steady_ms() - link.last_io_ms.load(Relaxed) > status.timeout().as_millis() as i64;
+            if is_silent {
+                log::warn!("MASTER timeout: no data nor PING received...");
             }
-            let wanted = due.max(Duration::from_millis(1));
-            if patience.abs_diff(wanted) > Duration::from_millis(50) {
-                incoming.socket.socket().set_read_timeout(Some(wanted))?;
-                patience = wanted;
-            }
-            match incoming.socket.read(&mut chunk) {
-                Ok(0) => {
-                    log::warn!("Connection with master lost.");
-                    return Err(Failure::Logged);
-                }
-                Ok(count) => {
-                    incoming.note(count);
-                    sent = self.hand_on(chunk[..count].to_vec(), sent);
-                }
-                Err(error) if is_silence(&error) => {
-                    if incoming.heard.elapsed() > self.observatory.replication.timeout() {
-                        log::warn!("MASTER timeout: no data nor PING received...");
-                        log::warn!("Connection with master lost.");
-                        return Err(Failure::Logged);
-                    }
-                }
-                Err(error) => {
-                    log::warn!("Error reading from master: {error}");
-                    log::warn!("Connection with master lost.");
-                    return Err(Failure::Logged);
-                }
+            if is_silent || is_closed {
+                log::warn!("Connection with master lost.");
+                return Err(Failure::Logged);
             }
         }
-    }
-
-    fn hand_on(&self, bytes: Vec<u8>, sent: u64) -> u64 {
-        let count = bytes.len() as u64;
-        self.link.received.fetch_add(count, Relaxed);
-        let message = FeedMessage::Bytes(self.link.generation, bytes);
-        self.tell_first(CoreMessage::Feed(message));
-        sent + count
     }
 }
 
