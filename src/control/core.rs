@@ -164,8 +164,13 @@ impl Control {
                 .min(bus_ms.unwrap_or(i64::MAX))
                 .saturating_sub(steady_ms());
             let limit = Duration::from_millis(left_ms.max(1) as u64).min(CRON);
+            self.replication.watch_replicas(&mut self.cx);
+            if !is_wanted {
+                self.replication.park(&self.cx);
+            }
             self.cx.ring.turn((!is_wanted).then_some(limit));
             self.cx.links.control().sleep.awake();
+            self.replication.unpark(&mut self.cx);
         }
         self.admin.flush();
         self.cx.files.flush();
@@ -178,6 +183,7 @@ impl Control {
     fn turn(&mut self) {
         self.cx.ring.turn(None);
         self.replication.continue_role(&mut self.cx);
+        self.replication.read_unwatched(&mut self.cx);
         let mut completions = Vec::new();
         self.cx.ring.completions(&mut completions);
         for mut completion in completions {

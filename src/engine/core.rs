@@ -370,7 +370,19 @@ impl Core {
                         );
                     }
                 }
-                Operation::Readable => self.clients.on_readable(&mut self.cx, &completion),
+                Operation::Readable => {
+                    let place = Place::of_token(completion.token);
+                    if self
+                        .clients
+                        .connections
+                        .on_replica_readable(&mut self.cx, place)
+                    {
+                        self.take_mail();
+                        self.open_commit_gates();
+                    } else {
+                        self.clients.on_readable(&mut self.cx, &completion);
+                    }
+                }
                 Operation::Sync => self
                     .aof
                     .on_synced(&mut self.cx, &mut self.clients, &completion),

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use smallvec::SmallVec;
 
 use crate::replication::commit::CommitState;
+use crate::replication::relay::Relay;
 use crate::ring::WakeHandle;
 
 use super::commits::Commits;
@@ -129,6 +130,14 @@ impl<S, T, M> CoreLink<S, T, M> {
         std::mem::take(&mut *lock(&self.inbox))
     }
 
+    /// Takes the first message if it satisfies `test`.
+    pub fn take_mail_if(&self, test: impl FnOnce(&mut M) -> bool) -> Option<M> {
+        let mut inbox = self.has_mail().then(|| lock(&self.inbox))?;
+        let first = inbox.pop_front_if(test);
+        self.has_mail.store(!inbox.is_empty(), Ordering::SeqCst);
+        first
+    }
+
     /// Whether transactions wait for this core's shard.
     #[inline]
     pub fn has_scheduled(&self) -> bool {
@@ -202,8 +211,10 @@ pub struct Links<S, T> {
     pub commits: Commits,
     /// What the in-sync replicas have acknowledged, in lossless mode.
     pub lossless: CommitState,
-    /// The control core has work for which it has not been woken.
-    is_control_due: Padded<AtomicBool>,
+    /// There are writes or WAITs for the replicas that no core has passed on.
+    is_stream_due: Padded<AtomicBool>,
+    /// The state for sending the replication stream, while the control core sleeps.
+    pub relay: Mutex<Option<Box<dyn Relay>>>,
     /// Blocked clients whose keys are on several shards.
     pub waiters: CrossShardWaiters,
     /// Which cores may have unread input.
@@ -229,7 +240,8 @@ impl<S, T: Sequenced> Links<S, T> {
             barrier: Padded::default(),
             commits: Commits::default(),
             lossless: CommitState::new(shards),
-            is_control_due: Padded::default(),
+            is_stream_due: Padded::default(),
+            relay: Mutex::new(None),
             waiters: CrossShardWaiters::default(),
             probes: Probes::new(shards),
             messages: Mutex::new(()),
@@ -260,19 +272,17 @@ impl<S, T: Sequenced> Links<S, T> {
         self.control.wake_by_event();
     }
 
-    /// Has the control core woken when any core next sends replies, so that it gets the writes and WAITs of an iteration together.
+    /// Leaves writes or a WAIT to the next core that sends replies, so that those of an iteration reach the replicas together.
     #[inline]
-    pub fn wake_control_later(&self) {
-        self.is_control_due.0.store(true, Ordering::SeqCst);
+    pub fn set_stream_due(&self) {
+        self.is_stream_due.0.store(true, Ordering::SeqCst);
     }
 
-    /// Delivers that wakeup.
+    /// Whether the caller is that core.
     #[inline]
-    pub fn wake_control_if_due(&self) {
-        let is_due = &self.is_control_due.0;
-        if is_due.load(Ordering::SeqCst) && is_due.swap(false, Ordering::SeqCst) {
-            self.control().wake_by_event();
-        }
+    pub fn take_stream_due(&self) -> bool {
+        let is_due = &self.is_stream_due.0;
+        is_due.load(Ordering::SeqCst) && is_due.swap(false, Ordering::SeqCst)
     }
 
     /// The shards' cores.

@@ -12,6 +12,7 @@
 //! - `milestones.rs`: offsets of the stream at past moments, for WAIT
 //! - `peer.rs`: what a replica says of itself before it asks for the stream (REPLCONF), and what it then asks for
 //! - `psync.rs`: whether a replica may continue where it stopped: PSYNC's decision
+//! - `relay.rs`: lets a data core send the stream while the control core sleeps
 //! - `report.rs`: what INFO replication and ROLE say, as the control core knows it at one moment
 //! - `standing.rs`: how a replica's data relate to its primary's
 //! - `status.rs`: what every core knows about this server's part in replication
@@ -32,6 +33,7 @@ mod merge;
 mod milestones;
 mod peer;
 pub mod psync;
+pub mod relay;
 pub mod report;
 mod standing;
 mod status;

@@ -10,7 +10,9 @@ use crate::cluster::lossless::policy::{
 };
 use crate::control::context::Context;
 use crate::control::replication::Replication;
-use crate::control::replication::replicas::replica::Replica;
+use crate::control::replication::replicas::replica::{Replica, Replicas};
+use crate::control::replication::replicas::stream::ReplicationStream;
+use crate::engine::SharedLinks;
 use crate::mesh::message::CoreMessage;
 use crate::replication::commit_latency::{CommitLatency, CommitStats};
 
@@ -38,7 +40,7 @@ pub(super) struct Lossless {
 }
 
 impl Lossless {
-    fn rule(&self) -> Option<&CommitRule> {
+    pub(super) fn rule(&self) -> Option<&CommitRule> {
         match &self.policy {
             Policy::Primary(rule) => Some(rule),
             _ => None,
@@ -48,6 +50,28 @@ impl Lossless {
     fn accepts(&self, token: LinkToken) -> bool {
         self.rule()
             .is_some_and(|rule| (rule.primary, rule.epoch) == (token.primary, token.epoch))
+    }
+
+    /// Commits what the replicas have acknowledged.
+    pub fn commit_acknowledged(
+        &mut self,
+        links: &SharedLinks,
+        stream: &ReplicationStream,
+        replicas: &Replicas,
+    ) {
+        let Policy::Primary(rule) = &self.policy else {
+            return;
+        };
+        if !rule.waits_for.is_empty() {
+            self.latency
+                .on_merged(stream.offset_of_changes(), uptime_us());
+        }
+        if let Some(offset) = committed_offset(replicas, rule) {
+            self.latency.on_committed(offset, uptime_us());
+            if let Some(stamp) = stream.milestones.stamp_at(offset) {
+                links.lossless.bound.fetch_max(stamp + 1, SeqCst);
+            }
+        }
     }
 
     /// Whether commits wait for this replica, and it is new to the in-sync set or has taken a full sync.
@@ -187,7 +211,7 @@ impl Replication {
     /// Whether all replicas that commits wait for have acknowledged this offset. Always true outside lossless mode.
     pub fn is_committed(&self, offset: u64) -> bool {
         match self.lossless.rule() {
-            Some(rule) => self.committed_offset(rule) >= Some(offset),
+            Some(rule) => committed_offset(&self.replicas, rule) >= Some(offset),
             None => !self.lossless.is_fenced(),
         }
     }
@@ -205,27 +229,8 @@ impl Replication {
         }
     }
 
-    fn is_settled_primary(&self) -> bool {
+    pub(super) fn is_settled_primary(&self) -> bool {
         !self.upstream.is_replica() && !self.upstream.is_changing_role()
-    }
-
-    /// The lowest offset of the replicas that commits wait for; `None` while one of them is missing.
-    fn committed_offset(&self, rule: &CommitRule) -> Option<u64> {
-        let (primary, epoch) = (rule.primary, rule.epoch);
-        rule.waits_for
-            .iter()
-            .try_fold(u64::MAX, |lowest, &replica| {
-                let token = Some(LinkToken {
-                    replica,
-                    primary,
-                    epoch,
-                });
-                let links = self
-                    .replicas
-                    .iter()
-                    .filter(|it| it.facts.token == token && counts(it));
-                Some(links.map(|it| it.acked).max()?.min(lowest))
-            })
     }
 
     /// Updates the published state, and wakes the cores whose output it concerns. Called at the end of each iteration.
@@ -262,34 +267,23 @@ impl Replication {
                 is_off || will_be_replica && !self.upstream.is_changing_role(),
             );
         }
-        let bound = match () {
-            () if state.discards.load(SeqCst) => u64::MAX,
-            () if state.lease_until_ms.load(SeqCst) <= boot_ms() => 0,
-            () => state.bound.load(SeqCst),
-        };
-        for core in state.take_watchers(bound) {
-            cx.tell_core(core, CoreMessage::Complete);
-        }
+        wake_committed(&cx.links);
     }
 
     fn advance_commits(&mut self, cx: &Context) {
+        match self
+            .lossless
+            .rule()
+            .is_some_and(|rule| rule.waits_for.is_empty())
+        {
+            true => cx.links.lossless.bound.store(u64::MAX, SeqCst),
+            false => limit_bound(cx),
+        }
+        self.lossless
+            .commit_acknowledged(&cx.links, &self.stream, &self.replicas);
         let (state, Policy::Primary(rule)) = (&cx.links.lossless, &self.lossless.policy) else {
             return;
         };
-        if rule.waits_for.is_empty() {
-            state.bound.store(u64::MAX, SeqCst);
-        } else {
-            limit_bound(cx);
-            self.lossless
-                .latency
-                .on_merged(self.stream.offset_of_changes(), uptime_us());
-        }
-        if let Some(offset) = self.committed_offset(rule) {
-            self.lossless.latency.on_committed(offset, uptime_us());
-            if let Some(stamp) = self.stream.milestones.stamp_at(offset) {
-                state.bound.fetch_max(stamp + 1, SeqCst);
-            }
-        }
         state.is_fenced.store(false, SeqCst);
         state.lease_until_ms.store(rule.lease_until_ms, SeqCst);
         state.discards.store(rule.is_stalled, SeqCst);
@@ -341,5 +335,37 @@ fn fence(cx: &Context, is_settled: bool) {
     }
     if is_settled {
         next_term(cx);
+    }
+}
+
+/// The lowest offset of the replicas that commits wait for; `None` while one of them is missing.
+fn committed_offset(replicas: &Replicas, rule: &CommitRule) -> Option<u64> {
+    let (primary, epoch) = (rule.primary, rule.epoch);
+    rule.waits_for
+        .iter()
+        .try_fold(u64::MAX, |lowest, &replica| {
+            let token = Some(LinkToken {
+                replica,
+                primary,
+                epoch,
+            });
+            let links = replicas
+                .iter()
+                .filter(|it| it.facts.token == token && counts(it));
+            Some(links.map(|it| it.acked).max()?.min(lowest))
+        })
+}
+
+/// Wakes the cores whose output no longer has to wait.
+pub(super) fn wake_committed(links: &SharedLinks) {
+    let state = &links.lossless;
+    let bound = match () {
+        () if state.discards.load(SeqCst) => u64::MAX,
+        () if state.lease_until_ms.load(SeqCst) <= boot_ms() => 0,
+        () => state.bound.load(SeqCst),
+    };
+    for core in state.take_watchers(bound).map(|it| links.core(it)) {
+        core.mail(CoreMessage::Complete);
+        core.wake_by_event();
     }
 }

@@ -3,11 +3,13 @@
 //! `role.rs` changes between primary and replica, `failover.rs` is FAILOVER. `replicas/` is for a server that others follow,
 //! `upstream/` for one that follows another. `divergence.rs` handles a replica that failed to apply a write.
 //! `lossless.rs` decides what is committed in lossless mode. `data_set.rs` ties the replication ID to the data.
+//! `relay.rs` leaves the stream to the data cores while this core sleeps.
 
 mod data_set;
 mod divergence;
 mod failover;
 mod lossless;
+mod relay;
 mod replicas;
 mod role;
 mod upstream;
@@ -40,6 +42,8 @@ pub(in crate::control) struct Replication {
     /// The file that records that this replica has diverged.
     marker: Marker,
     resync: Resync,
+    /// The offset whose acknowledgement this core itself has last asked for.
+    awaited_offset: u64,
     /// Requests that wait until the merge has passed a position, oldest first.
     waiting: VecDeque<(Option<Position>, Continuation)>,
 }
@@ -59,6 +63,7 @@ impl Replication {
             failover: None,
             marker: Marker::restore(cx),
             resync: Resync::default(),
+            awaited_offset: 0,
             waiting: VecDeque::new(),
         }
     }

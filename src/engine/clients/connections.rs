@@ -4,10 +4,12 @@
 //! afterwards: no other code can change it in between.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use crate::base::sys;
 use crate::mesh::Place;
 use crate::net::{Connection, Output, Sent};
+use crate::replication::relay::ReplicaSocket;
 use crate::resp::{ErrorReply, Reply};
 use crate::ring::Completion;
 
@@ -33,6 +35,8 @@ pub(crate) struct Connections {
     ready: VecDeque<u32>,
 
     spare_buffers: Vec<Vec<u8>>,
+    /// The sockets of replicas that this core watches, each with a place for its token.
+    pub replicas: Vec<(Place, Arc<ReplicaSocket>)>,
 }
 
 impl Connections {
@@ -170,7 +174,7 @@ impl Connections {
 
     /// Passes every connection's output to the ring.
     pub fn send_dirty(&mut self, cx: &mut Context) {
-        cx.links.wake_control_if_due();
+        self.send_stream(cx);
         if self.dirty.is_empty() {
             return;
         }
@@ -241,6 +245,7 @@ impl Connections {
         }
         dirty.append(&mut self.dirty);
         self.dirty = dirty;
+        self.send_stream(cx); // a commit gate may have forwarded more writes
     }
 }
 

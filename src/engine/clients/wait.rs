@@ -144,7 +144,7 @@ impl Core {
                 offset: (!connection.has_written).then_some(connection.written.offset),
                 stamp: connection.stamp_behind(1),
             })));
-        self.cx.links.wake_control_later();
+        self.cx.links.set_stream_due();
         connection
             .corked_until_ms
             .get_or_insert(self.cx.clock.steady_ms() + CORK_MS);

@@ -576,7 +576,7 @@ pub fn replicate(cx: &mut Context, shard: &mut Shard) {
         });
         has_handed |= flow.hand_on(&mut shard.effects);
         if has_handed {
-            cx.links.wake_control_later();
+            cx.links.set_stream_due();
         }
     }
     if shard.effects.write_stamps.is_some() {

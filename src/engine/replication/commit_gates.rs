@@ -48,11 +48,7 @@ impl Context {
         connection: &mut Connection,
         moment: &mut Option<(u64, i64)>,
     ) {
-        let (stamp, now_ms) = *moment.get_or_insert_with(|| {
-            let stamp = self.covering_stamp();
-            self.links.wake_control_if_due();
-            (stamp, boot_ms())
-        });
+        let (stamp, now_ms) = *moment.get_or_insert_with(|| (self.covering_stamp(), boot_ms()));
         let dependency = match connection.has_unwritten_reply() {
             true => connection.dependency,
             false => std::mem::take(&mut connection.dependency),

@@ -4,7 +4,7 @@
 //! copy of the primary's; `cuts.rs` marks the offset of a copy for our replicas in our own stream; `handover.rs` passes a
 //! replica's connection to the control core. In lossless mode, `dependencies.rs` finds out what output depends on, and
 //! `commit_gates.rs` holds it until that is committed.
-//! `backpressure.rs` makes writers wait while the control core is behind with the stream.
+//! `backpressure.rs` makes writers wait while the control core is behind with the stream. `relay.rs` sends it while that core sleeps.
 
 pub(crate) mod apply;
 mod backpressure;
@@ -13,4 +13,5 @@ pub(crate) mod cuts;
 mod dependencies;
 pub(crate) mod full_sync;
 pub(crate) mod handover;
+mod relay;
 pub(crate) mod role;

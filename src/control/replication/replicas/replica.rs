@@ -10,16 +10,15 @@
 
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
+use std::sync::Arc;
 
 use socket2::Socket;
 
 use crate::base::clock::steady_ms;
-use crate::base::number::parse_i64;
 use crate::base::sort::ColdSort;
 use crate::base::sys;
 use crate::command::client::Client;
 use crate::command::connection::ConnectionFacts;
-use crate::command::spec::Flags;
 use crate::command::table::commands;
 use crate::control::context::Context;
 use crate::control::replication::Replication;
@@ -28,10 +27,9 @@ use crate::control::replication::replicas::sender::Sender;
 use crate::control::replication::replicas::stream::ReplicationStream;
 use crate::control::replication::role::Upstream;
 use crate::mesh::control_message::Candidate;
+use crate::replication::relay::ReplicaSocket;
 use crate::replication::report::ReplicaState;
-use crate::replication::{ChunkQueue, PeerFacts, SyncRequest, Translator};
-use crate::resp::parser::{Limits, Parsed, Parser};
-use crate::resp::request::Args;
+use crate::replication::{ChunkQueue, PeerFacts, Status, SyncRequest, Translator};
 use crate::ring::{Completion, Operation};
 use crate::tls::Stream;
 
@@ -39,8 +37,9 @@ use crate::tls::Stream;
 const TOKEN: u64 = 1 << 32;
 /// Bytes of the stream handed to a socket at a time.
 pub(in crate::control::replication) const SEND_MAX: usize = 128 * 1024;
-/// Bytes of unfinished input of a replica at most: its requests are short.
-const INPUT_MAX: usize = 64 * 1024;
+/// Asks for an acknowledgement.
+pub(in crate::control::replication) const GETACK: &[u8] =
+    b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
 /// Sent to a replica that waits for its copy, so that it does not time out.
 const KEEP_ALIVE: &[u8] = b"\n";
 
@@ -68,7 +67,7 @@ pub(in crate::control) enum Stage {
 /// One replica.
 pub(in crate::control) struct Replica {
     pub place: u32,
-    pub socket: Stream,
+    pub socket: Arc<ReplicaSocket>,
     /// What CLIENT LIST shows.
     pub client: Client,
     pub facts: PeerFacts,
@@ -92,9 +91,11 @@ pub(in crate::control) struct Replica {
     pub key_count_offset: Option<u64>,
     /// Rewrites the stream, if the replica is a Valkey.
     translator: Option<Translator>,
-    parser: Parser,
-    input: Vec<u8>,
-    receiving: bool,
+    pub(super) input: Vec<u8>,
+    /// This core's ring watches the socket for input.
+    pub(super) receiving: bool,
+    /// The watch of a data core during which this core has found unread input, and how often.
+    pub(super) missed: (Option<u64>, u32),
     pub(in crate::control::replication) sender: Sender,
     pub(in crate::control::replication) is_closed: bool,
     /// Since when it is too far behind for the soft limit, in milliseconds on the steady clock; zero when it is not.
@@ -151,6 +152,32 @@ impl Replica {
 
     pub(in crate::control::replication) fn fd(&self) -> RawFd {
         self.socket.as_raw_fd()
+    }
+
+    /// Sends the next part of the stream, unless one is being sent.
+    pub(in crate::control::replication) fn send_more(
+        &mut self,
+        status: &Status,
+        stream: &mut ReplicationStream,
+    ) {
+        let Some(backlog) = &mut stream.backlog else {
+            return;
+        };
+        if self.stage != Stage::Follows || self.sender.is_waiting() || self.next >= backlog.next() {
+            return;
+        }
+        let mut bytes = ChunkQueue::default();
+        self.next += backlog.read(self.next, SEND_MAX, &mut bytes) as u64;
+        if let Some(translator) = &mut self.translator {
+            let mut commands = bytes.into_vec();
+            translator.translate(&mut commands);
+            bytes = commands.into();
+        }
+        let sent = self.sender.send(&self.socket, bytes);
+        if self.next < backlog.next() {
+            self.sender.wait(); // continues in a later iteration
+        }
+        stream.count_sent(status, sent);
     }
 
     /// Writes a few bytes; false when the socket does not take them at once.
@@ -234,6 +261,14 @@ impl Replicas {
         self.iter().filter(|replica| !replica.facts.copy_only)
     }
 
+    /// Whether GETACK has to be sent now. Replicas with a token acknowledge unasked.
+    pub(in crate::control::replication) fn take_ack_request(&mut self) -> bool {
+        std::mem::take(&mut self.ack_wanted)
+            && self
+                .iter()
+                .any(|it| it.needs_stream() && it.facts.token.is_none())
+    }
+
     /// How many there are.
     pub fn count(&self) -> usize {
         self.iter().count()
@@ -303,12 +338,24 @@ impl Replicas {
         cx: &Context,
         stream: &mut ReplicationStream,
     ) {
-        let (size, needed) = (cx.config.repl_backlog_size, self.needed());
+        self.trim_backlog_to(
+            &cx.observatory.replication,
+            cx.config.repl_backlog_size,
+            stream,
+        );
+    }
+
+    pub(in crate::control::replication) fn trim_backlog_to(
+        &self,
+        status: &Status,
+        size: u64,
+        stream: &mut ReplicationStream,
+    ) {
         stream.is_trimming = match &mut stream.backlog {
-            Some(backlog) => backlog.trim(size, needed),
+            Some(backlog) => backlog.trim(size, self.needed()),
             None => false,
         };
-        self.publish_backlog(cx, stream);
+        self.publish_backlog(status, size, stream);
     }
 
     /// Sends a replica the next part of the stream, unless one is being sent.
@@ -318,27 +365,9 @@ impl Replicas {
         stream: &mut ReplicationStream,
         place: u32,
     ) {
-        let (Some(backlog), Some(replica)) = (&mut stream.backlog, self.get_mut(place)) else {
-            return;
-        };
-        if replica.stage != Stage::Follows
-            || replica.sender.is_waiting()
-            || replica.next >= backlog.next()
-        {
-            return;
+        if let Some(replica) = self.get_mut(place) {
+            replica.send_more(&cx.observatory.replication, stream);
         }
-        let mut bytes = ChunkQueue::default();
-        replica.next += backlog.read(replica.next, SEND_MAX, &mut bytes) as u64;
-        if let Some(translator) = &mut replica.translator {
-            let mut commands = bytes.into_vec();
-            translator.translate(&mut commands);
-            bytes = commands.into();
-        }
-        let sent = replica.sender.send(&mut cx.ring, &replica.socket, bytes);
-        if replica.next < backlog.next() {
-            replica.sender.wait(&mut cx.ring, &replica.socket); // continues in a later iteration
-        }
-        stream.count_sent(cx, sent);
     }
 
     /// Closes a replica that is too far behind, as `client-output-buffer-limit` says.
@@ -381,7 +410,7 @@ impl Replicas {
         place: u32,
     ) {
         if let Some(Some(replica)) = self.places.get_mut(place as usize) {
-            let result = replica.sender.on_writable(&mut cx.ring, &replica.socket);
+            let result = replica.sender.on_writable(&replica.socket);
             self.on_sent(cx, stream, place, result);
         }
     }
@@ -397,7 +426,7 @@ impl Replicas {
         let Ok(sent) = result else {
             return self.close_replica(cx, stream, place);
         };
-        stream.count_sent(cx, sent);
+        stream.count_sent(&cx.observatory.replication, sent);
         self.send_more(cx, stream, place);
         self.trim_backlog(cx, stream); // some of it may have been kept for this replica only
     }
@@ -538,7 +567,7 @@ impl Replication {
         self.replicas.came += 1;
         self.replicas.places[place as usize] = Some(Box::new(Replica {
             place,
-            socket,
+            socket: ReplicaSocket::new(socket),
             client,
             translator: facts.is_valkey().then(Translator::default),
             facts,
@@ -552,15 +581,14 @@ impl Replication {
             has_continued: false,
             diverged: false,
             key_count_offset: None,
-            parser: Parser::default(),
             input,
-            receiving: true,
+            receiving: false,
+            missed: (None, 0),
             sender: Sender::new(token_of(place)),
             is_closed: false,
             over_soft_ms: 0,
             came: self.replicas.came,
         }));
-        cx.ring.receive(fd, token_of(place));
         self.take_or_refuse(cx, place, &request);
         self.read_replica(cx, place);
         self.replicas.publish_replicas(cx, &self.stream);
@@ -580,7 +608,12 @@ impl Replication {
         }
         let place = completion.token as u32;
         match completion.operation {
-            Operation::Receive => self.on_replica_bytes(cx, place, completion),
+            Operation::Readable => {
+                if let Some(Some(replica)) = self.replicas.places.get_mut(place as usize) {
+                    replica.receiving = false;
+                }
+                self.read_replica(cx, place);
+            }
             Operation::Writable => self
                 .replicas
                 .on_replica_writable(cx, &mut self.stream, place),
@@ -590,165 +623,19 @@ impl Replication {
         true
     }
 
-    fn on_replica_bytes(&mut self, cx: &mut Context, place: u32, completion: &mut Completion) {
-        let slot = self.replicas.places.get_mut(place as usize);
-        let Some(replica) = slot.and_then(Option::as_deref_mut) else {
-            return;
-        };
-        if !completion.more {
-            replica.receiving = false;
-        }
-        let mut has_ended = false;
-        match completion.received.take() {
-            Some(mut received) => {
-                has_ended = received.is_empty() && completion.result == 0;
-                if !received.is_empty() && !replica.is_closed {
-                    replica.client.active_ms = steady_ms();
-                    has_ended = !replica.socket.receive(&mut received, &mut replica.input);
-                }
-                cx.ring.recycle(received);
-            }
-            None => match -completion.result {
-                libc::ENOBUFS => cx.ring.grow_buffers(),
-                libc::EINTR | libc::EAGAIN => {}
-                _ => has_ended = true,
-            },
-        }
-        if has_ended {
-            self.replicas.close_replica(cx, &mut self.stream, place);
-            return;
-        }
-        self.read_replica(cx, place);
-        if let Some(replica) = self.replicas.get_mut(place)
-            && !replica.receiving
-        {
-            replica.receiving = true;
-            let fd = replica.fd();
-            cx.ring.receive(fd, token_of(place));
-        }
-    }
-
-    /// Reads the requests that a replica has sent.
-    fn read_replica(&mut self, cx: &mut Context, place: u32) {
-        let limits = Limits {
-            bulk_max: INPUT_MAX as u64,
-            authenticated: true,
-        };
-        let Some(replica) = self.replicas.get_mut(place) else {
-            return;
-        };
-        let input = std::mem::take(&mut replica.input);
-        let mut parser = std::mem::take(&mut replica.parser);
-        let (mut at, mut spans) = (0, Vec::new());
-        loop {
-            spans.clear();
-            match parser.next(&input, at, limits, &mut spans) {
-                Parsed::Request(length) => {
-                    at += length;
-                    self.on_replica_request(
-                        cx,
-                        place,
-                        &Args::new(&input, &spans, Default::default()),
-                    );
-                }
-                Parsed::Incomplete { .. } => break,
-                Parsed::Failed(text) => {
-                    log::warn!(
-                        "Protocol error ({}) from replica {}",
-                        String::from_utf8_lossy(&text),
-                        self.replicas.name_of(place)
-                    );
-                    self.replicas.close_replica(cx, &mut self.stream, place);
-                    break;
-                }
-            }
-        }
-        if let Some(replica) = self.replicas.get_mut(place) {
-            replica.input.extend_from_slice(&input[at..]);
-            replica.parser = parser;
-            if replica.input.len() > INPUT_MAX {
-                self.replicas.close_replica(cx, &mut self.stream, place);
-            }
-        }
-    }
-
-    /// Handles one request of a replica.
-    fn on_replica_request(&mut self, cx: &mut Context, place: u32, args: &Args<'_>) {
-        let now = steady_ms();
-        let Some(replica) = self.replicas.get_mut(place) else {
-            return;
-        };
-        if args.len() == 0 {
-            replica.acked_ms = now; // a bare line end is a sign of life
-            return;
-        }
-        if args.is(0, "PSYNC") || args.is(0, "SYNC") {
-            return; // it is a replica already
-        }
-        if !args.is(0, "REPLCONF")
-            || args.len().is_multiple_of(2)
-            || !(args.is(1, "ACK") || args.is(1, "GETACK"))
-        {
-            let command = commands().resolve(args);
-            let name = match command {
-                Some(command) => command.name.clone(),
-                None => String::from_utf8_lossy(args.get(0)).to_lowercase(),
-            };
-            let touches_keys = Flags::WRITE.and(Flags::READONLY).and(Flags::MAY_REPLICATE);
-            if command.is_some_and(|command| command.spec.flags.any(touches_keys)) {
-                log::warn!(
-                    "== CRITICAL == This master is sending an error to its replica: 'ERR Replica can't interact with the \
-                     keyspace' after processing the command '{name}'"
-                );
-            }
-            let line = self.replicas.line_of(place);
-            log::warn!("Replica generated a reply to command '{name}', disconnecting it: {line}");
-            self.replicas.close_replica(cx, &mut self.stream, place);
-            return;
-        }
-        if args.is(1, "GETACK") {
-            return;
-        }
-        let Some(offset) = parse_i64(args.get(2)) else {
-            return;
-        };
-        replica.diverged = offset < 0;
-        replica.acked = replica.acked.max(offset.max(0) as u64);
-        if args.len() > 4 && args.is(3, "FACK") {
-            let Some(offset) = parse_i64(args.get(4)) else {
-                return;
-            };
-            replica.acked_on_disk = replica.acked_on_disk.max(offset.max(0) as u64);
-        }
-        replica.acked_ms = now;
-        replica.has_acked = true;
-        if replica.stage == Stage::Silent {
-            self.replicas.begin_to_follow(cx, &mut self.stream, place);
-        }
-        self.replicas.publish_replicas(cx, &self.stream);
-        self.on_acknowledged(cx);
-    }
-
     /// Duties of every turn.
     pub fn replicas_turn(&mut self, cx: &mut Context) {
         self.track_divergence(cx);
         self.waits
-            .answer_waiting(cx, &self.stream, &mut self.replicas);
+            .answer_waiting(&cx.links, &self.stream, &mut self.replicas);
         self.continue_role(cx); // the policy may have changed
         self.publish_commits(cx);
         self.begin_key_count(cx);
         // No GETACK during a pause or a failover: it would move the offset that replicas have to reach.
         let pauses = || self.failover.is_some() || cx.pause_asked_for().0 > steady_ms();
         let is_wanted = self.replicas.ack_wanted && !pauses();
-        if is_wanted
-            && std::mem::take(&mut self.replicas.ack_wanted)
-            && self
-                .replicas
-                .iter()
-                .any(|it| it.needs_stream() && it.facts.token.is_none())
-            && !self.upstream.is_replica()
-        {
-            self.append_own(cx, b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n");
+        if is_wanted && self.replicas.take_ack_request() && !self.upstream.is_replica() {
+            self.append_own(cx, GETACK);
         }
         if std::mem::take(&mut self.replicas.is_corked) {
             self.replicas.stream_grew(cx, &mut self.stream);
@@ -773,9 +660,8 @@ impl Replication {
             return; // the next primary would not have these bytes
         }
         self.merge_stream(cx);
-        let from = self.stream.offset_of_changes();
-        self.append_to_stream(cx, bytes);
-        self.stream.own = Some((from, self.stream.history.offset));
+        self.stream.append_own(bytes);
+        self.replicas.stream_grew(cx, &mut self.stream);
     }
 
     /// Called ten times a second.

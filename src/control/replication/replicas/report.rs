@@ -11,6 +11,7 @@ use crate::control::replication::replicas::replica::Replica;
 use crate::control::replication::replicas::stream::ReplicationStream;
 use crate::mesh::message::ClientFilter;
 use crate::replication::Backlog;
+use crate::replication::Status;
 use crate::replication::report::{ReplicaReport, Report};
 
 impl Replicas {
@@ -41,16 +42,16 @@ impl Replicas {
         let own = |replica: &Replica| replica.memory() - replica.buffers();
         let memory: usize = self.iter().map(own).sum();
         status.replica_bytes.store(memory as u64, Relaxed);
-        self.publish_backlog(cx, stream);
+        self.publish_backlog(&status, cx.config.repl_backlog_size, stream);
     }
 
     /// Publishes how much memory the backlog takes.
     pub(in crate::control::replication) fn publish_backlog(
         &self,
-        cx: &Context,
+        status: &Status,
+        size: u64,
         stream: &ReplicationStream,
     ) {
-        let status = &cx.observatory.replication;
         let backlog = stream.backlog.as_ref();
         let bytes = backlog.map_or(0, |backlog| {
             (size_of::<Backlog>() + backlog.memory()) as u64
@@ -58,7 +59,7 @@ impl Replicas {
         // What is beyond the backlog's size is kept for replicas only.
         let within = match self.count() {
             0 => bytes,
-            _ => bytes.min(cx.config.repl_backlog_size),
+            _ => bytes.min(size),
         };
         status.backlog_bytes.store(within, Relaxed);
         status.beyond_backlog_bytes.store(bytes - within, Relaxed);

@@ -19,6 +19,8 @@ pub(in crate::control::replication) struct Sender {
     token: u64,
     queue: ChunkQueue,
     is_waiting: bool,
+    /// The ring has not been asked for the completion yet.
+    needs_poll: bool,
 }
 
 impl Sender {
@@ -28,6 +30,7 @@ impl Sender {
             token,
             queue: ChunkQueue::default(),
             is_waiting: false,
+            needs_poll: false,
         }
     }
 
@@ -42,7 +45,7 @@ impl Sender {
     }
 
     /// Starts to send `bytes`, and returns how many the socket took. An error is reported by `on_writable`.
-    pub fn send(&mut self, ring: &mut Ring, socket: &Stream, mut bytes: ChunkQueue) -> usize {
+    pub fn send(&mut self, socket: &Stream, mut bytes: ChunkQueue) -> usize {
         assert!(!self.is_waiting, "the previous send is complete");
         if socket.is_tls() && !bytes.is_empty() {
             let mut records = bytes.into_vec();
@@ -50,26 +53,31 @@ impl Sender {
             bytes = records.into();
         }
         self.queue = bytes;
-        self.flush(ring, socket).unwrap_or_else(|_| {
-            self.wait(ring, socket);
+        self.flush(socket).unwrap_or_else(|_| {
+            self.wait();
             0
         })
     }
 
-    /// Asks for a completion when the socket has room or has failed.
-    pub fn wait(&mut self, ring: &mut Ring, socket: &Stream) {
-        if !std::mem::replace(&mut self.is_waiting, true) {
+    /// Sends nothing more until the socket has room or has failed.
+    pub fn wait(&mut self) {
+        self.needs_poll |= !std::mem::replace(&mut self.is_waiting, true);
+    }
+
+    /// Asks the ring for the completion that ends the wait.
+    pub fn poll(&mut self, ring: &mut Ring, socket: &Stream) {
+        if std::mem::take(&mut self.needs_poll) {
             ring.await_writable(socket.as_raw_fd(), self.token);
         }
     }
 
     /// Handles that completion. Returns how many more bytes the socket took.
-    pub fn on_writable(&mut self, ring: &mut Ring, socket: &Stream) -> io::Result<usize> {
+    pub fn on_writable(&mut self, socket: &Stream) -> io::Result<usize> {
         self.is_waiting = false;
-        self.flush(ring, socket)
+        self.flush(socket)
     }
 
-    fn flush(&mut self, ring: &mut Ring, socket: &Stream) -> io::Result<usize> {
+    fn flush(&mut self, socket: &Stream) -> io::Result<usize> {
         if self.queue.is_empty() {
             return Ok(0);
         }
@@ -93,7 +101,7 @@ impl Sender {
             self.queue = ChunkQueue::default();
         } else {
             self.queue.drain(sent).for_each(drop);
-            self.wait(ring, socket);
+            self.wait();
         }
         Ok(sent)
     }

@@ -11,7 +11,7 @@ use crate::control::replication::replicas::verification::PendingCount;
 
 use crate::mesh::flow::{FlowEnd, Item, Position};
 use crate::mesh::message::CoreMessage;
-use crate::replication::{Backlog, Copy, Cut, History, Merge, Milestones, Streaming};
+use crate::replication::{Backlog, Copy, Cut, History, Merge, Milestones, Status, Streaming};
 
 /// Bytes of one shard's effects that may wait for this core, at least. Backpressure begins far earlier, so only a huge transaction
 /// or script reaches it.
@@ -36,6 +36,8 @@ pub(in crate::control) struct ReplicationStream {
     /// Offsets before and after what this core itself has put at the end of the stream (PING, GETACK).
     pub(super) own: Option<(u64, u64)>,
     flows: Option<Box<FlowEnd>>,
+    /// Barriers that have been merged and not handled: their numbers, offsets and databases.
+    barriers: Vec<(u64, u64, u32)>,
     /// The work that the merge may still do in this turn.
     budget: usize,
 
@@ -60,6 +62,7 @@ impl ReplicationStream {
             milestones: Milestones::default(),
             own: None,
             flows: None,
+            barriers: Vec::new(),
             budget: MERGED_AT_ONCE,
 
             wants_flows: false,
@@ -115,12 +118,47 @@ impl ReplicationStream {
         self.wants_flows || self.has_flows()
     }
 
-    pub(super) fn count_sent(&mut self, cx: &Context, bytes: usize) {
+    pub(super) fn count_sent(&mut self, status: &Status, bytes: usize) {
         self.moved += bytes;
-        cx.observatory
-            .replication
-            .bytes_out
-            .fetch_add(bytes as u64, Relaxed);
+        status.bytes_out.fetch_add(bytes as u64, Relaxed);
+    }
+
+    /// Whether only the control core may continue the merge.
+    pub(in crate::control::replication) fn needs_control(&self) -> bool {
+        self.is_trimming
+            || self.count.is_some()
+            || !self.barriers.is_empty()
+            || self.flows.as_ref().is_none_or(|it| it.is_lost())
+    }
+
+    /// Merges on a data core. False if something is left.
+    pub(in crate::control::replication) fn merge_parked(&mut self) -> bool {
+        let Some(flows) = &mut self.flows else {
+            return true;
+        };
+        let mut budget = MERGED_AT_ONCE;
+        let is_merged = flows.receive(&mut budget, |item| match item {
+            Item::Segment(segment) => {
+                self.history.offset += self.merge.append(segment, self.backlog.as_mut())
+            }
+            Item::Barrier(number) => {
+                self.barriers
+                    .push((number, self.history.offset, self.merge.barrier()))
+            }
+        });
+        if !flows.is_lost() {
+            let stamp = flows.progress().received_below();
+            self.milestones.note(stamp, self.offset_of_changes());
+        }
+        self.moved = 0;
+        is_merged
+    }
+
+    /// Appends bytes that change no data.
+    pub(in crate::control::replication) fn append_own(&mut self, bytes: &[u8]) {
+        let from = self.offset_of_changes();
+        self.append(bytes);
+        self.own = Some((from, self.history.offset));
     }
 
     /// Appends to the stream.
@@ -251,6 +289,7 @@ impl Replication {
             backlog,
             merge,
             flows,
+            barriers,
             budget,
             count,
             ..
@@ -258,7 +297,7 @@ impl Replication {
         let Some(flows) = flows else {
             return true;
         };
-        let (before, mut left, mut barriers) = (history.offset, most, Vec::new());
+        let (before, mut left) = (history.offset, most);
         let mut counted = None;
         let is_merged = flows.receive(&mut left, |item| match item {
             Item::Segment(segment) => history.offset += merge.append(segment, backlog.as_mut()),
@@ -278,6 +317,7 @@ impl Replication {
         });
         *budget = budget.saturating_sub(most - left);
         if flows.is_lost() {
+            barriers.clear();
             self.replicas
                 .on_stream_lost(cx, &mut self.stream, &mut self.upstream);
             return true;
@@ -291,7 +331,7 @@ impl Replication {
             self.replicas
                 .set_key_count_offset(|id| id.node == node, Some(offset));
         }
-        for (number, offset, db) in barriers {
+        for (number, offset, db) in std::mem::take(&mut self.stream.barriers) {
             self.on_barrier(cx, number, offset, db);
         }
         if self.stream.history.offset > before {

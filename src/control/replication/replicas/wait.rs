@@ -9,6 +9,7 @@ use crate::control::context::Context;
 use crate::control::replication::Replicas;
 use crate::control::replication::Replication;
 use crate::control::replication::replicas::stream::ReplicationStream;
+use crate::engine::SharedLinks;
 use crate::mesh::Place;
 use crate::mesh::control_message::AwaitReplicas;
 use crate::mesh::flow::Position;
@@ -37,10 +38,31 @@ impl Replicas {
 }
 
 impl Waits {
+    /// Adds a client, after the merge of what it has written.
+    pub(in crate::control::replication) fn add(
+        &mut self,
+        stream: &ReplicationStream,
+        asked: AwaitReplicas,
+    ) {
+        let offset = asked
+            .offset
+            .or_else(|| stream.milestones.behind(asked.stamp?));
+        self.0.push(Wait {
+            position: offset.map_or_else(|| stream.position(), |_| None),
+            offset,
+            asked,
+            is_new: true,
+        });
+    }
+
+    pub(in crate::control::replication) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Answers the clients whose writes enough replicas have acknowledged.
     pub(in crate::control::replication) fn answer_waiting(
         &mut self,
-        cx: &Context,
+        links: &SharedLinks,
         stream: &ReplicationStream,
         replicas: &mut Replicas,
     ) {
@@ -69,7 +91,7 @@ impl Waits {
             replicas.ack_wanted |= std::mem::take(&mut wait.is_new) && !is_enough;
             !is_enough
         });
-        tell_waiting(cx, &answers);
+        tell_waiting(links, &answers);
     }
 }
 
@@ -78,28 +100,22 @@ impl Replication {
     pub fn await_replicas(&mut self, cx: &mut Context, asked: AwaitReplicas) {
         self.replicas.is_corked = true;
         self.merge_stream(cx);
-        let known = |stamp| self.stream.milestones.behind(stamp);
-        let offset = asked.offset.or_else(|| known(asked.stamp?));
-        self.waits.0.push(Wait {
-            position: offset.map_or_else(|| self.stream.position(), |_| None),
-            offset,
-            asked,
-            is_new: true,
-        });
+        self.waits.add(&self.stream, asked);
     }
 
     /// Asks the replicas to acknowledge everything executed so far, and returns its offset.
     pub fn ask_replicas_for_offset(&mut self, cx: &mut Context) -> u64 {
         self.drain_stream(cx);
         self.replicas.ack_wanted = true;
-        self.stream.offset_of_changes()
+        self.awaited_offset = self.stream.offset_of_changes();
+        self.awaited_offset
     }
 
     /// Ends a client's wait and answers how many replicas have its writes so far.
     pub fn stop_awaiting(&mut self, cx: &mut Context, core: u16, place: Place, number: u64) {
         self.merge_stream(cx);
         self.waits
-            .answer_waiting(cx, &self.stream, &mut self.replicas);
+            .answer_waiting(&cx.links, &self.stream, &mut self.replicas);
         let same = |wait: &Wait| wait.asked.core == core && wait.asked.number == number;
         let Some(at) = self.waits.0.iter().position(same) else {
             return; // it has been answered
@@ -108,13 +124,16 @@ impl Replication {
         // Without an offset the writes are not in the stream yet, so no replica has them.
         let (offset, on_disk) = (wait.offset, wait.asked.on_disk);
         let replicas = offset.map_or(0, |offset| self.replicas.count_with(offset, on_disk));
-        tell_waiting(cx, &[(core, place, number, Have { replicas, offset })]);
+        tell_waiting(
+            &cx.links,
+            &[(core, place, number, Have { replicas, offset })],
+        );
     }
 
     /// Replicas have acknowledged something: continues the clients and the failover that may have waited for it.
     pub fn on_acknowledged(&mut self, cx: &mut Context) {
         self.waits
-            .answer_waiting(cx, &self.stream, &mut self.replicas);
+            .answer_waiting(&cx.links, &self.stream, &mut self.replicas);
         if self.failover.is_some() {
             let now = crate::base::clock::steady_ms();
             self.continue_failover(cx, now);
@@ -146,15 +165,15 @@ impl Replication {
 }
 
 /// Sends all answers before it wakes a core, which may preempt this one.
-fn tell_waiting(cx: &Context, answers: &[(u16, Place, u64, Have)]) {
+fn tell_waiting(links: &SharedLinks, answers: &[(u16, Place, u64, Have)]) {
     for &(core, place, number, have) in answers {
-        cx.links.core(core.into()).mail(CoreMessage::ReplicasHave {
+        links.core(core.into()).mail(CoreMessage::ReplicasHave {
             place,
             number,
             have,
         });
     }
     for &(core, ..) in answers {
-        cx.links.core(core.into()).wake_by_event();
+        links.core(core.into()).wake_by_event();
     }
 }

@@ -1,0 +1,155 @@
+//! Parks the replication stream while the control core sleeps, so that a write costs no wakeup of it (`replication/relay.rs`).
+//!
+//! A data core then does the routine work: it merges, sends, reads acknowledgements, answers WAIT and commits. It leaves everything
+//! else to the control core: a barrier, a full socket, a replica that disconnects or diverges, or more data than one step may take.
+
+use std::any::Any;
+use std::mem::{replace, take};
+use std::sync::Arc;
+
+use crate::base::clock::steady_ms;
+use crate::control::context::Context;
+use crate::control::replication::Replication;
+use crate::control::replication::lossless::{Lossless, wake_committed};
+use crate::control::replication::replicas::replica::{GETACK, Replicas, Stage};
+use crate::control::replication::replicas::stream::ReplicationStream;
+use crate::control::replication::replicas::wait::Waits;
+use crate::engine::SharedLinks;
+use crate::mesh::control_message::ControlMessage;
+use crate::mesh::sync::lock;
+use crate::replication::Status;
+use crate::replication::relay::{Relay, ReplicaSocket};
+
+struct Parked {
+    links: Arc<SharedLinks>,
+    status: Arc<Status>,
+    backlog_size: u64,
+    stream: ReplicationStream,
+    replicas: Replicas,
+    waits: Waits,
+    lossless: Lossless,
+    /// A data core has left work to the control core.
+    is_stopped: bool,
+}
+
+impl Replication {
+    /// Parks the stream if only routine work is expected. Nothing here may be used until `unpark`.
+    pub fn park(&mut self, cx: &Context) {
+        let is_routine = !self.stream.needs_control()
+            && self.is_settled_primary()
+            && self.failover.is_none()
+            && !self.lossless.is_fenced()
+            && !cx.is_in_final_save
+            && cx.pause_asked_for().0.max(cx.pause_in_force().0) <= steady_ms()
+            && self.replicas.keep_up()
+            && self
+                .replicas
+                .have_replicas_reached(self.awaited_offset.min(self.stream.offset_of_changes()));
+        if is_routine {
+            self.awaited_offset = 0;
+            let empty = ReplicationStream::new(self.stream.history);
+            *lock(&cx.links.relay) = Some(Box::new(Parked {
+                links: cx.links.clone(),
+                status: cx.observatory.replication.clone(),
+                backlog_size: cx.config.repl_backlog_size,
+                stream: replace(&mut self.stream, empty),
+                replicas: take(&mut self.replicas),
+                waits: take(&mut self.waits),
+                lossless: take(&mut self.lossless),
+                is_stopped: false,
+            }));
+        }
+    }
+
+    /// Takes the stream back, and continues where a data core has stopped.
+    pub fn unpark(&mut self, cx: &mut Context) {
+        let Some(parked) = lock(&cx.links.relay).take() else {
+            return;
+        };
+        let parked: Box<Parked> = (parked as Box<dyn Any>)
+            .downcast()
+            .expect("this core has parked it");
+        (self.stream, self.replicas) = (parked.stream, parked.replicas);
+        (self.waits, self.lossless) = (parked.waits, parked.lossless);
+        if parked.is_stopped {
+            self.merge_stream(cx);
+            self.replicas.stream_grew(cx, &mut self.stream);
+        }
+        self.replicas.publish_replicas(cx, &self.stream);
+    }
+}
+
+impl Replicas {
+    /// Whether all replicas follow the stream, and their sockets have taken it.
+    fn keep_up(&self) -> bool {
+        self.iter()
+            .all(|it| it.stage == Stage::Follows && !it.diverged && !it.sender.is_waiting())
+    }
+}
+
+impl Relay for Parked {
+    fn run(
+        &mut self,
+        readable: Option<&Arc<ReplicaSocket>>,
+        watch: &mut dyn FnMut(&Arc<ReplicaSocket>),
+    ) -> bool {
+        self.is_stopped = self.is_stopped || !self.step(readable);
+        let expects_acks =
+            readable.is_some() || !self.waits.is_empty() || self.lossless.rule().is_some();
+        if expects_acks && !self.is_stopped {
+            self.replicas
+                .iter()
+                .map(|it| &it.socket)
+                .filter(|it| it.begin_watch())
+                .for_each(watch);
+        }
+        !self.is_stopped
+    }
+}
+
+impl Parked {
+    /// False if the control core has to continue.
+    fn step(&mut self, readable: Option<&Arc<ReplicaSocket>>) -> bool {
+        let Parked {
+            links,
+            status,
+            stream,
+            replicas,
+            waits,
+            ..
+        } = self;
+        let sender = readable.and_then(|socket| {
+            replicas
+                .iter_mut()
+                .find(|it| Arc::ptr_eq(&it.socket, socket))
+        });
+        if sender.is_some_and(|it| it.read().is_err()) {
+            return false;
+        }
+        let mut is_merged = stream.merge_parked();
+        let is_wait = |it: &mut ControlMessage| matches!(it, ControlMessage::AwaitReplicas(_));
+        while is_merged
+            && let Some(ControlMessage::AwaitReplicas(asked)) =
+                links.control().take_mail_if(is_wait)
+        {
+            is_merged = stream.merge_parked();
+            waits.add(stream, *asked);
+        }
+        if stream.needs_control() {
+            return false;
+        }
+        waits.answer_waiting(links, stream, replicas);
+        if replicas.take_ack_request() {
+            stream.append_own(GETACK);
+        }
+        replicas
+            .iter_mut()
+            .for_each(|it| it.send_more(status, stream));
+        replicas.trim_backlog_to(status, self.backlog_size, stream);
+        if self.lossless.rule().is_some() {
+            self.lossless.commit_acknowledged(links, stream, replicas);
+            wake_committed(links);
+        }
+        is_merged && replicas.keep_up() && !stream.needs_control() && !links.control().has_mail()
+    }
+}
