@@ -47,6 +47,10 @@ const UNSAFE: &[(&str, &str)] = &[
     ("base/allocator.rs", "the allocator's controls"),
     ("base/clock.rs", "the processor's time stamp counter"),
     ("base/collate.rs", "the C library's orders of texts"),
+    (
+        "keyspace/pins.rs",
+        "aliases of values that another thread reads",
+    ),
     ("base/fault.rs", "a handler of signals"),
     ("base/relocate.rs", "moving allocations"),
     ("base/simd.rs", "vector instructions, detected at run time"),

@@ -52,6 +52,7 @@
 //! - `timeseries/`: the `TS.*` commands
 //! - `json/`, `bloom/`, `cuckoo/`, `cms/`, `topk/`, `tdigest/`: the commands of the built-in modules
 //! - `vector_set/`: vector sets
+//! - `worker.rs`: the part of a long command that runs on a worker thread
 
 pub mod admit;
 pub(crate) mod charge;
@@ -106,6 +107,7 @@ pub(crate) mod transactions;
 mod vector_set;
 mod versions;
 mod wait;
+pub(crate) mod worker;
 
 pub(crate) use generic::key_copy;
 pub use scripting::change_functions;

@@ -46,8 +46,14 @@ const JOBS: [Job; 8] = [
         step: |core, _| transfer::step(core),
     },
     Job {
-        is_pending: |core| !core.long_replies.is_empty(),
-        step: Core::continue_long_replies,
+        is_pending: |core| !core.long.simulated.is_empty(),
+        step: |core, _| {
+            core.long
+                .simulated
+                .pop_front()
+                .into_iter()
+                .for_each(|job| job())
+        },
     },
     Job {
         is_pending: |core| core.cx.shard.as_ref().is_some_and(|it| it.has_upkeep()),
@@ -174,7 +180,11 @@ impl Core {
         }
         let (now, cx) = (self.cx.clock.steady_ms(), &mut self.cx);
         if self.defrag.is_due(now) {
-            let shard = cx.shard.as_deref_mut();
+            // Moving a pinned value would wait for its reader.
+            let shard = cx
+                .shard
+                .as_deref_mut()
+                .filter(|_| !cx.links.locks.has_any());
             self.defrag
                 .run(cx.index, shard, &cx.config, &cx.observatory, now);
         }
@@ -224,7 +234,7 @@ impl Core {
     }
 
     fn expire_some(&mut self) {
-        let (cx, has_long_reply) = (&mut self.cx, !self.long_replies.is_empty());
+        let (has_long_reply, cx) = (self.cx.links.locks.has_any(), &mut self.cx);
         let (shard, may_delete) = (cx.shard.as_deref_mut(), !cx.gates.snapshot_memory_full);
         self.expiry
             .expire_some(shard, &cx.observatory, may_delete, has_long_reply);
@@ -245,11 +255,12 @@ impl Core {
             self.stream_cuts
                 .stream_tick(&mut self.cx, &mut self.following);
         }
+        self.clients.retry(&mut self.cx, Awaited::Writers);
         self.feed_tick();
         self.search_tick();
         self.cx.scripting.scripts().follow_flush(); // an idle core frees evicted scripts too
         self.expiry
-            .begin_tick(TICK_MS as u64, !self.long_replies.is_empty());
+            .begin_tick(TICK_MS as u64, self.cx.links.locks.has_any());
         self.expire_some();
         self.aof.logs_tick(&mut self.cx, &mut self.clients);
         self.target_links

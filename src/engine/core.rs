@@ -31,7 +31,7 @@ use crate::engine::questions::Questions;
 use crate::engine::replication::apply::Following;
 use crate::engine::replication::cuts::StreamCuts;
 use crate::engine::request::exchange::Exchange;
-use crate::engine::request::long_reply::LongReplies;
+use crate::engine::request::long_command::LongCommands;
 use crate::engine::request::parse::Reading;
 use crate::engine::request::pause::PauseRequest;
 use crate::engine::request::query::Queries;
@@ -75,7 +75,7 @@ pub struct Core {
     pub(super) transactions: Transactions,
     pub(super) questions: Questions,
     pub(super) pause_requests: Vec<PauseRequest>,
-    pub(super) long_replies: LongReplies,
+    pub(super) long: LongCommands,
     pub(super) queries: Queries,
     pub(super) command_log: CommandLog,
     pub(super) popular: Popular,
@@ -120,7 +120,7 @@ impl Core {
             transactions: Transactions::default(),
             questions: Questions::default(),
             pause_requests: Vec::new(),
-            long_replies: LongReplies::default(),
+            long: LongCommands::default(),
             queries: Queries::default(),
             command_log: CommandLog::default(),
             expiry: Expiry::default(),

@@ -118,7 +118,7 @@ impl Core {
                 waiter,
                 reply,
             } => self.clients.on_served(&mut self.cx, place, waiter, reply),
-            CoreMessage::LongReply { part, bytes } => self.on_long_reply(part, bytes),
+            CoreMessage::Unlocked(hash) => self.on_unlocked(hash),
             CoreMessage::Complete | CoreMessage::Evict => {} // looked at every turn
             CoreMessage::Push(pushes, dependency, unsynced) => {
                 self.clients

@@ -164,6 +164,11 @@ impl Relocate for Value {
 
 impl Held for Value {
     #[inline]
+    fn before_change(&self) {
+        crate::keyspace::pins::before_change(self);
+    }
+
+    #[inline]
     fn heap_address(&self) -> usize {
         with_type!(self, T, it => match T::run(it) {
             Some(run) => run.address(),

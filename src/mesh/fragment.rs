@@ -18,6 +18,7 @@ use crate::resp::request::{APART_FROM, Args, Caller, Key, KeyHash, Span};
 use crate::structures::entry::Text;
 use crate::structures::table::{prefetch, prefetch_spare};
 
+use super::long_commands::LongCommand;
 use super::place::Place;
 
 /// The fragments that one core sends to another at once.
@@ -103,6 +104,10 @@ pub struct Fragment {
     pub published: Vec<Outgoing>,
     /// Slow commands, for the slow log. The home core writes it, since it knows the client.
     pub slow: Vec<SlowRun>,
+    /// Its requests that have been passed to workers.
+    pub long: Vec<LongCommand>,
+    /// The locks for which it waits at its home core before it continues.
+    pub awaited: Vec<u64>,
     /// The last request has blocked its client, and has no reply yet.
     pub blocked: Option<Arc<Waiter>>,
     /// Cores that have been sent invalidations or messages of these requests, and have to acknowledge them.
@@ -218,6 +223,7 @@ impl Fragment {
         self.apart.clear();
         self.lent.clear();
         self.slow.clear();
+        self.long.clear();
         self.ack_cores.clear();
         self.earlier_callers.clear();
         self.shards.clear();
@@ -253,7 +259,8 @@ impl Fragment {
     pub fn next_shard(&self) -> Option<u16> {
         let mut shards = self.remaining().iter().map(|request| request.shard);
         let first = shards.find(|shard| *shard != ANY_SHARD);
-        let is_single = !self.needs_several && !self.remaining().is_empty();
+        let is_single =
+            !self.needs_several && self.awaited.is_empty() && !self.remaining().is_empty();
         is_single.then(|| first.unwrap_or(self.home))
     }
 

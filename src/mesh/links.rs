@@ -14,6 +14,7 @@ use super::control_message::ControlMessage;
 use super::flow::Stamps;
 use super::fragment::Envelope;
 use super::inbox::Inbox;
+use super::long_commands::KeyLocks;
 use super::message::CoreMessage;
 use super::parking::ParkingSlot;
 use super::probes::Probes;
@@ -65,8 +66,6 @@ pub struct CoreLink<S, T, M = CoreMessage> {
     pub connections: AtomicUsize,
     /// Number of its clients that are on their way to other cores.
     pub departures: AtomicUsize,
-    /// Changes of its clients that are being made incrementally: they are under way, though the batch they came in has returned.
-    pub long_changes: AtomicUsize,
 }
 
 impl<S, T, M> CoreLink<S, T, M> {
@@ -83,7 +82,6 @@ impl<S, T, M> CoreLink<S, T, M> {
             push_backlog: AtomicUsize::new(0),
             connections: AtomicUsize::new(0),
             departures: AtomicUsize::new(0),
-            long_changes: AtomicUsize::new(0),
         }
     }
 
@@ -217,6 +215,8 @@ pub struct Links<S, T> {
     pub relay: Mutex<Option<Box<dyn Relay>>>,
     /// Blocked clients whose keys are on several shards.
     pub waiters: CrossShardWaiters,
+    /// The keys of long commands.
+    pub locks: Arc<KeyLocks>,
     /// Which cores may have unread input.
     pub probes: Probes,
     /// Held while a message to subscribers is put into several inboxes, so that all inboxes have the same order.
@@ -243,6 +243,7 @@ impl<S, T: Sequenced> Links<S, T> {
             is_stream_due: Padded::default(),
             relay: Mutex::new(None),
             waiters: CrossShardWaiters::default(),
+            locks: Arc::default(),
             probes: Probes::new(shards),
             messages: Mutex::new(()),
             open_questions: Mutex::new(0),

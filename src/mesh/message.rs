@@ -26,7 +26,6 @@ use crate::replication::report::Report;
 use crate::tls::{Peer, Stream};
 
 use super::control_message::ControlAsk;
-use super::fragment::Fragment;
 use super::place::Place;
 use crate::cluster::migration::transfer::Order;
 use crate::replication::link::FeedMessage;
@@ -85,13 +84,8 @@ pub enum CoreMessage {
         /// The reply, and what it needs in lossless mode.
         reply: (Vec<u8>, Dependency),
     },
-    /// A long reply to a request of the receiver, whose batch was returned without it.
-    LongReply {
-        /// The request with its reply.
-        part: Box<Fragment>,
-        /// Bytes of that reply, which count for its client from now on.
-        bytes: u64,
-    },
+    /// A long command has released the key with this hash.
+    Unlocked(u64),
     /// All participants of a transaction that the receiver began have arrived.
     Complete,
     /// Memory is used up and the receiver has good candidates for eviction. It checks its memory every turn.

@@ -8,6 +8,7 @@
 //! - `fragment.rs`: requests of one connection that travel together, and their replies
 //! - `inbox.rs`: a lock-free queue from any number of cores to one
 //! - `links.rs`: every core as the others see it: its parking slot, its inbox, whether it sleeps and how to wake it
+//! - `long_commands.rs`: the commands that worker threads run, and the keys that they lock
 //! - `message.rs`: everything that is sent to a data core, but for requests and what belongs to them
 //! - `place.rs`: where a connection is kept on its core, by which messages between cores refer to it
 //! - `probes.rs`: finds the cores that may have unread input, without waking the others
@@ -23,6 +24,7 @@ pub mod flow;
 pub mod fragment;
 mod inbox;
 mod links;
+pub mod long_commands;
 pub mod message;
 mod parking;
 mod place;

@@ -370,7 +370,14 @@ impl Batch {
         self.running == 0
     }
 
-    /// Makes it ready to be launched again if its sequential fragment has come back with requests left.
+    /// Whether all its requests have taken effect, and it only waits for the replies of workers.
+    pub fn has_run(&self) -> bool {
+        self.running == 0
+            && self.returned().all(|it| it.remaining().is_empty())
+            && self.returned().any(|it| !it.long.is_empty())
+    }
+
+    /// Makes it ready to be launched again if its only fragment has come back with requests left.
     pub fn reopen_if_unfinished(&mut self) -> bool {
         let is_unfinished = self.returned().any(|it| !it.remaining().is_empty());
         self.is_launched = !is_unfinished;

@@ -490,7 +490,6 @@ impl Connection {
         self.batch.is_some()
             || self.publication.is_some()
             || self.state.waits_for(Awaited::Task)
-            || self.state.waits_for(Awaited::LongReply)
             || self.blocked.as_ref().is_some_and(|it| it.waiter.is_some())
     }
 

@@ -17,8 +17,10 @@ pub enum Awaited {
     Task,
     /// A blocking command: data, replicas or the disk.
     Blocked,
-    /// A reply that is written incrementally.
-    LongReply,
+    /// The end of the long commands on the key with this hash.
+    Key(u64),
+    /// The writes that wait for such a key.
+    Writers,
     /// The end of CLIENT PAUSE, a failover or snapshot backpressure.
     Pause,
     /// Eviction.

@@ -107,7 +107,7 @@ pub struct Caller {
     pub readonly: bool,
     /// Long strings can be lent to its reply (`Shard::shared_strings`).
     pub borrows: bool,
-    /// A long reply can be written incrementally (`Shard::unfinished_reply`): the request has come alone.
+    /// The request can wait for a worker thread (`shard/offload.rs`, `Shard::unfinished_reply`).
     pub waits: bool,
 }
 

@@ -1,9 +1,7 @@
-//! Long replies, written incrementally, so that a client that reads a million elements or dumps a large value does not block
-//! others.
+//! Replies whose length only shows while they are written.
 //!
-//! A handler writes one batch. If the caller can wait (`Caller::waits`), it leaves the rest in `Shard::unfinished_reply`, and the core
-//! continues between other requests (`engine/request/long_reply.rs`). Meanwhile the key is watched, and a change restarts the
-//! reply, so the client gets the value as of one instant.
+//! A handler writes one batch. If the caller can wait (`Caller::waits`), it leaves the rest in `Shard::unfinished_reply`, and a worker
+//! thread continues with the pinned value (`engine/request/long_command.rs`).
 //!
 //! A write that must copy much of a string is prepared in the same way. It has no effect until the copy is complete; then the
 //! command runs and stores the new string.
@@ -23,12 +21,7 @@ pub trait IncrementalReply: Send {
     /// Called with all pieces after the last batch, to prepend a length if the reply needs one.
     fn end(&mut self, _pieces: &mut Vec<Vec<u8>>) {}
 
-    /// Whether it has kept what it needs of the value, so that a change need not restart it.
-    fn has_own_copy(&self) -> bool {
-        false
-    }
-
-    /// Takes the new string, if this was a write. The command then runs again and finds it in `Shard::prepared_string`.
+    /// Takes the new string, if this was a write. The command then runs again and gets it from `offload::take_prepared`.
     fn take_text(&mut self) -> Option<Vec<u8>> {
         None
     }

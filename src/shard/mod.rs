@@ -14,7 +14,8 @@
 //! - `ingest.rs`: values from other shards and from files
 //! - `key_size.rs`: the mean size of a key, estimated from a sample
 //! - `subkeys.rs`: changes of hash fields and their notifications
-//! - `long_reply.rs`: long replies, written incrementally
+//! - `long_reply.rs`: replies whose length only shows while they are written
+//! - `offload.rs`: passes long work to a worker thread
 //! - `migrating.rs`: keys that MIGRATE may have copied to another node
 //! - `saving.rs`: snapshots of all shards
 //! - `search/`: its search indexes
@@ -42,6 +43,7 @@ mod key_size;
 mod load;
 mod long_reply;
 mod migrating;
+pub mod offload;
 pub mod saving;
 pub mod search;
 mod shards;

@@ -138,8 +138,6 @@ pub struct Shard {
     pub shared_strings: Vec<Lent>,
     /// The rest of that reply, if it is written incrementally.
     pub unfinished_reply: Option<Box<dyn IncrementalReply>>,
-    /// The new value of the string that the next command changes, if it was built incrementally.
-    pub prepared_string: Option<Vec<u8>>,
     /// Unix milliseconds of the running batch or transaction, used for expiry. It only goes back if the system clock is set
     /// back.
     pub now: i64,
@@ -378,7 +376,6 @@ impl Shard {
             pushes: PendingPushes::default(),
             shared_strings: Vec::new(),
             unfinished_reply: None,
-            prepared_string: None,
             now: 0,
             steady_ms: 0,
             random: Random::new(seed ^ (index as u64) << 32),
@@ -742,7 +739,10 @@ impl Shard {
     /// values faster than they are freed.
     #[inline]
     pub fn free_for_built(&mut self, elements: usize) {
-        if elements > LAZY_FREE_ELEMENTS {
+        // Freeing as much as a long command has built would stall the core, so two values may wait.
+        if elements > LAZY_FREE_ELEMENTS
+            && (elements < super::offload::LONG_ELEMENTS || self.garbage.len() > 2)
+        {
             self.free_some(2 * elements);
         }
     }

@@ -74,6 +74,9 @@ const KIND_EMBEDDED: u8 = 4;
 pub trait Held: Packed {
     /// The address that a command reads after the entry, for prefetching.
     fn heap_address(&self) -> usize;
+
+    /// Called before an entry hands out the value for writing, moves it out or frees it.
+    fn before_change(&self) {}
 }
 
 /// Bytes that are embedded behind a value; 0 if it keeps its own memory.
@@ -244,6 +247,7 @@ impl<V: Held> Entry<V> {
         if self.is_string() {
             return None;
         }
+        self.before_change();
         // SAFETY: the kind says that a `V` lies here; `&mut self` makes the access exclusive. It owns its memory when it is
         // handed out.
         unsafe {
@@ -256,7 +260,16 @@ impl<V: Held> Entry<V> {
         }
     }
 
-    /// Whether the value is of a type other than string and has no memory outside the entry.
+    #[inline]
+    fn before_change(&self) {
+        if self.kind() == KIND_VALUE
+            && let Some(value) = self.boxed()
+        {
+            value.before_change();
+        }
+    }
+
+    /// Whether the bytes of the value lie within the entry.
     #[inline]
     pub fn is_embedded(&self) -> bool {
         self.kind() == KIND_EMBEDDED
@@ -620,6 +633,7 @@ impl<V: Held> Entry<V> {
 
     /// Takes the value out and leaves a string of the same size, so that dropping the entry frees the value no second time.
     fn take_value(&mut self) -> Taken<V> {
+        self.before_change();
         let offset = self.value_offset();
         // SAFETY: the kind says what lies at the offset; what is owned there is turned into a harmless integer or zero bytes
         // of the same size.
@@ -781,6 +795,7 @@ const fn prefix(key_len: usize, expires: bool) -> usize {
 
 impl<V: Held> Drop for Entry<V> {
     fn drop(&mut self) {
+        self.before_change();
         let size = self.size();
         match self.kind() {
             KIND_LONG => drop(self.take_text()),

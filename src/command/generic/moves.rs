@@ -5,6 +5,7 @@ use crate::command::timeseries::Renaming;
 use crate::keyspace::{KeyEntry, Value, series_in_mut};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
+use crate::shard::offload;
 use crate::shard::{Class, Shard, Shards};
 use crate::structures::entry::{Entry, NewValue, Payload};
 
@@ -258,7 +259,16 @@ fn copy(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
     let source = shards.of(&from);
     let found = source.keyspace.find(from_db, &from);
     let found = found.expect("the source has just been read");
-    let entry = copied(found, to.bytes, source.fresh_clock());
+    let elements = found
+        .boxed()
+        .filter(|it| it.module().is_none())
+        .map_or(0, Value::elements);
+    let mut entry = offload::prepare(args, elements, || {
+        copied(found, to.bytes, source.fresh_clock())
+    })?;
+    if entry.expire_at() != found.expire_at() {
+        entry.set_expire_at(found.expire_at()); // it has changed while a worker made the copy
+    }
     let together = shards.together(&from, &to);
     let target = shards.of(&to);
     let replaced = is_taken

@@ -23,6 +23,7 @@ use crate::config::CompatVersion;
 use crate::keyspace::{Downcast, Value};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
+use crate::shard::offload;
 use crate::shard::{Class, Shards};
 use crate::structures::entry::NewValue;
 use crate::structures::hash::Hash;
@@ -426,14 +427,24 @@ fn sort_any(
     if request.reaches_everything() && shards.held() < shards.total() {
         return Err(ErrorReply::NOT_FROM_HERE); // keys out of reach must not look missing
     }
-    let loaded = load(shards, args, &mut request)?;
-    let elements = &loaded.elements;
-    let order = if loaded.keeps_order {
-        (0..elements.len()).collect()
-    } else {
-        put_in_order(shards, args, &request, elements)?
+    let source = args.key(1);
+    let found = shards
+        .at(&source)
+        .keyspace
+        .find(args.db(), &source)
+        .and_then(|it| it.boxed());
+    let size = match found {
+        // A worker has no other keys. Without sorting, only the range of LIMIT is read.
+        _ if request.reaches_everything() || request.by.is_some() => 0,
+        Some(value @ (Value::List(_) | Value::Zset(_) | Value::Set(_))) => value.elements(),
+        _ => 0,
     };
+    let is_long = size >= offload::LONG_ELEMENTS
+        && (!args.caller.waits || shards.of(&source).read(&args.caller, &source).is_some());
+    let size = if is_long { size } else { 0 };
     let Some(destination) = request.store else {
+        offload::read(args, size)?;
+        let (elements, order) = load_in_order(shards, args, &mut request)?;
         reply.set_budget(shards.any().reply_budget());
         reply.array(order.len() * request.get.len().max(1));
         for &index in &order {
@@ -451,30 +462,12 @@ fn sort_any(
         }
         return Ok(());
     };
-    let fill = fill(shards.any());
-    let mut result = List::new();
-    if request.get.is_empty() {
-        let ordered = order.iter().map(|&index| elements.get(index));
-        result.push_all(End::Tail, ordered, fill);
-    } else {
-        let mut budget = shards.any().budget().min(shards.any().value_budget());
-        for (&index, pattern) in order
-            .iter()
-            .flat_map(|index| request.get.iter().map(move |pattern| (index, pattern)))
-        {
-            pattern.look_up(shards, args, elements.get(index), |value| {
-                let value = value.unwrap_or_default();
-                budget
-                    .charge(ELEMENT_OVERHEAD + value.len())
-                    .map(|()| result.push(End::Tail, value, fill))
-            })?;
-        }
-    }
+    let (result, is_portable) =
+        offload::prepare(args, size, || sorted_list(shards, args, &mut request))??;
     reply.count(result.len());
-    let (source, destination) = (args.key(1), args.key(destination));
-    let together = shards.together(&source, &destination)
-        && !request.reaches_everything()
-        && (0..elements.len()).all(|index| decimal::is_portable(elements.get(index)));
+    let destination = args.key(destination);
+    let together =
+        shards.together(&source, &destination) && !request.reaches_everything() && is_portable;
     store(shards, args, &destination, result, together);
     Ok(())
 }
@@ -668,6 +661,55 @@ fn scope(args: &Args<'_>) -> Scope {
     } else {
         Scope::Keys
     }
+}
+
+/// The elements of the source, and their indexes in the requested order.
+fn load_in_order(
+    shards: &mut Shards<'_>,
+    args: &Args<'_>,
+    request: &mut Request<'_>,
+) -> Result<(Elements, Vec<usize>), ErrorReply> {
+    let Loaded {
+        elements,
+        keeps_order,
+    } = load(shards, args, request)?;
+    let order = match keeps_order {
+        true => (0..elements.len()).collect(),
+        false => put_in_order(shards, args, request, &elements)?,
+    };
+    Ok((elements, order))
+}
+
+/// The list to store, and whether all servers read its elements as the same numbers.
+fn sorted_list(
+    shards: &mut Shards<'_>,
+    args: &Args<'_>,
+    request: &mut Request<'_>,
+) -> Result<(List, bool), ErrorReply> {
+    let (elements, order) = load_in_order(shards, args, request)?;
+    let fill = fill(shards.any());
+    let mut result = List::new();
+    if request.get.is_empty() {
+        let ordered = order.iter().map(|&index| elements.get(index));
+        result.push_all(End::Tail, ordered, fill);
+    } else {
+        let mut budget = shards.any().budget().min(shards.any().value_budget());
+        for (&index, pattern) in order
+            .iter()
+            .flat_map(|index| request.get.iter().map(move |pattern| (index, pattern)))
+        {
+            pattern.look_up(shards, args, elements.get(index), |value| {
+                let value = value.unwrap_or_default();
+                budget
+                    .charge(ELEMENT_OVERHEAD + value.len())
+                    .map(|()| result.push(End::Tail, value, fill))
+            })?;
+        }
+    }
+    Ok((
+        result,
+        (0..elements.len()).all(|index| decimal::is_portable(elements.get(index))),
+    ))
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use crate::config::CompatVersion;
 use crate::keyspace::{Downcast, Value};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
+use crate::shard::offload;
 use crate::shard::{Class, Shard, Shards};
 use crate::structures::entry::NewValue;
 use crate::structures::zset::{Found, Pair, Zset};
@@ -368,7 +369,8 @@ fn read_request(args: &Args<'_>, form: Form, zset: Option<&Zset>) -> Result<Requ
 
 impl Request {
     /// The members of the index that are asked for, in order.
-    fn hits<'a>(&self, zset: &'a Zset) -> Vec<Hit<'a>> {
+    /// `None` if that is long and the caller `can_wait` for a worker.
+    fn hits<'a>(&self, zset: &'a Zset, can_wait: bool) -> Option<Vec<Hit<'a>>> {
         let (center, extent, unit_metres) = match (self.center, self.extent) {
             _ if !self.polygon.is_empty() => (
                 Point::mean(&self.polygon),
@@ -376,7 +378,7 @@ impl Request {
                 1.0,
             ),
             (Some(center), Some((extent, unit_metres))) => (center, extent, unit_metres),
-            _ => return Vec::new(),
+            _ => return Some(Vec::new()),
         };
         let shape = Shape {
             center,
@@ -385,9 +387,18 @@ impl Request {
         };
         let probe = shape.probe();
         let enough = self.count.filter(|_| self.any).unwrap_or(usize::MAX);
-        let mut hits = Vec::new();
+        let (mut hits, mut examined) = (Vec::new(), 0);
+        let most = if can_wait {
+            offload::LONG_ELEMENTS
+        } else {
+            usize::MAX
+        };
         for (min, max) in shape.score_ranges() {
             let looked = zset.each_between(min, max, |score, member| {
+                examined += 1;
+                if examined > most {
+                    return ControlFlow::Break(());
+                }
                 let point = Point::of_score(score);
                 if let Some(metres) = probe.distance_inside(point) {
                     hits.push(Hit {
@@ -406,8 +417,10 @@ impl Request {
                 break;
             }
         }
-        self.put_in_order(&mut hits);
-        hits
+        (examined <= most).then(|| {
+            self.put_in_order(&mut hits);
+            hits
+        })
     }
 
     /// Members at the same distance keep the order in which they were found.
@@ -494,8 +507,10 @@ pub(super) fn search_and_reply(
     let version = shard.config.compat_version;
     let zset = shard.read_as::<Zset>(&args.caller, &args.key(form.source()))?;
     let request = read_request(args, form, zset)?;
-    let hits = zset.map_or_else(Vec::new, |zset| request.hits(zset));
-    request.reply(&hits, version, reply);
+    let hits = zset.map_or(Some(Vec::new()), |zset| {
+        request.hits(zset, args.caller.waits)
+    });
+    request.reply(&hits.ok_or(ErrorReply::LONG_READ)?, version, reply);
     Ok(())
 }
 
@@ -512,8 +527,10 @@ pub(super) fn search_and_store(
     let there = shard.read_as::<Zset>(&args.caller, &source)?;
     let request = read_request(args, form, there)?;
     let Some(destination) = request.store else {
-        let hits = there.map_or_else(Vec::new, |zset| request.hits(zset));
-        request.reply(&hits, version, reply);
+        let hits = there.map_or(Some(Vec::new()), |zset| {
+            request.hits(zset, args.caller.waits)
+        });
+        request.reply(&hits.ok_or(ErrorReply::LONG_READ)?, version, reply);
         return Ok(());
     };
     let shard = shards.at(&source);
@@ -522,7 +539,12 @@ pub(super) fn search_and_store(
         .filter(|entry| !shard.is_due(entry))
         .and_then(|entry| entry.boxed())
         .and_then(Zset::of)
-        .map(|zset| request.result(&request.hits(zset), shard));
+        .map(|zset| {
+            let compute = || Some(request.result(&request.hits(zset, args.caller.waits)?, shard));
+            let elements = if args.caller.waits { 0 } else { zset.len() };
+            offload::prepare(args, elements, compute)?.ok_or(ErrorReply::LONG_WRITE)
+        })
+        .transpose()?;
     let event = if form.is_search() {
         "geosearchstore"
     } else {

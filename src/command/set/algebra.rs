@@ -8,6 +8,7 @@ use hashbrown::HashSet;
 use crate::keyspace::{Downcast, KeyEntry, Value};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
+use crate::shard::offload;
 use crate::shard::{Class, Shards};
 use crate::structures::entry::NewValue;
 use crate::structures::item_map::ItemMap;
@@ -23,6 +24,10 @@ use super::members::reply_all;
 struct Sources<'a> {
     keys: Vec<(Key<'a>, bool)>,
     db: usize,
+    /// The number of members of the smallest set, of the first, and of all.
+    smallest: usize,
+    first: usize,
+    total: usize,
 }
 
 impl<'a> Sources<'a> {
@@ -34,14 +39,19 @@ impl<'a> Sources<'a> {
         to: usize,
     ) -> Result<Self, ErrorReply> {
         let mut keys = Vec::with_capacity(to - from);
+        let (mut smallest, mut first, mut total) = (usize::MAX, None, 0);
         for key in (from..to).map(|index| args.key(index)) {
             let found = shards.of(&key).read_as::<Set>(&args.caller, &key)?;
-            let found = found.is_some();
-            keys.push((key, found));
+            let len = found.map_or(0, Set::len);
+            (smallest, first, total) = (smallest.min(len), first.or(Some(len)), total + len);
+            keys.push((key, found.is_some()));
         }
         Ok(Sources {
             keys,
             db: args.db(),
+            smallest,
+            first: first.unwrap_or(0),
+            total,
         })
     }
 
@@ -322,6 +332,7 @@ fn sinter(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let sources = Sources::look_up(shards, args, 1, args.len())?;
+    offload::read(args, sources.smallest)?;
     match sources.sets_to_intersect(shards).as_deref() {
         None => reply.set(0),
         Some([set]) => reply_all(set, reply),
@@ -390,7 +401,11 @@ fn sintercard(
     let count = match sources.sets_to_intersect(shards).as_deref() {
         None => 0,
         Some([set]) => set.len().min(limit),
-        Some(sets) => intersection(sets, limit, |_| {}),
+        // With a limit it usually ends early.
+        Some(sets) => {
+            offload::read(args, sources.smallest.min(limit))?;
+            intersection(sets, limit, |_| {})
+        }
     };
     reply.count(count);
     Ok(())
@@ -429,10 +444,12 @@ fn sinterstore(
 ) -> Result<(), ErrorReply> {
     let limits = limits(shards.any());
     let sources = Sources::look_up(shards, args, 2, args.len())?;
-    let result = match sources.sets_to_intersect(shards) {
-        None => Set::new(),
-        Some(sets) => intersection_set(&sets, limits),
-    };
+    let result = offload::prepare(args, sources.smallest, || {
+        match sources.sets_to_intersect(shards) {
+            None => Set::new(),
+            Some(sets) => intersection_set(&sets, limits),
+        }
+    })?;
     store(shards, args, &sources, result, "sinterstore", reply);
     Ok(())
 }
@@ -461,7 +478,9 @@ fn sunion(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
-    let sets = Sources::look_up(shards, args, 1, args.len())?.present(shards);
+    let sources = Sources::look_up(shards, args, 1, args.len())?;
+    offload::read(args, sources.total)?;
+    let sets = sources.present(shards);
     if let [set] = sets[..] {
         reply_all(set, reply);
     } else if let Some(integers) = integers_of(&sets) {
@@ -512,7 +531,9 @@ fn sunionstore(
 ) -> Result<(), ErrorReply> {
     let limits = limits(shards.any());
     let sources = Sources::look_up(shards, args, 2, args.len())?;
-    let result = union(&sources.present(shards), limits);
+    let result = offload::prepare(args, sources.total, || {
+        union(&sources.present(shards), limits)
+    })?;
     store(shards, args, &sources, result, "sunionstore", reply);
     Ok(())
 }
@@ -542,6 +563,7 @@ fn sdiff(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let sources = Sources::look_up(shards, args, 1, args.len())?;
+    offload::read(args, sources.first)?;
     let (header, mut count) = (reply.deferred(), 0);
     if let Some((first, mut others)) = sources.sets_to_subtract(shards) {
         difference(first, &mut others, usize::MAX, |member| {
@@ -586,10 +608,12 @@ fn sdiffstore(
 ) -> Result<(), ErrorReply> {
     let limits = limits(shards.any());
     let sources = Sources::look_up(shards, args, 2, args.len())?;
-    let result = match sources.sets_to_subtract(shards) {
-        Some((first, mut others)) => difference_set(first, &mut others, limits),
-        None => Set::new(),
-    };
+    let result = offload::prepare(args, sources.first, || {
+        match sources.sets_to_subtract(shards) {
+            Some((first, mut others)) => difference_set(first, &mut others, limits),
+            None => Set::new(),
+        }
+    })?;
     store(shards, args, &sources, result, "sdiffstore", reply);
     Ok(())
 }
@@ -619,6 +643,7 @@ fn sunioncard(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let (sources, limit) = count_arguments(shards, args, true)?;
+    offload::read(args, sources.total.min(limit))?;
     let sets = sources.present(shards);
     let mut seen = ItemMap::with_capacity(0);
     let members = sets
@@ -650,6 +675,7 @@ fn sdiffcard(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let (sources, limit) = count_arguments(shards, args, false)?;
+    offload::read(args, sources.first.min(limit))?;
     let mut count = 0;
     if let Some((first, mut others)) = sources.sets_to_subtract(shards) {
         difference(first, &mut others, limit, |_| count += 1);

@@ -13,6 +13,7 @@ use crate::command::{decimal, parse};
 use crate::keyspace::{KeyEntry, Value};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
+use crate::shard::offload;
 use crate::shard::{Shard, Shards};
 use crate::structures::item_map::ItemMap;
 use crate::structures::listpack::{Item, TextBuffer};
@@ -410,41 +411,53 @@ fn combine(
             weight,
         })
         .collect();
-    let result = match operation {
-        Operation::Diff => diff(&inputs),
-        Operation::Union => {
-            sort_inputs(&mut inputs);
-            union(&inputs, options.aggregate)
-        }
-        Operation::Inter => {
-            sort_inputs(&mut inputs);
-            let (mut count, mut members) = (0, Vec::new());
-            inter(&inputs, options.aggregate, |member| {
-                count += 1;
-                if target != Target::Count {
-                    members.push(member);
-                }
-                match count < options.limit {
-                    true => ControlFlow::Continue(()),
-                    false => ControlFlow::Break(()),
-                }
-            });
-            if target == Target::Count {
-                reply.count(count);
-                return Ok(());
-            }
-            members
-        }
+    let mut sizes = inputs.iter().map(|input| input.source.len());
+    let elements = match operation {
+        Operation::Union => Some(sizes.sum()),
+        Operation::Inter => sizes.min(),
+        Operation::Diff => sizes.next(),
     };
-    let result = in_order(result);
-    if target == Target::Reply {
+    let (elements, mut count) = (elements.unwrap_or(0).min(options.limit), 0);
+    let mut compute = || {
+        in_order(match operation {
+            Operation::Diff => diff(&inputs),
+            Operation::Union => {
+                sort_inputs(&mut inputs);
+                union(&inputs, options.aggregate)
+            }
+            Operation::Inter => {
+                sort_inputs(&mut inputs);
+                let mut members = Vec::new();
+                inter(&inputs, options.aggregate, |member| {
+                    count += 1;
+                    if target != Target::Count {
+                        members.push(member);
+                    }
+                    match count < options.limit {
+                        true => ControlFlow::Continue(()),
+                        false => ControlFlow::Break(()),
+                    }
+                });
+                members
+            }
+        })
+    };
+    if target != Target::Key {
+        offload::read(args, elements)?;
+        let result = compute();
+        if target == Target::Count {
+            reply.count(count);
+            return Ok(());
+        }
         open_members(reply, result.len(), options.with_scores);
         for &member in &result {
             write_member(reply, member, options.with_scores);
         }
         return Ok(());
     }
-    let result = Zset::of_ascending(result.iter().copied(), limits);
+    let result = offload::prepare(args, elements, || {
+        Zset::of_ascending(compute().iter().copied(), limits)
+    })?;
     let destination = args.key(1);
     // Valkey and Redis before 8.8 lack AGGREGATE COUNT, so its result is propagated instead.
     let is_portable = !matches!(options.aggregate, Aggregate::Count)

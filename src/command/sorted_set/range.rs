@@ -9,6 +9,7 @@ use crate::command::spec::{
 use crate::command::{decimal, parse};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
+use crate::shard::offload;
 use crate::shard::{BatchLimit, Elements, Shard, Shards};
 use crate::structures::ordered::{LexBound, ScoreBound};
 use crate::structures::zset::Zset;
@@ -518,7 +519,12 @@ fn zrangestore(
         Some(zset) if has_stored || follows_valkey && zset.encoding_name() == "skiplist" => {
             Zset::of_ascending(zset.iter(query.ranks_from_end(zset)), limits)
         }
-        Some(zset) => Zset::of_ascending(zset.iter(query.ranks(zset)), limits),
+        Some(zset) => {
+            let ranks = query.ranks(zset);
+            offload::prepare(args, ranks.len(), || {
+                Zset::of_ascending(zset.iter(ranks), limits)
+            })?
+        }
         None => Zset::new(),
     };
     // With a negative offset, Valkey selects other members than Redis.

@@ -7,10 +7,13 @@ use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
 use crate::command::{decimal, parse};
+use crate::keyspace::{Downcast, ValueType};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
+use crate::shard::offload;
 use crate::shard::{Class, Shard};
 use crate::structures::member::MEMBER_BYTES_MAX;
+use crate::structures::zset::PackLimits;
 use crate::structures::zset::{AddOptions, Added, Zset};
 
 use super::bounds::{lex_bounds, pack_limits, rank_bounds, score_bounds};
@@ -355,11 +358,19 @@ fn zremrangebylex(
 fn remove_range(
     shard: &mut Shard,
     args: &Args<'_>,
-    ranks: impl FnOnce(&Zset) -> std::ops::Range<usize>,
+    ranks: impl Fn(&Zset) -> std::ops::Range<usize>,
     event: &'static str,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let key = args.key(1);
+    let found = shard
+        .keyspace
+        .find(args.db(), &key)
+        .filter(|it| !shard.is_due(it));
+    let rest = match found.and_then(|it| Zset::of(it.boxed()?)) {
+        Some(zset) if zset.len() > offload::LONG_ELEMENTS => copy_rest(zset, ranks(zset), args)?,
+        _ => None,
+    };
     let Some(zset) = shard.write_as::<Zset>(&args.caller, &key)? else {
         reply.count(0);
         return Ok(());
@@ -368,7 +379,11 @@ fn remove_range(
     let count = ranks.len();
     // A range that is everything stays in the set, which is then freed in steps if it is big.
     let emptied = count == zset.len();
-    if !emptied {
+    // A snapshot that is scanning the set needs to see each removal.
+    if let Some(rest) = rest.filter(|_| !ValueType::is_walking(zset)) {
+        let old = std::mem::replace(zset, rest);
+        shard.discard(Box::new(old.into_value()));
+    } else if !emptied {
         zset.take_ranks(ranks.start, count, |_, _| {});
     }
     if count > 0 {
@@ -379,4 +394,32 @@ fn remove_range(
     }
     reply.count(count);
     Ok(())
+}
+
+/// Lets a worker copy the members that remain, if so many are removed that this takes no longer.
+fn copy_rest(
+    zset: &Zset,
+    removed: std::ops::Range<usize>,
+    args: &Args<'_>,
+) -> Result<Option<Zset>, ErrorReply> {
+    let (count, left) = (removed.len(), zset.len() - removed.len());
+    if count < offload::LONG_ELEMENTS
+        || !(1..=2 * count).contains(&left)
+        || args.caller.deny_blocking
+        || zset.encoding_name() != "skiplist"
+    {
+        return Ok(None);
+    }
+    let rest = zset
+        .iter(0..removed.start)
+        .chain(zset.iter(removed.end..zset.len()));
+    offload::prepare(args, count, || {
+        Some(Zset::of_ascending(
+            rest,
+            PackLimits {
+                entries_max: 0,
+                value_bytes_max: 0,
+            },
+        ))
+    })
 }

@@ -3,6 +3,7 @@
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::Shard;
+use crate::shard::offload;
 use crate::structures::stream::{Stream, StreamEntry};
 
 use super::super::parse;
@@ -113,23 +114,32 @@ fn range(
     };
     if count == 0 {
         reply.null_array();
-    } else if backwards {
-        write_entries(reply, stream.range_back(start, end).take(count));
-    } else {
-        write_entries(reply, stream.range(start, end).take(count));
+        return Ok(());
     }
-    Ok(())
+    // A whole stream has a known length. That of another range shows only while it is written.
+    if args.get(from) == b"-" && args.get(to) == b"+" {
+        offload::read(args, count.min(stream.length() as usize))?;
+    }
+    if args.caller.waits {
+        count = count.min(offload::LONG_ELEMENTS);
+    }
+    let written = match backwards {
+        true => write_entries(reply, stream.range_back(start, end).take(count)),
+        false => write_entries(reply, stream.range(start, end).take(count)),
+    };
+    offload::read(args, written)
 }
 
 /// Writes entries as an array.
 pub(super) fn write_entries<'a>(
     reply: &mut Reply<'_>,
     entries: impl Iterator<Item = StreamEntry<'a>>,
-) {
+) -> usize {
     let (header, mut written) = (reply.deferred(), 0);
     for entry in entries {
         write_entry(reply, &entry);
         written += 1;
     }
     reply.array_at(header, written);
+    written
 }

@@ -3,6 +3,7 @@
 
 use crate::keyspace::Value;
 use crate::resp::{Args, Key, Reply};
+use crate::shard::offload;
 use crate::shard::{IncrementalReply, Shard};
 use crate::structures::entry::{Payload, Text};
 
@@ -79,7 +80,7 @@ pub(super) fn edit_in_steps(
 ) -> Edited {
     let part = args.get(index);
     let end = offset + part.len();
-    if let Some(text) = shard.prepared_string.take() {
+    if let Some(text) = offload::take_prepared() {
         let Some(entry) = shard.edit_bytes(args.db(), key, offset..end) else {
             return Edited::No;
         };

@@ -111,10 +111,6 @@ impl IncrementalReply for RangeReply {
         pieces.retain(|piece| self.count.is_ok() && !piece.is_empty());
         pieces.insert(0, head);
     }
-
-    fn has_own_copy(&self) -> bool {
-        true
-    }
 }
 
 /// Writes a whole range without yielding.

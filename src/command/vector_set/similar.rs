@@ -165,10 +165,6 @@ impl IncrementalReply for LongQuery {
     fn write_batch(&mut self, _: &Payload<'_, Value>, reply: &mut Reply<'_>) -> bool {
         self.query.step(&self.snapshot, reply, STEP_NS)
     }
-
-    fn has_own_copy(&self) -> bool {
-        true
-    }
 }
 
 fn vsim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {

@@ -67,6 +67,12 @@ impl Core {
         is_alone: bool,
     ) -> Result<bool, Flow> {
         let command = found.command;
+        if self.cx.links.locks.has_any()
+            && connection.client.authenticated
+            && let Some(flow) = self.await_keys(connection, command, args)
+        {
+            return Err(flow);
+        }
         let room = if self.memory.is_short()
             && connection.client.authenticated
             && admit::needs_memory(command, &connection.client)
@@ -147,7 +153,7 @@ impl Core {
             })
         };
         (client.is_plain() || client.primary)
-            && !(cx.has_gates() || self.memory.is_short())
+            && !(cx.has_gates() || self.memory.is_short() || cx.links.locks.has_any())
             && items.iter().all(is_admitted)
     }
 

@@ -7,8 +7,8 @@ use crate::command::keys::key_places;
 use crate::command::spec::Run;
 use crate::command::table::Registered;
 use crate::command::trace;
-use crate::mesh::Fragment;
 use crate::mesh::fragment::{ANY_SHARD, SEVERAL_SHARDS, Watch};
+use crate::mesh::{Fragment, Place};
 use crate::net::{Awaited, Batch, Connection, Origin, Pool};
 use crate::observe::{ExclusiveCause, Path};
 use crate::resp::request::Args;
@@ -351,10 +351,15 @@ impl Core {
     /// Finishes the batches whose replies have waited for a commit.
     pub(crate) fn finish_committed(&mut self) {
         while let Some(place) = self.exchange.take_committed(&self.cx.links.commits) {
-            if let Some(mut connection) = self.clients.connections.take(place) {
-                self.finish_batch(&mut connection);
-                self.clients.put_back(&mut self.cx, connection);
-            }
+            self.continue_batch(place);
+        }
+    }
+
+    /// Continues a batch that has waited after its fragments were back.
+    pub(super) fn continue_batch(&mut self, place: Place) {
+        if let Some(mut connection) = self.clients.connections.take(place) {
+            self.finish_batch(&mut connection);
+            self.clients.put_back(&mut self.cx, connection);
         }
     }
 
@@ -372,6 +377,12 @@ impl Core {
         }
         if let Some(query) = batch.query.take() {
             return self.end_round(connection, batch, query);
+        }
+        if batch.returned().any(|it| !it.awaited.is_empty())
+            && self.awaits_workers(connection, &mut batch)
+        {
+            connection.batch = Some(batch);
+            return;
         }
         if batch.reopen_if_unfinished() {
             connection.batch = Some(batch);

@@ -109,7 +109,11 @@ impl Core {
 /// Refuses what has not run of a fragment: a script over its time limit holds the shard, or the server loads its data.
 #[cold]
 pub fn refuse_fragment(cx: &mut Context, fragment: &mut Fragment) {
-    let error = busy_error(cx);
+    refuse_rest(cx, fragment, &busy_error(cx));
+}
+
+/// The same with any error.
+pub fn refuse_rest(cx: &mut Context, fragment: &mut Fragment, error: &ErrorReply) {
     let mut execs = std::mem::take(&mut fragment.execs);
     while let Some(request) = fragment.requests.get(fragment.ends.len()) {
         let index = fragment.ends.len();
@@ -121,7 +125,7 @@ pub fn refuse_fragment(cx: &mut Context, fragment: &mut Fragment) {
                 if let Some(watch) = unit.watch.take() {
                     forget_watch(cx, watch.token, watch.keys);
                 }
-                reply.error(&ErrorReply::exec_abort(&error));
+                reply.error(&ErrorReply::exec_abort(error));
                 unit.requests.end
             }
             // A busy server allows WATCH. The script may change the keys unnoticed, so the watch counts as broken.
@@ -134,11 +138,11 @@ pub fn refuse_fragment(cx: &mut Context, fragment: &mut Fragment) {
             None => {
                 let counters = &cx.counters().commands[usize::from(request.command)];
                 counters.rejected.add(1);
-                reply.error(&error);
+                reply.error(error);
                 index + 1
             }
         };
-        cx.count_error(&error);
+        cx.count_error(error);
         fragment.ends.resize(end, fragment.out.len());
     }
 }

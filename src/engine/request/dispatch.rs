@@ -7,12 +7,11 @@ use crate::command::client::ShardFn;
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::command::transactions;
-use crate::net::{Awaited, Connection};
+use crate::net::Connection;
 use crate::resp::request::Args;
 use crate::transaction::plan::{Need, Order};
 
 use crate::engine::core::Core;
-use crate::engine::request::long_reply::Home;
 use crate::engine::request::parse::{Found, Item, resolve_command};
 use crate::engine::request::pipeline::Flow;
 use crate::engine::request::plan::{Plan, needs_home_shard};
@@ -52,7 +51,7 @@ impl Core {
                 connection.has_written |= command.spec.flags.any(Flags::CHANGES);
                 if let Run::Shard(handler) = command.spec.run {
                     args.caller.borrows = !muted;
-                    args.caller.waits = !muted & !args.caller.primary & item.is_alone(&args);
+                    args.caller.waits = !muted;
                     self.route(connection, planned.0, &found, handler, &args, muted)
                 } else {
                     self.dispatch_wide(connection, planned, command, &args, item.end)
@@ -93,18 +92,8 @@ impl Core {
         let out = connection.output.buffer();
         let start = out.len();
         self.execute(&mut shard, command, handler, args, out);
-        if shard.unfinished_reply.is_some() {
-            let first = out.split_off(start);
-            let home = Home::Here(connection.place);
-            self.long_replies.begin_long_reply(
-                &mut self.cx,
-                &mut shard,
-                home,
-                command,
-                args,
-                first,
-            );
-            connection.state.wait_for(Awaited::LongReply);
+        if self.long.started.is_some() {
+            self.batch_long_command(connection, command, args);
             self.restore_home(shard);
             return Flow::Stop;
         }

@@ -31,7 +31,7 @@ impl Core {
     ) {
         let start = out.len();
         self.apply(shard, command, handler, args, out);
-        if shard.unfinished_reply.is_none() {
+        if self.long.started.is_none() {
             let lent: usize = shard
                 .shared_strings
                 .iter()
@@ -61,9 +61,20 @@ impl Core {
                 out.truncate(start);
                 Reply::new(out, false).error(&error); // the first shard counts it
             } else {
-                self.cx
-                    .failed_for(&args.caller, command, &error, out, start);
+                self.fail_or_offload(
+                    &mut Shards::new(&mut [shard], self.cx.shards),
+                    (command, args),
+                    Some(error),
+                    (out, start),
+                );
             }
+        } else if shard.unfinished_reply.is_some() {
+            self.fail_or_offload(
+                &mut Shards::new(&mut [shard], self.cx.shards),
+                (command, args),
+                None,
+                (out, start),
+            );
         }
         shard.effects.end(args);
         if shard.pushes.has_some()
@@ -130,7 +141,7 @@ impl Core {
     ) -> Option<Wait> {
         let start = out.len();
         let wait = self.apply_plan(held, command, plan, args, out);
-        if wait.is_none() {
+        if wait.is_none() && self.long.started.is_none() {
             self.command_log
                 .ran(&mut self.cx, command, args, out.len() - start);
         }
@@ -163,8 +174,7 @@ impl Core {
         let start = out.len();
         let mut reply = Reply::new(out, args.caller.resp3);
         if let Err(error) = command.plan_within_budget(plan, &mut shards, args, &mut reply) {
-            self.cx
-                .failed_for(&args.caller, command, &error, out, start);
+            self.fail_or_offload(&mut shards, (command, args), Some(error), (out, start));
         }
         for shard in shards.iter_mut() {
             shard.effects.end(args);
@@ -214,8 +224,9 @@ impl Core {
             Run::Shard(handler) => {
                 let index = usize::from(command.first_key);
                 let key = args.key(index);
-                let args = args.with_key(index, key.hash, key.slot);
+                let mut args = args.with_key(index, key.hash, key.slot);
                 if let Some(plan) = command.across_shards.filter(|_| held.len() > 1) {
+                    args.caller.waits = false;
                     return self.execute_plan(&mut shard_refs(held), command, plan, &args, out);
                 }
                 if let Some(shard) = find_shard(held, key.shard(self.cx.shards)) {
@@ -265,7 +276,7 @@ impl Core {
 
 /// Remembers the keys that a tracking client has read.
 #[cold]
-pub fn remember_reads(shards: &mut Shards<'_>, command: &'static Registered, args: &Args<'_>) {
+fn remember_reads(shards: &mut Shards<'_>, command: &'static Registered, args: &Args<'_>) {
     let flags = command.spec.flags;
     if !args.caller.remembers || !flags.has(Flags::READONLY) || flags.has(Flags::PUBSUB) {
         return;

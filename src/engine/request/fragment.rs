@@ -12,9 +12,11 @@ use crate::command::trace;
 use crate::keyspace::blocked::Waiter;
 use crate::mesh::Fragment;
 use crate::mesh::fragment::{ExecUnit, FragmentRequest, SEVERAL_SHARDS};
+use crate::mesh::long_commands::LongCommand;
 use crate::pubsub::Outgoing;
 use crate::resp::request::{Args, KeyHash};
 use crate::resp::{ErrorReply, Lent, Reply};
+use crate::shard::offload;
 use crate::structures::table::prefetch_spare;
 use crate::transaction::plan::merge;
 
@@ -25,6 +27,7 @@ use crate::engine::context::{Held, begin_unit_on, shard_for};
 use crate::engine::core::Core;
 use crate::engine::persistence::log::{end_unit_on, replicate};
 use crate::engine::request::forward::FEW_KEYS;
+use crate::engine::request::long_command::{READS_MAX, locked_key, reserve_reply};
 use crate::engine::request::parse::LOOKAHEAD;
 use crate::engine::request::query::run_job;
 use crate::engine::transaction::multi::end_watch_on;
@@ -33,10 +36,9 @@ use crate::engine::transaction::script::show_script;
 /// How far a fragment has got.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Progress {
-    /// All its requests have run.
+    /// It returns home: all its requests have run, or it waits for a long command.
     Done,
-    /// It continues on the same shard: after a blocked client has been served with another one, or on the shard's own core, which
-    /// alone writes a long reply incrementally.
+    /// It continues on the same shard, after a blocked client has been served with another one.
     Suspended,
     /// It is sequential, and continues with other shards or after other transactions.
     Elsewhere,
@@ -62,6 +64,8 @@ struct Execution<'a> {
     blocked: Option<Arc<Waiter>>,
     client: Option<Box<Client>>,
     published: Vec<Outgoing>,
+    long: Vec<LongCommand>,
+    awaited: Vec<u64>,
     /// Lines for monitors.
     shown: Vec<u8>,
 }
@@ -78,6 +82,9 @@ impl Core {
             run_job(&mut self.cx, &mut held[0], fragment);
             return Progress::Done;
         }
+        if !fragment.awaited.is_empty() {
+            return Progress::Done; // its request has begun on the home shard
+        }
         let slow_before = self.command_log.slow_runs();
         for shard in held.iter_mut() {
             shard.replaying = fragment.caller.primary;
@@ -91,6 +98,8 @@ impl Core {
             lent: std::mem::take(&mut fragment.lent),
             client: fragment.client.take().and_then(|it| it.downcast().ok()),
             published: std::mem::take(&mut fragment.published),
+            long: std::mem::take(&mut fragment.long),
+            awaited: Vec::new(),
             fragment,
             lent_bytes: 0,
             is_over_budget: fragment.is_over_budget,
@@ -111,11 +120,14 @@ impl Core {
             share_ticks,
             needs_all,
             blocked,
+            long,
+            awaited,
             ..
         } = run;
         (fragment.out, fragment.ends, fragment.lent) = (out, ends, lent);
         (fragment.is_over_budget, fragment.share_ticks) = (is_over_budget, share_ticks);
         (fragment.published, fragment.blocked) = (published, blocked);
+        (fragment.long, fragment.awaited) = (long, awaited);
         fragment.client = client.map(|it| it as _);
         fragment.dependency.merge(self.cx.dependency.replace(outer));
         if fragment.blocked.is_some() {
@@ -147,18 +159,10 @@ impl Core {
             fragment.slow.extend(slow);
         }
         let shard = &mut *held[0];
-        if shard.unfinished_reply.is_some() && shard.index != self.cx.index {
-            shard.unfinished_reply = None;
-            fragment.out.clear();
-            fragment.shown = None; // monitors have seen it
-            return Progress::Suspended;
-        }
-        if shard.unfinished_reply.is_some() {
-            self.long_replies
-                .keep_fragment(&mut self.cx, shard, fragment);
-            return Progress::Done;
-        }
         if !fragment.remaining().is_empty() {
+            if !fragment.awaited.is_empty() {
+                return Progress::Done;
+            }
             let stays =
                 shard.blocked.has_ready() && fragment.next_shard() == Some(shard.index as u16);
             return match stays || !fragment.is_sequential {
@@ -239,6 +243,11 @@ impl Execution<'_> {
                 break;
             }
             let exec = next_exec.filter(|unit| unit.requests.start == index);
+            if core.cx.links.locks.has_any()
+                && self.awaits_key(core, exec.map_or(index + 1, |it| it.requests.end))
+            {
+                break;
+            }
             // Requests with the same command share a transaction in the logs, which ties them together once.
             let continues =
                 exec.is_none() && index > first && requests[index - 1].command == request.command;
@@ -257,7 +266,7 @@ impl Execution<'_> {
                 send_to_monitors(&mut core.cx, std::mem::take(&mut self.shown));
             }
             let shard = &mut *self.held[self.at];
-            if shard.unfinished_reply.is_some() || core.cx.stopping || self.needs_all {
+            if self.ends.len() == index || core.cx.stopping || self.needs_all {
                 break;
             }
             if !shard.shared_strings.is_empty() {
@@ -293,6 +302,24 @@ impl Execution<'_> {
         }
         core.cx.round.take_commit();
         core.cx.round.depend_on_commit(commit);
+    }
+
+    /// Whether the next requests, up to index `end`, have to wait for long commands. A fragment of a split transaction cannot.
+    #[cold]
+    fn awaits_key(&mut self, core: &Core, end: usize) -> bool {
+        if self.is_split || self.long.last().is_some_and(|it| it.inputs.is_some()) {
+            return false;
+        }
+        let mut requests = self.fragment.requests[self.ends.len()..end].iter();
+        let locked = requests.find_map(|it| {
+            locked_key(
+                &core.cx,
+                core.cx.table.by_id(it.command),
+                &self.fragment.args(it),
+            )
+        });
+        self.awaited.extend(locked);
+        locked.is_some() || self.long.len() >= READS_MAX
     }
 
     /// Prefetches what requests will read within collections, after their keys have been prefetched.
@@ -347,9 +374,17 @@ impl Execution<'_> {
         let command = core.cx.table.by_id(request.command);
         let flags = command.spec.flags;
         let mut args = fragment.args(request);
-        let is_only = fragment.requests.len() == 1 && !self.is_split && self.held.len() == 1;
-        args.caller.waits = is_only && args.caller.borrows && !args.caller.primary;
+        let may_wait = match flags.has(Flags::READONLY) {
+            true => self.long.len() < READS_MAX,
+            false => !self.is_split && fragment.shown.is_none(),
+        };
+        let resumed = self.long.pop_if(|it| it.inputs.is_some());
+        let is_resumed = resumed.is_some();
+        args.caller.waits = may_wait & !is_resumed & (args.caller.borrows | args.caller.primary);
         let is_full = core.memory.is_short() && flags.has(Flags::DENYOOM) && self.is_full(core);
+        if let Some(long) = resumed {
+            core.resume_write(self.held, long, &args);
+        }
         let shard = &*self.held[self.at];
         let is_served = shard.slot_map.is_none()
             || command.has_one_key()
@@ -386,7 +421,16 @@ impl Execution<'_> {
         if request.shard == SEVERAL_SHARDS && !self.needs_all {
             core.cx.counters_of(command).cross_shard.add(1);
         }
-        if self.held[self.at].unfinished_reply.is_none() && !self.needs_all {
+        if is_resumed {
+            offload::PREPARED.take(); // it is left if the request has failed
+        }
+        if core.long.started.is_some()
+            && let Some(long) = core.long.started.take()
+        {
+            self.awaited.push(long.number);
+            self.long
+                .push(reserve_reply(long, &mut self.out, &mut self.ends));
+        } else if !self.needs_all {
             self.ends.push(self.out.len());
         }
     }

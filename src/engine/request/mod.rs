@@ -10,7 +10,7 @@
 //! - `batch.rs`: fills a pipeline batch and writes its replies
 //! - `forward.rs`: moves fragments between cores, through the queues in `exchange.rs`
 //! - `fragment.rs`: executes a fragment on its shard
-//! - `execute.rs`: runs a handler and counts it; `long_reply.rs` writes a long reply incrementally
+//! - `execute.rs`: runs a handler and counts it; `long_command.rs` passes long work to a worker thread
 //! - `query.rs`: takes the jobs of a query to all shards
 //! - `suspend.rs`: suspends requests and resumes them
 //! - `refuse.rs`: answers requests that do not run; `busy.rs` those that arrive while a script is over its time limit
@@ -25,8 +25,8 @@ pub(crate) mod forward;
 pub(crate) mod fragment;
 mod grouped;
 pub(crate) mod input;
+pub(crate) mod long_command;
 pub(crate) mod long_input;
-pub(crate) mod long_reply;
 pub(crate) mod parse;
 pub(crate) mod pause;
 pub(crate) mod pipeline;

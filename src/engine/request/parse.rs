@@ -49,12 +49,6 @@ pub(crate) struct Item {
 }
 
 impl Item {
-    /// Whether it arrived alone, without requests that have to run together with it.
-    #[inline]
-    pub fn is_alone(&self, args: &Args<'_>) -> bool {
-        (self.spans_from == 0) & (self.end as usize == args.parts().0.len())
-    }
-
     /// Whether its command is one of a container's: CLUSTER SETSLOT, CLIENT ID.
     #[inline]
     pub fn names_subcommand(&self) -> bool {

@@ -5,7 +5,6 @@
 //! run: then no paused command runs anywhere, and the offset of the replication stream is final.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use crate::command::client::Client;
 use crate::command::spec::Flags;
@@ -107,13 +106,15 @@ impl Core {
             request.batches.retain(|(place, commands)| {
                 let connection = self.clients.connections.get(place.index as usize);
                 connection.is_some_and(|it| {
-                    let may_write = it.batch.as_ref().is_some_and(|batch| batch.query.is_none());
+                    let may_write = it
+                        .batch
+                        .as_ref()
+                        .is_some_and(|batch| batch.query.is_none() && !batch.has_run());
                     it.place == *place && it.commands == *commands && may_write
                 })
             });
             let is_in_force = request.transactions.is_empty()
                 && !self.cx.scripting.runs()
-                && self.cx.link().long_changes.load(Relaxed) == 0
                 && (!self.cx.pause.is_on()
                     || self.migrations.is_drained(self.cx.clock.steady_ms()))
                 && request.batches.is_empty();

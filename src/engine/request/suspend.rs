@@ -47,6 +47,8 @@ pub(crate) enum Continuation {
     Query(Box<RunningQuery>),
     /// The distributed queries before its MIGRATE.
     Migrate,
+    /// The long commands of its batch, or a key that another has locked.
+    Batch,
 }
 
 /// The suspended requests of a core. A connection keeps its place while it waits, even if it is closed.
@@ -114,6 +116,7 @@ impl Core {
             Some(Continuation::Query(running)) => self.on_query_ready(place, running),
             Some(Continuation::Reloading(reloading)) => self.take_reloaded(place, reloading),
             Some(Continuation::Migrate) => self.migrations.resume(place),
+            Some(Continuation::Batch) => self.continue_batch(place),
             _ => unreachable!("the request waits for no work outside the event loop"),
         }
     }

@@ -74,10 +74,12 @@ impl Core {
         let start = connection.output.buffer().len();
         self.clients.outbox.published = None;
         self.clients.outbox.is_publishing = command.publishes();
+        let mut waiting = *args;
+        waiting.caller.waits = connection.client.reply_mode == ReplyMode::On || args.caller.primary;
         let wait = self.run_held(
             std::slice::from_mut(&mut shard),
             command,
-            args,
+            &waiting,
             connection.output.buffer(),
         );
         self.clients.outbox.is_publishing = false;
@@ -93,6 +95,8 @@ impl Core {
             let home = (self.cx.index, connection.place);
             let waiter = register(&mut [&mut *shard], home, command, args, wait);
             self.clients.block_on_keys(&mut self.cx, connection, waiter);
+        } else if self.long.started.is_some() {
+            self.batch_long_command(connection, command, args);
         } else {
             connection.end_reply(start);
         }

@@ -1,0 +1,138 @@
+//! The part of a long command that runs on a worker thread, with pinned values instead of a keyspace.
+
+use std::sync::Arc;
+
+use crate::base::clock::Moment;
+use crate::command::keys::key_places;
+use crate::command::spec::Run;
+use crate::command::table::Registered;
+use crate::config::Config;
+use crate::keyspace::{KeyEntry, pins};
+use crate::mesh::long_commands::{Outcome, Version};
+use crate::persistence::rdb;
+use crate::resp::Reply;
+use crate::resp::request::{Args, Caller, Key, OwnedArgs};
+use crate::shard::{IncrementalReply, Shard, Shards, offload};
+
+/// A request, and what it needs of its shard.
+pub(crate) struct Task {
+    command: &'static Registered,
+    args: Arc<OwnedArgs>,
+    caller: Caller,
+    /// The rest of a reply and its beginning. Without them, the handler runs again.
+    unfinished: Option<(Box<dyn IncrementalReply>, Vec<u8>)>,
+    config: Arc<Config>,
+    time: Moment,
+}
+
+impl Task {
+    /// Takes over from a handler that has written `first` on `shard`.
+    pub fn new(
+        shard: &mut Shard,
+        command: &'static Registered,
+        (args, caller): (Arc<OwnedArgs>, Caller),
+        first: Vec<u8>,
+    ) -> Task {
+        Task {
+            command,
+            args,
+            caller: Caller {
+                waits: false,
+                borrows: false,
+                ..caller
+            },
+            unfinished: shard.unfinished_reply.take().map(|rest| (rest, first)),
+            config: shard.config.clone(),
+            time: shard.time(),
+        }
+    }
+
+    /// Runs it with the entries of its keys.
+    pub fn run(mut self, entries: &mut Vec<KeyEntry>) -> Outcome {
+        let Some((mut rest, first)) = self.unfinished.take() else {
+            return self.run_handler(entries);
+        };
+        let (value, mut pieces, mut is_complete) = (entries[0].payload(), vec![first], false);
+        while !is_complete {
+            let mut piece = Vec::new();
+            is_complete = rest.write_batch(&value, &mut Reply::new(&mut piece, self.caller.resp3));
+            pieces.push(piece);
+        }
+        rest.end(&mut pieces);
+        rest.take_text().map_or(Outcome::Reply(pieces), |text| {
+            Outcome::Prepared(Box::new(text))
+        })
+    }
+
+    fn run_handler(self, entries: &mut Vec<KeyEntry>) -> Outcome {
+        let (args, command, mut out) = (self.args.args(self.caller), self.command, Vec::new());
+        let mut shard = Shard::new(0, 1, self.config, 0);
+        shard.set_clock(self.time);
+        (shard.expiry_paused, shard.replaying) = (true, self.caller.primary);
+        // No such handler reads a module's type, but its destination may have one.
+        for entry in entries.extract_if(.., |it| it.boxed().is_none_or(|it| it.module().is_none()))
+        {
+            let name = entry.key().to_vec();
+            shard
+                .keyspace
+                .insert_entry(args.db(), &Key::new(&name), entry);
+        }
+        let reply = &mut Reply::new(&mut out, self.caller.resp3);
+        let result = match command.spec.run {
+            Run::Shard(handler) => command.within_budget(handler, &mut shard, &args, reply),
+            Run::Plan(plan, _) => command.plan_within_budget(
+                plan,
+                &mut Shards::new(&mut [&mut shard], 1),
+                &args,
+                reply,
+            ),
+            _ => unreachable!("{} does not run on a worker", command.name),
+        };
+        entries.extend(
+            keys_of(command, &args)
+                .iter()
+                .filter_map(|key| shard.keyspace.remove(args.db(), key)),
+        );
+        match (offload::PREPARED.take(), result) {
+            (Some(prepared), _) => Outcome::Prepared(prepared),
+            (None, Ok(())) => Outcome::Reply(vec![out]),
+            (None, Err(error)) => Outcome::Failed(error),
+        }
+    }
+}
+
+/// The declared keys of a request, each once.
+pub(crate) fn keys_of<'a>(command: &Registered, args: &Args<'a>) -> Vec<Key<'a>> {
+    let places = key_places(command.spec, args).unwrap_or_default();
+    let mut keys: Vec<_> = places
+        .iter()
+        .map(|(place, _)| args.key(*place as usize))
+        .collect();
+    keys.sort_unstable_by_key(|key| key.bytes);
+    keys.dedup_by_key(|key| key.bytes);
+    keys
+}
+
+/// The entry of a key, unless it has expired.
+pub(crate) fn live_entry<'a>(
+    shard: &'a Shard,
+    args: &Args<'_>,
+    key: &Key<'_>,
+) -> Option<&'a KeyEntry> {
+    shard
+        .keyspace
+        .find(args.db(), key)
+        .filter(|entry| !shard.is_due(entry))
+}
+
+/// The version of such an entry's value.
+pub(crate) fn version_of(entry: Option<&KeyEntry>) -> Version {
+    let Some(entry) = entry else {
+        return Version::Missing;
+    };
+    match (entry.boxed().and_then(pins::address), entry.text()) {
+        (Some(address), _) => Version::Pinned(address),
+        (_, Some(text)) => Version::Shared(text),
+        _ => Version::Copied(rdb::dump(&entry.payload(), false)),
+    }
+}

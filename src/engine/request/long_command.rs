@@ -1,0 +1,328 @@
+//! Runs the long part of a command on a worker thread, so that only requests for the same keys wait.
+//!
+//! The worker reads pinned values (`keyspace/pins.rs`). There is one rule: a write to one of the command's keys waits for it.
+//!
+//! - A read takes effect when it begins. Its fragment continues, and the home core inserts the reply.
+//! - A write takes effect when it ends. Its fragment returns home, and runs the request again with the worker's result.
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use crate::base::allocator::Allocation;
+use crate::base::clock::ticks;
+use crate::base::pool::{Fallback, Pool};
+use crate::base::sys;
+use crate::command::spec::Flags;
+use crate::command::table::Registered;
+use crate::command::transactions::is_exec;
+use crate::command::worker::{Task, keys_of, live_entry, version_of};
+use crate::keyspace::pins::Pin;
+use crate::mesh::Fragment;
+use crate::mesh::long_commands::{LongCommand, Outcome};
+use crate::mesh::message::CoreMessage;
+use crate::mesh::sync::lock;
+use crate::net::{Awaited, Batch, Connection};
+use crate::resp::request::{Args, OwnedArgs};
+use crate::resp::{ErrorReply, Lent};
+use crate::shard::{Shards, offload};
+use crate::structures::entry::Text;
+use crate::transaction::plan::Order;
+
+use crate::engine::context::{Context, Held, shard_refs};
+use crate::engine::core::Core;
+use crate::engine::request::busy::refuse_rest;
+use crate::engine::request::pipeline::Flow;
+use crate::engine::request::plan::Plan;
+use crate::engine::request::suspend::Continuation;
+
+/// The most long reads of a fragment at a time. The client's output limit is checked between such groups.
+pub(super) const READS_MAX: usize = 16;
+/// When a key is released, the writes that have waited get this much time before the next long read can lock it.
+const WRITERS_FIRST_MS: i64 = 2;
+
+static WORKERS: OnceLock<Pool> = OnceLock::new();
+
+thread_local! {
+    /// The allocation balance that a worker has reported.
+    static REPORTED: Cell<Option<u64>> = const { Cell::new(None) };
+}
+
+/// A core's share of the long commands.
+#[derive(Default)]
+pub(crate) struct LongCommands {
+    /// The command that the last handler has passed to a worker.
+    pub started: Option<LongCommand>,
+    /// In the simulator, which has no workers: their jobs.
+    pub simulated: VecDeque<Box<dyn FnOnce() + Send>>,
+}
+
+impl Core {
+    /// Handles a handler's error or unfinished reply, which begins at `start` of `out`.
+    #[cold]
+    pub(super) fn fail_or_offload(
+        &mut self,
+        shards: &mut Shards<'_>,
+        (command, args): (&'static Registered, &Args<'_>),
+        error: Option<ErrorReply>,
+        (out, start): (&mut Vec<u8>, usize),
+    ) {
+        let writes = match error {
+            None => command.spec.flags.has(Flags::WRITE),
+            Some(error) if error == ErrorReply::LONG_READ => false,
+            Some(error) if error == ErrorReply::LONG_WRITE => true,
+            Some(error) => {
+                return self
+                    .cx
+                    .failed_for(&args.caller, command, &error, out, start);
+            }
+        };
+        let (owned, outcome) = (
+            Arc::new(OwnedArgs::copy_of(args)),
+            Arc::new(Mutex::new(None)),
+        );
+        let task = Task::new(
+            shards.any(),
+            command,
+            (owned.clone(), args.caller),
+            out.split_off(start),
+        );
+        let (keys, result, locks) = (
+            keys_of(command, args),
+            outcome.clone(),
+            self.cx.links.locks.clone(),
+        );
+        let entries = keys.iter().map(|key| live_entry(shards.at(key), args, key));
+        let pin = Pin::new(
+            &entries.clone().flatten().collect::<Vec<_>>(),
+            move |entries| {
+                let (begun, outcome) = (ticks(), task.run(entries));
+                *lock(&result) = Some((outcome, ticks().wrapping_sub(begun)));
+            },
+        );
+        let lease = Arc::new((
+            pin,
+            locks.acquire(keys.iter().map(|key| key.hash).collect()),
+        ));
+        let inputs = writes.then(|| (lease.clone(), entries.map(version_of).collect()));
+        let (number, core) = (locks.next_number(), std::thread::current().id());
+        let running = locks.acquire(vec![number]);
+        let job = move || {
+            // At the thread limit it runs on the core, which counts its own memory.
+            let allocation = (std::thread::current().id() != core).then(Allocation::of_this_thread);
+            let before = allocation.as_ref().map(|it| {
+                REPORTED.get().unwrap_or_else(|| {
+                    sys::be_background();
+                    it.balance()
+                })
+            });
+            lease.0.finish();
+            drop(lease);
+            if let Some((after, before)) = allocation.map(|it| it.balance()).zip(before) {
+                locks
+                    .allocated
+                    .fetch_add(after.wrapping_sub(before), SeqCst);
+                REPORTED.set(Some(after));
+            }
+            drop(running);
+        };
+        let workers = || {
+            Pool::new(
+                "long-command",
+                self.cpus.max(2),
+                Duration::from_secs(10),
+                Fallback::Caller,
+            )
+        };
+        match cfg!(test) {
+            true => self.long.simulated.push_back(Box::new(job)),
+            false => WORKERS.get_or_init(workers).submit(job),
+        }
+        self.long.started = Some(LongCommand {
+            number,
+            command: command.id,
+            args: owned,
+            outcome,
+            at: 0,
+            inputs,
+        });
+        self.cx.clock.restart(ticks());
+    }
+
+    /// If a request that has run on the home shard was passed to a worker, gives it a batch in which it waits.
+    #[cold]
+    pub(super) fn batch_long_command(
+        &mut self,
+        connection: &mut Connection,
+        command: &Registered,
+        args: &Args<'_>,
+    ) {
+        let (long, home) = (
+            self.long.started.take().expect("the command is long"),
+            self.cx.index,
+        );
+        let (batch, pool) = self.open_batch(connection, &Plan::new(1, Order::Split));
+        let fragment = batch.push(home, command, args, pool);
+        fragment.awaited.push(long.number);
+        fragment
+            .long
+            .push(reserve_reply(long, &mut fragment.out, &mut fragment.ends));
+    }
+
+    /// Before a write runs again: gives its handler the worker's result, unless a key has changed in spite of its lock.
+    #[cold]
+    pub(super) fn resume_write(&mut self, held: &mut Held, long: LongCommand, args: &Args<'_>) {
+        let (Some((lease, versions)), Some((Outcome::Prepared(result), spent))) =
+            (long.inputs, lock(&long.outcome).take())
+        else {
+            return;
+        };
+        let (mut refs, keys) = (
+            shard_refs(held),
+            keys_of(self.cx.table.by_id(long.command), args),
+        );
+        let shards = Shards::new(&mut refs, self.cx.shards);
+        let current = keys
+            .iter()
+            .map(|key| version_of(live_entry(shards.at(key), args, key)));
+        if !lease.0.has_changed() && current.eq(versions) {
+            offload::PREPARED.set(Some(result));
+        }
+        self.cx.clock.restart(ticks().wrapping_sub(spent));
+    }
+
+    /// Defers a write to a locked key. A read that may be long waits behind such writes, or readers could starve them.
+    #[cold]
+    pub(super) fn await_keys(
+        &mut self,
+        connection: &mut Connection,
+        command: &'static Registered,
+        args: &Args<'_>,
+    ) -> Option<Flow> {
+        let (cx, flags) = (&self.cx, command.spec.flags);
+        let written = match &connection.client.multi {
+            Some(multi) if is_exec(command) => multi
+                .queue
+                .iter()
+                .find_map(|it| locked_key(cx, it.command, &it.args(args.caller))),
+            Some(_) => return None,
+            None => locked_key(cx, command, args),
+        };
+        let is_contended = |hash: &u64| cx.links.locks.waiters(*hash) > Some(0);
+        let (hash, reason) = match written {
+            Some(hash) => (hash, Awaited::Key(hash)),
+            None if flags.has(Flags::FAST) || command.quick => return None,
+            None => (
+                keys_of(command, args)
+                    .iter()
+                    .map(|key| key.hash)
+                    .find(is_contended)?,
+                Awaited::Writers,
+            ),
+        };
+        let is_locked = cx
+            .links
+            .locks
+            .wait(hash, cx.callback(CoreMessage::Unlocked(hash)));
+        is_locked.then(|| self.clients.suspended.defer(cx, connection, reason))
+    }
+
+    /// Resumes the writes to a key that has been released. The next tick resumes the reads.
+    pub(crate) fn on_unlocked(&mut self, hash: u64) {
+        self.clients.retry(&mut self.cx, Awaited::Key(hash));
+        if self.clients.suspended.has(Awaited::Writers) {
+            self.cx
+                .cron
+                .bring_forward(self.cx.clock.steady_ms() + WRITERS_FIRST_MS);
+        }
+    }
+
+    /// Suspends a batch that is back until its locks are released, and then inserts the workers' replies. True if it has to wait.
+    #[cold]
+    pub(super) fn awaits_workers(&mut self, connection: &Connection, batch: &mut Batch) -> bool {
+        for fragment in batch.returned_mut() {
+            let resume = || self.cx.callback(CoreMessage::Resume(connection.place));
+            if fragment
+                .awaited
+                .iter()
+                .any(|it| self.cx.links.locks.wait(*it, resume()))
+            {
+                self.clients
+                    .suspended
+                    .begun
+                    .insert(connection.place.index, Continuation::Batch);
+                return true;
+            }
+            fragment.awaited.clear();
+            self.cx.count_worker_memory();
+            self.insert_replies(fragment);
+            if self.cx.gates.read_only && fragment.writes && !fragment.caller.primary {
+                refuse_rest(&mut self.cx, fragment, &ErrorReply::READONLY); // the server has become a replica meanwhile
+            }
+        }
+        false
+    }
+
+    fn insert_replies(&mut self, fragment: &mut Fragment) {
+        for long in fragment.long.extract_if(.., |it| it.inputs.is_none()) {
+            let (command, at) = (self.cx.table.by_id(long.command), long.at);
+            let (outcome, spent) = lock(&long.outcome).take().expect("the worker has finished");
+            let mut pieces = vec![Vec::new()];
+            match outcome {
+                Outcome::Reply(reply) => pieces = reply,
+                Outcome::Failed(error) => self.cx.failed(command, &error, &mut pieces[0], 0),
+                Outcome::Prepared(_) => unreachable!("{} only reads", command.name),
+            }
+            let bytes = pieces.iter().map(Vec::len).sum();
+            self.command_log.count_run(
+                &self.cx,
+                command,
+                &long.args.args(fragment.caller),
+                spent,
+                bytes,
+            );
+            pieces.retain(|piece| !piece.is_empty());
+            pieces.last_mut().and_then(Vec::pop); // `reserve_reply` has written the last byte
+            let index = fragment.lent.partition_point(|it| it.at <= at);
+            let pieces = pieces.into_iter().map(|piece| Lent {
+                at,
+                text: Text::new(piece),
+            });
+            fragment.lent.splice(index..index, pieces);
+        }
+        fragment.is_over_budget |=
+            fragment.lent.iter().map(|it| it.text.len()).sum::<usize>() > fragment.reply_budget;
+    }
+}
+
+/// For a read, ends its reply in `out` with the last byte of any reply. The rest is inserted before that later.
+pub(super) fn reserve_reply(
+    mut long: LongCommand,
+    out: &mut Vec<u8>,
+    ends: &mut Vec<usize>,
+) -> LongCommand {
+    if long.inputs.is_none() {
+        long.at = out.len();
+        out.push(b'\n');
+        ends.push(out.len());
+    }
+    long
+}
+
+/// The hash of a locked key of a request, if the request may write.
+pub(super) fn locked_key(
+    cx: &Context,
+    command: &'static Registered,
+    args: &Args<'_>,
+) -> Option<u64> {
+    let keys = command
+        .spec
+        .flags
+        .any(Flags::CHANGES)
+        .then(|| keys_of(command, args))?;
+    keys.iter()
+        .map(|key| key.hash)
+        .find(|hash| cx.links.locks.waiters(*hash).is_some())
+}

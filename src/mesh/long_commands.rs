@@ -1,0 +1,123 @@
+//! The commands that worker threads run, the keys that they lock, and who waits for them (`engine/request/long_command.rs`).
+
+use std::any::Any;
+use std::collections::HashMap;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex};
+
+use crate::keyspace::pins::Pin;
+use crate::resp::ErrorReply;
+use crate::resp::request::OwnedArgs;
+use crate::structures::entry::Text;
+
+use super::sync::lock;
+
+type Callback = Box<dyn FnOnce() + Send>;
+
+/// The locks of a server. Each is named by the hash of a key, or by a number that stands for the end of a command.
+#[derive(Default)]
+#[repr(align(128))]
+pub struct KeyLocks {
+    has_any: AtomicBool,
+    /// The number of holders of each, and its waiters.
+    held: Mutex<HashMap<u64, (usize, Vec<Callback>)>>,
+    last_number: AtomicU64,
+    /// Bytes that workers have allocated and no core counts yet. It wraps around if they have freed more.
+    pub allocated: AtomicU64,
+}
+
+/// Holds locks until it is dropped.
+pub struct Guard(Arc<KeyLocks>, Vec<u64>);
+
+impl KeyLocks {
+    /// Whether any lock is held.
+    #[inline]
+    pub fn has_any(&self) -> bool {
+        self.has_any.load(SeqCst)
+    }
+
+    /// A new name for a lock.
+    pub fn next_number(&self) -> u64 {
+        self.last_number.fetch_add(1, SeqCst)
+    }
+
+    /// Takes locks. They are shared, so this never waits.
+    pub fn acquire(self: &Arc<Self>, names: Vec<u64>) -> Guard {
+        let mut held = lock(&self.held);
+        names
+            .iter()
+            .for_each(|name| held.entry(*name).or_default().0 += 1);
+        self.has_any.store(!held.is_empty(), SeqCst);
+        Guard(self.clone(), names)
+    }
+
+    /// The number of waiters for a lock, if it is held.
+    pub fn waiters(&self, name: u64) -> Option<usize> {
+        lock(&self.held).get(&name).map(|it| it.1.len())
+    }
+
+    /// Calls `then` when a lock is released. False if it is not held.
+    pub fn wait(&self, name: u64, then: Callback) -> bool {
+        lock(&self.held)
+            .get_mut(&name)
+            .map(|it| it.1.push(then))
+            .is_some()
+    }
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        let (mut held, mut waiters) = (lock(&self.0.held), Vec::new());
+        for name in &self.1 {
+            let (holders, waiting) = held.get_mut(name).expect("it is held");
+            *holders -= 1;
+            if *holders == 0 {
+                waiters.append(waiting);
+                held.remove(name);
+            }
+        }
+        self.0.has_any.store(!held.is_empty(), SeqCst);
+        drop(held);
+        waiters.into_iter().for_each(|then| then());
+    }
+}
+
+/// A command of a fragment that has been passed to a worker.
+pub struct LongCommand {
+    /// The lock that the worker holds until it has set the outcome.
+    pub number: u64,
+    /// Index in the command table.
+    pub command: u16,
+    /// Its arguments.
+    pub args: Arc<OwnedArgs>,
+    /// The worker's result, and the clock ticks that it took.
+    pub outcome: Arc<Mutex<Option<(Outcome, u64)>>>,
+    /// For a read: where its reply belongs in the fragment's output.
+    pub at: usize,
+    /// For a write, which has not run yet: what keeps its keys unchanged, and their versions.
+    pub inputs: Option<(Arc<(Pin, Guard)>, Vec<Version>)>,
+}
+
+/// What a worker has produced.
+pub enum Outcome {
+    /// The pieces of a reply.
+    Reply(Vec<Vec<u8>>),
+    /// An error.
+    Failed(ErrorReply),
+    /// What a write stores.
+    Prepared(Box<dyn Any + Send>),
+}
+
+/// Identifies the value of a key while it is pinned.
+#[derive(PartialEq, Eq)]
+pub enum Version {
+    /// There is none.
+    Missing,
+    /// A large value at this address.
+    Pinned(usize),
+    /// A long string, which a write would replace.
+    Shared(Text),
+    /// A small value, serialized.
+    Copied(Vec<u8>),
+}
