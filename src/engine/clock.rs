@@ -1,6 +1,7 @@
 //! The time as a core knows it. The clocks are read once a turn, and every millisecond of a long one; ticks measure shorter times.
 
 use crate::base::clock::{Moment, TickScale, ticks};
+use crate::observe::Timing;
 
 /// The time of the turn, and when its last command ended.
 pub(super) struct Clock {
@@ -17,6 +18,8 @@ pub(super) struct Clock {
     spent_ns: u64,
     /// Number of turns that have ended. Unlike the INFO counter it is never reset.
     turn: u64,
+    /// Ticks that the core has spent writing logs.
+    pub logging: u64,
 }
 
 impl Clock {
@@ -30,6 +33,7 @@ impl Clock {
             last: now,
             spent_ns: 0,
             turn: 0,
+            logging: 0,
         }
     }
 
@@ -71,6 +75,16 @@ impl Clock {
         self.last = ticks();
         self.begun = self.last;
         self.read();
+    }
+
+    /// The start of a measurement for requests that were read at this time.
+    #[inline]
+    pub fn timing(&self, read_at: u64) -> Timing {
+        Timing {
+            read_at,
+            logging_before: self.logging,
+            ..Timing::default()
+        }
     }
 
     /// Ticks at the beginning of the turn.

@@ -100,6 +100,8 @@ pub struct Fragment {
     pub dependency: Dependency,
     /// Clock ticks spent on requests that are shares of a larger one, which the home core counts.
     pub share_ticks: u64,
+    /// Clock ticks spent on all its requests, and when the last one ended.
+    pub spent: (u64, u64),
     /// Published messages, which are sent when the batch has committed.
     pub published: Vec<Outgoing>,
     /// Slow commands, for the slow log. The home core writes it, since it knows the client.
@@ -224,6 +226,7 @@ impl Fragment {
         self.lent.clear();
         self.slow.clear();
         self.long.clear();
+        self.spent = (0, 0);
         self.ack_cores.clear();
         self.earlier_callers.clear();
         self.shards.clear();

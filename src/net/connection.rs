@@ -11,6 +11,7 @@ use crate::keyspace::LAZY_FREE_STRING_BYTES;
 use crate::keyspace::blocked::Waiter;
 use crate::mesh::Place;
 use crate::mesh::message::Have;
+use crate::observe::Timing;
 use crate::persistence::rdb::Restoring;
 use crate::pubsub::Publication;
 use crate::replication::SyncRequest;
@@ -116,6 +117,8 @@ pub struct Connection {
     pub bytes_out: u64,
     /// Socket reads, for CLIENT LIST.
     reads: Reads,
+    /// The latency of its unanswered requests.
+    pub timing: Timing,
     /// Commands run.
     pub commands: u64,
     /// When its output was last passed to the ring.
@@ -352,6 +355,7 @@ impl Connection {
             reads: Reads::default(),
             bytes_out: 0,
             commands: 0,
+            timing: Timing::default(),
             sent: Sent::default(),
             corked_until_ms: None,
             has_written: false,

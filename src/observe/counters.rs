@@ -84,6 +84,8 @@ macro_rules! core_counters {
             pub error_kinds: ErrorKinds,
             /// Requests by execution path.
             pub paths: super::PathCounters,
+            /// The latency that its clients see.
+            pub request_latency: super::RequestLatency,
             /// The search indexes of its shard.
             pub indexes: super::search::PublishedIndexes,
         }
@@ -117,6 +119,7 @@ macro_rules! core_counters {
                 self.slow_commands.by_command().clear();
                 self.error_kinds.reset();
                 self.paths.reset();
+                self.request_latency.reset();
             }
         }
     };

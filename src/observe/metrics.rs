@@ -9,6 +9,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::fmt::Write;
 
+use super::request_latency::{BOUNDS_US, STAGES};
 use crate::base::sort::ColdSort;
 use crate::sentinel;
 
@@ -400,6 +401,7 @@ pub fn render(
     }
     shards(&mut metrics, &info);
     execution(&mut metrics, &info);
+    request_latency(&mut metrics, &info);
     commands(&mut metrics, &info, durations); // last: they get the room that is left
     metrics.finish()
 }
@@ -646,6 +648,37 @@ fn execution(metrics: &mut Metrics, info: &Info<'_>) {
         for (cause, runs) in pairs(value).filter(|(name, runs)| *name != "calls" && *runs != "0") {
             metrics.line("", &[("script", script), ("cause", cause)], Text(runs));
         }
+    }
+}
+
+/// A histogram for the latency of requests, and one for each of its stages.
+fn request_latency(metrics: &mut Metrics, info: &Info<'_>) {
+    let help = "Time from reading a request to sending its reply, and its stages";
+    metrics.begin(
+        ["slotwise_request_duration_seconds", ""],
+        "histogram",
+        [help, ""],
+    );
+    let seconds = |us: u64| (us as f64 / 1e6).to_string();
+    for stage in STAGES {
+        let Some(value) = info.fields.get(format!("request_latency_{stage}").as_str()) else {
+            continue;
+        };
+        for bound in BOUNDS_US {
+            metrics.line(
+                "_bucket",
+                &[("stage", stage), ("le", &seconds(bound))],
+                Text(part(value, &format!("le_{bound}"))),
+            );
+        }
+        let labels = [("stage", stage), ("le", "+Inf")];
+        metrics.line("_bucket", &labels, Text(part(value, "count")));
+        metrics.line(
+            "_sum",
+            &labels[..1],
+            Text(&seconds(part(value, "usec").parse().unwrap_or(0))),
+        );
+        metrics.line("_count", &labels[..1], Text(part(value, "count")));
     }
 }
 

@@ -27,6 +27,7 @@
 //! - `slowlog.rs`: the command logs: the last commands that took long, or whose request or reply was large
 //! - `striped.rs`: a sum that every core both changes and reads
 //! - `window.rs`: what the control core publishes for the thread that serves metrics and the dashboard
+//! - `request_latency.rs`: the time from reading a request to sending its reply
 //! - `latencies.rs`: INFO's section on latencies: percentiles of the durations of each command
 
 mod allocator;
@@ -51,6 +52,7 @@ mod paths;
 mod primary_link;
 mod rates;
 mod replication;
+mod request_latency;
 mod sample;
 mod search;
 mod sentinel_metrics;
@@ -66,4 +68,5 @@ pub use lossless::LosslessInfo;
 pub use lost_replicas::LostReplicas;
 pub use memory::{MemoryFacts, STARTUP_BYTES, ratio};
 pub use paths::{ExclusiveCause, Path, PathCounters, PathTotals, ScriptCause, most_frequent};
+pub use request_latency::{RequestLatency, Timing};
 pub use window::Shown;

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use crate::base::sort::ColdSort;
 use crate::command::table::commands;
+use crate::observe::RequestLatency;
 use crate::observe::latencies::Durations;
 use crate::observe::{
     CommandTotals, ExclusiveCause, Histogram, Observatory, Path, PathTotals, ScriptCause,
@@ -39,6 +40,8 @@ pub(super) struct Reading {
     schemas: BTreeMap<Vec<u8>, Arc<Schema>>,
     /// Durations of all commands together.
     durations: Vec<u64>,
+    /// The same for requests as clients see them, by stage.
+    stages: [Vec<u64>; 5],
     /// Durations by command, shared with scrapes: with many cores it takes long to add them up.
     pub of_commands: Arc<Durations>,
 }
@@ -58,6 +61,8 @@ pub(super) struct Second {
     pub clients: u64,
     /// Durations below which half, 99 and 99.9 percent of the commands stayed, microseconds.
     pub latency_us: [f64; 3],
+    /// The 99th percentile of the latency that clients see and of its stages, in microseconds.
+    pub stages_us: [f64; 5],
     /// Bytes each second.
     pub bytes_in: f64,
     /// The same for what left.
@@ -92,6 +97,7 @@ impl Reading {
         let (bytes_in, bytes_out) = observatory.net_bytes();
         Reading {
             at_ms: now_ms,
+            stages: RequestLatency::totals(observatory),
             bytes_in,
             bytes_out,
             hits: observatory.sum(|core| core.hits.get()),
@@ -124,14 +130,7 @@ impl Reading {
             self.hits.saturating_sub(before.hits),
             self.misses.saturating_sub(before.misses),
         );
-        let mut durations = self.durations.clone();
-        for (now, then) in durations.iter_mut().zip(&before.durations) {
-            *now = now.saturating_sub(*then);
-        }
-        let latency = |percentile| match durations.iter().all(|count| *count == 0) {
-            true => 0.0,
-            false => Histogram::percentile(&durations, percentile) as f64 / 1000.0,
-        };
+        let latency = |percentile| percentile_us(&self.durations, &before.durations, percentile);
         let loads = self.loads_since(before);
         let mean_load = loads.iter().sum::<f64>() / loads.len().max(1) as f64;
         Second {
@@ -141,6 +140,9 @@ impl Reading {
             memory: observatory.used_memory(),
             clients: observatory.sum(|core| core.connected.get()),
             latency_us: [latency(50.0), latency(99.0), latency(99.9)],
+            stages_us: std::array::from_fn(|it| {
+                percentile_us(&self.stages[it], &before.stages[it], 99.0)
+            }),
             bytes_in: rate(self.bytes_in, before.bytes_in),
             bytes_out: rate(self.bytes_out, before.bytes_out),
             expired: rate(self.expired, before.expired),
@@ -279,8 +281,23 @@ impl Second {
             self.errors.round(),
             (self.load[0] * 1000.0).round() / 1000.0,
             (self.load[1] * 1000.0).round() / 1000.0,
+            self.stages_us[0],
+            self.stages_us[1],
+            self.stages_us[2],
+            self.stages_us[3],
+            self.stages_us[4],
         ])
     }
+}
+
+/// A percentile of the durations that a histogram has gained; zero without any.
+fn percentile_us(now: &[u64], before: &[u64], percentile: f64) -> f64 {
+    let mut counts = now.to_vec();
+    counts
+        .iter_mut()
+        .zip(before)
+        .for_each(|(now, then)| *now = now.saturating_sub(*then));
+    Histogram::percentile(&counts, percentile) as f64 / 1000.0
 }
 
 #[cfg(test)]

@@ -63,6 +63,10 @@ impl BlockedClients {
             cx.counters().timed.set(timed as u64);
         }
         count_if_cross_shard(cx, &blocking, true);
+        match blocking.waiter {
+            Some(_) => connection.timing.read_at = 0, // the wait for data is no latency
+            None => connection.timing.waits_since = cx.clock.last(),
+        }
         connection.blocked = Some(Box::new(blocking));
         resume_reading(cx, connection); // reading may have been stopped while the command was on another core
     }
@@ -159,6 +163,7 @@ impl Clients {
         write: impl FnOnce(&mut Reply<'_>),
     ) {
         if let Some(blocking) = self.blocked.unblock(cx, connection) {
+            connection.timing.commit += connection.timing.end_wait(cx.clock.last());
             count_served(cx, &blocking);
             self.write_reply(connection, write);
             self.resume(cx, connection);

@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use crate::base::clock::ticks;
 use crate::base::sys;
 use crate::mesh::Place;
 use crate::net::{Connection, Output, Sent};
@@ -179,7 +180,7 @@ impl Connections {
             return;
         }
         let mut dirty = std::mem::take(&mut self.dirty);
-        let (stamp, mut moment) = (cx.links.stamps.next(), None);
+        let (stamp, now, mut moment) = (cx.links.stamps.next(), ticks(), None);
         for place in dirty.drain(..) {
             let Some(mut connection) = self.take(place) else {
                 if self.is_being_served(place) {
@@ -204,6 +205,16 @@ impl Connections {
                 }
             }
             if sends {
+                if connection.timing.read_at > 0 {
+                    cx.counters().request_latency.record(
+                        &connection.timing,
+                        now,
+                        cx.clock.logging,
+                        cx.observatory.scale,
+                    );
+                    connection.timing =
+                        cx.clock.timing(if connection.has_work() { now } else { 0 });
+                }
                 connection.corked_until_ms = None;
                 connection.client.active_ms = cx.clock.steady_ms();
             }
@@ -469,6 +480,9 @@ impl Core {
                 self.cx.counters().bytes_in.add(bytes.len() as u64);
                 self.cx.counters().reads.add(1);
                 connection.count_read(bytes.len());
+                if self.cx.config.latency_tracking && !connection.awaits_server() {
+                    connection.timing = self.cx.clock.timing(self.cx.clock.begun());
+                }
                 if connection.state.is_open() {
                     connection.client.active_ms = self.cx.clock.steady_ms();
                     match connection.tls {

@@ -237,7 +237,9 @@ impl Aof {
         if let Some(log) = &shard.log {
             counters.log_bytes.set(log.file_bytes());
         }
-        let ns = cx.ns_since(begun);
+        let spent = ticks().saturating_sub(begun);
+        let ns = cx.observatory.scale.ns(spent);
+        cx.clock.logging += spent;
         cx.counters().log_ns.add(ns);
         let threshold = cx.config.latency_monitor_threshold_ms;
         if threshold > 0 {

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use crate::base::clock::boot_ms;
+use crate::base::clock::{boot_ms, ticks};
 use crate::mesh::Place;
 use crate::mesh::control_message::ControlMessage;
 use crate::mesh::fragment::SlowRun;
@@ -60,6 +60,9 @@ impl Context {
                 blocks: connection.output.add_commit_gate(),
                 resumes: !connection.held.has(Held::REPLICAS),
             };
+            if !connection.held.is_any() {
+                connection.timing.waits_since = ticks();
+            }
             connection.held.add(Held::REPLICAS);
             self.commit_gates.push_back((condition, output));
         }
@@ -122,6 +125,7 @@ impl Core {
                 }
                 if resumes {
                     connection.held.remove(Held::REPLICAS);
+                    connection.timing.commit += connection.timing.end_wait(ticks());
                     clients.resume(cx, &mut connection);
                 }
                 clients.put_back(cx, connection);

@@ -389,6 +389,15 @@ impl Core {
             return self.launch_batch(connection);
         }
         connection.state.end_wait(Awaited::Batch);
+        let (spent, ended) = batch
+            .returned()
+            .map(|it| it.spent)
+            .max()
+            .unwrap_or_default();
+        connection.timing.execution += spent;
+        if ended > 0 && (self.aof.is_always() || self.cx.gates.notes_reads) {
+            connection.timing.disk += ticks().saturating_sub(ended); // behind the gates of other cores
+        }
         for watching in batch.unwatched.drain(..) {
             forget_watch(&mut self.cx, watching.token, watching.keys);
         }

@@ -108,7 +108,8 @@ impl Core {
             blocked: None,
             shown: Vec::new(),
         };
-        let outer = self.cx.dependency.take();
+        let (outer, begun) = (self.cx.dependency.take(), ticks());
+        self.cx.clock.restart(begun);
         run.run(self);
         let Execution {
             out,
@@ -128,6 +129,8 @@ impl Core {
         (fragment.is_over_budget, fragment.share_ticks) = (is_over_budget, share_ticks);
         (fragment.published, fragment.blocked) = (published, blocked);
         (fragment.long, fragment.awaited) = (long, awaited);
+        let ended = self.cx.clock.last();
+        fragment.spent = (fragment.spent.0 + ended.saturating_sub(begun), ended);
         fragment.client = client.map(|it| it as _);
         fragment.dependency.merge(self.cx.dependency.replace(outer));
         if fragment.blocked.is_some() {
@@ -202,7 +205,6 @@ impl Execution<'_> {
         let mut commit = core.cx.round.take_commit();
         let limit = core.cx.clock.limit.filter(|_| self.is_split);
         let limited = limit.map_or(usize::MAX, |_| fragment.shared_time_requests());
-        core.cx.clock.restart(ticks());
         let (mut follows_slow_script, mut is_in_unit) = (false, false);
         if fragment.is_tracked {
             core.clients.outbox.begin_fragment(fragment.home);

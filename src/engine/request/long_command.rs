@@ -266,6 +266,10 @@ impl Core {
     }
 
     fn insert_replies(&mut self, fragment: &mut Fragment) {
+        let write = fragment.long.last().filter(|it| it.inputs.is_some());
+        fragment.spent.0 += write
+            .and_then(|it| Some(lock(&it.outcome).as_ref()?.1))
+            .unwrap_or(0);
         for long in fragment.long.extract_if(.., |it| it.inputs.is_none()) {
             let (command, at) = (self.cx.table.by_id(long.command), long.at);
             let (outcome, spent) = lock(&long.outcome).take().expect("the worker has finished");
@@ -275,6 +279,7 @@ impl Core {
                 Outcome::Failed(error) => self.cx.failed(command, &error, &mut pieces[0], 0),
                 Outcome::Prepared(_) => unreachable!("{} only reads", command.name),
             }
+            fragment.spent = (fragment.spent.0 + spent, self.cx.clock.last());
             let bytes = pieces.iter().map(Vec::len).sum();
             self.command_log.count_run(
                 &self.cx,

@@ -93,13 +93,14 @@ impl Core {
         connection
             .output
             .lend(self.clients.connections.spare_buffers());
-        let outer = self.cx.dependency.take();
+        let (outer, begun) = (self.cx.dependency.take(), self.cx.clock.last());
         let mut requests = std::mem::take(&mut self.reading.requests);
         let mut flow = Flow::Next;
         while flow == Flow::Next {
             flow = self.parse_and_run(connection, bytes, &mut requests, &mut cursor);
         }
         self.reading.requests = requests;
+        connection.timing.execution += self.cx.clock.last().saturating_sub(begun);
         connection
             .dependency
             .merge(self.cx.dependency.replace(outer));

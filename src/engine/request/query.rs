@@ -183,6 +183,7 @@ impl Core {
         let query = &mut running.query;
         let recent = self.queries.recent_ticks(query);
         *recent -= *recent / 4;
+        connection.timing.execution += batch.returned().map(|it| it.spent.0).max().unwrap_or(0);
         for fragment in batch.returned_mut() {
             *recent = fragment.share_ticks.max(*recent);
             query
@@ -300,6 +301,7 @@ pub(crate) fn run_job(cx: &mut Context, shard: &mut Shard, fragment: &mut Fragme
         .last()
         .saturating_sub(begun)
         .max(fragment.share_ticks);
+    fragment.spent = (fragment.spent.0 + cx.clock.last().saturating_sub(begun), 0);
     fragment.commit = fragment.commit.max(cx.uncommitted(shard));
     fragment.dependency.merge(cx.read_dependency(shard, None));
     fragment.ends.resize(1, 0);

@@ -205,7 +205,7 @@ impl Aof {
         let notes_reads = cx.gates.notes_reads;
         let shard = cx.shard.as_deref().or(cx.reserved_shard.as_deref());
         let mut outputs = Vec::with_capacity(connections.dirty());
-        let round = cx.round.number() - 1;
+        let (round, now) = (cx.round.number() - 1, ticks());
         connections.for_each_dirty(|connection| {
             if !connection.has_ungated_output() {
                 return;
@@ -215,6 +215,7 @@ impl Aof {
             if !connection.held.has(Waits::DISK) || connection.unlogged.round >= round {
                 connection.held.add(Waits::DISK);
                 connection.held_to = blocks;
+                connection.timing.waits_since = now;
             }
             connection.gates += 1;
             connection.gated_to = blocks;
@@ -238,7 +239,7 @@ impl Aof {
     }
 
     /// Syncs the log on this core, since the disk is quick.
-    fn sync_here(&mut self, cx: &Context, positions: &mut Vec<LogPosition>) {
+    fn sync_here(&mut self, cx: &mut Context, positions: &mut Vec<LogPosition>) {
         let [position] = &positions[..] else {
             return; // a file that was replaced is not synced either, perhaps with much data
         };
@@ -250,6 +251,7 @@ impl Aof {
             self.sync_failed(cx, error.raw_os_error().unwrap_or(libc::EIO));
         }
         let ns = cx.ns_since(began);
+        cx.clock.logging += ticks().saturating_sub(began);
         self.inline_sync.note(ns);
         positions.retain(|position| !position.is_reached());
     }
@@ -317,6 +319,7 @@ impl Aof {
             connection.output.clear_to(blocks);
             if blocks >= connection.held_to {
                 connection.held.remove(Waits::DISK);
+                connection.timing.disk += connection.timing.end_wait(ticks());
             }
             clients.resume(cx, &mut connection);
         }
