@@ -5,7 +5,9 @@ use kernel::{MS, SECOND, Time, with};
 
 use crate::connection::{Connection, Reply};
 use crate::executor::{now, sleep};
+use crate::faults::{block_links, exclusively};
 use crate::health::Node;
+use crate::setup::Mode;
 use crate::world::{World, note};
 
 /// A key in each third of the slots.
@@ -28,7 +30,6 @@ pub async fn acknowledges(host: usize, key: &str) -> bool {
 
 /// Fails the run unless every group acknowledges writes.
 pub async fn require_service(world: &World) {
-    sleep(SETTLE..SETTLE).await;
     let deadline = now() + OUTAGE_MAX;
     for key in PROBES {
         for host in world.setup.hosts().cycle() {
@@ -47,12 +48,34 @@ pub async fn require_service(world: &World) {
     note("all slots are served during the fault".to_owned());
 }
 
+/// Returns when a lasting fault may end. If the deployment `survives` it, and the other faults of the round destroy nothing, all slots
+/// must be served once those have ended.
+async fn endure(world: &World, survives: bool) {
+    sleep(SETTLE..SETTLE).await;
+    if survives && world.faults.borrow()[1..].iter().all(|it| it.is_harmless()) {
+        while world.active_faults.get() > 1 {
+            sleep(100 * MS..200 * MS).await;
+        }
+        require_service(world).await;
+    }
+}
+
+/// Whether the node is a replica, and no other fault can promote it.
+async fn stays_replica(world: &World, host: usize) -> bool {
+    let is_alone = world.faults.borrow().len() == 1;
+    is_alone
+        && world
+            .call(host, "INFO replication")
+            .await
+            .is_ok_and(|it| it.field("role") == "slave")
+}
+
 /// A machine stays off.
 pub async fn host_loss(world: &World, host: usize) {
     let machine = world.machine(host);
     machine.has_lost_data.set(true);
     machine.cut_power();
-    require_service(world).await;
+    endure(world, true).await;
     machine.boot();
     world.start(host);
 }
@@ -60,7 +83,7 @@ pub async fn host_loss(world: &World, host: usize) {
 /// The disk completes no fsync, and perhaps no write.
 pub async fn stalled_disk(world: &World, host: usize, random: &mut Random) {
     stall(host, true, random.one_in(2));
-    require_service(world).await;
+    endure(world, true).await;
     stall(host, false, false);
 }
 
@@ -74,9 +97,11 @@ fn stall(host: usize, syncs: bool, writes: bool) {
     });
 }
 
+/// In the default mode, a primary with a full disk keeps its role and refuses writes, as in Redis.
 pub async fn full_disk(world: &World, host: usize) {
+    let survives = world.setup.mode == Mode::Lossless || stays_replica(world, host).await;
     with(|kernel| kernel.hosts[host].disk.is_full = true);
-    require_service(world).await;
+    endure(world, survives).await;
     with(|kernel| kernel.hosts[host].disk.is_full = false);
 }
 
@@ -91,9 +116,13 @@ pub async fn stalled_leader(world: &World, cluster: &[Node]) {
     let primary = cluster
         .iter()
         .find(|it| it.is_primary && !group.contains(&it.host));
-    stall(leader, true, false);
-    host_loss(world, primary.expect("there are several groups").host).await;
-    stall(leader, false, false);
+    let host = primary.expect("there are several groups").host;
+    exclusively(world, [leader, host], async {
+        stall(leader, true, false);
+        host_loss(world, host).await;
+        stall(leader, false, false);
+    })
+    .await;
 }
 
 /// The hosts with this value of `cluster_lossless_role`.
@@ -116,5 +145,9 @@ pub async fn lasting_partition(world: &World, host: usize, random: &mut Random) 
         .into_iter()
         .filter(|&it| it == certain || random.one_in(2));
     let links: Vec<_> = cut.flat_map(|it| [(host, it), (it, host)]).collect();
-    crate::faults::block_links(&links, require_service(world)).await;
+    // In the default mode, one of two primaries is no majority.
+    let survives = world.setup.mode == Mode::Lossless
+        || world.setup.groups.len() != 2
+        || stays_replica(world, host).await;
+    block_links(&links, endure(world, survives)).await;
 }

@@ -96,14 +96,18 @@ pub fn check_integrity(history: &[Operation], seen: &Operation) -> Result {
         |it: &&Operation| it.key == seen.key && it.may_have_written() && it.start <= seen.end;
     let tokens = match &seen.outcome {
         Outcome::Torn(_) => return Err(format!("torn transaction: {seen}")),
-        Outcome::Count(count) if *count > history.iter().filter(is_candidate).count() => {
+        Outcome::Count(count)
+            if *count > history.iter().filter(is_candidate).take(*count).count() =>
+        {
             return Err(format!("more writes than were sent: {seen}"));
         }
         Outcome::Sequence(tokens) => tokens,
         Outcome::Value(token) => token.as_slice(),
         _ => return Ok(()),
     };
-    if tokens.iter().collect::<BTreeSet<_>>().len() < tokens.len() {
+    if !tokens.is_sorted_by(|a, b| a < b)
+        && tokens.iter().collect::<BTreeSet<_>>().len() < tokens.len()
+    {
         return Err(format!("duplicated write: {seen}"));
     }
     for (index, &token) in tokens.iter().enumerate() {
@@ -155,7 +159,7 @@ fn sequence_conflict<'a>(
             let between = writes.iter().filter(|it| {
                 it.token != a.token && (it.end >= a.start || may_be_late(it)) && !b.precedes(it)
             });
-            return to - from <= between.count();
+            return to - from <= between.take(to - from).count();
         };
         let prefix = &tokens[..from];
         let is_prefix = match &a.outcome {

@@ -13,7 +13,8 @@ const EVENTS: &[(&str, &str)] = &[
     ("checks of availability", "served during the fault"),
     ("full syncs", "Full resync from master"),
     ("partial syncs", "Successful partial resynchronization"),
-    ("links with parallel flows", "parallel flows"),
+    ("interruptions of redis-cli", " was interrupted"),
+    ("slots that fix has reassigned", "as the slot owner"),
     ("elections won", "election won"),
     ("lossless promotions", "Promoted to primary"),
     (
@@ -33,12 +34,21 @@ const EVENTS: &[(&str, &str)] = &[
     ),
 ];
 
+const VERBS: &str =
+    "create check info fix reshard rebalance add-node del-node call set-timeout import backup";
+
 /// Prints one count and its name per line.
 pub fn print(world: &World) {
     let count =
         |text: &str| with(|kernel| kernel.log.iter().filter(|it| it.2.contains(text)).count());
     for (event, text) in EVENTS {
         println!("{} {event}", count(text));
+    }
+    for verb in VERBS.split(' ') {
+        println!(
+            "{} redis-cli --cluster {verb}",
+            count(&format!("{verb} has succeeded"))
+        );
     }
     for (fault, _) in FAULTS {
         println!(

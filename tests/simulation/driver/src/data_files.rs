@@ -10,6 +10,7 @@ use kernel::random::Random;
 use kernel::{MS, with};
 
 use crate::executor::sleep;
+use crate::faults::{exclusively, has_synced_lately};
 use crate::machine::{Machine, files};
 use crate::operator::insist;
 use crate::world::{World, note};
@@ -20,10 +21,9 @@ pub async fn repair(world: &World, host: usize, random: &mut Random) {
         let directory = machine.path("data/appendonlydir");
         let mut logs = files(&directory);
         logs.retain(|path| path.extension().is_some_and(|it| it == "aof"));
-        let log = logs
-            .iter()
-            .max_by_key(|it| it.metadata().unwrap().len())
-            .unwrap();
+        let Some(log) = logs.iter().max_by_key(|it| it.metadata().unwrap().len()) else {
+            return;
+        };
         let mut bytes = fs::read(log).unwrap();
         let lengths: Vec<_> = (0..bytes.len()).filter(|&it| bytes[it] == b'$').collect();
         if lengths.is_empty() {
@@ -50,7 +50,13 @@ pub async fn repair(world: &World, host: usize, random: &mut Random) {
 /// The node gets back an earlier snapshot, an earlier AOF, or an earlier state of its whole directory.
 pub async fn restore(world: &World, host: usize, random: &mut Random) {
     insist(world, host, "SAVE").await;
-    let restored = random.pick(&["data/dump.rdb", "data/appendonlydir", "data"]);
+    // The rollback of a whole directory is only noticed while another member is reachable.
+    let choices = if world.faults.borrow().len() == 1 {
+        3
+    } else {
+        2
+    };
+    let restored = ["data/dump.rdb", "data/appendonlydir", "data"][random.index(choices)];
     note(format!("a backup of {restored} is taken on node {host}"));
     let machine = world.machine(host);
     let backup: Vec<_> = files(&machine.path("data"))
@@ -71,14 +77,22 @@ async fn change_during_outage(world: &World, host: usize, change: impl FnOnce(&M
     // Clients write meanwhile, and the AOFs of recent full syncs come to count as complete.
     sleep(1200 * MS..1500 * MS).await;
     let (group, machine) = (world.setup.group_of(host), world.machine(host));
-    group.clone().for_each(|it| world.machine(it).kill());
-    machine.has_lost_data.set(true);
-    change(machine);
-    files(&machine.path("data"))
-        .into_iter()
-        .for_each(|path| sync(host, path));
-    sleep(0..500 * MS).await;
-    group.for_each(|it| world.start(it));
+    exclusively(world, group.clone(), async {
+        for member in group.clone().map(|it| world.machine(it)) {
+            member.kill();
+            if has_synced_lately(world, member.host) {
+                member.has_lost_data.set(true);
+            }
+        }
+        machine.has_lost_data.set(true);
+        change(machine);
+        files(&machine.path("data"))
+            .into_iter()
+            .for_each(|path| sync(host, path));
+        sleep(0..500 * MS).await;
+        group.for_each(|it| world.start(it));
+    })
+    .await;
 }
 
 /// Makes a file durable, and removes the real time from it.

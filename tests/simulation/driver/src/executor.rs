@@ -58,6 +58,9 @@ fn await_permit(world: &World) {
             bits if bits & RUN != 0 => return,
             _ => {}
         }
+        if world.consoles.iter().any(|it| it.reap().is_some()) {
+            return with(|kernel| kernel.make_current(DRIVER));
+        }
         for machine in &world.machines {
             if let Some(status) = machine.reap() {
                 with(|kernel| kernel.make_current(DRIVER));

@@ -4,11 +4,11 @@ use kernel::random::Random;
 use kernel::{MS, SECOND, Time, with};
 
 use crate::executor::{Task, join, now, sleep, until};
-use crate::health::Node;
+use crate::health::{Node, agreed_cluster, replicated_groups};
 use crate::operator::{attempt, migrate, promote, set_lossless, standalone_primary};
 use crate::setup::{Mode, Setup};
 use crate::world::{Result, World, note};
-use crate::{availability, data_files, runbook};
+use crate::{availability, data_files, runbook, verbs};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Fault {
@@ -21,6 +21,8 @@ pub enum Fault {
     /// All nodes of a group stop at once.
     GroupOutage,
     Shutdown,
+    /// A shutdown after which the node has another IP address.
+    NewAddress,
     Pause,
     /// A pause during which `CLOCK_MONOTONIC` stops.
     Suspend,
@@ -38,7 +40,13 @@ pub enum Fault {
     ModeSwitch,
     /// One node has other timeouts than the rest.
     MixedTimeouts,
+    // See `verbs.rs`.
+    Reshard,
+    Rebalance,
+    Import,
+    Administration,
     // See `runbook.rs`.
+    Removal,
     Reset,
     MajorityLoss,
     RollingRestart,
@@ -77,11 +85,17 @@ pub const FAULTS: &[(Fault, usize)] = &[
     (AtomicMigration, 4),
     (KeyMigration, 2),
     (MixedTimeouts, 1),
-    (Reset, 4),
+    (NewAddress, 2),
+    (Reshard, 4),
+    (Rebalance, 3),
+    (Import, 1),
+    (Administration, 2),
+    (Removal, 2),
+    (Reset, 2),
     (MajorityLoss, 2),
     (RollingRestart, 1),
-    (Repair, 3),
-    (Restore, 3),
+    (Repair, 2),
+    (Restore, 2),
     (HostLoss, 2),
     (StalledDisk, 2),
     (StalledLeader, 12),
@@ -102,29 +116,47 @@ impl Fault {
         let is_lossless = setup.mode == Mode::Lossless;
         let has_spare = setup.groups[0].len() > setup.copies_min();
         match self {
-            AtomicMigration | KeyMigration => setup.groups.len() > 1,
-            Failover | MixedTimeouts | RollingRestart => setup.mode != Mode::Standalone,
-            Replacement | ModeSwitch | Reset => is_lossless,
+            AtomicMigration | KeyMigration | Reshard | Rebalance => setup.groups.len() > 1,
+            Failover | MixedTimeouts | RollingRestart | NewAddress | Import | Administration
+            | Reset | Removal => setup.mode != Mode::Standalone,
+            ModeSwitch => is_lossless,
             MajorityLoss => is_lossless && setup.copies_min() == 1,
             Repair | Restore => is_lossless && setup.appendfsync.is_some(),
             // In the default mode, an election needs most primaries.
+            Replacement => is_lossless || setup.groups.len() > 2,
             HostLoss | StalledDisk => has_spare && (is_lossless || setup.groups.len() > 2),
-            FullDisk | LastingPartition => has_spare && is_lossless,
+            FullDisk | LastingPartition => has_spare,
             StalledLeader => is_lossless && setup.copies_min() == 1 && setup.hosts().len() >= 5,
             _ => true,
         }
     }
 
-    /// Whether it uses up the deployment's redundancy, so that no other fault may stop a node in the same round.
-    fn is_exclusive(self) -> bool {
+    /// Whether it ends by itself, and leaves every process, member and slot in place.
+    pub fn is_harmless(self) -> bool {
+        self.keeps_roles()
+            || matches!(
+                self,
+                Partition
+                    | OneWayPartition
+                    | Pause
+                    | Suspend
+                    | Failover
+                    | SlowDisk
+                    | BrokenConnections
+            )
+    }
+
+    /// Whether it cannot even cause a failover.
+    fn keeps_roles(self) -> bool {
+        matches!(self, ClockJump | Snapshot | MixedTimeouts | Administration)
+    }
+
+    /// Whether it uses up the deployment's redundancy. It then begins before the other faults of its round.
+    fn comes_first(self) -> bool {
         matches!(
             self,
             Replacement
-                | Reset
                 | MajorityLoss
-                | RollingRestart
-                | Repair
-                | Restore
                 | HostLoss
                 | StalledDisk
                 | StalledLeader
@@ -133,17 +165,48 @@ impl Fault {
         )
     }
 
+    /// Whether it is a procedure of the runbook. One begins only when the cluster has recovered from the last.
+    fn is_procedure(self) -> bool {
+        matches!(
+            self,
+            Replacement | Reset | Removal | RollingRestart | Repair | Restore | NewAddress
+        )
+    }
+
+    /// Whether it moves slots key by key.
+    pub fn moves_keys(self) -> bool {
+        matches!(self, KeyMigration | Reshard | Rebalance)
+    }
+
+    fn moves_data(self) -> bool {
+        self.moves_keys() || matches!(self, AtomicMigration | Import)
+    }
+
+    /// Whether it can wait for a working cluster.
+    pub fn needs_recovery(self) -> bool {
+        self.is_procedure() || self.moves_keys() || self == Import
+    }
+
     /// Whether it can be added to a round that has `earlier`.
     fn combines_with(self, earlier: Fault, mode: Mode) -> bool {
         match (earlier, self) {
-            (
-                Reset | RollingRestart,
-                Partition | OneWayPartition | BrokenConnections | SlowDisk,
-            ) => true,
-            _ if earlier.is_exclusive() || self.is_exclusive() => false,
-            (AtomicMigration | KeyMigration, AtomicMigration | KeyMigration)
-            | (ModeSwitch, KeyMigration)
-            | (_, ModeSwitch) => false,
+            _ if self.comes_first() || self == ModeSwitch => false,
+            _ if earlier.moves_data() && self.moves_data() => false,
+            // A takeover during a partition is documented to split the cluster.
+            (MajorityLoss, _) => self.keeps_roles(),
+            // The group may have only one other copy.
+            (Replacement, _) => {
+                self.is_harmless()
+                    || self.is_procedure()
+                    || self.moves_data() && self != KeyMigration
+            }
+            // A node that some have already forgotten must not be promoted.
+            (Removal, other) | (other, Removal)
+                if !other.keeps_roles() && !other.is_procedure() && !other.moves_data() =>
+            {
+                false
+            }
+            (ModeSwitch, _) => !self.needs_recovery(),
             // In the default mode, a failover forgets open slots.
             (KeyMigration, _) | (_, KeyMigration) => mode != Mode::Cluster,
             (ForcedFailover, ForcedFailover) => mode != Mode::Standalone,
@@ -177,32 +240,88 @@ pub fn choose(world: &World, random: &mut Random) -> Vec<Fault> {
 /// Injects a fault, within a burst of requests. `cluster` is the state before the round.
 pub async fn inject(world: &World, cluster: &[Node], fault: Fault, random: &mut Random) {
     let limit = random.pick(&[30 * MS, 600 * MS, 1500 * MS]);
-    let delay = random.range(0..limit);
+    let delay = if fault.comes_first() {
+        0
+    } else {
+        250 * MS * Time::from(world.faults.borrow()[0].comes_first()) + random.range(0..limit)
+    };
     sleep(delay..delay).await;
+    if !fault.is_procedure() {
+        return strike(world, cluster, fault, random).await;
+    }
+    while world.is_operator_busy.replace(true) {
+        sleep(0..300 * MS).await;
+    }
+    let previous = world.after_procedure.take();
+    strike(world, previous.as_deref().unwrap_or(cluster), fault, random).await;
+    let recovered = async || {
+        replicated_groups(world).await?;
+        agreed_cluster(world).await
+    };
+    world
+        .after_procedure
+        .set(Some(world.eventually(recovered).await));
+    world.is_operator_busy.set(false);
+}
+
+/// Runs `action` while no other fault stops or pauses these hosts.
+pub async fn exclusively(
+    world: &World,
+    hosts: impl IntoIterator<Item = usize>,
+    action: impl Future<Output = ()>,
+) {
+    let flags: Vec<_> = hosts
+        .into_iter()
+        .map(|it| &world.machine(it).is_busy)
+        .collect();
+    while flags.iter().any(|it| it.get()) {
+        sleep(0..300 * MS).await;
+    }
+    flags.iter().for_each(|it| it.set(true));
+    action.await;
+    flags.iter().for_each(|it| it.set(false));
+}
+
+async fn strike(world: &World, cluster: &[Node], fault: Fault, random: &mut Random) {
     let host = victim(world, cluster, fault, random);
     let stopped = match fault {
         GroupOutage => world.setup.group_of(host),
-        Replacement | Crash | PowerLoss | DiskLoss | Shutdown | Pause | Suspend => host..host + 1,
+        Replacement | Crash | PowerLoss | DiskLoss | Shutdown | NewAddress | Pause | Suspend
+        | HostLoss | StalledDisk | FullDisk => host..host + 1,
         _ => host..host,
     };
-    for host in stopped.clone() {
-        while world.machine(host).is_busy.replace(true) {
-            sleep(0..300 * MS).await;
-        }
-    }
+    exclusively(
+        world,
+        stopped,
+        strike_host(world, cluster, fault, host, random),
+    )
+    .await;
+}
+
+async fn strike_host(
+    world: &World,
+    cluster: &[Node],
+    fault: Fault,
+    host: usize,
+    random: &mut Random,
+) {
+    world.active_faults.update(|it| it + 1);
     let has_only_readers =
         matches!(fault, Partition | OneWayPartition | Pause | Suspend) && random.one_in(2);
     world.machine(host).has_only_readers.set(has_only_readers);
     burst(world);
     sleep(0..8 * MS).await;
-    if !stopped.is_empty() && !matches!(fault, Shutdown | GroupOutage) {
+    if matches!(
+        fault,
+        Replacement | Crash | PowerLoss | DiskLoss | Pause | Suspend
+    ) {
         pause_at_work(host).await;
     }
     note(format!("fault {fault:?} begins on node {host}"));
     let duration = random.pick(&[100 * MS, 800 * MS, 1500 * MS, 2200 * MS]);
     let duration = random.range(duration / 2..duration);
     match fault {
-        Crash | PowerLoss | DiskLoss | Shutdown => {
+        Crash | PowerLoss | DiskLoss | Shutdown | NewAddress => {
             restart(world, host, fault, duration, random).await
         }
         GroupOutage => group_outage(world, host, duration, random).await,
@@ -213,6 +332,10 @@ pub async fn inject(world: &World, cluster: &[Node], fault: Fault, random: &mut 
         }
         Replacement => runbook::replace(world, &cluster[host - 1]).await,
         Reset => runbook::reset(world, &cluster[host - 1], random).await,
+        Removal => runbook::remove(world, &cluster[host - 1]).await,
+        Reshard | Rebalance => verbs::move_slots(world, cluster, fault == Rebalance, random).await,
+        Import => verbs::import(world).await,
+        Administration => verbs::administer(world, host, random).await,
         MajorityLoss => runbook::lose_majority(world, cluster, random).await,
         RollingRestart => runbook::rolling_restart(world, host, random).await,
         Repair => data_files::repair(world, host, random).await,
@@ -262,7 +385,7 @@ pub async fn inject(world: &World, cluster: &[Node], fault: Fault, random: &mut 
     }
     note(format!("fault {fault:?} ends on node {host}"));
     world.machine(host).has_only_readers.set(false);
-    stopped.for_each(|host| world.machine(host).is_busy.set(false));
+    world.active_faults.update(|it| it - 1);
 }
 
 fn burst(world: &World) {
@@ -282,9 +405,11 @@ fn victim(world: &World, cluster: &[Node], fault: Fault, random: &mut Random) ->
         .collect();
     let (replica, any) = (random.pick(&replicas), world.setup.random_host(random));
     match fault {
-        Failover | ForcedFailover | Reset => replica,
+        Failover | ForcedFailover | Reset | Removal => replica,
         Replacement => random.pick(&[primary, replica]),
-        _ if fault.is_exclusive() => random.pick(&[primary, primary, replica]),
+        _ if fault.comes_first() || fault.is_procedure() => {
+            random.pick(&[primary, primary, replica])
+        }
         _ => random.pick(&[primary, primary, replica, any]),
     }
 }
@@ -302,6 +427,14 @@ async fn pause_at_work(host: usize) {
     });
 }
 
+/// After a full sync, the AOF is incomplete until it has been rewritten.
+pub fn has_synced_lately(world: &World, host: usize) -> bool {
+    with(|kernel| {
+        let mut resets = kernel.hosts[host].resets.iter();
+        resets.any(|it| *it > world.round_start.get() || it + SECOND > kernel.now)
+    })
+}
+
 pub async fn restart(
     world: &World,
     host: usize,
@@ -310,24 +443,18 @@ pub async fn restart(
     random: &mut Random,
 ) {
     let machine = world.machine(host);
-    // After a full sync, the AOF is incomplete until it has been rewritten.
-    let has_synced_lately = || {
-        with(|kernel| {
-            kernel.hosts[host]
-                .resets
-                .iter()
-                .any(|it| *it > world.round_start.get() || it + SECOND > kernel.now)
-        })
-    };
+    let has_synced_lately = || has_synced_lately(world, host);
     let keeps_data = match (fault, world.setup.appendfsync) {
-        (Shutdown, _) | (Crash, Some(_)) | (PowerLoss, Some("always")) => !has_synced_lately(),
+        (Shutdown | NewAddress, _) | (Crash, Some(_)) | (PowerLoss, Some("always")) => {
+            !has_synced_lately()
+        }
         _ => false,
     };
     machine
         .has_lost_data
         .set(machine.has_lost_data.get() || !keeps_data);
     match fault {
-        Shutdown => {
+        Shutdown | NewAddress => {
             machine.is_stopping.set(true);
             let by_signal = random.one_in(2);
             let stop = async || {
@@ -356,6 +483,7 @@ pub async fn restart(
     sleep(downtime..downtime).await;
     match fault {
         PowerLoss => machine.boot(),
+        NewAddress => machine.change_address(),
         DiskLoss => machine.delete_files(|path| !path.contains("nodes.conf")),
         _ => {}
     }

@@ -1,6 +1,9 @@
 //! Asks the servers whether they have recovered and converged.
 
+use std::ops::{Range, RangeInclusive};
+
 use crate::connection::Reply;
+use crate::console::endpoint;
 use crate::setup::Mode;
 use crate::world::{Result, World};
 
@@ -13,17 +16,26 @@ pub struct Node {
     /// The ID of its primary, or its own.
     pub group: String,
     is_suspected: bool,
+    has_old_address: bool,
     /// Zero for a replica.
     epoch: u64,
     slots: Vec<String>,
 }
 
 impl Node {
-    pub fn owns(&self, slot: usize) -> bool {
-        self.slots.iter().any(|range| {
+    fn ranges(&self) -> impl Iterator<Item = RangeInclusive<usize>> {
+        self.slots.iter().filter_map(|range| {
             let (first, last) = range.split_once('-').unwrap_or((range, range));
-            matches!((first.parse(), last.parse()), (Ok(first), Ok(last)) if (first..=last).contains(&slot))
+            Some(first.parse().ok()?..=last.parse().ok()?)
         })
+    }
+
+    pub fn slots(&self) -> impl Iterator<Item = usize> {
+        self.ranges().flatten()
+    }
+
+    pub fn owns(&self, slot: usize) -> bool {
+        self.ranges().any(|it| it.contains(&slot))
     }
 }
 
@@ -43,6 +55,10 @@ pub async fn nodes(world: &World, host: usize) -> Result<Vec<Node>> {
             is_primary,
             group: fields[if is_primary { 0 } else { 3 }].to_owned(),
             is_suspected: fields[2].contains("fail") || fields[7] != "connected",
+            has_old_address: !world
+                .setup
+                .hosts()
+                .any(|it| fields[1].starts_with(&endpoint(it))),
             epoch: if is_primary {
                 fields[6].parse().unwrap()
             } else {
@@ -78,20 +94,15 @@ pub async fn converged(world: &World) -> Result<Vec<Node>> {
         Mode::Standalone => Vec::new(),
         _ => agreed_cluster(world).await?,
     };
-    let groups: Vec<Vec<_>> = world
-        .setup
-        .groups
-        .iter()
-        .map(|it| it.clone().collect())
-        .collect();
-    for group in &groups {
-        replicated(world, group).await?;
-    }
-    for group in groups.iter().filter(|it| it.len() > 1) {
-        let digest = world.call(group[0], "DEBUG DIGEST").await?;
-        for &host in &group[1..] {
+    replicated_groups(world).await?;
+    for group in world.setup.groups.iter().filter(|it| it.len() > 1) {
+        let digest = world.call(group.start, "DEBUG DIGEST").await?;
+        for host in group.clone().skip(1) {
             if world.call(host, "DEBUG DIGEST").await? != digest {
-                return Err(format!("nodes {} and {host} have different data", group[0]));
+                return Err(format!(
+                    "nodes {} and {host} have different data",
+                    group.start
+                ));
             }
         }
     }
@@ -112,6 +123,9 @@ pub async fn agreed_cluster(world: &World) -> Result<Vec<Node>> {
         }
     }
     let first = nodes(world, 1).await?;
+    if first.iter().any(|it| it.has_old_address) {
+        return Err(format!("node 1 has an outdated address: {first:?}"));
+    }
     for host in world.setup.hosts().skip(1) {
         let other = nodes(world, host).await?;
         if other != first {
@@ -123,9 +137,17 @@ pub async fn agreed_cluster(world: &World) -> Result<Vec<Node>> {
     Ok(first)
 }
 
-async fn replicated(world: &World, group: &[usize]) -> Result {
+/// Succeeds if each group has one primary, which all its other nodes replicate.
+pub async fn replicated_groups(world: &World) -> Result {
+    for group in &world.setup.groups {
+        replicated(world, group).await?;
+    }
+    Ok(())
+}
+
+async fn replicated(world: &World, group: &Range<usize>) -> Result {
     let (mut primaries, mut id) = (0, None);
-    for &host in group {
+    for host in group.clone() {
         let info = world.call(host, "INFO replication persistence").await?;
         for field in [
             "loading",

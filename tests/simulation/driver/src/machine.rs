@@ -1,10 +1,11 @@
 //! The real side of a host: its server process and its directory.
 
 use std::cell::{Cell, RefCell};
+use std::io::Read;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus};
-use std::{env, fs};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::{env, fs, io};
 
 use kernel::host::address;
 use kernel::with;
@@ -49,6 +50,25 @@ pub fn prepare(directory: &Path, server: &Path) {
     }
 }
 
+/// The redis-cli on the PATH. A static build would ignore the preloaded library, and use the real network.
+fn find_tool() -> PathBuf {
+    let directories = env::var_os("PATH").unwrap_or_default();
+    let mut paths = env::split_paths(&directories).map(|it| it.join("redis-cli"));
+    let path = paths
+        .find(|it| it.exists())
+        .expect("redis-cli must be on the PATH");
+    let mut header = [0; 2048];
+    fs::File::open(&path)
+        .unwrap()
+        .read_exact(&mut header)
+        .unwrap();
+    assert!(
+        header.windows(8).any(|it| it == b"ld-linux"),
+        "{path:?} must be linked dynamically"
+    );
+    path
+}
+
 #[derive(Default)]
 pub struct Machine {
     pub host: usize,
@@ -64,6 +84,8 @@ pub struct Machine {
     pub is_stopping: Cell<bool>,
     /// A fault of this round may have destroyed data.
     pub has_lost_data: Cell<bool>,
+    /// That of the last process, unless a signal has ended it.
+    pub exit_code: Cell<Option<i32>>,
     pub bus_port: Cell<u16>,
     /// An idle connection for administrative commands.
     pub connection: Cell<Option<Connection>>,
@@ -112,8 +134,28 @@ impl Machine {
         if let Some(upstream) = self.upstream.get() {
             arguments += &format!(" --replicaof {} {PORT}", address(upstream));
         }
+        self.spawn(
+            "../../slotwise",
+            &arguments,
+            Stdio::null(),
+            io::stderr().into(),
+        );
+    }
+
+    /// Starts redis-cli, whose questions are answered with yes.
+    pub fn start_tool(&self, arguments: &str) {
+        if !Path::new("redis-cli").exists() {
+            symlink(find_tool(), "redis-cli").unwrap();
+        }
+        fs::write(self.path("input"), "yes\n".repeat(3)).unwrap();
+        let input = fs::File::open(self.path("input")).unwrap();
+        let output = fs::File::create(self.path("output")).unwrap();
+        self.spawn("../../redis-cli", arguments, input.into(), output.into());
+    }
+
+    fn spawn(&self, program: &str, arguments: &str, input: Stdio, output: Stdio) {
         let thread = with(|kernel| kernel.start_process(self.host));
-        let process = Command::new("../../slotwise")
+        let process = Command::new(program)
             .args(arguments.split(' '))
             .current_dir(self.path("data"))
             .env_clear()
@@ -121,7 +163,9 @@ impl Machine {
             .env("SIMULATED_THREAD", thread.to_string())
             .env("TZ", "UTC0")
             .env("_RJEM_MALLOC_CONF", "narenas:1,dirty_decay_ms:-1") // fewer page faults
-            .stdin(kernel::shared::memory().try_clone_to_owned().unwrap())
+            .stdin(input)
+            .stdout(output)
+            .stderr(kernel::shared::memory().try_clone_to_owned().unwrap())
             .spawn();
         assert!(
             self.process
@@ -129,6 +173,13 @@ impl Machine {
                 .is_none()
         );
         self.is_stopping.set(false);
+    }
+
+    /// Gives a stopped node another IP address, and perhaps another bus port.
+    pub fn change_address(&self) {
+        with(|kernel| kernel.hosts[self.host].subnet += 1);
+        self.bus_port
+            .set(self.bus_port.get() + random(|it| it.pick(&[0, 1])));
     }
 
     pub fn is_running(&self) -> bool {
@@ -147,6 +198,7 @@ impl Machine {
     pub fn reap(&self) -> Option<ExitStatus> {
         let status = self.process.borrow_mut().as_mut()?.try_wait().unwrap()?;
         self.process.take();
+        self.exit_code.set(status.code());
         with(|kernel| kernel.end_process(self.host));
         Some(status)
     }

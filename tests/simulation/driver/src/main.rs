@@ -3,6 +3,7 @@
 mod availability;
 mod checker;
 mod connection;
+mod console;
 mod coverage;
 mod data_files;
 mod deletions;
@@ -14,6 +15,7 @@ mod operator;
 mod runbook;
 mod scenario;
 mod setup;
+mod verbs;
 mod workload;
 mod world;
 

@@ -6,6 +6,7 @@ use kernel::MS;
 use kernel::host::address;
 
 use crate::connection::{PORT, Reply};
+use crate::console::{self, endpoint};
 use crate::executor::{random, sleep};
 use crate::health::{Node, nodes};
 use crate::setup::Mode;
@@ -29,7 +30,18 @@ pub async fn deploy(world: &World) {
         return;
     }
     let groups = &world.setup.groups;
-    for (index, group) in groups.iter().enumerate() {
+    let uses_tool = groups.len() == 3 && random(|it| it.one_in(4));
+    if uses_tool {
+        let mut arguments = "create".to_owned();
+        for group in groups {
+            insist(world, group.start, "DBSIZE").await;
+            arguments += &format!(" {}", endpoint(group.start));
+        }
+        if let Err(error) = console::run(world, &arguments).await {
+            world.fail(&error);
+        }
+    }
+    for (index, group) in groups.iter().enumerate().filter(|_| !uses_tool) {
         let [first, end] = [index, index + 1].map(|it| it * SLOTS / groups.len());
         insist(
             world,
@@ -111,7 +123,7 @@ pub async fn migrate(world: &World, cluster: &[Node], is_atomic: bool) {
         .filter(|it| it.is_primary)
         .partition(|it| it.owns(slot));
     let (source, target) = (owners[0], random(|it| it.pick(&others)));
-    world.migrating.set(Some(tag));
+    world.migrating[tag].set(true);
     note(format!(
         "slot {slot} (tag {tag}) moves from node {} to node {}",
         source.host, target.host

@@ -1,4 +1,5 @@
-//! The procedures of docs/failover.md that change the members of a cluster, with the commands that `redis-cli --cluster` sends.
+//! The procedures of docs/failover.md that change the members of a cluster. What an interrupted `redis-cli --cluster` has
+//! left undone is completed with single commands.
 
 use kernel::host::address;
 use kernel::random::Random;
@@ -6,8 +7,9 @@ use kernel::{MS, SECOND};
 
 use crate::availability::{PROBES, acknowledges, require_service, with_raft_role};
 use crate::connection::PORT;
-use crate::executor::{now, sleep};
-use crate::faults::{Fault, restart};
+use crate::console::{self, endpoint};
+use crate::executor::{now, random, sleep};
+use crate::faults::{Fault, exclusively, restart};
 use crate::health::{Node, agreed_cluster, nodes};
 use crate::operator::{attempt, insist, primary_of};
 use crate::world::{World, note};
@@ -15,15 +17,31 @@ use crate::world::{World, note};
 /// Destroys a node, removes it from the cluster, and adds an empty replica in its place.
 pub async fn replace(world: &World, node: &Node) {
     let (machine, group) = (world.machine(node.host), world.setup.group_of(node.host));
+    machine.has_lost_data.set(true);
     machine.cut_power();
     machine.delete_files(|_| true);
     let primary = world
         .eventually(async || primary_of(world, &group).await)
         .await;
-    forget(world, node).await;
+    forget(world, node, world.setup.hosts()).await;
+    if random(|it| it.one_in(2)) {
+        machine.change_address();
+    }
     machine.boot();
     world.start(node.host);
     add_replica(world, node.host, primary.host).await;
+}
+
+/// Removes a running replica with `del-node`, and adds it again.
+pub async fn remove(world: &World, node: &Node) {
+    let peer = world.setup.group_of(node.host).find(|&it| it != node.host);
+    let peer = peer.expect("a replica has a primary");
+    world.machine(node.host).has_lost_data.set(true);
+    let arguments = format!("del-node {} {}", endpoint(peer), node.id);
+    console::run_or_interrupt(world, &arguments, 20).await.ok();
+    insist(world, node.host, "CLUSTER RESET HARD").await;
+    forget(world, node, world.setup.hosts()).await;
+    add_replica(world, node.host, peer).await;
 }
 
 /// Resets a running replica, and adds it again under its old ID or a new one.
@@ -38,7 +56,7 @@ pub async fn reset(world: &World, node: &Node, random: &mut Random) {
     world.machine(host).has_lost_data.set(true);
     // A forgotten ID is banned for a minute.
     if how == "HARD" {
-        forget(world, node).await;
+        forget(world, node, world.setup.hosts()).await;
     }
     sleep(0..SECOND).await;
     let peer = world.setup.group_of(host).find(|&it| it != host);
@@ -65,9 +83,10 @@ pub async fn lose_majority(world: &World, cluster: &[Node], random: &mut Random)
     for &host in &survivors {
         attempt(world, host, "CLUSTER FAILOVER TAKEOVER").await;
     }
+    sleep(2 * SECOND..2 * SECOND).await;
     require_service(world).await;
     for node in lost() {
-        forget(world, node).await;
+        forget(world, node, survivors.iter().copied()).await;
     }
     lost().for_each(|node| world.start(node.host));
     let end = now() + 4 * SECOND;
@@ -92,32 +111,21 @@ pub async fn lose_majority(world: &World, cluster: &[Node], random: &mut Random)
     }
 }
 
-/// Restarts the nodes of a group one by one, some with a new bus port.
+/// Restarts the nodes of a group one by one, some with a new address.
 pub async fn rolling_restart(world: &World, host: usize, random: &mut Random) {
     for host in world.setup.group_of(host) {
-        let port = &world.machine(host).bus_port;
-        port.set(port.get() + random.pick(&[0, 1]));
-        restart(
-            world,
-            host,
-            Fault::Shutdown,
-            random.range(0..SECOND),
-            random,
-        )
-        .await;
+        let how = random.pick(&[Fault::Shutdown, Fault::NewAddress]);
+        let downtime = random.range(0..SECOND);
+        exclusively(world, [host], restart(world, host, how, downtime, random)).await;
         world.eventually(async || agreed_cluster(world).await).await;
     }
 }
 
-/// Sends CLUSTER FORGET to all other running nodes.
-async fn forget(world: &World, node: &Node) {
+/// Sends CLUSTER FORGET to the other nodes among `hosts`.
+async fn forget(world: &World, node: &Node, hosts: impl Iterator<Item = usize>) {
     let command = format!("CLUSTER FORGET {}", node.id);
-    for machine in world
-        .machines
-        .iter()
-        .filter(|it| it.host != node.host && it.is_running())
-    {
-        let forget = async || match world.call(machine.host, &command).await {
+    for host in hosts.filter(|&it| it != node.host) {
+        let forget = async || match world.call(host, &command).await {
             Err(error) if !error.contains("Unknown node") => Err(error),
             _ => Ok(()),
         };
@@ -127,12 +135,25 @@ async fn forget(world: &World, node: &Node) {
 
 /// Adds an empty node to the group of `peer`.
 async fn add_replica(world: &World, host: usize, peer: usize) {
-    let meet = format!(
-        "CLUSTER MEET {} {PORT} {}",
-        address(peer),
-        world.machine(peer).bus_port.get()
-    );
+    if random(|it| it.one_in(2))
+        && let Ok(id) = world.call(peer, "CLUSTER MYID").await
+    {
+        insist(world, host, "DBSIZE").await;
+        let (new, old, id) = (endpoint(host), endpoint(peer), id.text());
+        let arguments = format!("add-node {new} {old} --cluster-slave --cluster-master-id {id}");
+        if console::run_or_interrupt(world, &arguments, 50)
+            .await
+            .is_ok()
+        {
+            return;
+        }
+    }
     let add = async || {
+        let meet = format!(
+            "CLUSTER MEET {} {PORT} {}",
+            address(peer),
+            world.machine(peer).bus_port.get()
+        );
         world.call(host, &meet).await?;
         let view = nodes(world, peer).await?;
         let id = world.call(peer, "CLUSTER MYID").await?;

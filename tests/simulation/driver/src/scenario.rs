@@ -60,6 +60,8 @@ async fn round(
     let first = world.history.borrow().len();
     access_all_keys(world, &mut clients[0]).await;
     let faults = faults::choose(world, &mut random);
+    world.faults.replace(faults.clone());
+    world.after_procedure.take();
     let (pending, is_done) = (Cell::new(faults.len()), Cell::new(false));
     let mut takeovers = Vec::new();
     let mut tasks: Vec<Task> = Vec::new();
@@ -73,8 +75,8 @@ async fn round(
     tasks.push(Box::pin(async {
         while pending.get() > 0 {
             sleep(300 * MS..600 * MS).await;
-            // A key migration cannot end while its slot is down.
-            if faults.contains(&Fault::KeyMigration) {
+            // A procedure cannot end while slots are down.
+            if faults.iter().any(|it| it.needs_recovery()) {
                 take_over_if_needed(world, &mut takeovers).await.ok();
             }
         }
@@ -93,34 +95,38 @@ async fn round(
         health::converged(world).await
     };
     let after = world.eventually(recovered).await;
-    // The lost group may have held only some keys of the migrating slot.
-    let is_slot_partial = faults.contains(&Fault::KeyMigration) && !takeovers.is_empty();
-    world.is_slot_partial.set(is_slot_partial);
     access_all_keys(world, &mut clients[0]).await;
 
     let has_lost_data = world.machines.iter().any(|it| it.has_lost_data.get());
+    let is_planned = matches!(
+        faults[..],
+        [Fault::Failover
+            | Fault::AtomicMigration
+            | Fault::KeyMigration
+            | Fault::Reshard
+            | Fault::Rebalance]
+    );
+    let is_unchanged =
+        before == after && !has_lost_data && !faults.contains(&Fault::ForcedFailover);
     let is_lossless = match (world.setup.mode, &faults[..]) {
         (_, [Fault::ModeSwitch, _, ..]) => false,
-        (Mode::Lossless, _)
-        | (_, [Fault::Failover | Fault::AtomicMigration | Fault::KeyMigration]) => true,
-        _ => before == after && !has_lost_data && !faults.contains(&Fault::ForcedFailover),
+        (Mode::Lossless, _) => true,
+        _ => !world.has_unsafe_fix.take() && (is_planned || is_unchanged),
     };
+    // A loss may have hit only some keys of a migrating slot.
+    let may_lose = !is_lossless || !takeovers.is_empty();
+    world
+        .is_slot_partial
+        .set(may_lose && faults.iter().any(|it| it.moves_keys()));
     note(format!(
         "the round ends, and {} lose writes",
-        if is_lossless && takeovers.is_empty() {
-            "must not"
-        } else {
-            "may"
-        }
+        if may_lose { "may" } else { "must not" }
     ));
-    let deletions = world
-        .deletions
-        .check(world, &after, is_lossless && takeovers.is_empty())
-        .await;
+    let deletions = world.deletions.check(world, &after, !may_lose).await;
     if let Err(violation) = check(world, first, is_lossless, &takeovers, before).and(deletions) {
         world.fail(&violation);
     }
-    world.migrating.take();
+    world.migrating.iter().for_each(|it| it.set(false));
     world
         .machines
         .iter()
@@ -182,7 +188,7 @@ fn check(
             end,
             ..
         } = *operation;
-        let is_migrating = world.migrating.get() == Some(key.tag);
+        let is_migrating = world.migrating[key.tag].get();
         let owner = before.iter().find(|it| it.owns(TAGS[key.tag].1));
         let is_affected = |it: &Takeover| {
             is_migrating

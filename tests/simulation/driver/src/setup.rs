@@ -7,7 +7,7 @@ use kernel::random::Random;
 use kernel::{DRIVER, Kernel, MS, SECOND, US};
 
 /// Two `--save` spaces pass an empty argument.
-const ARGUMENTS: &str = "--io-backend epoll --pin no --jemalloc-bg-thread no --maxclients 200 --protected-mode no --save  \
+pub const ARGUMENTS: &str = "--io-backend epoll --pin no --jemalloc-bg-thread no --maxclients 200 --protected-mode no --save  \
     --enable-debug-command yes --repl-diskless-sync-delay 0 --repl-ping-replica-period 1 --repl-timeout 3 --shutdown-timeout 1";
 const CLUSTER_ARGUMENTS: &str = " --cluster-enabled yes --cluster-allow-replica-migration no --cluster-replica-validity-factor 0 \
     --cluster-manual-failover-timeout 1500 --cluster-slot-migration-write-pause-timeout 2000";
@@ -16,10 +16,8 @@ const CLUSTER_ARGUMENTS: &str = " --cluster-enabled yes --cluster-allow-replica-
 const VARIED: &[(&str, &[&str])] = &[
     ("repl-diskless-sync", &["yes", "yes", "no"]),
     ("repl-diskless-load", &["disabled", "swapdb"]),
-    ("repl-parallel-flows", &["no", "no", "yes"]),
     ("repl-backlog-size", &["16kb", "1mb"]),
     ("borrow", &["yes", "yes", "no"]),
-    ("pipeline-order", &["relaxed", "relaxed", "strict"]),
     ("cluster-node-timeout", &["500", "500", "1000"]),
     ("cluster-require-full-coverage", &["no", "no", "yes"]),
 ];
@@ -142,7 +140,9 @@ impl Setup {
 
     pub fn kernel(&self, mut random: Random) -> Kernel {
         let mut kernel = Kernel::default();
-        kernel.hosts.resize_with(self.hosts().end, Host::default);
+        kernel
+            .hosts
+            .resize_with(self.hosts().end + crate::console::CONSOLES, Host::default);
         for host in &mut kernel.hosts {
             host.clock.drift_ppm = random.pick(&[-19_000, -100, 0, 100, 19_000]);
             host.clock.wall_offset = random.range(0..SECOND) as i64;

@@ -12,8 +12,8 @@ use crate::executor::{now, random, until};
 use crate::setup::Mode;
 use crate::world::{World, note};
 
-/// Hash tags with their slots. The first two start in the first group, on different shards.
-pub const TAGS: [(&str, usize); 3] = [("b", 3300), ("t7", 553), ("d", 11298)];
+/// Hash tags with their slots. The first two start in the first group, on different shards, and are the first that `reshard` moves.
+pub const TAGS: [(&str, usize); 3] = [("t10790", 0), ("t3034", 1), ("d", 11298)];
 pub const KINDS: [Kind; 5] = [
     Kind::Register,
     Kind::Counter,

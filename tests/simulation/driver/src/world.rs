@@ -7,11 +7,14 @@ use kernel::{DRIVER, MS, SECOND, Time, with};
 
 use crate::checker::Operation;
 use crate::connection::{Connection, Reply};
+use crate::console::CONSOLES;
 use crate::deletions::Deletions;
 use crate::executor::{now, random, sleep};
 use crate::faults::Fault;
+use crate::health::Node;
 use crate::machine::Machine;
 use crate::setup::Setup;
+use crate::workload::TAGS;
 
 /// Longer than any fault lasts, so that no administrative command takes effect after its sender has given up.
 const COMMAND_TIMEOUT: Time = 20 * SECOND;
@@ -24,14 +27,26 @@ pub type Result<T = ()> = std::result::Result<T, String>;
 pub struct World {
     pub setup: Setup,
     pub machines: Vec<Machine>,
+    /// The operator's hosts.
+    pub consoles: Vec<Machine>,
+    /// The faults of this round.
+    pub faults: RefCell<Vec<Fault>>,
+    /// How many of them are in progress.
+    pub active_faults: Cell<usize>,
+    /// A procedure of the runbook is in progress. The operator finishes one before the next.
+    pub is_operator_busy: Cell<bool>,
+    /// The cluster after the last procedure of this round.
+    pub after_procedure: Cell<Option<Vec<Node>>>,
+    /// `redis-cli --cluster fix` has run in the default mode, where it can lose writes to open slots.
+    pub has_unsafe_fix: Cell<bool>,
     pub history: RefCell<Vec<Operation>>,
     /// Clients send without pausing until this time.
     pub burst_end: Cell<Time>,
     pub round_start: Cell<Time>,
-    /// The hash tag whose slot migrates in this round.
-    pub migrating: Cell<Option<usize>>,
+    /// For each hash tag, whether its slot migrates in this round.
+    pub migrating: [Cell<bool>; TAGS.len()],
     pub deletions: Deletions,
-    /// A takeover may have lost some keys of a migrating slot. No round follows.
+    /// Some keys of a migrating slot may have been lost. No round follows.
     pub is_slot_partial: Cell<bool>,
     pub is_verbose: bool,
     /// The first fault of every round, if the command line names one.
@@ -44,11 +59,20 @@ impl World {
         kernel::shared::install(setup.kernel(random));
         World {
             machines: setup.hosts().map(Machine::new).collect(),
+            consoles: (setup.hosts().end..)
+                .take(CONSOLES)
+                .map(Machine::new)
+                .collect(),
+            faults: RefCell::default(),
+            active_faults: Cell::default(),
+            is_operator_busy: Cell::default(),
+            after_procedure: Cell::default(),
+            has_unsafe_fix: Cell::default(),
             setup,
             history: RefCell::default(),
             burst_end: Cell::default(),
             round_start: Cell::default(),
-            migrating: Cell::default(),
+            migrating: Default::default(),
             deletions: Deletions::default(),
             is_slot_partial: Cell::default(),
             is_verbose,
@@ -57,7 +81,8 @@ impl World {
     }
 
     pub fn machine(&self, host: usize) -> &Machine {
-        &self.machines[host - 1]
+        let mut all = self.machines.iter().chain(&self.consoles);
+        all.nth(host - 1).expect("a host")
     }
 
     pub fn random_host(&self) -> usize {
@@ -148,7 +173,10 @@ impl World {
     }
 
     pub fn fail(&self, reason: &str) -> ! {
-        self.machines.iter().for_each(Machine::kill);
+        self.machines
+            .iter()
+            .chain(&self.consoles)
+            .for_each(Machine::kill);
         self.print_log();
         eprintln!("{reason}");
         std::process::exit(1)

@@ -5,8 +5,13 @@ use std::net::Ipv4Addr;
 
 use crate::{Kernel, SECOND, Time};
 
+/// How long it takes to read a clock.
+pub const CLOCK_READING: Time = 500;
+
 #[derive(Default)]
 pub struct Host {
+    /// The third byte of its address. The fourth is its number.
+    pub subnet: u8,
     pub clock: Clock,
     pub disk: Disk,
     pub process: Process,
@@ -77,10 +82,14 @@ impl Clock {
 
 /// A host's address. It exists only in the simulated network.
 pub fn address(host: usize) -> Ipv4Addr {
-    Ipv4Addr::new(127, 0, 1, host as u8)
+    crate::with(|kernel| kernel.address(host))
 }
 
 impl Kernel {
+    pub fn address(&self, host: usize) -> Ipv4Addr {
+        Ipv4Addr::new(127, 1, self.hosts[host].subnet, host as u8)
+    }
+
     /// The host of the running thread.
     pub fn host(&mut self) -> &mut Host {
         let host = self.thread().host;
@@ -89,7 +98,7 @@ impl Kernel {
 
     /// Reads a clock of the running thread. That takes time, so that loops which wait for a clock end.
     pub fn read_clock(&mut self, id: libc::clockid_t) -> Time {
-        self.now += 500;
+        self.now += CLOCK_READING;
         let now = self.now;
         self.host().clock.read(id, now)
     }

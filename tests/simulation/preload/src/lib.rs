@@ -5,6 +5,7 @@
 #![allow(unsafe_op_in_unsafe_fn, clippy::missing_safety_doc)]
 
 mod files;
+mod rdtsc;
 mod sockets;
 mod threads;
 mod time;
@@ -21,12 +22,13 @@ type Args = [usize; 6];
 #[unsafe(link_section = ".init_array")]
 static CONSTRUCTOR: unsafe extern "C" fn() = start;
 
-/// The driver passes the shared memory as standard input.
+/// The driver passes the shared memory as standard error, which then becomes a copy of standard output.
 unsafe extern "C" fn start() {
     libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
-    kernel::shared::attach(libc::STDIN_FILENO);
+    kernel::shared::attach(libc::STDERR_FILENO);
+    libc::dup2(libc::STDOUT_FILENO, libc::STDERR_FILENO);
     threads::start_main(libc::atoi(libc::getenv(c"SIMULATED_THREAD".as_ptr())) as usize);
-    time::trap_rdtsc();
+    rdtsc::trap();
 }
 
 /// Defines C functions that only wrap a system call. Surplus arguments are whatever their registers hold.
@@ -51,6 +53,7 @@ wrappers! {
     epoll_wait => SYS_epoll_wait,
     eventfd => SYS_eventfd2,
     fcntl => SYS_fcntl,
+    fcntl64 => SYS_fcntl,
     fdatasync => SYS_fdatasync,
     fsync => SYS_fsync,
     ftruncate64 => SYS_ftruncate,

@@ -68,6 +68,13 @@ pub unsafe fn call(number: i64, fd: i32, [a, b, c]: [usize; 3]) -> Result<usize>
             .or(Ok(0))
         }
         libc::SYS_connect => {
+            // hiredis repeats the call to learn its result.
+            match with(|kernel| kernel.socket(id).state) {
+                State::New => {}
+                State::Connecting => return Err(libc::EALREADY),
+                State::Closed => return Err(libc::ECONNREFUSED),
+                _ => return Err(libc::EISCONN),
+            }
             let remote = read_endpoint(a)?;
             with(|kernel| kernel.connect(id, remote));
             match retry(&[id], deadline(id, 0, |it| it.send_timeout), |kernel| {
@@ -79,7 +86,7 @@ pub unsafe fn call(number: i64, fd: i32, [a, b, c]: [usize; 3]) -> Result<usize>
         }
         libc::SYS_accept4 => retry(&[id], deadline(id, 0, |it| it.receive_timeout), |kernel| {
             let accepted = kernel.socket(id).backlog.pop_front().ok_or(libc::EAGAIN)?;
-            write_endpoint(kernel.socket(accepted).remote, a, b);
+            write_endpoint(kernel.socket(accepted).remote, kernel, a, b);
             set_flags(kernel, accepted, c);
             Ok(kernel.open(accepted))
         }),
@@ -111,11 +118,11 @@ unsafe fn control(
         },
         (libc::SYS_listen, ..) => kernel.listen(id),
         (libc::SYS_shutdown, how, _) => kernel.shutdown(id, how),
-        (libc::SYS_getsockname, ..) => write_endpoint(kernel.socket(id).local, a, b),
+        (libc::SYS_getsockname, ..) => write_endpoint(kernel.socket(id).local, kernel, a, b),
         (libc::SYS_getpeername, ..) if kernel.socket(id).state != State::Established => {
             return Err(libc::ENOTCONN);
         }
-        (libc::SYS_getpeername, ..) => write_endpoint(kernel.socket(id).remote, a, b),
+        (libc::SYS_getpeername, ..) => write_endpoint(kernel.socket(id).remote, kernel, a, b),
         (libc::SYS_getsockopt, libc::SOL_SOCKET, libc::SO_ERROR) => {
             *(c as *mut i32) = kernel.socket(id).error.take().unwrap_or(0)
         }
@@ -242,13 +249,13 @@ unsafe fn read_endpoint(pointer: usize) -> Result<Endpoint> {
     Ok((host.ok_or(libc::ENETUNREACH)?, u16::from_be(given.sin_port)))
 }
 
-unsafe fn write_endpoint((host, port): Endpoint, pointer: usize, length: usize) {
+unsafe fn write_endpoint((host, port): Endpoint, kernel: &Kernel, pointer: usize, length: usize) {
     if pointer != 0 {
         *(pointer as *mut libc::sockaddr_in) = libc::sockaddr_in {
             sin_family: libc::AF_INET as _,
             sin_port: port.to_be(),
             sin_addr: libc::in_addr {
-                s_addr: address(host).to_bits().to_be(),
+                s_addr: kernel.address(host).to_bits().to_be(),
             },
             sin_zero: [0; 8],
         };

@@ -1,8 +1,7 @@
-//! Virtual clocks, including the CPU's time-stamp counter.
+//! Virtual clocks.
 
-use kernel::{NEVER, SECOND, Time, with};
-
-const RDTSC: [u8; 2] = [0x0f, 0x31];
+use kernel::scheduler::block;
+use kernel::{NEVER, SECOND, Time, US, with};
 
 pub fn now(clock: libc::clockid_t) -> libc::timespec {
     let time = with(|kernel| kernel.read_clock(clock));
@@ -26,46 +25,25 @@ pub unsafe fn deadline(timeout: *const libc::timespec, clock: Option<libc::clock
     })
 }
 
-unsafe extern "C" {
-    fn __sigaction(signal: i32, new: *const libc::sigaction, old: *mut libc::sigaction) -> i32;
-}
-
-/// Makes RDTSC raise SIGSEGV, whose handler emulates it.
-pub unsafe fn trap_rdtsc() {
-    let action = libc::sigaction {
-        sa_sigaction: on_fault as *const () as usize,
-        sa_flags: libc::SA_SIGINFO | libc::SA_NODEFER,
-        ..std::mem::zeroed()
-    };
-    __sigaction(libc::SIGSEGV, &raw const action, std::ptr::null_mut());
-    assert_eq!(libc::prctl(libc::PR_SET_TSC, libc::PR_TSC_SIGSEGV), 0);
-}
-
-/// Keeps the server from replacing that handler.
 #[unsafe(no_mangle)]
-unsafe extern "C" fn sigaction(
-    signal: i32,
-    new: *const libc::sigaction,
-    old: *mut libc::sigaction,
-) -> i32 {
-    let new = if signal == libc::SIGSEGV {
-        std::ptr::null()
-    } else {
-        new
-    };
-    __sigaction(signal, new, old)
+unsafe extern "C" fn time(result: Option<&mut libc::time_t>) -> libc::time_t {
+    let mut now: libc::timespec = std::mem::zeroed();
+    libc::clock_gettime(libc::CLOCK_REALTIME, &raw mut now);
+    if let Some(result) = result {
+        *result = now.tv_sec;
+    }
+    now.tv_sec
 }
 
-unsafe extern "C" fn on_fault(_: i32, info: &libc::siginfo_t, context: &mut libc::ucontext_t) {
-    let registers = &mut context.uc_mcontext.gregs;
-    if info.si_code != libc::SI_KERNEL
-        || *(registers[libc::REG_RIP as usize] as *const [u8; 2]) != RDTSC
-    {
-        libc::signal(libc::SIGSEGV, libc::SIG_DFL); // a real fault, which now repeats and ends the process
-        return;
-    }
-    let ticks = with(|kernel| kernel.read_clock(libc::CLOCK_MONOTONIC)) as i64;
-    registers[libc::REG_RAX as usize] = ticks & 0xffff_ffff;
-    registers[libc::REG_RDX as usize] = ticks >> 32;
-    registers[libc::REG_RIP as usize] += RDTSC.len() as i64;
+#[unsafe(no_mangle)]
+extern "C" fn sleep(seconds: u32) -> u32 {
+    usleep(seconds * 1_000_000)
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn usleep(microseconds: u32) -> u32 {
+    block(with(|kernel| {
+        kernel.deadline(Time::from(microseconds) * US)
+    }));
+    0
 }
