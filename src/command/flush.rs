@@ -65,29 +65,13 @@ pub(super) const FLUSHALL: Command = Command {
 
 pub(super) const FLUSHDB: Command = Command {
     name: "FLUSHDB",
-    arity: Arity::AtLeast(1),
-    flags: Flags::WRITE,
-    acl: Acl::KEYSPACE.and(Acl::DANGEROUS),
-    keys: &[],
     docs: Docs {
-        group: Group::Server,
-        since: "1.0.0",
         complexity: "O(N) where N is the number of keys in the selected database",
         summary: "Removes all keys of the selected database.",
-        arguments: &[Argument::one_of(
-            "flush-type",
-            &[
-                Argument::word("async", "ASYNC").since("4.0.0"),
-                Argument::word("sync", "SYNC").since("6.2.0"),
-            ],
-        )
-        .optional()],
-        history: &[("4.0.0", "Added `ASYNC`."), ("6.2.0", "Added `SYNC`.")],
-        tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-        ..Docs::PLAIN
+        ..FLUSHALL.docs
     },
     run: Run::whole(flushdb),
-    ..Command::PLAIN
+    ..FLUSHALL
 };
 
 pub(super) const SWAPDB: Command = Command {

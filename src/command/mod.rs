@@ -23,6 +23,7 @@
 //! - `scan.rs`: what HSCAN and SSCAN have in common: the cursor, the options and when a call has shown enough
 //! - `sentinel.rs`: the commands of a Sentinel: SENTINEL, and the others that it serves
 //! - `spec.rs`: what a command is
+//! - `spec_parts.rs`: parts of declarations that several groups share
 //! - `table.rs`: all commands, and the look-up of a name: the only place where a name becomes a command
 //! - `trace.rs`: what is recorded of a command after it has run
 //! - `transactions.rs`: transaction commands
@@ -98,6 +99,7 @@ mod sentinel;
 mod set;
 mod sketch;
 mod sorted_set;
+mod spec_parts;
 mod stream;
 mod string;
 mod tdigest;

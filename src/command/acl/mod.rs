@@ -61,10 +61,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "DELUSER",
         arity: Arity::AtLeast(3),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -82,10 +79,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "DRYRUN",
         arity: Arity::AtLeast(4),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -123,10 +117,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "GETUSER",
         arity: Arity::Exactly(3),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -147,30 +138,11 @@ const SUBCOMMANDS: &[Command] = &[
         run: Run::Client(acl_getuser),
         ..Command::PLAIN
     },
-    Command {
-        name: "HELP",
-        arity: Arity::Exactly(2),
-        flags: Flags::LOADING.and(Flags::STALE),
-        acl: Acl::NONE,
-        keys: &[],
-        docs: Docs {
-            group: Group::Server,
-            since: "6.0.0",
-            complexity: "O(1)",
-            summary: "Lists the subcommands.",
-            arguments: &[],
-            ..Docs::PLAIN
-        },
-        run: Run::Client(acl_help),
-        ..Command::PLAIN
-    },
+    Command::help(Group::Server, "6.0.0", Acl::NONE, Run::Client(acl_help)),
     Command {
         name: "LIST",
         arity: Arity::Exactly(2),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -187,10 +159,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "LOAD",
         arity: Arity::Exactly(2),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -207,10 +176,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "LOG",
         arity: Arity::AtLeast(2),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -235,10 +201,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "SAVE",
         arity: Arity::Exactly(2),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -256,10 +219,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "SETUSER",
         arity: Arity::AtLeast(3),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -287,10 +247,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "USERS",
         arity: Arity::Exactly(2),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {

@@ -35,22 +35,14 @@ pub(super) const EXISTS: Command = Command {
 pub(super) const MEXISTS: Command = Command {
     name: "BF.MEXISTS",
     arity: Arity::AtLeast(3),
-    flags: Flags::READONLY
-        .and(Flags::FAST)
-        .and(Flags::QUICK)
-        .and(Flags::PREFETCH_ELEMENTS),
-    acl: Acl::BLOOM,
-    keys: READS,
     docs: Docs {
-        group: Group::Bloom,
-        since: "1.0.0",
         complexity: "O(k) per item for k hash functions",
         summary: "Tests whether each item may be in a Bloom filter.",
         arguments: &[Argument::key("key"), Argument::string("item").multiple()],
-        ..Docs::PLAIN
+        ..EXISTS.docs
     },
     run: Run::Shard(mexists::<Bloom>),
-    ..Command::PLAIN
+    ..EXISTS
 };
 
 pub(super) const CARD: Command = Command {

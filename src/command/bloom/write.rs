@@ -59,22 +59,14 @@ pub(super) const ADD: Command = Command {
 pub(super) const MADD: Command = Command {
     name: "BF.MADD",
     arity: Arity::AtLeast(3),
-    flags: Flags::WRITE
-        .and(Flags::DENYOOM)
-        .and(Flags::QUICK)
-        .and(Flags::PREFETCH_ELEMENTS),
-    acl: Acl::BLOOM,
-    keys: INSERTS,
     docs: Docs {
-        group: Group::Bloom,
-        since: "1.0.0",
         complexity: "O(k) per item for k hash functions",
         summary: "Adds items to a Bloom filter, which is created if needed.",
         arguments: &[Argument::key("key"), Argument::string("item").multiple()],
-        ..Docs::PLAIN
+        ..ADD.docs
     },
     run: Run::Shard(madd),
-    ..Command::PLAIN
+    ..ADD
 };
 
 pub(super) const INSERT: Command = Command {

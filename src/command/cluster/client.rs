@@ -45,20 +45,12 @@ pub(super) const READONLY: Command = Command {
 
 pub(super) const READWRITE: Command = Command {
     name: "READWRITE",
-    arity: Arity::Exactly(1),
-    flags: Flags::LOADING.and(Flags::STALE).and(Flags::FAST),
-    acl: Acl::CONNECTION,
-    keys: &[],
     docs: Docs {
-        group: Group::Cluster,
-        since: "3.0.0",
-        complexity: "O(1)",
         summary: "Turns READONLY mode off for this connection.",
-        arguments: &[],
-        ..Docs::PLAIN
+        ..READONLY.docs
     },
     run: Run::Client(readwrite),
-    ..Command::PLAIN
+    ..READONLY
 };
 
 fn asking(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {

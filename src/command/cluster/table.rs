@@ -246,23 +246,7 @@ pub(super) const CLUSTER: Command = Command {
             ..Command::PLAIN
         },
         GETSLOTMIGRATIONS,
-        Command {
-            name: "HELP",
-            arity: Arity::Exactly(2),
-            flags: Flags::LOADING.and(Flags::STALE),
-            acl: Acl::NONE,
-            keys: &[],
-            docs: Docs {
-                group: Group::Cluster,
-                since: "5.0.0",
-                complexity: "O(1)",
-                summary: "Lists the subcommands.",
-                arguments: &[],
-                ..Docs::PLAIN
-            },
-            run: Run::Client(help),
-            ..Command::PLAIN
-        },
+        Command::help(Group::Cluster, "5.0.0", Acl::NONE, Run::Client(help)),
         Command {
             name: "INFO",
             arity: Arity::Exactly(2),
@@ -590,11 +574,7 @@ pub(super) const CLUSTER: Command = Command {
                             &[
                                 Argument::string("metric"),
                                 Argument::integer("limit").token("LIMIT").optional(),
-                                Argument::one_of(
-                                    "order",
-                                    &[Argument::word("asc", "ASC"), Argument::word("desc", "DESC")],
-                                )
-                                .optional(),
+                                Argument::ORDER,
                             ],
                         )
                         .token("ORDERBY"),

@@ -35,24 +35,17 @@ const INITBYDIM: Command = Command {
 
 const INITBYPROB: Command = Command {
     name: "CMS.INITBYPROB",
-    arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::EXPANDS),
-    acl: Acl::CMS.and(Acl::FAST),
-    keys: INSERTS,
     docs: Docs {
-        group: Group::Cms,
-        since: "2.0.0",
-        complexity: "O(1)",
         summary: "Creates a count-min sketch with an error bound and the probability of exceeding it.",
         arguments: &[
             Argument::key("key"),
             Argument::double("error"),
             Argument::double("probability"),
         ],
-        ..Docs::PLAIN
+        ..INITBYDIM.docs
     },
     run: Run::Shard(initbyprob),
-    ..Command::PLAIN
+    ..INITBYDIM
 };
 
 const INCRBY: Command = Command {
@@ -113,10 +106,7 @@ const MERGE: Command = Command {
             Argument::key("destination"),
             Argument::integer("numkeys"),
             Argument::key_of("source", 1).multiple(),
-            Argument::integer("weight")
-                .token("WEIGHTS")
-                .optional()
-                .multiple(),
+            Argument::WEIGHTS,
         ],
         ..Docs::PLAIN
     },

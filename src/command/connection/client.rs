@@ -59,23 +59,12 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         ..Command::PLAIN
     },
     super::tracking::GETREDIR,
-    Command {
-        name: "HELP",
-        arity: Arity::Exactly(2),
-        flags: Flags::LOADING.and(Flags::STALE),
-        acl: Acl::CONNECTION,
-        keys: &[],
-        docs: Docs {
-            group: Group::Connection,
-            since: "5.0.0",
-            complexity: "O(1)",
-            summary: "Lists the subcommands.",
-            arguments: &[],
-            ..Docs::PLAIN
-        },
-        run: Run::Client(client_help),
-        ..Command::PLAIN
-    },
+    Command::help(
+        Group::Connection,
+        "5.0.0",
+        Acl::CONNECTION,
+        Run::Client(client_help),
+    ),
     Command {
         name: "ID",
         arity: Arity::Exactly(2),
@@ -118,10 +107,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "KILL",
         arity: Arity::AtLeast(3),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -198,10 +184,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "LIST",
         arity: Arity::AtLeast(2),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -251,10 +234,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "NO-EVICT",
         arity: Arity::Exactly(3),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -298,10 +278,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "PAUSE",
         arity: Arity::AtLeast(3),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -406,10 +383,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "UNBLOCK",
         arity: Arity::AtLeast(3),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -436,10 +410,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "UNPAUSE",
         arity: Arity::Exactly(2),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {

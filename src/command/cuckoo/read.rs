@@ -34,19 +34,14 @@ pub(super) const EXISTS: Command = Command {
 pub(super) const MEXISTS: Command = Command {
     name: "CF.MEXISTS",
     arity: Arity::AtLeast(3),
-    flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
-    acl: Acl::CUCKOO,
-    keys: READS,
     docs: Docs {
-        group: Group::Cuckoo,
-        since: "1.0.0",
         complexity: "O(k) per item for k sub-filters",
         summary: "Tests whether each item may be in a cuckoo filter.",
         arguments: &[Argument::key("key"), Argument::string("item").multiple()],
-        ..Docs::PLAIN
+        ..EXISTS.docs
     },
     run: Run::Shard(mexists::<Cuckoo>),
-    ..Command::PLAIN
+    ..EXISTS
 };
 
 pub(super) const COUNT: Command = Command {

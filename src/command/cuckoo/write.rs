@@ -64,20 +64,12 @@ pub(super) const ADD: Command = Command {
 
 pub(super) const ADDNX: Command = Command {
     name: "CF.ADDNX",
-    arity: Arity::Exactly(3),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::QUICK),
-    acl: Acl::CUCKOO,
-    keys: INSERTS,
     docs: Docs {
-        group: Group::Cuckoo,
-        since: "1.0.0",
-        complexity: "O(k + i) for k sub-filters and at most i evictions",
         summary: "Inserts one item unless the cuckoo filter seems to contain it.",
-        arguments: &[Argument::key("key"), Argument::string("item")],
-        ..Docs::PLAIN
+        ..ADD.docs
     },
     run: Run::Shard(add::<true>),
-    ..Command::PLAIN
+    ..ADD
 };
 
 pub(super) const INSERT: Command = Command {
@@ -106,26 +98,12 @@ pub(super) const INSERT: Command = Command {
 
 pub(super) const INSERTNX: Command = Command {
     name: "CF.INSERTNX",
-    arity: Arity::AtLeast(4),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::EXPANDS),
-    acl: Acl::CUCKOO,
-    keys: INSERTS,
     docs: Docs {
-        group: Group::Cuckoo,
-        since: "1.0.0",
-        complexity: "O(k + i) per item for k sub-filters and at most i evictions",
         summary: "Adds the items that do not seem to be present to a cuckoo filter.",
-        arguments: &[
-            Argument::key("key"),
-            Argument::integer("capacity").token("CAPACITY").optional(),
-            Argument::word("nocreate", "NOCREATE").optional(),
-            Argument::word("items", "ITEMS"),
-            Argument::string("item").multiple(),
-        ],
-        ..Docs::PLAIN
+        ..INSERT.docs
     },
     run: Run::Shard(insert::<true>),
-    ..Command::PLAIN
+    ..INSERT
 };
 
 pub(super) const DEL: Command = Command {

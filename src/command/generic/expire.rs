@@ -109,20 +109,12 @@ pub(super) const EXPIRETIME: Command = Command {
 
 pub(super) const PEXPIRETIME: Command = Command {
     name: "PEXPIRETIME",
-    arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
-    acl: Acl::KEYSPACE,
-    keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
-        group: Group::Generic,
-        since: "7.0.0",
-        complexity: "O(1)",
         summary: "Reads a key's expiry as a Unix time in milliseconds.",
-        arguments: &[Argument::key("key")],
-        ..Docs::PLAIN
+        ..EXPIRETIME.docs
     },
     run: Run::Shard(pexpiretime),
-    ..Command::PLAIN
+    ..EXPIRETIME
 };
 
 pub(super) const TTL: Command = Command {
@@ -147,22 +139,13 @@ pub(super) const TTL: Command = Command {
 
 pub(super) const PTTL: Command = Command {
     name: "PTTL",
-    arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
-    acl: Acl::KEYSPACE,
-    keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
-        group: Group::Generic,
         since: "2.6.0",
-        complexity: "O(1)",
         summary: "Reads a key's remaining TTL in milliseconds.",
-        arguments: &[Argument::key("key")],
-        history: &[("2.8.0", "Returns -2 for a missing key.")],
-        tips: &["nondeterministic_output"],
-        ..Docs::PLAIN
+        ..TTL.docs
     },
     run: Run::Shard(pttl),
-    ..Command::PLAIN
+    ..TTL
 };
 
 pub(super) const PERSIST: Command = Command {

@@ -86,31 +86,25 @@ pub(super) const RENAME: Command = Command {
 
 pub(super) const RENAMENX: Command = Command {
     name: "RENAMENX",
-    arity: Arity::Exactly(3),
     flags: Flags::WRITE
         .and(Flags::FAST)
         .and(Flags::QUICK)
         .and(Flags::MOVES_VALUE)
         .and(Flags::LINKED),
-    acl: Acl::KEYSPACE,
     keys: &[
         KeySpec::one(1, Access::RW.and(Access::ACCESS).and(Access::DELETE)),
         KeySpec::one(2, Access::OW.and(Access::INSERT)),
     ],
     docs: Docs {
-        group: Group::Generic,
-        since: "1.0.0",
-        complexity: "O(1)",
         summary: "Renames a key unless the new name exists.",
-        arguments: &[Argument::key("key"), Argument::key_of("newkey", 1)],
         history: &[(
             "3.2.0",
             "Identical source and destination names are no longer an error.",
         )],
-        ..Docs::PLAIN
+        ..RENAME.docs
     },
     run: Run::plan(renamenx),
-    ..Command::PLAIN
+    ..RENAME
 };
 
 /// A database number. One that is no 32-bit integer is another mistake than one that names no database.

@@ -82,23 +82,12 @@ pub(super) const OBJECT: Command = Command {
             run: Run::Shard(object_freq),
             ..Command::PLAIN
         },
-        Command {
-            name: "HELP",
-            arity: Arity::Exactly(2),
-            flags: Flags::LOADING.and(Flags::STALE),
-            acl: Acl::KEYSPACE,
-            keys: &[],
-            docs: Docs {
-                group: Group::Generic,
-                since: "6.2.0",
-                complexity: "O(1)",
-                summary: "Explains the subcommands of OBJECT.",
-                arguments: &[],
-                ..Docs::PLAIN
-            },
-            run: Run::Client(object_help),
-            ..Command::PLAIN
-        },
+        Command::help(
+            Group::Generic,
+            "6.2.0",
+            Acl::KEYSPACE,
+            Run::Client(object_help),
+        ),
         Command {
             name: "IDLETIME",
             arity: Arity::Exactly(3),

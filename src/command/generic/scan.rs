@@ -37,9 +37,7 @@ pub(super) const SCAN: Command = Command {
         summary: "Iterates incrementally over the keys, using a cursor.",
         arguments: &[
             Argument::integer("cursor"),
-            Argument::new("pattern", ArgumentKind::Pattern)
-                .token("MATCH")
-                .optional(),
+            Argument::MATCH,
             Argument::integer("count").token("COUNT").optional(),
             Argument::string("type")
                 .token("TYPE")

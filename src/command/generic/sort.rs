@@ -48,23 +48,14 @@ const ARGUMENTS: [Argument; 6] = [
         .token("BY")
         .shown("pattern")
         .optional(),
-    Argument::block(
-        "limit",
-        &[Argument::integer("offset"), Argument::integer("count")],
-    )
-    .token("LIMIT")
-    .optional(),
+    Argument::LIMIT,
     pattern("get-pattern")
         .token("GET")
         .shown("pattern")
         .optional()
         .multiple()
         .multiple_token(),
-    Argument::one_of(
-        "order",
-        &[Argument::word("asc", "ASC"), Argument::word("desc", "DESC")],
-    )
-    .optional(),
+    Argument::ORDER,
     Argument::word("sorting", "ALPHA").optional(),
 ];
 

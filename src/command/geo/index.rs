@@ -99,23 +99,12 @@ pub(super) const GEOHASH: Command = Command {
 
 pub(super) const GEOPOS: Command = Command {
     name: "GEOPOS",
-    arity: Arity::AtLeast(2),
-    flags: Flags::READONLY.and(Flags::QUICK),
-    acl: Acl::GEO,
-    keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
-        group: Group::Geo,
-        since: "3.2.0",
-        complexity: "O(1) for each member requested.",
         summary: "Reads the coordinates of members of a geo index.",
-        arguments: &[
-            Argument::key("key"),
-            Argument::string("member").optional().multiple(),
-        ],
-        ..Docs::PLAIN
+        ..GEOHASH.docs
     },
     run: Run::Shard(geopos),
-    ..Command::PLAIN
+    ..GEOHASH
 };
 
 fn geoadd(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {

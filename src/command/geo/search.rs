@@ -24,6 +24,36 @@ use crate::structures::zset::{Found, Pair, Zset};
 
 use super::{ANY, COUNT, ORDER, UNIT, point, reply_distance, reply_point, unit_metres};
 
+const CENTER: Argument = Argument::one_of(
+    "from",
+    &[
+        Argument::string("member").token("FROMMEMBER"),
+        Argument::block(
+            "fromlonlat",
+            &[Argument::double("longitude"), Argument::double("latitude")],
+        )
+        .token("FROMLONLAT"),
+    ],
+);
+
+const SHAPE: Argument = Argument::one_of(
+    "by",
+    &[
+        Argument::block(
+            "circle",
+            &[Argument::double("radius").token("BYRADIUS"), UNIT],
+        ),
+        Argument::block(
+            "box",
+            &[
+                Argument::double("width").token("BYBOX"),
+                Argument::double("height"),
+                UNIT,
+            ],
+        ),
+    ],
+);
+
 pub(super) const GEOSEARCH: Command = Command {
     name: "GEOSEARCH",
     arity: Arity::AtLeast(7),
@@ -37,34 +67,8 @@ pub(super) const GEOSEARCH: Command = Command {
         summary: "Finds the members of a geo index within a circle or a box.",
         arguments: &[
             Argument::key("key"),
-            Argument::one_of(
-                "from",
-                &[
-                    Argument::string("member").token("FROMMEMBER"),
-                    Argument::block(
-                        "fromlonlat",
-                        &[Argument::double("longitude"), Argument::double("latitude")],
-                    )
-                    .token("FROMLONLAT"),
-                ],
-            ),
-            Argument::one_of(
-                "by",
-                &[
-                    Argument::block(
-                        "circle",
-                        &[Argument::double("radius").token("BYRADIUS"), UNIT],
-                    ),
-                    Argument::block(
-                        "box",
-                        &[
-                            Argument::double("width").token("BYBOX"),
-                            Argument::double("height"),
-                            UNIT,
-                        ],
-                    ),
-                ],
-            ),
+            CENTER,
+            SHAPE,
             ORDER,
             Argument::block("count-block", &[COUNT, ANY]).optional(),
             Argument::word("withcoord", "WITHCOORD").optional(),
@@ -95,34 +99,8 @@ pub(super) const GEOSEARCHSTORE: Command = Command {
         arguments: &[
             Argument::key("destination"),
             Argument::key_of("source", 1),
-            Argument::one_of(
-                "from",
-                &[
-                    Argument::string("member").token("FROMMEMBER"),
-                    Argument::block(
-                        "fromlonlat",
-                        &[Argument::double("longitude"), Argument::double("latitude")],
-                    )
-                    .token("FROMLONLAT"),
-                ],
-            ),
-            Argument::one_of(
-                "by",
-                &[
-                    Argument::block(
-                        "circle",
-                        &[Argument::double("radius").token("BYRADIUS"), UNIT],
-                    ),
-                    Argument::block(
-                        "box",
-                        &[
-                            Argument::double("width").token("BYBOX"),
-                            Argument::double("height"),
-                            UNIT,
-                        ],
-                    ),
-                ],
-            ),
+            CENTER,
+            SHAPE,
             ORDER,
             Argument::block("count-block", &[COUNT, ANY]).optional(),
             Argument::word("storedist", "STOREDIST").optional(),

@@ -200,21 +200,7 @@ pub(super) const HGETEX: Command = Command {
         since: "8.0.0",
         complexity: PER_FIELD,
         summary: "Reads hash fields and optionally sets or removes their TTL.",
-        arguments: &[
-            Argument::key("key"),
-            Argument::one_of(
-                "expiration",
-                &[
-                    Argument::integer("seconds").token("EX"),
-                    Argument::integer("milliseconds").token("PX"),
-                    Argument::new("unix-time-seconds", ArgumentKind::UnixTime).token("EXAT"),
-                    Argument::new("unix-time-milliseconds", ArgumentKind::UnixTime).token("PXAT"),
-                    Argument::word("persist", "PERSIST"),
-                ],
-            )
-            .optional(),
-            FIELDS,
-        ],
+        arguments: &[Argument::key("key"), Argument::EXPIRY_OR_PERSIST, FIELDS],
         ..Docs::PLAIN
     },
     run: Run::Shard(hgetex),
@@ -242,27 +228,10 @@ pub(super) const HSETEX: Command = Command {
                 &[Argument::word("fnx", "FNX"), Argument::word("fxx", "FXX")],
             )
             .optional(),
-            Argument::one_of(
-                "expiration",
-                &[
-                    Argument::integer("seconds").token("EX"),
-                    Argument::integer("milliseconds").token("PX"),
-                    Argument::new("unix-time-seconds", ArgumentKind::UnixTime).token("EXAT"),
-                    Argument::new("unix-time-milliseconds", ArgumentKind::UnixTime).token("PXAT"),
-                    Argument::word("keepttl", "KEEPTTL"),
-                ],
-            )
-            .optional(),
+            Argument::EXPIRY_OR_KEEPTTL,
             Argument::block(
                 "fields",
-                &[
-                    Argument::integer("numfields"),
-                    Argument::block(
-                        "data",
-                        &[Argument::string("field"), Argument::string("value")],
-                    )
-                    .multiple(),
-                ],
+                &[Argument::integer("numfields"), Argument::FIELD_VALUES],
             )
             .token("FIELDS"),
         ],

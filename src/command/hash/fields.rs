@@ -27,14 +27,7 @@ pub(super) const HSET: Command = Command {
         since: "2.0.0",
         complexity: "O(1) per field, O(N) for N fields",
         summary: "Sets hash fields, creating the hash if needed.",
-        arguments: &[
-            Argument::key("key"),
-            Argument::block(
-                "data",
-                &[Argument::string("field"), Argument::string("value")],
-            )
-            .multiple(),
-        ],
+        arguments: &[Argument::key("key"), Argument::FIELD_VALUES],
         history: &[("4.0.0", "Accepts multiple field-value pairs.")],
         ..Docs::PLAIN
     },
@@ -62,14 +55,7 @@ pub(super) const HMSET: Command = Command {
         since: "2.0.0",
         complexity: "O(N) in the number of fields given",
         summary: "Sets several hash fields.",
-        arguments: &[
-            Argument::key("key"),
-            Argument::block(
-                "data",
-                &[Argument::string("field"), Argument::string("value")],
-            )
-            .multiple(),
-        ],
+        arguments: &[Argument::key("key"), Argument::FIELD_VALUES],
         deprecated: Some(("4.0.0", "`HSET` with multiple field-value pairs")),
         ..Docs::PLAIN
     },
@@ -429,31 +415,18 @@ fn hincrby(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
 
 pub(super) const HINCRBYFLOAT: Command = Command {
     name: "HINCRBYFLOAT",
-    arity: Arity::Exactly(4),
-    flags: Flags::WRITE
-        .and(Flags::DENYOOM)
-        .and(Flags::FAST)
-        .and(Flags::QUICK)
-        .and(Flags::PREFETCH_SECOND),
-    acl: Acl::HASH,
-    keys: &[KeySpec::one(
-        1,
-        Access::RW.and(Access::ACCESS).and(Access::UPDATE),
-    )],
     docs: Docs {
-        group: Group::Hash,
         since: "2.6.0",
-        complexity: "O(1)",
         summary: "Adds a float to the number in a field, which counts as 0 if absent.",
         arguments: &[
             Argument::key("key"),
             Argument::string("field"),
             Argument::double("increment"),
         ],
-        ..Docs::PLAIN
+        ..HINCRBY.docs
     },
     run: Run::Shard(hincrbyfloat),
-    ..Command::PLAIN
+    ..HINCRBY
 };
 
 fn hincrbyfloat(

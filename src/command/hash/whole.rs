@@ -8,9 +8,7 @@ use crate::structures::hash::{Hash, is_there};
 use crate::structures::listpack::Item;
 
 use super::super::scan::{self, ScanOptions};
-use super::super::spec::{
-    Access, Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, KeySpec, Run,
-};
+use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::super::{draw, parse};
 
 /// A larger hash is read by its cursor, which can be done in steps. The order is the same in scripts, which read it at once.
@@ -117,21 +115,12 @@ impl Elements for Fields {
 
 pub(super) const HKEYS: Command = Command {
     name: "HKEYS",
-    arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
-    acl: Acl::HASH,
-    keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
-        group: Group::Hash,
-        since: "2.0.0",
-        complexity: "O(N) in the number of fields of the hash",
         summary: "Reads the names of all fields of a hash.",
-        arguments: &[Argument::key("key")],
-        tips: &["nondeterministic_output_order"],
-        ..Docs::PLAIN
+        ..HGETALL.docs
     },
     run: Run::Shard(hkeys),
-    ..Command::PLAIN
+    ..HGETALL
 };
 
 fn hkeys(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
@@ -140,21 +129,12 @@ fn hkeys(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
 
 pub(super) const HVALS: Command = Command {
     name: "HVALS",
-    arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
-    acl: Acl::HASH,
-    keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
-        group: Group::Hash,
-        since: "2.0.0",
-        complexity: "O(N) in the number of fields of the hash",
         summary: "Reads the values of all fields of a hash.",
-        arguments: &[Argument::key("key")],
-        tips: &["nondeterministic_output_order"],
-        ..Docs::PLAIN
+        ..HGETALL.docs
     },
     run: Run::Shard(hvals),
-    ..Command::PLAIN
+    ..HGETALL
 };
 
 fn hvals(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
@@ -177,9 +157,7 @@ pub(super) const HSCAN: Command = Command {
         arguments: &[
             Argument::key("key"),
             Argument::integer("cursor"),
-            Argument::new("pattern", ArgumentKind::Pattern)
-                .token("MATCH")
-                .optional(),
+            Argument::MATCH,
             Argument::integer("count").token("COUNT").optional(),
             Argument::word("novalues", "NOVALUES").optional(),
         ],

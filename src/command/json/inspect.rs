@@ -49,20 +49,12 @@ pub(super) const ARRLEN: Command = Command {
 
 pub(super) const OBJLEN: Command = Command {
     name: "JSON.OBJLEN",
-    arity: Arity::AtLeast(2),
-    flags: Flags::READONLY.and(Flags::QUICK_IF_SMALL),
-    acl: Acl::JSON,
-    keys: READS,
     docs: Docs {
-        group: Group::Json,
-        since: "1.0.0",
-        complexity: BY_PATH,
         summary: "Returns the number of members of the objects at a path.",
-        arguments: &[KEY, PATH.optional()],
-        ..Docs::PLAIN
+        ..ARRLEN.docs
     },
     run: Run::Shard(objlen),
-    ..Command::PLAIN
+    ..ARRLEN
 };
 
 pub(super) const OBJKEYS: Command = Command {
@@ -85,20 +77,13 @@ pub(super) const OBJKEYS: Command = Command {
 
 pub(super) const STRLEN: Command = Command {
     name: "JSON.STRLEN",
-    arity: Arity::AtLeast(2),
-    flags: Flags::READONLY.and(Flags::QUICK_IF_SMALL),
-    acl: Acl::JSON,
-    keys: READS,
     docs: Docs {
-        group: Group::Json,
-        since: "1.0.0",
         complexity: BY_PATH_AND_VALUE,
         summary: "Returns the lengths in bytes of the strings at a path.",
-        arguments: &[KEY, PATH.optional()],
-        ..Docs::PLAIN
+        ..ARRLEN.docs
     },
     run: Run::Shard(strlen),
-    ..Command::PLAIN
+    ..ARRLEN
 };
 
 pub(super) const DEBUG: Command = Command {

@@ -33,38 +33,22 @@ pub(super) const NUMINCRBY: Command = Command {
 
 pub(super) const NUMMULTBY: Command = Command {
     name: "JSON.NUMMULTBY",
-    arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::QUICK_IF_SMALL),
-    acl: Acl::JSON,
-    keys: READS_AND_UPDATES,
     docs: Docs {
-        group: Group::Json,
-        since: "1.0.0",
-        complexity: BY_PATH,
         summary: "Multiplies the numbers at a path.",
-        arguments: &[KEY, PATH, Argument::double("number")],
-        ..Docs::PLAIN
+        ..NUMINCRBY.docs
     },
     run: Run::Shard(nummultby),
-    ..Command::PLAIN
+    ..NUMINCRBY
 };
 
 pub(super) const NUMPOWBY: Command = Command {
     name: "JSON.NUMPOWBY",
-    arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::QUICK_IF_SMALL),
-    acl: Acl::JSON,
-    keys: READS_AND_UPDATES,
     docs: Docs {
-        group: Group::Json,
-        since: "1.0.0",
-        complexity: BY_PATH,
         summary: "Raises the numbers at a path to a power.",
-        arguments: &[KEY, PATH, Argument::double("number")],
-        ..Docs::PLAIN
+        ..NUMINCRBY.docs
     },
     run: Run::Shard(numpowby),
-    ..Command::PLAIN
+    ..NUMINCRBY
 };
 
 pub(super) const TOGGLE: Command = Command {

@@ -44,21 +44,12 @@ pub(super) const BLPOP: Command = Command {
 
 pub(super) const BRPOP: Command = Command {
     name: "BRPOP",
-    arity: Arity::AtLeast(3),
-    flags: Flags::WRITE.and(Flags::BLOCKING),
-    acl: Acl::LIST,
-    keys: &[KeySpec::range(1, -2, 1, TAKES)],
     docs: Docs {
-        group: Group::List,
-        since: "2.0.0",
-        complexity: "O(N) where N is the number of provided keys.",
         summary: "Pops the tail of the first non-empty list, blocking while all are empty.",
-        arguments: &[Argument::key("key").multiple(), Argument::double("timeout")],
-        history: TIMEOUT_HISTORY,
-        ..Docs::PLAIN
+        ..BLPOP.docs
     },
     run: Run::plan(brpop),
-    ..Command::PLAIN
+    ..BLPOP
 };
 
 fn blpop(
@@ -190,19 +181,8 @@ fn blmove(
 pub(super) const BRPOPLPUSH: Command = Command {
     name: "BRPOPLPUSH",
     arity: Arity::Exactly(4),
-    flags: Flags::WRITE
-        .and(Flags::DENYOOM)
-        .and(Flags::BLOCKING)
-        .and(Flags::QUICK),
-    acl: Acl::LIST,
-    keys: &[
-        KeySpec::one(1, TAKES),
-        KeySpec::one(2, Access::RW.and(Access::INSERT)),
-    ],
     docs: Docs {
-        group: Group::List,
         since: "2.2.0",
-        complexity: "O(1)",
         summary: "Moves the tail of one list to the head of another, blocking while the source is empty.",
         arguments: &[
             Argument::key("source"),
@@ -211,10 +191,10 @@ pub(super) const BRPOPLPUSH: Command = Command {
         ],
         history: TIMEOUT_HISTORY,
         deprecated: Some(("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")),
-        ..Docs::PLAIN
+        ..BLMOVE.docs
     },
     run: Run::plan(brpoplpush),
-    ..Command::PLAIN
+    ..BLMOVE
 };
 
 fn brpoplpush(

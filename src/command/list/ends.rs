@@ -85,25 +85,12 @@ fn lpush(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
 
 pub(super) const RPUSH: Command = Command {
     name: "RPUSH",
-    arity: Arity::AtLeast(3),
-    flags: Flags::WRITE
-        .and(Flags::DENYOOM)
-        .and(Flags::FAST)
-        .and(Flags::WAKES)
-        .and(Flags::QUICK),
-    acl: Acl::LIST,
-    keys: &[KeySpec::one(1, Access::RW.and(Access::INSERT))],
     docs: Docs {
-        group: Group::List,
-        since: "1.0.0",
-        complexity: "O(1) per element, O(N) for N elements",
         summary: "Pushes elements onto the tail of a list, which is created if needed.",
-        arguments: &[Argument::key("key"), Argument::string("element").multiple()],
-        history: &[("2.4.0", "Accepts multiple elements.")],
-        ..Docs::PLAIN
+        ..LPUSH.docs
     },
     run: Run::Shard(rpush),
-    ..Command::PLAIN
+    ..LPUSH
 };
 
 fn rpush(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
@@ -139,25 +126,12 @@ fn lpushx(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
 
 pub(super) const RPUSHX: Command = Command {
     name: "RPUSHX",
-    arity: Arity::AtLeast(3),
-    flags: Flags::WRITE
-        .and(Flags::DENYOOM)
-        .and(Flags::FAST)
-        .and(Flags::WAKES)
-        .and(Flags::QUICK),
-    acl: Acl::LIST,
-    keys: &[KeySpec::one(1, Access::RW.and(Access::INSERT))],
     docs: Docs {
-        group: Group::List,
-        since: "2.2.0",
-        complexity: "O(1) per element, O(N) for N elements",
         summary: "Pushes elements onto the tail of an existing list.",
-        arguments: &[Argument::key("key"), Argument::string("element").multiple()],
-        history: &[("4.0.0", "Accepts multiple elements.")],
-        ..Docs::PLAIN
+        ..LPUSHX.docs
     },
     run: Run::Shard(rpushx),
-    ..Command::PLAIN
+    ..LPUSHX
 };
 
 fn rpushx(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
@@ -233,27 +207,12 @@ fn lpop(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
 
 pub(super) const RPOP: Command = Command {
     name: "RPOP",
-    arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::FAST),
-    acl: Acl::LIST,
-    keys: &[KeySpec::one(
-        1,
-        Access::RW.and(Access::ACCESS).and(Access::DELETE),
-    )],
     docs: Docs {
-        group: Group::List,
-        since: "1.0.0",
-        complexity: "O(N) in the number of elements popped",
         summary: "Pops elements from the tail of a list.",
-        arguments: &[
-            Argument::key("key"),
-            Argument::integer("count").optional().since("6.2.0"),
-        ],
-        history: &[("6.2.0", "Added the optional count.")],
-        ..Docs::PLAIN
+        ..LPOP.docs
     },
     run: Run::Shard(rpop),
-    ..Command::PLAIN
+    ..LPOP
 };
 
 fn rpop(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
@@ -384,23 +343,15 @@ fn lmove(
 pub(super) const RPOPLPUSH: Command = Command {
     name: "RPOPLPUSH",
     arity: Arity::Exactly(3),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::QUICK),
-    acl: Acl::LIST,
-    keys: &[
-        KeySpec::one(1, Access::RW.and(Access::ACCESS).and(Access::DELETE)),
-        KeySpec::one(2, Access::RW.and(Access::INSERT)),
-    ],
     docs: Docs {
-        group: Group::List,
         since: "1.2.0",
-        complexity: "O(1)",
         summary: "Moves the tail of one list to the head of another, which is created if needed.",
         arguments: &[Argument::key("source"), Argument::key_of("destination", 1)],
         deprecated: Some(("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments")),
-        ..Docs::PLAIN
+        ..LMOVE.docs
     },
     run: Run::plan(rpoplpush),
-    ..Command::PLAIN
+    ..LMOVE
 };
 
 fn rpoplpush(

@@ -24,10 +24,7 @@ const ADDRESS_MAX: usize = 256;
 pub(super) const REPLCONF: Command = Command {
     name: "REPLCONF",
     arity: Arity::AtLeast(1),
-    flags: Flags::ADMIN
-        .and(Flags::NOSCRIPT)
-        .and(Flags::LOADING)
-        .and(Flags::STALE)
+    flags: Flags::ADMIN_ANYTIME
         .and(Flags::ALLOW_BUSY)
         .and(Flags::SYSTEM),
     acl: Acl::NONE,

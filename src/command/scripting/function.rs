@@ -95,23 +95,12 @@ pub(super) const FUNCTION: Command = Command {
             run: Run::whole(function_flush),
             ..Command::PLAIN
         },
-        Command {
-            name: "HELP",
-            arity: Arity::Exactly(2),
-            flags: Flags::LOADING.and(Flags::STALE),
-            acl: Acl::SCRIPTING,
-            keys: &[],
-            docs: Docs {
-                group: Group::Scripting,
-                since: "7.0.0",
-                complexity: "O(1)",
-                summary: "Explains the subcommands.",
-                arguments: &[],
-                ..Docs::PLAIN
-            },
-            run: Run::Client(function_help),
-            ..Command::PLAIN
-        },
+        Command::help(
+            Group::Scripting,
+            "7.0.0",
+            Acl::SCRIPTING,
+            Run::Client(function_help),
+        ),
         Command {
             name: "KILL",
             arity: Arity::Exactly(2),

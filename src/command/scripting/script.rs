@@ -96,23 +96,12 @@ pub(super) const SCRIPT: Command = Command {
             run: Run::Client(script_flush),
             ..Command::PLAIN
         },
-        Command {
-            name: "HELP",
-            arity: Arity::Exactly(2),
-            flags: Flags::LOADING.and(Flags::STALE),
-            acl: Acl::SCRIPTING,
-            keys: &[],
-            docs: Docs {
-                group: Group::Scripting,
-                since: "5.0.0",
-                complexity: "O(1)",
-                summary: "Explains the subcommands.",
-                arguments: &[],
-                ..Docs::PLAIN
-            },
-            run: Run::Client(script_help),
-            ..Command::PLAIN
-        },
+        Command::help(
+            Group::Scripting,
+            "5.0.0",
+            Acl::SCRIPTING,
+            Run::Client(script_help),
+        ),
         Command {
             name: "KILL",
             arity: Arity::Exactly(2),

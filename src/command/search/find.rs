@@ -37,19 +37,9 @@ pub(super) const SEARCH: Command = command(
             Argument::block("return", &[COUNT, Argument::string("field").multiple()])
                 .token("RETURN")
                 .optional(),
-            Argument::block(
-                "sortby",
-                &[
-                    Argument::string("field"),
-                    Argument::one_of(
-                        "order",
-                        &[Argument::word("asc", "ASC"), Argument::word("desc", "DESC")],
-                    )
-                    .optional(),
-                ],
-            )
-            .token("SORTBY")
-            .optional(),
+            Argument::block("sortby", &[Argument::string("field"), Argument::ORDER])
+                .token("SORTBY")
+                .optional(),
             Argument::block("limit", &[Argument::integer("offset"), COUNT])
                 .token("LIMIT")
                 .optional(),

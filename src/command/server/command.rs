@@ -89,23 +89,12 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         run: Run::Client(command_getkeysandflags),
         ..Command::PLAIN
     },
-    Command {
-        name: "HELP",
-        arity: Arity::Exactly(2),
-        flags: Flags::LOADING.and(Flags::STALE),
-        acl: Acl::CONNECTION,
-        keys: &[],
-        docs: Docs {
-            group: Group::Server,
-            since: "5.0.0",
-            complexity: "O(1)",
-            summary: "Lists the subcommands.",
-            arguments: &[],
-            ..Docs::PLAIN
-        },
-        run: Run::Client(command_help),
-        ..Command::PLAIN
-    },
+    Command::help(
+        Group::Server,
+        "5.0.0",
+        Acl::CONNECTION,
+        Run::Client(command_help),
+    ),
     Command {
         name: "INFO",
         arity: Arity::AtLeast(2),

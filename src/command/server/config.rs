@@ -14,10 +14,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "GET",
         arity: Arity::AtLeast(3),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -32,30 +29,11 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         run: Run::Client(config_get),
         ..Command::PLAIN
     },
-    Command {
-        name: "HELP",
-        arity: Arity::Exactly(2),
-        flags: Flags::LOADING.and(Flags::STALE),
-        acl: Acl::NONE,
-        keys: &[],
-        docs: Docs {
-            group: Group::Server,
-            since: "5.0.0",
-            complexity: "O(1)",
-            summary: "Lists the subcommands.",
-            arguments: &[],
-            ..Docs::PLAIN
-        },
-        run: Run::Client(config_help),
-        ..Command::PLAIN
-    },
+    Command::help(Group::Server, "5.0.0", Acl::NONE, Run::Client(config_help)),
     Command {
         name: "RESETSTAT",
         arity: Arity::Exactly(2),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -73,10 +51,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "REWRITE",
         arity: Arity::Exactly(2),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -94,10 +69,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "SET",
         arity: Arity::AtLeast(4),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {

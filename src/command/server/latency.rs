@@ -13,10 +13,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "DOCTOR",
         arity: Arity::Exactly(2),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -38,10 +35,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "GRAPH",
         arity: Arity::Exactly(3),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -60,30 +54,16 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         run: Run::Client(latency_graph),
         ..Command::PLAIN
     },
-    Command {
-        name: "HELP",
-        arity: Arity::Exactly(2),
-        flags: Flags::LOADING.and(Flags::STALE),
-        acl: Acl::NONE,
-        keys: &[],
-        docs: Docs {
-            group: Group::Server,
-            since: "2.8.13",
-            complexity: "O(1)",
-            summary: "Lists the subcommands.",
-            arguments: &[],
-            ..Docs::PLAIN
-        },
-        run: Run::Client(latency_help),
-        ..Command::PLAIN
-    },
+    Command::help(
+        Group::Server,
+        "2.8.13",
+        Acl::NONE,
+        Run::Client(latency_help),
+    ),
     Command {
         name: "HISTOGRAM",
         arity: Arity::AtLeast(2),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -105,10 +85,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "HISTORY",
         arity: Arity::Exactly(3),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -130,10 +107,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "LATEST",
         arity: Arity::Exactly(2),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -155,10 +129,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     Command {
         name: "RESET",
         arity: Arity::AtLeast(2),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {

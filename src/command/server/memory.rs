@@ -40,23 +40,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         run: Run::Client(memory_doctor),
         ..Command::PLAIN
     },
-    Command {
-        name: "HELP",
-        arity: Arity::Exactly(2),
-        flags: Flags::LOADING.and(Flags::STALE),
-        acl: Acl::NONE,
-        keys: &[],
-        docs: Docs {
-            group: Group::Server,
-            since: "4.0.0",
-            complexity: "O(1)",
-            summary: "Lists the subcommands.",
-            arguments: &[],
-            ..Docs::PLAIN
-        },
-        run: Run::Client(memory_help),
-        ..Command::PLAIN
-    },
+    Command::help(Group::Server, "4.0.0", Acl::NONE, Run::Client(memory_help)),
     Command {
         name: "MALLOC-STATS",
         arity: Arity::Exactly(2),

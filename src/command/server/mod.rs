@@ -217,10 +217,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "MONITOR",
         arity: Arity::Exactly(1),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE),
+        flags: Flags::ADMIN_ANYTIME,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -259,10 +256,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "SHUTDOWN",
         arity: Arity::AtLeast(1),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE)
+        flags: Flags::ADMIN_ANYTIME
             .and(Flags::NO_MULTI)
             .and(Flags::ALLOW_BUSY),
         acl: Acl::NONE,
@@ -299,11 +293,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "DEBUG",
         arity: Arity::AtLeast(2),
-        flags: Flags::ADMIN
-            .and(Flags::NOSCRIPT)
-            .and(Flags::LOADING)
-            .and(Flags::STALE)
-            .and(Flags::SYSTEM),
+        flags: Flags::ADMIN_ANYTIME.and(Flags::SYSTEM),
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {

@@ -10,23 +10,7 @@ use crate::resp::{ErrorReply, Reply};
 use super::Outcome;
 
 pub(super) const SUBCOMMANDS: &[Command] = &[
-    Command {
-        name: "HELP",
-        arity: Arity::Exactly(2),
-        flags: Flags::LOADING.and(Flags::STALE),
-        acl: Acl::NONE,
-        keys: &[],
-        docs: Docs {
-            group: Group::Server,
-            since: "5.0.0",
-            complexity: "O(1)",
-            summary: "Lists the subcommands.",
-            arguments: &[],
-            ..Docs::PLAIN
-        },
-        run: Run::Client(module_help),
-        ..Command::PLAIN
-    },
+    Command::help(Group::Server, "5.0.0", Acl::NONE, Run::Client(module_help)),
     Command {
         name: "LIST",
         arity: Arity::Exactly(2),

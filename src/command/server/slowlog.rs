@@ -36,23 +36,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         run: Run::Client(slowlog_get),
         ..Command::PLAIN
     },
-    Command {
-        name: "HELP",
-        arity: Arity::Exactly(2),
-        flags: Flags::LOADING.and(Flags::STALE),
-        acl: Acl::NONE,
-        keys: &[],
-        docs: Docs {
-            group: Group::Server,
-            since: "6.2.0",
-            complexity: "O(1)",
-            summary: "Lists the subcommands.",
-            arguments: &[],
-            ..Docs::PLAIN
-        },
-        run: Run::Client(slowlog_help),
-        ..Command::PLAIN
-    },
+    Command::help(Group::Server, "6.2.0", Acl::NONE, Run::Client(slowlog_help)),
     Command {
         name: "LEN",
         arity: Arity::Exactly(2),
@@ -123,23 +107,12 @@ pub(super) const COMMANDLOG_SUBCOMMANDS: &[Command] = &[
         run: Run::Client(commandlog_get),
         ..Command::PLAIN
     },
-    Command {
-        name: "HELP",
-        arity: Arity::Exactly(2),
-        flags: Flags::LOADING.and(Flags::STALE),
-        acl: Acl::NONE,
-        keys: &[],
-        docs: Docs {
-            group: Group::Server,
-            since: "8.1.0",
-            complexity: "O(1)",
-            summary: "Lists the subcommands.",
-            arguments: &[],
-            ..Docs::PLAIN
-        },
-        run: Run::Client(commandlog_help),
-        ..Command::PLAIN
-    },
+    Command::help(
+        Group::Server,
+        "8.1.0",
+        Acl::NONE,
+        Run::Client(commandlog_help),
+    ),
     Command {
         name: "LEN",
         arity: Arity::Exactly(3),

@@ -413,28 +413,17 @@ fn sintercard(
 
 pub(super) const SINTERSTORE: Command = Command {
     name: "SINTERSTORE",
-    arity: Arity::AtLeast(3),
-    flags: Flags::WRITE
-        .and(Flags::DENYOOM)
-        .and(Flags::PREFETCH_ELEMENTS),
-    acl: Acl::SET,
     keys: &[
         KeySpec::one(1, Access::RW.and(Access::UPDATE)),
         KeySpec::range(2, -1, 1, Access::RO.and(Access::ACCESS)),
     ],
     docs: Docs {
-        group: Group::Set,
-        since: "1.0.0",
         complexity: "O(N*M) at worst, for M sets of which the smallest has N members",
         summary: "Stores the intersection of sets under a key.",
-        arguments: &[
-            Argument::key("destination"),
-            Argument::key_of("key", 1).multiple(),
-        ],
-        ..Docs::PLAIN
+        ..SUNIONSTORE.docs
     },
     run: Run::plan(sinterstore),
-    ..Command::PLAIN
+    ..SUNIONSTORE
 };
 
 fn sinterstore(
@@ -456,21 +445,13 @@ fn sinterstore(
 
 pub(super) const SUNION: Command = Command {
     name: "SUNION",
-    arity: Arity::AtLeast(2),
-    flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
-    acl: Acl::SET,
-    keys: &[KeySpec::range(1, -1, 1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
-        group: Group::Set,
-        since: "1.0.0",
         complexity: "O(N) in the total number of members",
         summary: "Computes the union of sets.",
-        arguments: &[Argument::key("key").multiple()],
-        tips: &["nondeterministic_output_order"],
-        ..Docs::PLAIN
+        ..SINTER.docs
     },
     run: Run::plan(sunion),
-    ..Command::PLAIN
+    ..SINTER
 };
 
 fn sunion(
@@ -540,21 +521,13 @@ fn sunionstore(
 
 pub(super) const SDIFF: Command = Command {
     name: "SDIFF",
-    arity: Arity::AtLeast(2),
-    flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
-    acl: Acl::SET,
-    keys: &[KeySpec::range(1, -1, 1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
-        group: Group::Set,
-        since: "1.0.0",
         complexity: "O(N) in the total number of members",
         summary: "Computes the difference between the first set and the others.",
-        arguments: &[Argument::key("key").multiple()],
-        tips: &["nondeterministic_output_order"],
-        ..Docs::PLAIN
+        ..SINTER.docs
     },
     run: Run::plan(sdiff),
-    ..Command::PLAIN
+    ..SINTER
 };
 
 fn sdiff(
@@ -577,28 +550,12 @@ fn sdiff(
 
 pub(super) const SDIFFSTORE: Command = Command {
     name: "SDIFFSTORE",
-    arity: Arity::AtLeast(3),
-    flags: Flags::WRITE
-        .and(Flags::DENYOOM)
-        .and(Flags::PREFETCH_ELEMENTS),
-    acl: Acl::SET,
-    keys: &[
-        KeySpec::one(1, Access::OW.and(Access::UPDATE)),
-        KeySpec::range(2, -1, 1, Access::RO.and(Access::ACCESS)),
-    ],
     docs: Docs {
-        group: Group::Set,
-        since: "1.0.0",
-        complexity: "O(N) in the total number of members",
         summary: "Stores the difference between the first set and the others under a key.",
-        arguments: &[
-            Argument::key("destination"),
-            Argument::key_of("key", 1).multiple(),
-        ],
-        ..Docs::PLAIN
+        ..SUNIONSTORE.docs
     },
     run: Run::plan(sdiffstore),
-    ..Command::PLAIN
+    ..SUNIONSTORE
 };
 
 fn sdiffstore(

@@ -6,9 +6,7 @@ use crate::shard::{BatchLimit, Class, Elements, Shard, Shards};
 use crate::structures::set::Set;
 
 use super::super::scan::{self, ScanOptions};
-use super::super::spec::{
-    Access, Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, KeySpec, Run,
-};
+use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::limits;
 
 /// A larger set is read by its cursor, which can be done in steps.
@@ -150,18 +148,16 @@ pub(super) const SMISMEMBER: Command = Command {
     name: "SMISMEMBER",
     arity: Arity::AtLeast(3),
     flags: Flags::READONLY.and(Flags::FAST).and(Flags::PREFETCH_SECOND),
-    acl: Acl::SET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
-        group: Group::Set,
         since: "6.2.0",
         complexity: "O(N) in the number of values requested",
         summary: "Checks each of several values for membership in a set.",
         arguments: &[Argument::key("key"), Argument::string("member").multiple()],
-        ..Docs::PLAIN
+        ..SISMEMBER.docs
     },
     run: Run::Shard(smismember),
-    ..Command::PLAIN
+    ..SISMEMBER
 };
 
 fn smismember(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
@@ -253,9 +249,7 @@ pub(super) const SSCAN: Command = Command {
         arguments: &[
             Argument::key("key"),
             Argument::integer("cursor"),
-            Argument::new("pattern", ArgumentKind::Pattern)
-                .token("MATCH")
-                .optional(),
+            Argument::MATCH,
             Argument::integer("count").token("COUNT").optional(),
         ],
         tips: &["nondeterministic_output"],

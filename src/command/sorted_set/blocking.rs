@@ -35,24 +35,12 @@ pub(super) const BZPOPMIN: Command = Command {
 
 pub(super) const BZPOPMAX: Command = Command {
     name: "BZPOPMAX",
-    arity: Arity::AtLeast(3),
-    flags: Flags::WRITE
-        .and(Flags::BLOCKING)
-        .and(Flags::FAST)
-        .and(Flags::PREFETCH_ELEMENTS),
-    acl: Acl::SORTEDSET,
-    keys: &[KeySpec::range(1, -2, 1, TAKES)],
     docs: Docs {
-        group: Group::SortedSet,
-        since: "5.0.0",
-        complexity: "O(log(N)) with N being the number of elements in the sorted set.",
         summary: "Pops the highest-scoring member of the first non-empty sorted set, blocking while all are empty.",
-        arguments: &[Argument::key("key").multiple(), Argument::double("timeout")],
-        history: TIMEOUT_HISTORY,
-        ..Docs::PLAIN
+        ..BZPOPMIN.docs
     },
     run: Run::plan(bzpopmax),
-    ..Command::PLAIN
+    ..BZPOPMIN
 };
 
 fn bzpopmin(

@@ -23,6 +23,18 @@ use crate::structures::zset::{Pair, Zset, compare_pairs};
 use super::bounds::{open_members, pack_limits, write_member};
 use super::store::store;
 
+const AGGREGATE: Argument = Argument::one_of(
+    "aggregate",
+    &[
+        Argument::word("sum", "SUM"),
+        Argument::word("min", "MIN"),
+        Argument::word("max", "MAX"),
+        Argument::word("count", "COUNT").since("8.8.0"),
+    ],
+)
+.token("AGGREGATE")
+.optional();
+
 pub(super) const ZUNION: Command = Command {
     name: "ZUNION",
     arity: Arity::AtLeast(3),
@@ -37,21 +49,8 @@ pub(super) const ZUNION: Command = Command {
         arguments: &[
             Argument::integer("numkeys"),
             Argument::key("key").multiple(),
-            Argument::integer("weight")
-                .token("WEIGHTS")
-                .optional()
-                .multiple(),
-            Argument::one_of(
-                "aggregate",
-                &[
-                    Argument::word("sum", "SUM"),
-                    Argument::word("min", "MIN"),
-                    Argument::word("max", "MAX"),
-                    Argument::word("count", "COUNT").since("8.8.0"),
-                ],
-            )
-            .token("AGGREGATE")
-            .optional(),
+            Argument::WEIGHTS,
+            AGGREGATE,
             Argument::word("withscores", "WITHSCORES").optional(),
         ],
         ..Docs::PLAIN
@@ -62,50 +61,18 @@ pub(super) const ZUNION: Command = Command {
 
 pub(super) const ZINTER: Command = Command {
     name: "ZINTER",
-    arity: Arity::AtLeast(3),
-    flags: Flags::READONLY.and(Flags::MOVABLE_KEYS),
-    acl: Acl::SORTEDSET,
-    keys: &[KeySpec::counted(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
-        group: Group::SortedSet,
-        since: "6.2.0",
         complexity: "O(N*K)+O(M*log(M)) worst case with N being the smallest input sorted set, K being the number of input sorted sets and M being the number of elements in the resulting sorted set.",
         summary: "Computes the intersection of sorted sets.",
-        arguments: &[
-            Argument::integer("numkeys"),
-            Argument::key("key").multiple(),
-            Argument::integer("weight")
-                .token("WEIGHTS")
-                .optional()
-                .multiple(),
-            Argument::one_of(
-                "aggregate",
-                &[
-                    Argument::word("sum", "SUM"),
-                    Argument::word("min", "MIN"),
-                    Argument::word("max", "MAX"),
-                    Argument::word("count", "COUNT").since("8.8.0"),
-                ],
-            )
-            .token("AGGREGATE")
-            .optional(),
-            Argument::word("withscores", "WITHSCORES").optional(),
-        ],
-        ..Docs::PLAIN
+        ..ZUNION.docs
     },
     run: Run::plan(zinter),
-    ..Command::PLAIN
+    ..ZUNION
 };
 
 pub(super) const ZDIFF: Command = Command {
     name: "ZDIFF",
-    arity: Arity::AtLeast(3),
-    flags: Flags::READONLY.and(Flags::MOVABLE_KEYS),
-    acl: Acl::SORTEDSET,
-    keys: &[KeySpec::counted(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
-        group: Group::SortedSet,
-        since: "6.2.0",
         complexity: "O(L + (N-K)log(N)) worst case where L is the total number of elements in all the sets, N is the size of the first set, and K is the size of the result set.",
         summary: "Computes the difference between the first sorted set and the others.",
         arguments: &[
@@ -113,10 +80,10 @@ pub(super) const ZDIFF: Command = Command {
             Argument::key("key").multiple(),
             Argument::word("withscores", "WITHSCORES").optional(),
         ],
-        ..Docs::PLAIN
+        ..ZUNION.docs
     },
     run: Run::plan(zdiff),
-    ..Command::PLAIN
+    ..ZUNION
 };
 
 pub(super) const ZINTERCARD: Command = Command {
@@ -162,21 +129,8 @@ pub(super) const ZUNIONSTORE: Command = Command {
             Argument::key("destination"),
             Argument::integer("numkeys"),
             Argument::key_of("key", 1).multiple(),
-            Argument::integer("weight")
-                .token("WEIGHTS")
-                .optional()
-                .multiple(),
-            Argument::one_of(
-                "aggregate",
-                &[
-                    Argument::word("sum", "SUM"),
-                    Argument::word("min", "MIN"),
-                    Argument::word("max", "MAX"),
-                    Argument::word("count", "COUNT").since("8.8.0"),
-                ],
-            )
-            .token("AGGREGATE")
-            .optional(),
+            Argument::WEIGHTS,
+            AGGREGATE,
         ],
         ..Docs::PLAIN
     },
@@ -186,61 +140,18 @@ pub(super) const ZUNIONSTORE: Command = Command {
 
 pub(super) const ZINTERSTORE: Command = Command {
     name: "ZINTERSTORE",
-    arity: Arity::AtLeast(4),
-    flags: Flags::WRITE
-        .and(Flags::DENYOOM)
-        .and(Flags::MOVABLE_KEYS)
-        .and(Flags::PREFETCH_ELEMENTS),
-    acl: Acl::SORTEDSET,
-    keys: &[
-        KeySpec::one(1, Access::OW.and(Access::UPDATE)),
-        KeySpec::counted(2, Access::RO.and(Access::ACCESS)),
-    ],
     docs: Docs {
-        group: Group::SortedSet,
-        since: "2.0.0",
         complexity: "O(N*K)+O(M*log(M)) worst case with N being the smallest input sorted set, K being the number of input sorted sets and M being the number of elements in the resulting sorted set.",
         summary: "Stores the intersection of sorted sets under a key.",
-        arguments: &[
-            Argument::key("destination"),
-            Argument::integer("numkeys"),
-            Argument::key_of("key", 1).multiple(),
-            Argument::integer("weight")
-                .token("WEIGHTS")
-                .optional()
-                .multiple(),
-            Argument::one_of(
-                "aggregate",
-                &[
-                    Argument::word("sum", "SUM"),
-                    Argument::word("min", "MIN"),
-                    Argument::word("max", "MAX"),
-                    Argument::word("count", "COUNT").since("8.8.0"),
-                ],
-            )
-            .token("AGGREGATE")
-            .optional(),
-        ],
-        ..Docs::PLAIN
+        ..ZUNIONSTORE.docs
     },
     run: Run::plan(zinterstore),
-    ..Command::PLAIN
+    ..ZUNIONSTORE
 };
 
 pub(super) const ZDIFFSTORE: Command = Command {
     name: "ZDIFFSTORE",
-    arity: Arity::AtLeast(4),
-    flags: Flags::WRITE
-        .and(Flags::DENYOOM)
-        .and(Flags::MOVABLE_KEYS)
-        .and(Flags::PREFETCH_ELEMENTS),
-    acl: Acl::SORTEDSET,
-    keys: &[
-        KeySpec::one(1, Access::OW.and(Access::UPDATE)),
-        KeySpec::counted(2, Access::RO.and(Access::ACCESS)),
-    ],
     docs: Docs {
-        group: Group::SortedSet,
         since: "6.2.0",
         complexity: "O(L + (N-K)log(N)) worst case where L is the total number of elements in all the sets, N is the size of the first set, and K is the size of the result set.",
         summary: "Stores the difference of sorted sets under a key.",
@@ -249,10 +160,10 @@ pub(super) const ZDIFFSTORE: Command = Command {
             Argument::integer("numkeys"),
             Argument::key_of("key", 1).multiple(),
         ],
-        ..Docs::PLAIN
+        ..ZUNIONSTORE.docs
     },
     run: Run::plan(zdiffstore),
-    ..Command::PLAIN
+    ..ZUNIONSTORE
 };
 
 /// What becomes of the inputs.

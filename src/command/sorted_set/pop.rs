@@ -35,23 +35,12 @@ pub(super) const ZPOPMIN: Command = Command {
 
 pub(super) const ZPOPMAX: Command = Command {
     name: "ZPOPMAX",
-    arity: Arity::AtLeast(2),
-    flags: Flags::WRITE.and(Flags::FAST).and(Flags::PREFETCH_ELEMENTS),
-    acl: Acl::SORTEDSET,
-    keys: &[KeySpec::one(
-        1,
-        Access::RW.and(Access::ACCESS).and(Access::DELETE),
-    )],
     docs: Docs {
-        group: Group::SortedSet,
-        since: "5.0.0",
-        complexity: "O(log(N)*M) with N being the number of elements in the sorted set, and M being the number of elements popped.",
         summary: "Pops the members with the highest scores.",
-        arguments: &[Argument::key("key"), Argument::integer("count").optional()],
-        ..Docs::PLAIN
+        ..ZPOPMIN.docs
     },
     run: Run::Shard(zpopmax),
-    ..Command::PLAIN
+    ..ZPOPMIN
 };
 
 pub(super) const ZMPOP: Command = Command {

@@ -105,12 +105,7 @@ pub(super) const ZRANGEBYSCORE: Command = Command {
             Argument::word("withscores", "WITHSCORES")
                 .optional()
                 .since("2.0.0"),
-            Argument::block(
-                "limit",
-                &[Argument::integer("offset"), Argument::integer("count")],
-            )
-            .token("LIMIT")
-            .optional(),
+            Argument::LIMIT,
         ],
         history: &[("2.0.0", "Added the option `WITHSCORES`.")],
         deprecated: Some(("6.2.0", "`ZRANGE` with the `BYSCORE` argument")),
@@ -122,33 +117,22 @@ pub(super) const ZRANGEBYSCORE: Command = Command {
 
 pub(super) const ZREVRANGEBYSCORE: Command = Command {
     name: "ZREVRANGEBYSCORE",
-    arity: Arity::AtLeast(4),
-    flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
-    acl: Acl::SORTEDSET,
-    keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
-        group: Group::SortedSet,
         since: "2.2.0",
-        complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements being returned. If M is constant (e.g. always asking for the first 10 elements with LIMIT), you can consider it O(log(N)).",
         summary: "Reads the members in a score range, in descending order.",
         arguments: &[
             Argument::key("key"),
             Argument::double("max"),
             Argument::double("min"),
             Argument::word("withscores", "WITHSCORES").optional(),
-            Argument::block(
-                "limit",
-                &[Argument::integer("offset"), Argument::integer("count")],
-            )
-            .token("LIMIT")
-            .optional(),
+            Argument::LIMIT,
         ],
         history: &[("2.1.6", "Accepts exclusive bounds.")],
         deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments")),
-        ..Docs::PLAIN
+        ..ZRANGEBYSCORE.docs
     },
     run: Run::Shard(zrevrangebyscore),
-    ..Command::PLAIN
+    ..ZRANGEBYSCORE
 };
 
 pub(super) const ZRANGEBYLEX: Command = Command {
@@ -166,12 +150,7 @@ pub(super) const ZRANGEBYLEX: Command = Command {
             Argument::key("key"),
             Argument::string("min"),
             Argument::string("max"),
-            Argument::block(
-                "limit",
-                &[Argument::integer("offset"), Argument::integer("count")],
-            )
-            .token("LIMIT")
-            .optional(),
+            Argument::LIMIT,
         ],
         deprecated: Some(("6.2.0", "`ZRANGE` with the `BYLEX` argument")),
         ..Docs::PLAIN
@@ -182,31 +161,19 @@ pub(super) const ZRANGEBYLEX: Command = Command {
 
 pub(super) const ZREVRANGEBYLEX: Command = Command {
     name: "ZREVRANGEBYLEX",
-    arity: Arity::AtLeast(4),
-    flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
-    acl: Acl::SORTEDSET,
-    keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
-        group: Group::SortedSet,
-        since: "2.8.9",
-        complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements being returned. If M is constant (e.g. always asking for the first 10 elements with LIMIT), you can consider it O(log(N)).",
         summary: "Reads the members in a lexicographic range, in descending order.",
         arguments: &[
             Argument::key("key"),
             Argument::string("max"),
             Argument::string("min"),
-            Argument::block(
-                "limit",
-                &[Argument::integer("offset"), Argument::integer("count")],
-            )
-            .token("LIMIT")
-            .optional(),
+            Argument::LIMIT,
         ],
         deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments")),
-        ..Docs::PLAIN
+        ..ZRANGEBYLEX.docs
     },
     run: Run::Shard(zrevrangebylex),
-    ..Command::PLAIN
+    ..ZRANGEBYLEX
 };
 
 pub(super) const ZRANGESTORE: Command = Command {
@@ -239,12 +206,7 @@ pub(super) const ZRANGESTORE: Command = Command {
             )
             .optional(),
             Argument::word("rev", "REV").optional(),
-            Argument::block(
-                "limit",
-                &[Argument::integer("offset"), Argument::integer("count")],
-            )
-            .token("LIMIT")
-            .optional(),
+            Argument::LIMIT,
         ],
         ..Docs::PLAIN
     },

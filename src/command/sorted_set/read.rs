@@ -53,18 +53,15 @@ pub(super) const ZMSCORE: Command = Command {
     name: "ZMSCORE",
     arity: Arity::AtLeast(3),
     flags: Flags::READONLY.and(Flags::FAST).and(Flags::PREFETCH_SECOND),
-    acl: Acl::SORTEDSET,
-    keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
-        group: Group::SortedSet,
         since: "6.2.0",
         complexity: "O(N) where N is the number of members being requested.",
         summary: "Reads the scores of several members.",
         arguments: &[Argument::key("key"), Argument::string("member").multiple()],
-        ..Docs::PLAIN
+        ..ZSCORE.docs
     },
     run: Run::Shard(zmscore),
-    ..Command::PLAIN
+    ..ZSCORE
 };
 
 pub(super) const ZRANK: Command = Command {
@@ -92,25 +89,12 @@ pub(super) const ZRANK: Command = Command {
 
 pub(super) const ZREVRANK: Command = Command {
     name: "ZREVRANK",
-    arity: Arity::AtLeast(3),
-    flags: Flags::READONLY.and(Flags::FAST).and(Flags::PREFETCH_SECOND),
-    acl: Acl::SORTEDSET,
-    keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
-        group: Group::SortedSet,
-        since: "2.0.0",
-        complexity: "O(log(N))",
         summary: "Reads a member's rank, counted from the highest score.",
-        arguments: &[
-            Argument::key("key"),
-            Argument::string("member"),
-            Argument::word("withscore", "WITHSCORE").optional(),
-        ],
-        history: &[("7.2.0", "Added the option `WITHSCORE`.")],
-        ..Docs::PLAIN
+        ..ZRANK.docs
     },
     run: Run::Shard(zrevrank),
-    ..Command::PLAIN
+    ..ZRANK
 };
 
 pub(super) const ZCOUNT: Command = Command {
@@ -139,26 +123,18 @@ pub(super) const ZCOUNT: Command = Command {
 
 pub(super) const ZLEXCOUNT: Command = Command {
     name: "ZLEXCOUNT",
-    arity: Arity::Exactly(4),
-    flags: Flags::READONLY
-        .and(Flags::FAST)
-        .and(Flags::PREFETCH_ELEMENTS),
-    acl: Acl::SORTEDSET,
-    keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
-        group: Group::SortedSet,
         since: "2.8.9",
-        complexity: "O(log(N)) with N being the number of elements in the sorted set.",
         summary: "Counts the members in a lexicographic range. All scores must be equal.",
         arguments: &[
             Argument::key("key"),
             Argument::string("min"),
             Argument::string("max"),
         ],
-        ..Docs::PLAIN
+        ..ZCOUNT.docs
     },
     run: Run::Shard(zlexcount),
-    ..Command::PLAIN
+    ..ZCOUNT
 };
 
 fn zcard(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {

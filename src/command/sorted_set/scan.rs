@@ -6,7 +6,7 @@ use crate::command::draw;
 use crate::command::parse;
 use crate::command::scan::{self, ScanOptions};
 use crate::command::spec::{
-    Access, Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
@@ -31,9 +31,7 @@ pub(super) const ZSCAN: Command = Command {
         arguments: &[
             Argument::key("key"),
             Argument::integer("cursor"),
-            Argument::new("pattern", ArgumentKind::Pattern)
-                .token("MATCH")
-                .optional(),
+            Argument::MATCH,
             Argument::integer("count").token("COUNT").optional(),
         ],
         tips: &["nondeterministic_output"],

@@ -162,24 +162,18 @@ pub(super) const ZREMRANGEBYSCORE: Command = Command {
 
 pub(super) const ZREMRANGEBYLEX: Command = Command {
     name: "ZREMRANGEBYLEX",
-    arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::PREFETCH_ELEMENTS),
-    acl: Acl::SORTEDSET,
-    keys: &[KeySpec::one(1, Access::RW.and(Access::DELETE))],
     docs: Docs {
-        group: Group::SortedSet,
         since: "2.8.9",
-        complexity: "O(log(N)+M) with N being the number of elements in the sorted set and M the number of elements removed by the operation.",
         summary: "Removes the members in a lexicographic range. All scores must be equal.",
         arguments: &[
             Argument::key("key"),
             Argument::string("min"),
             Argument::string("max"),
         ],
-        ..Docs::PLAIN
+        ..ZREMRANGEBYSCORE.docs
     },
     run: Run::Shard(zremrangebylex),
-    ..Command::PLAIN
+    ..ZREMRANGEBYSCORE
 };
 
 fn zadd(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {

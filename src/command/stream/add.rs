@@ -45,11 +45,7 @@ pub(super) const XADD: Command = Command {
                 "id-selector",
                 &[Argument::word("auto-id", "*"), Argument::string("id")],
             ),
-            Argument::block(
-                "data",
-                &[Argument::string("field"), Argument::string("value")],
-            )
-            .multiple(),
+            Argument::FIELD_VALUES,
         ],
         history: &[
             ("6.2.0", "Added `NOMKSTREAM`, `MINID` and `LIMIT`."),

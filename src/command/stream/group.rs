@@ -121,23 +121,12 @@ pub(super) const XGROUP: Command = Command {
             run: Run::Shard(xgroup_destroy),
             ..Command::PLAIN
         },
-        Command {
-            name: "HELP",
-            arity: Arity::Exactly(2),
-            flags: Flags::LOADING.and(Flags::STALE),
-            acl: Acl::STREAM,
-            keys: &[],
-            docs: Docs {
-                group: Group::Stream,
-                since: "5.0.0",
-                complexity: "O(1)",
-                summary: "Explains the subcommands of XGROUP.",
-                arguments: &[],
-                ..Docs::PLAIN
-            },
-            run: Run::Client(xgroup_help),
-            ..Command::PLAIN
-        },
+        Command::help(
+            Group::Stream,
+            "5.0.0",
+            Acl::STREAM,
+            Run::Client(xgroup_help),
+        ),
         Command {
             name: "SETID",
             arity: Arity::AtLeast(5),

@@ -70,23 +70,7 @@ pub(super) const XINFO: Command = Command {
             run: Run::Shard(xinfo_groups),
             ..Command::PLAIN
         },
-        Command {
-            name: "HELP",
-            arity: Arity::Exactly(2),
-            flags: Flags::LOADING.and(Flags::STALE),
-            acl: Acl::STREAM,
-            keys: &[],
-            docs: Docs {
-                group: Group::Stream,
-                since: "5.0.0",
-                complexity: "O(1)",
-                summary: "Explains the subcommands of XINFO.",
-                arguments: &[],
-                ..Docs::PLAIN
-            },
-            run: Run::Client(xinfo_help),
-            ..Command::PLAIN
-        },
+        Command::help(Group::Stream, "5.0.0", Acl::STREAM, Run::Client(xinfo_help)),
         Command {
             name: "STREAM",
             arity: Arity::AtLeast(3),

@@ -64,14 +64,7 @@ fn xrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
 
 pub(super) const XREVRANGE: Command = Command {
     name: "XREVRANGE",
-    arity: Arity::AtLeast(4),
-    flags: Flags::READONLY,
-    acl: Acl::STREAM,
-    keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
-        group: Group::Stream,
-        since: "5.0.0",
-        complexity: "O(N) in the number of entries returned.",
         summary: "Reads a range of a stream in reverse order.",
         arguments: &[
             Argument::key("key"),
@@ -79,11 +72,10 @@ pub(super) const XREVRANGE: Command = Command {
             Argument::string("start"),
             Argument::integer("count").token("COUNT").optional(),
         ],
-        history: &[("6.2.0", "Added exclusive ranges.")],
-        ..Docs::PLAIN
+        ..XRANGE.docs
     },
     run: Run::Shard(xrevrange),
-    ..Command::PLAIN
+    ..XRANGE
 };
 
 fn xrevrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {

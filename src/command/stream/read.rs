@@ -42,6 +42,15 @@ const MAXSIZE: Argument = Argument::integer("maxsize")
     .optional()
     .since("8.10.0");
 
+const STREAMS: Argument = Argument::block(
+    "streams",
+    &[
+        Argument::key("key").multiple(),
+        Argument::string("id").multiple(),
+    ],
+)
+.token("STREAMS");
+
 pub(super) const XREAD: Command = Command {
     name: "XREAD",
     arity: Arity::AtLeast(4),
@@ -74,14 +83,7 @@ pub(super) const XREAD: Command = Command {
             MAXCOUNT,
             MAXSIZE,
             Argument::integer("milliseconds").token("BLOCK").optional(),
-            Argument::block(
-                "streams",
-                &[
-                    Argument::key("key").multiple(),
-                    Argument::string("id").multiple(),
-                ],
-            )
-            .token("STREAMS"),
+            STREAMS,
         ],
         ..Docs::PLAIN
     },
@@ -132,14 +134,7 @@ pub(super) const XREADGROUP: Command = Command {
                 .optional()
                 .since("8.4.0"),
             Argument::word("noack", "NOACK").optional(),
-            Argument::block(
-                "streams",
-                &[
-                    Argument::key("key").multiple(),
-                    Argument::string("id").multiple(),
-                ],
-            )
-            .token("STREAMS"),
+            STREAMS,
         ],
         history: &[("8.4.0", "Added the `CLAIM` option.")],
         ..Docs::PLAIN

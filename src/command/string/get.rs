@@ -8,7 +8,7 @@ use crate::shard::{Class, Shard};
 use super::set::{Expiry, Options, options};
 use super::{reply_entry, reply_string};
 use crate::command::spec::{
-    Access, Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
 
 pub(super) const GET: Command = Command {
@@ -64,20 +64,7 @@ pub(super) const GETEX: Command = Command {
         since: "6.2.0",
         complexity: "O(1)",
         summary: "Reads a string and optionally sets or removes its TTL.",
-        arguments: &[
-            Argument::key("key"),
-            Argument::one_of(
-                "expiration",
-                &[
-                    Argument::integer("seconds").token("EX"),
-                    Argument::integer("milliseconds").token("PX"),
-                    Argument::new("unix-time-seconds", ArgumentKind::UnixTime).token("EXAT"),
-                    Argument::new("unix-time-milliseconds", ArgumentKind::UnixTime).token("PXAT"),
-                    Argument::word("persist", "PERSIST"),
-                ],
-            )
-            .optional(),
-        ],
+        arguments: &[Argument::key("key"), Argument::EXPIRY_OR_PERSIST],
         ..Docs::PLAIN
     },
     run: Run::Shard(getex),

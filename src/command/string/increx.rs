@@ -7,7 +7,7 @@ use crate::base::long_double::LongDouble;
 use crate::base::number::{format_i64, parse_i64};
 use crate::command::deadline::Unit;
 use crate::command::spec::{
-    Access, Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
 use crate::keyspace::Value;
 use crate::resp::request::Args;
@@ -47,17 +47,7 @@ pub(super) const INCREX: Command = Command {
             Argument::word("saturate", "SATURATE").optional(),
             Argument::string("lowerbound").token("LBOUND").optional(),
             Argument::string("upperbound").token("UBOUND").optional(),
-            Argument::one_of(
-                "expiration",
-                &[
-                    Argument::integer("seconds").token("EX"),
-                    Argument::integer("milliseconds").token("PX"),
-                    Argument::new("unix-time-seconds", ArgumentKind::UnixTime).token("EXAT"),
-                    Argument::new("unix-time-milliseconds", ArgumentKind::UnixTime).token("PXAT"),
-                    Argument::word("persist", "PERSIST"),
-                ],
-            )
-            .optional(),
+            Argument::EXPIRY_OR_PERSIST,
             Argument::word("enx", "ENX").optional(),
         ],
         ..Docs::PLAIN

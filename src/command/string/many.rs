@@ -11,8 +11,7 @@ use crate::shard::{Class, Shards};
 use super::set::{Expiry, options};
 use super::{reply_string, string_argument};
 use crate::command::spec::{
-    Access, Acl, Argument, ArgumentKind, Arity, Begin, Command, Docs, Find, Flags, Group, KeySpec,
-    Merge, Run,
+    Access, Acl, Argument, Arity, Begin, Command, Docs, Find, Flags, Group, KeySpec, Merge, Run,
 };
 
 pub(super) const MGET: Command = Command {
@@ -164,17 +163,7 @@ pub(super) const MSETEX: Command = Command {
                 &[Argument::word("nx", "NX"), Argument::word("xx", "XX")],
             )
             .optional(),
-            Argument::one_of(
-                "expiration",
-                &[
-                    Argument::integer("seconds").token("EX"),
-                    Argument::integer("milliseconds").token("PX"),
-                    Argument::new("unix-time-seconds", ArgumentKind::UnixTime).token("EXAT"),
-                    Argument::new("unix-time-milliseconds", ArgumentKind::UnixTime).token("PXAT"),
-                    Argument::word("keepttl", "KEEPTTL"),
-                ],
-            )
-            .optional(),
+            Argument::EXPIRY_OR_KEEPTTL,
         ],
         tips: &[
             "request_policy:multi_shard",

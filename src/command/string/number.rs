@@ -13,50 +13,23 @@ use crate::command::spec::{
 
 pub(super) const DECR: Command = Command {
     name: "DECR",
-    arity: Arity::Exactly(2),
-    flags: Flags::WRITE
-        .and(Flags::DENYOOM)
-        .and(Flags::FAST)
-        .and(Flags::QUICK),
-    acl: Acl::STRING,
-    keys: &[KeySpec::one(
-        1,
-        Access::RW.and(Access::ACCESS).and(Access::UPDATE),
-    )],
     docs: Docs {
-        group: Group::String,
-        since: "1.0.0",
-        complexity: "O(1)",
         summary: "Decrements an integer by one.",
-        arguments: &[Argument::key("key")],
-        ..Docs::PLAIN
+        ..INCR.docs
     },
     run: Run::Shard(decr),
-    ..Command::PLAIN
+    ..INCR
 };
 
 pub(super) const DECRBY: Command = Command {
     name: "DECRBY",
-    arity: Arity::Exactly(3),
-    flags: Flags::WRITE
-        .and(Flags::DENYOOM)
-        .and(Flags::FAST)
-        .and(Flags::QUICK),
-    acl: Acl::STRING,
-    keys: &[KeySpec::one(
-        1,
-        Access::RW.and(Access::ACCESS).and(Access::UPDATE),
-    )],
     docs: Docs {
-        group: Group::String,
-        since: "1.0.0",
-        complexity: "O(1)",
         summary: "Decrements an integer by a given amount.",
         arguments: &[Argument::key("key"), Argument::integer("decrement")],
-        ..Docs::PLAIN
+        ..INCRBY.docs
     },
     run: Run::Shard(decrby),
-    ..Command::PLAIN
+    ..INCRBY
 };
 
 pub(super) const INCR: Command = Command {
@@ -109,26 +82,14 @@ pub(super) const INCRBY: Command = Command {
 
 pub(super) const INCRBYFLOAT: Command = Command {
     name: "INCRBYFLOAT",
-    arity: Arity::Exactly(3),
-    flags: Flags::WRITE
-        .and(Flags::DENYOOM)
-        .and(Flags::FAST)
-        .and(Flags::QUICK),
-    acl: Acl::STRING,
-    keys: &[KeySpec::one(
-        1,
-        Access::RW.and(Access::ACCESS).and(Access::UPDATE),
-    )],
     docs: Docs {
-        group: Group::String,
         since: "2.6.0",
-        complexity: "O(1)",
         summary: "Increments a floating-point number by a given amount.",
         arguments: &[Argument::key("key"), Argument::double("increment")],
-        ..Docs::PLAIN
+        ..INCRBY.docs
     },
     run: Run::Shard(incrbyfloat),
-    ..Command::PLAIN
+    ..INCRBY
 };
 
 fn incr(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {

@@ -100,25 +100,13 @@ pub(super) const STRLEN: Command = Command {
 
 pub(super) const SUBSTR: Command = Command {
     name: "SUBSTR",
-    arity: Arity::Exactly(4),
-    flags: Flags::READONLY,
-    acl: Acl::STRING,
-    keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
-        group: Group::String,
         since: "1.0.0",
-        complexity: "O(N) where N is the length of the returned string. The complexity is ultimately determined by the returned length, but because creating a substring from an existing string is very cheap, it can be considered O(1) for small strings.",
         summary: "Deprecated alias of GETRANGE.",
-        arguments: &[
-            Argument::key("key"),
-            Argument::integer("start"),
-            Argument::integer("end"),
-        ],
         deprecated: Some(("2.0.0", "`GETRANGE`")),
-        ..Docs::PLAIN
+        ..GETRANGE.docs
     },
-    run: Run::Shard(getrange),
-    ..Command::PLAIN
+    ..GETRANGE
 };
 
 /// How long a string entry's bytes are.

@@ -162,14 +162,8 @@ pub(super) const SETEX: Command = Command {
 
 pub(super) const PSETEX: Command = Command {
     name: "PSETEX",
-    arity: Arity::Exactly(4),
-    flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::QUICK),
-    acl: Acl::STRING,
-    keys: &[KeySpec::one(1, Access::OW.and(Access::UPDATE))],
     docs: Docs {
-        group: Group::String,
         since: "2.6.0",
-        complexity: "O(1)",
         summary: "Stores a string with a TTL in milliseconds.",
         arguments: &[
             Argument::key("key"),
@@ -177,10 +171,10 @@ pub(super) const PSETEX: Command = Command {
             Argument::string("value"),
         ],
         deprecated: Some(("2.6.12", "`SET` with the `PX` argument")),
-        ..Docs::PLAIN
+        ..SETEX.docs
     },
     run: Run::Shard(psetex),
-    ..Command::PLAIN
+    ..SETEX
 };
 
 /// What an option says of the expiry.

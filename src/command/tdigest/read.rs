@@ -35,20 +35,12 @@ pub(super) const MIN: Command = Command {
 
 pub(super) const MAX: Command = Command {
     name: "TDIGEST.MAX",
-    arity: Arity::Exactly(2),
-    flags: Flags::READONLY.and(Flags::QUICK),
-    acl: Acl::TDIGEST.and(Acl::FAST),
-    keys: READS,
     docs: Docs {
-        group: Group::TDigest,
-        since: "2.4.0",
-        complexity: "O(1)",
         summary: "Returns the largest observation of a t-digest.",
-        arguments: &[Argument::key("key")],
-        ..Docs::PLAIN
+        ..MIN.docs
     },
     run: Run::Shard(max),
-    ..Command::PLAIN
+    ..MIN
 };
 
 pub(super) const QUANTILE: Command = Command {
@@ -110,20 +102,12 @@ pub(super) const RANK: Command = Command {
 
 pub(super) const REVRANK: Command = Command {
     name: "TDIGEST.REVRANK",
-    arity: Arity::AtLeast(3),
-    flags: Flags::READONLY,
-    acl: Acl::TDIGEST.and(Acl::FAST),
-    keys: READS,
     docs: Docs {
-        group: Group::TDigest,
-        since: "2.4.0",
-        complexity: "O(c) for compression c, and O(log c) per argument",
         summary: "Estimates the number of observations above each value.",
-        arguments: &[Argument::key("key"), Argument::double("value").multiple()],
-        ..Docs::PLAIN
+        ..RANK.docs
     },
     run: Run::Shard(revrank),
-    ..Command::PLAIN
+    ..RANK
 };
 
 pub(super) const BYRANK: Command = Command {
@@ -146,23 +130,16 @@ pub(super) const BYRANK: Command = Command {
 
 pub(super) const BYREVRANK: Command = Command {
     name: "TDIGEST.BYREVRANK",
-    arity: Arity::AtLeast(3),
-    flags: Flags::READONLY,
-    acl: Acl::TDIGEST.and(Acl::FAST),
-    keys: READS,
     docs: Docs {
-        group: Group::TDigest,
-        since: "2.4.0",
-        complexity: "O(c) for compression c, and O(log c) per argument",
         summary: "Estimates the observations with these ranks, counted from the largest.",
         arguments: &[
             Argument::key("key"),
             Argument::integer("reverse_rank").multiple(),
         ],
-        ..Docs::PLAIN
+        ..BYRANK.docs
     },
     run: Run::Shard(byrevrank),
-    ..Command::PLAIN
+    ..BYRANK
 };
 
 pub(super) const TRIMMED_MEAN: Command = Command {
