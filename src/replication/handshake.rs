@@ -5,6 +5,8 @@ use super::history::Replid;
 use crate::base::number::parse_i64;
 use crate::cluster::NodeId;
 use crate::cluster::lossless::policy::{LinkToken, ReplicaId};
+use crate::remote::auth_request;
+use crate::resp::encode_command as command;
 
 /// What the conversation depends on.
 #[derive(Clone, Debug, Default)]
@@ -136,17 +138,6 @@ pub struct Handshake {
     is_slotwise: bool,
 }
 
-/// A request as it goes over the wire.
-pub fn command(parts: &[&[u8]]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", parts.len()).into_bytes();
-    for part in parts {
-        bytes.extend_from_slice(format!("${}\r\n", part.len()).as_bytes());
-        bytes.extend_from_slice(part);
-        bytes.extend_from_slice(b"\r\n");
-    }
-    bytes
-}
-
 impl Handshake {
     /// A conversation, and the bytes that begin it.
     pub fn begin(settings: Settings) -> (Self, Vec<u8>) {
@@ -239,12 +230,7 @@ impl Handshake {
         let mut send = Vec::new();
         let mut awaits = Vec::new();
         if !settings.password.is_empty() {
-            let mut parts: Vec<&[u8]> = vec![b"AUTH"];
-            if !settings.user.is_empty() {
-                parts.push(&settings.user);
-            }
-            parts.push(&settings.password);
-            send.extend(command(&parts));
+            send.extend(auth_request(&settings.user, &settings.password));
             awaits.push(Await::Auth);
         }
         let port = settings.port.to_string();

@@ -8,7 +8,7 @@
 
 use crate::base::number::parse_i64;
 use crate::cluster::{NodeId, SlotSet};
-use crate::replication::handshake::command;
+use crate::resp::encode_command;
 
 /// See the module documentation.
 #[derive(Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ impl KeyCount {
     pub fn to_request(&self) -> Vec<u8> {
         let mut argument = format!("keys:{}:{}:", self.replica, self.keys).into_bytes();
         argument.extend_from_slice(self.slots.to_wire());
-        command(&[b"REPLCONF", b"GETACK", &argument])
+        encode_command(&[b"REPLCONF", b"GETACK", &argument])
     }
 
     /// Parses the argument of GETACK.

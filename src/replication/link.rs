@@ -181,7 +181,7 @@ impl PrimaryLink {
         if synced > 0 {
             parts.extend([&b"FACK"[..], digits.as_bytes()]);
         }
-        self.send_little(&crate::replication::handshake::command(&parts));
+        self.send_little(&crate::resp::encode_command(&parts));
     }
 
     /// With a token: acknowledges that the stream is applied and logged up to `offset`, unless the primary knows that.

@@ -12,7 +12,7 @@ use crate::cluster::{Cluster, NodeFlags, NodeId};
 use crate::control::context::Context;
 use crate::control::replication::Replication;
 use crate::mesh::control_message::ClusterAsk;
-use crate::replication::handshake;
+use crate::resp::encode_command;
 
 /// The progress of that stage.
 pub(in crate::control) struct Departure {
@@ -69,7 +69,7 @@ impl Departure {
                     log::info!("Handing over to replica {node} before shutting down.");
                     let words: [&[u8]; 4] =
                         [b"CLUSTER", b"FAILOVER", b"REPLICAID", node.as_bytes()];
-                    replication.append_to_stream(cx, &handshake::command(&words));
+                    replication.append_to_stream(cx, &encode_command(&words));
                     self.has_requested_failover = true;
                 }
                 Some(_) => {

@@ -16,8 +16,8 @@ use crate::control::context::Context;
 use crate::control::replication::Replication;
 use crate::mesh::control_message::{ClusterAsk, Replicated};
 use crate::mesh::message::CoreAsk;
-use crate::replication::handshake;
 use crate::resp::ErrorReply;
+use crate::resp::encode_command;
 
 use super::asks::{Asker, Wanted, is_word, slot, slot_given};
 
@@ -248,5 +248,5 @@ pub(super) fn propagate_setslot(cx: &mut Context, replication: &mut Replication,
     let length = if is_word(ask, 3, "STABLE") { 4 } else { 5 };
     let parts: Vec<&[u8]> = ask.args[..length].iter().map(Vec::as_slice).collect();
     replication.drain_stream(cx);
-    replication.append_to_stream(cx, &handshake::command(&parts));
+    replication.append_to_stream(cx, &encode_command(&parts));
 }

@@ -25,7 +25,7 @@ use crate::persistence::parts::Files;
 use crate::persistence::rdb::{Newer, Writer};
 use crate::persistence::snapshot::{Header, StreamPlace, header};
 use crate::replication::{Copy, OnEnd, Status, Wanted};
-use crate::tls::Stream;
+use crate::tls::{Stream, is_wait};
 
 /// How long a write may block before `repl-timeout` is checked.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -48,7 +48,7 @@ impl Target {
     /// Disconnects a replica that has gone or takes nothing, so that it can begin again while the others continue.
     fn disconnect(&self, error: &io::Error) {
         let name = &self.name;
-        match is_full(error) {
+        match is_wait(error) {
             true => log::warn!("Disconnecting timedout replica (full sync): {name}"),
             false => log::warn!("Diskless rdb transfer, write to replica {name} failed: {error}"),
         }
@@ -106,19 +106,11 @@ fn write_all(stream: &Stream, bytes: &[u8], status: &Status) -> io::Result<()> {
                 taken = Instant::now();
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) if is_full(&error) && taken.elapsed() <= status.timeout() => {}
+            Err(error) if is_wait(&error) && taken.elapsed() <= status.timeout() => {}
             Err(error) => return Err(error),
         }
     }
     Ok(())
-}
-
-/// Whether a write has failed only because the other end takes nothing at the moment.
-fn is_full(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut
-    )
 }
 
 /// The replicas that still receive the copy.

@@ -357,7 +357,7 @@ impl Thread {
             Form::Length(length) => (Some(*length), *length),
             Form::Mark(_) => (None, 0),
         };
-        let socket = incoming.socket.clone();
+        let socket = incoming.client.stream.clone();
         let mut source = Source {
             incoming,
             thread: self,
@@ -433,7 +433,7 @@ impl Thread {
     ) -> Result<(Report, Vec<u8>), LoadError> {
         // Its checksum has been looked at while it came.
         self.load_from(file, path, size, (config, false), &|| {
-            incoming.socket.send_now(b"\n");
+            incoming.client.stream.send_now(b"\n");
         })
     }
 

@@ -5,7 +5,6 @@
 //! which do not listen once the link has been replaced by another one.
 
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc;
@@ -13,15 +12,15 @@ use std::time::{Duration, Instant};
 
 use crate::base::affinity::Helper;
 use crate::base::clock::steady_ms;
-use crate::config::Config;
 use crate::engine::SharedLinks;
 use crate::mesh::control_message::ControlMessage;
 use crate::mesh::message::CoreMessage;
 use crate::observe::Observatory;
+use crate::remote::{Client, dial};
 use crate::replication::handshake::{Beginning, Handshake, Settings, step_level};
 use crate::replication::link::{Attempt, FeedMessage, LinkEvent, PrimaryLink};
 use crate::replication::report::LinkState;
-use crate::tls::Stream;
+use crate::tls::{Stream, is_wait};
 
 /// Time between two attempts, and between two acknowledgements.
 const SECOND: Duration = Duration::from_secs(1);
@@ -31,8 +30,8 @@ const UNUSABLE_PAUSE_MAX_S: u32 = 60;
 const FIRST_RETRY: Duration = Duration::from_millis(3);
 /// How often a pause between attempts checks whether the link has ended.
 const POLL: Duration = Duration::from_millis(20);
-/// The longest line taken before the copy or the stream.
-const LINE_MAX: usize = 64 * 1024;
+/// Bytes read at a time before the snapshot or the stream begins.
+const HANDSHAKE_READ: usize = 1024;
 
 /// Why a link ends.
 #[derive(Debug)]
@@ -82,63 +81,49 @@ pub(in crate::control::replication) struct Thread {
 
 /// What comes from the primary.
 pub(in crate::control::replication) struct Incoming {
-    pub socket: Arc<Stream>,
-    link: Arc<PrimaryLink>,
-    observatory: Arc<Observatory>,
-    /// What has been read and not been used.
-    pub rest: Vec<u8>,
+    pub client: Client,
+    thread: Thread,
     heard: Instant,
 }
 
 impl Incoming {
-    /// What comes over a socket, for a thread.
-    pub fn new(socket: Arc<Stream>, thread: &Thread) -> Self {
-        Incoming {
-            socket,
-            link: thread.link.clone(),
-            observatory: thread.observatory.clone(),
-            rest: Vec::new(),
-            heard: Instant::now(),
-        }
-    }
-
     /// Reads some bytes; nothing at the end of the stream. Waits for `repl-timeout` at most.
     pub fn read_some(&mut self, into: &mut [u8]) -> Result<usize, Failure> {
-        if !self.rest.is_empty() {
-            let count = self.rest.len().min(into.len());
-            into[..count].copy_from_slice(&self.rest[..count]);
-            self.rest.drain(..count);
-            return Ok(count);
+        let input = &mut self.client.input;
+        if input.is_empty() {
+            return self.wait_for(|client| client.stream.read(into));
         }
-        loop {
-            if self.is_over() {
-                return Err(Failure::Stopped);
-            }
-            match self.socket.read(into) {
+        let count = input.len().min(into.len());
+        into[..count].copy_from_slice(input.drain(..count).as_slice());
+        Ok(count)
+    }
+
+    /// Repeats a read that times out, for up to `repl-timeout`, and counts its bytes. Zero is the end of the stream.
+    fn wait_for(
+        &mut self,
+        mut read: impl FnMut(&mut Client) -> io::Result<usize>,
+    ) -> Result<usize, Failure> {
+        let status = &self.thread.observatory.replication;
+        while !self.thread.is_over() {
+            match read(&mut self.client) {
                 Ok(count) => {
-                    self.note(count);
+                    self.heard = Instant::now();
+                    self.thread.link.last_io_ms.store(steady_ms(), Relaxed);
+                    status.bytes_in.fetch_add(count as u64, Relaxed);
                     return Ok(count);
                 }
-                Err(error) if is_silence(&error) => {
-                    if self.heard.elapsed() > self.observatory.replication.timeout() {
-                        return Err(Failure::Silent);
-                    }
-                }
-                Err(error) => return Err(error.into()),
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(0),
+                Err(error) if !is_wait(&error) => return Err(error.into()),
+                Err(_) if self.heard.elapsed() > status.timeout() => return Err(Failure::Silent),
+                Err(_) => {}
             }
         }
+        Err(Failure::Stopped)
     }
 
-    /// Whether nothing is to be waited for any more.
-    pub fn is_over(&self) -> bool {
-        self.link.is_stopped() || self.observatory.snapshots.stopping.load(Relaxed)
-    }
-
-    pub(in crate::control::replication) fn note(&mut self, count: usize) {
-        self.heard = Instant::now();
-        self.link.last_io_ms.store(steady_ms(), Relaxed);
-        let bytes = &self.observatory.replication.bytes_in;
-        bytes.fetch_add(count as u64, Relaxed);
+    /// Buffers more input. False at the end of the stream.
+    fn fill(&mut self) -> Result<bool, Failure> {
+        Ok(self.wait_for(|client| client.fill(HANDSHAKE_READ))? > 0)
     }
 
     /// The next `count` bytes, or fewer where only `left` bytes come; they stay to be read.
@@ -146,56 +131,29 @@ impl Incoming {
         let count = left.map_or(count, |left| {
             count.min(usize::try_from(left).unwrap_or(count))
         });
-        let mut ahead = std::mem::take(&mut self.rest);
-        let mut chunk = [0; 64];
-        while ahead.len() < count {
-            match self.read_some(&mut chunk)? {
-                0 => break,
-                read => ahead.extend_from_slice(&chunk[..read]),
-            }
-        }
-        let first = ahead[..count.min(ahead.len())].to_vec();
-        self.rest = ahead;
-        Ok(first)
+        while self.client.input.len() < count && self.fill()? {}
+        Ok(self.client.input.iter().take(count).copied().collect())
     }
 
     /// The next line without its end.
     pub fn line(&mut self) -> Result<Vec<u8>, Failure> {
-        let mut line = Vec::new();
-        let mut chunk = [0; 1024];
         loop {
-            let count = self.read_some(&mut chunk)?;
-            if count == 0 {
+            if let Some(line) = self.client.take_line()? {
+                return Ok(line);
+            }
+            if !self.fill()? {
                 return Err(Failure::Told("connection lost".to_owned()));
-            }
-            match chunk[..count].iter().position(|byte| *byte == b'\n') {
-                Some(end) => {
-                    line.extend_from_slice(&chunk[..end]);
-                    let mut rest = chunk[end + 1..count].to_vec();
-                    rest.append(&mut self.rest);
-                    self.rest = rest;
-                    if line.last() == Some(&b'\r') {
-                        line.pop();
-                    }
-                    return Ok(line);
-                }
-                None => line.extend_from_slice(&chunk[..count]),
-            }
-            if line.len() > LINE_MAX {
-                return Err(Failure::Told(
-                    "a reply line from the primary is too long".to_owned(),
-                ));
             }
         }
     }
-}
 
-/// Whether a read has only found nothing to read.
-pub(in crate::control::replication) fn is_silence(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut | io::ErrorKind::Interrupted
-    )
+    fn send(&self, requests: Vec<u8>) -> Result<(), Failure> {
+        self.client.stream.send_all(requests).map_err(|error| {
+            Failure::Told(format!(
+                "Sending command to master in replication handshake: {error}"
+            ))
+        })
+    }
 }
 
 impl Thread {
@@ -322,12 +280,16 @@ impl Thread {
             self.port
         );
         self.link.set_state(LinkState::Connecting);
-        let socket = Arc::new(self.connect(attempt)?);
+        let client = Client::new(self.connect(attempt)?);
         log::log!(step_level(is_quiet), "MASTER <-> REPLICA sync started");
-        self.link.set_socket(Some(socket.clone()));
+        self.link.set_socket(Some(client.stream.clone()));
         self.link.last_io_ms.store(steady_ms(), Relaxed);
         self.link.set_state(LinkState::Handshake);
-        let mut incoming = Incoming::new(socket, self);
+        let mut incoming = Incoming {
+            client,
+            thread: self.clone(),
+            heard: Instant::now(),
+        };
         let beginning = self.converse(attempt, is_quiet, &mut incoming)?;
         self.link
             .is_mute
@@ -354,33 +316,24 @@ impl Thread {
 
     /// Connects to the first address of the host that answers.
     fn connect(&self, attempt: &Attempt) -> Result<Stream, Failure> {
-        let failed =
-            |error: io::Error| Failure::Told(format!("Unable to connect to MASTER: {error}"));
-        let addresses = (self.host.as_str(), self.port)
-            .to_socket_addrs()
-            .map_err(failed)?;
-        let timeout = Duration::from_secs(attempt.config.repl_timeout_s.max(1).into());
-        let mut last = io::Error::from(io::ErrorKind::AddrNotAvailable);
-        for address in addresses {
-            if self.is_over() {
-                return Err(Failure::Stopped);
-            }
-            match self.connect_to(address, attempt, timeout) {
-                Ok(socket) => return Ok(socket),
-                Err(error) => last = error,
-            }
-        }
-        if last.kind() == io::ErrorKind::TimedOut {
-            return Err(Failure::Told(
-                "Timeout connecting to the MASTER...".to_owned(),
-            ));
-        }
-        if last.kind() == io::ErrorKind::ConnectionRefused {
-            return Err(Failure::Told(format!(
-                "Error condition on socket for SYNC: {last}"
-            )));
-        }
-        Err(failed(last))
+        let config = &attempt.config;
+        let timeout = Duration::from_secs(config.repl_timeout_s.max(1).into());
+        let certificates = config.tls_replication.then_some(&self.observatory.tls);
+        dial(
+            (self.host.as_str(), self.port),
+            config,
+            certificates,
+            timeout,
+        )
+        .map_err(|error| {
+            Failure::Told(match error.kind() {
+                io::ErrorKind::TimedOut => "Timeout connecting to the MASTER...".to_owned(),
+                io::ErrorKind::ConnectionRefused => {
+                    format!("Error condition on socket for SYNC: {error}")
+                }
+                _ => format!("Unable to connect to MASTER: {error}"),
+            })
+        })
     }
 
     fn converse(
@@ -405,7 +358,7 @@ impl Thread {
             is_quiet,
         };
         let (mut handshake, first) = Handshake::begin(settings);
-        send_all(&incoming.socket, &first)?;
+        incoming.send(first)?;
         loop {
             let line = incoming.line().map_err(|failure| match failure {
                 Failure::Told(text) => {
@@ -416,7 +369,7 @@ impl Thread {
             match handshake.on_line(&line) {
                 Ok(next) => {
                     if !next.send.is_empty() {
-                        send_all(&incoming.socket, &next.send)?;
+                        incoming.send(next.send)?;
                     }
                     if let Some(beginning) = next.begins {
                         self.link
@@ -440,12 +393,12 @@ impl Thread {
         link.received.store(offset, Relaxed);
         link.last_io_ms.store(steady_ms(), Relaxed);
         link.set_state(LinkState::Connected);
-        let mut first = std::mem::take(&mut incoming.rest);
-        incoming.socket.receive(&mut [], &mut first); // what TLS has decrypted ahead
+        let mut first = std::mem::take(&mut incoming.client.input);
+        incoming.client.stream.receive(&mut [], &mut first); // what TLS has decrypted ahead
         self.tell_first(CoreMessage::Feed(FeedMessage::Read {
             link: link.generation,
-            stream: incoming.socket.clone(),
-            socket: incoming.socket.socket().try_clone()?,
+            stream: incoming.client.stream.clone(),
+            socket: incoming.client.stream.socket().try_clone()?,
             first,
         }));
         loop {
@@ -468,55 +421,4 @@ impl Thread {
             }
         }
     }
-}
-
-impl Thread {
-    /// Connects to an address, over TLS where `tls-replication` says so.
-    pub fn connect_to(
-        &self,
-        address: SocketAddr,
-        attempt: &Attempt,
-        timeout: Duration,
-    ) -> io::Result<Stream> {
-        dial(
-            address,
-            &self.host,
-            &attempt.config,
-            &self.observatory,
-            timeout,
-        )
-    }
-}
-
-/// Connects to another server's port for clients, with TLS if `tls-replication` says so.
-pub(in crate::control) fn dial(
-    address: SocketAddr,
-    host: &str,
-    config: &Config,
-    observatory: &Observatory,
-    timeout: Duration,
-) -> io::Result<Stream> {
-    let certificates = config.tls_replication.then_some(&observatory.tls);
-    crate::remote::dial((host, address.port()), config, certificates, timeout)
-}
-
-/// Sends all of it, waiting for room.
-pub(in crate::control::replication) fn send_all(
-    stream: &Stream,
-    bytes: &[u8],
-) -> Result<(), Failure> {
-    let sealed = stream.sealed(bytes);
-    let mut bytes = &sealed[..];
-    while !bytes.is_empty() {
-        match stream.socket().send_with_flags(bytes, libc::MSG_NOSIGNAL) {
-            Ok(sent) => bytes = &bytes[sent..],
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => {
-                return Err(Failure::Told(format!(
-                    "Sending command to master in replication handshake: {error}"
-                )));
-            }
-        }
-    }
-    Ok(())
 }
