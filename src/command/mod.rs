@@ -6,11 +6,8 @@
 //! - `client.rs`: what is remembered of a client, and what the handlers of client commands may ask of their core
 //! - `deadline.rs`: when a key or a field of a hash expires, as clients write it
 //! - `decimal.rs`: floating-point arguments in a notation that every replica accepts
-//! - `desk.rs`: runs client commands without a server, for the unit tests of connection, transaction and server
-//!   commands
 //! - `draw.rs`: drawing elements at random: what HRANDFIELD, SRANDMEMBER and ZRANDMEMBER have in common
 //! - `flush.rs`: whole databases: counting, emptying and exchanging them
-//! - `harness.rs`: runs commands against shards without sockets, for the unit tests of the command groups
 //! - `keys.rs`: which arguments of a request are its keys, read off the key specifications
 //! - `merge.rs`: replies of parts made into the reply of the whole
 //! - `parse.rs`: numbers among the arguments, with the bounds and the errors that several groups share
@@ -50,6 +47,7 @@
 //! - `sorted_set/`: sorted set commands, declarations beside their handlers, a file for each thing one does
 //! - `stream/`: stream commands: entries under ids that rise, and groups of consumers that read them
 //! - `string/`: string commands: values that are bytes, numbers among them
+//! - `testing/`: fixtures for unit tests
 //! - `timeseries/`: the `TS.*` commands
 //! - `json/`, `bloom/`, `cuckoo/`, `cms/`, `topk/`, `tdigest/`: the commands of the built-in modules
 //! - `vector_set/`: vector sets
@@ -116,6 +114,8 @@ pub use scripting::change_functions;
 pub use server::digest::digest_of;
 
 #[cfg(test)]
-mod desk;
+mod testing;
 #[cfg(test)]
-pub(crate) mod harness;
+use testing::desk;
+#[cfg(test)]
+pub(crate) use testing::harness;

@@ -32,13 +32,7 @@ mod slowlog;
 mod snapshot;
 
 #[cfg(test)]
-mod sketch_tests;
-#[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod undo_tests;
-#[cfg(test)]
-mod walk_tests;
 
 pub(in crate::command) use command::access_of;
 pub use snapshot::{prepare_reload, reload_snapshot, save_here};

@@ -8,11 +8,11 @@ use crate::resp::request::{Args, Caller, Key, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Shard, Shards};
 
-use super::admit;
-use super::client::ShardFn;
-use super::query::{Query, Reader};
-use super::spec::{Merge, Run};
-use super::table::commands;
+use crate::command::admit;
+use crate::command::client::ShardFn;
+use crate::command::query::{Query, Reader};
+use crate::command::spec::{Merge, Run};
+use crate::command::table::commands;
 
 /// Runs a part on every shard and puts the replies together.
 fn every(
@@ -26,7 +26,7 @@ fn every(
     for (shard, out) in shards.iter_mut().zip(&mut parts) {
         part(shard, args, &mut Reply::new(out, args.caller.resp3))?;
     }
-    super::merge::merge(merge, args, &parts, reply);
+    crate::command::merge::merge(merge, args, &parts, reply);
     Ok(())
 }
 
@@ -135,7 +135,7 @@ impl Harness {
         let mut held: Vec<&mut Shard> = self.shards.iter_mut().collect();
         let owned: OwnedArgs = [&b"DEBUG"[..], b"DIGEST"].into_iter().collect();
         let mut out = Vec::new();
-        let outcome = super::server::digest::digest(
+        let outcome = crate::command::server::digest::digest(
             &mut Shards::new(&mut held, total),
             &owned.args(self.caller),
             &mut Reply::new(&mut out, false),

@@ -11,10 +11,10 @@ use crate::resp::{ErrorReply, Reply};
 use crate::script::CoreScripts;
 use crate::shard::{Shard, Shards};
 
-use super::admit;
-use super::client::{Client, Context, CoreView, Step};
-use super::spec::Run;
-use super::table::{catalog, commands};
+use crate::command::admit;
+use crate::command::client::{Client, Context, CoreView, Step};
+use crate::command::spec::Run;
+use crate::command::table::{catalog, commands};
 
 /// One client and one core, and the questions that the core would ask others.
 pub struct Desk {

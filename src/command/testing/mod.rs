@@ -1,0 +1,16 @@
+//! Test fixtures for commands, and the tests that span all command groups.
+//!
+//! - `desk.rs`: runs client commands without a server
+//! - `harness.rs`: runs commands against shards without sockets
+//! - `walk_tests.rs`, `undo_tests.rs`, `sketch_tests.rs`: snapshots and script rollback during random writes
+
+#[cfg(test)]
+pub(super) mod desk;
+#[cfg(test)]
+pub(crate) mod harness;
+#[cfg(test)]
+mod sketch_tests;
+#[cfg(test)]
+mod undo_tests;
+#[cfg(test)]
+mod walk_tests;
