@@ -66,9 +66,8 @@ pub struct Executor {
 impl Executor {
     /// An executor for the share `keyspace`, at `now` in Unix milliseconds.
     pub fn new(keyspace: Keyspace, config: &Arc<Config>, now: i64) -> Self {
-        let (index, total) = (keyspace.index(), keyspace.shards());
-        let mut shard = Box::new(Shard::new(index, total, config.clone(), 0));
-        shard.keyspace = keyspace;
+        let total = keyspace.shards();
+        let mut shard = Box::new(Shard::with_keyspace(keyspace, config.clone(), 0));
         shard.pushes.set_events(0);
         shard.set_now(now);
         shard.replaying = true;

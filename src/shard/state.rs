@@ -362,9 +362,16 @@ impl KeyHooks<'_> {
 impl Shard {
     /// An empty shard.
     pub fn new(index: usize, shards: usize, config: Arc<Config>, seed: u64) -> Self {
+        let keyspace = Keyspace::new(index, shards, config.databases as usize);
+        Shard::with_keyspace(keyspace, config, seed)
+    }
+
+    /// A shard that owns an existing keyspace.
+    pub fn with_keyspace(keyspace: Keyspace, config: Arc<Config>, seed: u64) -> Self {
+        let index = keyspace.index();
         let mut shard = Shard {
             index,
-            keyspace: Keyspace::new(index, shards, config.databases as usize),
+            keyspace,
             effects: Effects::default(),
             log: None,
             flow: None,

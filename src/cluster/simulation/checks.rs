@@ -153,10 +153,18 @@ impl World {
     /// Why the cluster is not settled.
     pub(super) fn why_not_settled(&self) -> Option<String> {
         let running: Vec<usize> = self.running().map(|(at, _)| at).collect();
-        let owners = |at: usize| -> Vec<Option<NodeId>> {
+        // The first slot of each run with one owner.
+        let owners = |at: usize| {
             let cluster = self.machines[at].cluster.as_ref().unwrap();
-            let id = |slot| Some(cluster.nodes()[cluster.owner(slot)?].id);
-            (0..SLOTS as Slot).map(id).collect()
+            let (mut runs, mut last) = (Vec::new(), None);
+            for slot in 0..SLOTS as Slot {
+                let owner = cluster.owner(slot);
+                if owner != last {
+                    runs.push((slot, owner.map(|key| cluster.nodes()[key].id)));
+                    last = owner;
+                }
+            }
+            runs
         };
         let first = owners(*running.first()?);
         let mut epochs: BTreeMap<u64, NodeId> = BTreeMap::new();
@@ -166,11 +174,8 @@ impl World {
                 return Some(format!("for machine {at} the cluster is down"));
             }
             let mine = owners(*at);
-            if let Some(slot) = (0..SLOTS).find(|slot| mine[*slot] != first[*slot]) {
-                let (mine, first) = (mine[slot], first[slot]);
-                return Some(format!(
-                    "machine {at}: slot {slot} is {mine:?}'s, not {first:?}'s"
-                ));
+            if mine != first {
+                return Some(format!("machine {at} has owners {mine:?}, not {first:?}"));
             }
             let me = cluster.me();
             if me.is_voter() && epochs.insert(me.config_epoch, me.id).is_some() {
