@@ -9,6 +9,7 @@
 //! - `failover.rs`: heartbeats, promotions, and the resulting replication policy
 //! - `handover.rs`: this node's health, and giving way to a replica
 //! - `info.rs`: the fields of CLUSTER INFO
+//! - `split.rs`: slot commands that interrupt a key-by-key migration
 //! - `switch.rs`: turning the mode on and off
 //! - `topology.rs`: applying a record to the node table
 //! - `transport.rs`: sending and dispatching messages
