@@ -52,8 +52,8 @@ EXTERNAL_UNITS = [f"unit/{name}" for name in """
     type/stream-cgroups type/string type/zset
 """.split()] + ["integration/redis-cli", "integration/redis-benchmark"]
 
-# Units of Redis 8.8 that 7.2.4 lacks, except gcra, which was not released, and type/array, which has no recorded results.
-EXTERNAL_UNITS_OF_REDIS8 = ["unit/hotkeys", "unit/info-keysizes", "unit/type/hash-field-expire", "unit/type/increx"]
+# Units of Redis 8.8 that 7.2.4 lacks, except gcra, which was not released.
+EXTERNAL_UNITS_OF_REDIS8 = ["unit/hotkeys", "unit/info-keysizes", "unit/type/array", "unit/type/hash-field-expire", "unit/type/increx"]
 
 # Units of which most checks start servers of their own.
 REPLACE_UNITS = [f"unit/{name}" for name in """
