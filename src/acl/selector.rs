@@ -339,6 +339,12 @@ impl Selector {
                 .any(|known| known.pattern == b"*" && need.is_met_by(known.granted))
     }
 
+    /// Whether it has a `%W~` pattern, and cannot read all keys.
+    pub(super) fn has_write_only_keys(&self) -> bool {
+        !self.allows_all_keys(Need::READ)
+            && self.keys.iter().any(|it| !Need::READ.is_met_by(it.granted))
+    }
+
     /// Whether a channel, or a pattern of channels as it stands, may be used.
     pub(super) fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.all_channels

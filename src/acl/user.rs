@@ -131,6 +131,11 @@ impl User {
         })
     }
 
+    /// Whether it may write some keys that it may not read.
+    pub fn has_write_only_keys(&self) -> bool {
+        self.selectors.iter().any(Selector::has_write_only_keys)
+    }
+
     /// Whether any of its selectors is limited to certain databases.
     pub fn has_database_limits(&self) -> bool {
         let mut selectors = self.selectors.iter();

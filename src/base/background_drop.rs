@@ -52,11 +52,8 @@ impl<T: Send> DerefMut for BackgroundDrop<T> {
 
 impl<T: Send> Drop for BackgroundDrop<T> {
     fn drop(&mut self) {
-        if let Some(value) = self
-            .value
-            .take_if(|value| (self.bytes)(value) > INLINE_BYTES_MAX)
-        {
-            free(Box::new(value));
+        if let Some(value) = self.value.take() {
+            drop_sized((self.bytes)(&value), value);
         }
     }
 }
@@ -66,4 +63,11 @@ pub fn free(value: Box<dyn Send>) {
     static POOL: LazyLock<Pool> =
         LazyLock::new(|| Pool::new("free", 64, Duration::ZERO, Fallback::Caller));
     POOL.submit(move || drop(value));
+}
+
+/// Frees a value of about this size, on another thread if it is large.
+pub fn drop_sized(bytes: usize, value: impl Send + 'static) {
+    if bytes > INLINE_BYTES_MAX {
+        free(Box::new(value));
+    }
 }

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use super::code::lead;
 use super::old;
 use super::problem::{Halt, Problem, What};
+use crate::base::budget::Budget;
 use crate::base::lzf;
 use crate::structures::listpack::{Item, Listpack, TextBuffer};
 
@@ -20,6 +21,8 @@ pub struct Input<'a> {
     base: u64,
     /// No more bytes will arrive.
     ended: bool,
+    /// What compressed strings may still expand to.
+    pub expansion: Budget,
 }
 
 /// A length, or a string's encoding where a string may stand.
@@ -60,6 +63,7 @@ impl<'a> Input<'a> {
             at: 0,
             base,
             ended,
+            expansion: Budget::UNLIMITED,
         }
     }
 
@@ -117,6 +121,18 @@ impl<'a> Input<'a> {
         Ok(taken)
     }
 
+    /// Consumes `expected` if it comes next.
+    pub(super) fn accept(&mut self, expected: &[u8]) -> Result<bool, Halt> {
+        if self.rest().starts_with(expected) {
+            self.at += expected.len();
+            return Ok(true);
+        }
+        match !self.ended && expected.starts_with(self.rest()) {
+            true => Err(Halt::More(1)),
+            false => Ok(false),
+        }
+    }
+
     fn array<const N: usize>(&mut self) -> Result<[u8; N], Halt> {
         let taken = self.take(N)?;
         Ok(taken.try_into().expect("as many bytes as asked for"))
@@ -164,6 +180,13 @@ impl<'a> Input<'a> {
         }
     }
 
+    /// Charges the size of a compressed string before it is expanded.
+    pub(super) fn charge(&mut self, bytes: usize) -> Result<(), Halt> {
+        self.expansion
+            .charge(bytes)
+            .map_err(|_| self.bad(What::OverBudget))
+    }
+
     fn string_length(&mut self, length: u64) -> Result<usize, Halt> {
         if length > STRING_MAX {
             return Err(self.bad(What::TooLong));
@@ -188,6 +211,7 @@ impl<'a> Input<'a> {
                 let plain = self.length()?;
                 let plain = self.string_length(plain)?;
                 let packed = self.take(packed)?;
+                self.charge(plain)?;
                 let plain = lzf::decompress(packed, plain)
                     .map_err(|error| self.bad_at(at, What::Lzf(error)))?;
                 Text::Bytes(Cow::Owned(plain))

@@ -1,5 +1,6 @@
 //! The configured limits of the compact encodings.
 
+use crate::base::budget::Budget;
 use crate::config::Config;
 use crate::structures::hash::HashLimits;
 use crate::structures::quicklist::Fill;
@@ -17,12 +18,21 @@ pub struct Limits {
     pub hash: HashLimits,
     /// Sorted sets.
     pub zset: PackLimits,
+    /// The size to which the compressed strings of a DUMP payload may expand.
+    pub expansion: Budget,
 }
 
 impl Limits {
+    /// The same with a budget for a DUMP payload.
+    #[must_use]
+    pub fn within(self, expansion: Budget) -> Self {
+        Limits { expansion, ..self }
+    }
+
     /// The limits of a configuration.
     pub fn of(config: &Config) -> Self {
         Limits {
+            expansion: Budget::UNLIMITED,
             list: Fill::new(config.list_max_listpack_size.into())
                 .compressing(config.list_compress_depth),
             set: SetLimits {

@@ -29,6 +29,8 @@ pub enum What {
     Length(u8),
     /// A string or number that exceeds the limits.
     TooLong,
+    /// The compressed strings would expand beyond the budget.
+    OverBudget,
     Lzf(LzfError),
     /// A number that is no value type.
     Type(u8),
@@ -77,6 +79,7 @@ impl fmt::Display for What {
             What::Version(version) => write!(f, "can't handle RDB format version {version}"),
             What::Length(byte) => write!(f, "invalid length encoding {byte:#04x}"),
             What::TooLong => f.write_str("length too large"),
+            What::OverBudget => f.write_str("the value exceeds the memory budget"),
             What::Lzf(error) => write!(f, "compressed string: {error:?}"),
             What::Type(byte) => write!(f, "unknown value type {byte}"),
             What::Opcode(byte) => write!(f, "unexpected opcode {byte}"),

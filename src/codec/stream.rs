@@ -11,8 +11,9 @@
 //!   [ duration most producers ( name added ( name id )* )* added twice ]                from Redis 8.6 on
 //! ```
 //!
-//! Ids among the numbers are two lengths each. We write the form of 7.0, which has no active times: they are read back as the
-//! seen times. A stream with producers that may repeat themselves needs the form of 8.6, and one with entries that were given back
+//! Ids among the numbers are two lengths each. We write the form of 7.0, which has no active times: if they differ from the
+//! seen times, they follow the value as an AUX field, which Redis skips in a file and ignores in a DUMP payload.
+//! A stream with producers that may repeat themselves needs the form of 8.6, and one with entries that were given back
 //! that of 8.8. Where the reader is older, producers are left out, and what was given back is written as entries of the consumer
 //! with the empty name that have no time of delivery, and read back as what it was.
 
@@ -27,6 +28,9 @@ use crate::structures::stream::{
     ConsumerCut, ConsumerPlace, Extras, GroupCut, Node, Numbers, ProducersWalk, Stream,
     StreamBuilder, StreamId, Walked,
 };
+
+/// The AUX opcode and the name before the active times of all consumers, each an i64 LE.
+const ACTIVE_TIMES: &[u8] = b"\xfa\x11slotwise-active-1";
 
 /// The position in a stream that is being written.
 pub enum Cursor {
@@ -176,6 +180,8 @@ pub struct Reading {
     consumers: u64,
     /// The name of the current producer.
     producer: Vec<u8>,
+    /// The consumers of each group, for the active times.
+    places: Vec<(Vec<u8>, Vec<ConsumerPlace>)>,
 }
 
 /// What comes next.
@@ -237,7 +243,29 @@ impl Reading {
             group: Vec::new(),
             consumers: 0,
             producer: Vec::new(),
+            places: Vec::new(),
         })
+    }
+
+    /// Applies the field with the active times, if it comes next.
+    fn read_active_times(&mut self, input: &mut Input<'_>) -> Result<(), Halt> {
+        let count: usize = self.places.iter().map(|(_, places)| places.len()).sum();
+        if count == 0 || !input.accept(ACTIVE_TIMES)? {
+            return Ok(());
+        }
+        let times = input.blob()?;
+        // A consumer with the empty name may have been read as the group's NACKed entries.
+        if times.len() != count * size_of::<i64>() {
+            return Ok(());
+        }
+        let mut times = Input::new(&times, 0, true);
+        for (name, places) in &self.places {
+            let mut group = self.builder.group_at_hand(name);
+            for place in places {
+                group.set_active_time(*place, times.i64_le()?);
+            }
+        }
+        Ok(())
     }
 
     /// Reads one element; true when the stream is complete. If bytes are missing nothing changes.
@@ -277,6 +305,7 @@ impl Reading {
             }
             Phase::Group if self.groups == 0 => match self.kind {
                 value_type::STREAM_4 | value_type::STREAM_5 => Phase::Producers,
+                value_type::STREAM_2 => return self.read_active_times(input).map(|()| true),
                 _ => return Ok(true),
             },
             Phase::Group => {
@@ -290,6 +319,7 @@ impl Reading {
                 self.builder
                     .group(&name, last_id, read)
                     .map_err(|error| input.bad_at(at, What::Stream(error)))?;
+                self.places.push((name.clone(), Vec::new()));
                 self.group = name;
                 self.groups -= 1;
                 Phase::Pending(pending)
@@ -330,6 +360,11 @@ impl Reading {
                     let place = group.consumer(&name, seen_time, active_time);
                     Some(place.map_err(|error| input.bad_at(at, What::Stream(error)))?)
                 };
+                self.places
+                    .last_mut()
+                    .expect("a consumer is in a group")
+                    .1
+                    .extend(place);
                 self.consumers -= 1;
                 Phase::Owned(place, owned, has_given_back)
             }
@@ -516,6 +551,9 @@ impl Writer {
                 self.id(numbers.max_deleted_id);
                 self.length(numbers.entries_added);
                 self.count(numbers.groups);
+                if !has_producers {
+                    self.consumer_times.push(Vec::new());
+                }
             }
             Walked::Group(group) => {
                 self.string(&group.name);
@@ -534,6 +572,9 @@ impl Writer {
                 self.count(count + usize::from(given_back.needs_consumer()));
             }
             Walked::Consumer(consumer) => {
+                if let Some(times) = self.consumer_times.last_mut().filter(|_| !has_producers) {
+                    times.push((consumer.seen_time, consumer.active_time));
+                }
                 let (active_time, owned) = match has_producers {
                     true => (Some(consumer.active_time), consumer.pending),
                     false => (None, consumer.pending + consumer.given_back),
@@ -565,7 +606,16 @@ impl Writer {
                 self.length(cut.added);
                 self.length(cut.duplicates);
             }
-            Walked::Producers(_) | Walked::Producer(..) | Walked::Added(..) | Walked::End(_) => {}
+            Walked::Producers(_) | Walked::Producer(..) | Walked::Added(..) => {}
+            Walked::End(_) => {
+                let times = self.consumer_times.pop().unwrap_or_default();
+                if times.iter().any(|(seen, active)| seen != active) {
+                    self.out.extend_from_slice(ACTIVE_TIMES);
+                    self.string(&Vec::from_iter(
+                        times.iter().flat_map(|it| it.1.to_le_bytes()),
+                    ));
+                }
+            }
         }
     }
 }

@@ -42,7 +42,9 @@ impl StringReader {
             Some(&lead::LZF) => {
                 input.u8()?;
                 let (left, window) = (length(input)?, Vec::new());
-                (length(input)?, Encoding::Compressed { left, window })
+                let total = length(input)?;
+                input.charge(total)?;
+                (total, Encoding::Compressed { left, window })
             }
             Some(lead::INT_8..=lead::INT_32) => {
                 let Text::Int(value) = input.string()? else {

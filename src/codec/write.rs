@@ -78,6 +78,8 @@ pub struct Writer {
     compressed_max: usize,
     compressor: Compressor,
     scratch: Vec<u8>,
+    /// The seen and active times of the consumers of each unfinished stream. A snapshot may write one stream between two pieces of another.
+    pub(super) consumer_times: Vec<Vec<(i64, i64)>>,
 }
 
 impl Writer {
@@ -92,6 +94,7 @@ impl Writer {
             compressed_max: usize::MAX,
             compressor: Compressor::default(),
             scratch: Vec::new(),
+            consumer_times: Vec::new(),
         }
     }
 

@@ -221,6 +221,8 @@ pub struct Client {
     proved: bool,
     /// It is let in and its user may do everything: there is nothing to ask about its commands.
     trusted: bool,
+    /// See [`Caller::has_write_only_keys`].
+    has_write_only_keys: bool,
     /// The user it was refused to become just now; its core writes that down.
     pub denied: Option<Vec<u8>>,
     /// CLIENT NO-EVICT.
@@ -260,6 +262,8 @@ pub struct Client {
     /// It has asked for the debugger of scripts, which is missing: its next EVAL is refused, since redis-cli --ldb sends
     /// one nevertheless and would not expect its writes to stay.
     pub wants_debugger: bool,
+    /// What it has defined with HIMPORT PREPARE.
+    pub(super) fieldsets: Option<Box<super::hash::Fieldsets>>,
     /// It stands for a running script: what TIME tells it, in Unix microseconds.
     pub script_us: Option<i64>,
     /// READONLY: it reads from replicas in cluster mode, or although it takes redirections.
@@ -420,6 +424,7 @@ impl Client {
             user: users.default_user().clone(),
             proved: false,
             trusted: false,
+            has_write_only_keys: false,
             redirects: false,
             denied: None,
             no_evict: false,
@@ -440,6 +445,7 @@ impl Client {
             asking: false,
             is_known: false,
             wants_debugger: false,
+            fieldsets: None,
             script_us: None,
             readonly: false,
             closing: false,
@@ -466,6 +472,7 @@ impl Client {
         self.user = user;
         (self.proved, self.authenticated) = (true, true);
         self.trusted = self.user.is_unrestricted() && !self.redirects;
+        self.has_write_only_keys = self.user.has_write_only_keys();
     }
 
     /// CLIENT CAPA REDIRECT: from now on there is something to ask about its commands, whatever its user may do.
@@ -493,6 +500,7 @@ impl Client {
         self.authenticated = self.primary || self.proved || users.default_user().is_open();
         let is_free = self.authenticated && self.user.is_unrestricted() && !self.redirects;
         self.trusted = self.primary || is_free;
+        self.has_write_only_keys = self.user.has_write_only_keys();
     }
 
     /// It is the stream of our primary from here on.
@@ -520,6 +528,7 @@ impl Client {
             + watching
             + subscriptions
             + tracking
+            + self.fieldsets.as_ref().map_or(0, |it| it.bytes())
             + self.name.capacity()
             + self.lib_name.capacity()
             + self.lib_version.capacity()
@@ -549,6 +558,7 @@ impl Client {
             primary: self.primary,
             asking: self.asking,
             readonly: self.readonly,
+            has_write_only_keys: self.has_write_only_keys,
             borrows: false,
             waits: false,
         }

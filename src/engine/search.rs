@@ -59,6 +59,8 @@ impl Context {
 
 impl Core {
     pub(super) fn search_tick(&mut self) {
+        self.resume_deferred_writes(); // the shard may have been lent when loading ended
+
         let cx = &mut self.cx;
         cx.publish_network();
         if !self.migrations.is_idle() {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use crate::base::random::Random;
 use crate::base::slot::{SLOTS, Slot};
 use crate::resp::request::Key;
+use crate::resp::request::OwnedArgs;
 use crate::search::catalog::Catalog;
 use crate::structures::entry::{Entry, NewValue};
 use crate::structures::stream::Extras;
@@ -455,6 +456,8 @@ pub struct Keyspace {
     pub(super) hidden: Vec<u64>,
     /// The definitions of search. They are stored and replaced together with the keys.
     pub catalog: Arc<Catalog>,
+    /// During recovery: the unfinished writes to linked keys, each with the slot and the database of the key that caused it.
+    pub deferred: Vec<(Slot, u32, OwnedArgs)>,
     /// The names of keys that may have a copy on the target of a migration (`shard/migrating.rs`). Deleting keys does not change it.
     pub intents: BTreeSet<Box<[u8]>>,
 }
@@ -474,6 +477,7 @@ impl Keyspace {
             stamp: 0,
             hidden: Vec::new(),
             catalog: Arc::default(),
+            deferred: Vec::new(),
             intents: BTreeSet::new(),
         }
     }

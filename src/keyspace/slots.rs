@@ -123,6 +123,9 @@ impl Keyspace {
                 to[slot % shards].put_slot(taken);
             }
         }
+        for write in from.iter_mut().flat_map(|share| share.deferred.drain(..)) {
+            to[usize::from(write.0) % shards].deferred.push(write);
+        }
         for name in from.into_iter().flat_map(|share| share.intents) {
             to[usize::from(key_slot(&name)) % shards]
                 .intents

@@ -160,6 +160,8 @@ pub struct Header {
     pub functions: Vec<Vec<u8>>,
     /// Its offset in the replication stream, if there is one.
     pub stream: Option<StreamPlace>,
+    /// The kind of server that writes that stream: see `Status::upstream`.
+    pub upstream: Option<&'static str>,
 }
 
 /// An offset in a replication stream.
@@ -190,6 +192,9 @@ pub fn header(writer: &mut Writer, about: &Header, newer: Newer) {
     writer.aux(b"slotwise-ver", env!("CARGO_PKG_VERSION").as_bytes());
     if let Some(enabled) = about.aof_enabled {
         writer.aux(b"slotwise-aof", if enabled { b"1" } else { b"0" });
+    }
+    if let Some(upstream) = about.upstream {
+        writer.aux(b"slotwise-upstream-1", upstream.as_bytes());
     }
     writer.aux(b"redis-bits", b"64");
     writer.aux(b"ctime", &format_i64(about.now / 1000));

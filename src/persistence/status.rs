@@ -306,6 +306,8 @@ pub struct Status {
     pub is_from_valkey: AtomicBool,
     /// The same for Redis before 8.0, and for Valkey.
     pub is_from_redis_7: AtomicBool,
+    /// A replica of Redis 8 has connected to this cluster node.
+    pub has_redis_8_replica: AtomicBool,
     /// The server is stopping: loading is aborted.
     pub stopping: AtomicBool,
     /// The offset of the primary's stream that the data correspond to. Set while a core holds all shards to save them.
@@ -313,16 +315,25 @@ pub struct Status {
 }
 
 impl Status {
-    /// Learns from an AUX field which server has written a snapshot. Slotwise's own field follows `redis-ver`.
+    /// Learns from an AUX field which server has written a snapshot. Slotwise's own fields follow `redis-ver`.
     pub fn note_writer(&self, name: &[u8], value: &[u8]) {
-        let is_redis_7 = match name {
-            b"redis-ver" => matches!(value, [b'0'..=b'7', b'.', ..]),
-            b"valkey-ver" => true,
-            b"slotwise-ver" => false,
+        let (is_valkey, is_redis_7) = match name {
+            b"redis-ver" => (false, matches!(value, [b'0'..=b'7', b'.', ..])),
+            b"valkey-ver" => (true, true),
+            b"slotwise-ver" => (false, false),
+            b"slotwise-upstream-1" => (value == b"valkey", true),
             _ => return,
         };
-        self.is_from_valkey.store(name == b"valkey-ver", Relaxed);
+        self.is_from_valkey.store(is_valkey, Relaxed);
         self.is_from_redis_7.store(is_redis_7, Relaxed);
+    }
+
+    /// The kind of server that the data came from, if its writes mean something else than in Redis 8.
+    pub fn upstream(&self) -> Option<&'static str> {
+        match self.is_from_valkey.load(Relaxed) {
+            true => Some("valkey"),
+            false => self.is_from_redis_7.load(Relaxed).then_some("redis-7"),
+        }
     }
 
     /// The state of a server that started at `started_ms`, in Unix milliseconds.

@@ -61,6 +61,8 @@ pub struct PeerFacts {
     pub is_slotwise: bool,
     /// It reads what Valkey 9.0 writes.
     pub reads_valkey: bool,
+    /// It offers the RDB channel of Redis 8.
+    pub is_redis_8: bool,
     /// It accepts CLUSTER SETSLOT from its primary, as Valkey 8.0 does.
     pub takes_setslot: bool,
     /// What it has presented in lossless mode.

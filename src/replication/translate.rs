@@ -1,4 +1,4 @@
-//! Rewrites the replication stream for a Valkey replica.
+//! Rewrites the replication stream for a Valkey replica, or a Redis replica in a cluster.
 //!
 //! Writes are propagated in a form that both Redis and Valkey accept wherever one exists. Idempotent producers and NACKed
 //! entries have none, and a replica discards a whole transaction that contains an unknown command. These commands are therefore
@@ -35,9 +35,18 @@ pub struct Translator {
     is_oversized: bool,
     /// The key of the previous command, if that was a RESTORE.
     restored: Option<Vec<u8>>,
+    is_for_redis: bool,
 }
 
 impl Translator {
+    /// For Redis 8, which only lacks the versions of search definitions.
+    pub fn for_redis() -> Self {
+        Translator {
+            is_for_redis: true,
+            ..Translator::default()
+        }
+    }
+
     /// Replaces the next bytes of the stream with the bytes to send. An incomplete command is held back.
     pub fn translate(&mut self, bytes: &mut Vec<u8>) {
         bytes.splice(..0, std::mem::take(&mut self.held));
@@ -93,8 +102,11 @@ impl Translator {
             .collect();
         let restored = self.restored.take();
         let replacement = match args[..] {
+            [b"FT._MERGE", ..] => no_op(bytes.len()),
+            _ if self.is_for_redis => None,
+
             // It may share a transaction with the deletions of its documents.
-            [b"FT._DROPINDEXIFX", ..] => no_op(bytes.len()),
+            [b"FT._DROPINDEXIFX" | b"_FT._DROPINDEXIFX", ..] => no_op(bytes.len()),
             // An XADD with `*` is a duplicate, which only increments a counter.
             [b"XCFGSET" | b"XIDMPRECORD", ..] | [b"XADD", _, b"IDMP", _, _, b"*", ..] => {
                 no_op(bytes.len())

@@ -105,6 +105,8 @@ pub struct Caller {
     pub asking: bool,
     /// It has sent READONLY: slots of this replica's primary are served to it.
     pub readonly: bool,
+    /// Its user may write some keys that it may not read.
+    pub has_write_only_keys: bool,
     /// Long strings can be lent to its reply (`Shard::shared_strings`).
     pub borrows: bool,
     /// The request can wait for a worker thread (`shard/offload.rs`, `Shard::unfinished_reply`).

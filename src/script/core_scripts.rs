@@ -12,6 +12,7 @@ use super::flags::{Flags, Shebang};
 use super::interpreter::{Interpreter, Kind, MEMORY_MAX};
 use super::libraries::{Library, Metadata};
 use super::reach::{Length, Reach};
+use super::stateful::discard;
 use super::store::{Origin, Script, Scripts, Sha};
 
 /// Scripts that can be found by their text; a power of two.
@@ -117,9 +118,9 @@ impl CoreScripts {
         let generation = self.scripts.generation();
         if generation != self.generation.get() {
             self.generation.set(generation);
-            self.compiled.borrow_mut().clear();
+
             self.recent.borrow_mut().fill(None);
-            *self.eval.borrow_mut() = None;
+            discard(self.eval.take(), self.compiled.take());
         }
         if self.scripts.evictions() != self.evictions.get() {
             self.drop_evicted();
@@ -288,6 +289,9 @@ impl CoreScripts {
     #[cold]
     fn load_libraries(&self, generation: u64) -> Result<(), ErrorReply> {
         let wanted = self.scripts.libraries();
+        if wanted.is_empty() {
+            discard(self.functions.take(), self.callable.take());
+        }
         let mut interpreter = self.take(Kind::Functions)?;
         for library in wanted.iter() {
             self.analyze(&mut interpreter, library);

@@ -3,6 +3,7 @@
 //! A stateful function holds all shards while it runs. So only one runs at a time, and no core ever waits for the interpreter.
 #![allow(unsafe_code)]
 
+use crate::base::background_drop::drop_sized;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -14,6 +15,12 @@ struct Idle(Box<Interpreter>);
 // SAFETY: an interpreter is not `Send` because of its `Rc`s and pointers to Lua's state. It owns every clone and user of them, so
 // they all move together. Between runs it has no host and nothing in thread-local storage, and Lua is not tied to a thread.
 unsafe impl Send for Idle {}
+
+/// Frees any idle interpreter, and the tables of what it has compiled, without stalling the core.
+pub(super) fn discard(interpreter: Option<Box<Interpreter>>, tables: impl Send + 'static) {
+    let bytes = interpreter.as_ref().map_or(0, |it| it.memory());
+    drop_sized(bytes, (interpreter.map(Idle), tables));
+}
 
 /// Keeps that interpreter between runs.
 #[derive(Default)]
@@ -38,7 +45,7 @@ impl StatefulFunctions {
     pub fn drop_if(&self, is_obsolete: impl FnOnce(&Interpreter) -> bool) {
         let obsolete = self.lock().take_if(|idle| is_obsolete(&idle.0));
         if obsolete.is_some() {
-            self.bytes.store(0, Relaxed);
+            drop_sized(self.bytes.swap(0, Relaxed) as usize, obsolete);
         }
     }
 

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use super::json::SharedSettings;
 use super::stateful::StatefulFunctions;
+use crate::base::background_drop::drop_sized;
 use crate::base::sha1::sha1_hex;
 use crate::config::CompatVersion;
 
@@ -245,6 +246,21 @@ impl Scripts {
         Ok(())
     }
 
+    /// Drops all libraries.
+    pub fn flush_libraries(&self) {
+        /// An estimate, because the exact size takes as long to find as to free.
+        const FUNCTION_BYTES: usize = 512;
+        let mut current = self
+            .libraries
+            .lock()
+            .unwrap_or_else(|broken| broken.into_inner());
+        let dropped = std::mem::take(&mut *current);
+        self.function_json.reset();
+        self.library_generation.fetch_add(1, Ordering::AcqRel);
+        drop(current);
+        drop_sized(dropped.functions() * FUNCTION_BYTES, dropped);
+    }
+
     /// How often the cache has been flushed: what was compiled under another number must be dropped.
     #[inline]
     pub fn generation(&self) -> u64 {
@@ -328,10 +344,10 @@ impl Scripts {
         let mut scripts = self.scripts();
         let dropped = std::mem::take(&mut *scripts);
         self.count.store(0, Ordering::Relaxed);
-        self.bytes.store(0, Ordering::Relaxed);
+        let bytes = self.bytes.swap(0, Ordering::Relaxed);
         self.generation.fetch_add(1, Ordering::AcqRel);
         drop(scripts);
-        drop(dropped);
+        drop_sized(bytes as usize, dropped);
     }
 
     /// How many scripts are cached.

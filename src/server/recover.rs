@@ -61,6 +61,7 @@ pub(super) fn write_bases(
                     Vec::new()
                 },
                 stream: None,
+                upstream: None,
             },
             dialect: Dialect::Redis,
             compress: config.rdbcompression,

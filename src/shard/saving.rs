@@ -97,7 +97,12 @@ pub fn start_snapshot_scans(
     let plan = Plan {
         catalog: shards.any().keyspace.catalog.clone(),
         intents,
-        header: header(now, &status, options.purpose == Purpose::Rewrite),
+        header: header(
+            now,
+            &status,
+            options.purpose == Purpose::Rewrite,
+            shards.any().is_replica,
+        ),
         newer: shards
             .iter()
             .map(|shard| snapshot::newer_in(&shard.keyspace))
@@ -192,7 +197,12 @@ impl Consumer for WithOffset {
     }
 }
 
-fn header(now: i64, status: &crate::persistence::Status, aof_base: bool) -> Header {
+fn header(
+    now: i64,
+    status: &crate::persistence::Status,
+    aof_base: bool,
+    is_replica: bool,
+) -> Header {
     Header {
         now,
         used_memory: tikv_jemalloc_ctl::stats::allocated::read().unwrap_or(0) as u64,
@@ -200,6 +210,7 @@ fn header(now: i64, status: &crate::persistence::Status, aof_base: bool) -> Head
         aof_enabled: (!aof_base).then(|| status.log.on.load(Relaxed)),
         functions: status.functions.sources(),
         stream: status.followed(),
+        upstream: status.upstream().filter(|_| is_replica),
     }
 }
 
@@ -304,7 +315,7 @@ pub fn save_now(shards: &mut Shards<'_>) -> bool {
     let about = About {
         header: Header {
             stream: place.or_else(|| status.followed()),
-            ..header(now, &status, false)
+            ..header(now, &status, false, shards.any().is_replica)
         },
         dialect: of_snapshots(&config),
         compress: config.rdbcompression,

@@ -5,6 +5,7 @@
 
 use super::state::Shard;
 use crate::base::slot::key_slot;
+use crate::effect::Audience;
 use crate::keyspace::blocked::{Wait, Waiter};
 use crate::resp::request::{Args, Key};
 
@@ -147,6 +148,41 @@ impl<'a> Shards<'a> {
             }
             shard.effects.record(args.db(), &parts);
         }
+    }
+
+    /// Runs a move from the first key of `args` to the second. If they are on different shards, what `run` records goes only to
+    /// the AOFs, each of which must replay alone. Replicas get `request`, and so send the same keyspace notifications.
+    #[inline]
+    pub fn replicate_as_move<'r, T>(
+        &mut self,
+        args: &Args<'_>,
+        request: impl Iterator<Item = &'r [u8]>,
+        run: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let is_streamed = self.held.len() > 1 && self.held[0].effects.streamed();
+        let keys = is_streamed.then(|| [args.key(1), args.key(2)]);
+        let Some(keys) = keys.filter(|[from, to]| !self.together(from, to)) else {
+            return run(self);
+        };
+        let audiences = keys.map(|key| self.of(&key).effects.narrow_audience(Audience::Logs));
+        let result = run(self);
+        for (key, audience) in keys.iter().zip(audiences) {
+            self.of(key).effects.set_audience(audience);
+        }
+        if keys.iter().any(|key| self.at(key).effects.has_changed()) {
+            self.fence();
+            let effects = &mut self.of(&keys[0]).effects;
+            effects.narrow_audience(Audience::Replicas);
+            effects.record(args.db(), &request.collect::<Vec<_>>());
+            effects.set_audience(audiences[0]);
+            self.fence();
+        }
+        result
+    }
+
+    /// Replicas get what any held shard has recorded so far before what any records later.
+    pub fn fence(&mut self) {
+        self.iter_mut().for_each(|shard| shard.effects.fence());
     }
 
     /// How many shards the server has.

@@ -409,6 +409,7 @@ fn reset(
     client.no_touch = false;
     (client.asking, client.readonly) = (false, false);
     client.wants_debugger = false;
+    client.fieldsets = None;
     client.tracking_changed = client.tracking.take().is_some();
     client.refresh();
     client.become_default(context.core.users);

@@ -5,6 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::base::number::{format_i64, parse_i64};
 use crate::base::seldom::Seldom;
 use crate::cluster::node_id::NodeId;
+use crate::codec::problem::What;
+use crate::command::timeseries::check_rule_access;
 use crate::keyspace::Value;
 use crate::persistence::rdb::{self, Dialect, Dumping, Limits, PayloadError};
 use crate::resp::request::Args;
@@ -236,10 +238,17 @@ fn restore(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
         .and_then(|ahead| ahead.into_found())
         .unwrap_or_else(|| {
             let verify = !shard.snapshots.skip_checksums.load(Relaxed);
-            rdb::restore(payload, &Limits::of(&shard.config), verify)
+            rdb::restore(
+                payload,
+                &Limits::of(&shard.config).within(shard.value_budget()),
+                verify,
+            )
         });
     let content = found.map_err(|error| match error {
         PayloadError::Footer => ErrorReply::DUMP_FOOTER,
+        PayloadError::Content(problem) if problem.what == What::OverBudget => {
+            ErrorReply::VALUE_OVER_BUDGET
+        }
         PayloadError::Content(problem) => {
             if let Some(more) = BAD_PAYLOAD.due() {
                 log::warn!("RESTORE: integrity check failed: {problem}{more}");
@@ -247,7 +256,10 @@ fn restore(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
             ErrorReply::BAD_DATA_FORMAT
         }
     })?;
-    // A payload is compressed, so its value can be far larger than the request.
+    if let rdb::Content::Value(value) = &content {
+        check_rule_access(&args.caller, value)?;
+    }
+    // Decoding has charged the strings, but not the structure around them.
     shard.check_value_size(match &content {
         rdb::Content::Bytes(bytes) => bytes.len(),
         rdb::Content::Value(value) if shard.config.maxmemory > 0 => value.allocated(SIZE_SAMPLES),

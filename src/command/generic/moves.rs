@@ -1,7 +1,7 @@
 //! Taking a value to another key or another database: RENAME, RENAMENX, COPY, MOVE.
 
 use crate::base::number::parse_i64;
-use crate::command::timeseries::Renaming;
+use crate::command::timeseries::{Renaming, check_rule_access};
 use crate::keyspace::{KeyEntry, Value, series_in_mut};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
@@ -35,7 +35,9 @@ pub(super) const COPY: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::plan(copy),
+    run: Run::plan(|shards, args, reply| {
+        shards.replicate_as_move(args, args.iter_from(0), |shards| copy(shards, args, reply))
+    }),
     ..Command::PLAIN
 };
 
@@ -130,7 +132,9 @@ fn rename(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
-    rename_key(shards, args, false)?;
+    shards.replicate_as_move(args, args.iter_from(0), |shards| {
+        rename_key(shards, args, false)
+    })?;
     reply.ok();
     Ok(())
 }
@@ -140,7 +144,9 @@ fn renamenx(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
-    let renamed = rename_key(shards, args, true)?;
+    let renamed = shards.replicate_as_move(args, args.iter_from(0), |shards| {
+        rename_key(shards, args, true)
+    })?;
     reply.integer(renamed.into());
     Ok(())
 }
@@ -154,8 +160,8 @@ fn rename_key(
     let (db, from, to) = (args.db(), args.key(1), args.key(2));
     // No byte of a string changes, so a snapshot under way has nothing to keep.
     let found = shards.of(&from).write_bytes(&args.caller, &from, 0..0);
-    if found.is_none() {
-        return Err(ErrorReply::NO_SUCH_KEY);
+    if let Some(value) = found.ok_or(ErrorReply::NO_SUCH_KEY)?.boxed() {
+        check_rule_access(&args.caller, value)?;
     }
     if from.bytes == to.bytes {
         return Ok(false);

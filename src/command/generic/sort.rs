@@ -243,10 +243,12 @@ impl<'a> Pattern<'a> {
             return with_bytes(Some(entry), |bytes| use_value(Some(bytes)))
                 .unwrap_or_else(|_| unreachable!("a string has bytes"));
         };
-        let value = entry
-            .boxed()
-            .and_then(Hash::of)
-            .and_then(|hash| hash.get(field, now));
+        let hash = entry.boxed().and_then(Hash::of);
+        let value = hash.and_then(|hash| hash.get(field, now));
+        if value.is_none() && hash.is_some_and(|hash| hash.earliest() <= now) {
+            shard.expire_read_fields(args.db(), &key, std::iter::once(&field[..]));
+            return use_value(None);
+        }
         let mut digits = TextBuffer::new();
         use_value(value.as_ref().map(|value| value.text(&mut digits)))
     }

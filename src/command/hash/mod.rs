@@ -2,11 +2,13 @@
 //!
 //! - `expiry.rs`: fields that expire (Redis 7.4), and the commands that read
 //! - `fields.rs`: fields by name: setting, reading, removing and counting them, and arithmetic on their values
+//! - `import.rs`: HIMPORT
 //! - `options.rs`: argument parsing for HEXPIRE, HGETEX and HSETEX
 //! - `whole.rs`: a hash as a whole: all fields or values, a scan over them, some drawn at random
 
 mod expiry;
 mod fields;
+mod import;
 mod options;
 mod whole;
 
@@ -16,6 +18,7 @@ use crate::structures::hash::HashLimits;
 use super::spec::Command;
 
 pub(super) use fields::set_pairs;
+pub(super) use import::Fieldsets;
 
 pub(super) const COMMANDS: &[Command] = &[
     fields::HDEL,
@@ -27,6 +30,7 @@ pub(super) const COMMANDS: &[Command] = &[
     whole::HGETALL,
     expiry::HGETDEL,
     expiry::HGETEX,
+    import::HIMPORT,
     fields::HINCRBY,
     fields::HINCRBYFLOAT,
     whole::HKEYS,

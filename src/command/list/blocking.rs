@@ -235,7 +235,9 @@ fn move_or_wait(
         wait_to_move(shards, until);
         return Ok(());
     }
-    move_element(shards, args, from, to, reply)?;
+    shards.replicate_as_move(args, twin.iter().copied(), |shards| {
+        move_element(shards, args, from, to, reply)
+    })?;
     let together = shards.together(&source, &destination);
     let effects = &mut shards.of(&source).effects;
     if together && effects.has_changed() {

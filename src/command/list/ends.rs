@@ -337,7 +337,9 @@ fn lmove(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let (from, to) = (end_word(args, 3)?, end_word(args, 4)?);
-    move_element(shards, args, from, to, reply)
+    shards.replicate_as_move(args, args.iter_from(0), |shards| {
+        move_element(shards, args, from, to, reply)
+    })
 }
 
 pub(super) const RPOPLPUSH: Command = Command {
@@ -359,7 +361,9 @@ fn rpoplpush(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
-    move_element(shards, args, End::Tail, End::Head, reply)
+    shards.replicate_as_move(args, args.iter_from(0), |shards| {
+        move_element(shards, args, End::Tail, End::Head, reply)
+    })
 }
 
 /// Takes an element from the list of the first argument and puts it to that of the second, which may be the same. A

@@ -65,6 +65,7 @@ fn replconf(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
             // Unknown capabilities are ignored: more recent servers then do without them.
             facts.takes_marked |= value.eq_ignore_ascii_case(b"eof");
             facts.knows_two_histories |= value.eq_ignore_ascii_case(b"psync2");
+            facts.is_redis_8 |= value.eq_ignore_ascii_case(b"rdb-channel-repl");
             if value == handshake::IDENTIFY {
                 status = handshake::IDENTITY;
             }

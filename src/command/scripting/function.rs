@@ -313,10 +313,8 @@ fn flush(scripting: &CoreScripts, args: &Args<'_>) -> Result<(), ErrorReply> {
         3 => return Err(error("FUNCTION FLUSH only supports SYNC|ASYNC option")),
         _ => return Err(ErrorReply::subcommand_syntax(args.get(1), "FUNCTION")),
     }
-    scripting.scripts.change_libraries(|all| {
-        *all = Libraries::default();
-        Ok(())
-    })
+    scripting.scripts.flush_libraries();
+    Ok(())
 }
 
 fn function_kill(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -515,7 +513,7 @@ fn function_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Ou
             ),
             (
                 "FLUSH [ASYNC|SYNC]",
-                &["Delete all libraries. Both modes are synchronous."],
+                &["Delete all libraries. Many are freed in the background."],
             ),
             (
                 "DUMP",

@@ -212,7 +212,7 @@ fn script_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outc
             ),
             (
                 "FLUSH [ASYNC|SYNC]",
-                &["Delete all cached scripts. Both modes are synchronous."],
+                &["Delete all cached scripts. A large cache is freed in the background."],
             ),
             (
                 "KILL",

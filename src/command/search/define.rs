@@ -3,13 +3,15 @@
 //! These commands hold all shards. Each shard records them, so that its AOF replays alone; replicas get them once.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::create::{parse_fields, parse_schema};
 use super::matching::{explain_missing_slots, find_index, require_access};
-use super::sharing::stamp;
+use super::sharing::{MERGE_WORDS, stamp};
 use super::{GROWS, INDEX, command, docs, propagated};
 use crate::acl::Need;
 use crate::command::client::{Client, PlanFn};
+use crate::command::distributed::has_older_nodes;
 use crate::command::query::Reader;
 use crate::command::routing::require_whole_slots;
 use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
@@ -197,10 +199,17 @@ pub(super) fn record_as(shards: &mut Shards<'_>, name: &str, args: &Args<'_>) {
 }
 
 pub(super) fn record(shards: &mut Shards<'_>, parts: &[&[u8]]) {
-    shards.any().effects.count(1);
+    let any = shards.any();
+    // In a cluster, Redis 8 applies only the names with an underscore to itself. Slotwise 0.2 does not know them.
+    let is_prefixed = any.snapshots.has_redis_8_replica.load(Relaxed)
+        && parts[0] != MERGE_WORDS[0]
+        && !any.slot_map.as_deref().is_some_and(has_older_nodes);
+    let name = [&b"_"[..usize::from(is_prefixed)], parts[0]].concat();
+    let parts = [&[&name[..]], &parts[1..]].concat();
+    any.effects.count(1);
     shards
         .iter_mut()
-        .for_each(|shard| shard.effects.record_everywhere(DB, parts));
+        .for_each(|shard| shard.effects.record_everywhere(DB, &parts));
 }
 
 pub(super) fn install(shards: &mut Shards<'_>, definition: Definition, backfills: bool) {
@@ -297,9 +306,13 @@ fn deletes_documents(args: &Args<'_>, is_legacy: bool) -> Result<bool, ErrorRepl
         Some(b"_FORCEKEEPDOCS") => false,
         Some(_) => return Err(words.unknown()),
     };
-    words
-        .keyword()
-        .map_or(Ok(deletes), |_| Err(words.unknown()))
+    words.keyword().map_or(Ok(deletes), |_| {
+        Err(ErrorReply::wrong_arity(if is_legacy {
+            "ft.drop"
+        } else {
+            "ft.dropindex"
+        }))
+    })
 }
 
 /// Whether a request drops an index with its documents.

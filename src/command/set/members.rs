@@ -307,7 +307,9 @@ pub(super) const SMOVE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::plan(smove),
+    run: Run::plan(|shards, args, reply| {
+        shards.replicate_as_move(args, args.iter_from(0), |shards| smove(shards, args, reply))
+    }),
     ..Command::PLAIN
 };
 

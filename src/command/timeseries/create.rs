@@ -46,26 +46,30 @@ fn parse_labels(args: &Args<'_>, mut at: usize) -> Result<(Labels, usize), Error
     Ok((pairs.into_iter().collect(), at))
 }
 
-/// The options of a request. As in Redis, they also count among the labels, where some clients send them.
+/// The options of a request. Some clients send them after LABELS. There they count only in upper case, so that a label such as
+/// `retention 30` drops no samples.
 pub(super) struct Keywords<'a> {
     args: &'a Args<'a>,
     before_labels: Range<usize>,
     after_labels: Range<usize>,
+    /// The request comes from the stream or the AOF of Redis, which finds options among labels in any case.
+    ignores_case: bool,
 }
 
 impl<'a> Keywords<'a> {
     /// The options from `at` on.
-    pub fn new(args: &'a Args<'a>, at: usize) -> Self {
+    pub fn new(shard: &Shard, args: &'a Args<'a>, at: usize) -> Self {
         let labels = find_option(args, at, "LABELS").unwrap_or(args.len());
         Keywords {
             args,
             before_labels: at..labels,
             after_labels: labels..args.len(),
+            // Version 0.2 propagates TS.ALTER unchanged.
+            ignores_case: shard.replaying && !args.is(0, "TS.ALTER"),
         }
     }
 
-    /// Parses an option, given the index of its operand. A label such as `encoding utf8`, which is not in upper case and is not
-    /// valid as an option, is only a label.
+    /// Parses an option, given the index of its operand.
     pub fn get<T>(
         &self,
         name: &str,
@@ -78,7 +82,7 @@ impl<'a> Keywords<'a> {
             .chain(self.after_labels.clone());
         for at in indexes.filter(|at| self.args.is(*at, name)) {
             let parsed = parse(at + 1);
-            if parsed.is_ok()
+            if self.ignores_case && parsed.is_ok()
                 || self.before_labels.contains(&at)
                 || self.args.get(at) == name.as_bytes()
             {
@@ -136,7 +140,7 @@ impl Settings {
 
     /// Applies the options from `at` on. Unknown words are skipped, as in Redis.
     fn parse(mut self, shard: &Shard, args: &Args<'_>, at: usize) -> Result<Settings, ErrorReply> {
-        let mut keywords = Keywords::new(args, at);
+        let mut keywords = Keywords::new(shard, args, at);
         if !keywords.after_labels.is_empty() {
             let (labels, end) = parse_labels(args, keywords.after_labels.start + 1)?;
             self.labels = Some(labels);

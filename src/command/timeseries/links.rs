@@ -21,6 +21,8 @@ use crate::structures::series::{
     Aggregator, Buckets, Compacted, DuplicatePolicy, Link, Sample, Series,
 };
 
+const APPLY: &[u8] = b"TS._APPLY";
+
 /// A change to the series `key` that concerns its link to `other`.
 #[derive(Clone, Copy)]
 pub(super) struct Edit<'a> {
@@ -57,7 +59,7 @@ impl<'a> Edit<'a> {
             Change::Unlink => (&[b"UNLINK"], &[]),
             Change::Rename(name) => (&[b"RENAME", name], &[]),
         };
-        let mut command = OwnedArgs::from_iter([b"TS._APPLY", self.key.bytes, self.other]);
+        let mut command = OwnedArgs::from_iter([APPLY, self.key.bytes, self.other]);
         words.iter().for_each(|word| command.push(word));
         numbers
             .iter()
@@ -143,14 +145,19 @@ impl<'a> Edit<'a> {
             shard.effects.suppress();
         }
         if is_applied && shard.effects.wanted() {
-            let command = self.to_command();
-            let parts: Vec<&[u8]> = command.args(*caller).iter_from(0).collect();
-            only_for(Audience::Logs, shard, |shard| {
-                shard.effects.record(caller.db as usize, &parts)
-            });
+            log(shard, caller, self.to_command().args(*caller).iter_from(0));
         }
         is_applied
     }
+}
+
+/// Records a command for the shard's AOF only.
+fn log<'a>(shard: &mut Shard, caller: &Caller, parts: impl IntoIterator<Item = &'a [u8]>) {
+    only_for(Audience::Logs, shard, |shard| {
+        shard
+            .effects
+            .record(caller.db as usize, &Vec::from_iter(parts))
+    });
 }
 
 /// Runs `record` with the shard's effects restricted to an audience.
@@ -181,7 +188,7 @@ pub(super) fn propagate(
     let crosses = !is_logged || edits.iter().any(|edit| !shards.together(origin, &edit.key));
     let fence = |shards: &mut Shards<'_>| {
         if crosses && shards.held() > 1 {
-            shards.iter_mut().for_each(|shard| shard.effects.fence());
+            shards.fence();
         }
     };
     fence(shards);
@@ -229,29 +236,61 @@ pub(super) fn drop_ended_rule(
     };
 }
 
-/// Keeps an edit for a shard that is not held, because the request was planned before the link existed.
+/// Keeps an edit for a shard that is not held, because the request was planned before the link existed. The AOF has it too, so that
+/// it is applied after a crash.
 #[cold]
 fn defer(shard: &mut Shard, caller: &Caller, edit: &Edit<'_>) {
     if !replays_log(shard, caller) {
-        let needs = edit.key.shard(shard.keyspace.shards()) as u16;
-        shard.blocked.deferred.push(DeferredWrite {
-            needs,
-            caller: *caller,
-            command: edit.to_command(),
-        });
+        let command = edit.to_command();
+        let head = [APPLY, edit.other, edit.key.bytes, b"DEFER"];
+        log(
+            shard,
+            caller,
+            head.into_iter().chain(command.args(*caller).iter_from(0)),
+        );
+        enqueue(shard, *caller, command);
     }
 }
 
-/// Applies a deferred edit on the shard that it has waited for.
-pub(crate) fn apply_deferred(shard: &mut Shard, write: &DeferredWrite) {
-    let edit = Edit::parse(&write.command.args(write.caller)).expect("it was made from an edit");
-    let was_replaying = std::mem::replace(&mut shard.replaying, write.caller.primary);
-    let is_unit = shard.effects.begin_unit();
-    edit.apply_and_log(shard, &write.caller);
-    if is_unit {
-        shard.effects.end_unit(None);
+fn enqueue(shard: &mut Shard, caller: Caller, command: OwnedArgs) {
+    let needs = command.args(caller).key(1).shard(shard.keyspace.shards()) as u16;
+    shard.blocked.deferred.push(DeferredWrite {
+        needs,
+        caller,
+        command,
+    });
+}
+
+/// Takes over the deferred edits that recovery has found unfinished.
+pub(crate) fn resume_deferred(shard: &mut Shard) {
+    for (_, db, command) in std::mem::take(&mut shard.keyspace.deferred) {
+        enqueue(
+            shard,
+            Caller {
+                db,
+                ..Caller::default()
+            },
+            command,
+        );
     }
+}
+
+/// Applies an edit that `held[origin]` has deferred to `held[target]`. The caller makes this one unit.
+pub(crate) fn apply_deferred(
+    held: &mut [&mut Shard],
+    [origin, target]: [usize; 2],
+    write: &DeferredWrite,
+) {
+    let edit = Edit::parse(&write.command.args(write.caller)).expect("it was made from an edit");
+    let shard = &mut *held[target];
+    let was_replaying = std::mem::replace(&mut shard.replaying, write.caller.primary);
+    edit.apply_and_log(shard, &write.caller);
     shard.replaying = was_replaying;
+    log(
+        held[origin],
+        &write.caller,
+        [APPLY, edit.other, edit.key.bytes, b"DONE"],
+    );
 }
 
 /// `TS._APPLY`.
@@ -263,9 +302,28 @@ pub(super) fn apply_logged(
     if !replays_log(shard, &args.caller) {
         return Err(ErrorReply::TS_ONLY_IN_AOF);
     }
-    Edit::parse(args)
-        .ok_or(ErrorReply::SYNTAX)?
-        .apply(shard, &args.caller);
+    let (deferred, db) = (&mut shard.keyspace.deferred, args.caller.db);
+    match args.get(3) {
+        b"DEFER" if args.len() >= 8 => {
+            let command = OwnedArgs::from_iter(args.iter_from(4));
+            Edit::parse(&command.args(args.caller)).ok_or(ErrorReply::SYNTAX)?;
+            deferred.push((args.key(1).slot, db, command));
+        }
+        b"DONE" => {
+            let oldest = deferred.iter().position(|(_, of_db, command)| {
+                let edit = command.args(args.caller);
+                (*of_db, edit.get(2), edit.get(1)) == (db, args.get(1), args.get(2))
+            });
+            if let Some(at) = oldest {
+                deferred.remove(at);
+            }
+        }
+        _ => {
+            Edit::parse(args)
+                .ok_or(ErrorReply::SYNTAX)?
+                .apply(shard, &args.caller);
+        }
+    }
     reply.ok();
     Ok(())
 }

@@ -21,6 +21,6 @@ mod select;
 mod table;
 mod write;
 
-pub(crate) use links::{apply_deferred, linked_shards, policy_destinations};
-pub(super) use rules::Renaming;
+pub(crate) use links::{apply_deferred, linked_shards, policy_destinations, resume_deferred};
+pub(super) use rules::{Renaming, check_rule_access};
 pub(super) use table::{COMMANDS, handler_across_shards};

@@ -4,7 +4,7 @@ use super::links::{Change, Edit, drop_ended_rule, has_source, only_for, propagat
 use super::request::{bucket_duration, time};
 use crate::base::number::format_i64;
 use crate::effect::Audience;
-use crate::keyspace::{KeyEntry, series_in, series_in_mut};
+use crate::keyspace::{Downcast, KeyEntry, Value, series_in, series_in_mut};
 use crate::resp::request::{Args, Caller, Key};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Class, Shard, Shards};
@@ -191,6 +191,19 @@ pub(super) fn deleterule(
     );
     reply.ok();
     Ok(())
+}
+
+/// Checks a value that is put under a new name. Its rules would copy the later samples of that key, which the user may be
+/// forbidden to read.
+pub(in crate::command) fn check_rule_access(
+    caller: &Caller,
+    value: &Value,
+) -> Result<(), ErrorReply> {
+    let is_restricted = caller.has_write_only_keys && !caller.primary;
+    match is_restricted && Series::of(value).is_some_and(|it| !it.rules().is_empty()) {
+        true => Err(ErrorReply::TS_RULES_DENIED),
+        false => Ok(()),
+    }
 }
 
 /// The links of a series that is being renamed.

@@ -270,7 +270,7 @@ fn increment(
     let amount = parse_f64(args.get(2))
         .filter(|it| it.is_finite())
         .ok_or(ErrorReply::TS_INCREMENT)?;
-    let given = Keywords::new(args, 3)
+    let given = Keywords::new(shards.any(), args, 3)
         .get("TIMESTAMP", |at| match args.opt(at) {
             Some(b"*") => Ok(None),
             other => other

@@ -44,7 +44,11 @@ impl Core {
             .filter(|known| known.is_of(payload))
             .unwrap_or_else(|| Box::new(Restoring::of(payload)));
         let verify = !self.cx.observatory.snapshots.skip_checksums.load(Relaxed);
-        if !restoring.go_on(payload, &Limits::of(&self.cx.config), verify) {
+        let mut limits = Limits::of(&self.cx.config);
+        if !args.caller.primary {
+            limits = limits.within(self.cx.config.value_budget());
+        }
+        if !restoring.go_on(payload, &limits, verify) {
             connection.restoring = Some(restoring);
             return Some(Flow::Yield);
         }

@@ -49,6 +49,7 @@ impl Core {
             self.abandon_stalled();
         } else {
             self.cx.links.control().wake_by_event(); // startup does not tell it
+            self.resume_deferred_writes();
         }
     }
 }

@@ -20,7 +20,7 @@ use crate::shard::{Shard, Shards};
 use crate::transaction::{Transaction, Work};
 
 use crate::command::charge::charge;
-use crate::command::timeseries::apply_deferred;
+use crate::command::timeseries::{apply_deferred, resume_deferred};
 use crate::engine::clients::blocked::remove_waiter;
 use crate::engine::cluster::slots::redirection_of_waiter;
 use crate::engine::context::{Context, Held, begin_unit_on, shard_for, shard_refs};
@@ -118,19 +118,35 @@ impl Core {
             .for_each(|shard| shard.replaying = replaying);
     }
 
+    /// Once loading has ended: continues the deferred writes to linked keys that a crash has interrupted.
+    pub(crate) fn resume_deferred_writes(&mut self) {
+        if !self.cx.gates.loading
+            && let Some(mut shard) = self.cx.shard.take_if(|it| !it.keyspace.deferred.is_empty())
+        {
+            resume_deferred(&mut shard);
+            self.restore_home(shard);
+        }
+    }
+
     /// Applies the deferred writes to linked keys whose shards are held now.
     fn apply_deferred_writes(&mut self, held: &mut [&mut Shard]) {
         for at in 0..held.len() {
             for write in std::mem::take(&mut held[at].blocked.deferred) {
                 match held
-                    .iter_mut()
-                    .find(|it| it.index == usize::from(write.needs))
+                    .iter()
+                    .position(|it| it.index == usize::from(write.needs))
                 {
-                    Some(shard) => {
-                        apply_deferred(shard, &write);
-                        self.clients
-                            .outbox
-                            .collect_pushes(&self.cx, shard, write.caller.client);
+                    Some(target) => {
+                        let is_unit = begin_unit_on(held);
+                        apply_deferred(held, [at, target], &write);
+                        if is_unit {
+                            end_unit_on(&self.cx, held);
+                        }
+                        self.clients.outbox.collect_pushes(
+                            &self.cx,
+                            held[target],
+                            write.caller.client,
+                        );
                     }
                     None => held[at].blocked.deferred.push(write),
                 }

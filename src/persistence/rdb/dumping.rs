@@ -11,6 +11,7 @@ use super::payload::{FOOTER_BYTES, PayloadError, has_checksum, refused, restored
 use super::problem::Halt;
 use super::value::{Building, Content};
 use super::write::{Dialect, Writer};
+use crate::base::budget::Budget;
 use crate::base::crc64;
 use crate::codec::BATCH_BYTES as STEP_BYTES;
 use crate::keyspace::{Value, ValueType, with_type};
@@ -139,6 +140,8 @@ pub struct Restoring {
     /// Bytes that a step reads: more if an element is longer.
     window: usize,
     building: Option<Building>,
+    /// What is left of `Limits::expansion` after the first step.
+    expansion: Option<Budget>,
     /// The part of a long string that was copied.
     text: Vec<u8>,
     found: Option<Result<Content, PayloadError>>,
@@ -171,6 +174,7 @@ impl Restoring {
             at: 0,
             window: STEP_BYTES,
             building: None,
+            expansion: None,
             text: Vec::new(),
             found: None,
         }
@@ -222,7 +226,9 @@ impl Restoring {
         }
         let end = body.len().min(self.at + self.window);
         let mut input = Input::new(&body[self.at..end], self.at as u64, end == body.len());
+        input.expansion = self.expansion.unwrap_or(limits.expansion);
         let read = self.read(&mut input, limits, version);
+        self.expansion = Some(input.expansion);
         let taken = input.at;
         self.at += taken;
         match read {
@@ -256,12 +262,12 @@ impl Restoring {
         version: u16,
     ) -> Result<Content, Halt> {
         if self.building.is_none() {
-            let before = input.at;
+            let before = (input.at, input.expansion);
             let begun = input
                 .u8()
                 .and_then(|kind| Building::begin(code::type_of(kind, version), input, limits));
             if begun.is_err() {
-                input.at = before;
+                (input.at, input.expansion) = before;
             }
             self.building = Some(begun?);
         }

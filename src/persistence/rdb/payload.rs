@@ -121,6 +121,7 @@ pub(super) fn refused(halt: Halt) -> PayloadError {
 pub fn restore(payload: &[u8], limits: &Limits, verify: bool) -> Result<Content, PayloadError> {
     let (body, version) = open(payload, verify)?;
     let mut input = Input::new(body, 0, true);
+    input.expansion = limits.expansion;
     let mut read = || {
         let kind = code::type_of(input.u8()?, version);
         let mut building = Building::begin(kind, &mut input, limits)?;

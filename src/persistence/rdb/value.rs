@@ -297,10 +297,10 @@ fn or_rewind<'a, T>(
     input: &mut Input<'a>,
     read: impl FnOnce(&mut Input<'a>) -> Result<T, Halt>,
 ) -> Result<T, Halt> {
-    let before = input.at;
+    let before = (input.at, input.expansion);
     let result = read(input);
     if let Err(Halt::More(_)) = result {
-        input.at = before;
+        (input.at, input.expansion) = before;
     }
     result
 }

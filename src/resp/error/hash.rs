@@ -1,8 +1,16 @@
-//! Errors of the hash field expiry commands, as in Redis 8.8.
+//! Errors of HIMPORT and the hash field expiry commands.
 
 use super::ErrorReply;
 
 impl ErrorReply {
+    /// HIMPORT PREPARE with a repeated field.
+    pub const FIELDSET_DUPLICATE: ErrorReply =
+        ErrorReply::fixed("ERR duplicate field name in fieldset");
+    /// HIMPORT SET with a fieldset that its connection has not prepared.
+    pub const NO_SUCH_FIELDSET: ErrorReply = ErrorReply::fixed("ERR no such fieldset");
+    /// HIMPORT SET with too many or too few values.
+    pub const FIELDSET_VALUES: ErrorReply =
+        ErrorReply::fixed("ERR value count does not match fieldset field count");
     /// HTTL, HPERSIST or HGETDEL without FIELDS after the key.
     pub const FIELDS_MISSING: ErrorReply =
         ErrorReply::fixed("ERR Mandatory argument FIELDS is missing or not at the right position");

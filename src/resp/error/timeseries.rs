@@ -93,6 +93,10 @@ impl ErrorReply {
     pub const TS_NO_PERMISSION: ErrorReply = ErrorReply::fixed(
         "NOPERM TSDB: current user doesn't have read permission to one or more keys that match the specified filter",
     );
+    /// RENAME or RESTORE of a source by a user with a `%W~` pattern.
+    pub const TS_RULES_DENIED: ErrorReply = ErrorReply::fixed(
+        "NOPERM A user with write-only keys cannot rename or restore a series that has compaction rules. Delete the rules first",
+    );
     /// The user may not write a destination of `ts-compaction-policy`.
     pub const TS_POLICY_DENIED: ErrorReply = ErrorReply::fixed(
         "NOPERM TSDB: current user doesn't have write permission to the keys that ts-compaction-policy derives from this key",

@@ -99,7 +99,9 @@ impl Number {
             Number::Float(_) => None,
         };
         let (Some(a), Some(b)) = (wide(self), wide(operand)) else {
-            return self.calculate(operation, operand);
+            return self
+                .calculate(operation, operand)
+                .or(Err(JsonError::Overflow));
         };
         let result = match operation {
             Arithmetic::Add => a.checked_add(b),

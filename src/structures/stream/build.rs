@@ -152,6 +152,11 @@ impl GroupBuilder<'_> {
         Ok(place)
     }
 
+    /// Corrects the active time of a consumer that was added.
+    pub fn set_active_time(&mut self, place: ConsumerPlace, time: i64) {
+        self.group.consumer_mut(place).active_time = time;
+    }
+
     /// The consumer owns this pending entry; without one it was given back. Entries that were given back come in the order in
     /// which that happened.
     pub fn own(

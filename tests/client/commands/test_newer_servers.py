@@ -398,3 +398,10 @@ def test_an_asynchronous_flush_counts_one_freed_object_per_key(client):
     client.call("SADD", "big", *(f"member:{number}" for number in range(1000)))
     client.call("FLUSHALL", "ASYNC")
     wait_until(lambda: b"lazyfreed_objects:51\r" in client.call("INFO", "memory"), 30, "one freed object per flushed key")
+
+
+def test_sort_deletes_the_expired_field_that_it_reads(servers):
+    with servers.slotwise(*DEBUG) as server, server.client() as client:
+        client.pipeline([line.split() for line in ("DEBUG SET-ACTIVE-EXPIRE 0", "RPUSH ids 1", "HSET h1 a 1 b 2", "HPEXPIRE h1 1 FIELDS 1 a")])
+        wait_until(lambda: client.must("SORT", "ids", "GET", "h*->a") == [None], 20, "the field to expire")
+        assert client.must("HLEN", "h1") == 1

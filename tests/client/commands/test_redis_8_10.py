@@ -95,3 +95,21 @@ def test_json_reads_compute_projections(run):
     assert run("JSON.RESP order $.sizes.length()") == [2]
     assert isinstance(run("JSON.GET order", "$.price +"), ErrorReply)
     assert isinstance(run("JSON.DEL order $.sizes.first()"), ErrorReply)
+
+
+def test_himport_replaces_hashes_with_the_fieldset_of_its_connection(servers):
+    server = servers.slotwise("--appendonly", "yes", "--enable-debug-command", "yes").start()
+    with server.client() as client, server.client() as other:
+        client.pipeline([("HSET", 0, "old", 1), ("EXPIRE", 0, 9999), ("SET", "text", 1)])
+        requests = [request for n in range(8) for request in (("HIMPORT", "PREPARE", "f", "a", n), ("HIMPORT", "SET", n, "f", "x", "y"))]
+        assert client.pipeline(requests[:8]) == client.transaction(requests[8:]) == [b"OK"] * 8
+        client.must("DEBUG", "LOADAOF")
+        assert [client.must("HGETALL", n) for n in range(8)] == [[b"a", b"x", b"%d" % n, b"y"] for n in range(8)]
+        assert client.must("TTL", 0) == -1
+        assert b"no such fieldset" in other.call("HIMPORT", "SET", "k", "f", 1, 2)
+        for line, message in (("SET k f 1", b"value count"), ("SET text f 1 2", b"WRONGTYPE"), ("PREPARE f a a", b"duplicate")):
+            assert message in client.call("HIMPORT", *line.split())
+        lines = ("PREPARE g a", "DISCARD f", "DISCARD f", "DISCARDALL", "PREPARE f a")
+        assert [client.must("HIMPORT", *line.split()) for line in lines] == [b"OK", 1, 0, 1, b"OK"]
+        client.must("RESET")
+        assert b"no such fieldset" in client.call("HIMPORT", "SET", "k", "f", 1)

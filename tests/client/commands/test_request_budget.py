@@ -130,3 +130,11 @@ def test_a_replica_applies_what_its_primary_has_accepted_and_no_more(cache, serv
         for command in [("STRLEN", "s"), ("CF.INFO", "cuckoo"), ("BF.INFO", "bloom")]:
             assert replica.must(*command) == cache.must(*command)
         assert counter(replica, "replica_diverged") == 0
+
+
+@pytest.mark.parametrize("head", [b"\0", b"\2\1"], ids=["string", "set"])
+def test_restore_is_refused_before_it_expands_its_payload(cache, head):
+    copies = 1_500_000  # of 264 bytes each
+    packed = b"\0x" + b"\xe0\xff\0" * copies
+    lengths = b"".join(b"\x80" + number.to_bytes(4, "big") for number in (len(packed), 1 + 264 * copies))
+    assert b"maxmemory" in cache.call("RESTORE", "k", 0, head + b"\xc3" + lengths + packed + b"\x0a" + bytes(9))

@@ -165,11 +165,26 @@ def test_a_long_query_sees_one_version_of_a_series_that_is_being_written(server,
 
 
 def test_options_take_effect_after_labels(client):
-    info = pairs(run(client, "TS.CREATE a LABELS encoding utf8 RETENTION 60 UNCOMPRESSED duplicate_policy sum", "TS.INFO a"))
+    info = pairs(run(client, "TS.CREATE a LABELS encoding utf8 RETENTION 60 UNCOMPRESSED DUPLICATE_POLICY sum", "TS.INFO a"))
     assert (info["retentionTime"], info["chunkType"], info["duplicatePolicy"]) == (60, b"uncompressed", b"sum")
     assert info["labels"][0] == [b"encoding", b"utf8"]
     assert run(client, "TS.INCRBY b 1 LABELS site lab TIMESTAMP 700") == 700
     assert "RETENTION" in wire(client, "TS.ALTER a LABELS site lab RETENTION soon")
+
+
+def test_a_label_in_lower_case_is_never_an_option(client):
+    run(client, "TS.CREATE a LABELS retention 30", "TS.ALTER a LABELS retention 20", "TS.MADD a 1 1 a 1000 2")
+    assert rows(client, "TS.RANGE a - +") == "1:1 1000:2"
+    assert run(client, "TS.INCRBY b 1 LABELS timestamp 5") > 5
+
+
+def test_a_rule_cannot_be_moved_onto_a_key_that_its_user_cannot_read(client):
+    run(client, "TS.CREATE own", "TS.CREATE own:copy", "TS.CREATERULE own own:copy AGGREGATION last 1",
+        "ACL SETUSER sensor on nopass +@all %W~secret ~own*", "ACL SETUSER owner on nopass +@all ~own*", "AUTH sensor any")
+    for request in (("RENAME", "own", "secret"), ("RENAMENX", "own", "secret"), ("RESTORE", "secret", 0, run(client, "DUMP own")),
+                    ("EVAL", "return redis.call('RENAME', 'own', 'secret')", 0)):
+        assert b"write-only keys" in client.call(*request)
+    assert run(client, "AUTH owner any", "RENAME own own:renamed") == b"OK"
 
 
 def test_ignore_applies_whenever_the_policy_of_a_write_is_last(client):

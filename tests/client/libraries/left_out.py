@@ -1,10 +1,9 @@
-"""Tells failures that docs/compatibility.md announces (arrays, hash templates, modules) from all others."""
+"""Tells failures that docs/compatibility.md announces (arrays, modules) from all others."""
 
 import re
 
 TYPES = {
     "arrays": r"AR[A-Z]+",
-    "hash templates": r"HIMPORT",
     "modules": r"(FT|TS)\.[A-Z]+",
 }
 UNKNOWN = r"unknown command '?{0}\b|\b{0} command doesn't exist"

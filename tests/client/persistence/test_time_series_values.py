@@ -162,3 +162,26 @@ def test_slot_migration_keeps_rules(clusters):
         finish(REDIS, source, target)
         moved.must("TS.ADD", raw, 21, 8)
         assert moved.must("TS.RANGE", sums, "-", "+") == [[0, b"3"], [10, b"4"]]
+
+
+@pytest.mark.parametrize("shards", [4, 3, 1])
+def test_a_deferred_write_to_a_linked_key_is_completed_after_a_crash(servers, tmp_path, shards):
+    options = (*OPTIONS, "--dir", str(tmp_path), "--appendonly", "yes", "--appendfsync", "always")
+
+    def source(client):
+        info = client.must("TS.INFO", "b")
+        return info[info.index(b"sourceKey") + 1]
+
+    with servers.slotwise(*options, shards=4) as server, server.client() as client:
+        client.pipeline([("TS.CREATE", "{a}old"), ("TS.CREATE", "b"), ("TS.CREATERULE", "{a}old", "b", "AGGREGATION", "sum", 10)])
+        # The planner does not see the keys of this script, so the destination learns of the new name afterwards.
+        client.must("EVAL", "redis.call('RENAME', KEYS[1] .. 'old', KEYS[1] .. 'new')", 1, "{a}")
+        wait_until(lambda: source(client) == b"{a}new", 20, "the deferred write")
+        kill(server)
+    [log] = (path for path in (tmp_path / "appendonlydir").iterdir() if b"DONE" in path.read_bytes())
+    log.write_bytes(log.read_bytes().partition(b"DONE")[0])
+    with servers.slotwise(*options, shards=shards) as server, server.client() as client:
+        wait_until(lambda: source(client) == b"{a}new", 20, "the recovered write")
+        client.must("TS.MADD", "{a}new", 1, 5, "{a}new", 10, 1)
+        client.must("DEBUG", "LOADAOF")
+        assert client.must("TS.GET", "b") == [0, b"5"]

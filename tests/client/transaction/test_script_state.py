@@ -64,3 +64,14 @@ def test_cjson_settings_apply_to_all_connections_until_script_flush(clients):
 
 def test_read_only_tables_look_like_other_tables(clients):
     assert clients[0].must("EVAL", "return {next(os), type(next(os, 'clock')), type(getmetatable(os))}", 0) == [b"clock", b"nil", b"nil"]
+
+
+def test_scripts_and_functions_work_after_a_large_flush(client):
+    body = f"return #'{'x' * 2_000_000}'"
+    for _ in range(2):
+        sha = client.must("SCRIPT", "LOAD", body)
+        client.must("FUNCTION", "LOAD", f"#!lua name=large\nredis.register_function('f', function() {body} end)")
+        assert client.must("EVALSHA", sha, 0) == client.must("FCALL", "f", 0) == 2_000_000
+        client.pipeline([("SCRIPT", "FLUSH", "ASYNC"), ("FUNCTION", "FLUSH", "ASYNC")])
+        assert client.call("EVALSHA", sha, 0).startswith(b"NOSCRIPT")
+        assert b"not found" in client.call("FCALL", "f", 0)

@@ -211,6 +211,7 @@ impl Replicas {
             aof_enabled: None,
             functions,
             stream: Some(start.stream.clone()),
+            upstream: None,
         };
         let reporter = reporter(cx, number);
         let sent = transfer::send_without_data(about, cx.config.rdbchecksum, mark, start, reporter);

@@ -11,6 +11,7 @@
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use socket2::Socket;
 
@@ -565,11 +566,19 @@ impl Replication {
             }
         } as u32;
         self.replicas.came += 1;
+        let is_redis_node = facts.is_redis_8 && cx.config.cluster_enabled;
+        cx.observatory
+            .snapshots
+            .has_redis_8_replica
+            .fetch_or(is_redis_node, Relaxed);
         self.replicas.places[place as usize] = Some(Box::new(Replica {
             place,
             socket: ReplicaSocket::new(socket),
             client,
-            translator: facts.is_valkey().then(Translator::default),
+            translator: facts
+                .is_valkey()
+                .then(Translator::default)
+                .or_else(|| is_redis_node.then(Translator::for_redis)),
             facts,
             is_legacy: request == SyncRequest::Legacy,
             stage: Stage::Asks,
