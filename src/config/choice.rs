@@ -238,6 +238,8 @@ choices! {
         Return = "return",
         /// It fails.
         Fail = "fail",
+        /// The same as `return`, which already ends at the timeout.
+        ReturnStrict = "return-strict",
     }
 
     /// What a query does while `maxmemory` is exceeded and nothing can be evicted (`search-on-oom`).

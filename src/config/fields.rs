@@ -359,6 +359,8 @@ fields! {
     search_max_search_results: usize = "search-max-search-results";
     /// The same for FT.AGGREGATE.
     search_max_aggregate_results: usize = "search-max-aggregate-results";
+    /// The most groups of one GROUPBY.
+    search_max_aggregate_groups: usize = "search-max-aggregate-groups";
     /// The shortest prefix in a query.
     search_min_prefix: usize = "search-min-prefix";
     /// The most terms to which a prefix or pattern expands.

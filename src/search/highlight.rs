@@ -144,6 +144,12 @@ impl Query {
             });
             words.push(Word { bytes, matches });
         }
+        if text.is_empty() && self.schema.fields[field].options.index_empty {
+            words.push(Word {
+                bytes: 0..0,
+                matches: terms.get(text).copied(),
+            });
+        }
         words
     }
 }

@@ -90,10 +90,11 @@ impl Request {
     ) -> Result<Request, ErrorReply> {
         let options = MatchOptions::new(origin, args);
         let shard = &mut *origin.shard;
-        let builder = Builder::new(
+        let mut builder = Builder::new(
             shard.config.search_max_aggregate_results,
             shard.random.next_u64(),
         );
+        builder.groups_max = shard.config.search_max_aggregate_groups;
         let mut request = Request {
             builder,
             options,
@@ -122,7 +123,7 @@ impl Request {
         }
         if let Some(paging) = &mut request.paging {
             paging.timeout = request.options.timeout();
-            request.options.timeout_ms = 0; // this one request finds the rows of all pages
+            request.options.page_rows = paging.page_rows();
         }
         Ok(request)
     }

@@ -2,8 +2,10 @@
 
 use super::{command, docs};
 use crate::base::glob;
+use crate::base::number::parse_i64;
 use crate::command::client::{Context, Step, ok_or_failed};
 use crate::command::spec::{Argument, Arity, Command, Docs, Flags, Run};
+use crate::config;
 use crate::mesh::control_message::ControlAsk;
 use crate::mesh::message::Ask;
 use crate::resp::request::Args;
@@ -65,21 +67,15 @@ pub(super) const CONFIG: Command = Command {
     ..Command::PLAIN
 };
 
-const OPTIONS: &[(&str, &str)] = &[
-    ("BM25STD_TANH_FACTOR", "search-bm25std-tanh-factor"),
-    ("CURSOR_MAX_IDLE", "search-cursor-max-idle"),
-    ("CURSOR_READ_SIZE", "search-cursor-read-size"),
-    ("DEFAULT_DIALECT", "search-default-dialect"),
-    ("DEFAULT_SCORER", "search-default-scorer"),
+/// The options whose names do not follow from those of their directives.
+const RENAMED: &[(&str, &str)] = &[
+    ("EXTLOAD", "search-ext-load"),
     (
-        "ENABLE_UNSTABLE_FEATURES",
-        "search-enable-unstable-features",
+        "FORKGC_SLEEP_BEFORE_EXIT",
+        "search-fork-gc-sleep-before-exit",
     ),
-    ("FORK_GC_CLEAN_THRESHOLD", "search-fork-gc-clean-threshold"),
-    ("FORK_GC_RETRY_INTERVAL", "search-fork-gc-retry-interval"),
-    ("FORK_GC_RUN_INTERVAL", "search-fork-gc-run-interval"),
+    ("FRISOINI", "search-friso-ini"),
     ("GCSCANSIZE", "search-gc-scan-size"),
-    ("INDEX_CURSOR_LIMIT", "search-index-cursor-limit"),
     ("MAXAGGREGATERESULTS", "search-max-aggregate-results"),
     ("MAXDOCTABLESIZE", "search-max-doctablesize"),
     ("MAXEXPANSIONS", "search-max-prefix-expansions"),
@@ -87,23 +83,39 @@ const OPTIONS: &[(&str, &str)] = &[
     ("MAXSEARCHRESULTS", "search-max-search-results"),
     ("MINPREFIX", "search-min-prefix"),
     ("MINSTEMLEN", "search-min-stem-len"),
-    ("MIN_PHONETIC_TERM_LEN", "search-min-phonetic-term-len"),
-    ("MULTI_TEXT_SLOP", "search-multi-text-slop"),
-    ("ON_OOM", "search-on-oom"),
-    ("ON_TIMEOUT", "search-on-timeout"),
-    ("TIMEOUT", "search-timeout"),
-    ("UNION_ITERATOR_HEAP", "search-union-iterator-heap"),
-    ("VSS_MAX_RESIZE", "search-vss-max-resize"),
-    ("WORKERS", "search-workers"),
+    ("NOGC", "search-no-gc"),
+    ("SEARCH_IO_THREADS", "search-io-threads"),
+    ("SEARCH_THREADS", "search-threads"),
 ];
+/// From this value on, a limit of results is shown as `unlimited`.
+const UNLIMITED_RESULTS: i64 = 1 << 31;
+
+/// Each option with its directive.
+fn options() -> impl Iterator<Item = (String, &'static str)> {
+    let regular = config::all().iter().filter_map(|it| {
+        let option = it
+            .name
+            .strip_prefix("search-")?
+            .replace('-', "_")
+            .to_ascii_uppercase();
+        RENAMED
+            .iter()
+            .all(|(_, name)| *name != it.name)
+            .then_some((option, it.name))
+    });
+    regular.chain(
+        RENAMED
+            .iter()
+            .map(|&(option, name)| (option.to_owned(), name)),
+    )
+}
 
 fn get(
     context: &mut Context<'_>,
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<Step, ErrorReply> {
-    let found: Vec<_> = OPTIONS
-        .iter()
+    let found: Vec<_> = options()
         .filter(|(option, _)| glob::matches(args.get(2), option.as_bytes(), true))
         .collect();
     match reply.is_resp3() {
@@ -114,19 +126,29 @@ fn get(
         if !reply.is_resp3() {
             reply.array(2);
         }
-        reply.simple(option);
-        reply.bulk(&context.core.config.get(&[directive.as_bytes()])[0].1);
+        reply.simple(&option);
+        let values = context.core.config.get(&[directive.as_bytes()]);
+        match values.first().map_or(&[][..], |it| &it.1[..]) {
+            b"" => reply.null(),
+            b"yes" => reply.bulk(b"true"),
+            b"no" => reply.bulk(b"false"),
+            value if option.ends_with("RESULTS") && parse_i64(value) >= Some(UNLIMITED_RESULTS) => {
+                reply.bulk(b"unlimited")
+            }
+            value => reply.bulk(value),
+        }
     }
     Ok(Step::Done)
 }
 
 fn set(context: &mut Context<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Result<Step, ErrorReply> {
-    let (option, directive) = OPTIONS
-        .iter()
+    let (option, directive) = options()
         .find(|(option, _)| args.is(2, option))
         .ok_or(ErrorReply::SEARCH_OPTION)?;
     let value = match args.get(3) {
-        b"-1" if option.ends_with("RESULTS") => i64::MAX.to_string().into_bytes(),
+        _ if args.is(3, "true") => b"yes".to_vec(),
+        _ if args.is(3, "false") => b"no".to_vec(),
+        b"-1" | b"unlimited" if option.ends_with("RESULTS") => i64::MAX.to_string().into_bytes(),
         value => value.to_vec(),
     };
     let (pairs, local) = (

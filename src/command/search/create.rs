@@ -51,7 +51,11 @@ pub(super) fn parse_schema(args: &Args<'_>) -> Result<Schema, ErrorReply> {
             b"FILTER" => schema.filter = Some(words.value()?.to_vec()),
             b"LANGUAGE" => schema.language = parse_language(&mut words)?,
             b"LANGUAGE_FIELD" => schema.language_field = Some(words.value()?.to_vec()),
-            b"SCORE" => schema.score = words.float(0.0..=1.0)?,
+            b"SCORE" => {
+                schema.score = words
+                    .float(0.0..=1.0)
+                    .map_err(|_| words.invalid("Invalid score, it must be between 0 and 1"))?
+            }
             b"SCORE_FIELD" => schema.score_field = Some(words.value()?.to_vec()),
             b"PAYLOAD_FIELD" => schema.payload_field = Some(words.value()?.to_vec()),
             b"STOPWORDS" => {
@@ -68,7 +72,11 @@ pub(super) fn parse_schema(args: &Args<'_>) -> Result<Schema, ErrorReply> {
             }
             b"INDEXALL" => {
                 options.index_all =
-                    words.parsed(|word| one_of(&["ENABLE", "DISABLE"], word))? == "ENABLE"
+                    one_of(&["ENABLE", "DISABLE"], words.value()?).ok_or_else(|| {
+                        ErrorReply::search_argument(
+                            "Invalid argument for `INDEXALL`, use ENABLE/DISABLE",
+                        )
+                    })? == "ENABLE"
             }
             b"NOOFFSETS" => (options.no_offsets, options.no_highlight) = (true, true),
             b"NOHL" => options.no_highlight = true,
@@ -145,7 +153,7 @@ fn parse_field(schema: &Schema, words: &mut Arguments<'_>) -> Result<Field, Erro
     while parse_field_option(&mut field, words)? {}
     if field.options.no_index && field.options.index_missing {
         return Err(ErrorReply::search_argument(format_args!(
-            "Field `{shown}` cannot be defined with both `NOINDEX` and `INDEXMISSING`"
+            "Field cannot be defined with both `NOINDEX` and `INDEXMISSING` `{shown}`"
         )));
     }
     let keeps_case = matches!(

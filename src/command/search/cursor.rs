@@ -177,7 +177,7 @@ impl Paging {
     }
 
     /// As in Redis, a cursor ends with the first page that has fewer rows, which may be empty.
-    fn page_rows(&self) -> usize {
+    pub fn page_rows(&self) -> usize {
         self.count.clamp(1, PAGE_ROWS_MAX)
     }
 
@@ -199,7 +199,17 @@ impl Paging {
 fn read(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
     let id = parse_u64(args.get(3)).ok_or(ErrorReply::CURSOR_ID)?;
     let mut words = Arguments::new(args, 4);
-    let count = words.accept("COUNT").then(|| words.count()).transpose()?;
+    let count = words
+        .accept("COUNT")
+        .then(|| words.count())
+        .transpose()
+        .map_err(|error| match args.opt(5) {
+            Some(count) => ErrorReply::search_argument(format_args!(
+                "Bad value for COUNT: `{}`",
+                ErrorReply::excerpt(count)
+            )),
+            None => error,
+        })?;
     words.end()?;
     let (definition, now_ms) = (open(origin, args, args.get(2))?, origin.shard.steady_ms);
     let mut cursor = definition
@@ -212,6 +222,9 @@ fn read(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome 
         .expect("only this file opens cursors");
     paging.count = count.filter(|count| *count > 0).unwrap_or(paging.count);
     let mut page = paging.take_page(rows);
+    if page.rows.is_empty() {
+        page.total = 0;
+    }
     if page.rows.len() == paging.page_rows() {
         page.next_id = id;
         definition.cursors.put_back(id, cursor, now_ms);

@@ -10,7 +10,9 @@ use crate::resp::request::{Args, Key, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
 use crate::search::arguments::Arguments;
 use crate::search::catalog::Definition;
+use crate::search::expression::Expression;
 use crate::search::schema::{KeyType, Language, Schema};
+use crate::search::value::Value;
 use crate::shard::{Shard, Shards};
 use crate::structures::hash::Hash;
 
@@ -108,6 +110,7 @@ pub(super) const ADD: Command = Command {
                 Argument::word("nocreate", "NOCREATE").optional(),
                 Argument::string("language").token("LANGUAGE").optional(),
                 Argument::string("payload").token("PAYLOAD").optional(),
+                Argument::string("condition").token("IF").optional(),
                 Argument::block(
                     "fields",
                     &[Argument::string("field"), Argument::string("value")],
@@ -125,6 +128,7 @@ struct AddRequest<'a> {
     replaces: bool,
     is_partial: bool,
     must_exist: bool,
+    condition: Option<&'a [u8]>,
     /// The HSET that stores the document.
     hset: Vec<&'a [u8]>,
 }
@@ -163,13 +167,18 @@ impl<'a> AddRequest<'a> {
                     let field = schema.payload_field.as_deref();
                     request.set_property("PAYLOAD", field, words.value()?, false)?;
                 }
-                b"NOSAVE" | b"IF" => return Err(words.invalid("The option is not supported")),
+                b"IF" if args.caller.has_write_only_keys => {
+                    return Err(ErrorReply::NO_KEY_PERMISSION);
+                }
+                b"IF" => request.condition = Some(words.value()?),
+                b"NOSAVE" => return Err(words.invalid("The option is not supported")),
                 b"FIELDS" => break,
                 _ => return Err(words.unknown()),
             }
         }
-        if words.is_empty() || !(args.len() - words.at).is_multiple_of(2) {
-            return Err(words.invalid("Expected pairs of a field and a value"));
+        let changes_properties = request.is_partial && request.hset.len() > 2;
+        if words.is_empty() && !changes_properties || !(args.len() - words.at).is_multiple_of(2) {
+            return Err(words.invalid("Fields must be specified in FIELD VALUE pairs"));
         }
         request.hset.extend(args.iter_from(words.at));
         Ok(request)
@@ -210,6 +219,12 @@ fn add(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resul
     if !exists && request.must_exist {
         return Err(ErrorReply::NO_SUCH_DOCUMENT);
     }
+    if let Some(condition) = request.condition.filter(|_| exists)
+        && !is_met(condition, shard, &definition, &key)?
+    {
+        reply.simple("NOADD");
+        return Ok(());
+    }
     if !(exists && request.is_partial) {
         delete_document(shard, &key);
     }
@@ -218,6 +233,26 @@ fn add(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resul
     shard.effects.record(args.db(), &request.hset);
     reply.ok();
     Ok(())
+}
+
+/// Evaluates the IF of FT.ADD on the stored document.
+fn is_met(
+    condition: &[u8],
+    shard: &Shard,
+    definition: &Definition,
+    key: &Key<'_>,
+) -> Result<bool, ErrorReply> {
+    let expression = Expression::parse(condition)?;
+    let document = shard.local_index(definition)?.1.get(key.bytes);
+    let mut values = Vec::new();
+    for name in expression.fields() {
+        let field = definition
+            .schema
+            .field(name)
+            .ok_or_else(|| ErrorReply::property_unknown(name))?;
+        values.push(document.map_or(Ok(Value::Null), |it| it.load(&definition.fields[field], 1))?);
+    }
+    expression.holds(&values)
 }
 
 fn get(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
@@ -259,7 +294,7 @@ fn write_document(
 }
 
 fn del(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    if args.len() > 4 || args.len() == 4 && !args.is(3, "DD") {
+    if args.len() > 4 || args.len() == 4 && !args.is(3, "DD") && !args.get(3).is_empty() {
         return Err(ErrorReply::SYNTAX);
     }
     find_index(shards.any(), args, args.get(1))?;

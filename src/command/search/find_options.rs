@@ -141,6 +141,11 @@ impl FindOptions {
             b"FORMAT" if words.accept("STRING") => self.expands = false,
             b"FORMAT" if words.accept("EXPAND") => self.expands = true,
             b"FORMAT" => return Err(words.invalid("The format must be STRING or EXPAND")),
+            b"MAX" if self.sort_by.is_some() => {
+                return Err(ErrorReply::search_argument(
+                    "SORTBY MAX is not supported by FT.SEARCH",
+                ));
+            }
             b"ADDSCORES" => return Err(words.unsupported("FT.SEARCH")),
             _ => return Err(words.unknown()),
         }

@@ -1,6 +1,7 @@
 //! FT.HYBRID: ranks by text and by vector over all shards, fuses the two rankings, and runs a pipeline on the result.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::aggregate::{COUNTED, Request, STEPS};
 use super::cursor::Paging;
@@ -101,6 +102,7 @@ pub(super) fn begin(
         plan,
         paging,
         combine: hybrid.combine,
+        timeout: options.timeout(),
         similarity,
     };
     Ok(text.run(
@@ -224,6 +226,7 @@ struct Ending {
     plan: Arc<Plan>,
     paging: Option<Paging>,
     combine: Combine,
+    timeout: Duration,
     similarity: fn(f64) -> f64,
 }
 
@@ -257,7 +260,9 @@ impl Ending {
             Box::new(|rows, slice, reply| write_results(rows.into(), warnings, slice, reply));
         pipeline::repeat(
             move |_| fusion.step(),
-            Box::new(|merge, slice, reply| pipeline::merge(merge, write, slice, reply)),
+            Box::new(move |merge, slice, reply| {
+                pipeline::merge(merge, self.timeout, write, slice, reply)
+            }),
             slice,
             reply,
         )

@@ -121,6 +121,8 @@ pub(super) struct MatchOptions {
     pub query: QueryOptions,
     /// Zero for none.
     pub timeout_ms: u64,
+    /// A cursor's first request finds the rows of all pages, so the timeout restarts after this many.
+    pub page_rows: usize,
     /// Whether the reply can carry a warning. If not, a timeout is an error.
     pub shows_warnings: bool,
     on_timeout: OnTimeout,
@@ -145,12 +147,14 @@ impl MatchOptions {
             } else {
                 TagScoring::Always
             },
+            fuzzy_matches_empty: !origin.has_older_nodes(),
             tanh_factor: config.search_tanh_factor.into(),
             ..QueryOptions::default()
         };
         MatchOptions {
             query,
             timeout_ms: config.search_timeout_ms,
+            page_rows: usize::MAX,
             shows_warnings: args.caller.resp3,
             budget: origin.shard.budget(),
             on_timeout: config.search_on_timeout,
@@ -246,6 +250,11 @@ pub(super) trait Evaluation: Send + 'static {
         meter: &mut Meter,
     ) -> Result<bool, ErrorReply>;
 
+    /// The rows that it has collected for a cursor.
+    fn rows(&self) -> usize {
+        0
+    }
+
     /// The result so far.
     fn finish(self) -> Self::Output;
 }
@@ -256,6 +265,8 @@ struct Evaluating<E> {
     definition: Arc<Definition>,
     /// `Shard::index_epoch` at the first step.
     epoch: Option<u64>,
+    timeout: Duration,
+    page_rows: usize,
     time_left: Duration,
     meter: Meter,
 }
@@ -318,9 +329,13 @@ impl<E: Evaluation> Task for Evaluating<E> {
             .expect("a finished task does not run again");
         let mut is_complete = false;
         while !is_complete && !self.time_left.is_zero() {
+            let pages = evaluation.rows() / self.page_rows;
             self.meter.begin_step(slice);
             is_complete = evaluation.step(&local.index, documents, slice, &mut self.meter)?;
             self.time_left = self.time_left.saturating_sub(self.meter.step_time(slice));
+            if evaluation.rows() / self.page_rows > pages {
+                self.time_left = self.timeout;
+            }
             if !is_complete && slice.is_over() {
                 return Ok(None);
             }
@@ -341,6 +356,7 @@ pub(super) struct Matching {
     definition: Arc<Definition>,
     pub wants_scores: bool,
     pub timeout: Duration,
+    pub page_rows: usize,
     budget: Budget,
     on_timeout: OnTimeout,
     warnings: Vec<&'static str>,
@@ -367,6 +383,7 @@ impl Matching {
             definition: definition.clone(),
             wants_scores: false,
             timeout: options.timeout(),
+            page_rows: options.page_rows,
             budget: options.budget,
             on_timeout: if options.shows_warnings {
                 options.on_timeout
@@ -434,7 +451,10 @@ impl Matching {
     ) -> Phase {
         let (definition, time_left) = (self.definition.clone(), self.timeout);
         let meter = Meter::new(self.budget, time_left);
+        let page_rows = self.page_rows;
         let task = move || Evaluating {
+            timeout: time_left,
+            page_rows,
             meter: meter.clone(),
             evaluation: Some(make()),
             definition: definition.clone(),
@@ -462,7 +482,7 @@ impl Matching {
             self.warnings.push(TIMEOUT_WARNING);
             self.definition.usage.timeouts.fetch_add(1, Relaxed);
         }
-        (self.on_timeout == OnTimeout::Return)
+        (self.on_timeout != OnTimeout::Fail)
             .then_some(())
             .ok_or(ErrorReply::SEARCH_TIMEOUT)
     }

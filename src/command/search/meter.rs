@@ -10,8 +10,8 @@ use crate::resp::ErrorReply;
 
 /// Smaller changes of a task's size are not published, so small queries never write the shared counter.
 const UNIT_BYTES: usize = 64 << 10;
-/// A step that cannot yield fails after the query's timeout, but no sooner than this.
-const STALL_MIN: Duration = Duration::from_millis(500);
+/// Work that has no partial result fails after the query's timeout, but no sooner than this.
+pub(super) const STALL_MIN: Duration = Duration::from_millis(500);
 
 /// See the module documentation. Clones that are made before its first use share one budget.
 #[derive(Clone)]

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use super::matching::{Evaluation, Matching, STEP_NS};
-use super::meter::Meter;
+use super::meter::{Meter, STALL_MIN};
 use crate::base::background_drop::BackgroundDrop;
 use crate::base::wire::{self, Wire};
 use crate::command::query::{Outcome, Part, Phase, Slice};
@@ -229,6 +229,10 @@ impl Evaluation for Aggregating {
         meter.hold(self.stage.bytes()).map(|()| is_done)
     }
 
+    fn rows(&self) -> usize {
+        self.stage.len()
+    }
+
     fn finish(mut self) -> Self::Output {
         (
             BackgroundDrop::new(self.stage.take_partial(), Partial::bytes),
@@ -266,7 +270,8 @@ pub(super) fn run(
         inputs: inputs.clone(),
         stage: BackgroundDrop::new(Stage::new(shared.clone()), Stage::bytes),
     };
-    matching.evaluate(make, |matched, slice, reply| {
+    let (timeout, page_rows) = (matching.timeout, matching.page_rows);
+    matching.evaluate(make, move |matched, slice, reply| {
         let (mut partials, mut profile, warnings) =
             (Vec::new(), Profile::default(), matched.warnings);
         for (partial, work) in matched.outputs {
@@ -287,28 +292,48 @@ pub(super) fn run(
                 reply,
             )
         });
-        merge(Merge::new(plan, partials), then, slice, reply)
+        let pages = 1 + partials.iter().map(Partial::count).sum::<usize>() / page_rows;
+        let timeout = timeout.saturating_mul(pages.try_into().unwrap_or(u32::MAX));
+        merge(Merge::new(plan, partials), timeout, then, slice, reply)
     })
 }
 
-/// Completes a merge.
+/// Completes a merge, or fails once its own slices have taken longer than `timeout`.
 pub(super) fn merge(
     merge: Merge,
+    timeout: Duration,
     then: Then<Rows>,
     slice: &Slice,
     reply: &mut Reply<'_>,
 ) -> Outcome {
-    let mut merge = BackgroundDrop::new(merge, Merge::bytes);
-    repeat(
-        move |_| {
-            Ok(merge
-                .step()?
-                .map(|results| BackgroundDrop::new(results, Results::bytes)))
-        },
-        then,
-        slice,
-        reply,
-    )
+    let merge = BackgroundDrop::new(merge, Merge::bytes);
+    continue_merge(merge, timeout.max(STALL_MIN), then, slice, reply)
+}
+
+fn continue_merge(
+    mut merge: BackgroundDrop<Merge>,
+    time_left: Duration,
+    then: Then<Rows>,
+    slice: &Slice,
+    reply: &mut Reply<'_>,
+) -> Outcome {
+    let deadline = slice.elapsed().saturating_add(time_left);
+    loop {
+        if let Some(results) = merge.step()? {
+            return then(BackgroundDrop::new(results, Results::bytes), slice, reply);
+        }
+        if slice.can_yield() && !slice.is_over() {
+            continue;
+        }
+        let time_left = deadline
+            .checked_sub(slice.elapsed())
+            .ok_or(ErrorReply::SEARCH_TIMEOUT)?;
+        if slice.can_yield() {
+            return Ok(Phase::resume(move |slice, reply| {
+                continue_merge(merge, time_left, then, slice, reply)
+            }));
+        }
+    }
 }
 
 /// Calls `step` until it has a result, and yields whenever a slice is over.

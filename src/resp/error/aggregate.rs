@@ -75,7 +75,7 @@ impl ErrorReply {
     /// Neither the schema nor an earlier step defines a property.
     pub fn property_unknown(name: &[u8]) -> Self {
         Self::text(format!(
-            "SEARCH_PROP_NOT_FOUND Property `{}` not loaded nor in pipeline",
+            "SEARCH_PROP_NOT_FOUND Property not loaded nor in pipeline: `{}`",
             Self::excerpt(name)
         ))
     }

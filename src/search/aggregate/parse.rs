@@ -4,8 +4,10 @@ use std::mem;
 
 use super::memory::MemoryLimit;
 use super::parse_reducer::parse_reducer;
-use super::plan::{Barrier, Column, Grouping, KEY, Plan, RowStep, Segment, Sort, Source};
+use super::plan::{Barrier, Column, Grouping, KEY, Plan, RowStep, SCORE, Segment, Sort, Source};
+use super::reducer::Function;
 use super::scope::Scope;
+use crate::base::number::parse_i64;
 use crate::base::sort::ColdSort;
 use crate::resp::ErrorReply;
 use crate::search::arguments::Arguments;
@@ -67,6 +69,8 @@ pub struct Builder {
     bytes: usize,
     charged_until: usize,
     rows_max: usize,
+    /// The most groups of each later GROUPBY.
+    pub groups_max: usize,
     seed: u64,
 }
 
@@ -87,6 +91,7 @@ impl Builder {
         Builder {
             rows_max,
             seed,
+            groups_max: usize::MAX,
             ..Builder::default()
         }
     }
@@ -141,6 +146,9 @@ impl Builder {
         if args.accept("*") {
             return self.scope.load(ALL_FIELDS, Source::AllFields).map(drop);
         }
+        if !args.is_empty() && args.clone().parsed(parse_i64).is_err() {
+            return Err(args.invalid("Expected number of fields or `*`"));
+        }
         let mut list = args.clause()?;
         while !list.is_empty() {
             let path = list.property()?;
@@ -181,14 +189,21 @@ impl Builder {
             grouped.add(name, Source::Computed)?;
         }
         while args.accept("REDUCE") {
-            let (name, reducer) = parse_reducer(args, &mut self.scope, self.seed)?;
+            let (name, mut reducer) = parse_reducer(args, &mut self.scope, self.seed)?;
+            if let Function::Collect(collect) = &mut reducer.function {
+                collect.sort.count.get_or_insert(self.rows_max);
+            }
             grouped.add(&name, Source::Computed)?;
             reducers.push(reducer);
             self.charge(args)?;
         }
         self.inputs
             .get_or_insert(mem::replace(&mut self.scope, grouped));
-        self.end_segment(Barrier::Group(Grouping { keys, reducers }));
+        self.end_segment(Barrier::Group(Grouping {
+            keys,
+            reducers,
+            groups_max: self.groups_max,
+        }));
         Ok(())
     }
 
@@ -204,7 +219,11 @@ impl Builder {
             self.steps.splice(..0, segment.steps);
         }
         let Sort { offset, count, .. } = limit.unwrap_or_default();
-        let count = count.or(max.filter(|max| *max > 0));
+        // MAX replaces that limit, unless it only asks for the total.
+        let count = match max {
+            Some(max) if count != Some(0) => (max > 0).then_some(max),
+            _ => count,
+        };
         self.end_segment(Barrier::Sort(Sort {
             keys,
             offset,
@@ -281,8 +300,14 @@ impl Builder {
         )?;
         let mut outputs: Vec<_> = self.scope.columns.iter().cloned().enumerate().collect();
         outputs.retain(|(_, column)| column.source != Source::MatchedTerms);
-        outputs.cold_sort_by_key(|(_, column)| {
-            !matches!(column.source, Source::Score | Source::Distance(_))
+        let yields_key = environment.yielded.iter().any(|(name, _)| *name == KEY);
+        outputs.cold_sort_by_key(|(_, column)| match column.source {
+            Source::Score | Source::Distance(_) => 0,
+            Source::Key if yields_key => 0,
+            Source::Fused(_) if yields_key && *column.name == *SCORE => 1,
+            Source::Fused(_) if yields_key => 2,
+            Source::AllFields => 4,
+            _ => 3,
         });
         let mut plan = Plan {
             inputs: self.inputs.unwrap_or(self.scope).columns,

@@ -17,7 +17,9 @@ pub(super) fn parse_reducer(
     scope: &mut Scope,
     seed: u64,
 ) -> Result<(Vec<u8>, Reducer), ErrorReply> {
-    let function = args.value()?;
+    let function = args.clone().value()?;
+    args.keyword(); // errors name the function
+
     let mut list = args.clause()?;
     let name = args
         .option("AS")?
@@ -46,6 +48,9 @@ fn reducer(
         _ => Some(list.property().and_then(|name| scope.read(name))),
     };
     let function = match &*upper {
+        b"COUNT" if !list.is_empty() => {
+            return Err(ErrorReply::search_argument("Count accepts 0 values only"));
+        }
         b"COUNT" => Function::Count,
         b"SUM" => Function::Statistic(Statistic::Sum),
         b"AVG" => Function::Statistic(Statistic::Mean),

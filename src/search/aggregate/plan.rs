@@ -82,6 +82,7 @@ impl Sort {
 pub(super) struct Grouping {
     pub keys: Vec<usize>,
     pub reducers: Vec<Reducer>,
+    pub groups_max: usize,
 }
 
 /// A step that needs all rows before it can produce one.

@@ -9,7 +9,7 @@ use crate::resp::ErrorReply;
 use crate::search::arguments::Arguments;
 use crate::search::expression::Expression;
 
-const COLUMNS_MAX: usize = 1024;
+const COLUMNS_MAX: usize = 2048;
 const NAME_BYTES_MAX: usize = 1024;
 const SORT_KEYS_MAX: usize = 8;
 

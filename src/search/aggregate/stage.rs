@@ -210,7 +210,7 @@ impl Stage {
     }
 
     /// The rows or groups that are left.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.collected.rows.len() + self.collected.groups.len()
     }
 
@@ -323,6 +323,11 @@ impl Partial {
         self.shapes().next().is_none_or(|shape| shape == expected)
     }
 
+    /// The number of its rows or groups.
+    pub fn count(&self) -> usize {
+        self.rows.len() + self.groups.len()
+    }
+
     /// Its estimated size when the shard finished.
     pub fn bytes(&self) -> usize {
         self.bytes
@@ -416,7 +421,14 @@ impl Partial {
         key: &dyn Fn() -> Vec<Value>,
         memory: &mut Reservation,
     ) -> Result<&mut [State], ErrorReply> {
+        let is_full = self.groups.len() >= grouping.groups_max;
         let group = match self.groups.entry(position) {
+            Entry::Vacant(_) if is_full => {
+                return Err(ErrorReply::aggregate_limit(
+                    "groups (MAX_AGGREGATE_GROUPS)",
+                    grouping.groups_max,
+                ));
+            }
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
                 let (values, states) = (key(), vec![State::default(); grouping.reducers.len()]);

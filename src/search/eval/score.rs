@@ -316,17 +316,26 @@ impl<'a> DocumentScorer<'a> {
                     0,
                     format_args!("Final BM25 : words BM25 {sum:.2} * document score {own:.2}"),
                 );
+                if self.context.query.scorer == Scorer::Bm25StdTanh {
+                    let (factor, score) = (self.context.query.tanh_factor, sum * own);
+                    self.note(0, format_args!("Final Normalized BM25 : tanh(stretch factor 1/{factor} * Final BM25 {score:.2})"));
+                }
                 finish_bm25(self.context, id, sum)
             }
         }
     }
 
     fn tf_idf(&mut self, id: DocId, own: f64, norm: f64) -> f64 {
-        let (sum, slop, norm) = (
-            self.clause(self.plan, id),
-            self.slop(id),
-            if norm > 0.0 { norm } else { 1.0 },
-        );
+        if norm == 0.0 {
+            let name = if self.context.query.scorer == Scorer::TfIdf {
+                "max frequency"
+            } else {
+                "length"
+            };
+            self.note(0, format_args!("Document {name} is 0"));
+            return 0.0;
+        }
+        let (sum, slop) = (self.clause(self.plan, id), self.slop(id));
         self.note(0, format_args!("Final TFIDF : words TFIDF {sum:.2} * document score {own:.2} / norm {norm} / slop {slop}"));
         sum * own / norm / slop
     }
@@ -408,10 +417,13 @@ impl<'a> DocumentScorer<'a> {
                 Scorer::DisMax => "children DISMAX",
                 _ => "children BM25",
             };
-            self.note(
-                first,
-                format_args!("(Weight {weight:.2} * {name} {total:.2})"),
-            );
+            let product = format!("Weight {weight:.2} * {name} {total:.2}");
+            match scorer {
+                Scorer::DisMax => {
+                    self.note(first, format_args!("{:.2} = {product}", weight * total))
+                }
+                _ => self.note(first, format_args!("({product})")),
+            }
         }
         weight * total
     }
@@ -447,10 +459,10 @@ impl<'a> DocumentScorer<'a> {
                     format!("(TFIDF {score:.2} = Weight 1.00 * TF {f} * IDF {idf:.2})")
                 }
                 Scorer::Bm25 => format!(
-                    "({score:.2} = IDF {idf:.2} * F {f} / (F {f} + k1 1.2 * (1 - b 0.5 + b 0.5 * Average Len {average:.2})))"
+                    "({score:.2} = Weight 1.00 * IDF {idf:.2} * F {f} / (F {f} + k1 1.2 * (1 - b 0.5 + b 0.5 * Average Len {average:.2})))"
                 ),
                 _ => format!(
-                    "{}: ({score:.2} = IDF {idf:.2} * (F {f:.2} * (k1 1.2 + 1)) / (F {f:.2} + k1 1.2 * \
+                    "{}: ({score:.2} = Weight 1.00 * IDF {idf:.2} * (F {f:.2} * (k1 1.2 + 1)) / (F {f:.2} + k1 1.2 * \
                      (1 - b 0.75 + b 0.75 * Doc Len {length} / Average Doc Len {average:.2})))",
                     display(tags.unwrap_or(&text.dictionary).text(term.id))
                 ),

@@ -55,10 +55,23 @@ impl Expression {
             field: &field,
             bytes: 0,
             compares_missing: false,
+            has_missed: false,
         };
         evaluation
             .value(&self.root)
             .is_ok_and(|value| value.is_true())
+    }
+
+    /// The IF of FT.ADD: whether the expression is true, and needs no missing field for that.
+    pub fn holds(&self, values: &[Value]) -> Result<bool, ErrorReply> {
+        let field = |field: usize| values[field].clone();
+        let mut evaluation = Evaluation {
+            field: &field,
+            bytes: 0,
+            compares_missing: true,
+            has_missed: false,
+        };
+        Ok(evaluation.value(&self.root)?.is_true() && !evaluation.has_missed)
     }
 
     /// Returns the result and the number of bytes processed. `field` gets an index into [`fields`](Self::fields).
@@ -70,6 +83,7 @@ impl Expression {
             field,
             bytes: 0,
             compares_missing: true,
+            has_missed: false,
         };
         Ok((evaluation.value(&self.root)?, evaluation.bytes))
     }
@@ -79,6 +93,8 @@ struct Evaluation<'a> {
     field: &'a dyn Fn(usize) -> Value,
     bytes: usize,
     compares_missing: bool,
+    /// A field or a function has given null outside of `exists`.
+    has_missed: bool,
 }
 
 impl Evaluation<'_> {
@@ -99,6 +115,10 @@ impl Evaluation<'_> {
             Node::Constant(value) => Ok(value.clone()),
             Node::Field(index) => Ok(match (self.field)(*index) {
                 Value::Matches(it) => it.0.clone(),
+                Value::Null => {
+                    self.has_missed = true;
+                    Value::Null
+                }
                 value => value,
             }),
             Node::Not(operand) => Ok((!self.value(operand)?.is_true()).into()),
@@ -147,7 +167,12 @@ impl Evaluation<'_> {
 
     fn call(&mut self, function: &Function, arguments: &[Node]) -> Result<Value, ErrorReply> {
         let result = match function.body {
-            Body::Exists => return Ok((!self.value(&arguments[0])?.is_null()).into()),
+            Body::Exists => {
+                let had_missed = self.has_missed;
+                let value = self.value(&arguments[0])?;
+                self.has_missed = had_missed;
+                return Ok((!value.is_null()).into());
+            }
             Body::Case => {
                 let branch = if self.value(&arguments[0])?.is_true() {
                     1
@@ -161,6 +186,7 @@ impl Evaluation<'_> {
                 body(&self.values(arguments)?).map_err(ErrorReply::search_argument)?
             }
         };
+        self.has_missed |= result.is_null();
         self.charge(result.bytes())?;
         Ok(result)
     }

@@ -69,13 +69,18 @@ impl Values {
                 self.codes.push(encode(number))
             }
             (FieldKind::Numeric, Raw(text)) => {
-                let number = parse_f64(text)
-                    .ok_or_else(|| format!("Invalid numeric value: '{}'", excerpt(text)))?;
+                let number = parse_f64(text).ok_or_else(|| {
+                    format!(
+                        "SEARCH_NUMERIC_VALUE_INVALID Invalid numeric value: '{}'",
+                        excerpt(text)
+                    )
+                })?;
                 self.codes.push(encode(number));
             }
             (FieldKind::Geo, Raw(text) | String(text)) => {
-                let point = parse_point(text)
-                    .ok_or_else(|| format!("Invalid geo string: '{}'", excerpt(text)))?;
+                let point = parse_point(text).ok_or_else(|| {
+                    format!("SEARCH_PARSE_ARGS Invalid geo string: '{}'", excerpt(text))
+                })?;
                 self.codes.push(encode(point.score()));
             }
             (FieldKind::GeoShape(_), _) if self.shape.is_some() => {
@@ -85,7 +90,12 @@ impl Values {
                 self.shape = Some(Box::new(Shape::parse(text, *system)?))
             }
             (FieldKind::Vector(vector), _) => return vector.append(value, &mut self.vectors),
-            (kind, _) => return Err(format!("Invalid JSON type for a {} field", kind.name())),
+            (kind, _) => {
+                return Err(format!(
+                    "SEARCH_JSON_TYPE_INVALID Invalid JSON type for a {} field",
+                    kind.name()
+                ));
+            }
         }
         if field.options.sortable && self.sort_text.is_none() && field.kind != FieldKind::Numeric {
             let verbatim = field.options.unnormalized
@@ -189,7 +199,7 @@ impl VectorField {
             FieldValue::Raw(blob) if blob.len() == size => blobs.extend_from_slice(blob),
             FieldValue::Raw(blob) => {
                 return Err(format!(
-                    "Could not add vector with blob size {} (expected size {size})",
+                    "SEARCH_VECTOR_BLOB_SIZE_MISMATCH Could not add vector with blob size {} (expected size {size})",
                     blob.len()
                 ));
             }
@@ -205,11 +215,13 @@ impl VectorField {
             }
             FieldValue::Vector(numbers) => {
                 return Err(format!(
-                    "Invalid vector length. Expected {dimensions}, got {}",
+                    "SEARCH_VECTOR_LEN_BAD Invalid vector length. Expected {dimensions}, got {}",
                     numbers.len()
                 ));
             }
-            _ => return Err("Invalid JSON type for a VECTOR field".into()),
+            _ => {
+                return Err("SEARCH_JSON_TYPE_INVALID Invalid JSON type for a VECTOR field".into());
+            }
         }
         Ok(())
     }

@@ -70,6 +70,9 @@ impl Parser<'_> {
             } => {
                 let first = self.lookups.len();
                 self.add_lookup(Lookup::clone(word))?;
+                if let Pattern::Fuzzy(distance) = word.pattern {
+                    self.expand_to_empty(word, distance)?;
+                }
                 if !*verbatim && !self.options.verbatim {
                     self.expand_word(word, expansion)?;
                 }
@@ -80,6 +83,21 @@ impl Parser<'_> {
         node.children
             .iter_mut()
             .try_for_each(|child| self.expand_node(child, expansion))
+    }
+
+    /// Adds the empty value to a fuzzy term that is near enough. Patterns expand only to words.
+    fn expand_to_empty(&mut self, word: &Lookup, distance: usize) -> Result<(), Error> {
+        let fields = word.fields & text_fields(self.schema, |_, field| field.options.index_empty);
+        let is_near = String::from_utf8_lossy(&word.text).chars().count() <= distance;
+        if fields == 0 || !is_near || self.is_dialect_1() || !self.options.fuzzy_matches_empty {
+            return Ok(());
+        }
+        self.add_lookup(Lookup {
+            text: Vec::new(),
+            pattern: Pattern::Exact,
+            fields,
+            ..*word
+        })
     }
 
     fn expand_word(&mut self, word: &Lookup, expansion: Expansion) -> Result<(), Error> {

@@ -86,12 +86,16 @@ impl<'a> Printer<'a> {
     fn node(&mut self, node: &Node) {
         let children =
             |printer: &mut Self| node.children.iter().for_each(|child| printer.node(child));
+        let scope = self.scope(node.scope);
         match &node.kind {
-            Kind::And(Proximity::PHRASE) => self.block("EXACT", &children),
-            Kind::And(_) => self.block("INTERSECT", &children),
-            Kind::Or => self.block("UNION", &children),
+            Kind::And(Proximity::PHRASE) => self.block(&format!("{scope}EXACT"), &children),
+            Kind::And(_) => self.block(&format!("{scope}INTERSECT"), &children),
+            Kind::Or => self.block(&format!("{scope}UNION"), &children),
             Kind::Not => self.block("NOT", &children),
             Kind::Optional => self.block("OPTIONAL", &children),
+            Kind::Word { word, .. } if node.is_quoted => {
+                self.block(&format!("{scope}EXACT"), &|printer| printer.word(word, &[]))
+            }
             Kind::Word { word, lookups, .. } => {
                 self.word(word, &self.query.lookups[lookups.clone()])
             }
@@ -136,7 +140,8 @@ impl<'a> Printer<'a> {
         }
     }
 
-    fn word(&mut self, word: &Lookup, lookups: &[Lookup]) {
+    /// The `@field:` for these TEXT fields.
+    fn scope(&self, mask: FieldMask) -> String {
         let fields = self
             .query
             .schema
@@ -145,22 +150,35 @@ impl<'a> Printer<'a> {
             .filter(|field| field.is_text())
             .enumerate();
         let names = fields
-            .filter(|(number, _)| word.fields >> number & 1 == 1)
+            .filter(|(number, _)| mask >> number & 1 == 1)
             .map(|(_, field)| String::from_utf8_lossy(&field.name));
-        let scope = match word.fields {
+        match mask {
             FieldMask::MAX => String::new(),
             0 => "@NULL:".to_owned(),
             _ => format!("@{}:", names.collect::<Vec<_>>().join("|")),
-        };
+        }
+    }
+
+    fn word(&mut self, word: &Lookup, lookups: &[Lookup]) {
+        let scope = self.scope(word.fields);
         let first = format!("{scope}{}", word.describe());
         if lookups.len() < 2 {
             return self.line(&first);
         }
         self.block(&format!("{scope}UNION"), &|printer| {
             printer.line(&first);
-            lookups[1..]
-                .iter()
-                .for_each(|term| printer.line(&format!("{scope}{}(expanded)", term.describe())));
+            for term in &lookups[1..] {
+                let fields = if scope.is_empty() {
+                    word.fields
+                } else {
+                    term.fields
+                };
+                printer.line(&format!(
+                    "{}{}(expanded)",
+                    printer.scope(fields),
+                    term.describe()
+                ));
+            }
         });
     }
 

@@ -80,6 +80,9 @@ pub(super) struct Node {
     pub weight: f64,
     /// The attribute `$phonetic`.
     phonetic: Option<bool>,
+    /// For FT.EXPLAIN: the fields of the enclosing `@field:`, and whether it is a single word in quotation marks.
+    scope: FieldMask,
+    is_quoted: bool,
 }
 
 #[derive(Debug)]
@@ -172,6 +175,8 @@ impl Node {
             children,
             weight: 1.0,
             phonetic: None,
+            scope: FieldMask::MAX,
+            is_quoted: false,
         }
     }
 
@@ -203,6 +208,13 @@ impl Node {
                 .all(|child| child.is_filter(all, ranks_unions)),
             _ => true,
         }
+    }
+
+    fn restrict(&mut self, fields: FieldMask) {
+        self.scope &= fields;
+        self.children
+            .iter_mut()
+            .for_each(|child| child.restrict(fields));
     }
 
     /// Visits the tree in preorder, skipping the children of nodes for which `visit` returns false.

@@ -42,6 +42,8 @@ pub struct QueryOptions {
     pub tag_scoring: TagScoring,
     /// BM25STD_TANH_FACTOR.
     pub tanh_factor: f64,
+    /// Whether a short fuzzy term matches an empty value. In version 0.2 it does not.
+    pub fuzzy_matches_empty: bool,
 }
 
 impl Default for QueryOptions {
@@ -65,6 +67,7 @@ impl Default for QueryOptions {
             value_distance: 100,
             tag_scoring: TagScoring::Always,
             tanh_factor: 4.0,
+            fuzzy_matches_empty: true,
         }
     }
 }

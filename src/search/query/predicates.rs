@@ -89,7 +89,9 @@ impl Parser<'_> {
         {
             return Err(start.error("Expected a TEXT field"));
         }
-        Ok(Node::group(Kind::Or, alternatives))
+        let mut node = Node::group(Kind::Or, alternatives);
+        node.iter_mut().for_each(|node| node.restrict(fields));
+        Ok(node)
     }
 
     /// In dialect 1, the field of `@field:a|b` also applies to `b`, unless that names its own.
@@ -115,10 +117,28 @@ impl Parser<'_> {
             Some((field, FieldKind::Geo)) => self.radius(field)?,
             Some((field, &FieldKind::GeoShape(coordinates))) => self.shape(field, coordinates)?,
             Some((field, FieldKind::Vector(_))) => self.vector_range(field)?,
-            _ => return self.wrong_type("Expected a NUMERIC field", "]"),
+            _ => {
+                return self
+                    .wrong_type(&format!("Expected a {} field", self.bracketed_type()), "]");
+            }
         };
         self.input.expect("]")?;
         Ok(Node::leaf(kind))
+    }
+
+    /// The type of field for which the rest of a clause in brackets is meant.
+    fn bracketed_type(&self) -> &'static str {
+        let mut input = self.input;
+        let mut words = input
+            .until(b"]")
+            .split(u8::is_ascii_whitespace)
+            .filter(|it| !it.is_empty());
+        match words.next().unwrap_or_default() {
+            first if first.eq_ignore_ascii_case(b"VECTOR_RANGE") => "VECTOR",
+            first if Relation::parse(first).is_some() => "GEOSHAPE",
+            _ if words.count() == 3 => "GEO",
+            _ => "NUMERIC",
+        }
     }
 
     fn wrong_type(&mut self, message: &str, end: &str) -> Result<Node, Error> {
@@ -202,8 +222,12 @@ impl Parser<'_> {
 
     fn radius(&mut self, field: usize) -> Result<Kind, Error> {
         let mut arguments = [&[][..]; 4];
-        for argument in &mut arguments {
+        for (at, argument) in arguments.iter_mut().enumerate() {
+            let is_literal = !self.input.peek().starts_with(b"$");
             *argument = self.argument()?;
+            if is_literal && at < 3 && parse_f64(argument).is_none() {
+                return Err(self.input.syntax_error());
+            }
             self.input.accept(",");
         }
         Ok(Kind::Geo {
@@ -231,7 +255,7 @@ impl Parser<'_> {
         if !field.options.index_missing {
             let name = excerpt(&field.name);
             return Err(Error::syntax(format!(
-                "'ismissing' requires field '{name}' to be defined with 'INDEXMISSING'"
+                "'ismissing' requires defining the field with 'INDEXMISSING': `{name}`"
             )));
         }
         Ok(Some(Node::leaf(Kind::Missing(position))))

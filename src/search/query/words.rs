@@ -48,7 +48,8 @@ impl Parser<'_> {
     /// A minus sign before a digit is not a negation.
     pub fn negative_number(&mut self) -> Parsed {
         let text = [self.input.take(1), self.input.word()?].concat();
-        Ok(Some(self.word(Pattern::Exact, &unescape(&text), true)))
+        let pattern = affix(false, self.input.accept_adjacent("*"));
+        Ok(Some(self.word(pattern, &unescape(&text), true)))
     }
 
     fn term(&mut self) -> Parsed {
@@ -77,7 +78,10 @@ impl Parser<'_> {
         if raw.is_empty() {
             return self.empty_text();
         }
-        self.phrase(raw, quoted)
+        let is_quoted = quoted && !self.is_dialect_1();
+        Ok(self
+            .phrase(raw, quoted)?
+            .map(|node| Node { is_quoted, ..node }))
     }
 
     /// The phrase with open ends for a Chinese prefix, suffix or infix of several words. `None` for a single word.
@@ -133,6 +137,7 @@ impl Parser<'_> {
             .count();
         let text = match self.input.peek() {
             [b'$', ..] => self.parameter()?.to_vec(),
+            [b'"' | b'\'', ..] if !self.is_dialect_1() => unescape(self.input.quoted()?),
             _ => unescape(self.input.word()?),
         };
         (0..distance).try_for_each(|_| self.input.expect("%"))?;
@@ -181,8 +186,10 @@ impl Parser<'_> {
     pub fn tags(&mut self, field: usize, case_sensitive: bool) -> Result<Node, Error> {
         let first = self.lookups.len();
         loop {
+            let is_parameter = self.input.peek().starts_with(b"$");
             let (pattern, text) = self.tag()?;
             if text.is_empty()
+                && !is_parameter
                 && pattern == Pattern::Exact
                 && !self.schema.fields[field].options.index_empty
             {

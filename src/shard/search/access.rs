@@ -212,11 +212,12 @@ impl Shard {
 
     /// Backpressure, after a write of at most `keys` keys. Under `maxmemory` the indexes must grow with the write that was admitted.
     pub fn limit_index_backlog(&mut self, keys: usize, is_memory_short: bool) {
+        // Invalid documents tend to come in runs. They are quick to refuse, and FT.INFO should count each.
         let is_eager = is_memory_short
             || self
                 .indexes
                 .as_ref()
-                .is_some_and(|it| self.steady_ms < it.eager_until_ms);
+                .is_some_and(|it| self.steady_ms < it.eager_until_ms || !it.was_valid);
         let backlog_max = if is_eager { 0 } else { BACKLOG_MAX };
         for _ in 0..self
             .keyspace

@@ -61,6 +61,8 @@ pub(in crate::shard) struct Indexes {
     next_maintained: u64,
     /// Memory is used up, so backfills wait.
     pub(super) is_paused: bool,
+    /// A key has been refreshed, and the last one was no invalid document.
+    pub(super) was_valid: bool,
     /// Until this time on the steady clock writes are indexed at once, because a query has had to wait for them.
     pub(super) eager_until_ms: i64,
     /// Counts the background steps, so that the kinds of work can alternate.
@@ -102,16 +104,18 @@ impl Indexes {
 
     fn refresh_for(&mut self, backfill: Option<u64>, keyspace: &Keyspace, key: &[u8], now: i64) {
         let entry = keyspace.find(DB, &Key::new(key));
+        let mut is_valid = true;
         for id in self.prefixes.covering(key) {
             let local = self
                 .by_id
                 .get_mut(&id)
                 .expect("prefixes are removed with their index");
             if backfill.is_none() || local.backfill == backfill {
-                local.refresh(key, entry, now);
+                is_valid &= local.refresh(key, entry, now);
                 self.schedule_maintenance(id);
             }
         }
+        self.was_valid = is_valid;
     }
 
     /// Starts one scan for these indexes. It replaces any that they wait for.

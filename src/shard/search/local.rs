@@ -79,10 +79,10 @@ impl LocalIndex {
         }
     }
 
-    /// Indexes a key as a reader would see it at `now`, or removes it. This is idempotent.
-    pub(super) fn refresh(&mut self, key: &[u8], entry: Option<&KeyEntry>, now: i64) {
+    /// Indexes a key as a reader would see it at `now`, or removes it. This is idempotent. False if the document is invalid.
+    pub(super) fn refresh(&mut self, key: &[u8], entry: Option<&KeyEntry>, now: i64) -> bool {
         let before = self.index.totals();
-        self.update(key, entry, now);
+        let is_valid = self.update(key, entry, now);
         let after = self.index.totals();
         if let Some(all) = self.slot_totals.as_mut().filter(|_| after != before) {
             let slot = key_slot(key);
@@ -92,9 +92,10 @@ impl LocalIndex {
                 all.remove(&slot);
             }
         }
+        is_valid
     }
 
-    fn update(&mut self, key: &[u8], entry: Option<&KeyEntry>, now: i64) {
+    fn update(&mut self, key: &[u8], entry: Option<&KeyEntry>, now: i64) -> bool {
         if !self.deadlines.is_empty()
             && let Some(id) = self.index.id(key)
             && let Some(deadline) = self.deadlines.remove(&id)
@@ -104,10 +105,12 @@ impl LocalIndex {
         let document = entry.and_then(|entry| Document::of(entry, &self.definition, now));
         let Some(document) = document.filter(Document::is_accepted) else {
             self.index.remove(key);
-            return;
+            return true;
         };
         self.definition.touch(now);
-        if let Err(error) = self.index.update(key, &document) {
+        let outcome = self.index.update(key, &document);
+        let is_valid = outcome.is_ok();
+        if let Err(error) = outcome {
             let failures = self.failures.entry(error.field).or_default();
             failures.count += 1;
             failures.last = Some((now, error.message, key.to_vec()));
@@ -119,6 +122,7 @@ impl LocalIndex {
             self.deadlines.insert(id, deadline);
             self.by_deadline.insert((deadline, id));
         }
+        is_valid
     }
 
     /// Refreshes a document of which something has expired. False if there is none.

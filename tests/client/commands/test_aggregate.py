@@ -110,7 +110,8 @@ def test_results_do_not_depend_on_the_shard_count(servers, seed, size):
 
 def test_bad_requests_name_the_problem(sales):
     for pipeline, message in {
-        "SORTBY 1 @extra": b"`extra` not loaded", "GROUPBY 1 @city FILTER @price": b"`price` not loaded", "GROUPBY 9 @city": b"GROUPBY",
+        "SORTBY 1 @extra": b"not loaded nor in pipeline: `extra`",
+        "GROUPBY 1 @city FILTER @price": b"not loaded nor in pipeline: `price`", "GROUPBY 9 @city": b"GROUPBY",
         "GROUPBY 2 @city @city": b"more than once", "GROUPBY 0 LOAD *": b"LOAD cannot", "GROUPBY 0 REDUCE MODE 0": b"No such reducer",
         "GROUPBY 0 REDUCE QUANTILE 2 @price 2": b"between 0.0 and 1.0", "APPLY 1+ AS x": b"Syntax error", "LIMIT 0 -1": b"LIMIT",
         "LIMIT 5 0": b"offset", "SIDEWAYS": b"`SIDEWAYS`", "WITHCURSOR COUNT 0": b"COUNT", "FILTER 1 " * 3000: b"Too many steps",

@@ -167,3 +167,26 @@ def test_added_documents_are_replayed_from_the_aof(servers):
     terminate(server, signal.SIGKILL)
     with server.start().client() as client:
         assert run(client, "FT.SEARCH idx red") == [1, b"d:1", [b"t", b"red", b"g", b"a"]]
+
+
+def test_add_with_a_condition_replaces_only_if_it_holds(client):
+    run(client, CREATE, "FT.ADD idx d:1 1 IF @n>5 FIELDS n 1")
+    conditions = {"@n>5": b"NOADD", "@t!=1": b"NOADD", "!exists(@t)": b"OK", "@n==2||@t": b"OK"}
+    assert {text: run(client, f"FT.ADD idx d:1 1 REPLACE IF {text} FIELDS n 2") for text in conditions} == conditions
+
+
+@pytest.mark.shards(1, 4)
+def test_each_invalid_write_counts_as_an_indexing_failure(client):
+    run(client, CREATE, *(f"HSET d:{n % 4} n invalid{n}" for n in range(20)))
+    assert info(client)["hash_indexing_failures"] == 20
+
+
+def test_empty_values_match_fuzzy_terms_and_are_highlighted(client):
+    run(client, "FT.CREATE idx SCHEMA t TEXT INDEXEMPTY g TAG", "HSET a t ''", r"HSET b t '\-205'")
+    assert [found(client, query) for query in ("%x%", "%xy%", "-20*")] == [["a"], [], ["b"]]
+    assert run(client, "FT.SEARCH idx '@t:$p | @g:{$p}' PARAMS 2 p '' HIGHLIGHT DIALECT 2") == [1, b"a", [b"t", b"<b></b>"]]
+
+
+def test_named_properties_precede_load_all_and_max_replaces_an_earlier_limit(client):
+    run(client, CREATE, "HSET d:1 t a n 1", "HSET d:2 t b n 2")
+    assert run(client, "FT.AGGREGATE idx * LOAD * LIMIT 0 2 SORTBY 2 @n DESC MAX 1") == [2, [b"n", b"2", b"t", b"b"]]

@@ -70,3 +70,24 @@ def test_a_rebuild_pauses_without_memory_and_queries_fail_meanwhile(client):
     assert error(client, "FT.SEARCH idx *").startswith("OOM The index cannot be rebuilt")
     run(client, "CONFIG SET maxmemory 0")
     wait_until(lambda: client.call("FT.SEARCH", "idx", "*", "LIMIT", 0, 0) == [100], 10, "the rebuild")
+
+
+def test_the_timeout_of_a_cursor_applies_to_each_page(client):
+    path = add_slow_documents(client, 200)
+    query = f"FT.AGGREGATE idx * LOAD 3 {path} AS x APPLY @x AS y"
+    assert error(client, f"{query} GROUPBY 1 @y WITHCURSOR TIMEOUT 1") == TIMEOUT
+    assert run(client, f"{query} WITHCURSOR COUNT 1 TIMEOUT 100")[0][0] == 200
+
+
+def test_the_steps_after_the_merge_time_out(client):
+    run(client, CREATE)
+    fill(client, 2000)
+    steps = ["APPLY", f"'{'a' * 60_000}'", "AS", "x", *["FILTER", "contains(@x, 'a')"] * 20]
+    assert client.call("FT.AGGREGATE", "idx", "*", "GROUPBY", 1, "@n", *steps).decode() == TIMEOUT
+
+
+def test_groups_and_collected_rows_are_limited(client):
+    run(client, CREATE, "FT.CONFIG SET MAX_AGGREGATE_GROUPS 3", "FT.CONFIG SET MAXAGGREGATERESULTS 4")
+    fill(client, 30)
+    assert "MAX_AGGREGATE_GROUPS" in error(client, "FT.AGGREGATE idx * GROUPBY 1 @n")
+    assert [len(row[3]) for row in run(client, "FT.AGGREGATE idx * GROUPBY 1 @g REDUCE COLLECT 3 FIELDS 1 @n")[1:]] == [4] * 3
