@@ -47,7 +47,11 @@ pub async fn remove(world: &World, node: &Node) {
 /// Resets a running replica, and adds it again under its old ID or a new one.
 pub async fn reset(world: &World, node: &Node, random: &mut Random) {
     let host = node.host;
-    // A concurrent fault may have promoted it, and a primary with keys refuses.
+    // A concurrent fault may have promoted it. A primary with keys refuses, but an empty one would drop its slots.
+    let info = world.call(host, "INFO replication").await;
+    if !info.is_ok_and(|it| it.field("role") == "slave") {
+        return note(format!("node {host} is not known to be a replica"));
+    }
     let how = random.pick(&["SOFT", "HARD"]);
     if let Err(error) = world.call(host, &format!("CLUSTER RESET {how}")).await {
         return note(error);
