@@ -262,6 +262,7 @@ impl Core {
         self.expiry
             .begin_tick(TICK_MS as u64, self.cx.links.locks.has_any());
         self.expire_some();
+        self.retry_lent_logs();
         self.aof.logs_tick(&mut self.cx, &mut self.clients);
         self.target_links
             .links_tick(&self.cx, &mut self.clients.connections);

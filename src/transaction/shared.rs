@@ -343,6 +343,15 @@ impl Transaction {
         self.is_complete() && commits.includes(self.uncommitted())
     }
 
+    /// Visits the shards that have been lent so far, and not taken yet.
+    pub fn for_lent_shards(&self, mut visit: impl FnMut(&mut Shard)) {
+        for outcome in self.outcomes.iter() {
+            if let Some(Outcome::Lent(shard) | Outcome::Fetched(shard)) = &mut *lock(outcome) {
+                visit(shard);
+            }
+        }
+    }
+
     /// Takes the lent shards, in the order of the participants.
     pub fn take_shards(&self) -> Vec<Box<Shard>> {
         assert!(self.is_complete(), "shards are taken when all are there");

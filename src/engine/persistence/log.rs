@@ -502,6 +502,21 @@ impl Aof {
 }
 
 impl Core {
+    /// Retries the failed appends of shards that are lent to this core's transactions. Such a transaction may wait for exactly these
+    /// appends to commit an earlier one, and no other task can get the shards meanwhile.
+    pub(crate) fn retry_lent_logs(&mut self) {
+        if !self.cx.config.appendonly {
+            return;
+        }
+        for transaction in self.transactions.all().filter(|it| !it.is_split()) {
+            transaction.for_lent_shards(|shard| {
+                if shard.log.as_ref().is_some_and(|log| log.is_stuck()) {
+                    self.aof.append(&mut self.cx, shard);
+                }
+            });
+        }
+    }
+
     /// Syncs everything before the server ends and the last replies are sent.
     pub(crate) fn sync_at_end(&mut self) {
         self.cx.clock.read();
