@@ -332,7 +332,7 @@ async fn strike_host(
         }
         Replacement => runbook::replace(world, &cluster[host - 1]).await,
         Reset => runbook::reset(world, &cluster[host - 1], random).await,
-        Removal => runbook::remove(world, &cluster[host - 1]).await,
+        Removal => runbook::remove(world, &cluster[host - 1], random).await,
         Reshard | Rebalance => verbs::move_slots(world, cluster, fault == Rebalance, random).await,
         Import => verbs::import(world).await,
         Administration => verbs::administer(world, host, random).await,

@@ -6,7 +6,7 @@ use kernel::random::Random;
 use kernel::{MS, SECOND};
 
 use crate::availability::{PROBES, acknowledges, require_service, with_raft_role};
-use crate::connection::PORT;
+use crate::connection::{PORT, Reply};
 use crate::console::{self, endpoint};
 use crate::executor::{now, random, sleep};
 use crate::faults::{Fault, exclusively, restart};
@@ -33,12 +33,16 @@ pub async fn replace(world: &World, node: &Node) {
 }
 
 /// Removes a running replica with `del-node`, and adds it again.
-pub async fn remove(world: &World, node: &Node) {
+pub async fn remove(world: &World, node: &Node, random: &mut Random) {
     let peer = world.setup.group_of(node.host).find(|&it| it != node.host);
     let peer = peer.expect("a replica has a primary");
     world.machine(node.host).has_lost_data.set(true);
     let arguments = format!("del-node {} {}", endpoint(peer), node.id);
-    console::run_or_interrupt(world, &arguments, 20).await.ok();
+    // This fault is rare, so its own generator ensures that a fixed range of seeds has complete runs with every build.
+    match random.one_in(2) {
+        true => console::run(world, &arguments).await.ok(),
+        false => console::run_or_interrupt(world, &arguments, 20).await.ok(),
+    };
     insist(world, node.host, "CLUSTER RESET HARD").await;
     forget(world, node, world.setup.hosts()).await;
     add_replica(world, node.host, peer).await;
@@ -52,9 +56,19 @@ pub async fn reset(world: &World, node: &Node, random: &mut Random) {
     if !info.is_ok_and(|it| it.field("role") == "slave") {
         return note(format!("node {host} is not known to be a replica"));
     }
+    let process = kernel::with(|kernel| kernel.hosts[host].process.id);
     let how = random.pick(&["SOFT", "HARD"]);
     if let Err(error) = world.call(host, &format!("CLUSTER RESET {how}")).await {
-        return note(error);
+        note(error);
+        // A crash may have cost only the reply.
+        if world
+            .eventually(async || nodes(world, host).await)
+            .await
+            .len()
+            > 1
+        {
+            return;
+        }
     }
     note(format!("node {host} is reset: {how}"));
     world.machine(host).has_lost_data.set(true);
@@ -63,6 +77,12 @@ pub async fn reset(world: &World, node: &Node, random: &mut Random) {
         forget(world, node, world.setup.hosts()).await;
     }
     sleep(0..SECOND).await;
+    // After a crash, it may have loaded its old keys and adopted their slots.
+    let has_restarted = kernel::with(|kernel| kernel.hosts[host].process.id) != process;
+    if has_restarted && insist(world, host, "DBSIZE").await != Reply::Integer(0) {
+        insist(world, host, "FLUSHALL").await;
+        insist(world, host, "CLUSTER RESET SOFT").await;
+    }
     let peer = world.setup.group_of(host).find(|&it| it != host);
     add_replica(world, host, peer.expect("a replica has a primary")).await;
 }

@@ -14,7 +14,7 @@ use crate::machine::Machine;
 use crate::setup::Mode;
 use crate::workload::{Client, KINDS, Kind, Role, TAGS};
 use crate::world::{Result, World, note};
-use crate::{coverage, operator};
+use crate::{coverage, operator, verbs};
 
 const ROUNDS: usize = 2;
 const CLIENTS: [Role; 5] = [
@@ -92,6 +92,13 @@ async fn round(
 
     let recovered = async || {
         take_over_if_needed(world, &mut takeovers).await?;
+        // As in Redis, a source that restarts with keys that it had moved opens their slot again.
+        if world.setup.mode == Mode::Cluster
+            && faults.iter().any(|it| it.moves_keys())
+            && world.machines.iter().any(|it| it.has_lost_data.get())
+        {
+            verbs::fix(world).await?;
+        }
         health::converged(world).await
     };
     let after = world.eventually(recovered).await;

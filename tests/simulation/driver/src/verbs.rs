@@ -62,7 +62,7 @@ pub async fn move_slots(world: &World, cluster: &[Node], by_weight: bool, random
 }
 
 /// Succeeds if no slot is open. Otherwise runs `fix`, once every group has its primary.
-async fn fix(world: &World) -> Result {
+pub async fn fix(world: &World) -> Result {
     replicated_groups(world).await?;
     let Err(disagreement) = agreed_cluster(world).await else {
         return Ok(());
