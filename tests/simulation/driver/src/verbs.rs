@@ -41,7 +41,7 @@ pub async fn move_slots(world: &World, cluster: &[Node], by_weight: bool, random
             "reshard {entry} --cluster-from {from} --cluster-to {to} --cluster-slots {count} --cluster-yes"
         )
     };
-    let timeout = random.pick(&[2, 300, 60_000, 60_000]);
+    let timeout = random.pick(&[2, 300, 10_000, 10_000]);
     let arguments = format!("{arguments} --cluster-pipeline 4 --cluster-timeout {timeout}");
     let is_done = Cell::new(false);
     let operator = async {
@@ -67,7 +67,10 @@ pub async fn fix(world: &World) -> Result {
     let Err(disagreement) = agreed_cluster(world).await else {
         return Ok(());
     };
-    let mut arguments = format!("fix {} --cluster-pipeline 4", endpoint(world.random_host()));
+    let mut arguments = format!(
+        "fix {} --cluster-pipeline 4 --cluster-timeout 10000",
+        endpoint(world.random_host())
+    );
     if world.setup.mode != Mode::Lossless {
         world.has_unsafe_fix.set(true);
         arguments += " --cluster-replace";
@@ -86,7 +89,8 @@ pub async fn import(world: &World) {
     }
     let import = async || {
         let (to, from) = (endpoint(world.random_host()), endpoint(source.host));
-        let arguments = format!("import {to} --cluster-from {from} --cluster-replace");
+        let arguments =
+            format!("import {to} --cluster-from {from} --cluster-replace --cluster-timeout 10000");
         let outcome = console::run_or_interrupt(world, &arguments, 80).await;
         if outcome.is_err() {
             world.eventually(async || agreed_cluster(world).await).await;
