@@ -5,7 +5,7 @@ import pytest
 from support import ErrorReply, encode, wait_until
 
 SIZE = 20_000
-FILL = """for i = 1, ARGV[1] do local c, m = redis.call, 'member:' .. i
+FILL = """for i = ARGV[1] + 1, ARGV[1] + 1000 do local c, m = redis.call, 'member:' .. i
   c('sadd', 'a', m) c('sadd', 'b', 'member:' .. i + 9000) c('zadd', 'y', i, m) c('zadd', 'z', -i, 'member:' .. i + 9000) c('hset', 'h', m, i)
   c('rpush', 'l', i * 7919 % 1000003 + 1e9) c('xadd', 'x', i, 'f', i) c('geoadd', 'g', i % 100 / 100, i / 1e5, m) end
 redis.call('sadd', 'few', 'one')"""
@@ -35,9 +35,10 @@ def digest(client):
 
 @pytest.fixture(params=["1", "3"], ids=["1-shard", "3-shards"])
 def filled(servers, request):
-    with servers.slotwise("--shards", request.param, "--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0", "--busy-reply-threshold", "0") as server:
+    with servers.slotwise("--shards", request.param, "--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0") as server:
         with server.client() as client:
-            client.must("EVAL", FILL, 0, SIZE)
+            for first in range(0, SIZE, 1000):
+                client.must("EVAL", FILL, 0, first)
         yield server
 
 
@@ -79,7 +80,7 @@ def test_long_commands_stay_atomic_while_their_keys_are_written(filled):
 
 
 def test_other_keys_are_served_during_a_long_command(filled):
-    """The counter would rise by at most one between the two reads if the command held its shard."""
+    """The counter could not rise between the two increments if the command held its shard."""
     with filled.client() as slow, filled.client() as other, ThreadPoolExecutor() as pool:
         def increments_during_union():
             slow.send_raw(encode("INCR", "{y}n") + encode("ZUNIONSTORE", "{y}out", 20, *["y"] * 20) + encode("INCR", "{y}n"))
