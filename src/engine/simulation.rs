@@ -37,6 +37,7 @@ use crate::base::random::Random;
 use crate::base::seeds::seeds;
 use crate::base::sim_scheduler::{self, World};
 use crate::config::{AppendFsync, Config, MaxmemoryPolicy};
+use crate::shard::offload::IS_FORCED;
 
 use client::Client;
 use history::History;
@@ -70,7 +71,7 @@ fn draw_config(random: &mut Random) -> Config {
         false => pick(random, &[1, 2, 2, 2, 3, 3, 4, 4, 8]),
     };
     config.borrow = !one_in(random, 3);
-    pick(random, &[0, 1]); // XP
+    IS_FORCED.set(pick(random, &[true, false]));
     config.appendonly = !one_in(random, 3);
     config.appendfsync = pick(random, &[AppendFsync::EverySec, AppendFsync::Always]);
     config.busy_reply_threshold_ms = pick(random, &[5000, 5000, 5000, 3]);
@@ -255,9 +256,10 @@ fn simulate(seed: u64) -> Verdict<u64> {
     let mut random = Random::new(!seed);
     let config = draw_config(&mut random);
     let setup = format!(
-        "{} shards, borrow {}, appendonly {} {:?}, maxmemory {}, busy after {} ms, events {}",
+        "{} shards, borrow {}, long commands {}, appendonly {} {:?}, maxmemory {}, busy after {} ms, events {}",
         config.shards,
         config.borrow,
+        IS_FORCED.get(),
         config.appendonly,
         config.appendfsync,
         config.maxmemory,

@@ -62,7 +62,8 @@ impl BatchLimit {
     }
 
     fn after_batch(reply: &Reply<'_>) -> Self {
-        BatchLimit(reply.written() + REPLY_BATCH_BYTES)
+        let is_forced = cfg!(test) && super::offload::IS_FORCED.get();
+        BatchLimit(reply.written() + if is_forced { 1 } else { REPLY_BATCH_BYTES })
     }
 
     /// Whether the batch is full.

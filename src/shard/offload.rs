@@ -19,12 +19,14 @@ pub type Prepared = Box<dyn Any + Send>;
 thread_local! {
     /// Passes that result out of the handler on the worker, and into it on the core.
     pub static PREPARED: Cell<Option<Prepared>> = const { Cell::new(None) };
+    /// Set by the simulator: all work counts as long.
+    pub static IS_FORCED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Lets the worker write the reply if the rest of the handler reads about this many elements, and that is long.
 #[inline]
 pub fn read(args: &Args<'_>, elements: usize) -> Result<(), ErrorReply> {
-    match elements >= LONG_ELEMENTS && args.caller.waits {
+    match is_long(elements) && args.caller.waits {
         true => Err(ErrorReply::LONG_READ),
         false => Ok(()),
     }
@@ -38,7 +40,7 @@ pub fn prepare<T: Send + 'static>(
     elements: usize,
     compute: impl FnOnce() -> T,
 ) -> Result<T, ErrorReply> {
-    if elements >= LONG_ELEMENTS {
+    if is_long(elements) {
         if args.caller.waits {
             return Err(ErrorReply::LONG_WRITE);
         }
@@ -57,4 +59,9 @@ pub fn prepare<T: Send + 'static>(
 /// The worker's result, if the running request has one.
 pub fn take_prepared<T: 'static>() -> Option<T> {
     Some(*PREPARED.take()?.downcast().ok()?)
+}
+
+#[inline]
+fn is_long(elements: usize) -> bool {
+    elements >= LONG_ELEMENTS || cfg!(test) && IS_FORCED.get()
 }

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::number::parse_i64;
 use crate::config::{AppendFsync, Config};
+use crate::shard::offload::IS_FORCED;
 
 use super::Verdict;
 use super::client::{Client, Record, Value};
@@ -436,7 +437,10 @@ impl History {
     fn check_adjacency(&self, nodes: &[Node<'_>], writers: &[usize]) -> Verdict {
         let pipeline = |node: &Node<'_>| Some((node.client, node.record.whole_pipeline?));
         let mut ended = BTreeSet::new();
-        for two in writers.windows(2).filter(|_| !self.may_refuse) {
+        for two in writers
+            .windows(2)
+            .filter(|_| !self.may_refuse && !IS_FORCED.get())
+        {
             let (before, after) = (pipeline(&nodes[two[0]]), pipeline(&nodes[two[1]]));
             if before != after {
                 ended.extend(before);

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::acl::Users;
 use crate::base::random::Random;
 use crate::base::sim_scheduler::{self, World};
+use crate::shard::offload::IS_FORCED;
 
 use crate::command::table;
 use crate::config::{AppendFsync, Config};
@@ -80,7 +81,11 @@ impl Server {
                 users: users.clone(),
                 cpus: shards,
             };
-            world.spawn(index, move || Core::new(parts, Ring::simulated()).run());
+            let is_forced = IS_FORCED.get();
+            world.spawn(index, move || {
+                IS_FORCED.set(is_forced);
+                Core::new(parts, Ring::simulated()).run()
+            });
         }
         let server = Server {
             world,
