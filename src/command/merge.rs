@@ -25,18 +25,7 @@ pub fn merge(how: Merge, args: &Args<'_>, parts: &[Vec<u8>], reply: &mut Reply<'
                 .sum();
             reply.integer(sum);
         }
-        Merge::Concat | Merge::Interleave => {
-            let kind = parts.first().and_then(|part| part.first()).copied();
-            let counted: Vec<(i64, usize)> = parts.iter().filter_map(|part| header(part)).collect();
-            let total: i64 = counted.iter().map(|(count, _)| count).sum();
-            match kind {
-                Some(b'~') => reply.set(total as usize),
-                _ => reply.array(total as usize),
-            }
-            for (part, (_, start)) in parts.iter().zip(&counted) {
-                reply.buffer().extend_from_slice(&part[*start..]);
-            }
-        }
+        Merge::Interleave => unreachable!("replies for keys are merged by `merge_by_key`"),
     }
 }
 
@@ -93,13 +82,8 @@ pub fn merge_by_key<'a>(
             *rest = &rest[length..];
         }
     }
-    if how == Merge::Concat && error.is_none() {
-        reply.array(sum as usize);
-    }
     for owner in owners {
-        if let (Some(rest), Merge::Concat) = (shares[usize::from(*owner)].take(), how) {
-            reply.buffer().extend_from_slice(rest);
-        }
+        shares[usize::from(*owner)] = None;
     }
     match (error, how) {
         (Some(error), _) => {
@@ -108,7 +92,7 @@ pub fn merge_by_key<'a>(
         }
         (None, Merge::Sum) => reply.integer(sum),
         (None, Merge::Ok) => reply.ok(),
-        (None, Merge::Interleave | Merge::Concat | Merge::With(_)) => {}
+        (None, Merge::Interleave | Merge::With(_)) => {}
     }
 }
 
@@ -192,17 +176,6 @@ mod tests {
             ":42\r\n"
         );
         assert_eq!(merged(Merge::Ok, &["+OK\r\n", "+OK\r\n"]), "+OK\r\n");
-        assert_eq!(
-            merged(
-                Merge::Concat,
-                &[
-                    "*1\r\n$1\r\na\r\n",
-                    "*0\r\n",
-                    "*2\r\n$1\r\nb\r\n$1\r\nc\r\n"
-                ]
-            ),
-            "*3\r\n$1\r\na\r\n$1\r\nb\r\n$1\r\nc\r\n"
-        );
         assert_eq!(merged(Merge::Sum, &[":3\r\n", "-ERR x\r\n"]), "-ERR x\r\n");
     }
 }

@@ -481,8 +481,6 @@ pub enum Merge {
     Ok,
     /// Array elements in the order of the keys: MGET.
     Interleave,
-    /// Array elements one after another: KEYS.
-    Concat,
     /// A function of the request and the parts, for `Run::Every` only: CLUSTER GETKEYSINSLOT. A part cannot yield, so its work
     /// must be bounded.
     With(MergeFn),

@@ -21,6 +21,7 @@ use super::changes::Changes;
 use super::deadlines::{DeadlineIndex, KeyPosition};
 use super::expiry::earliest_field;
 use super::labels::{LabelIndex, series_in};
+use super::listing::Listings;
 use super::per_slot::{PerSlot, Vacant};
 use super::sizes::{SizeClass, Sizes};
 use super::types::Value;
@@ -83,6 +84,7 @@ pub(super) struct Counts {
     pub(super) sizes: Sizes,
     pub(super) labels: LabelIndex,
     pub(super) changes: Changes,
+    pub(super) listings: Listings,
 }
 
 /// The lower bounds of a table's deadlines: those of its keys, and those within its values.
@@ -124,6 +126,7 @@ impl Counts {
         table_index: usize,
         table: &Table<KeyEntry>,
     ) -> TableDeadlines {
+        self.listings = Listings::default();
         self.keys -= table.len();
         let volatile = self.volatile.get_mut(table_index).map_or(0, std::mem::take);
         if volatile > 0 {
@@ -158,6 +161,7 @@ impl Counts {
                 self.deadline_sum += i128::from(deadline);
             }
         }
+        self.listings = Listings::default();
         self.keys += table.len();
         self.fullest = self.fullest.max(table.len());
         self.used[table_index / 64] |= 1 << (table_index % 64);
@@ -282,6 +286,9 @@ impl<'a> FoundKey<'a> {
     /// Removes the key.
     pub fn remove(self) -> KeyEntry {
         self.counts.changes.record(|| self.found.get().key());
+        self.counts
+            .listings
+            .record(self.table_index, self.found.get(), false);
         self.counts.keys -= 1;
         self.counts.labels.on_remove(self.found.get());
         self.counts.sizes.add(SizeClass::of(self.get()), -1);
@@ -420,6 +427,7 @@ impl<'a> VacantKey<'a> {
         self.counts
             .change_expiry(self.position(), None, entry.expire_at());
         self.counts.changes.record(|| entry.key());
+        self.counts.listings.record(self.table_index, &entry, true);
         self.counts.keys += 1;
         self.counts.labels.on_insert(&mut entry);
         self.counts.sizes.add(SizeClass::of(&entry), 1);
@@ -810,6 +818,7 @@ impl Keyspace {
         for db in [a, b] {
             self.dbs[db].counts.sizes.invalidate_report();
             self.dbs[db].counts.changes = Changes::default();
+            self.dbs[db].counts.listings = Listings::default();
         }
     }
 

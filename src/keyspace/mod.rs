@@ -11,6 +11,7 @@
 //! - `hidden.rs`: slots whose keys clients do not see during a migration
 //! - `labels.rs`: the label index of time series
 //! - `per_slot.rs`: an array by slot that is small while few slots are in use
+//! - `listing.rs`: lists the keys of one instant incrementally
 //! - `pins.rs`: lets another thread read large values where they lie
 //! - `sizes.rs`: histograms of the sizes of values
 //! - `slots.rs`: moves whole slots when the number of shards changes
@@ -29,6 +30,7 @@ mod evict;
 mod expiry;
 mod hidden;
 mod labels;
+pub mod listing;
 mod per_slot;
 pub mod pins;
 pub mod sizes;

@@ -7,7 +7,7 @@
 //! - `migrate.rs`: MIGRATE: keys to another server, which has them before they are gone here
 //! - `moves.rs`: taking a value to another key or another database: RENAME, RENAMENX, COPY, MOVE
 //! - `object.rs`: what a key holds: TYPE and OBJECT
-//! - `scan.rs`: looking through the keyspace: SCAN, KEYS, RANDOMKEY
+//! - `scan.rs`: looking through the keyspace: SCAN and RANDOMKEY; `list_keys.rs` runs KEYS
 //! - `sort.rs`: SORT and SORT_RO
 //! - `wait.rs`: WAIT and WAITAOF: until replicas, or disks, have what this client has written
 
@@ -17,6 +17,7 @@ mod dump;
 mod exists;
 mod expire;
 pub mod key_copy;
+mod list_keys;
 mod migrate;
 mod moves;
 mod object;

@@ -18,9 +18,7 @@ use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Shard, Shards};
 
 use super::object::type_name;
-use crate::command::spec::{
-    Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, Merge, Run,
-};
+use crate::command::spec::{Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, Run};
 
 pub(super) const SCAN: Command = Command {
     name: "SCAN",
@@ -71,10 +69,7 @@ pub(super) const KEYS: Command = Command {
         tips: &["request_policy:all_shards", "nondeterministic_output_order"],
         ..Docs::PLAIN
     },
-    run: Run::Every {
-        part: keys,
-        merge: Merge::Concat,
-    },
+    run: Run::Query(super::list_keys::keys),
     ..Command::PLAIN
 };
 
@@ -376,32 +371,6 @@ fn first_of_next(shard: &Shard) -> u64 {
         next if next < shard.keyspace.shards() => next as u64,
         _ => 0,
     }
-}
-
-fn keys(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let pattern = args.get(1);
-    let all = pattern == b"*";
-    let (db, mut count) = (args.db(), 0);
-    let at = reply.deferred();
-    let keyspace = &shard.keyspace;
-    let mut from = 0;
-    while let Some(place) = keyspace.next_visible(db, from) {
-        let mut position = 0;
-        loop {
-            position = keyspace.scan(db, place, position, |entry| {
-                if (all || glob::matches(pattern, entry.key(), false)) && !shard.is_due(entry) {
-                    count += 1;
-                    reply.bulk(entry.key());
-                }
-            });
-            if position == 0 {
-                break;
-            }
-        }
-        from = place + 1;
-    }
-    reply.array_at(at, count);
-    Ok(())
 }
 
 fn randomkey(

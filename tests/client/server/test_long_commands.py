@@ -92,3 +92,17 @@ def test_other_keys_are_served_during_a_long_command(filled):
             return after - before - 1
 
         wait_until(lambda: increments_during_union() > 3, 60, "requests during the command")
+
+
+@pytest.mark.parametrize("shards", ["1", "3"])
+def test_keys_lists_one_instant_while_keys_are_renamed_and_swapped(servers, shards):
+    with servers.slotwise("--shards", shards, "--enable-debug-command", "yes") as server, server.client() as reader, server.client() as writer:
+        writer.must("DEBUG", "POPULATE", 50_000)
+        writer.must("SET", "moving:0", 1)
+        with ThreadPoolExecutor() as pool:
+            counts, step = pool.submit(lambda: {len(reader.must("KEYS", "moving:*")) for _ in range(20)}), 0
+            while not counts.done():
+                writer.must("RENAME", f"moving:{step}", f"moving:{step + 1}")
+                if (step := step + 1) % 100 == 0:
+                    writer.pipeline([("MULTI",), ("SWAPDB", 0, 1), ("SWAPDB", 0, 1), ("EXEC",)])
+        assert counts.result() == {1}

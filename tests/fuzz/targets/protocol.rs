@@ -76,7 +76,7 @@ fn requests(input: &[u8], piece: usize, authenticated: bool) -> Requests {
     (requests, None)
 }
 
-/// Replies of every kind, as the bytes say, are well-formed in both protocols; arrays of several shards merge into one.
+/// Replies of every kind, as the bytes say, are well-formed in both protocols; counts of several shards add up.
 pub fn replies(data: &[u8]) {
     for resp3 in [false, true] {
         let mut rest = data;
@@ -89,33 +89,19 @@ pub fn replies(data: &[u8]) {
             String::from_utf8_lossy(&out)
         );
     }
-    let mut elements = Vec::new();
     let parts: Vec<Vec<u8>> = data
-        .chunks(5)
-        .map(|chunk| {
-            let mut out = Vec::new();
-            let mut reply = Reply::new(&mut out, false);
-            reply.array(chunk.len());
-            for byte in chunk {
-                reply.integer(i64::from(*byte));
-                elements.push(*byte);
-            }
-            out
-        })
+        .iter()
+        .map(|byte| format!(":{byte}\r\n").into_bytes())
         .collect();
     let (mut merged, mut expected) = (Vec::new(), Vec::new());
     let args = Args::new(b"", &[], Caller::default());
     merge(
-        Merge::Concat,
+        Merge::Sum,
         &args,
         &parts,
         &mut Reply::new(&mut merged, false),
     );
-    let mut reply = Reply::new(&mut expected, false);
-    reply.array(elements.len());
-    elements
-        .iter()
-        .for_each(|byte| reply.integer(i64::from(*byte)));
+    Reply::new(&mut expected, false).integer(data.iter().map(|byte| i64::from(*byte)).sum());
     assert_eq!(merged, expected);
 }
 
