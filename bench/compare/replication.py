@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 
 from replication_kit import FakePrimary, FakeReplica, snapshot
-from support import encode, load_pipelined, wait_until
+from support import encode, wait_until
 
 from bench.common.measure import probed, rss_bytes, server_cpu_ns
 from bench.server.snapshots import Load

@@ -81,7 +81,6 @@ class Chaos:
         for name, kind in zip("ABCD", kinds):
             load = self.random.choice(("disabled", "swapdb", "on-empty-db"))
             more = ("--save", "") if self.random.random() < 0.5 else ()
-            if not kit.is_foreign(kind):
             node = topology.node(kind, *extra, "--repl-diskless-load", load, *more)
             self.places.append(Place(node, name, topology.keep(Proxy(node.port))))
         self.say(", ".join(map(str, self.places)))
