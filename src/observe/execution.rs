@@ -60,7 +60,7 @@ mod tests {
             core.paths.count_exclusive(ExclusiveCause::CrossShard, 4);
             core.paths.count_exclusive(ExclusiveCause::RepeatedSlot, 3);
             core.paths.count_exclusive(ExclusiveCause::Disk, 2);
-            core.paths.count_exclusive(ExclusiveCause::Idle, 1);
+            core.paths.count_exclusive(ExclusiveCause::Hops, 1);
             core.paths.count_script("job", ScriptCause::UndeclaredKeys);
             core.commands[1].cross_shard.add(1);
             core.commands[2].cross_shard.add(3);
@@ -78,8 +78,8 @@ mod tests {
                 "exclusive_cause_cross_shard:8",
                 "exclusive_cause_repeated_slot:6",
                 "exclusive_cause_disk:4",
-                "exclusive_cause_hops:0",
-                "exclusive_cause_idle:2",
+                "exclusive_cause_hops:2",
+                "exclusive_cause_idle:0",
                 "requests_local_perc:40.00",
                 "requests_forward_perc:30.00",
                 "requests_split_perc:10.00",

@@ -44,12 +44,10 @@ pub enum ExclusiveCause {
     Disk,
     /// They run one after the other, and change shards so often that passing them between cores would cost more.
     Hops,
-    /// The other cores were idle, so borrowing their shards was cheaper than waking them.
-    Idle,
 }
 
 impl ExclusiveCause {
-    /// The names in INFO and in metrics, in the order of the variants.
+    /// The names in INFO and in metrics, in the order of the variants. `idle` is always zero, and stays for compatibility.
     pub const NAMES: [&str; 5] = ["cross_shard", "repeated_slot", "disk", "hops", "idle"];
 }
 
@@ -235,13 +233,13 @@ mod tests {
         let observatory = observatory();
         let core = observatory.core(1);
         core.paths.count(Path::Split, 3);
-        core.paths.count_exclusive(ExclusiveCause::Idle, 2);
+        core.paths.count_exclusive(ExclusiveCause::Hops, 2);
         core.paths.count_script("f", ScriptCause::UndeclaredKeys);
         core.commands[0].cross_shard.add(1);
         let before = PathTotals::of(&observatory);
         assert_eq!(
             (before.paths, before.causes),
-            ([0, 0, 3, 2], [0, 0, 0, 0, 2])
+            ([0, 0, 3, 2], [0, 0, 0, 2, 0])
         );
         core.reset();
         let after = PathTotals::of(&observatory);

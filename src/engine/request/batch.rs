@@ -81,11 +81,6 @@ impl Core {
     /// Why a sequential fragment takes the exclusive path, if it does not go from shard to shard.
     fn exclusive_cause(&self, fragment: &Fragment, revisits: bool) -> Option<ExclusiveCause> {
         let cx = &self.cx;
-        let is_parked = |shard: &u16| {
-            let core = usize::from(*shard);
-            self.exchange.outstanding(core) == 0
-                && (core == cx.index || cx.links.core(core).parking.is_filled())
-        };
         let cpus = fragment.shards.len().min(self.cpus);
         match () {
             () if fragment.needs_several => Some(ExclusiveCause::CrossShard),
@@ -95,16 +90,7 @@ impl Core {
             () if plan::hops_cost_more(fragment.hops(), fragment.weight(), cpus) => {
                 Some(ExclusiveCause::Hops)
             }
-            () => {
-                let has_work = !self.completions.is_empty()
-                    || self.clients.connections.ready() > 0
-                    || self.exchange.has_inbound();
-                let is_idle = cx.config.borrow
-                    && !has_work
-                    && !fragment.is_slow
-                    && fragment.shards.iter().all(is_parked);
-                is_idle.then_some(ExclusiveCause::Idle)
-            }
+            () => None,
         }
     }
 
