@@ -44,7 +44,6 @@ use crate::engine::core::Core;
 use crate::engine::persistence::gates::{Gate, Gates};
 use crate::engine::persistence::reload::end_reload;
 use crate::engine::persistence::slow_disk::defer_log;
-use crate::persistence::aof::inline_sync::InlineSync;
 
 /// Milliseconds before a failed write is tried again.
 const RETRY_MS: i64 = 100;
@@ -79,8 +78,6 @@ pub(crate) struct Aof {
     epochs: epoch::Epochs,
     /// Detects slow appends, and whether the disk is the cause.
     watch: Watch,
-    /// Whether this core may sync by itself.
-    inline_sync: InlineSync,
 }
 
 impl Aof {
@@ -381,8 +378,7 @@ impl Aof {
             }
         };
         let LogPosition { file, to, .. } = position;
-        let began = ticks();
-        syncs[number] = Some(Sync { file, to, began });
+        syncs[number] = Some(Sync { file, to });
         let status = &cx.observatory.snapshots.log;
         status.pending_syncs.fetch_add(1, Relaxed);
         cx.ring.sync(fd, number as u64);
@@ -403,10 +399,6 @@ impl Aof {
         match -completion.result {
             error if error > 0 => self.sync_failed(cx, error),
             _ => sync.file.on_synced(sync.to),
-        }
-        if self.always {
-            let ns = cx.ns_since(sync.began);
-            self.inline_sync.note(ns);
         }
         self.open_gates(cx, clients);
         if !self.always {
@@ -486,8 +478,6 @@ struct Sync {
     file: Arc<LogFile>,
     /// Bytes of the file that are on disk when it ends.
     to: u64,
-    /// Clock ticks when it began.
-    began: u64,
 }
 
 impl Aof {

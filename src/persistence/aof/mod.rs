@@ -4,7 +4,6 @@
 //!
 //! - `annotation.rs`: parses transaction marks and epoch markers
 //! - `epoch.rs`: tracks which logs were written, and marks epochs in them
-//! - `inline_sync.rs`: decides when a core calls fsync directly
 //! - `log.rs`: writes one shard's log, and knows how far it is written and how far it is synced
 //! - `manifest.rs`: the manifest: which files form the data set, and how they were written
 //! - `reader.rs`: reads a log
@@ -20,7 +19,6 @@
 pub mod annotation;
 pub mod epoch;
 pub mod hold;
-pub(crate) mod inline_sync;
 pub mod log;
 pub mod manifest;
 pub mod reader;

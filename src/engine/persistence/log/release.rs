@@ -6,7 +6,7 @@ use crate::base::clock::ticks;
 use crate::mesh::message::CoreMessage;
 use crate::mesh::{Fragment, Place};
 use crate::net::{Connection, Held as Waits};
-use crate::persistence::aof::log::{LogPosition, Need, last_of_each_file};
+use crate::persistence::aof::log::{LogPosition, last_of_each_file};
 use crate::transaction::{Outcome, Transaction};
 
 use super::{Aof, Arrival, Behind};
@@ -118,9 +118,6 @@ impl Aof {
         self.own.retain(|position| !position.is_reached());
         positions.extend(self.own.iter().cloned());
         positions.retain(|position| !position.is_reached());
-        if cx.shards == 1 && self.inline_sync.is_on() && self.gates.is_empty() {
-            self.sync_here(cx, &mut positions);
-        }
         if cx.role.is_replica {
             self.applied = unreached(self.applied.iter().chain(&positions));
         }
@@ -236,24 +233,6 @@ impl Aof {
         if holds {
             self.gates.push(Gate { outputs, rest });
         }
-    }
-
-    /// Syncs the log on this core, since the disk is quick.
-    fn sync_here(&mut self, cx: &mut Context, positions: &mut Vec<LogPosition>) {
-        let [position] = &positions[..] else {
-            return; // a file that was replaced is not synced either, perhaps with much data
-        };
-        if position.need != Need::Synced || position.file.written_of(position.to) < position.to {
-            return;
-        }
-        let began = ticks();
-        if let Err(error) = position.file.sync_now(position.to) {
-            self.sync_failed(cx, error.raw_os_error().unwrap_or(libc::EIO));
-        }
-        let ns = cx.ns_since(began);
-        cx.clock.logging += ticks().saturating_sub(began);
-        self.inline_sync.note(ns);
-        positions.retain(|position| !position.is_reached());
     }
 
     /// Sends the replies to other cores that gates have released.
