@@ -53,6 +53,11 @@ struct Owed {
 }
 
 impl PublishBarrier {
+    /// Whether other cores wait for the end of this turn or the next.
+    pub fn is_awaited(&self) -> bool {
+        !self.owed.is_empty()
+    }
+
     /// Asks the other cores that may have pending input. Returns the number of the question, or zero if there is no such core.
     fn request_drain(&mut self, cx: &mut Context) -> u64 {
         let own = cx.index;

@@ -19,7 +19,7 @@ impl Core {
     pub(crate) fn fetch_shards(&mut self, transaction: &Arc<Transaction>) {
         let is_worth_it = match &transaction.work {
             Work::Lend | Work::Batch { .. } => true,
-            Work::Split(split) => split.is_quick(BORROW_MAX),
+            Work::Split(split) => split.is_quick(BORROW_MAX / 8),
         };
         if !self.cx.config.borrow || !is_worth_it {
             return;
