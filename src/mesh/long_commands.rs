@@ -23,8 +23,6 @@ pub struct KeyLocks {
     /// The number of holders of each, and its waiters.
     held: Mutex<HashMap<u64, (usize, Vec<Callback>)>>,
     last_number: AtomicU64,
-    /// Bytes that workers have allocated and no core counts yet. It wraps around if they have freed more.
-    pub allocated: AtomicU64,
 }
 
 /// Holds locks until it is dropped.

@@ -115,13 +115,6 @@ impl Context {
         self.counters().receive_buffer_bytes.add(grown);
     }
 
-    /// Counts what worker threads have allocated as this core's.
-    pub fn count_worker_memory(&mut self) {
-        self.allocated_at_start = self
-            .allocated_at_start
-            .wrapping_sub(self.links.locks.allocated.swap(0, Relaxed));
-    }
-
     /// Publishes how much memory this thread has allocated for data and clients.
     #[inline]
     pub fn publish_memory(&self) {

@@ -7,11 +7,9 @@
 
 use std::cell::Cell;
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use crate::base::allocator::Allocation;
 use crate::base::clock::ticks;
 use crate::base::pool::{Fallback, Pool};
 use crate::base::sys;
@@ -46,8 +44,8 @@ const WRITERS_FIRST_MS: i64 = 2;
 static WORKERS: OnceLock<Pool> = OnceLock::new();
 
 thread_local! {
-    /// The allocation balance that a worker has reported.
-    static REPORTED: Cell<Option<u64>> = const { Cell::new(None) };
+    /// Whether this worker has lowered its priority.
+    static IS_BACKGROUND: Cell<bool> = const { Cell::new(false) };
 }
 
 /// A core's share of the long commands.
@@ -110,22 +108,12 @@ impl Core {
         let (number, core) = (locks.next_number(), std::thread::current().id());
         let running = locks.acquire(vec![number]);
         let job = move || {
-            // At the thread limit it runs on the core, which counts its own memory.
-            let allocation = (std::thread::current().id() != core).then(Allocation::of_this_thread);
-            let before = allocation.as_ref().map(|it| {
-                REPORTED.get().unwrap_or_else(|| {
-                    sys::be_background();
-                    it.balance()
-                })
-            });
+            // At the thread limit it runs on the core, which must keep its priority.
+            if std::thread::current().id() != core && !IS_BACKGROUND.replace(true) {
+                sys::be_background();
+            }
             lease.0.finish();
             drop(lease);
-            if let Some((after, before)) = allocation.map(|it| it.balance()).zip(before) {
-                locks
-                    .allocated
-                    .fetch_add(after.wrapping_sub(before), SeqCst);
-                REPORTED.set(Some(after));
-            }
             drop(running);
         };
         let workers = || {
@@ -256,7 +244,6 @@ impl Core {
                 return true;
             }
             fragment.awaited.clear();
-            self.cx.count_worker_memory();
             self.insert_replies(fragment);
             if self.cx.gates.read_only && fragment.writes && !fragment.caller.primary {
                 refuse_rest(&mut self.cx, fragment, &ErrorReply::READONLY); // the server has become a replica meanwhile
