@@ -20,7 +20,6 @@ pub(super) fn write(lines: &mut Lines, facts: &Facts<'_>) {
         let percentage = 100.0 * requests as f64 / all_requests as f64;
         lines.put(&format!("requests_{path}_perc"), Fixed(percentage, 2));
     }
-    super::request_latency::write(lines, facts);
     let commands = facts.commands.iter().zip(facts.command_totals());
     let commands = commands.map(|(name, total)| (name, total.cross_shard));
     for (name, calls) in most_frequent(commands, LISTED_MAX) {

@@ -46,6 +46,7 @@ pub enum Section {
     Keysizes,
     Shards,
     Execution,
+    Requests,
     Tls,
     Search,
     Debug,
@@ -72,6 +73,7 @@ const SECTIONS: &[(Section, &str, bool, bool)] = &[
     (Keysizes, "keysizes", true, true),
     (Shards, "shards", false, true),
     (Execution, "execution", false, true),
+    (Requests, "requests", false, true),
     (Tls, "tls", false, true),
     (Search, "search", false, false),
     (Debug, "debug", false, false), // only when asked for by name (INFO, 7.2)
@@ -196,6 +198,7 @@ pub fn render(sections: &[Section], facts: &Facts<'_>) -> String {
             Keysizes => ("Keysizes", keysizes),
             Shards => ("Shards", shards),
             Execution => ("Execution", super::execution::write),
+            Requests => ("Requests", super::request_latency::write),
             Tls => ("TLS", certificates::write),
             Search => ("Search", super::search::write),
             Debug => ("Debug", debug),

@@ -1,4 +1,4 @@
-"""INFO execution divides the latency that clients see into stages."""
+"""INFO requests divides the latency that clients see into stages."""
 import re
 
 STAGES = ("queue", "execution", "disk", "commit")
@@ -8,7 +8,7 @@ def spent(client, *requests):
     """Microseconds by stage."""
     client.must("CONFIG", "RESETSTAT")
     client.pipeline(requests)
-    found = {stage: int(us) for stage, us in re.findall(r"request_latency_(\w+):count=\d+,usec=(\d+)", client.must("INFO", "execution").decode())}
+    found = {stage: int(us) for stage, us in re.findall(r"request_latency_(\w+):count=\d+,usec=(\d+)", client.must("INFO", "requests").decode())}
     assert 0 <= found["total"] - sum(found[stage] for stage in STAGES) <= len(STAGES)
     return found
 
