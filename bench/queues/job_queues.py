@@ -8,8 +8,7 @@ medians of the rounds. Commands per job include those that scripts call.
 The hash tag is in BullMQ's and Celery's key prefix, so it covers all their keys. RQ has no such setting: its tag is in the queue
 name, and the keys of jobs and workers stay untagged.
 
-The shares come from INFO execution. "Idle" is the part of "Exclusive" that borrowed the shards of idle cores; both are shares of
-all requests. Markdown goes to standard output and progress to standard error. $SLOTWISE_OPTIONS is passed to Slotwise.
+The shares come from INFO execution. Markdown goes to standard output and progress to standard error. $SLOTWISE_OPTIONS is passed to Slotwise.
 
 tools/install-test-deps.sh installs BullMQ and Redis 8.8 ($REDIS8 names another binary). To install Celery and RQ:
 
@@ -41,7 +40,6 @@ VENV = support.ROOT / "target" / "job-queues"
 STALL_SECONDS = 60.0
 POLL_SECONDS = 0.01
 PATHS = ("requests_local", "requests_forward", "requests_split", "requests_exclusive")
-SHARES = (*PATHS, "exclusive_cause_idle")
 COMMANDS = "total_commands_processed"
 
 
@@ -126,7 +124,7 @@ class Deployment:
 
     def counters(self) -> Counter[str]:
         fields = info(self.server, "stats") | info(self.server, "execution")
-        return Counter({name: int(fields[name]) for name in (COMMANDS, *SHARES) if name in fields})
+        return Counter({name: int(fields[name]) for name in (COMMANDS, *PATHS) if name in fields})
 
     def measure(self, jobs: int) -> None:
         before = self.counters()
@@ -158,15 +156,15 @@ def measure(library: Library, tagged: bool, options: argparse.Namespace) -> list
 
 
 TABLE_HEAD = """\
-| Library | Hash tag | Server | Jobs/s | Commands per job | CPU per job, µs | Ratio to Redis (range) | Local | Forward | Split | Exclusive | Idle |
-|---|---|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|"""
+| Library | Hash tag | Server | Jobs/s | Commands per job | CPU per job, µs | Ratio to Redis (range) | Local | Forward | Split | Exclusive |
+|---|---|---|--:|--:|--:|--:|--:|--:|--:|--:|"""
 
 
 def table_line(library: Library, tagged: bool, deployment: Deployment, redis: Deployment) -> str:
     ratios = [ours / theirs for ours, theirs in zip(deployment.cpu_us, redis.cpu_us)]
     ratio = "-" if deployment is redis else f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
     requests = sum(deployment.counts[path] for path in PATHS)
-    shares = (f"{100 * deployment.counts[name] / requests:.0f} %" if requests else "-" for name in SHARES)
+    shares = (f"{100 * deployment.counts[name] / requests:.0f} %" if requests else "-" for name in PATHS)
     cells = (library.title, "yes" if tagged else "no", deployment.server.name, f"{statistics.median(deployment.rates):,.0f}",
              f"{deployment.counts[COMMANDS] / deployment.jobs:.1f}", f"{statistics.median(deployment.cpu_us):,.0f}", ratio, *shares)
     return "| " + " | ".join(cells) + " |"
