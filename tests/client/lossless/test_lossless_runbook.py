@@ -193,7 +193,8 @@ def test_a_rolled_back_primary_does_not_overwrite_replicas_that_must_not_fail_ov
 def test_a_cluster_restarts_from_the_files_of_release_5607830(clusters, scratch):
     """The archive has the directories of a primary and two replicas of that release after SIGKILL, named by port."""
     with tarfile.open(Path(__file__).parents[1] / "stored" / "lossless-1.tar.xz") as archive:
-        archive.extractall(scratch, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # missing before Python 3.11.4
+        archive.extractall(scratch)
     nodes = {path.name: clusters.node(extra=(*LOSSLESS, *DEBUG)) for path in scratch.iterdir()}
     for port, node in nodes.items():
         kill(node)
