@@ -131,7 +131,11 @@ impl<S, T, M> CoreLink<S, T, M> {
     /// Takes the first message if it satisfies `test`.
     pub fn take_mail_if(&self, test: impl FnOnce(&mut M) -> bool) -> Option<M> {
         let mut inbox = self.has_mail().then(|| lock(&self.inbox))?;
-        let first = inbox.pop_front_if(test);
+        let first = inbox
+            .front_mut()
+            .is_some_and(test)
+            .then(|| inbox.pop_front())
+            .flatten();
         self.has_mail.store(!inbox.is_empty(), Ordering::SeqCst);
         first
     }

@@ -246,7 +246,7 @@ impl<'a> Pattern<'a> {
         let hash = entry.boxed().and_then(Hash::of);
         let value = hash.and_then(|hash| hash.get(field, now));
         if value.is_none() && hash.is_some_and(|hash| hash.earliest() <= now) {
-            shard.expire_read_fields(args.db(), &key, std::iter::once(&field[..]));
+            shard.expire_read_fields(args.db(), &key, std::iter::once(field));
             return use_value(None);
         }
         let mut digits = TextBuffer::new();
