@@ -11,7 +11,6 @@ use crate::shard::TRACKING_EVICTION_BATCH;
 use crate::engine::cluster::transfer;
 use crate::engine::context::Context;
 use crate::engine::core::{Core, TICK_MS};
-use crate::engine::persistence::snapshot::can_scan;
 
 /// How long a tick waits for the shard.
 const TICK_DELAY_MS: i64 = 20;
@@ -124,7 +123,10 @@ impl Core {
     /// Whether there is work to do before the core may sleep.
     pub(crate) fn has_background_work(&self) -> bool {
         self.cx.shard.is_some() && (self.has_pending_job() || !self.cx.due_tasks.is_empty())
-            || can_scan(&self.cx)
+            || self
+                .saving
+                .next_step_in(&self.cx)
+                .is_some_and(|it| it.is_zero())
             || self.target_links.has_answers()
             || self.rewriting.is_synced()
     }
@@ -132,7 +134,9 @@ impl Core {
     /// Whether background work waits for the shard.
     pub(crate) fn awaits_shard(&self) -> bool {
         self.cx.shard.is_none()
-            && (self.has_pending_job() || self.clients.suspended.has(Awaited::Memory))
+            && (self.has_pending_job()
+                || self.saving.paused_at.is_some()
+                || self.clients.suspended.has(Awaited::Memory))
     }
 
     /// Gives background work its share, if it has not run for a while. Called between inputs, and before the shard is lent.
@@ -177,6 +181,8 @@ impl Core {
         {
             self.saving
                 .continue_scan(&mut self.cx, &mut self.clients.connections, waited);
+        } else if self.cx.shard.is_some() {
+            self.saving.paused_at = None;
         }
         let (now, cx) = (self.cx.clock.steady_ms(), &mut self.cx);
         if self.defrag.is_due(now) {

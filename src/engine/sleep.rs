@@ -13,6 +13,7 @@ use crate::net::Awaited;
 use crate::shard::Shard;
 
 use crate::engine::core::{Core, TICK_MS};
+use crate::engine::persistence::snapshot::can_scan;
 
 /// How long a core sleeps while its clients wait for another core to free memory or read its messages, or have corked output.
 const NAP: Duration = Duration::from_millis(1);
@@ -23,8 +24,10 @@ impl Core {
     /// Submits operations to the kernel, waits for an event if there is nothing to do, and starts the next turn.
     pub(crate) fn submit_and_collect(&mut self) {
         let had_shard = self.cx.shard.is_some();
+        // Read first: a scan that can continue by now limits the sleep.
+        let resumes_scan = can_scan(&self.cx);
         let limit = (!self.has_work()).then(|| self.sleep_limit());
-        let limit = limit.filter(|_| self.park());
+        let limit = limit.filter(|_| self.park(resumes_scan));
         self.cx.counters().sleeps.add(limit.is_some().into());
         if let Some(limit) = limit {
             self.sleep(limit);
@@ -131,12 +134,13 @@ impl Core {
         };
         // The clocks were read at the beginning of the turn, which may have been long.
         let limit = limit.saturating_sub(Duration::from_nanos(self.cx.clock.spent_ns()));
+        let limit = limit.min(self.saving.next_step_in(&self.cx).unwrap_or(limit));
         limit.min(self.defrag.sleep_limit(self.cx.observatory.scale))
     }
 
     /// Puts the shard into its parking slot, announces that the core sleeps, and checks for work once more. False if there is some:
     /// then the core has its shard again, unless it is lent.
-    fn park(&mut self) -> bool {
+    fn park(&mut self, resumes_scan: bool) -> bool {
         let link = self.cx.links.core(self.cx.index);
         if self.cx.shards == 1 {
             link.sleep.going_to_sleep();
@@ -151,6 +155,7 @@ impl Core {
             let left_ms = self.cx.cron.next_ms() - self.cx.clock.steady_ms();
             let last_in_time = self.cx.clock.unix_ms() + left_ms - TICK_MS;
             shard.wake_for_deadline_before = self.ticks_slowly().then_some(last_in_time);
+            shard.scan_is_paused = resumes_scan;
         }
         let stalled = self.needs_shard();
         let keeps_shard = !self.cx.config.borrow && shard.is_some();
@@ -210,6 +215,7 @@ impl Core {
             self.cx.counters().lent_ns.add(away_ns);
         }
         shard.wake_for_deadline_before = None;
+        shard.scan_is_paused = false;
         shard.configure(&self.cx.config);
         shard.expiry_paused = self.cx.pause.is_on() || self.cx.gates.loading;
         shard.is_replica = self.cx.role.is_replica;

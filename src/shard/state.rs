@@ -185,6 +185,8 @@ pub struct Shard {
     pub decoded: Option<Box<Restoring>>,
     /// Set while its core is idle: another core that sets a deadline before this Unix time in milliseconds must wake it.
     pub wake_for_deadline_before: Option<i64>,
+    /// Its sleeping core wakes by itself to continue the snapshot scan.
+    pub scan_is_paused: bool,
     /// When its own core last did background work on it, in milliseconds on the monotonic clock.
     pub maintained_ms: i64,
     /// Active expiry is on (DEBUG SET-ACTIVE-EXPIRE).
@@ -406,6 +408,7 @@ impl Shard {
             staged: None,
             decoded: None,
             wake_for_deadline_before: None,
+            scan_is_paused: false,
             maintained_ms: 0,
             expires_actively: true,
             garbage: Vec::new(),
@@ -495,7 +498,7 @@ impl Shard {
         self.has_garbage()
             || self.has_urgent_upkeep()
             || self.blocked.has_ready()
-            || self.snapshot_scan().is_some()
+            || self.snapshot_scan().is_some() && !self.scan_is_paused
             || self
                 .wake_for_deadline_before
                 .is_some_and(|limit| self.next_deadline() < limit)

@@ -2,12 +2,14 @@
 //!
 //! While requests come, the scan gets one part in seventeen of the time: each step may use a sixteenth of the time since the last one,
 //! whoever has held the shard. So a save takes longer on a busy core, but hardly slows its clients. On an idle core the scan continues
-//! in short steps and polls the ring after each.
+//! in short steps and polls the ring after each. Shortly after a request it also sleeps between them: the kernel lets a thread that never
+//! sleeps keep its CPU for milliseconds, while other cores and local clients wait for it.
 //! When the writer has to catch up, the core sleeps until it is woken. When the copies that the scan keeps because of writes
 //! reach their limit, writes that would need more of them wait as in a pause ([`waits_for_snapshot`]). If the disk accepts
 //! nothing at all, the save is aborted.
 
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use crate::base::clock::ticks;
 use crate::command::client::Client;
@@ -38,6 +40,10 @@ const STEP_MIN_NS: u64 = 20_000;
 const STEP_MAX_NS: u64 = 10_000_000;
 /// Longest step while none come. The next request waits for half of it on average.
 const STEP_IDLE_NS: u64 = 150_000;
+/// For this long after a request, the scan pauses between idle steps.
+const PACED_NS: u64 = 1_500_000;
+/// The shortest such pause. A step takes half as long as the pause before it.
+const PAUSE_NS: u64 = 120_000;
 /// Buckets or pieces between two reads of the clock.
 const LOOK_EVERY: u32 = 4;
 /// Seconds after a failed save before save points begin another one (Redis: CONFIG_BGSAVE_RETRY_DELAY).
@@ -52,9 +58,20 @@ pub(crate) struct Saving {
     requests: u64,
     /// A snapshot begins as soon as all shards are held.
     is_due: bool,
+    /// Clock ticks when a turn last had a request.
+    last_request: u64,
+    /// Clock ticks when the current pause began.
+    pub paused_at: Option<u64>,
 }
 
 impl Saving {
+    /// The time until the next step, if there is a scan that can continue.
+    #[inline]
+    pub fn next_step_in(&self, cx: &Context) -> Option<Duration> {
+        let left = |at| PAUSE_NS.saturating_sub(cx.ns_since(at));
+        can_scan(cx).then(|| Duration::from_nanos(self.paused_at.map_or(0, left)))
+    }
+
     /// A step of the scan, if one is due. Other work has had the shard for `waited` ticks since the last call.
     #[cold]
     pub fn continue_scan(&mut self, cx: &mut Context, connections: &mut Connections, waited: u64) {
@@ -69,7 +86,14 @@ impl Saving {
         let scale = cx.observatory.scale;
         let start = ticks();
         self.worked += waited;
-        let least = if idle { scale.ticks(STEP_IDLE_NS) } else { 0 };
+        if !idle {
+            self.last_request = start;
+        }
+        let least = scale.ticks(match self.paused_at.map(|at| cx.ns_since(at)) {
+            Some(pause) if idle && pause >= PAUSE_NS => STEP_IDLE_NS.min(pause / 2),
+            None if idle => STEP_IDLE_NS,
+            _ => 0,
+        });
         let slice = (self.worked / SHARE).clamp(least, scale.ticks(STEP_MAX_NS));
         if slice < scale.ticks(STEP_MIN_NS) {
             return;
@@ -83,6 +107,11 @@ impl Saving {
             looks % LOOK_EVERY != 0 || ticks().wrapping_sub(start) < slice
         });
         self.worked = 0;
+        if least > 0 {
+            let is_paced =
+                cx.ns_since(self.last_request) < PACED_NS && !cx.gates.snapshot_memory_full;
+            self.paused_at = is_paced.then(ticks);
+        }
     }
 
     /// Regular work on the first core: begins a snapshot when one is scheduled, or when a save point is reached.
