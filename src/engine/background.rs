@@ -134,9 +134,7 @@ impl Core {
     /// Whether background work waits for the shard.
     pub(crate) fn awaits_shard(&self) -> bool {
         self.cx.shard.is_none()
-            && (self.has_pending_job()
-                || self.saving.paused_at.is_some()
-                || self.clients.suspended.has(Awaited::Memory))
+            && (self.has_pending_job() || self.clients.suspended.has(Awaited::Memory))
     }
 
     /// Gives background work its share, if it has not run for a while. Called between inputs, and before the shard is lent.

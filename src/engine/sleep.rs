@@ -157,7 +157,7 @@ impl Core {
             shard.wake_for_deadline_before = self.ticks_slowly().then_some(last_in_time);
             shard.scan_is_paused = resumes_scan;
         }
-        let stalled = self.needs_shard();
+        let stalled = self.needs_shard() || shard.is_none() && self.saving.paused_at.is_some();
         let keeps_shard = !self.cx.config.borrow && shard.is_some();
         // The core that sequences a transaction wakes its participants.
         let has_transaction = || link.has_scheduled() && link.first_scheduled().is_some();
