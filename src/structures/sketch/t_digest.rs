@@ -45,6 +45,8 @@ pub struct TDigestState {
     compressions: u64,
     /// The result of compressing a buffer that is not empty, once it has been read.
     cache: OnceCell<Vec<Centroid>>,
+    /// Nothing was added since it was decoded. Encoding has compressed it, but a replica may still have the buffer.
+    is_decoded: bool,
 }
 
 /// The counters of TDIGEST.INFO.
@@ -171,6 +173,7 @@ impl TDigestState {
             weight: 0,
             compressions: 0,
             cache: OnceCell::new(),
+            is_decoded: false,
         }
     }
 
@@ -199,6 +202,7 @@ impl TDigestState {
         if compress_first {
             self.compress();
         }
+        self.is_decoded = false;
         self.cache.take();
         let limit = capacity_for(self.compression) - 1;
         for node in nodes {
@@ -270,6 +274,7 @@ impl TDigest {
             merged_weight: weight,
             weight,
             compressions,
+            is_decoded: true,
             ..digest.state
         };
         Some(digest)
@@ -280,9 +285,9 @@ impl TDigest {
         self.state = TDigestState::empty(self.state.compression);
     }
 
-    /// Whether the compressed centroids were read, but have not replaced the buffer yet.
+    /// Whether the compressed centroids were read or saved, but may not have replaced the buffer in every copy yet.
     pub fn was_read(&self) -> bool {
-        self.state.cache.get().is_some()
+        self.state.cache.get().is_some() || self.state.is_decoded
     }
 
     /// Merges the buffer into the centroids. That changes no answer until more is added.

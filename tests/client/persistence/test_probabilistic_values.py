@@ -109,6 +109,20 @@ def test_a_replica_stays_identical_while_both_sides_read(servers, seed):
         assert replica.call("CF.COMPACT", "cuckoo").startswith(b"READONLY")
 
 
+def test_a_t_digest_stays_identical_after_the_primary_has_loaded_its_snapshot(servers):
+    primary = servers.slotwise(*DEBUG, "--repl-diskless-sync-delay", "0").start()
+    with servers.slotwise(*DEBUG).start().client() as replica:
+        replica.must("REPLICAOF", "127.0.0.1", primary.port)
+        wait_until(lambda: b"master_link_status:up" in replica.must("INFO", "replication"), 20, "the full sync")
+        with primary.client() as client:
+            client.must("TDIGEST.CREATE", "t")
+            client.must("TDIGEST.ADD", "t", *range(500))
+            client.must("DEBUG", "RELOAD")
+            client.must("TDIGEST.ADD", "t", *range(0, 900, 3))
+            assert client.must("WAIT", 1, 0) == 1
+            assert digest(replica) == digest(client)
+
+
 def test_slot_migration_moves_values_that_are_being_written(clusters, servers, seed):
     source, target = form(clusters, ["s2", "s3"])
     prefix = key(MOVING[0])
