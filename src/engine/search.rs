@@ -1,15 +1,24 @@
-//! A core's share of search: backpressure on writers, publishing the state of the indexes, and expiring cursors and temporary indexes.
+//! A core's share of search: backpressure on writers, publishing the state of the indexes, expiring cursors and temporary indexes,
+//! and purging large indexes before they are dropped.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use crate::command::client::PlanFn;
 use crate::command::distributed::{self, Network};
-use crate::command::search::drop_expired_indexes;
-use crate::net::Connection;
-use crate::resp::request::{Args, Caller};
+use crate::command::query::Reader;
+use crate::command::search::{drop_index, is_permitted, purge_batch, will_delete_documents};
+use crate::command::table::Registered;
+use crate::mesh::Place;
+use crate::net::{Awaited, Connection};
+use crate::resp::request::{Args, Caller, OwnedArgs};
+use crate::search::catalog::Definition;
 use crate::shard::Shard;
+use crate::shard::search::DB;
 
 use crate::engine::context::{Context, Held, shard_refs};
 use crate::engine::core::{COMMANDS_MAX, Core};
+use crate::engine::request::pipeline::Flow;
 
 /// The work is proportional to the number of indexes, so its interval grows by a millisecond for this many.
 const INDEXES_PER_MS: usize = 2;
@@ -17,6 +26,8 @@ const INDEXES_PER_MS: usize = 2;
 const THROTTLED_COMMANDS_MAX: u32 = 32;
 /// How long that limit outlasts its cause.
 const THROTTLE_MS: i64 = 20;
+/// Up to this many documents are deleted atomically with their index.
+const ATOMIC_DROP_MAX: u64 = 10_000;
 
 impl Context {
     /// On the first core: gives the workers of distributed queries the current slot map and configuration.
@@ -29,6 +40,16 @@ impl Context {
             }
             .publish();
         }
+    }
+
+    /// Whether the documents of an index are deleted incrementally. In a cluster, each node deletes its own when it learns of the drop.
+    fn needs_purge(&self, shard: &Shard, definition: &Definition) -> bool {
+        let local = shard
+            .local_index(definition)
+            .map_or(0, |it| it.0.index.len() as u64);
+        !shard.shares_catalog()
+            && local.max(self.observatory.search_documents(&definition.schema.name))
+                > ATOMIC_DROP_MAX
     }
 
     /// Throttles the writers of all cores if this shard needs that.
@@ -100,22 +121,101 @@ impl Core {
     }
 
     fn expire_indexes(&mut self, held: &mut Held) {
+        for definition in held[0].expired_indexes() {
+            if self.cx.needs_purge(&held[0], &definition) {
+                self.begin_purge(held, definition, None);
+            } else {
+                self.apply_drop(held, drop_index, &[&definition.schema.name, b"DD"]);
+            }
+        }
+    }
+
+    /// Defers a request that drops a large index with its documents, until a purge has deleted them. It is then admitted again.
+    pub(super) fn defer_large_drop(
+        &mut self,
+        connection: &mut Connection,
+        command: &Registered,
+        args: &Args<'_>,
+    ) -> Option<Flow> {
+        let client = &connection.client;
+        if client.primary || args.db() != DB || !will_delete_documents(command.spec.name, args) {
+            return None;
+        }
+        let Some(shard) = self.cx.shard.as_ref() else {
+            return Some(Flow::Hold);
+        };
+        let definition = shard.catalog().find(args.get(1))?.clone();
+        if !is_permitted(shard, &Reader::of(client, command, args), args)
+            || definition.usage.is_purged.swap(false, Relaxed)
+            || !self.cx.needs_purge(shard, &definition)
+        {
+            return None;
+        }
+        let (reason, place) = (Awaited::Purge(definition.id), connection.place);
+        self.cx.begin_all_shards_task(move |core, held| {
+            core.begin_purge(held, definition, Some(place))
+        });
+        Some(self.clients.suspended.defer(&self.cx, connection, reason))
+    }
+
+    fn begin_purge(&mut self, held: &mut Held, definition: Arc<Definition>, client: Option<Place>) {
+        held.iter_mut()
+            .for_each(|shard| shard.begin_purge(&definition));
+        self.continue_purge(held, definition, client);
+    }
+
+    fn continue_purge(
+        &mut self,
+        held: &mut Held,
+        definition: Arc<Definition>,
+        client: Option<Place>,
+    ) {
+        let left: Option<usize> = held.iter().map(|it| it.unpurged(&definition)).sum();
+        if left > Some(0) {
+            self.apply_drop(held, purge_batch, &[&definition.schema.name]);
+            return self.cx.begin_all_shards_task(move |core, held| {
+                core.continue_purge(held, definition, client)
+            });
+        }
+        held.iter_mut()
+            .for_each(|shard| shard.end_purge(&definition));
+        let connection = client.and_then(|place| {
+            self.clients
+                .connections
+                .get(place.index as usize)
+                .filter(|it| it.place == place)
+        });
+        if connection.is_some_and(|it| it.state.is_open()) {
+            definition.usage.is_purged.store(true, Relaxed);
+        } else if left.is_some() {
+            self.apply_drop(held, drop_index, &[&definition.schema.name]);
+        } else {
+            definition.touch(held[0].now);
+        }
+        self.clients
+            .retry(&mut self.cx, Awaited::Purge(definition.id));
+    }
+
+    /// Runs and propagates `plan` as an FT.DROPINDEX without a client.
+    fn apply_drop(&mut self, held: &mut Held, plan: PlanFn, arguments: &[&[u8]]) {
         let command = self
             .cx
             .table
             .all()
             .iter()
             .find(|it| it.spec.name == "FT.DROPINDEX");
-        let (command, args) = (
-            command.expect("the table has all commands"),
-            Args::new(b"", &[], Caller::default()),
-        );
+        let command = command.expect("the table has all commands");
+        let args: OwnedArgs = [command.spec.name.as_bytes()]
+            .iter()
+            .chain(arguments)
+            .copied()
+            .collect();
         let outer = self.cx.dependency.take();
         self.apply_plan(
             &mut shard_refs(held),
             command,
-            drop_expired_indexes,
-            &args,
+            plan,
+            &args.args(Caller::default()),
             &mut Vec::new(),
         );
         self.cx.dependency.set(outer);

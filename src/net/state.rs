@@ -23,6 +23,8 @@ pub enum Awaited {
     Writers,
     /// The end of CLIENT PAUSE, a failover or snapshot backpressure.
     Pause,
+    /// The deletion of the documents of the search index with this ID.
+    Purge(u64),
     /// Eviction.
     Memory,
     /// Subscriptions that other cores may have received before its PUBLISH: the number of the question to them.

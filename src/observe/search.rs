@@ -40,6 +40,19 @@ impl Observatory {
         all
     }
 
+    /// The number of documents in one index.
+    pub fn search_documents(&self, name: &[u8]) -> u64 {
+        let mut sum = 0;
+        for core in self.cores() {
+            let indexes = core.indexes.get();
+            sum += indexes
+                .iter()
+                .find(|it| it.0.name == name)
+                .map_or(0, |it| it.1.documents);
+        }
+        sum
+    }
+
     /// The schema of each index, by name.
     pub fn search_schemas(&self) -> BTreeMap<Vec<u8>, Arc<Schema>> {
         let mut all = BTreeMap::new();

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicI64, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 
 use super::cursors::Cursors;
 use super::expression::Expression;
@@ -123,6 +123,8 @@ pub struct Usage {
     pub timeouts: AtomicU64,
     /// A bit for each dialect that a query has used.
     pub dialects: AtomicU64,
+    /// The purge for which a drop has waited is over, so the drop can run.
+    pub is_purged: AtomicBool,
     /// For a temporary index: the Unix time in milliseconds of the last query or write.
     last_use_ms: AtomicI64,
 }

@@ -27,6 +27,8 @@ use crate::shard::{Class, Shard, Shards};
 
 /// The most indexes of a server.
 const INDEXES_MAX: usize = 10_000;
+/// The documents that one batch of a purge deletes.
+const PURGE_BATCH: usize = 512;
 
 const SKIP_SCAN: Argument = Argument::word("skipinitialscan", "SKIPINITIALSCAN").optional();
 const BACKFILLS: &str = "O(1), and O(N) in the background, where N is the number of keys";
@@ -396,15 +398,32 @@ pub(super) fn delete_document(shard: &mut Shard, key: &Key<'_>) -> bool {
     is_deleted
 }
 
-/// Drops the temporary indexes that have been idle for too long, with their documents.
-pub(crate) fn drop_expired_indexes(
+/// FT.DROPINDEX as the server itself runs it.
+pub(crate) fn drop_index(
     shards: &mut Shards<'_>,
-    _: &Args<'_>,
+    args: &Args<'_>,
     _: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
-    for definition in shards.any().expired_indexes() {
-        if remove(shards, &definition, true).is_err() {
-            definition.touch(shards.any().now); // it is being rebuilt, or its keys are migrating
+    let definition = find_index(shards.any(), args, args.get(1))?;
+    if remove(shards, &definition, deletes_documents(args, false)?).is_err() {
+        definition.touch(shards.any().now); // it is being rebuilt, or its keys are migrating
+    }
+    Ok(())
+}
+
+/// Deletes the next documents of the named index, which is being purged.
+pub(crate) fn purge_batch(
+    shards: &mut Shards<'_>,
+    args: &Args<'_>,
+    _: &mut Reply<'_>,
+) -> Result<(), ErrorReply> {
+    let definition = find_index(shards.any(), args, args.get(1))?;
+    if let Some(shard) = shards
+        .iter_mut()
+        .find(|it| it.unpurged(&definition) > Some(0))
+    {
+        for key in shard.next_purged_keys(&definition, PURGE_BATCH) {
+            delete_document(shard, &Key::new(&key));
         }
     }
     Ok(())

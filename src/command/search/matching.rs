@@ -107,6 +107,9 @@ pub(super) fn refresh(
     definition: &Definition,
     slice: &Slice,
 ) -> Result<bool, ErrorReply> {
+    if shard.is_purging(definition) {
+        return Err(ErrorReply::INDEX_DROPPED);
+    }
     let freshness = if slice.can_yield() {
         Freshness::Wait
     } else {
@@ -250,7 +253,7 @@ pub(super) trait Evaluation: Send + 'static {
         meter: &mut Meter,
     ) -> Result<bool, ErrorReply>;
 
-    /// The rows that it has collected for a cursor.
+    /// The matches that it has processed for a cursor.
     fn rows(&self) -> usize {
         0
     }

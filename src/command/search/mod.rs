@@ -51,7 +51,7 @@ mod tests;
 use super::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 
 pub(crate) use define::{
-    drop_expired_indexes, guarded, is_guarded, is_permitted, will_delete_documents,
+    drop_index, guarded, is_guarded, is_permitted, purge_batch, will_delete_documents,
 };
 pub(crate) use restore::check_definition;
 pub(crate) use sharing::{Entry, MERGE_WORDS, note_flush};

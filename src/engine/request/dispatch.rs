@@ -144,6 +144,11 @@ impl Core {
             self.add_to_batch(connection, (plan, owners), command, args);
             return Flow::Next;
         }
+        if command.is_global()
+            && let Some(flow) = self.defer_large_drop(connection, command, args)
+        {
+            return flow;
+        }
         self.run_wide(connection, plan, command, args);
         if command.spec.flags.any(Flags::CHANGES) || transactions::is_exec(command) {
             self.cx.round.note_writes(connection);

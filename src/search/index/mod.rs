@@ -173,6 +173,17 @@ impl Index {
             .then(|| self.documents.keys.name(id))
     }
 
+    /// A number that increases with each update.
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// The key of a document, unless it was updated after `version`.
+    pub fn key_as_of(&self, id: DocId, version: u64) -> Option<&[u8]> {
+        self.key(id)
+            .filter(|_| *self.documents.keys.value(id) <= version)
+    }
+
     /// All document IDs are below this.
     pub fn id_limit(&self) -> DocId {
         self.documents.keys.id_limit()

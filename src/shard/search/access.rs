@@ -392,7 +392,7 @@ impl Shard {
             None => self.now,
         };
         definitions
-            .filter(|it| it.time_to_live_ms(now) == Some(0))
+            .filter(|it| it.time_to_live_ms(now) == Some(0) && !self.is_purging(it))
             .cloned()
             .collect()
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::DB;
 use super::document::Document;
+use super::purge::Purge;
 use crate::base::slot::{Slot, key_slot};
 use crate::base::wire::wire_struct;
 use crate::config::Config;
@@ -55,6 +56,8 @@ pub struct LocalIndex {
     pub(super) backfill: Option<u64>,
     /// It existed before that backfill, so clients rely on it being complete.
     pub(super) is_rebuilding: bool,
+    /// Its documents are being deleted.
+    pub(super) purge: Option<Purge>,
     /// Only kept in cluster mode, where statistics must leave out hidden slots.
     pub(super) slot_totals: Option<SlotTotals>,
     deadlines: BTreeMap<DocId, i64>,
@@ -73,6 +76,7 @@ impl LocalIndex {
             failures: BTreeMap::new(),
             backfill: None,
             is_rebuilding: false,
+            purge: None,
             slot_totals: config.cluster_enabled.then(SlotTotals::new),
             deadlines: BTreeMap::new(),
             by_deadline: BTreeSet::new(),

@@ -4,11 +4,13 @@
 //! - `document.rs`: a hash or a JSON value as a document
 //! - `indexes.rs`: all indexes of a shard, with their pending work
 //! - `local.rs`: one index on one shard
+//! - `purge.rs`: the incremental deletion of the documents of an index
 
 mod access;
 mod document;
 mod indexes;
 mod local;
+mod purge;
 
 pub use crate::search::selector::Selector;
 pub use access::{Freshness, SearchStats};

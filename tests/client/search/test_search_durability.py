@@ -118,3 +118,20 @@ def test_an_index_with_a_hash_tag_follows_its_slot(clusters, is_atomic):
         assert len(keys) == 20 and found(new, index=name) == keys
         assert found(old, index=name) == keys
         assert old.transaction([("FT.SEARCH", name, "*")])[0].startswith(b"MOVED 1 ")
+
+
+@pytest.mark.parametrize("kind", ["s1", "s3"])
+def test_a_large_index_is_dropped_in_batches_that_reach_the_replica(servers, kind):
+    topology = Topology(servers, kind, "s2")
+    primary, replica = topology.primary(), topology.node("s2")
+    replica.must("REPLICAOF", "127.0.0.1", primary.port)
+    replica.wait_up()
+    with primary.client() as client:
+        run(client, CREATE, "SET kept 1")
+        fill(client, 11_000)
+        wait_until(lambda: b"docs_in_indexes:11000" in client.must("INFO", "search"), 30, "the published size")
+        assert client.pipeline([("FT.DROPINDEX", "idx", "DD"), ("DBSIZE",)]) == [b"OK", 1]
+    wait_same_offset(primary, replica)
+    assert (run(replica, "KEYS *"), run(replica, "FT._LIST")) == ([b"kept"], [])
+    assert int(replica.must("INFO", "commandstats").split(b"cmdstat_exec:calls=")[1].split(b",")[0]) > 10
+    topology.close()
