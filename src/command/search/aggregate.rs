@@ -101,7 +101,7 @@ impl Request {
             paging: None,
             adds_scores: false,
         };
-        let mut words = Arguments::new(args, at);
+        let (mut words, mut with_count) = (Arguments::new(args, at), false);
         while !words.is_empty() {
             if parse_other(&mut words)?
                 || request.builder.parse_clause(&mut words)?
@@ -112,9 +112,15 @@ impl Request {
             match &words.keyword().unwrap_or_default()[..] {
                 b"ADDSCORES" => request.adds_scores = true,
                 b"WITHCURSOR" => request.paging = Some(Paging::parse(&mut words, shard)?),
+                b"FORMAT" if !args.caller.resp3 && words.accept("EXPAND") => {
+                    return Err(ErrorReply::search_argument(
+                        "EXPAND format is only supported with RESP3",
+                    ));
+                }
                 b"FORMAT" => words.require("STRING")?,
+                b"WITHCOUNT" => with_count = true,
                 // Rows are always counted and ordered.
-                b"WITHCOUNT" | b"WITHOUTCOUNT" | b"NOSORT" => {}
+                b"WITHOUTCOUNT" | b"NOSORT" => {}
                 b"RETURN" | b"HIGHLIGHT" | b"SUMMARIZE" => {
                     return Err(words.unsupported(origin.reader.command));
                 }
@@ -122,6 +128,7 @@ impl Request {
             }
         }
         if let Some(paging) = &mut request.paging {
+            paging.repeats_total = with_count;
             paging.timeout = request.options.timeout();
             request.options.page_rows = paging.page_rows();
         }

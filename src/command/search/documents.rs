@@ -94,7 +94,7 @@ pub(super) const ADD: Command = Command {
     flags: GROWS,
     ..deprecated(
         "FT.ADD",
-        Arity::AtLeast(7),
+        Arity::AtLeast(4),
         add,
         "`HSET`",
         docs(
@@ -146,7 +146,10 @@ impl<'a> AddRequest<'a> {
             hset: vec![b"HSET", args.get(2)],
             ..AddRequest::default()
         };
-        let is_default = words.float(0.0..=1.0)? == schema.score;
+        let score = words
+            .float(0.0..=1.0)
+            .map_err(|_| ErrorReply::search_argument("Score must be between 0 and 1"))?;
+        let is_default = score == schema.score;
         request.set_property(
             "SCORE",
             schema.score_field.as_deref(),
@@ -154,7 +157,10 @@ impl<'a> AddRequest<'a> {
             is_default,
         )?;
         loop {
-            match &words.keyword().ok_or(ErrorReply::SYNTAX)?[..] {
+            let keyword = words
+                .keyword()
+                .ok_or_else(|| ErrorReply::search_argument("No field list found"))?;
+            match &keyword[..] {
                 b"REPLACE" => request.replaces = true,
                 b"PARTIAL" => request.is_partial = true,
                 b"NOCREATE" => request.must_exist = true,
@@ -173,7 +179,12 @@ impl<'a> AddRequest<'a> {
                 b"IF" => request.condition = Some(words.value()?),
                 b"NOSAVE" => return Err(words.invalid("The option is not supported")),
                 b"FIELDS" => break,
-                _ => return Err(words.unknown()),
+                other => {
+                    return Err(ErrorReply::search_argument(format_args!(
+                        "Unknown keyword `{}`",
+                        ErrorReply::excerpt(other)
+                    )));
+                }
             }
         }
         let changes_properties = request.is_partial && request.hset.len() > 2;

@@ -81,7 +81,7 @@ pub(super) fn begin_with(
     }
     let query = matching.query.clone();
     let selection = Selection {
-        order: order(&options, &definition.schema, &query)?,
+        order: order(&options, &definition.schema, &query, origin)?,
         limit: options.offset + options.count,
         with_scores: options.with_scores,
         explain_scores: options.explain_scores,
@@ -109,7 +109,12 @@ pub(super) fn begin_with(
     }))
 }
 
-fn order(options: &FindOptions, schema: &Schema, query: &Query) -> Result<Order, ErrorReply> {
+fn order(
+    options: &FindOptions,
+    schema: &Schema,
+    query: &Query,
+    origin: &Origin<'_>,
+) -> Result<Order, ErrorReply> {
     let Some((name, descending)) = options
         .sort_by
         .as_ref()
@@ -136,7 +141,11 @@ fn order(options: &FindOptions, schema: &Schema, query: &Query) -> Result<Order,
     let field = schema
         .field(name)
         .ok_or_else(|| ErrorReply::no_such_property(name))?;
-    Ok(Order::Field { field, descending })
+    Ok(Order::Field {
+        field,
+        descending,
+        reverses_ties: descending && !origin.has_older_nodes(),
+    })
 }
 
 struct Finding {

@@ -20,6 +20,9 @@ use crate::search::value::Value;
 use crate::search::{Index, Match, Profile, Scan, SortValue};
 use crate::shard::search::{Document, Documents};
 
+/// The merge gets the timeout once more for this much data from the shards, whose work was parallel.
+const MERGE_BYTES_PER_TIMEOUT: usize = 2 << 20;
+
 /// The limit for all aggregations and cursors of the server.
 pub(super) fn memory_limit(config: &Config) -> MemoryLimit {
     static USED: AtomicUsize = AtomicUsize::new(0);
@@ -137,7 +140,7 @@ impl Input {
             Input::Key => Value::text(found.key),
             Input::Score => Value::Number(found.score),
             Input::Distance(position) => {
-                found.distances[*position].map_or(Value::Null, Value::Number)
+                found.distances[*position].map_or(Value::Missing, Value::Number)
             }
             Input::Terms => Value::List(
                 found
@@ -147,7 +150,9 @@ impl Input {
                     .collect(),
             ),
             Input::Indexed(field) => match index.sort_value(found.id, *field) {
-                SortValue::Missing => Value::Null,
+                // The index does not tell a JSON null from a missing value.
+                SortValue::Missing if index.schema().key_type == KeyType::Json => Value::Null,
+                SortValue::Missing => Value::Missing,
                 SortValue::Number(number) => Value::Number(number),
                 SortValue::Text(text) => Value::text(&text),
             },
@@ -160,6 +165,7 @@ struct Aggregating {
     scan: Scan,
     inputs: Arc<[Input]>,
     stage: BackgroundDrop<Stage>,
+    rows: usize,
 }
 
 impl Wire for BackgroundDrop<Partial> {
@@ -213,6 +219,7 @@ impl Evaluation for Aggregating {
                 })
             };
             if outcome.is_ok() {
+                self.rows += 1;
                 outcome = self.stage.add_document(found.key, &load);
             }
             if let Some(error) = failure.into_inner() {
@@ -230,7 +237,7 @@ impl Evaluation for Aggregating {
     }
 
     fn rows(&self) -> usize {
-        self.stage.len()
+        self.rows
     }
 
     fn finish(mut self) -> Self::Output {
@@ -269,8 +276,9 @@ pub(super) fn run(
         scan: Scan::new(query, statistics, is_scored),
         inputs: inputs.clone(),
         stage: BackgroundDrop::new(Stage::new(shared.clone()), Stage::bytes),
+        rows: 0,
     };
-    let (timeout, page_rows) = (matching.timeout, matching.page_rows);
+    let timeout = matching.timeout;
     matching.evaluate(make, move |matched, slice, reply| {
         let (mut partials, mut profile, warnings) =
             (Vec::new(), Profile::default(), matched.warnings);
@@ -292,8 +300,12 @@ pub(super) fn run(
                 reply,
             )
         });
-        let pages = 1 + partials.iter().map(Partial::count).sum::<usize>() / page_rows;
-        let timeout = timeout.saturating_mul(pages.try_into().unwrap_or(u32::MAX));
+        let shares = 1 + partials
+            .iter()
+            .map(Partial::bytes)
+            .fold(0, usize::saturating_add)
+            / MERGE_BYTES_PER_TIMEOUT;
+        let timeout = timeout.saturating_mul(shares.try_into().unwrap_or(u32::MAX));
         merge(Merge::new(plan, partials), timeout, then, slice, reply)
     })
 }

@@ -210,7 +210,7 @@ impl Stage {
     }
 
     /// The rows or groups that are left.
-    pub(crate) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.collected.rows.len() + self.collected.groups.len()
     }
 
@@ -232,7 +232,12 @@ impl Stage {
                     .extend(reducer.finish_step(&mut group.states[next], &mut self.progress));
                 return None;
             }
-            let (position, Group { values, .. }) = entry.remove_entry();
+            let (position, Group { mut values, .. }) = entry.remove_entry();
+            // A group has all its properties.
+            values
+                .iter_mut()
+                .filter(|it| matches!(it, Value::Missing))
+                .for_each(|it| *it = Value::Null);
             self.memory.shrink(self.memory.bytes() / (self.len() + 1));
             return Some(Row { position, values });
         }
@@ -321,11 +326,6 @@ impl Partial {
             Barrier::Sort(_) => (plan.inputs.len(), None),
         };
         self.shapes().next().is_none_or(|shape| shape == expected)
-    }
-
-    /// The number of its rows or groups.
-    pub fn count(&self) -> usize {
-        self.rows.len() + self.groups.len()
     }
 
     /// Its estimated size when the shard finished.

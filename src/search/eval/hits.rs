@@ -18,6 +18,8 @@ pub enum Order {
         field: usize,
         /// DESC.
         descending: bool,
+        /// Ties are in descending key order.
+        reverses_ties: bool,
     },
     /// SORTBY a vector distance.
     Distance {
@@ -121,7 +123,13 @@ impl Rank<'_> {
         let by_value = self.code.cmp(&other.code).then_with(by_text);
         by_value
             .then(self.distance.cmp(&other.distance))
-            .then_with(|| compare_keys(self.key, other.key))
+            .then_with(|| match order {
+                Order::Field {
+                    reverses_ties: true,
+                    ..
+                } => compare_keys(other.key, self.key),
+                _ => compare_keys(self.key, other.key),
+            })
     }
 }
 

@@ -291,6 +291,13 @@ impl<T> Best<T> {
                 .1
                 .0;
             candidates.retain(|&(code, _)| code <= cutoff);
+            if let Order::Field {
+                reverses_ties: true,
+                ..
+            } = order
+            {
+                candidates.reverse(); // keys tend to ascend with their IDs
+            }
         }
         for &(code, id) in candidates.iter() {
             let text = match order {

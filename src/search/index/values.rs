@@ -78,9 +78,13 @@ impl Values {
                 self.codes.push(encode(number));
             }
             (FieldKind::Geo, Raw(text) | String(text)) => {
-                let point = parse_point(text).ok_or_else(|| {
-                    format!("SEARCH_PARSE_ARGS Invalid geo string: '{}'", excerpt(text))
-                })?;
+                let point = parse_point(text).ok_or("SEARCH_PARSE_ARGS Invalid geo string")?;
+                if !point.is_valid() {
+                    return Err(format!(
+                        "SEARCH_GEO_COORDINATES_INVALID Invalid geo coordinates: {:.6}, {:.6}",
+                        point.longitude, point.latitude
+                    ));
+                }
                 self.codes.push(encode(point.score()));
             }
             (FieldKind::GeoShape(_), _) if self.shape.is_some() => {
@@ -146,7 +150,7 @@ fn parse_point(text: &[u8]) -> Option<Point> {
         longitude: numbers.next()??,
         latitude: numbers.next()??,
     };
-    (numbers.next().is_none() && point.is_valid()).then_some(point)
+    numbers.next().is_none().then_some(point)
 }
 
 impl VectorField {

@@ -2,7 +2,7 @@
 
 use crate::search::Error;
 use crate::search::error::excerpt;
-use crate::search::text::{is_word_byte, word_end};
+use crate::search::text::{is_word_byte, starts_word, word_end};
 
 #[derive(Clone, Copy)]
 pub struct Input<'a> {
@@ -38,7 +38,7 @@ impl<'a> Input<'a> {
                 [] | [b'=', b'>', ..] => true,
                 [b'\'', rest @ ..] => single_quotes && !follows_word && rest.contains(&b'\''),
                 [b'-', b'0'..=b'9', ..] => !follows_word,
-                [byte, ..] => is_word_byte(*byte) || b"()[]{}|@:;\"-~*%$".contains(byte),
+                rest @ [byte, ..] => starts_word(rest) || b"()[]{}|@:;\"-~*%$".contains(byte),
             };
             if significant {
                 return self.rest();

@@ -210,6 +210,14 @@ impl Node {
         }
     }
 
+    /// Whether it is an intersection without attributes or fields of its own.
+    fn is_plain_intersection(&self) -> bool {
+        matches!(self.kind, Kind::And(proximity) if proximity == Proximity::default())
+            && self.weight == 1.0
+            && self.phonetic.is_none()
+            && self.scope == FieldMask::MAX
+    }
+
     fn restrict(&mut self, fields: FieldMask) {
         self.scope &= fields;
         self.children

@@ -137,11 +137,19 @@ impl<'a> Parser<'a> {
     fn intersection(&mut self, ends: &[u8]) -> Parsed {
         let mut children = Vec::new();
         loop {
-            children.extend(if self.is_dialect_1() {
+            let child = if self.is_dialect_1() {
                 self.union()
             } else {
                 self.clause()
-            }?);
+            }?;
+            // Parentheses alone do not change what SLOP and INORDER measure. Redis's dialect 1 merges only a leading group.
+            let merges = !self.is_dialect_1() || children.is_empty();
+            match child {
+                Some(group) if merges && group.is_plain_intersection() => {
+                    children.extend(group.children)
+                }
+                child => children.extend(child),
+            }
             if self.peek().first().is_none_or(|next| ends.contains(next)) {
                 return Ok(Node::group(Kind::And(Proximity::default()), children));
             }

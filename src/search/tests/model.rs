@@ -205,7 +205,9 @@ fn compare_with_oracle(corpus: &Corpus, text: &str, oracle: &Oracle, selection: 
     }
     all.hits.sort_by(|(a, ()), (b, ())| {
         let by_value = match selection.order {
-            Order::Field { field, descending } => compare_fields(
+            Order::Field {
+                field, descending, ..
+            } => compare_fields(
                 &corpus.records[&a.key],
                 &corpus.records[&b.key],
                 field,
@@ -213,7 +215,13 @@ fn compare_with_oracle(corpus: &Corpus, text: &str, oracle: &Oracle, selection: 
             ),
             _ => b.score.total_cmp(&a.score),
         };
-        by_value.then(compare_keys(&a.key, &b.key))
+        by_value.then(match selection.order {
+            Order::Field {
+                reverses_ties: true,
+                ..
+            } => compare_keys(&b.key, &a.key),
+            _ => compare_keys(&a.key, &b.key),
+        })
     });
     all.hits.truncate(selection.limit);
     let best = corpus.search(text, selection);
@@ -239,6 +247,7 @@ fn queries_agree_with_a_naive_evaluator_for_any_shard_count() {
                 field @ ..=NUMBER => Order::Field {
                     field,
                     descending: random.below(2) == 0,
+                    reverses_ties: random.below(2) == 0,
                 },
                 _ => Order::Score,
             };

@@ -78,7 +78,8 @@ fn knn_selects_the_nearest_of_all_shards_before_sorting() {
             top(
                 Order::Field {
                     field: NUMBER,
-                    descending: false
+                    descending: false,
+                    reverses_ties: false
                 },
                 1
             )

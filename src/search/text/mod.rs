@@ -19,4 +19,4 @@ pub(super) use pattern::{Matcher, Pattern, Verdict};
 pub(super) use stemmer::stem;
 pub use synonyms::Synonyms;
 pub use tokenizer::fold;
-pub(super) use tokenizer::{Tokenizer, is_word_byte, unescape, word_end};
+pub(super) use tokenizer::{Tokenizer, is_word_byte, starts_word, unescape, word_end};

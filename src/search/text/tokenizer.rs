@@ -1,7 +1,7 @@
 //! Splits text into case-folded words.
 //!
-//! A word ends at ASCII whitespace or punctuation, except `_`. A backslash escapes a separator. Words never contain control
-//! characters, which leaves those free to mark derived terms.
+//! A word ends at ASCII whitespace or punctuation, except `_`. A backslash escapes a separator, and otherwise is one.
+//! Words never contain control characters, which leaves those free to mark derived terms.
 
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -45,9 +45,19 @@ fn is_escape(text: &[u8]) -> bool {
     matches!(text, [b'\\', next, ..] if *next == b' ' || next.is_ascii_punctuation())
 }
 
+/// Whether `text` begins with a character of a word, which may be escaped.
+#[inline]
+pub fn starts_word(text: &[u8]) -> bool {
+    match text {
+        [b'\\', ..] => is_escape(text),
+        [byte, ..] => is_word_byte(*byte),
+        [] => false,
+    }
+}
+
 /// The end of the word that starts at `at`.
 pub fn word_end(text: &[u8], mut at: usize) -> usize {
-    while at < text.len() && is_word_byte(text[at]) {
+    while starts_word(&text[at..]) {
         at += if is_escape(&text[at..]) { 2 } else { 1 };
     }
     at
@@ -110,9 +120,7 @@ impl<'a> Tokenizer<'a> {
     fn next_range(&mut self) -> Option<Range<usize>> {
         loop {
             if self.at == self.run_end {
-                self.at += self.text[self.at..]
-                    .iter()
-                    .position(|&byte| is_word_byte(byte))?;
+                self.at = (self.at..self.text.len()).find(|&at| starts_word(&self.text[at..]))?;
                 self.run_end = word_end(self.text, self.at);
             }
             let (start, run) = (self.at, &self.text[self.at..self.run_end]);

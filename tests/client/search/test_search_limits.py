@@ -74,9 +74,10 @@ def test_a_rebuild_pauses_without_memory_and_queries_fail_meanwhile(client):
 
 def test_the_timeout_of_a_cursor_applies_to_each_page(client):
     path = add_slow_documents(client, 200)
-    query = f"FT.AGGREGATE idx * LOAD 3 {path} AS x APPLY @x AS y"
+    query = f"FT.AGGREGATE idx * LOAD 3 {path} AS x APPLY exists(@x) AS y"
     assert error(client, f"{query} GROUPBY 1 @y WITHCURSOR TIMEOUT 1") == TIMEOUT
-    assert run(client, f"{query} WITHCURSOR COUNT 1 TIMEOUT 100")[0][0] == 200
+    assert run(client, f"{query} WITHCOUNT WITHCURSOR COUNT 1 TIMEOUT 100")[0][0] == 200
+    assert run(client, f"{query} GROUPBY 0 REDUCE COUNT 0 AS n WITHCURSOR COUNT 1 TIMEOUT 100")[0] == [1, [b"n", b"200"]]
 
 
 def test_the_steps_after_the_merge_time_out(client):

@@ -77,3 +77,42 @@ def test_hybrid_search_takes_combine_among_its_steps_and_checks_its_policy(clien
     hybrid = "FT.HYBRID idx SEARCH lamp VSIM @v $v {} PARAMS 2 v AAAA"
     assert run(client, hybrid.format("LIMIT 0 5 COMBINE RRF 2 CONSTANT 3"))[3] == [[b"__key", b"d:1", b"__score", b"0.5"]]
     assert "POLICY" in error(client, hybrid.format("FILTER 3 lamp POLICY nonsense"))
+
+
+def test_a_backslash_before_a_letter_separates_words(client):
+    run(client, CREATE, "HSET d:1 t 'two words'", r"HSET d:2 t 'two\words\'", r"HSET d:3 t 'two\\words'")
+    assert found(client, r"two\words") == found(client, r'"two\words"') == found(client, r"@t:\wor*") == ["d:1", "d:2"]
+    assert found(client, r"two\\words") == ["d:3"]
+
+
+def test_parentheses_do_not_change_what_slop_measures(client):
+    run(client, CREATE, "HSET d:1 t 'red x green blue'", "HSET d:2 t 'red x green x blue'")
+    for query in ("'red green blue'", "'(red green) blue'", "'red green blu*'", "'red (green (blue))' DIALECT 2"):
+        assert run(client, f"FT.SEARCH idx {query} SLOP 1 INORDER NOCONTENT") == [1, b"d:1"], query
+    assert found(client, "(green blue)=>{$slop: 0} red") == ["d:1"]
+
+
+@pytest.mark.shards(1, 4)
+def test_a_descending_sort_reverses_ties(client):
+    run(client, CREATE)
+    fill(client, 12)
+    assert run(client, "FT.SEARCH idx * SORTBY g DESC LIMIT 0 3 NOCONTENT") == [12, b"d:11", b"d:8", b"d:5"]
+
+
+def test_expressions_refuse_missing_fields_and_wrong_types(client):
+    run(client, CREATE, "HSET d:1 t red n 3", "HSET d:2 t blue")
+    for steps, message in {"FILTER @n>2": "EXISTS if applicable for n", "LOAD 1 g APPLY @g AS x": "for g", "APPLY @t*2 AS x": "converting",
+                           "FILTER @t>1": "converting", "FILTER to_number(@t)": "cannot convert", "FILTER strlen(split(@t))": "type"}.items():
+        assert message in error(client, f"FT.AGGREGATE idx * {steps}"), steps
+    for steps in ("FILTER exists(@n)&&@n>2", "FILTER @n!=NULL", "FILTER case(exists(@n),@n,0)", "GROUPBY 1 @n FILTER @n>2"):
+        assert run(client, f"FT.AGGREGATE idx * {steps}") == [1, [b"n", b"3"]], steps
+    run(client, "FT.CREATE json ON JSON SCHEMA $.g AS g TAG", """JSON.SET j $ '{"g":null}'""")
+    assert run(client, "FT.AGGREGATE json * FILTER @g==1") == [0]
+
+
+def test_the_totals_of_the_pages_of_a_cursor_add_up(client):
+    run(client, CREATE)
+    fill(client, 5)
+    for steps, expected in {"": [3, 2], "SORTBY 1 @n": [5, 0], "GROUPBY 1 @n": [5, 0], "WITHCOUNT": [5, 5]}.items():
+        page, cursor = run(client, f"FT.AGGREGATE idx * {steps} WITHCURSOR COUNT 3")
+        assert [page[0], run(client, f"FT.CURSOR READ idx {cursor}")[0][0]] == expected
