@@ -73,7 +73,10 @@ fn startup_data(choice: &Choice) -> StartupData {
     let is_complete = match choice {
         Choice::Nothing => return StartupData::Nothing,
         Choice::Own { manifest, .. } => {
-            manifest.durability == Durability::Always || manifest.boot == boot_id()
+            // A clean shutdown syncs the files and removes the boot ID.
+            manifest.durability == Durability::Always
+                || manifest.boot.is_empty()
+                || manifest.boot == boot_id()
         }
         Choice::Foreign(files) => !files.is_snapshot,
     };

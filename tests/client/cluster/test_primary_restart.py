@@ -93,6 +93,16 @@ def test_a_primary_with_all_its_data_stays(clusters, stop, extra):
     check_roles_and_data(primary, replica, written)
 
 
+def test_a_primary_with_an_aof_keeps_the_writes_that_its_replica_missed_before_a_shutdown(clusters):
+    primary, replica, written = cluster_with_data(clusters, extra=("--appendonly", "yes", "--cluster-node-timeout", "60000"))
+    with replica.suspended():
+        assert ask(primary, "CLIENT", "KILL", "TYPE", "replica") == 1
+        written.write("key:0", "only on the primary")
+        shut_down(primary)
+    primary.start()
+    check_roles_and_data(primary, replica, written)
+
+
 def test_a_backup_restored_to_a_stopped_cluster_replaces_the_newer_files_of_replicas(clusters):
     primary, replica, written = cluster_with_data(clusters)
     ask(primary, "SAVE")
