@@ -8,21 +8,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::slot::key_slot;
-use crate::command::client::Migration;
+use crate::command::client::{Migration, Queued};
 use crate::command::distributed::KeyMove;
 use crate::command::key_copy::{Answer, KeyCopy, Progress};
+use crate::command::spec::Flags;
 use crate::command::table::Registered;
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
-use crate::replication::commit::Dependency;
+use crate::replication::commit::{Condition, Dependency};
 use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
 use crate::transaction::Owners;
 
-use crate::engine::context::{Held, begin_unit_on};
+use crate::engine::context::{Context, Held, begin_unit_on};
 use crate::engine::core::{Core, TICK_MS};
-use crate::engine::persistence::log::end_unit_on;
+use crate::engine::persistence::log::{end_unit_on, replicate};
 use crate::engine::replication::commit_gates::Gated;
 use crate::engine::request::suspend::Continuation;
 use crate::engine::transaction::multi::Exec;
@@ -127,6 +128,42 @@ impl Migrations {
     }
 }
 
+/// Keeps a transaction's MIGRATE from sending writes that a failover could undo. Those before the transaction are awaited. Its own
+/// cannot be committed before it ends, so a MIGRATE after one is refused.
+#[derive(Clone, Copy)]
+pub(crate) struct MigrateGate {
+    earlier_writes: Condition,
+    /// The number of commands after the first one, other than MIGRATE, that may write.
+    commands_after_write: usize,
+}
+
+impl MigrateGate {
+    /// Called with the shards held, before the first command. `None` without MIGRATE, and outside lossless mode.
+    pub(in crate::engine) fn of(cx: &mut Context, exec: &mut Exec) -> Option<Self> {
+        cx.links.lossless.tracked_term()?;
+        let is_migrate = |it: &Queued| it.command.spec.name == "MIGRATE";
+        let queue = exec.queue.as_slice();
+        if !queue.iter().any(is_migrate) {
+            return None;
+        }
+        let may_write = |it: &Queued| {
+            it.command.spec.flags.any(Flags::CHANGES) && !is_migrate(it) && !it.command.publishes()
+        };
+        let mut dependency = Dependency::default();
+        for shard in exec.held.iter_mut() {
+            replicate(cx, shard);
+            dependency.merge(cx.read_dependency(shard, None));
+        }
+        dependency.is_some().then(|| MigrateGate {
+            earlier_writes: dependency.at(cx.covering_stamp()),
+            commands_after_write: queue
+                .iter()
+                .position(may_write)
+                .map_or(0, |at| queue.len() - at - 1),
+        })
+    }
+}
+
 /// A running MIGRATE.
 pub(crate) struct Migrating {
     copy: KeyCopy,
@@ -221,7 +258,12 @@ impl Core {
             self.migrations.under_way.insert(place.index, migrating);
             return Some(held);
         }
+        let follows_write = migrating.exec.as_ref().is_some_and(|exec| {
+            exec.migrate_gate
+                .is_some_and(|gate| exec.queue.len() < gate.commands_after_write)
+        });
         let progress = match is_paused {
+            _ if follows_write => Progress::Done(Err(ErrorReply::MIGRATE_AFTER_WRITE)),
             true => Progress::Waiting,
             false => copy.advance(&connection.client.caller(), &mut held),
         };
@@ -246,11 +288,19 @@ impl Core {
                 if migrating.exec.is_none() {
                     self.aof.flush_all(cx, &mut held); // the intents precede the keys
                 }
-                // The writes of an EXEC cannot be committed before it ends.
-                if dependency.is_some() && migrating.exec.is_none() {
-                    let condition = dependency.at(cx.covering_stamp());
-                    cx.commit_gates
-                        .push_back((condition, Gated::Migration(place, pieces, lines)));
+                let condition = match &migrating.exec {
+                    Some(exec) => exec.migrate_gate.map(|gate| gate.earlier_writes),
+                    None => dependency
+                        .is_some()
+                        .then(|| dependency.at(cx.covering_stamp())),
+                };
+                if let Some(condition) = condition {
+                    let gate = (condition, Gated::Migration(place, pieces, lines));
+                    match migrating.exec {
+                        // The gates added since the transaction began can open only after its end.
+                        Some(_) => cx.commit_gates.push_front(gate),
+                        None => cx.commit_gates.push_back(gate),
+                    }
                 } else {
                     self.target_links.send_keys(
                         cx,

@@ -25,6 +25,8 @@ texts! {
     KEY_IS_MIGRATING = "TRYAGAIN Another MIGRATE is moving one of these keys";
     /// The intents of a MIGRATE must be committed before it sends keys, which a transaction prevents.
     MIGRATE_IN_MULTI = "ERR In lossless mode, MIGRATE cannot move keys of a migrating slot within MULTI. Send it outside the transaction";
+    /// A failover could undo the transaction's write after the target has received it.
+    MIGRATE_AFTER_WRITE = "ERR In lossless mode, MIGRATE cannot follow a write within MULTI. Send it outside the transaction";
     /// A cluster query could see a key twice.
     QUERY_AFTER_FAILED_MIGRATE = "TRYAGAIN An interrupted MIGRATE may have left keys on two nodes. Repeat it, or run redis-cli --cluster fix";
     /// A client has sent MIGRATE-INTENT.

@@ -288,6 +288,29 @@ def test_other_nodes_learn_only_of_committed_writes(clusters):
         assert client.pipeline([("ASKING",), ("GET", moved)])[1] == b"new"
 
 
+def test_migrate_within_multi_sends_only_committed_writes(group, servers):
+    primary, replica, held = group
+    target = servers.slotwise().start()
+
+    def migrate(key):
+        return ("MIGRATE", "127.0.0.1", target.port, key, 0, 20000)
+
+    for write in [("SET", "{a}1", "own"), ("EVAL", "return redis.call('SET', KEYS[1], 'own')", 1, "{a}1")]:
+        written, refused = held.connect(("MULTI",), write, migrate("{a}1")).call("EXEC")
+        assert written == b"OK" and b"MIGRATE cannot follow a write" in refused
+    mover = held.connect(("MULTI",), migrate("{a}1"), migrate("{a}2"), ("SET", "{a}3", "moved"))
+    with held.without(replica):
+        held.run(("MSET", "{a}1", "new", "{a}2", "new"), b"OK")
+        mover.send("EXEC")
+        held.expect(mover, [b"OK"] * 3)
+        held.assert_silent()
+        assert ask(target, "DBSIZE") == 0
+    assert ask(target, "MGET", "{a}1", "{a}2") == [b"new"] * 2
+    for key in KEYS:
+        assert mover.pipeline([("SET", key, 1), ("MULTI",), migrate(key), ("EXEC",)])[-1] == [b"OK"]
+    assert ask(primary, "KEYS", "*") == [b"{a}3"]
+
+
 def test_a_token_for_another_epoch_is_refused(group):
     primary, replica, held = group
     assert ask(primary, "REPLCONF", "lossless-token", "nonsense").startswith(b"ERR syntax")
