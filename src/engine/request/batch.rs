@@ -365,7 +365,8 @@ impl Core {
             return self.end_round(connection, batch, query);
         }
         if batch.returned().any(|it| !it.awaited.is_empty())
-            && self.awaits_workers(connection, &mut batch)
+            && (self.pause_batch(connection.place, &batch)
+                || self.awaits_workers(connection, &mut batch))
         {
             connection.batch = Some(batch);
             return;

@@ -2,7 +2,8 @@
 //! force.
 //!
 //! A core stops commands at once, but earlier ones may still be running on other cores. It reports the pause when these have
-//! run: then no paused command runs anywhere, and the offset of the replication stream is final.
+//! run: then no paused command runs anywhere, and the offset of the replication stream is final. A write that waits for a worker thread
+//! has not taken effect yet, so it is paused instead of awaited.
 
 use std::sync::Arc;
 
@@ -10,8 +11,8 @@ use crate::command::client::Client;
 use crate::command::spec::Flags;
 use crate::command::table::Registered;
 use crate::mesh::Place;
-use crate::mesh::message::CoreAnswer;
-use crate::net::Awaited;
+use crate::mesh::message::{CoreAnswer, CoreMessage};
+use crate::net::{Awaited, Batch};
 use crate::resp::request::Args;
 use crate::transaction::Transaction;
 
@@ -20,6 +21,7 @@ use crate::engine::clients::Clients;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::messages::Asker;
+use crate::engine::request::suspend::Continuation;
 
 /// CLIENT PAUSE, or the pause of a failover or shutdown, as one core applies it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -48,6 +50,17 @@ impl Pause {
     pub fn until_ms(self) -> i64 {
         self.until_ms
     }
+
+    /// Whether it keeps a batch that has waited for a long command from continuing.
+    fn stops(self, batch: &Batch) -> bool {
+        self.is_on()
+            && batch.returned().any(|it| {
+                it.writes
+                    && !it.caller.primary
+                    && !it.awaited.is_empty()
+                    && !it.remaining().is_empty()
+            })
+    }
 }
 
 /// A request for a pause that is not confirmed yet, and what was running when the pause began.
@@ -63,6 +76,13 @@ impl Clients {
     pub fn end_pause(&mut self, cx: &mut Context) {
         cx.pause = Pause::default();
         cx.update_expiry_mode();
+        self.retry_paused(cx);
+    }
+
+    fn retry_paused(&mut self, cx: &mut Context) {
+        for place in self.suspended.paused_batches.drain(..) {
+            cx.send(cx.index, CoreMessage::Resume(place));
+        }
         self.retry(cx, Awaited::Pause);
     }
 }
@@ -77,7 +97,7 @@ impl Core {
         tick_at_end_of_pause(&mut self.cx);
         self.cx.update_expiry_mode();
         if !pause.is_on() || pause.writes_only && !old.writes_only {
-            self.clients.retry(&mut self.cx, Awaited::Pause);
+            self.clients.retry_paused(&mut self.cx);
         }
         if !waits {
             return self.reply_to(asker, CoreAnswer::Done);
@@ -97,6 +117,17 @@ impl Core {
         self.report_pauses();
     }
 
+    /// Suspends a batch whose fragments are back until the end of the pause, if that applies to it.
+    #[cold]
+    pub(super) fn pause_batch(&mut self, place: Place, batch: &Batch) -> bool {
+        let (is_paused, suspended) = (self.cx.pause.stops(batch), &mut self.clients.suspended);
+        if is_paused {
+            suspended.begun.insert(place.index, Continuation::Batch);
+            suspended.paused_batches.push(place);
+        }
+        is_paused
+    }
+
     /// Confirms the pauses before which all commands have ended. Called at the end of a turn.
     pub(crate) fn report_pauses(&mut self) {
         for mut request in std::mem::take(&mut self.pause_requests) {
@@ -105,11 +136,15 @@ impl Core {
             request.transactions.retain(is_running);
             request.batches.retain(|(place, commands)| {
                 let connection = self.clients.connections.get(place.index as usize);
+                let is_suspended = matches!(
+                    self.clients.suspended.begun.get(&place.index),
+                    Some(Continuation::Batch)
+                );
                 connection.is_some_and(|it| {
-                    let may_write = it
-                        .batch
-                        .as_ref()
-                        .is_some_and(|batch| batch.query.is_none() && !batch.has_run());
+                    let may_write = it.batch.as_ref().is_some_and(|batch| {
+                        let is_paused = is_suspended && self.cx.pause.stops(batch);
+                        batch.query.is_none() && !batch.has_run() && !is_paused
+                    });
                     it.place == *place && it.commands == *commands && may_write
                 })
             });

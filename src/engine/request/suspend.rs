@@ -47,7 +47,7 @@ pub(crate) enum Continuation {
     Query(Box<RunningQuery>),
     /// The distributed queries before its MIGRATE.
     Migrate,
-    /// The long commands of its batch, or a key that another has locked.
+    /// The long commands of its batch, a key that another has locked, or the end of a pause that began meanwhile.
     Batch,
 }
 
@@ -58,6 +58,8 @@ pub(crate) struct Suspended {
     pub begun: HashMap<u32, Continuation>,
     /// The connections of the others, in order of arrival, for each reason that has any.
     deferred: Vec<(Awaited, Vec<Place>)>,
+    /// The connections in `begun` whose batch waits for the end of a pause.
+    pub paused_batches: Vec<Place>,
 }
 
 impl Suspended {
