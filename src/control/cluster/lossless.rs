@@ -42,7 +42,7 @@ const TOPOLOGY_COMMANDS: [&str; 9] = [
     "MIGRATESLOTS",
     "FAILOVER",
 ];
-/// They wait at most this long.
+/// They wait at most this long, and so does RESET for the outcome of a promotion.
 const TURNING_MS_MAX: i64 = 5000;
 
 /// The reply to one or more subcommands.
@@ -305,7 +305,11 @@ impl Bus {
                     cluster.with_lossless(|it, cx| it.revoke_proof(cx))
                 }
                 ControlAsk::Cluster(ask) if is_word(ask, 1, "RESET") => {
-                    cluster.with_lossless(|it, cx| it.revoke_proof(cx))
+                    // The record may already name this replica as the primary, whose keys RESET must not drop.
+                    let is_undecided = cluster.me().is_replica()
+                        && cluster.lossless().is_being_promoted(cluster.members())
+                        && waited_ms < TURNING_MS_MAX;
+                    !is_undecided && cluster.with_lossless(|it, cx| it.revoke_proof(cx))
                 }
                 ControlAsk::Cluster(ask) => {
                     !is_turning
