@@ -16,6 +16,7 @@ use crate::resp::request::{Args, OwnedArgs};
 
 use crate::engine::context::Context;
 use crate::engine::core::Core;
+use crate::engine::persistence::slow_disk::{is_about_topology, is_unaffected};
 use crate::engine::request::suspend::Continuation;
 use crate::engine::transaction::multi::Exec;
 
@@ -240,6 +241,12 @@ impl Core {
             }
             return;
         };
+        if self.cx.gates.notes_reads
+            && exec.is_none()
+            && requests.iter().all(|it| is_about_topology(it.command.spec))
+        {
+            is_unaffected(&self.cx, &mut connection);
+        }
         let answers = answers.into_iter().flatten().collect();
         let out = self.reply_from(&mut connection, requests, answers, asked);
         self.clients

@@ -92,7 +92,10 @@ impl Bus {
             )
         });
 
-        let cannot_log = cx.observatory.snapshots.log.write_error.load(Relaxed) != 0;
+        let log = &cx.observatory.snapshots.log;
+        log.is_stalled
+            .store(disk == NodeHealth::DiskStalled, Relaxed);
+        let cannot_log = log.write_error.load(Relaxed) != 0;
         // Without a handover, the only way to be replaced is to appear failed. A stall of nodes.conf has that effect by itself.
         let holds_replies = disk == NodeHealth::DiskStalled && held_ms == 0
             || cannot_log && cx.config.appendfsync == AppendFsync::Always;

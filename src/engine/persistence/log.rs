@@ -97,9 +97,12 @@ impl Aof {
         if self.slow || !self.gates.is_empty() {
             self.gates_tick(cx, clients);
         }
-        let has_failed = cx.observatory.snapshots.log.write_error.load(Relaxed) != 0;
+        let status = &cx.observatory.snapshots.log;
+        let has_failed = status.write_error.load(Relaxed) != 0;
         if self.always {
-            cx.gates.notes_reads = has_failed; // INFO and CONFIG must not wait for a full disk
+            // INFO and CONFIG must not wait for a full disk, nor the redirections of a replaced primary for a stalled one.
+            cx.gates.notes_reads =
+                has_failed || cx.role.is_replica && status.is_stalled.load(Relaxed);
         }
         if cx.index == 0 && has_failed {
             self.retry_appends(cx);
@@ -188,9 +191,7 @@ impl Aof {
         if !shard.effects.is_empty() {
             cx.observatory.snapshots.log.dirty.insert(shard.index);
         }
-        if self.always {
-            log.seal_next();
-        }
+        log.prepare_append(self.always);
         let is_slow = log.is_slow();
         if is_slow && !self.write_deferred(cx, shard) {
             return;
@@ -370,6 +371,9 @@ impl Aof {
         let Some(fd) = position.file.fd() else {
             return;
         };
+        let Some(from) = position.file.begin_sync() else {
+            return;
+        };
         let number = match syncs.iter().position(Option::is_none) {
             Some(number) => number,
             None => {
@@ -378,7 +382,7 @@ impl Aof {
             }
         };
         let LogPosition { file, to, .. } = position;
-        syncs[number] = Some(Sync { file, to });
+        syncs[number] = Some(Sync { file, from, to });
         let status = &cx.observatory.snapshots.log;
         status.pending_syncs.fetch_add(1, Relaxed);
         cx.ring.sync(fd, number as u64);
@@ -396,28 +400,25 @@ impl Aof {
         let status = &cx.observatory.snapshots.log;
         status.pending_syncs.fetch_sub(1, Relaxed);
         status.completed_syncs.fetch_add(1, Relaxed);
-        match -completion.result {
-            error if error > 0 => self.sync_failed(cx, error),
-            _ => sync.file.on_synced(sync.to),
+        let errno = -completion.result;
+        if errno > 0 && self.always {
+            sync.file
+                .repair_or_exit(sync.from, errno, &cx.observatory.snapshots);
+        } else if errno > 0 {
+            log::warn!(
+                "Fail to fsync the AOF file: {}",
+                std::io::Error::from_raw_os_error(errno)
+            );
+            status.sync_error.store(errno, Relaxed);
+        }
+        sync.file.end_sync(sync.from);
+        if errno <= 0 {
+            sync.file.on_synced(sync.to);
         }
         self.open_gates(cx, clients);
         if !self.always {
             self.start_syncs(cx); // under `always` the end of the turn does it, together with what the turn adds
         }
-    }
-
-    #[cold]
-    pub fn sync_failed(&mut self, cx: &Context, errno: i32) {
-        let error = std::io::Error::from_raw_os_error(errno);
-        if self.always {
-            log::error!(
-                "Can't persist AOF for fsync error when the AOF fsync policy is 'always': {error}. Exiting..."
-            );
-            std::process::exit(1);
-        }
-        log::warn!("Fail to fsync the AOF file: {error}");
-        let status = &cx.observatory.snapshots.log;
-        status.sync_error.store(errno, Relaxed);
     }
 
     /// Writes and syncs all that a shard has recorded, and waits for it.
@@ -476,7 +477,8 @@ pub(super) struct Behind {
 /// A sync that is running.
 struct Sync {
     file: Arc<LogFile>,
-    /// Bytes of the file that are on disk when it ends.
+    /// Bytes of the file that are on disk when it begins, and when it ends.
+    from: u64,
     to: u64,
 }
 

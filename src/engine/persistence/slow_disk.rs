@@ -96,7 +96,7 @@ impl Aof {
     pub fn begin_gating(&mut self, cx: &mut Context) {
         self.slow = true;
         cx.round.begin_gating();
-        cx.gates.notes_reads = !self.always;
+        cx.gates.notes_reads |= !self.always;
     }
 
     /// Gates the output of all connections.
@@ -294,6 +294,31 @@ fn knows_no_data(spec: &Command) -> bool {
     matches!(spec.run, Run::Client(_))
         && matches!(spec.docs.group, Group::Connection | Group::Server)
         && spec.name != "DEBUG"
+        || is_about_topology(spec)
+}
+
+/// Whether it is one of the cluster commands with which clients and operators get around a node whose disk has failed.
+pub fn is_about_topology(spec: &Command) -> bool {
+    spec.docs.group == Group::Cluster
+        && matches!(
+            spec.name,
+            "INFO"
+                | "NODES"
+                | "SLOTS"
+                | "SHARDS"
+                | "MYID"
+                | "MYSHARDID"
+                | "LINKS"
+                | "REPLICAS"
+                | "SLAVES"
+                | "KEYSLOT"
+                | "FAILOVER"
+                | "MEET"
+                | "FORGET"
+                | "ASKING"
+                | "READONLY"
+                | "READWRITE"
+        )
 }
 
 /// The slots of the keys that a command reads, if it does nothing but read and reply; else `None`.

@@ -46,6 +46,11 @@ impl Clients {
             Routing::Wait => return Some(Flow::Hold),
             Routing::Refused(error) => error,
         };
+        // ASK and TRYAGAIN reveal that a key is missing.
+        if error.as_bytes().starts_with(b"MOVED ") || error.as_bytes().starts_with(b"CLUSTERDOWN ")
+        {
+            note_refusal(cx, connection);
+        }
         cx.counters_of(command).rejected.add(1);
         Some(match transactions::is_exec(command) {
             true => self.abort_exec(cx, connection, &error),

@@ -15,14 +15,15 @@
 //! On a slow disk a thread writes ([`super::writer`]), and replies wait until their position is *written*.
 
 mod dependencies;
+mod unsynced;
 
 pub use dependencies::{last_of_each_file, link_transaction, pending_positions};
 
 use std::fs;
 use std::io::{self, IoSlice, Write};
 use std::os::fd::{AsRawFd, RawFd};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use smallvec::SmallVec;
@@ -186,6 +187,9 @@ pub struct LogFile {
     lost: AtomicBool,
     /// Cores that wait for a thread to write, a bit for each (modulo 64).
     waiting: AtomicU64,
+    /// Appends are copied to `unsynced`.
+    keeps_unsynced: AtomicBool,
+    unsynced: Mutex<unsynced::Unsynced>,
 }
 
 impl LogFile {
@@ -198,6 +202,8 @@ impl LogFile {
             gave_up: AtomicBool::new(false),
             lost: AtomicBool::new(false),
             waiting: AtomicU64::new(0),
+            keeps_unsynced: AtomicBool::new(false),
+            unsynced: Mutex::default(),
         }
     }
 
@@ -210,17 +216,15 @@ impl LogFile {
         &**self.file.as_ref().expect("it goes with the value")
     }
 
-    /// Everything up to `to` bytes is on disk.
-    pub fn on_synced(&self, to: u64) {
-        self.synced.fetch_max(to, Ordering::AcqRel);
-    }
-
     /// Syncs on this thread. Data that a writer's thread has not written yet is not synced with it.
     pub fn sync_now(&self, to: u64) -> io::Result<()> {
         let to = self.written_of(to);
         self.file().sync()?;
         self.on_synced(to);
-        Ok(())
+        match self.synced.load(Ordering::Acquire) >= to {
+            true => Ok(()),
+            false => Err(io::Error::from_raw_os_error(libc::ENOSPC)), // the file awaits its repair
+        }
     }
 
     /// How many of the first `to` bytes are written and can be synced.
@@ -236,6 +240,9 @@ impl LogFile {
 
     fn append_pieces(&self, pieces: [&[u8]; 3], length: u64) -> io::Result<()> {
         let end = length + pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
+        if self.keeps_unsynced.load(Ordering::Relaxed) && end > length {
+            self.unsynced().push(length, &pieces, end);
+        }
         let pieces = pieces.into_iter().filter(|piece| !piece.is_empty());
         let mut pieces: SmallVec<[IoSlice<'_>; 3]> = pieces.map(IoSlice::new).collect();
         let mut rest = &mut pieces[..];
@@ -249,6 +256,7 @@ impl LogFile {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => error,
             };
+            self.unsynced().cancel(length);
             // Remove a partly written command, which would damage the next one.
             self.file().truncate(length)?;
             return Err(error);
@@ -428,6 +436,13 @@ impl Log {
     #[inline]
     pub fn seal_next(&mut self) {
         self.seals = true;
+    }
+
+    /// Called before each append. With `appendfsync always` it is sealed, and kept in memory until it is synced.
+    #[inline]
+    pub fn prepare_append(&mut self, always: bool) {
+        self.seals |= always;
+        self.file.keep_unsynced(always);
     }
 
     /// Whether an empty append would write a seal.

@@ -34,6 +34,8 @@ pub struct LogStatus {
     pub sync_error: AtomicI32,
     /// The error is that the disk was full at the start. All acknowledged data is served and on disk.
     pub lacks_room: AtomicBool,
+    /// In a cluster: the health check has found the disk stalled.
+    pub is_stalled: AtomicBool,
     /// The state of rewriting.
     pub rewrites: Rewrites,
     /// Syncs that were still running when the next one was due (`aof_delayed_fsync`).

@@ -80,6 +80,21 @@ def test_a_replica_that_cannot_save_its_promotion_gives_way(clusters):
     wait_until_in_sync(nodes)
 
 
+def test_a_reset_does_not_empty_a_replica_that_is_being_promoted(clusters):
+    old, *replicas = primary_first(lossless_cluster(clusters, extra=("--cluster-node-timeout", "600000")))
+    new = next(node for node in replicas if status(node)["role"] != "leader")
+    assert ask(old, "SET", KEY, "kept") == b"OK"
+    epoch = groups(old)[0]["epoch"]
+    with new.client() as client:
+        with stalled_file(new, "nodes.conf.raft"):
+            client.must("CLUSTER", "FAILOVER", "FORCE")
+            wait_until(lambda: groups(old)[0]["epoch"] != epoch, 20, "the promotion")
+            client.send("CLUSTER", "RESET", "HARD")
+            assert not readable(client, 0.1)
+        assert b"containing keys" in client.read()[0].value()
+    wait_until(lambda: reply(new, "GET", KEY) == b"kept", 20, "the value")
+
+
 def test_a_slow_aof_causes_no_failover_but_a_stalled_one_does(clusters):
     nodes = lossless_cluster(clusters, extra=AOF)
     old, *others = primary_first(nodes)
@@ -112,6 +127,26 @@ def test_a_node_with_a_full_disk_gives_way_and_returns(clusters, role, fsync):
     wait_until_in_sync(nodes)
     with full.client() as client:
         assert client.pipeline([("READONLY",), ("GET", KEY)])[1] == b"new"
+
+
+@pytest.mark.shards(1)
+@pytest.mark.parametrize("fault", ["disk-error", "disk-stalled"])
+def test_a_node_whose_disk_has_failed_reports_that_and_redirects_its_clients(clusters, fault):
+    old, *others = primary_first(lossless_cluster(clusters, extra=(*AOF, "--appendfsync", "always")))
+    with old.client() as client:
+        if fault == "disk-error":
+            resource.prlimit(old.pid, resource.RLIMIT_FSIZE, (100_000, 100_000))
+        else:
+            client.must("DEBUG", "AOF-FLUSH-SLEEP", 200_000)
+            client.must("SET", KEY, "starts the writer thread")
+            client.must("DEBUG", "AOF-FLUSH-SLEEP", 600_000_000)
+        client.send("SET", KEY, "x" * 200_000)
+        wait_for_health(old, fault)
+        wait_for_write(others)
+    for request in [("GET", KEY), ("DEL", KEY)]:
+        wait_until(lambda request=request: (reply(old, *request) or b"").startswith(b"MOVED"), 20, f"the redirection of {request}")
+    assert ask(old, "CLUSTER", "SLOTS")[0][2][1] == primary_first(others)[0].port
+    kill(old)
 
 
 def test_appendfsync_always_acknowledges_a_write_only_when_there_is_space(clusters):
