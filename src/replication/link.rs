@@ -278,7 +278,7 @@ pub enum FeedMessage {
         /// The first bytes of the stream, which have been read.
         first: Vec<u8>,
     },
-    /// The stream has ended: commands that have not begun are dropped.
+    /// The stream has ended: received commands still run, unless a pause, a script or the disk holds them up.
     End(u64),
     /// The control core has handled its end. The offset that the data correspond to, if the stream can be continued from there.
     Ended(Option<StreamPlace>),

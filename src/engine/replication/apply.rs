@@ -64,7 +64,7 @@ pub(crate) struct Feed {
     applied: u64,
     /// Received bytes that have not been reported as applied yet.
     kept: ChunkQueue,
-    /// The stream ends as soon as nothing of it is being executed.
+    /// The stream ends as soon as nothing of it is running or ready to run.
     ending: bool,
     /// CLIENT KILL has closed the link: received commands that have not begun are dropped, as Redis never reads them.
     cut: bool,
@@ -301,13 +301,15 @@ impl Following {
             return;
         };
         feed.broken |= !connection.state.is_open();
-        if feed.ending || feed.broken || feed.cut {
+        let is_idle = !connection.state.is_waiting() && connection.batch.is_none();
+        // The primary may be gone, so what it has sent is applied first, also behind a long command.
+        let ends = feed.ending && is_idle && (!connection.ready || cx.refuses_most());
+        if ends || feed.broken || feed.cut {
             feed.given -= connection.pending_input() as u64;
             connection.input = Vec::new();
             connection.input_at = 0;
         }
         let pending = connection.pending_input() as u64;
-        let is_idle = !connection.state.is_waiting() && connection.batch.is_none();
         if is_idle && !feed.broken {
             let executed = match feed.multi_from {
                 Some(from) if connection.client.multi.is_some() => from,
@@ -321,7 +323,7 @@ impl Following {
             feed.report_applied(cx, feed.checkpoint);
         }
         let in_multi = connection.client.multi.is_some();
-        if is_idle && (feed.ending || feed.broken) {
+        if ends || is_idle && feed.broken {
             self.end_feed(cx, clients);
         } else if is_idle && !feed.tasks.is_empty() && !feed.cutting && !in_multi {
             self.cut_between(cx);
