@@ -215,22 +215,19 @@ impl<'a> Window<'a> {
             Run::Keys { .. } => Order::Sequential,
             Run::Plan(..) => on_one_shard(),
             Run::Script { .. } if client.primary || client.wants_debugger => Order::Alone,
-            Run::Script { source, .. } => match cx
-                .scripting
-                .scripts()
-                .known(source, args)
-                .inspect(|it| self.scripts.set(self.scripts.get().with(it)))
-            {
-                Some(known) if known.is_wide => {
-                    role = Role::Wide(command);
-                    Order::Sequential
+            Run::Script { source, .. } => {
+                match self.note_script(cx.scripting.scripts().known(source, args)) {
+                    Some(known) if known.is_wide => {
+                        role = Role::Wide(command);
+                        Order::Sequential
+                    }
+                    Some(known) if may_run_in_parallel(known) => match args.get(2) {
+                        b"0" | b"1" => Order::Split,
+                        _ => on_one_shard(),
+                    },
+                    _ => Order::Sequential,
                 }
-                Some(known) if may_run_in_parallel(known) => match args.get(2) {
-                    b"0" | b"1" => Order::Split,
-                    _ => on_one_shard(),
-                },
-                _ => Order::Sequential,
-            },
+            }
             Run::Client(_) if command.spec.name == "WATCH" => {
                 let watched = client.watching.as_ref().map_or(0, |it| it.keys.len());
                 match args.len() {
@@ -356,6 +353,15 @@ impl<'a> Window<'a> {
             }
         }
         slots
+    }
+
+    /// Adds a script to the summary. One that is not cached yet has not been analyzed, so it may publish.
+    fn note_script(&self, known: Option<Known>) -> Option<Known> {
+        let mut summary = self.scripts.get();
+        summary.may_publish |= known.is_none() && !self.client.primary;
+        self.scripts
+            .set(known.map_or(summary, |it| summary.with(&it)));
+        known
     }
 
     fn order_of_exec(&self, span: Span, exec: usize) -> Order {

@@ -4,6 +4,7 @@ Clusters are made by an unmodified redis-cli. Keys are written by a client that 
 """
 
 import time
+from pathlib import Path
 
 import pytest
 import support
@@ -113,6 +114,24 @@ def test_messages_reach_subscribers_of_other_nodes(clusters):
         subscriber.call("SUBSCRIBE", "news")
         assert ask(nodes[0], "PUBLISH", "news", "hello") == 0
         assert subscriber.read()[0].value() == [b"message", b"news", b"hello"]
+
+
+def test_a_message_for_other_nodes_waits_until_its_writes_are_on_disk(clusters):
+    nodes = clusters.cluster("sss", extra=["--appendonly", "yes", "--appendfsync", "always", "--enable-debug-command", "yes"])
+    wait_until(lambda: know_each_other(nodes), 10, "all links")
+    with nodes[0].client() as publisher, nodes[1].client() as subscriber:
+        subscriber.must("SUBSCRIBE", "news")
+        publisher.must("DEBUG", "AOF-FLUSH-SLEEP", 100_000)
+        script = "redis.call('SET', KEYS[1], ARGV[1]) redis.call('PUBLISH', 'news', ARGV[1])"
+        for slot in range(8):
+            key, value = key_in(slot), b"value:%d" % slot
+            transaction = [("MULTI",), ("SET", key, value), ("PUBLISH", "news", value), ("EXEC",)]
+            requests = transaction if slot < 4 else [("EVAL", script, 1, key, value)]
+            publisher.send_raw(b"".join(support.encode(*request) for request in requests))
+            assert subscriber.read()[0].value() == [b"message", b"news", value]
+            assert any(value in log.read_bytes() for log in Path(nodes[0].dir).rglob("*.aof*")), requests
+            for _ in requests:
+                publisher.read()
 
 
 def test_ours_and_redis_are_one_cluster(clusters, size):

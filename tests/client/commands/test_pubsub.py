@@ -170,6 +170,18 @@ def test_a_subscription_hears_what_is_published_after_it_though_nobody_awaits_it
             assert [entry[2] for entry in seen[:-1]] == list(range(1, turn % 7 + 2)), "confirmations in order"
 
 
+def test_a_script_publishes_to_an_unconfirmed_subscription_and_counts_it(server, shards):
+    publishers = [server.client() for _ in range(max(shards, 2))]
+    script = "return {redis.call('PUBLISH', ARGV[1], 'first'), redis.call('PUBLISH', ARGV[1], 'second')}"
+    for turn in range(200):
+        with server.client() as subscriber:
+            subscriber.must("PING")  # ordering holds only for connections that the server has accepted
+            subscriber.send("SUBSCRIBE", f"channel:{turn}")
+            text = f"{script} -- {turn // 2}"  # every other one is not cached yet
+            assert publishers[turn // 3 % len(publishers)].call("EVAL", text, 0, f"channel:{turn}") == [1, 1], f"turn {turn}"
+            assert [read(subscriber)[2] for _ in range(3)] == [1, b"first", b"second"]
+
+
 @pytest.mark.min_shards(2)
 def test_subscriptions_of_clients_that_move_hear_what_is_published_after_them_too(servers, shards):
     with servers.slotwise("--enable-debug-command", "yes") as server, ExitStack() as stack:

@@ -431,6 +431,28 @@ def test_a_pipeline_that_waits_for_a_script_is_answered_when_the_script_becomes_
         assert [int(value or 0) for value in runner.must("MGET", *written, "{a}later")] == [*written.values(), 1]
 
 
+@pytest.mark.parametrize("aof", ["no", "yes"])
+def test_watch_is_answered_beside_a_busy_script(servers, aof):
+    with servers.slotwise("--busy-reply-threshold", "300", "--appendonly", aof, "--appendfsync", "always", "--move-clients", "no") as server:
+        runner, *watchers = [server.client() for _ in range(5)]
+        runner.send_raw(b"SET a 1\r\nEVAL \"while true do redis.call('GET', KEYS[1]) end\" 1 a\r\n")
+
+        def watch_all():
+            was_busy = "Slow script detected" in server.log_tail()
+            for request in (("UNWATCH",), ("WATCH", *"abcd")):
+                for watcher in watchers:
+                    watcher.send(*request)
+                assert [watcher.read()[0].value() for watcher in watchers] == [b"OK"] * len(watchers)
+            return was_busy
+
+        wait_until(watch_all, 10, "WATCH while the script is busy")
+        watchers[0].must("SCRIPT", "KILL")
+        assert runner.read()[0].value() == b"OK"
+        assert "killed" in text(runner.read()[0].value())
+        runner.must("SET", "a", 2)
+        assert [watcher.transaction([("GET", "a")]) for watcher in watchers] == [None] * len(watchers)
+
+
 def refused_meanwhile(running, probe, error):
     """Polls until `probe` is refused with `error` (True), or until the command sent on `running` has ended unnoticed (False)."""
     return wait_until(lambda: error if text(probe.call("GET", "k")).startswith(error) else readable(running), 10, error) == error
