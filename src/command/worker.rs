@@ -78,6 +78,8 @@ impl Task {
                 .insert_entry(args.db(), &Key::new(&name), entry);
         }
         let reply = &mut Reply::new(&mut out, self.caller.resp3);
+        // A core may run this in the middle of a write that has yet to take its own result.
+        let outer = offload::PREPARED.take();
         let result = match command.spec.run {
             Run::Shard(handler) => command.within_budget(handler, &mut shard, &args, reply),
             Run::Plan(plan, _) => command.plan_within_budget(
@@ -93,7 +95,7 @@ impl Task {
                 .iter()
                 .filter_map(|key| shard.keyspace.remove(args.db(), key)),
         );
-        match (offload::PREPARED.take(), result) {
+        match (offload::PREPARED.replace(outer), result) {
             (Some(prepared), _) => Outcome::Prepared(prepared),
             (None, Ok(())) => Outcome::Reply(vec![out]),
             (None, Err(error)) => Outcome::Failed(error),

@@ -51,7 +51,7 @@ pub struct Pin(Arc<Reader>);
 
 impl Pin {
     /// Pins the large values of `entries` and copies the others. `work` gets them as entries, which it must leave in the vector,
-    /// unchanged. It must not read a t-digest, the only type with interior mutability.
+    /// unchanged. It may read a t-digest, the only type with interior mutability, only if its cache has been filled, as by DUMP.
     pub fn new(
         entries: &[&KeyEntry],
         work: impl FnOnce(&mut Vec<KeyEntry>) + Send + 'static,

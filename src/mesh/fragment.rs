@@ -71,6 +71,8 @@ pub struct Fragment {
     pub watches: Vec<(usize, Arc<WatchToken>)>,
     /// Some request may write.
     pub writes: bool,
+    /// It has waited for a long command, and the server is now a read-only replica.
+    pub refuses_writes: bool,
     /// Some request may run long, so the shard's own core should run it.
     pub is_slow: bool,
     /// The work of its scripts, in units of a short one.
@@ -226,6 +228,7 @@ impl Fragment {
         self.lent.clear();
         self.slow.clear();
         self.long.clear();
+        self.refuses_writes = false;
         self.spent = (0, 0);
         self.ack_cores.clear();
         self.earlier_callers.clear();

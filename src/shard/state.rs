@@ -71,7 +71,7 @@ pub enum Class {
 impl Class {
     /// Its bit in `notify-keyspace-events`.
     #[inline]
-    pub(super) const fn bit(self) -> u32 {
+    pub const fn bit(self) -> u32 {
         1 << match self {
             Class::Generic => 2,
             Class::String => 3,

@@ -114,10 +114,7 @@ fn dump(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
         return Ok(());
     };
     let value = entry.payload();
-    // What the groups of a stream read and acknowledge meanwhile breaks no watch.
-    let is_stream = matches!(value, Payload::Boxed(Value::Stream(_)));
-    let dumping = (!is_stream).then(|| Dumping::begin(&value, compress, Dialect::Redis));
-    let Some(mut dumping) = dumping.flatten() else {
+    let Some(mut dumping) = Dumping::begin(&value, compress, Dialect::Redis) else {
         reply.bulk(&rdb::dump(&value, compress));
         return Ok(());
     };

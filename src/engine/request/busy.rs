@@ -109,11 +109,7 @@ impl Core {
 /// Refuses what has not run of a fragment: a script over its time limit holds the shard, or the server loads its data.
 #[cold]
 pub fn refuse_fragment(cx: &mut Context, fragment: &mut Fragment) {
-    refuse_rest(cx, fragment, &busy_error(cx));
-}
-
-/// The same with any error.
-pub fn refuse_rest(cx: &mut Context, fragment: &mut Fragment, error: &ErrorReply) {
+    let error = &busy_error(cx);
     let mut execs = std::mem::take(&mut fragment.execs);
     while let Some(request) = fragment.requests.get(fragment.ends.len()) {
         let index = fragment.ends.len();

@@ -16,7 +16,6 @@ use crate::mesh::long_commands::LongCommand;
 use crate::pubsub::Outgoing;
 use crate::resp::request::{Args, KeyHash};
 use crate::resp::{ErrorReply, Lent, Reply};
-use crate::shard::offload;
 use crate::structures::table::prefetch_spare;
 use crate::transaction::plan::merge;
 
@@ -321,7 +320,14 @@ impl Execution<'_> {
             )
         });
         self.awaited.extend(locked);
-        locked.is_some() || self.long.len() >= READS_MAX
+        // Until its batch has ended, a blocked client could not be unblocked or disconnected.
+        let next = core
+            .cx
+            .table
+            .by_id(self.fragment.requests[self.ends.len()].command);
+        locked.is_some()
+            || self.long.len() >= READS_MAX
+            || !self.long.is_empty() && next.spec.flags.has(Flags::BLOCKING)
     }
 
     /// Prefetches what requests will read within collections, after their keys have been prefetched.
@@ -383,10 +389,12 @@ impl Execution<'_> {
         let resumed = self.long.pop_if(|it| it.inputs.is_some());
         let is_resumed = resumed.is_some();
         args.caller.waits = may_wait & !is_resumed & (args.caller.borrows | args.caller.primary);
-        let is_full = core.memory.is_short() && flags.has(Flags::DENYOOM) && self.is_full(core);
-        if let Some(long) = resumed {
-            core.resume_write(self.held, long, &args);
-        }
+        // A resumed write had room when it began, and must not fail because of its own result.
+        let is_full = core.memory.is_short()
+            && flags.has(Flags::DENYOOM)
+            && !is_resumed
+            && self.is_full(core);
+        let rerun = resumed.map(|long| core.resume_write(self.held, long, &args));
         let shard = &*self.held[self.at];
         let is_served = shard.slot_map.is_none()
             || command.has_one_key()
@@ -403,7 +411,8 @@ impl Execution<'_> {
             }
             () => None,
         };
-        if let Some(error) = refusal {
+        let is_demoted = fragment.refuses_writes && flags.has(Flags::WRITE);
+        if let Some(error) = refusal.or_else(|| is_demoted.then_some(ErrorReply::READONLY)) {
             core.cx.counters_of(command).rejected.add(1);
             self.refuse(core, &error);
         } else if !(self.is_over_budget && flags.has(Flags::READONLY)) {
@@ -423,8 +432,8 @@ impl Execution<'_> {
         if request.shard == SEVERAL_SHARDS && !self.needs_all {
             core.cx.counters_of(command).cross_shard.add(1);
         }
-        if is_resumed {
-            offload::PREPARED.take(); // it is left if the request has failed
+        if let Some(rerun) = rerun {
+            rerun.end(self.held);
         }
         if core.long.started.is_some()
             && let Some(long) = core.long.started.take()
@@ -447,8 +456,12 @@ impl Execution<'_> {
     fn run_exec(&mut self, core: &mut Core, unit: &ExecUnit) {
         let (fragment, start, table) = (self.fragment, self.out.len(), core.cx.table);
         let requests = &fragment.requests[unit.requests.clone()];
-        let grows = |it: &FragmentRequest| table.by_id(it.command).spec.flags.has(Flags::DENYOOM);
-        let is_full = core.memory.is_short() && requests.iter().any(grows) && self.is_full(core);
+        let has = |flag| {
+            requests
+                .iter()
+                .any(|it| table.by_id(it.command).spec.flags.has(flag))
+        };
+        let is_full = core.memory.is_short() && has(Flags::DENYOOM) && self.is_full(core);
         if unit.is_whole {
             let watch = unit.watch.as_deref();
             let is_broken =
@@ -460,7 +473,10 @@ impl Execution<'_> {
                     let commands = requests
                         .iter()
                         .map(|it| (table.by_id(it.command), fragment.args(it)));
-                    redirection_on_held(&core.cx, self.held, &fragment.caller, commands)
+                    let is_demoted = fragment.refuses_writes && has(Flags::WRITE);
+                    redirection_on_held(&core.cx, self.held, &fragment.caller, commands).or_else(
+                        || is_demoted.then(|| ErrorReply::exec_abort(&ErrorReply::READONLY)),
+                    )
                 }
             };
             let mut reply = Reply::new(&mut self.out, fragment.caller.resp3);

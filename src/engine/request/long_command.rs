@@ -6,7 +6,7 @@
 //! - A write takes effect when it ends. Its fragment returns home, and runs the request again with the worker's result.
 
 use std::cell::Cell;
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -25,13 +25,12 @@ use crate::mesh::sync::lock;
 use crate::net::{Awaited, Batch, Connection};
 use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Lent};
-use crate::shard::{Shards, offload};
+use crate::shard::{Class, Shards, offload};
 use crate::structures::entry::Text;
 use crate::transaction::plan::Order;
 
 use crate::engine::context::{Context, Held, shard_refs};
 use crate::engine::core::Core;
-use crate::engine::request::busy::refuse_rest;
 use crate::engine::request::pipeline::Flow;
 use crate::engine::request::plan::Plan;
 use crate::engine::request::suspend::Continuation;
@@ -40,6 +39,8 @@ use crate::engine::request::suspend::Continuation;
 pub(super) const READS_MAX: usize = 16;
 /// When a key is released, the writes that have waited get this much time before the next long read can lock it.
 const WRITERS_FIRST_MS: i64 = 2;
+/// The reads that have waited behind them then pass for this long, so that a pipeline does not wait again for each one.
+const READERS_TURN_MS: i64 = 2;
 
 static WORKERS: OnceLock<Pool> = OnceLock::new();
 
@@ -55,6 +56,46 @@ pub(crate) struct LongCommands {
     pub started: Option<LongCommand>,
     /// In the simulator, which has no workers: their jobs.
     pub simulated: VecDeque<Box<dyn FnOnce() + Send>>,
+    /// For the hash of a locked key: the indexes of the connections whose reads wait behind writes.
+    readers: HashMap<u64, Vec<u32>>,
+    /// Those whose key has been released since, each with the start of its turn on the steady clock, once that has begun.
+    turns: HashMap<u32, Option<i64>>,
+}
+
+impl LongCommands {
+    /// Whether a connection's reads pass the waiting writes, which could otherwise starve them.
+    fn has_turn(&mut self, connection: u32, now_ms: i64) -> bool {
+        let start = self.turns.get_mut(&connection);
+        start.is_some_and(|it| now_ms < *it.get_or_insert(now_ms) + READERS_TURN_MS)
+    }
+}
+
+/// The hits and misses of the held shards before a write runs again. Its first run has counted and notified its lookups.
+pub(super) struct Rerun(Vec<(u64, u64)>);
+
+impl Rerun {
+    fn begin(held: &mut Held) -> Rerun {
+        for shard in held.iter_mut() {
+            shard
+                .pushes
+                .set_events(shard.config.notify_keyspace_events & !Class::Miss.bit());
+        }
+        Rerun(
+            held.iter()
+                .map(|it| (it.stats.hits, it.stats.misses))
+                .collect(),
+        )
+    }
+
+    /// Called after the write.
+    #[cold]
+    pub fn end(self, held: &mut Held) {
+        offload::PREPARED.take(); // it is left if the request has failed
+        for (shard, counts) in held.iter_mut().zip(self.0) {
+            (shard.stats.hits, shard.stats.misses) = counts;
+            shard.pushes.set_events(shard.config.notify_keyspace_events);
+        }
+    }
 }
 
 impl Core {
@@ -161,11 +202,17 @@ impl Core {
 
     /// Before a write runs again: gives its handler the worker's result, unless a key has changed in spite of its lock.
     #[cold]
-    pub(super) fn resume_write(&mut self, held: &mut Held, long: LongCommand, args: &Args<'_>) {
+    pub(super) fn resume_write(
+        &mut self,
+        held: &mut Held,
+        long: LongCommand,
+        args: &Args<'_>,
+    ) -> Rerun {
+        let rerun = Rerun::begin(held);
         let (Some((lease, versions)), Some((Outcome::Prepared(result), spent))) =
             (long.inputs, lock(&long.outcome).take())
         else {
-            return;
+            return rerun;
         };
         let (mut refs, keys) = (
             shard_refs(held),
@@ -179,9 +226,10 @@ impl Core {
             offload::PREPARED.set(Some(result));
         }
         self.cx.clock.restart(ticks().wrapping_sub(spent));
+        rerun
     }
 
-    /// Defers a write to a locked key. A read that may be long waits behind such writes, or readers could starve them.
+    /// Defers a write to a locked key. A read that may be long waits once behind such writes, or readers could starve them.
     #[cold]
     pub(super) fn await_keys(
         &mut self,
@@ -201,7 +249,13 @@ impl Core {
         let is_contended = |hash: &u64| cx.links.locks.waiters(*hash) > Some(0);
         let (hash, reason) = match written {
             Some(hash) => (hash, Awaited::Key(hash)),
-            None if flags.has(Flags::FAST) || command.quick => return None,
+            None if flags.has(Flags::FAST) || command.quick || cx.pause.is_on() => return None,
+            None if self
+                .long
+                .has_turn(connection.place.index, cx.clock.steady_ms()) =>
+            {
+                return None;
+            }
             None => (
                 keys_of(command, args)
                     .iter()
@@ -214,13 +268,23 @@ impl Core {
             .links
             .locks
             .wait(hash, cx.callback(CoreMessage::Unlocked(hash)));
+        if is_locked && reason == Awaited::Writers {
+            self.long
+                .readers
+                .entry(hash)
+                .or_default()
+                .push(connection.place.index);
+        }
         is_locked.then(|| self.clients.suspended.defer(cx, connection, reason))
     }
 
     /// Resumes the writes to a key that has been released. The next tick resumes the reads.
     pub(crate) fn on_unlocked(&mut self, hash: u64) {
         self.clients.retry(&mut self.cx, Awaited::Key(hash));
-        if self.clients.suspended.has(Awaited::Writers) {
+        if let Some(readers) = self.long.readers.remove(&hash) {
+            self.long
+                .turns
+                .extend(readers.into_iter().map(|it| (it, None)));
             self.cx
                 .cron
                 .bring_forward(self.cx.clock.steady_ms() + WRITERS_FIRST_MS);
@@ -245,8 +309,9 @@ impl Core {
             }
             fragment.awaited.clear();
             self.insert_replies(fragment);
-            if self.cx.gates.read_only && fragment.writes && !fragment.caller.primary {
-                refuse_rest(&mut self.cx, fragment, &ErrorReply::READONLY); // the server has become a replica meanwhile
+            fragment.refuses_writes = self.cx.gates.read_only && !fragment.caller.primary;
+            if connection.state.is_closed() {
+                end_before_blocking(&self.cx, fragment);
             }
         }
         false
@@ -286,6 +351,19 @@ impl Core {
         }
         fragment.is_over_budget |=
             fragment.lent.iter().map(|it| it.text.len()).sum::<usize>() > fragment.reply_budget;
+    }
+}
+
+/// Drops the requests of a closed connection from the next one that may block, which would pop an element for nobody.
+fn end_before_blocking(cx: &Context, fragment: &mut Fragment) {
+    // No EXEC follows such a request in a batch.
+    let after_execs = fragment.execs.last().map_or(0, |it| it.requests.end);
+    let blocking = (fragment.ends.len().max(after_execs)..fragment.requests.len()).find(|at| {
+        let command = cx.table.by_id(fragment.requests[*at].command);
+        command.spec.flags.has(Flags::BLOCKING)
+    });
+    if let Some(at) = blocking {
+        fragment.requests.truncate(at);
     }
 }
 

@@ -1,7 +1,9 @@
 """Commands on large values run on worker threads. They stay atomic, and give the results that they give within EXEC, where they run inline."""
+import socket
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from cluster_kit import field
 from support import ErrorReply, encode, wait_until
 
 SIZE = 20_000
@@ -11,7 +13,7 @@ FILL = """for i = ARGV[1] + 1, ARGV[1] + 1000 do local c, m = redis.call, 'membe
 redis.call('sadd', 'few', 'one')"""
 AREA = "FROMLONLAT 0.5 0.1 BYRADIUS 200 km"
 READS = [
-    "SMEMBERS a", "HGETALL h", "LRANGE l 0 -1", "ZRANGE y 0 -1", "DUMP y", "XRANGE x - + COUNT 9000", "XREVRANGE x 9500 5", "SINTER a b a",
+    "SMEMBERS a", "HGETALL h", "LRANGE l 0 -1", "ZRANGE y 0 -1", "DUMP y", "DUMP x", "XRANGE x - + COUNT 9000", "XREVRANGE x 9500 5", "SINTER a b a",
     "SUNION a few missing", "SDIFF a b", "SINTERCARD 2 a b", "ZDIFF 2 y z", "ZINTER 2 y b", "ZINTERCARD 2 y z", "SORT l DESC LIMIT 5 10",
     "SORT_RO a", f"GEOSEARCH g {AREA} ASC COUNT 10",
 ]
@@ -19,6 +21,8 @@ WRITES = [
     "SUNIONSTORE out a b few", "SINTERSTORE out out b", "SDIFFSTORE out a b", "ZUNIONSTORE out 2 y z", "ZREMRANGEBYRANK out 100 20000",
     "ZRANGESTORE out y 5 -1", "SORT l STORE out", "SORT a STORE out", "COPY h out REPLACE", f"GEOSEARCHSTORE out g {AREA}",
 ]
+SLOW_READ = ("ZINTERCARD", 60, *["y", "g"] * 30)
+SLOW_WRITE = ("ZUNIONSTORE", "{y}out", 20, *["y"] * 20)
 
 
 def comparable(reply):
@@ -33,7 +37,14 @@ def digest(client):
     return client.must("DEBUG", "DIGEST-VALUE", "out")
 
 
-@pytest.fixture(params=["1", "3"], ids=["1-shard", "3-shards"])
+def begin(server, client, *requests):
+    """Sends a pipeline, and waits until its first command has looked up its keys."""
+    before = field(server, "keyspace_hits")
+    client.send_raw(b"".join(encode(*request) for request in requests))
+    wait_until(lambda: field(server, "keyspace_hits") != before, 60, "the command to begin")
+
+
+@pytest.fixture(params=["1", "4"], ids=["1-shard", "4-shards"])  # with three, all one-letter keys above would share a shard
 def filled(servers, request):
     with servers.slotwise("--shards", request.param, "--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0") as server:
         with server.client() as client:
@@ -83,7 +94,7 @@ def test_other_keys_are_served_during_a_long_command(filled):
     """The counter could not rise between the two increments if the command held its shard."""
     with filled.client() as slow, filled.client() as other, ThreadPoolExecutor() as pool:
         def increments_during_union():
-            slow.send_raw(encode("INCR", "{y}n") + encode("ZUNIONSTORE", "{y}out", 20, *["y"] * 20) + encode("INCR", "{y}n"))
+            slow.send_raw(encode("INCR", "{y}n") + encode(*SLOW_WRITE) + encode("INCR", "{y}n"))
             replies = pool.submit(lambda: [slow.read()[0].value() for _ in range(3)])
             while not replies.done():
                 other.must("INCR", "{y}n")
@@ -92,6 +103,64 @@ def test_other_keys_are_served_during_a_long_command(filled):
             return after - before - 1
 
         wait_until(lambda: increments_during_union() > 3, 60, "requests during the command")
+
+
+def test_a_long_write_is_admitted_and_counted_once(filled):
+    with filled.client() as client, filled.client() as subscriber:
+        subscriber.must("PSUBSCRIBE", "*")
+        client.must("CONFIG", "SET", "notify-keyspace-events", "Kzm", "maxmemory", field(filled, "used_memory") + 500_000)
+        assert client.call("ZUNIONSTORE", "out", 3, "y", "z", "missing") == SIZE + 9000
+        assert client.call("SET", "k", 1).startswith(b"OOM")
+        assert [field(filled, name) for name in ("keyspace_hits", "keyspace_misses")] == [2, 1]
+        client.must("GET", "{missing}2")
+        assert [subscriber.read()[0].value()[3] for _ in range(3)] == [b"keymiss", b"zunionstore", b"keymiss"]
+
+
+def test_long_writes_do_not_starve_a_read(filled):
+    with filled.client() as reader, filled.client() as first, filled.client() as second:
+        for writer in (first, second):
+            begin(filled, writer, *[("ZUNIONSTORE", "{y}out", 1, "y")] * 200, ("SET", "{y}done", 1))
+        assert reader.must("ZRANGE", "y", 0, 0) == [b"member:1"]
+        assert reader.must("GET", "{y}done") is None
+
+
+def test_a_client_that_is_killed_during_a_long_read_pops_nothing(filled):
+    with filled.client() as victim, filled.client() as client:
+        number = victim.must("CLIENT", "ID")
+        begin(filled, victim, SLOW_READ, ("BLPOP", "queue", 0))
+        assert client.must("CLIENT", "KILL", "ID", number) == 1
+        client.must("RPUSH", "queue", "job")
+        wait_until(lambda: b"cmdstat_zintercard" in client.must("INFO", "commandstats"), 60, "the end of the read")
+        assert client.must("LPOP", "queue") == b"job"
+
+
+def test_a_demotion_during_a_long_command_refuses_only_writes(filled):
+    with filled.client() as client, filled.client() as operator, socket.create_server(("127.0.0.1", 0)) as silent:
+        def is_demoted_in_time():
+            operator.must("REPLICAOF", "NO", "ONE")
+            begin(filled, client, SLOW_READ, ("ZREM", "y", "none"), ("SCARD", "a"), ("MULTI",), ("DEL", "none"), ("EXEC",))
+            operator.must("REPLICAOF", *silent.getsockname())
+            size, removed, members, _, _, executed = (client.read()[0].value() for _ in range(6))
+            assert (size, members) == (SIZE, SIZE)
+            return removed != 0 and (removed.split()[0], executed.split()[0])
+
+        assert wait_until(is_demoted_in_time, 60, "a demotion during the read") == (b"READONLY", b"EXECABORT")
+        assert client.pipeline([SLOW_READ, ("EVAL", "return 1", 1, "y"), ("ZCARD", "y")]) == [SIZE, 1, SIZE]
+
+
+def test_a_replica_keeps_the_writes_that_wait_for_a_long_read_when_its_primary_dies(servers, filled):
+    with servers.slotwise("--shards", "2", "--replicaof", "127.0.0.1", str(filled.port)) as replica, filled.client() as writer:
+        with replica.client() as reader, replica.client() as operator:
+            wait_until(lambda: b"master_link_status:up" in operator.must("INFO", "replication"), 60, "the full sync")
+            assert writer.pipeline([("SET", "n", 0), ("WAIT", 1, 0)])[1] == 1
+            begin(replica, reader, SLOW_READ)
+            writer.must("ZADD", "y", 0, "new")
+            writer.pipeline([("INCR", "n")] * 1000)
+            sent = field(filled, "master_repl_offset")
+            wait_until(lambda: field(replica, "slave_read_repl_offset") >= sent, 60, "the writes to arrive")
+            filled.process.kill()
+            operator.must("REPLICAOF", "NO", "ONE")
+            assert operator.pipeline([("ZCARD", "y"), ("GET", "n")]) == [SIZE + 1, b"1000"]
 
 
 @pytest.mark.parametrize("shards", ["1", "3"])
