@@ -26,6 +26,9 @@ pub(crate) const BORROW_MAX: usize = 128;
 const SMALL_BYTES_MAX: usize = 8 * 1024;
 const SMALL_ELEMENTS_MAX: usize = 8;
 
+/// Other commands run on a borrowed shard while they take less than this on average, which is about the cost of two wakeups.
+const QUICK_MEAN_NS: u64 = 20_000;
+
 /// Fragments that are prefetched together.
 pub(crate) const FRAGMENTS_AHEAD: usize = 16;
 
@@ -45,7 +48,7 @@ impl Exchange {
             && !self.has_replies_for(to)
             && requests.iter().map(|it| it.weight()).sum::<usize>() <= BORROW_MAX
             && cx.links.core(to).parking.is_filled()
-            && requests.iter().all(|it| is_quick(cx, it))
+            && requests.iter().all(|it| is_quick(cx, it, to))
     }
 }
 
@@ -275,13 +278,23 @@ fn has_large_value(cx: &Context, shard: &Shard, fragment: &Fragment) -> bool {
 }
 
 /// Whether a fragment cannot hold up this core's clients for long.
-fn is_quick(cx: &Context, fragment: &Fragment) -> bool {
+fn is_quick(cx: &Context, fragment: &Fragment, owner: usize) -> bool {
     let is_quick = |request: &FragmentRequest| {
         let command = cx.table.by_id(request.command);
         command.quick
             || command.spec.flags.any(Flags::FAST.and(Flags::BLOCKING))
             || matches!(command.spec.run, Run::Script { .. })
             || command.publishes()
+            || !command.spec.keys.is_empty() && has_been_quick(cx, request.command, owner)
     };
     !fragment.is_slow && (!fragment.execs.is_empty() || fragment.remaining().iter().all(is_quick))
+}
+
+/// Whether a command has run on this core or on `owner`, and was quick on average.
+fn has_been_quick(cx: &Context, command: u16, owner: usize) -> bool {
+    let [here, there] =
+        [cx.index, owner].map(|core| &cx.observatory.core(core).commands[usize::from(command)]);
+    let mean =
+        (here.ticks.get() + there.ticks.get()).checked_div(here.calls.get() + there.calls.get());
+    mean.is_some_and(|it| cx.observatory.scale.ns(it) < QUICK_MEAN_NS)
 }
