@@ -79,3 +79,13 @@ def test_a_redis_8_replica_in_a_cluster_gets_definitions_under_its_own_names(clu
         wait_until(lambda: client.call("FT.CREATE", "idx", "SCHEMA", "t", "TEXT") == b"OK", 30, "the index")
         run(client, "FT.DICTADD words one", "SET b end")
         assert [request[0] for request in replica.until("SET", "b", "end") if b"FT." in request[0]] == [b"_FT._CREATEIFNX", b"_FT.DICTADD"]
+
+
+@pytest.mark.parametrize("aof", ["yes", "no"])
+def test_wait_covers_writes_from_before_the_first_replica(servers, aof):
+    primary, replica = servers.slotwise(*QUICK).start(), servers.slotwise("--key-load-delay", "2000", "--appendonly", aof).start()
+    with primary.client() as client, replica.client() as copy:
+        client.pipeline([("SET", number, number) for number in range(200)])
+        run(copy, f"REPLICAOF 127.0.0.1 {primary.port}")
+        assert (run(client, "WAIT 1 0"), run(copy, "DBSIZE")) == (1, 200)
+        assert run(client, "WAITAOF 0 1 0" if aof == "yes" else "WAITAOF 0 1 50") == [0, int(aof == "yes")]

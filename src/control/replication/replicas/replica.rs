@@ -278,11 +278,12 @@ impl Replicas {
     /// How many have acknowledged the stream up to an offset.
     pub fn count_with(&self, offset: u64, on_disk: bool) -> usize {
         let has = |replica: &&Replica| {
-            let acked = match on_disk {
-                true => replica.acked_on_disk,
-                false => replica.acked,
+            // Writes from before the stream began have the offset 0, as has a replica that is still loading or has no AOF.
+            let has_reached = match on_disk {
+                true => replica.acked_on_disk >= offset.max(1),
+                false => replica.acked >= offset && (replica.has_acked || replica.has_continued),
             };
-            replica.is_online() && !replica.diverged && acked >= offset
+            replica.is_online() && !replica.diverged && has_reached
         };
         self.iter().filter(has).count()
     }

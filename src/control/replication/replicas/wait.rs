@@ -33,7 +33,8 @@ pub(in crate::control) struct Waits(Vec<Wait>);
 impl Replicas {
     /// Whether every replica that follows the stream has acknowledged this offset.
     pub fn have_replicas_reached(&self, offset: u64) -> bool {
-        self.count_with(offset, false) == self.count_with(0, false)
+        self.iter()
+            .all(|it| !it.is_online() || it.diverged || it.acked >= offset)
     }
 }
 
