@@ -13,11 +13,9 @@ const PRECISION: usize = 12;
 /// A dynamically typed value. Cloning takes constant time.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Value {
-    /// A JSON null, or the result of a function that is undefined for its arguments.
+    /// An absent field, or the result of an operation on the wrong type.
     #[default]
     Null,
-    /// A field that the document lacks. It acts as null, except that expressions refuse it. Other nodes receive null.
-    Missing,
     /// A number. Truth values are 0 and 1.
     Number(f64),
     /// Any bytes.
@@ -33,7 +31,7 @@ pub enum Value {
 impl Wire for Value {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
-            Value::Null | Value::Missing => out.push(0),
+            Value::Null => out.push(0),
             Value::Number(it) => {
                 out.push(1);
                 it.put(out);
@@ -96,15 +94,15 @@ impl Value {
         Value::Text(bytes.into())
     }
 
-    /// Whether this is null or missing.
+    /// Whether this is `Null`.
     pub fn is_null(&self) -> bool {
-        matches!(self.operand(), Value::Null | Value::Missing)
+        matches!(self.operand(), Value::Null)
     }
 
     /// Null, zero and empty values are false.
     pub fn is_true(&self) -> bool {
         match self {
-            Value::Null | Value::Missing => false,
+            Value::Null => false,
             Value::Matches(it) => it.0.is_true(),
             Value::Number(number) => *number != 0.0,
             Value::Text(text) => !text.is_empty(),
@@ -144,7 +142,7 @@ impl Value {
         const ARC_HEADER: usize = 2 * size_of::<usize>();
         size_of::<Value>()
             + match self {
-                Value::Null | Value::Missing | Value::Number(_) => 0,
+                Value::Null | Value::Number(_) => 0,
                 Value::Matches(it) => ARC_HEADER + it.0.bytes() + it.1.len(),
                 Value::Text(text) => ARC_HEADER + text.len(),
                 Value::List(items) | Value::Map(items) => ARC_HEADER + total_bytes(items),

@@ -101,7 +101,7 @@ impl Request {
             paging: None,
             adds_scores: false,
         };
-        let (mut words, mut with_count) = (Arguments::new(args, at), false);
+        let mut words = Arguments::new(args, at);
         while !words.is_empty() {
             if parse_other(&mut words)?
                 || request.builder.parse_clause(&mut words)?
@@ -118,9 +118,8 @@ impl Request {
                     ));
                 }
                 b"FORMAT" => words.require("STRING")?,
-                b"WITHCOUNT" => with_count = true,
                 // Rows are always counted and ordered.
-                b"WITHOUTCOUNT" | b"NOSORT" => {}
+                b"WITHCOUNT" | b"WITHOUTCOUNT" | b"NOSORT" => {}
                 b"RETURN" | b"HIGHLIGHT" | b"SUMMARIZE" => {
                     return Err(words.unsupported(origin.reader.command));
                 }
@@ -128,7 +127,6 @@ impl Request {
             }
         }
         if let Some(paging) = &mut request.paging {
-            paging.repeats_total = with_count;
             paging.timeout = request.options.timeout();
             request.options.page_rows = paging.page_rows();
         }

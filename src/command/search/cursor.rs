@@ -94,8 +94,6 @@ pub(super) struct Paging {
     /// The limits for loading a page.
     budget: Budget,
     pub timeout: Duration,
-    /// WITHCOUNT: each page reports the total of all pages.
-    pub repeats_total: bool,
     /// The columns that are loaded for each page.
     late: Arc<[(usize, Fetch)]>,
 }
@@ -124,7 +122,6 @@ impl Paging {
                     begun_ms: shard.steady_ms,
                     budget: shard.budget(),
                     timeout: Duration::MAX,
-                    repeats_total: false,
                     late: Arc::default(),
                 });
             }
@@ -185,21 +182,12 @@ impl Paging {
     }
 
     fn take_page(&self, rows: &mut Rows) -> CursorPage {
-        // As in Redis, the totals of the pages add up, and the first page of a sort or a grouping counts all rows.
-        let count = rows.remaining().min(self.page_rows());
-        let total = if self.repeats_total {
-            rows.total
-        } else if rows.plan().sorts_or_groups() || count == 0 {
-            std::mem::take(&mut rows.total)
-        } else {
-            count
-        };
         CursorPage {
             rows: std::iter::from_fn(|| rows.take_row())
                 .take(self.page_rows())
                 .collect(),
             plan: rows.plan().clone(),
-            total,
+            total: rows.total,
             late: self.late.clone(),
             warnings: Vec::new(),
             next_id: 0,

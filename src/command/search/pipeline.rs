@@ -140,7 +140,7 @@ impl Input {
             Input::Key => Value::text(found.key),
             Input::Score => Value::Number(found.score),
             Input::Distance(position) => {
-                found.distances[*position].map_or(Value::Missing, Value::Number)
+                found.distances[*position].map_or(Value::Null, Value::Number)
             }
             Input::Terms => Value::List(
                 found
@@ -150,9 +150,7 @@ impl Input {
                     .collect(),
             ),
             Input::Indexed(field) => match index.sort_value(found.id, *field) {
-                // The index does not tell a JSON null from a missing value.
-                SortValue::Missing if index.schema().key_type == KeyType::Json => Value::Null,
-                SortValue::Missing => Value::Missing,
+                SortValue::Missing => Value::Null,
                 SortValue::Number(number) => Value::Number(number),
                 SortValue::Text(text) => Value::text(&text),
             },

@@ -52,22 +52,6 @@ impl ErrorReply {
         ))
     }
 
-    /// An expression needs a field that a document lacks.
-    pub fn value_missing(name: &[u8]) -> Self {
-        Self::text(format!(
-            "SEARCH_VALUE_NOT_FOUND Could not find the value for a parameter name, consider using EXISTS if applicable for {}",
-            Self::excerpt(name)
-        ))
-    }
-
-    /// An operator needs a number.
-    pub fn value_not_numeric(text: &[u8]) -> Self {
-        Self::text(format!(
-            "SEARCH_NUMERIC_VALUE_INVALID Error converting string '{}' to number",
-            Self::excerpt(text)
-        ))
-    }
-
     /// LIMIT exceeds `search-max-aggregate-results`.
     pub fn aggregate_rows(limit: usize) -> Self {
         Self::text(format!(

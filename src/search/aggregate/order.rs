@@ -55,7 +55,7 @@ pub(super) fn encoded(value: &Value) -> Position {
 
 pub(super) fn encode(value: &Value, out: &mut Position) {
     match value {
-        Value::Null | Value::Missing => out.push(NULL_TAG),
+        Value::Null => out.push(NULL_TAG),
         Value::Matches(it) => encode(&it.0, out),
         Value::Number(number) => {
             // All NaNs are equal, and so are both zeros.

@@ -128,13 +128,6 @@ impl Plan {
         self.inputs.iter().map(|column| &column.source)
     }
 
-    /// Whether it has a SORTBY or a GROUPBY.
-    pub fn sorts_or_groups(&self) -> bool {
-        self.segments
-            .iter()
-            .any(|it| !matches!(&it.barrier, Barrier::Sort(sort) if sort.keys.is_empty()))
-    }
-
     /// Whether a step reads or writes an input column.
     pub fn uses(&self, column: usize) -> bool {
         self.inputs[column].is_used
@@ -184,7 +177,7 @@ impl Plan {
                             .cloned(),
                     );
                 }
-                (source, Value::Null | Value::Missing) if *source != Source::Computed => {}
+                (source, Value::Null) if *source != Source::Computed => {}
                 (_, value) => map.extend([Value::text(&column.name), value]),
             }
         }

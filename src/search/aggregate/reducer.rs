@@ -330,7 +330,7 @@ impl Collect {
         let is_listed = |name: &Value| self.fields.iter().any(|(listed, _)| listed == name);
         for (name, column) in &self.fields {
             match &row.values[*column] {
-                Value::Null | Value::Missing => {}
+                Value::Null => {}
                 Value::Map(all) => map.extend(
                     all.chunks(2)
                         .filter(|pair| !is_listed(&pair[0]))

@@ -232,12 +232,7 @@ impl Stage {
                     .extend(reducer.finish_step(&mut group.states[next], &mut self.progress));
                 return None;
             }
-            let (position, Group { mut values, .. }) = entry.remove_entry();
-            // A group has all its properties.
-            values
-                .iter_mut()
-                .filter(|it| matches!(it, Value::Missing))
-                .for_each(|it| *it = Value::Null);
+            let (position, Group { values, .. }) = entry.remove_entry();
             self.memory.shrink(self.memory.bytes() / (self.len() + 1));
             return Some(Row { position, values });
         }

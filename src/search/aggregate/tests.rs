@@ -77,7 +77,7 @@ fn last_column(pipeline: &str, documents: usize) -> Vec<f64> {
 fn random_pipelines_give_identical_results_for_any_number_of_shards() {
     let steps = [
         "APPLY @n%5 AS n",
-        "APPLY split(to_str(@g)) AS g",
+        "APPLY split(@g) AS g",
         "APPLY @x*2 AS y",
         "FILTER @x>0",
         "LIMIT 2 40",

@@ -1,7 +1,7 @@
 //! The syntax tree of an expression, and its evaluation.
 //!
-//! An operation on null gives null. A missing field, an operand of the wrong type and an invalid format are errors. So is too much
-//! work, because one evaluation cannot yield.
+//! An operation on a value of the wrong type gives null. The errors are an invalid format, and too much work, because one
+//! evaluation cannot yield.
 
 use std::cmp::Ordering;
 
@@ -51,7 +51,12 @@ impl Expression {
     /// does the comparison of a missing field with anything but the literal NULL.
     pub fn accepts(&self, values: &[Value]) -> bool {
         let field = |field: usize| values[field].clone();
-        let mut evaluation = Evaluation::new(self, &field, Usage::IndexFilter);
+        let mut evaluation = Evaluation {
+            field: &field,
+            bytes: 0,
+            compares_missing: false,
+            has_missed: false,
+        };
         evaluation
             .value(&self.root)
             .is_ok_and(|value| value.is_true())
@@ -60,82 +65,39 @@ impl Expression {
     /// The IF of FT.ADD: whether the expression is true, and needs no missing field for that.
     pub fn holds(&self, values: &[Value]) -> Result<bool, ErrorReply> {
         let field = |field: usize| values[field].clone();
-        let mut evaluation = Evaluation::new(self, &field, Usage::Condition);
+        let mut evaluation = Evaluation {
+            field: &field,
+            bytes: 0,
+            compares_missing: true,
+            has_missed: false,
+        };
         Ok(evaluation.value(&self.root)?.is_true() && !evaluation.has_missed)
     }
 
     /// Returns the result and the number of bytes processed. `field` gets an index into [`fields`](Self::fields).
     pub fn evaluate(&self, field: &dyn Fn(usize) -> Value) -> Result<(Value, usize), ErrorReply> {
-        let mut evaluation = Evaluation::new(self, field, Usage::Step);
         if let Node::Field(index) = self.root {
-            return Ok((evaluation.read(index)?, 0));
+            return Ok((field(index), 0));
         }
+        let mut evaluation = Evaluation {
+            field,
+            bytes: 0,
+            compares_missing: true,
+            has_missed: false,
+        };
         Ok((evaluation.value(&self.root)?, evaluation.bytes))
     }
 }
 
-/// What an expression is evaluated for, which decides what is an error.
-#[derive(Clone, Copy, PartialEq)]
-enum Usage {
-    /// The FILTER of an index has no client to tell, so missing fields and wrong types give null.
-    IndexFilter,
-    /// The IF of FT.ADD refuses wrong types.
-    Condition,
-    /// APPLY and FILTER also refuse missing fields.
-    Step,
-}
-
 struct Evaluation<'a> {
-    names: &'a [Box<[u8]>],
     field: &'a dyn Fn(usize) -> Value,
     bytes: usize,
-    usage: Usage,
-    /// The current operand is being tested for null, by `exists` or by a comparison with NULL.
-    is_null_test: bool,
+    compares_missing: bool,
     /// A field or a function has given null outside of `exists`.
     has_missed: bool,
 }
 
-impl<'a> Evaluation<'a> {
-    fn new(expression: &'a Expression, field: &'a dyn Fn(usize) -> Value, usage: Usage) -> Self {
-        Evaluation {
-            names: &expression.fields,
-            field,
-            bytes: 0,
-            usage,
-            is_null_test: false,
-            has_missed: false,
-        }
-    }
-
-    fn read(&self, index: usize) -> Result<Value, ErrorReply> {
-        match (self.field)(index) {
-            Value::Missing if self.usage == Usage::Step && !self.is_null_test => {
-                Err(ErrorReply::value_missing(&self.names[index]))
-            }
-            Value::Missing => Ok(Value::Null),
-            value => Ok(value),
-        }
-    }
-
-    fn operand(&mut self, node: &Node, is_null_test: bool) -> Result<Value, ErrorReply> {
-        let outer = self.is_null_test;
-        self.is_null_test |= is_null_test;
-        let value = self.value(node);
-        self.is_null_test = outer;
-        value
-    }
-
-    /// `None` stands for null.
-    fn number(&self, value: &Value) -> Result<Option<f64>, ErrorReply> {
-        match value.to_number() {
-            None if !value.is_null() && self.usage != Usage::IndexFilter => Err(
-                ErrorReply::value_not_numeric(&value.to_text().unwrap_or_default()),
-            ),
-            number => Ok(number),
-        }
-    }
-
+impl Evaluation<'_> {
     fn charge(&mut self, bytes: usize) -> Result<(), ErrorReply> {
         self.bytes += bytes;
         if self.bytes > EVALUATION_BYTES_MAX {
@@ -151,7 +113,7 @@ impl<'a> Evaluation<'a> {
         self.charge(size_of::<Value>())?;
         match node {
             Node::Constant(value) => Ok(value.clone()),
-            Node::Field(index) => Ok(match self.read(*index)? {
+            Node::Field(index) => Ok(match (self.field)(*index) {
                 Value::Matches(it) => it.0.clone(),
                 Value::Null => {
                     self.has_missed = true;
@@ -161,11 +123,13 @@ impl<'a> Evaluation<'a> {
             }),
             Node::Not(operand) => Ok((!self.value(operand)?.is_true()).into()),
             Node::Chain(first, rest) => {
-                let is_null = |node: &Node| matches!(node, Node::Constant(Value::Null));
-                let left = self.operand(first, rest.first().is_some_and(|it| is_null(&it.1)))?;
-                rest.iter().try_fold(left, |left, (operator, right)| {
-                    self.binary(&left, *operator, right, is_null(first) || is_null(right))
-                })
+                rest.iter()
+                    .try_fold(self.value(first)?, |left, (operator, right)| {
+                        let is_null = |node: &Node| matches!(node, Node::Constant(Value::Null));
+                        let compares_null =
+                            self.compares_missing || is_null(first) || is_null(right);
+                        self.binary(&left, *operator, right, compares_null)
+                    })
             }
             Node::Call(function, arguments) => self.call(function, arguments),
         }
@@ -176,36 +140,25 @@ impl<'a> Evaluation<'a> {
         left: &Value,
         operator: Operator,
         right: &Node,
-        is_null_test: bool,
+        compares_null: bool,
     ) -> Result<Value, ErrorReply> {
         let right = match (operator, left.is_true()) {
             (Operator::Or, truth @ true) | (Operator::And, truth @ false) => {
                 return Ok(truth.into());
             }
-            _ => self.operand(right, is_null_test)?,
+            _ => self.value(right)?,
         };
         self.charge(left.bytes() + right.bytes())?;
         Ok(match operator {
             Operator::Or | Operator::And => right.is_true().into(),
             Operator::NotEqual | Operator::Compare(_)
-                if self.usage == Usage::IndexFilter
-                    && !is_null_test
-                    && (left.is_null() || right.is_null()) =>
+                if !compares_null && (left.is_null() || right.is_null()) =>
             {
                 false.into()
             }
             Operator::NotEqual => compare(left, &right).is_none_or(Ordering::is_ne).into(),
-            Operator::Compare(holds) => {
-                let order = compare(left, &right);
-                // Values of different types are unequal, but have no order.
-                let needs_order = holds(Ordering::Less) != holds(Ordering::Greater);
-                if order.is_none() && needs_order && !left.is_null() && !right.is_null() {
-                    self.number(left)?;
-                    self.number(&right)?;
-                }
-                order.is_some_and(holds).into()
-            }
-            Operator::Arithmetic(apply) => match (self.number(left)?, self.number(&right)?) {
+            Operator::Compare(holds) => compare(left, &right).is_some_and(holds).into(),
+            Operator::Arithmetic(apply) => match (left.to_number(), right.to_number()) {
                 (Some(left), Some(right)) => Value::Number(apply(left, right)),
                 _ => Value::Null,
             },
@@ -216,7 +169,7 @@ impl<'a> Evaluation<'a> {
         let result = match function.body {
             Body::Exists => {
                 let had_missed = self.has_missed;
-                let value = self.operand(&arguments[0], true)?;
+                let value = self.value(&arguments[0])?;
                 self.has_missed = had_missed;
                 return Ok((!value.is_null()).into());
             }
@@ -229,20 +182,6 @@ impl<'a> Evaluation<'a> {
                 return self.value(&arguments[branch]);
             }
             Body::Eager(body) => body(&self.values(arguments)?).unwrap_or_default(),
-            Body::Typed(body, problem) => {
-                let values = self.values(arguments)?;
-                match body(&values) {
-                    None if self.usage != Usage::IndexFilter
-                        && !values.iter().any(Value::is_null) =>
-                    {
-                        return Err(ErrorReply::search_argument(format_args!(
-                            "{}: {problem}",
-                            function.name
-                        )));
-                    }
-                    result => result.unwrap_or_default(),
-                }
-            }
             Body::Fallible(body) => {
                 body(&self.values(arguments)?).map_err(ErrorReply::search_argument)?
             }

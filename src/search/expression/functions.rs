@@ -28,9 +28,7 @@ pub(super) enum Body {
     Case,
     /// Gets all arguments evaluated. `None` stands for null.
     Eager(fn(&[Value]) -> Option<Value>),
-    /// The same, but `None` is an error with this text, unless an argument is null.
-    Typed(fn(&[Value]) -> Option<Value>, &'static str),
-    /// A function with errors of its own.
+    /// The same for a function that can fail the query.
     Fallible(fn(&[Value]) -> Result<Value, &'static str>),
 }
 
@@ -45,21 +43,6 @@ const fn eager(
         body: Body::Eager(body),
     }
 }
-
-const fn typed(
-    name: &'static str,
-    arity: RangeInclusive<usize>,
-    problem: &'static str,
-    body: fn(&[Value]) -> Option<Value>,
-) -> Function {
-    Function {
-        name,
-        arity,
-        body: Body::Typed(body, problem),
-    }
-}
-
-const NOT_TEXT: &str = "Invalid type, expected a string";
 
 static FUNCTIONS: &[Function] = &[
     Function {
@@ -79,36 +62,26 @@ static FUNCTIONS: &[Function] = &[
     eager("log", 1..=1, |args| math(args, f64::ln)),
     eager("log2", 1..=1, |args| math(args, f64::log2)),
     eager("sqrt", 1..=1, |args| math(args, f64::sqrt)),
-    typed(
-        "to_number",
-        1..=1,
-        "cannot convert string to a number",
-        |args| math(args, |number| number),
-    ),
+    eager("to_number", 1..=1, |args| math(args, |number| number)),
     eager("to_str", 1..=1, |args| {
         Some(Value::text(&args[0].to_text()?))
     }),
     eager("lower", 1..=1, |args| change_case(args, str::to_lowercase)),
     eager("upper", 1..=1, |args| change_case(args, str::to_uppercase)),
-    typed("strlen", 1..=1, NOT_TEXT, |args| {
+    eager("strlen", 1..=1, |args| {
         Some(Value::Number(args[0].to_text()?.len() as f64))
     }),
-    typed("startswith", 2..=2, NOT_TEXT, |args| {
+    eager("startswith", 2..=2, |args| {
         Some(args[0].to_text()?.starts_with(&args[1].to_text()?).into())
     }),
-    typed("contains", 2..=2, NOT_TEXT, contains),
-    typed(
-        "substr",
-        3..=3,
-        "Invalid type, expected a string and two numbers",
-        substr,
-    ),
+    eager("contains", 2..=2, contains),
+    eager("substr", 3..=3, substr),
     Function {
         name: "format",
         arity: 1..=1024,
         body: Body::Fallible(format),
     },
-    typed("split", 1..=3, NOT_TEXT, split),
+    eager("split", 1..=3, split),
     eager("matched_terms", 0..=1, matched_terms),
     eager("geodistance", 2..=4, geodistance),
     eager("timefmt", 1..=2, time::timefmt),

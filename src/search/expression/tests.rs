@@ -52,13 +52,12 @@ fn operators_have_the_precedence_of_c() {
 }
 
 #[test]
-fn text_converts_to_numbers_and_null_propagates() {
+fn text_converts_to_numbers_and_other_mismatches_are_null_or_false() {
     check(&[
         ("@n > 9", "1"),
         ("@n > '9'", "0"),
         (r"@a\-b == 10.0", "1"),
-        ("@none * 2", "null"),
-        ("'x' == 2", "0"),
+        ("'x' * 2", "null"),
         ("@none < 1", "0"),
         ("@none != 'x'", "1"),
         ("@none == NULL", "1"),

@@ -163,22 +163,23 @@ impl<'a> Document<'a> {
 
     /// A value for an expression.
     pub fn load(&self, selector: &Selector, dialect: u8) -> Result<Value, ErrorReply> {
-        let of_text = |text: Cow<'_, [u8]>| {
+        let of_text = |text: Option<Cow<'_, [u8]>>| {
+            let Some(text) = text else {
+                return Value::Null;
+            };
             let number = selector.is_numeric.then(|| parse_f64(&text)).flatten();
             number.map_or_else(|| Value::text(&text), Value::Number)
         };
         let of_json = |value: Json<'_>| match value.content() {
             Content::Number(number) => Value::Number(number.to_f64()),
-            _ => matches_text(&[value], 1).map_or(Value::Null, of_text),
+            _ => of_text(matches_text(&[value], 1)),
         };
         if let Body::Hash(_) = self.body {
-            return Ok(self
-                .text(selector, dialect)?
-                .map_or(Value::Missing, of_text));
+            return Ok(of_text(self.text(selector, dialect)?));
         }
         let matches = self.matches(selector)?;
         let Some(&first) = matches.first() else {
-            return Ok(Value::Missing);
+            return Ok(Value::Null);
         };
         if dialect < ALL_MATCHES_DIALECT {
             return Ok(of_json(first));

@@ -99,20 +99,6 @@ def test_a_descending_sort_reverses_ties(client):
     assert run(client, "FT.SEARCH idx * SORTBY g DESC LIMIT 0 3 NOCONTENT") == [12, b"d:11", b"d:8", b"d:5"]
 
 
-def test_expressions_refuse_missing_fields_and_wrong_types(client):
+def test_a_filter_skips_documents_that_lack_its_field(client):
     run(client, CREATE, "HSET d:1 t red n 3", "HSET d:2 t blue")
-    for steps, message in {"FILTER @n>2": "EXISTS if applicable for n", "LOAD 1 g APPLY @g AS x": "for g", "APPLY @t*2 AS x": "converting",
-                           "FILTER @t>1": "converting", "FILTER to_number(@t)": "cannot convert", "FILTER strlen(split(@t))": "type"}.items():
-        assert message in error(client, f"FT.AGGREGATE idx * {steps}"), steps
-    for steps in ("FILTER exists(@n)&&@n>2", "FILTER @n!=NULL", "FILTER case(exists(@n),@n,0)", "GROUPBY 1 @n FILTER @n>2"):
-        assert run(client, f"FT.AGGREGATE idx * {steps}") == [1, [b"n", b"3"]], steps
-    run(client, "FT.CREATE json ON JSON SCHEMA $.g AS g TAG", """JSON.SET j $ '{"g":null}'""")
-    assert run(client, "FT.AGGREGATE json * FILTER @g==1") == [0]
-
-
-def test_the_totals_of_the_pages_of_a_cursor_add_up(client):
-    run(client, CREATE)
-    fill(client, 5)
-    for steps, expected in {"": [3, 2], "SORTBY 1 @n": [5, 0], "GROUPBY 1 @n": [5, 0], "WITHCOUNT": [5, 5]}.items():
-        page, cursor = run(client, f"FT.AGGREGATE idx * {steps} WITHCURSOR COUNT 3")
-        assert [page[0], run(client, f"FT.CURSOR READ idx {cursor}")[0][0]] == expected
+    assert run(client, "FT.AGGREGATE idx * FILTER @n>2") == [1, [b"n", b"3"]]
