@@ -119,7 +119,9 @@ impl Core {
                 reply,
             } => self.clients.on_served(&mut self.cx, place, waiter, reply),
             CoreMessage::Unlocked(hash) => self.on_unlocked(hash),
-            CoreMessage::Complete | CoreMessage::Evict => {} // looked at every turn
+            // The transaction may have been given up since this turn began.
+            CoreMessage::Complete => self.take_back_lent_shard(),
+            CoreMessage::Evict => {} // looked at every turn
             CoreMessage::Push(pushes, dependency, unsynced) => {
                 self.clients
                     .on_pushes(&mut self.cx, pushes, dependency, &unsynced)
