@@ -47,8 +47,8 @@ impl Task {
         }
     }
 
-    /// Runs it with the entries of its keys.
-    pub fn run(mut self, entries: &mut Vec<KeyEntry>) -> Outcome {
+    /// Runs it with the entries of its keys. Calls `on_piece` with the size of each piece of an incremental reply.
+    pub fn run(mut self, entries: &mut Vec<KeyEntry>, mut on_piece: impl FnMut(u64)) -> Outcome {
         let Some((mut rest, first)) = self.unfinished.take() else {
             return self.run_handler(entries);
         };
@@ -56,6 +56,7 @@ impl Task {
         while !is_complete {
             let mut piece = Vec::new();
             is_complete = rest.write_batch(&value, &mut Reply::new(&mut piece, self.caller.resp3));
+            on_piece(piece.capacity() as u64);
             pieces.push(piece);
         }
         rest.end(&mut pieces);

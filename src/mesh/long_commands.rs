@@ -119,3 +119,13 @@ pub enum Version {
     /// A small value, serialized.
     Copied(Vec<u8>),
 }
+
+impl Outcome {
+    /// The memory of its reply.
+    pub fn reply_bytes(&self) -> u64 {
+        match self {
+            Outcome::Reply(pieces) => pieces.iter().map(|it| it.capacity() as u64).sum(),
+            _ => 0,
+        }
+    }
+}

@@ -423,6 +423,15 @@ impl Core {
             self.clients
                 .on_blocked_remotely(&mut self.cx, connection, waiter);
         }
+        let long_bytes = batch
+            .returned_mut()
+            .map(|it| std::mem::take(&mut it.long_bytes))
+            .sum();
+        self.exchange.pool.recycle(batch);
+        if long_bytes > 0 {
+            self.clients.memory.count_client(&self.cx, connection);
+            self.cx.account_replies(long_bytes);
+        }
         self.clients.write_late(&mut self.cx, connection);
         if !has_blocked && !connection.state.is_closed() {
             self.run_final_wait(connection);
@@ -431,7 +440,6 @@ impl Core {
                 self.clients.moving.leave_if_due(&mut self.cx, connection);
             }
         }
-        self.exchange.pool.recycle(batch);
     }
 }
 

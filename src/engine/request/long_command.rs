@@ -134,10 +134,19 @@ impl Core {
             self.cx.links.locks.clone(),
         );
         let entries = keys.iter().map(|key| live_entry(shards.at(key), args, key));
+        let (observatory, index) = (self.cx.observatory.clone(), self.cx.index);
         let pin = Pin::new(
             &entries.clone().flatten().collect::<Vec<_>>(),
             move |entries| {
-                let (begun, outcome) = (ticks(), task.run(entries));
+                // Until `finish_batch`, the reply is counted for no client.
+                let (begun, mut counted) = (ticks(), 0);
+                let outcome = task.run(entries, |bytes| {
+                    counted += bytes;
+                    observatory.replies_left.add(index, bytes);
+                });
+                observatory
+                    .replies_left
+                    .add(index, outcome.reply_bytes().wrapping_sub(counted));
                 *lock(&result) = Some((outcome, ticks().wrapping_sub(begun)));
             },
         );
@@ -325,6 +334,7 @@ impl Core {
         for long in fragment.long.extract_if(.., |it| it.inputs.is_none()) {
             let (command, at) = (self.cx.table.by_id(long.command), long.at);
             let (outcome, spent) = lock(&long.outcome).take().expect("the worker has finished");
+            fragment.long_bytes += outcome.reply_bytes();
             let mut pieces = vec![Vec::new()];
             match outcome {
                 Outcome::Reply(reply) => pieces = reply,
