@@ -576,6 +576,7 @@ def test_an_endless_bulk_in_the_stream_does_not_take_all_memory(topology):
 
 def test_an_endless_request_line_is_refused(topology):
     _, replica, link = fed(topology, offset=0)
+    link.socket.settimeout(2)  # a peer that closes with a full receive window sends no reset
     try:
         for _ in range(200):
             link.raw(b"x" * 65536)
