@@ -2,13 +2,14 @@
 
 import os
 import subprocess
+from pathlib import Path
 
 import migration_kit as migration
 import pytest
 import support
 from cluster_kit import address, agree, ask, cli, configure, fail_over, is_ok, key_in, kill, lines, log_of, node_id, ready, reshard, shut_down
 from history_kit import History
-from lossless_kit import LOSSLESS, PATIENT, join, lossless_cluster, primary_first, status, wait_until_in_sync
+from lossless_kit import LOSSLESS, PATIENT, in_sync, join, lossless_cluster, primary_first, status, wait_until_in_sync
 from support import ErrorReply, wait_until
 
 pytestmark = pytest.mark.shards(2, soak=(1, 4))
@@ -225,3 +226,26 @@ def test_the_mode_is_refused_outside_a_cluster(server, scratch, port):
     for mode in ((), ("--sentinel",)):
         done = subprocess.run([support.default_slotwise(), path, *mode], cwd=scratch, capture_output=True, text=True, timeout=60)
         assert done.returncode != 0 and "cluster-enabled" in done.stdout + done.stderr
+
+
+def test_a_replaced_primary_with_an_old_nodes_conf_returns_to_its_group(clusters):
+    nodes = lossless_cluster(clusters, 2, 1)
+    old, other, successor, _ = nodes
+    kill(old)
+    conf = Path(old.dir, "nodes.conf")
+    text = conf.read_text()
+    primary_first([successor])
+    old.start()
+    wait_until_in_sync(nodes)
+    reshard(nodes, successor, other, 1)
+    wait_until(lambda: agree(nodes), 20, "the slot to move")
+    kill(old)
+    wait_until(lambda: len(in_sync(successor)) == 3, 20, "the node to leave the in-sync set")
+    successor_id = node_id(successor)
+    ask(successor, "CONFIG", "SET", "requirepass", "secret")  # the node learns the record, but cannot sync
+    old.start()
+    wait_until(lambda: len(in_sync(old)) == 3, 20, "the record to arrive")
+    shut_down(old)
+    conf.write_text(text)
+    old.start()
+    wait_until(lambda: f"myself,slave {successor_id}".encode() in ask(old, "CLUSTER", "NODES"), 10, "the node to follow its successor")

@@ -65,8 +65,7 @@ impl Lossless {
             .or(record.group_of(&identity.member))
             .or(previous.and_then(|id| record.group(id)))
             .or(record.led_by(primary.id))
-            // nodes.conf can be older than the record.
-            .or_else(|| record.owner(primary.slots.iter().next()?));
+            .or_else(|| former_group(cx.members, record));
         cx.members.current_epoch = cx.members.current_epoch.max(record.last_epoch);
         self.has_unknown_nodes = false;
         let mut owners = BTreeMap::new();
@@ -178,6 +177,20 @@ impl Lossless {
             follow(cx, next);
         }
     }
+}
+
+/// This node's group if nodes.conf is older than the record, and names a primary that has been replaced. Slots may have moved since, so
+/// a group led by a known member comes first, and then the one that has most of them.
+fn former_group<'a>(members: &Membership, record: &'a Record) -> Option<&'a Group> {
+let former = members.primary_of(members.myself);
+let rank = |group: &Group| {
+let leader = members.nodes.find(&group.primary_node());
+let slots = members.nodes[former].slots.iter();
+let kept = slots.filter(|slot| group.slots.contains(*slot)).count();
+(kept > 0).then(|| (leader.is_some_and(|key| members.primary_of(key) == former), kept))
+};
+let ranked = record.groups.iter().filter_map(|group| Some((rank(group)?, group)));
+ranked.max_by_key(|(rank, _)| *rank).map(|(_, group)| group)
 }
 
 fn confirm_primary(cx: &mut Context<'_>, key: NodeKey, epoch: u64) {
