@@ -24,8 +24,8 @@ def measure(pair: tuple[Server, Server], rate: int, seconds: float, waits: bool)
     suffix, expected = (encode("WAIT", 1, 0), b"+OK\r\n:1\r\n") if waits else (b"", b"+OK\r\n")
     requests = [encode("SET", f"key:{n}", "v" * 200) + suffix for n in range(int(rate * seconds))]
     with ExitStack() as stack:
-        sockets = [stack.enter_context(pair[0].client()).sock for _ in range(50)]
-        before, begun, latencies = [server_cpu_ns(it.pid) for it in pair], time.monotonic(), []
+        sockets = [stack.enter_context(pair[0].client()).socket for _ in range(50)]
+        before, begun, latencies = [server_cpu_ns(it.pid)[0] for it in pair], time.monotonic(), []
         for n, request in enumerate(requests):
             due, socket, reply = begun + n / rate, sockets[n % len(sockets)], b""
             if (early := due - time.monotonic()) > 0:
@@ -37,7 +37,7 @@ def measure(pair: tuple[Server, Server], rate: int, seconds: float, waits: bool)
                 if not piece or not expected.startswith(reply):
                     raise SystemExit(f"unexpected reply: {reply!r}")
             latencies.append(1e6 * (time.monotonic() - due))
-        cpu = [(server_cpu_ns(it.pid) - start) / 1000 / len(requests) for it, start in zip(pair, before, strict=True)]
+        cpu = [(server_cpu_ns(it.pid)[0] - start) / 1000 / len(requests) for it, start in zip(pair, before, strict=True)]
     return [*cpu, statistics.median(latencies), statistics.quantiles(latencies, n=100)[-1]]
 
 

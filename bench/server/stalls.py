@@ -31,8 +31,8 @@ def measure(server: Server, command: str) -> tuple[float, float]:
             sent = time.monotonic()
             others[len(waits) % len(others)].must("GET", f"key:{len(waits)}")
             waits.append(time.monotonic() - sent)
-            if select.select([slow.sock], [], [], 0)[0]:
-                data = slow.sock.recv(1 << 20)
+            if select.select([slow.socket], [], [], 0)[0]:
+                data = slow.socket.recv(1 << 20)
                 if not data or not tail and data.startswith(b"-"):
                     raise SystemExit(f"{command} failed: {data!r}")
                 tail = (tail + data[-len(END):])[-len(END):]
