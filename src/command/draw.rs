@@ -36,6 +36,14 @@ pub(super) fn closing_bytes(config: &Config, caller: &Caller) -> Option<usize> {
     (needed > 0 && !caller.deny_blocking).then(|| (most as usize).max(LIMITED_BYTES_MIN))
 }
 
+/// The number of elements that a count asks for, out of `total`. A negative count allows repetition.
+pub(super) fn draws(count: i64, total: usize) -> usize {
+    match count < 0 {
+        true => count.unsigned_abs() as usize,
+        false => total.min(count as usize),
+    }
+}
+
 /// Shows `count` elements, each drawn by itself, until the client is closed anyway (`closing_bytes`).
 pub(super) fn repeated(
     count: usize,

@@ -23,6 +23,7 @@ pub(crate) struct Task {
     unfinished: Option<(Box<dyn IncrementalReply>, Vec<u8>)>,
     config: Arc<Config>,
     time: Moment,
+    seed: u64,
 }
 
 impl Task {
@@ -44,6 +45,7 @@ impl Task {
             unfinished: shard.unfinished_reply.take().map(|rest| (rest, first)),
             config: shard.config.clone(),
             time: shard.time(),
+            seed: shard.random.next_u64(),
         }
     }
 
@@ -67,7 +69,7 @@ impl Task {
 
     fn run_handler(self, entries: &mut Vec<KeyEntry>) -> Outcome {
         let (args, command, mut out) = (self.args.args(self.caller), self.command, Vec::new());
-        let mut shard = Shard::new(0, 1, self.config, 0);
+        let mut shard = Shard::new(0, 1, self.config, self.seed);
         shard.set_clock(self.time);
         (shard.expiry_paused, shard.replaying) = (true, self.caller.primary);
         // No such handler reads a module's type, but its destination may have one.

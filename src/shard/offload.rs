@@ -12,6 +12,8 @@ use crate::resp::request::Args;
 
 /// Work on this many elements is long. It takes one to a few milliseconds, and passing it on about 0.1.
 pub const LONG_ELEMENTS: usize = 8192;
+/// Copying or scanning this many bytes of a string takes about as long as the work on one element.
+pub const BYTES_PER_ELEMENT: usize = 512;
 
 /// The result of a computation, of a type that only its handler knows.
 pub type Prepared = Box<dyn Any + Send>;
@@ -29,6 +31,15 @@ pub fn read(args: &Args<'_>, elements: usize) -> Result<(), ErrorReply> {
     match is_long(elements) && args.caller.waits {
         true => Err(ErrorReply::LONG_READ),
         false => Ok(()),
+    }
+}
+
+/// For work whose length shows only while it runs: the number of elements after which the handler stops, and calls [`read`] with it.
+#[inline]
+pub fn search_limit(args: &Args<'_>) -> usize {
+    match args.caller.waits {
+        true => LONG_ELEMENTS,
+        false => usize::MAX,
     }
 }
 

@@ -9,10 +9,12 @@ use crate::command::string::with_bytes;
 use crate::config::CompatVersion;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard};
+use crate::shard::{Class, Shard, offload};
 use crate::structures::bitmap;
 
 use super::{bit_offset, room_for};
+
+const BITS_PER_ELEMENT: u64 = 8 * offload::BYTES_PER_ELEMENT as u64;
 
 pub(super) const SETBIT: Command = Command {
     name: "SETBIT",
@@ -218,19 +220,19 @@ fn bitcount(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
         reply.count(0);
         return Ok(());
     };
-    with_bytes(Some(entry), |_| ())?;
-    let ones = match range? {
-        None => with_bytes(Some(entry), bitmap::count_ones)?,
-        Some((start, end, _)) if start < 0 && start > end => 0,
-        Some((start, end, in_bits)) => {
-            let in_bits = in_bits?;
-            with_bytes(Some(entry), |bytes| {
-                bit_range(start, end, in_bits, bytes.len()).map_or(0, |(first, last)| {
-                    bitmap::count_ones_between(bytes, first, last)
-                })
-            })?
-        }
+    let length = with_bytes(Some(entry), <[u8]>::len)?;
+    let bits = match range? {
+        None => bit_range(0, -1, false, length),
+        Some((start, end, _)) if start < 0 && start > end => None,
+        Some((start, end, in_bits)) => bit_range(start, end, in_bits?, length),
     };
+    let mut ones = 0;
+    if let Some((first, last)) = bits {
+        offload::read(args, ((last - first) / BITS_PER_ELEMENT) as usize)?;
+        ones = with_bytes(Some(entry), |bytes| {
+            bitmap::count_ones_between(bytes, first, last)
+        })?;
+    }
     reply.integer(ones as i64);
     Ok(())
 }
@@ -271,13 +273,18 @@ fn bitpos(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
         reply.integer(if bit { -1 } else { 0 });
         return Ok(());
     };
-    with_bytes(Some(entry), |_| ())?;
+    let length = with_bytes(Some(entry), <[u8]>::len)?;
     let ((start, end, in_bits), end_given) = (range?, args.len() >= 5);
-    let place = with_bytes(Some(entry), |bytes| {
-        let (first, last) = bit_range(start, end, in_bits, bytes.len())?;
-        // Where no end was given, zeros follow the string.
-        bitmap::find(bytes, bit, first, last).or_else(|| (!bit && !end_given).then_some(last + 1))
-    })?;
+    let mut place = None;
+    if let Some((first, last)) = bit_range(start, end, in_bits, length) {
+        let limit = (offload::search_limit(args) as u64).saturating_mul(BITS_PER_ELEMENT);
+        let stop = last.min(first.saturating_add(limit));
+        place = with_bytes(Some(entry), |bytes| bitmap::find(bytes, bit, first, stop))?;
+        if place.is_none() {
+            offload::read(args, ((stop - first) / BITS_PER_ELEMENT) as usize)?;
+            place = (!bit && !end_given).then_some(last + 1); // without an end, zeros follow the string
+        }
+    }
     reply.integer(place.map_or(-1, |place| place as i64));
     Ok(())
 }

@@ -11,7 +11,7 @@ use crate::command::string::with_bytes;
 use crate::keyspace::KeyEntry;
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shards};
+use crate::shard::{Class, Shards, offload};
 use crate::structures::bitmap::{self, Combine};
 use crate::structures::entry::{INLINE_MAX, NewValue, Payload};
 
@@ -107,7 +107,10 @@ fn bitop(
         })
         .collect();
     let slices: Vec<&[u8]> = sources.iter().map(|source| &**source).collect();
-    let result = operation(&slices);
+    let bytes: usize = slices.iter().map(|it| it.len()).sum();
+    let result = offload::prepare(args, bytes / offload::BYTES_PER_ELEMENT, || {
+        operation(&slices)
+    })?;
     drop(sources);
     let (length, destination) = (result.len(), args.key(2));
     // Valkey and Redis before 8.2 lack the other operators, so their result is propagated instead.

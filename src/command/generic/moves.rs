@@ -259,10 +259,11 @@ fn copy(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
     let source = shards.of(&from);
     let found = source.keyspace.find(from_db, &from);
     let found = found.expect("the source has just been read");
-    let elements = found
-        .boxed()
-        .filter(|it| it.module().is_none())
-        .map_or(0, Value::elements);
+    let elements = match found.payload() {
+        Payload::Bytes(bytes) => bytes.len() / offload::BYTES_PER_ELEMENT,
+        Payload::Boxed(value) if value.module().is_none() => value.elements(),
+        _ => 0,
+    };
     let mut entry = offload::prepare(args, elements, || {
         copied(found, to.bytes, source.fresh_clock())
     })?;

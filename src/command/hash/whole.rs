@@ -3,7 +3,7 @@
 use crate::base::random::Random;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{BatchLimit, Elements, Shard};
+use crate::shard::{BatchLimit, Elements, Shard, offload};
 use crate::structures::hash::{Hash, is_there};
 use crate::structures::listpack::Item;
 
@@ -176,6 +176,7 @@ fn hscan(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
         return Ok(());
     };
     let options = ScanOptions::parse_of_hash(args, 3)?;
+    offload::read(args, hash.len().min(options.count as usize))?;
     let (mut elements, mut shown) = (Vec::new(), 0);
     let mut found = Reply::new(&mut elements, reply.is_resp3());
     let cursor = options.walk(cursor, |cursor| {
@@ -253,6 +254,7 @@ fn hrandfield(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
         return Ok(());
     };
     let wanted = count.unsigned_abs() as usize;
+    offload::read(args, draw::draws(count, hash.len()))?;
     // Few out of many are drawn without knowing how many there are.
     let enough = match count < 0 {
         true => 1,

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use crate::config::CompatVersion;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{BatchLimit, Class, Elements, Shard};
+use crate::shard::{BatchLimit, Class, Elements, Shard, offload};
 use crate::structures::list::List;
 use crate::structures::quicklist::End;
 
@@ -385,6 +385,16 @@ fn lpos(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
     let header = count.map(|_| reply.deferred());
     let mut shown = 0;
     if let Some(list) = list {
+        // A comparison is much cheaper than the usual work on an element.
+        const COMPARISONS_PER_ELEMENT: usize = 8;
+        let limit = offload::search_limit(args)
+            .saturating_mul(COMPARISONS_PER_ELEMENT)
+            .min(list.len());
+        let compared = if compared == 0 {
+            limit
+        } else {
+            compared.min(limit)
+        };
         list.positions(args.get(2), from, compared, |index| {
             if skipped > 0 {
                 skipped -= 1;
@@ -398,6 +408,9 @@ fn lpos(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
                 false => ControlFlow::Continue(()),
             }
         });
+        if shown == 0 || shown != count.unwrap_or(1) as usize {
+            offload::read(args, compared / COMPARISONS_PER_ELEMENT)?;
+        }
     }
     match header {
         Some(header) => reply.array_at(header, shown),

@@ -2,7 +2,7 @@
 
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{BatchLimit, Class, Elements, Shard, Shards};
+use crate::shard::{BatchLimit, Class, Elements, Shard, Shards, offload};
 use crate::structures::set::Set;
 
 use super::super::scan::{self, ScanOptions};
@@ -266,6 +266,7 @@ fn sscan(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
         return Ok(());
     };
     let options = ScanOptions::parse(args, 3)?;
+    offload::read(args, set.len().min(options.count as usize))?;
     let (mut elements, mut shown) = (Vec::new(), 0);
     let mut found = Reply::new(&mut elements, reply.is_resp3());
     let cursor = options.walk(cursor, |cursor| {

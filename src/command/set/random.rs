@@ -4,7 +4,7 @@ use crate::base::random::Random;
 use crate::keyspace::Value;
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard};
+use crate::shard::{Class, Shard, offload};
 use crate::structures::listpack::{Item, Listpack};
 use crate::structures::set::Set;
 
@@ -67,6 +67,7 @@ fn srandmember(
         reply.array(0);
         return Ok(());
     };
+    offload::read(args, draw::draws(count, set.len()))?;
     let wanted = count.unsigned_abs() as usize;
     if count < 0 {
         reply.array(wanted);

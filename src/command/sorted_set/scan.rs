@@ -10,7 +10,7 @@ use crate::command::spec::{
 };
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
+use crate::shard::{Shard, offload};
 use crate::structures::zset::Zset;
 
 use super::bounds::{open_members, write_member};
@@ -78,6 +78,7 @@ fn zscan(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
         return Ok(());
     };
     let options = ScanOptions::parse(args, 3)?;
+    offload::read(args, zset.len().min(options.count as usize))?;
     let (mut members, mut shown) = (Vec::new(), 0);
     let mut found = Reply::new(&mut members, reply.is_resp3());
     let cursor = options.walk(cursor, |cursor| {
@@ -125,6 +126,7 @@ fn zrandmember(
         reply.array(0);
         return Ok(());
     };
+    offload::read(args, draw::draws(count, zset.len()))?;
     if count < 0 {
         let draws = count.unsigned_abs() as usize;
         open_members(reply, draws, with_scores);

@@ -5,7 +5,7 @@ use crate::command::client::{Context, Step};
 use crate::config::CompatVersion;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
+use crate::shard::{Shard, offload};
 use crate::structures::stream::{
     Consumer, Group as StreamGroup, Memory, Producers, READ_UNKNOWN, Stream, StreamId,
 };
@@ -209,6 +209,10 @@ fn xinfo_stream(
         .is_at_least(CompatVersion::Redis8_2);
     let stream = existing(shard, args)?;
     let full = full(args)?;
+    if let Some(count) = full {
+        let pending: usize = stream.groups().map(|it| it.pending_len().min(count)).sum();
+        offload::read(args, count.min(stream.length() as usize) + pending)?;
+    }
     // Clients written for Redis 7 may reject unknown fields, so they get the newer ones only for streams that use the feature.
     let shows_producers = is_redis_8 || stream.producers().is_some();
     let fields = if full.is_some() { 9 } else { 10 };

@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 use crate::base::number::{format_i64, parse_i64};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
+use crate::shard::{Shard, offload};
 use crate::structures::stream::{Consumer, Group as StreamGroup, Pending, Stream, StreamId};
 
 use super::super::parse;
@@ -278,7 +278,10 @@ fn xpending(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
         .ok_or_else(|| ErrorReply::no_key_or_group(key.bytes, name))?;
     match filter {
         None => write_summary(reply, group),
-        Some(filter) => write_list(reply, group, &filter, now),
+        Some(filter) => {
+            offload::read(args, filter.count.min(group.pending_len()))?;
+            write_list(reply, group, &filter, now);
+        }
     }
     Ok(())
 }

@@ -112,9 +112,7 @@ fn range(
     if args.get(from) == b"-" && args.get(to) == b"+" {
         offload::read(args, count.min(stream.length() as usize))?;
     }
-    if args.caller.waits {
-        count = count.min(offload::LONG_ELEMENTS);
-    }
+    let count = count.min(offload::search_limit(args));
     let written = match backwards {
         true => write_entries(reply, stream.range_back(start, end).take(count)),
         false => write_entries(reply, stream.range(start, end).take(count)),

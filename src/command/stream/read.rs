@@ -11,7 +11,7 @@ use crate::keyspace::Downcast;
 use crate::keyspace::blocked::{Awaits, Wait};
 use crate::resp::request::{Args, Key, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, Shards};
+use crate::shard::{Shard, Shards, offload};
 use crate::structures::stream::{
     Group as StreamGroup, IdText, Pending, Stream, StreamEntry, StreamId,
 };
@@ -378,6 +378,10 @@ fn xread(
         for entry in stream.range(start, StreamId::MAX).take(options.count) {
             if !streams.admit(reply) {
                 break;
+            }
+            // A request that has blocked is served within another client's command, and cannot go to a worker.
+            if options.block.is_none() {
+                offload::read(args, streams.entries)?;
             }
             write_entry(reply, &entry);
         }

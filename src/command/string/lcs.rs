@@ -9,7 +9,7 @@ use crate::base::number::parse_i64;
 use crate::keyspace::KeyEntry;
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shards;
+use crate::shard::{Shards, offload};
 
 use super::with_bytes;
 use crate::command::spec::{
@@ -69,6 +69,7 @@ fn lcs(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resul
     if !wish.length {
         shards.any().budget().check(a.len() * b.len() / 8)?; // the table has a bit for each pair
     }
+    offload::read(args, a.len() * b.len() / 8 / offload::BYTES_PER_ELEMENT)?;
     let table = Table::fill(&a, &b, !wish.length);
     if wish.length {
         reply.count(table.length);

@@ -75,6 +75,30 @@ def test_long_writes_store_the_same_values_here_and_on_a_replica(servers, filled
                 assert (comparable(found), acknowledged, digest(client), digest(copy)) == (reply, 1, stored, stored), write
 
 
+def test_scans_and_searches_give_the_same_replies_as_inline(filled):
+    requests = [tuple(line.split()) for line in [
+        "HSCAN h 0 COUNT 9000", "SSCAN a 0 COUNT 9000 MATCH *7", "ZSCAN y 0 COUNT 9000", "XREAD COUNT 9000 STREAMS missing x 0 7", "XREAD STREAMS x 0",
+        "XINFO STREAM x FULL COUNT 9000", "LPOS l last", "LPOS l last COUNT 0", "LPOS l last MAXLEN 80000", "LPOS l last RANK -1", "BITCOUNT bits",
+        "BITCOUNT bits 1 -2", "BITPOS bits 1", "BITPOS bits 1 0 -2", "LCS s t IDX", "BITOP NOT out bits", "BITPOS out 0", "BITCOUNT out",
+        "COPY bits out REPLACE", "BITCOUNT out",
+    ]]
+    with filled.client() as client:
+        client.must("HEXPIRE", "h", 1000, "FIELDS", 1, "member:1")
+        client.must("RPUSH", "l", *["filler"] * 70_000, "last")
+        client.must("SETBIT", "bits", 40_000_000, 1)
+        client.must("MSET", "s", "abc" * 2000, "t", "cba" * 2000)
+        client.must("XGROUP", "CREATE", "x", "group", 0)
+        client.must("XREADGROUP", "GROUP", "group", "consumer", "STREAMS", "x", ">")
+        expected = [inline(client, *request) for request in requests]
+        assert [client.must(*request) for request in requests] == expected
+        assert client.pipeline(requests) == expected
+        assert [entry[0] for entry in client.must("XPENDING", "x", "group", "-", "+", 9000)] == [b"%d-0" % n for n in range(1, 9001)]
+        for request in [("HRANDFIELD", "h"), ("SRANDMEMBER", "a"), ("ZRANDMEMBER", "y")]:
+            first, second = (set(client.must(*request, 9000)) for _ in range(2))
+            assert len(first) == len(second) == 9000 and first != second
+            assert len(client.must(*request, -2 * SIZE)) == 2 * SIZE
+
+
 def test_long_commands_stay_atomic_while_their_keys_are_written(filled):
     """A member moves between two sets, so their union always has the same size."""
     def count(request):
