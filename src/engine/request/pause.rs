@@ -153,9 +153,12 @@ impl Core {
                 && (!self.cx.pause.is_on()
                     || self.migrations.is_drained(self.cx.clock.steady_ms()))
                 && request.batches.is_empty();
-            match is_in_force {
-                true => self.reply_to(request.asker, CoreAnswer::Done),
-                false => self.pause_requests.push(request),
+            if is_in_force {
+                // A failover takes the replication offset as final, so it must include the earlier writes of this turn.
+                self.aof.flush_home(&mut self.cx);
+                self.reply_to(request.asker, CoreAnswer::Done);
+            } else {
+                self.pause_requests.push(request);
             }
         }
     }
