@@ -374,6 +374,19 @@ fn force_and_takeover_do_not_ask_the_primary() {
 }
 
 #[test]
+fn service_resumes_after_a_partition_although_one_link_stays_broken() {
+    for seed in seeds(3) {
+        let _seed = Seed(seed);
+        let mut world = cluster(seed, 3, 0, &settings(3000));
+        world.machines[2].side = 1;
+        world.machines[2].cut_from = Some(0);
+        assert!(world.run_until(20_000, |world| !world.accepts_writes(0, 0)));
+        world.machines[2].side = 0;
+        assert!(world.run_until(30_000, |world| world.accepts_writes(0, 0)));
+    }
+}
+
+#[test]
 fn a_minority_stops_serving_and_a_majority_goes_on() {
     for seed in seeds(3) {
         let _seed = Seed(seed);

@@ -53,6 +53,8 @@ pub(super) struct Machine {
     drift_ppm: i64,
     /// The part of the network that it is in.
     pub(super) side: u8,
+    /// A machine that this one cannot reach even on the same side.
+    pub(super) cut_from: Option<usize>,
     ends: HashMap<LinkId, (usize, usize)>,
     map: Option<Arc<SlotMap>>,
     /// Which of the sampled slots it serves: a bit for each.
@@ -153,6 +155,7 @@ impl World {
                 clock_ms: world.random.below(400) as i64 - 200,
                 drift_ppm: world.random.below(2000) as i64 - 1000,
                 side: 0,
+                cut_from: None,
                 ends: HashMap::new(),
                 map: None,
                 serves: 0,
@@ -405,6 +408,8 @@ impl World {
     /// Whether packets go from one to the other.
     pub(super) fn reaches(&self, one: usize, other: usize) -> bool {
         self.machines[one].side == self.machines[other].side
+            && self.machines[one].cut_from != Some(other)
+            && self.machines[other].cut_from != Some(one)
     }
 
     /// Runs `act` on a running machine, and carries out what the turn returns.

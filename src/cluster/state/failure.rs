@@ -24,9 +24,7 @@ impl Cluster {
         if !node.flags.has(NodeFlags::PFAIL) || node.has_failed() {
             return;
         }
-        let agreed =
-            self.members.report_count(&self.env, about) + usize::from(self.me().is_primary());
-        if agreed < self.health.quorum() {
+        if !self.is_failure_agreed(about) {
             return;
         }
         let name = self.members.nodes[about].name_for_log();
@@ -36,6 +34,24 @@ impl Cluster {
         );
         self.members.mark_failed(&mut self.env, about);
         self.announce_failure(about);
+    }
+
+    fn is_failure_agreed(&mut self, about: NodeKey) -> bool {
+        self.members.report_count(&self.env, about) + usize::from(self.me().is_primary())
+            >= self.health.quorum()
+    }
+
+    /// Another primary can reach `about`. A failure that has lost its majority becomes a suspicion again. Otherwise one broken
+    /// link would keep this node from serving, since only an answer of `about` clears the flag.
+    pub(super) fn reconsider_failure(&mut self, about: NodeKey) {
+        let node = &self.members.nodes[about];
+        if node.has_failed()
+            && node.is_voter()
+            && !self.is_lossless()
+            && !self.is_failure_agreed(about)
+        {
+            self.members.downgrade_failure(&mut self.env, about);
+        }
     }
 
     fn announce_failure(&mut self, about: NodeKey) {

@@ -47,6 +47,7 @@ impl Cluster {
                 self.fail_if_agreed(key);
             } else {
                 self.members.remove_report(&mut self.env, key, reporter);
+                self.reconsider_failure(key);
             }
         }
         // A failed node must be pinged, since only its own answer clears the flag.

@@ -73,6 +73,25 @@ impl Membership {
         }
     }
 
+    /// Replaces FAIL with PFAIL, once the replicas of `key` have had time for an election.
+    pub fn downgrade_failure(&mut self, env: &mut Env, key: NodeKey) {
+        if env.now_ms - self.nodes[key].fail_ms <= env.settings.timeout_ms() * TIMEOUTS
+            || !self.is_overdue(env, key)
+        {
+            return;
+        }
+        let node = &mut self.nodes[key];
+        node.flags.put(NodeFlags::FAIL, false);
+        node.flags.put(NodeFlags::PFAIL, true);
+        let text = format!(
+            "Clear FAIL state for node {}: other nodes can reach it.",
+            node.name_for_log()
+        );
+        env.note(log::Level::Info, text);
+        env.save_soon();
+        env.check_health_soon();
+    }
+
     /// `key` has answered on the link that this node opened to it.
     pub fn reached(&mut self, env: &mut Env, key: NodeKey, is_lossless: bool) {
         let (now_ms, undo_ms) = (env.now_ms, env.settings.timeout_ms() * TIMEOUTS);
