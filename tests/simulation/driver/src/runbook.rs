@@ -80,7 +80,15 @@ pub async fn reset(world: &World, node: &Node, random: &mut Random) {
     // After a crash, it may have loaded its old keys and adopted their slots.
     let has_restarted = kernel::with(|kernel| kernel.hosts[host].process.id) != process;
     if has_restarted && insist(world, host, "DBSIZE").await != Reply::Integer(0) {
+        let setting = "CONFIG SET min-replicas-to-write";
+        insist(world, host, &format!("{setting} 0")).await;
         insist(world, host, "FLUSHALL").await;
+        insist(
+            world,
+            host,
+            &format!("{setting} {}", world.setup.copies_min() - 1),
+        )
+        .await;
         insist(world, host, "CLUSTER RESET SOFT").await;
     }
     let peer = world.setup.group_of(host).find(|&it| it != host);

@@ -90,16 +90,25 @@ async fn round(
     );
     join(tasks).await;
 
+    let moves_keys = Cell::new(faults.iter().any(|it| it.moves_keys()));
     let recovered = async || {
         take_over_if_needed(world, &mut takeovers).await?;
         // As in Redis, a source that restarts with keys that it had moved opens their slot again.
-        if world.setup.mode == Mode::Cluster
-            && faults.iter().any(|it| it.moves_keys())
-            && world.machines.iter().any(|it| it.has_lost_data.get())
-        {
+        let may_reopen =
+            world.has_default_mode() && world.machines.iter().any(|it| it.has_lost_data.get());
+        if may_reopen && moves_keys.get() {
             verbs::fix(world).await?;
         }
-        health::converged(world).await
+        health::converged(world).await.inspect_err(|error| {
+            // Its snapshot may predate a migration of an earlier round.
+            if may_reopen
+                && !moves_keys.get()
+                && (error.contains("-<-") || error.contains("slots are being migrated"))
+            {
+                moves_keys.set(true);
+                world.migrating.iter().for_each(|it| it.set(true));
+            }
+        })
     };
     let after = world.eventually(recovered).await;
     access_all_keys(world, &mut clients[0]).await;
@@ -122,9 +131,7 @@ async fn round(
     };
     // A loss may have hit only some keys of a migrating slot.
     let may_lose = !is_lossless || !takeovers.is_empty();
-    world
-        .is_slot_partial
-        .set(may_lose && faults.iter().any(|it| it.moves_keys()));
+    world.is_slot_partial.set(may_lose && moves_keys.get());
     note(format!(
         "the round ends, and {} lose writes",
         if may_lose { "may" } else { "must not" }

@@ -9,7 +9,6 @@ use crate::console::{self, endpoint};
 use crate::executor::{join, sleep};
 use crate::health::{Node, agreed_cluster, replicated_groups};
 use crate::operator::insist;
-use crate::setup::Mode;
 use crate::workload::TAGS;
 use crate::world::{Result, World};
 
@@ -28,6 +27,10 @@ pub async fn move_slots(world: &World, cluster: &[Node], by_weight: bool, random
     let entry = endpoint(world.setup.random_host(random));
     let targets: Vec<_> = (0..count).map(|_| random.pick(&others)).collect();
     let arguments = if by_weight {
+        // A primary that is promoted meanwhile has the default weight, and gives away nearly all its slots.
+        if world.faults.borrow().len() > 1 {
+            world.migrating.iter().for_each(|it| it.set(true));
+        }
         // The weights are the numbers of slots that the nodes shall have.
         let mut weights = format!("{}={}", source.id, source.slots().count() - count);
         for node in &others {
@@ -71,7 +74,7 @@ pub async fn fix(world: &World) -> Result {
         "fix {} --cluster-pipeline 4 --cluster-timeout 10000",
         endpoint(world.random_host())
     );
-    if world.setup.mode != Mode::Lossless {
+    if world.has_default_mode() {
         world.has_unsafe_fix.set(true);
         arguments += " --cluster-replace";
     }

@@ -13,7 +13,7 @@ use crate::executor::{now, random, sleep};
 use crate::faults::Fault;
 use crate::health::Node;
 use crate::machine::Machine;
-use crate::setup::Setup;
+use crate::setup::{Mode, Setup};
 use crate::workload::TAGS;
 
 /// Longer than any fault lasts, so that no administrative command takes effect after its sender has given up.
@@ -83,6 +83,11 @@ impl World {
     pub fn machine(&self, host: usize) -> &Machine {
         let mut all = self.machines.iter().chain(&self.consoles);
         all.nth(host - 1).expect("a host")
+    }
+
+    /// Whether the servers run without lossless mode for at least a part of this round.
+    pub fn has_default_mode(&self) -> bool {
+        self.setup.mode != Mode::Lossless || self.faults.borrow().contains(&Fault::ModeSwitch)
     }
 
     pub fn random_host(&self) -> usize {
