@@ -22,12 +22,13 @@ struct Stored {
     compacted: Vec<(Link, Compacted)>,
 }
 
-/// Whether a number has the syntax of JSON, which Redis requires of a sample: not `1.`, `.5`, `+1`, `01` or `0x1`.
+/// Whether a number is decimal, with digits on both sides of its point. Like Redis, this refuses `1.`, `.5` and `0x1`.
+/// It accepts `+1` and `01`, which programs for Slotwise 0.2 may send.
 #[inline]
 fn is_plain_decimal(number: &[u8]) -> bool {
-    let digits = number.strip_prefix(b"-").unwrap_or(number);
+    let ([b'-' | b'+', digits @ ..] | digits) = number;
     let whole = digits.iter().take_while(|it| it.is_ascii_digit()).count();
-    (whole == 1 || whole > 1 && digits[0] != b'0')
+    whole > 0
         && matches!(
             digits[whole..],
             [] | [b'e' | b'E', ..] | [b'.', b'0'..=b'9', ..]

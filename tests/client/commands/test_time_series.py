@@ -197,8 +197,13 @@ def test_the_average_of_the_greatest_values_is_exact(client):
     assert rows(client, "TS.RANGE a - + AGGREGATION avg 5") == "0:1.7976931348623157E308"
 
 
+def test_values_may_have_a_plus_sign_or_leading_zeros(client):
+    run(client, "TS.ADD a 1 +1", "TS.ADD a 2 000042", "TS.MADD a 3 -01.5")
+    assert rows(client, "TS.RANGE a - +") == "1:1 2:42 3:-1.5"
+
+
 def test_values_that_redis_refuses_are_refused(client):
-    for value in ("1.", ".5", "+1", "01", "1.e3", "0x1"):
+    for value in ("1.", ".5", "1.e3", "0x1"):
         assert wire(client, f"TS.ADD a 1 {value}") == "-ERR TSDB: invalid value"
 
 
