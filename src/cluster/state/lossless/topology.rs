@@ -182,15 +182,23 @@ impl Lossless {
 /// This node's group if nodes.conf is older than the record, and names a primary that has been replaced. Slots may have moved since, so
 /// a group led by a known member comes first, and then the one that has most of them.
 fn former_group<'a>(members: &Membership, record: &'a Record) -> Option<&'a Group> {
-let former = members.primary_of(members.myself);
-let rank = |group: &Group| {
-let leader = members.nodes.find(&group.primary_node());
-let slots = members.nodes[former].slots.iter();
-let kept = slots.filter(|slot| group.slots.contains(*slot)).count();
-(kept > 0).then(|| (leader.is_some_and(|key| members.primary_of(key) == former), kept))
-};
-let ranked = record.groups.iter().filter_map(|group| Some((rank(group)?, group)));
-ranked.max_by_key(|(rank, _)| *rank).map(|(_, group)| group)
+    let former = members.primary_of(members.myself);
+    let rank = |group: &Group| {
+        let leader = members.nodes.find(&group.primary_node());
+        let slots = members.nodes[former].slots.iter();
+        let kept = slots.filter(|slot| group.slots.contains(*slot)).count();
+        (kept > 0).then(|| {
+            (
+                leader.is_some_and(|key| members.primary_of(key) == former),
+                kept,
+            )
+        })
+    };
+    let ranked = record
+        .groups
+        .iter()
+        .filter_map(|group| Some((rank(group)?, group)));
+    ranked.max_by_key(|(rank, _)| *rank).map(|(_, group)| group)
 }
 
 fn confirm_primary(cx: &mut Context<'_>, key: NodeKey, epoch: u64) {
