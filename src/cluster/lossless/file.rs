@@ -5,7 +5,7 @@ use std::sync::Arc;
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::keeper::RaftLog;
-use super::record::{Member, Record, encode};
+use super::record::{Member, Phase, Record, encode};
 use crate::base::crc64::crc64;
 
 const HEADER: &[u8] = b"slotwise-raft 1\n";
@@ -44,6 +44,11 @@ pub struct DurableState {
 }
 
 impl DurableState {
+    /// Whether the next start is in lossless mode, even if this run has not adopted the record yet.
+    pub fn is_on(&self) -> bool {
+        self.record.as_ref().is_some_and(|it| it.phase == Phase::On)
+    }
+
     /// The bytes of the file.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = [HEADER, &encode(self)].concat();

@@ -334,9 +334,12 @@ impl Bus {
         if !self.lossless.writer.as_ref().is_none_or(FileWriter::flush) {
             return None; // the writer thread is still retrying
         }
-        let is_intact = self.cluster.is_lossless() && !cx.has_diverged() && !self.seen.is_loading;
+        let state = self.cluster.lossless().durable_state();
+        let is_intact = (self.cluster.is_lossless() || state.is_on())
+            && !cx.has_diverged()
+            && !self.seen.is_loading;
         is_intact.then(|| FinalState {
-            state: self.cluster.lossless().durable_state(),
+            state,
             config: cx.config.clone(),
             has_snapshot,
             position: self.progress.finish(replication),
