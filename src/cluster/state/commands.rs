@@ -338,6 +338,7 @@ impl Cluster {
         if me.is_primary()
             && (me.slot_count > 0
                 || has_keys
+                || self.lossless.may_gain_slots()
                 || self
                     .lossless
                     .is_recorded_primary(&self.members, self.members.myself))

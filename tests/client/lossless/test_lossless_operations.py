@@ -228,6 +228,20 @@ def test_the_mode_is_refused_outside_a_cluster(server, scratch, port):
         assert done.returncode != 0 and "cluster-enabled" in done.stdout + done.stderr
 
 
+def test_a_primary_whose_import_is_uncommitted_refuses_to_become_a_replica(clusters):
+    nodes = lossless_cluster(clusters)
+    new, owner = clusters.node(extra=(*LOSSLESS, *PATIENT)), node_id(nodes[0])
+    ask(new, "CLUSTER", "MEET", "127.0.0.1", nodes[0].port)
+    wait_for_mode([new], "on")
+    wait_until(lambda: agree([*nodes, new]), 20, "the node to join")
+    for node in nodes:
+        kill(node)
+    with new.client() as importer:
+        importer.send("CLUSTER", "SETSLOT", 0, "IMPORTING", owner)
+        wait_until(lambda: b"cmd=cluster|setslot" in ask(new, "CLIENT", "LIST"), 5, "the import to begin")
+        assert b"must be empty" in ask(new, "CLUSTER", "REPLICATE", owner)
+
+
 def test_a_replaced_primary_with_an_old_nodes_conf_returns_to_its_group(clusters):
     nodes = lossless_cluster(clusters, 2, 1)
     old, other, successor, _ = nodes

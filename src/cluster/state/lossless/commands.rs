@@ -102,6 +102,11 @@ impl Lossless {
         }
     }
 
+    /// Whether a change that this node has proposed could give it a slot, or open one.
+    pub(in crate::cluster::state) fn may_gain_slots(&self) -> bool {
+        self.is_pending(|change| matches!(change, Change::AddSlots { .. } | Change::SetSlot(..)))
+    }
+
     /// The slots that this node has proposed to give away. They are not served until the outcome is known.
     pub(in crate::cluster::state) fn departing_slots(
         &self,
