@@ -103,6 +103,7 @@ pub async fn full_disk(world: &World, host: usize) {
     with(|kernel| kernel.hosts[host].disk.is_full = true);
     endure(world, survives).await;
     with(|kernel| kernel.hosts[host].disk.is_full = false);
+    world.machine(host).unwritten_until.set(now() + SECOND);
 }
 
 /// The disk of the Raft leader stalls, and another group loses its primary.

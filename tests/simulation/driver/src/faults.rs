@@ -444,7 +444,11 @@ pub async fn restart(
 ) {
     let machine = world.machine(host);
     let has_synced_lately = || has_synced_lately(world, host);
+    // As in Redis, the writes that find a disk full are acknowledged. Lossless mode has them on a replica.
+    let has_unwritten = world.setup.mode != Mode::Lossless
+        && with(|kernel| kernel.now) < machine.unwritten_until.get();
     let keeps_data = match (fault, world.setup.appendfsync) {
+        (Crash, Some("everysec" | "no")) if has_unwritten => false,
         (Shutdown | NewAddress, _) | (Crash, Some(_)) | (PowerLoss, Some("always")) => {
             !has_synced_lately()
         }

@@ -84,6 +84,8 @@ pub struct Machine {
     pub is_stopping: Cell<bool>,
     /// A fault of this round may have destroyed data.
     pub has_lost_data: Cell<bool>,
+    /// Until this time, writes that a full disk has refused may be only in memory.
+    pub unwritten_until: Cell<kernel::Time>,
     /// That of the last process, unless a signal has ended it.
     pub exit_code: Cell<Option<i32>>,
     pub bus_port: Cell<u16>,

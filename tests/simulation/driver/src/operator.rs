@@ -159,11 +159,13 @@ pub async fn migrate(world: &World, cluster: &[Node], is_atomic: bool) {
     }
 }
 
-/// A node of the group that considers itself primary.
+/// A node of the group that considers itself primary. One that has just been reset has no slots, and does not count.
 pub async fn primary_of(world: &World, group: &Range<usize>) -> Result<Node> {
     for host in group.clone() {
         let mut nodes = nodes(world, host).await.unwrap_or_default().into_iter();
-        if let Some(node) = nodes.find(|it| it.host == host && it.is_primary) {
+        if let Some(node) =
+            nodes.find(|it| it.host == host && it.is_primary && it.slots().next().is_some())
+        {
             return Ok(node);
         }
     }
