@@ -101,11 +101,16 @@ impl Output {
     /// Inserts long strings into what was written to the buffer since the last block was closed.
     #[cold]
     pub fn insert(&mut self, lent: &mut Vec<Lent>) {
-        let mut behind = 0;
+        let written = self.current.len();
         for Lent { at, text } in lent.drain(..) {
-            let rest = self.current.split_off(at - behind);
+            let at = self.current.len() - (written - at);
+            if text.len() < KEEP_BYTES && Arc::strong_count(&text) == 1 {
+                // A worker's short reply leaves in one send with what follows it, such as an invalidation.
+                self.current.splice(at..at, text.iter().copied());
+                continue;
+            }
+            let rest = self.current.split_off(at);
             let before = std::mem::replace(&mut self.current, rest);
-            behind = at;
             self.full_bytes += before.len() + text.len();
             if text.len() < 2 * PIECE_BYTES && Arc::strong_count(&text) == 1 {
                 // Nobody else has it: a piece of a long reply.
@@ -392,6 +397,18 @@ impl Output {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn short_replies_of_workers_need_no_sends_of_their_own() {
+        let mut output = Output::default();
+        output.buffer().extend_from_slice(b"+OK\r\n\n\n");
+        let reply = |at, text: &[u8]| Lent {
+            at,
+            text: Text::new(text.to_vec()),
+        };
+        output.insert(&mut vec![reply(5, b":1\r"), reply(6, b":22\r")]);
+        assert_eq!(output.take(Vec::new), b"+OK\r\n:1\r\n:22\r\n");
+    }
 
     #[test]
     fn under_a_gate_only_what_is_cleared_leaves() {
