@@ -289,6 +289,15 @@ fn clients_that_mix_all_features_see_one_legal_history() {
     check_seeds(150, simulate);
 }
 
+/// In these schedules, an invalidation follows a worker's reply, or competes with a long string.
+#[test]
+#[cfg_attr(miri, ignore = "calls Lua")]
+fn long_replies_do_not_reorder_invalidations() {
+    for seed in [3092, 3859, 8697] {
+        simulate(seed).unwrap();
+    }
+}
+
 #[test]
 #[cfg_attr(miri, ignore = "calls Lua")]
 fn a_seed_replays_exactly() {

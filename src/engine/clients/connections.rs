@@ -181,13 +181,25 @@ impl Connections {
         }
         let mut dirty = std::mem::take(&mut self.dirty);
         let (stamp, now, mut moment) = (cx.links.stamps.next(), ticks(), None);
-        for place in dirty.drain(..) {
+        let count = dirty.len();
+        for index in 0.. {
+            let Some(&place) = dirty.get(index) else {
+                break;
+            };
             let Some(mut connection) = self.take(place) else {
                 if self.is_being_served(place) {
                     self.dirty.push(place); // sent when its script has ended
                 }
                 continue;
             };
+            // Long strings bypass the ring. They go last, or a writer's reply would overtake a queued invalidation.
+            if index == count {
+                cx.ring.submit();
+            } else if index < count && connection.output.starts_with_lent() {
+                dirty.push(place);
+                self.put(connection);
+                continue;
+            }
             if connection.needs_commit_gate() {
                 cx.gate_until_committed(&mut connection, &mut moment);
             }
@@ -254,6 +266,7 @@ impl Connections {
             }
             self.put(connection);
         }
+        dirty.clear();
         dirty.append(&mut self.dirty);
         self.dirty = dirty;
         self.send_stream(cx); // a commit gate may have forwarded more writes
