@@ -1,4 +1,4 @@
-//! What each node reports about its own health and location.
+//! What each node reports about its own health, location and timeout.
 //!
 //! A node judges itself, by the progress of its work, and all others use that verdict. It affects only availability: a wrong or
 //! outdated report loses no write.
@@ -63,6 +63,8 @@ pub(in crate::cluster) struct Report {
     pub can_lead: bool,
     /// A hash of `availability-zone`.
     pub zone: Option<u64>,
+    /// `cluster-lossless-timeout`.
+    pub lease_ms: Option<i64>,
 }
 
 /// The last report of each node, including this one.
@@ -72,6 +74,12 @@ pub(in crate::cluster) struct Reports(BTreeMap<NodeId, Report>);
 impl Reports {
     pub fn of(&self, node: NodeId) -> Report {
         self.0.get(&node).copied().unwrap_or_default()
+    }
+
+    /// The smallest of `own_ms` and all reported timeouts.
+    pub fn shortest_lease_ms(&self, own_ms: i64) -> i64 {
+        let reported = self.0.values().filter_map(|report| report.lease_ms);
+        reported.fold(own_ms, i64::min)
     }
 
     /// Returns whether the report differs from the last one.

@@ -20,6 +20,7 @@ use crate::resp::ErrorReply;
 
 pub(super) const TIMING: Timing = Timing {
     lease_ms: 400,
+    shortest_lease_ms: 400,
     node_timeout_ms: 2000,
 };
 

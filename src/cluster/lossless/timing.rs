@@ -5,6 +5,8 @@
 pub struct Timing {
     /// `cluster-lossless-timeout`: the length of a lease, and the silence after which a primary can be replaced.
     pub lease_ms: i64,
+    /// The smallest `cluster-lossless-timeout` in the cluster. It sets the rate of periodic messages, so that no node times out between two.
+    pub shortest_lease_ms: i64,
     /// `cluster-node-timeout`.
     pub node_timeout_ms: i64,
 }
@@ -12,7 +14,7 @@ pub struct Timing {
 impl Timing {
     /// The interval of the timer, and of Raft's ticks.
     pub fn tick_ms(self) -> i64 {
-        (self.lease_ms / 16).clamp(1, 100)
+        (self.shortest_lease_ms / 16).clamp(1, 100)
     }
 
     /// The interval of heartbeats and of retransmissions.

@@ -47,6 +47,15 @@ def test_a_primary_is_killed_while_its_replicas_lag(clusters, primaries, replica
         wait_until_in_sync(nodes)
 
 
+def test_a_replica_with_a_much_shorter_timeout_grants_leases(clusters):
+    primary, replica = lossless_cluster(clusters, 1, 1, ("--cluster-replica-no-failover", "yes"))
+    configure([replica], "cluster-lossless-timeout", 200)
+    time.sleep(2)  # the last long lease ends
+    for number in range(10):
+        wait_for_reply(primary, ("SET", KEY, number), b"OK")
+        time.sleep(0.05)
+
+
 def test_a_paused_primary_serves_no_stale_read_when_it_resumes(clusters):
     nodes = lossless_cluster(clusters)
     old, *others = primary_first(nodes)

@@ -80,6 +80,7 @@ impl Lossless {
                 && !self.comparison.must_wait()
                 && self.promotable_group(env).is_some(),
             zone: (!zone.is_empty()).then(|| crc64(zone.as_bytes())),
+            lease_ms: Some(self.timing.lease_ms),
         }
     }
 

@@ -170,6 +170,7 @@ impl Lossless {
         proof: Proof,
     ) {
         cx.env.now_ms = now_ms;
+        self.timing.shortest_lease_ms = self.reports.shortest_lease_ms(self.timing.lease_ms);
         let (tick_ms, clock) = (self.timing.tick_ms(), &mut self.clock);
         clock.now_ms += (now_ms - clock.ticked_ms).clamp(0, 2 * tick_ms);
         clock.ticked_ms = now_ms;

@@ -80,8 +80,10 @@ impl Lossless {
     /// Follows a change of the settings.
     pub(in crate::cluster::state) fn configure(&mut self, cx: &mut Context<'_>) {
         self.is_enabled = cx.env.settings.lossless;
+        let lease_ms = cx.env.settings.lossless_timeout_ms;
         self.timing = Timing {
-            lease_ms: cx.env.settings.lossless_timeout_ms,
+            lease_ms,
+            shortest_lease_ms: self.reports.shortest_lease_ms(lease_ms),
             node_timeout_ms: cx.env.settings.timeout_ms(),
         };
         if self.is_enabled {
