@@ -56,7 +56,7 @@ pub async fn reset(world: &World, node: &Node, random: &mut Random) {
     if !info.is_ok_and(|it| it.field("role") == "slave") {
         return note(format!("node {host} is not known to be a replica"));
     }
-    let process = kernel::with(|kernel| kernel.hosts[host].process.id);
+    let has_restarted = watch_restart(host);
     let how = random.pick(&["SOFT", "HARD"]);
     if let Err(error) = world.call(host, &format!("CLUSTER RESET {how}")).await {
         note(error);
@@ -77,22 +77,30 @@ pub async fn reset(world: &World, node: &Node, random: &mut Random) {
         forget(world, node, world.setup.hosts()).await;
     }
     sleep(0..SECOND).await;
-    // After a crash, it may have loaded its old keys and adopted their slots.
-    let has_restarted = kernel::with(|kernel| kernel.hosts[host].process.id) != process;
-    if has_restarted && insist(world, host, "DBSIZE").await != Reply::Integer(0) {
-        let setting = "CONFIG SET min-replicas-to-write";
-        insist(world, host, &format!("{setting} 0")).await;
-        insist(world, host, "FLUSHALL").await;
-        insist(
-            world,
-            host,
-            &format!("{setting} {}", world.setup.copies_min() - 1),
-        )
-        .await;
-        insist(world, host, "CLUSTER RESET SOFT").await;
+    if has_restarted() {
+        discard_reloaded_keys(world, host).await;
     }
     let peer = world.setup.group_of(host).find(|&it| it != host);
     add_replica(world, host, peer.expect("a replica has a primary")).await;
+}
+
+/// Returns a function that tells whether the node has restarted since this call.
+fn watch_restart(host: usize) -> impl Fn() -> bool {
+    let process = move || kernel::with(|kernel| kernel.hosts[host].process.id);
+    let first = process();
+    move || process() != first
+}
+
+/// A reset node that restarts loads its old snapshot and adopts the slots of those keys, as in Redis.
+async fn discard_reloaded_keys(world: &World, host: usize) {
+    if insist(world, host, "DBSIZE").await == Reply::Integer(0) {
+        return;
+    }
+    let require = |replicas| format!("CONFIG SET min-replicas-to-write {replicas}");
+    insist(world, host, &require(0)).await;
+    insist(world, host, "FLUSHALL").await;
+    insist(world, host, &require(world.setup.copies_min() - 1)).await;
+    insist(world, host, "CLUSTER RESET SOFT").await;
 }
 
 /// All but one node of each group crash. The operator takes over and forgets them, and then they return.
@@ -167,6 +175,7 @@ async fn forget(world: &World, node: &Node, hosts: impl Iterator<Item = usize>) 
 
 /// Adds an empty node to the group of `peer`.
 async fn add_replica(world: &World, host: usize, peer: usize) {
+    let has_restarted = watch_restart(host);
     if random(|it| it.one_in(2))
         && let Ok(id) = world.call(peer, "CLUSTER MYID").await
     {
@@ -193,9 +202,13 @@ async fn add_replica(world: &World, host: usize, peer: usize) {
             .iter()
             .find(|it| it.id == id.text())
             .expect("a node lists itself");
-        world
+        let reply = world
             .call(host, &format!("CLUSTER REPLICATE {}", own.group))
-            .await
+            .await;
+        if has_restarted() && reply.as_ref().is_err_and(|it| it.contains("must be empty")) {
+            discard_reloaded_keys(world, host).await;
+        }
+        reply
     };
     world.eventually(add).await;
 }
