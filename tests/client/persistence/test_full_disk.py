@@ -27,7 +27,8 @@ def refuses_writes(server):
 
 @contextlib.contextmanager
 def failing_fsync(server, scratch):
-    fail = ["-f", "-o", scratch / "trace", "-e", "trace=fdatasync", "-e", "inject=fdatasync:error=ENOSPC", "-p", str(server.pid)]
+    # If strace ends during an injection, the server sees the result of the substituted call: 0 from getuid, instead of ENOSYS.
+    fail = ["-f", "-o", scratch / "trace", "-e", "trace=fdatasync", "-e", "inject=fdatasync:error=ENOSPC:syscall=getuid", "-p", str(server.pid)]
     with subprocess.Popen([programs.require("strace"), *fail], stderr=subprocess.PIPE) as tracer:
         try:
             assert b"attached" in tracer.stderr.readline()

@@ -66,11 +66,12 @@ def test_a_reloaded_replica_and_its_own_replica_still_follow_redis_stack(servers
     middle, last = (servers.slotwise(*QUICK).start() for _ in range(2))
     with closing(FakePrimary(serve)) as primary, middle.client() as first, last.client() as second:
         follow(first, primary.port)
-        run(first, "SAVE", "DEBUG RELOAD NOSAVE")
+        run(first, "DEBUG RELOAD")
         follow(second, middle.port)
         ready.set()
         wait_until(lambda: run(first, "GET end") and run(second, "GET end"), 30, "the writes")
         assert run(first, "JSON.GET j") == run(second, "JSON.GET j") == b"{}"
+        assert len(primary.links) == 1
 
 
 def test_a_redis_8_replica_in_a_cluster_gets_definitions_under_its_own_names(clusters):

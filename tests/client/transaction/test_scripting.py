@@ -394,6 +394,8 @@ def test_one_script_kill_ends_the_busy_scripts_of_all_cores(servers):
     with servers.slotwise("--busy-reply-threshold", "5000", "--move-clients", "no") as server:  # both must start within it
         runners, killer = [server.client() for _ in range(2)], server.client()
         for runner in runners:
+            runner.must("SCRIPT", "LOAD", "while true do end")  # an unknown script might publish, so it would wait for the busy core
+        for runner in runners:
             runner.send("EVAL", "while true do end", 0)
         wait_until(lambda: server.log_tail().count("Slow script detected") == 2, 10, "both scripts are over their time")
         assert text(killer.call("DBSIZE")).startswith("BUSY")
