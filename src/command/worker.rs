@@ -7,12 +7,13 @@ use crate::command::keys::key_places;
 use crate::command::spec::Run;
 use crate::command::table::Registered;
 use crate::config::Config;
-use crate::keyspace::{KeyEntry, pins};
+use crate::keyspace::{Downcast, KeyEntry, Value, pins};
 use crate::mesh::long_commands::{Outcome, Version};
 use crate::persistence::rdb;
 use crate::resp::Reply;
 use crate::resp::request::{Args, Caller, Key, OwnedArgs};
 use crate::shard::{IncrementalReply, Shard, Shards, offload};
+use crate::structures::json::Document;
 
 /// A request, and what it needs of its shard.
 pub(crate) struct Task {
@@ -72,9 +73,9 @@ impl Task {
         let mut shard = Shard::new(0, 1, self.config, self.seed);
         shard.set_clock(self.time);
         (shard.expiry_paused, shard.replaying) = (true, self.caller.primary);
-        // No such handler reads a module's type, but its destination may have one.
-        for entry in entries.extract_if(.., |it| it.boxed().is_none_or(|it| it.module().is_none()))
-        {
+        // Such handlers read no module's type but JSON, though a destination may have any.
+        let is_read = |value: &Value| value.module().is_none() || Document::of(value).is_some();
+        for entry in entries.extract_if(.., |it| it.boxed().is_none_or(is_read)) {
             let name = entry.key().to_vec();
             shard
                 .keyspace

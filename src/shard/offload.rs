@@ -6,14 +6,21 @@
 use std::any::Any;
 use std::cell::Cell;
 
-use crate::keyspace::pins;
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
+use super::Shard;
+use crate::keyspace::{Downcast, ValueType, pins};
+use crate::resp::request::{Args, Key};
+use crate::resp::{ErrorReply, Lent, Reply};
+use crate::structures::entry::Text;
 
 /// Work on this many elements is long. It takes one to a few milliseconds, and passing it on about 0.1.
 pub const LONG_ELEMENTS: usize = 8192;
 /// Copying or scanning this many bytes of a string takes about as long as the work on one element.
 pub const BYTES_PER_ELEMENT: usize = 512;
+
+/// A worker copies a value in order to remove elements only if `maxmemory` is this many times its size. The copy could cause eviction.
+const MEMORY_PER_COPY: u64 = 16;
+/// The number of elements from which that size is estimated.
+const SIZE_SAMPLES: usize = 16;
 
 /// The result of a computation, of a type that only its handler knows.
 pub type Prepared = Box<dyn Any + Send>;
@@ -65,6 +72,61 @@ pub fn prepare<T: Send + 'static>(
         return Err(ErrorReply::LONG_WRITE);
     }
     Ok(result)
+}
+
+/// Like [`prepare`], for a write that is cheaper in place if no worker helps. It then gets `None`.
+pub fn prepare_on_worker<T: Send + 'static>(
+    args: &Args<'_>,
+    elements: usize,
+    compute: impl FnOnce() -> Option<T>,
+) -> Result<Option<T>, ErrorReply> {
+    prepare(args, elements, || pins::is_reading().then(compute)?)
+}
+
+/// The value from which a write removes up to `count` elements, if that may be long. This does not count as an access.
+#[inline]
+pub fn source<'a, T: Downcast>(
+    shard: &'a Shard,
+    args: &Args<'_>,
+    key: &Key<'_>,
+    count: usize,
+) -> Option<&'a T> {
+    if !is_long(count) {
+        return None;
+    }
+    let entry = shard.keyspace.find(args.db(), key);
+    T::of(entry.filter(|it| !shard.is_due(it))?.boxed()?)
+}
+
+/// Whether a worker may build a replacement for a value. A snapshot that is scanning it needs to see each removal instead.
+pub fn may_replace(shard: &Shard, value: &impl ValueType) -> bool {
+    let limit = shard.config.maxmemory;
+    !value.is_walking()
+        && (limit == 0 || value.allocated(SIZE_SAMPLES) as u64 <= limit / MEMORY_PER_COPY)
+}
+
+/// The end of a write's reply, written by the worker.
+pub struct PreparedReply(pub Vec<u8>);
+
+impl PreparedReply {
+    /// Collects what `write` writes, which must be at least one element.
+    pub fn new(args: &Args<'_>, write: impl FnOnce(&mut Reply<'_>)) -> Self {
+        let mut bytes = Vec::new();
+        write(&mut Reply::new(&mut bytes, args.caller.resp3));
+        PreparedReply(bytes)
+    }
+
+    /// Appends it to `reply`, if possible without a copy.
+    pub fn append_to(mut self, shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) {
+        if !args.caller.borrows {
+            return reply.buffer().append(&mut self.0);
+        }
+        // A shared string belongs to the reply that has the next byte.
+        let at = reply.written();
+        reply.buffer().extend(self.0.pop());
+        let text = Text::new(self.0);
+        shard.shared_strings.push(Lent { at, text });
+    }
 }
 
 /// The worker's result, if the running request has one.

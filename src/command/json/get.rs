@@ -142,13 +142,44 @@ fn get(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         reply.null();
         return Ok(());
     };
-    Output::write(reply, root, style, |out| match (format, &paths[..]) {
-        (Format::Text, ["."]) => out.text(root),
-        (Format::Text, ["$"]) => out.array_text(&[root]),
-        (Format::Text, [path]) => get_one(out, &Query::new(path).run(root, &mut Budget::of(root))?),
-        (Format::Text, _) => get_several(out, root, &paths),
-        _ => get_expanded(out, root, &paths, format),
+    read_or_offload(args, root, |budget| {
+        Output::write(reply, root, style, |out| match (format, &paths[..]) {
+            (Format::Text, [path @ ("." | "$")]) => {
+                budget.charge_copying(&[root])?;
+                match *path {
+                    "." => out.text(root),
+                    _ => out.array_text(&[root]),
+                }
+            }
+            (Format::Text, [path]) => {
+                let found = Query::new(path).run(root, budget)?;
+                found.with_values(|values| budget.charge_copying(values))?;
+                get_one(out, &found)
+            }
+            (Format::Text, _) => get_several(out, root, &paths, budget),
+            _ => get_expanded(out, root, &paths, format, budget),
+        })
     })
+}
+
+/// Runs a read with its budget. On a large document it gets about a millisecond, and starts again on a worker if it needs more.
+#[inline]
+fn read_or_offload(
+    args: &Args<'_>,
+    root: Json<'_>,
+    read: impl FnOnce(&mut Budget) -> Outcome,
+) -> Outcome {
+    const LARGE_BYTES: usize = 256 * 1024;
+    let is_attempt = args.caller.waits && root.text_len() >= LARGE_BYTES;
+    let mut budget = match is_attempt {
+        true => Budget::short(),
+        false => Budget::of(root),
+    };
+    let outcome = read(&mut budget);
+    match is_attempt && budget.is_spent() {
+        true => Err(ErrorReply::LONG_READ),
+        false => outcome,
+    }
 }
 
 fn get_one(out: &mut Output<'_, '_, '_>, found: &Found<'_>) -> Outcome {
@@ -159,15 +190,23 @@ fn get_one(out: &mut Output<'_, '_, '_>, found: &Found<'_>) -> Outcome {
 }
 
 /// An object with a member for each valid path. Unless all paths are legacy paths, each value is an array of matches.
-fn get_several(out: &mut Output<'_, '_, '_>, root: Json<'_>, paths: &[&str]) -> Outcome {
+fn get_several(
+    out: &mut Output<'_, '_, '_>,
+    root: Json<'_>,
+    paths: &[&str],
+    budget: &mut Budget,
+) -> Outcome {
     let is_legacy = paths.iter().all(|path| Path::is_legacy_text(path));
-    let (mut budget, mut seen, mut members) = (Budget::of(root), HashSet::new(), Vec::new());
+    let (mut seen, mut members) = (HashSet::new(), Vec::new());
     for path in paths.iter().filter(|path| seen.insert(**path)) {
-        match Query::new(path).run_or_none(root, &mut budget)? {
+        match Query::new(path).run_or_none(root, budget)? {
             Some(found) if is_legacy && found.is_missing() => {
                 return Err(ErrorReply::JSON_NO_PATH);
             }
-            Some(found) => members.push((path.as_bytes(), found)),
+            Some(found) => {
+                found.with_values(|values| budget.charge_copying(values))?;
+                members.push((path.as_bytes(), found));
+            }
             None => {}
         }
     }
@@ -185,11 +224,11 @@ fn get_expanded(
     root: Json<'_>,
     paths: &[&str],
     format: Format,
+    budget: &mut Budget,
 ) -> Outcome {
-    let mut budget = Budget::of(root);
     out.reply.array(paths.len());
     for path in paths {
-        let Some(found) = Query::new(path).run_or_none(root, &mut budget)? else {
+        let Some(found) = Query::new(path).run_or_none(root, budget)? else {
             out.reply.array(0);
             continue;
         };
@@ -233,17 +272,19 @@ fn resp(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         reply.null();
         return Ok(());
     };
-    let mut budget = Budget::of(root);
-    let found = path.run(root, &mut budget)?;
-    if let Found::Legacy(matches) = &found {
-        resp_value(reply, *matches.first().ok_or(ErrorReply::JSON_NO_PATH)?);
-        return Ok(());
-    }
-    found.with_values(|values| {
-        budget.charge_reading(values)?;
-        reply.array(values.len());
-        values.iter().for_each(|value| resp_value(reply, *value));
-        Ok(())
+    read_or_offload(args, root, |budget| {
+        let found = path.run(root, budget)?;
+        if let Found::Legacy(matches) = &found {
+            budget.charge_copying(matches)?;
+            resp_value(reply, *matches.first().ok_or(ErrorReply::JSON_NO_PATH)?);
+            return Ok(());
+        }
+        found.with_values(|values| {
+            budget.charge_reading(values)?;
+            reply.array(values.len());
+            values.iter().for_each(|value| resp_value(reply, *value));
+            Ok(())
+        })
     })
 }
 

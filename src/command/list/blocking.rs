@@ -127,7 +127,7 @@ fn blmpop(
     let until = parse::timeout_seconds(args, 1, shards.any().steady_ms)?;
     let wait = (Awaits::List, until);
     take_or_wait::<List>(shards, args, keys, wait, reply, |shard, key, reply| {
-        lmpop_from(shard, args, key, end, count, reply)
+        lmpop_from(shard, args, key, end, count, None, reply)
     })
 }
 

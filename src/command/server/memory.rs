@@ -8,7 +8,7 @@ use crate::command::spec::{
 use crate::observe::{MemoryFacts, STARTUP_BYTES, ratio};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, key_bytes};
+use crate::shard::{Shard, key_bytes, offload};
 
 use super::{Outcome, named_integer};
 
@@ -146,6 +146,10 @@ fn memory_usage(
         reply.null();
         return Ok(());
     };
+    if let Some(value) = entry.boxed().filter(|value| value.module().is_none()) {
+        let sampled = if samples == 0 { i64::MAX } else { samples };
+        offload::read(args, value.elements().min(sampled as usize))?;
+    }
     reply.count(key_bytes(entry, samples as usize));
     Ok(())
 }

@@ -1,10 +1,13 @@
 //! Members at random: drawn, or drawn and removed.
 
+use std::ops::Range;
+
 use crate::base::random::Random;
 use crate::keyspace::Value;
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard, offload};
+use crate::shard::offload::{self, PreparedReply};
+use crate::shard::{Class, Shard};
 use crate::structures::listpack::{Item, Listpack};
 use crate::structures::set::Set;
 
@@ -15,6 +18,8 @@ use super::{limits, members};
 /// SPOP moves the members that stay into a new set when they are at most this part of those that go: fewer draws. Redis
 /// (SPOP_MOVE_STRATEGY_MUL) has the same figure, and OBJECT ENCODING shows the new set.
 const POPPED_PER_KEPT: usize = 5;
+/// Copying this many members takes as long as popping one.
+const KEPT_PER_POPPED: usize = 4;
 /// Members named by one SREM among the effects, at most.
 const MEMBERS_PER_EFFECT: usize = 1024;
 
@@ -127,14 +132,15 @@ fn spop(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
     let mut random = Random::new(shard.random.next_u64());
     if args.len() == 3 {
         let count = parse::at_least(args, 2, 0, ErrorReply::NOT_POSITIVE)?;
+        if let Some(long) = LongPop::prepare(shard, args, &key, count as usize, &mut random)? {
+            return long.finish(shard, args, &key, reply);
+        }
         return match shard.write_as::<Set>(&args.caller, &key)? {
             Some(set) if count > 0 => {
                 let (count, len) = (usize::try_from(count).unwrap_or(usize::MAX), set.len());
                 if count >= len {
                     members::reply_all(set, reply);
-                    shard.changed_by(db, &key, Class::Set, "spop", len as u64);
-                    shard.delete_emptied(db, &key);
-                    shard.record_removal(db, &key);
+                    pop_all(shard, db, &key, len as u64);
                     Ok(())
                 } else {
                     spop_some(shard, args, &key, count, &mut random, reply)
@@ -216,16 +222,109 @@ fn spop_some(
         shard.discard(Box::new(Value::Set(set)));
     }
     shard.changed_by(db, key, Class::Set, "spop", count as u64);
-    record_removal(shard, db, key, &popped);
+    record_removal(shard, db, key, popped.iter().map(Vec::as_slice));
     Ok(())
 }
 
+/// A pop of many members that a worker has prepared.
+struct LongPop {
+    members: PreparedReply,
+    /// Where each member is in that reply.
+    spans: Vec<Range<usize>>,
+    rest: Set,
+}
+
+impl LongPop {
+    fn prepare(
+        shard: &Shard,
+        args: &Args<'_>,
+        key: &Key<'_>,
+        count: usize,
+        random: &mut Random,
+    ) -> Result<Option<Self>, ErrorReply> {
+        let is_worth_copying = |set: &&Set| {
+            set.len() / (1 + KEPT_PER_POPPED) <= count && set.encoding_name() == "hashtable"
+        };
+        let Some(set) = offload::source(shard, args, key, count).filter(is_worth_copying) else {
+            return Ok(None);
+        };
+        let count = count.min(set.len());
+        offload::prepare_on_worker(args, count, || {
+            (count == set.len() || offload::may_replace(shard, set))
+                .then(|| LongPop::draw(shard, args, set, count, random))
+        })
+    }
+
+    /// Divides the members in one pass, by selection sampling.
+    fn draw(shard: &Shard, args: &Args<'_>, set: &Set, count: usize, random: &mut Random) -> Self {
+        let (limits, mut spans) = (limits(shard), Vec::with_capacity(count));
+        let mut rest = Set::for_members(b"", set.len() - count, limits);
+        let members = PreparedReply::new(args, |reply| {
+            reply.set(count);
+            for (member, unseen) in set.iter().zip((1..=set.len() as u64).rev()) {
+                let Item::Bytes(member) = member else {
+                    unreachable!("a hash table stores strings")
+                };
+                if random.next_u64() % unseen < (count - spans.len()) as u64 {
+                    reply.bulk(member);
+                    let end = reply.written() - b"\r\n".len();
+                    spans.push(end - member.len()..end);
+                } else {
+                    rest.add(member, limits);
+                }
+            }
+        });
+        LongPop {
+            members,
+            spans,
+            rest,
+        }
+    }
+
+    #[cold]
+    fn finish(
+        self,
+        shard: &mut Shard,
+        args: &Args<'_>,
+        key: &Key<'_>,
+        reply: &mut Reply<'_>,
+    ) -> Result<(), ErrorReply> {
+        let (db, count) = (args.db(), self.spans.len() as u64);
+        let set = shard
+            .write_as::<Set>(&args.caller, key)?
+            .ok_or(ErrorReply::NO_SUCH_KEY)?;
+        if self.rest.is_empty() {
+            pop_all(shard, db, key, count);
+        } else {
+            let old = std::mem::replace(set, self.rest);
+            shard.discard(Box::new(Value::Set(old)));
+            shard.changed_by(db, key, Class::Set, "spop", count);
+            let members = self.spans.into_iter().map(|span| &self.members.0[span]);
+            record_removal(shard, db, key, members);
+        }
+        self.members.append_to(shard, args, reply);
+        Ok(())
+    }
+}
+
+/// Deletes a set whose `count` members have all been popped.
+fn pop_all(shard: &mut Shard, db: usize, key: &Key<'_>, count: u64) {
+    shard.changed_by(db, key, Class::Set, "spop", count);
+    shard.delete_emptied(db, key);
+    shard.record_removal(db, key);
+}
+
 /// Records that members went, as SREM in place of the running SPOP.
-fn record_removal(shard: &mut Shard, db: usize, key: &Key<'_>, members: &[Vec<u8>]) {
+fn record_removal<'a>(
+    shard: &mut Shard,
+    db: usize,
+    key: &Key<'a>,
+    mut members: impl ExactSizeIterator<Item = &'a [u8]>,
+) {
     shard.effects.suppress();
-    for members in members.chunks(MEMBERS_PER_EFFECT) {
+    while members.len() > 0 && shard.effects.wanted() {
         let mut parts: Vec<&[u8]> = vec![b"SREM", key.bytes];
-        parts.extend(members.iter().map(Vec::as_slice));
+        parts.extend(members.by_ref().take(MEMBERS_PER_EFFECT));
         shard.effects.record(db, &parts);
     }
 }

@@ -7,10 +7,17 @@ use crate::command::parse;
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
+use crate::keyspace::Downcast;
 use crate::resp::request::{Args, Caller, Key};
 use crate::resp::{ErrorReply, Reply};
+use crate::shard::offload::{self, PreparedReply};
 use crate::shard::{Class, Shard, Shards};
 use crate::structures::zset::{Pair, Zset};
+
+use super::write::{copy_rest, is_worth_copying};
+
+/// Copying this many members takes as long as popping one.
+const KEPT_PER_POPPED: usize = 4;
 
 pub(super) const ZPOPMIN: Command = Command {
     name: "ZPOPMIN",
@@ -118,6 +125,11 @@ fn pop(
         _ => Some(parse::at_least(args, 2, 0, ErrorReply::NOT_POSITIVE)? as usize),
     };
     let key = args.key(1);
+    if let Some(count) = count
+        && let Some(long) = LongPop::prepare(shard, args, &key, (end, count), reply.is_resp3())?
+    {
+        return long.finish(shard, args, &key, reply);
+    }
     let Some(zset) = shard.write_as::<Zset>(&args.caller, &key)? else {
         reply.array(0);
         return Ok(());
@@ -140,6 +152,14 @@ fn zmpop(
     for at in keys {
         let key = args.key(at);
         let shard = shards.of(&key);
+        if let Some(long) = LongPop::prepare(shard, args, &key, (end, count), true)? {
+            let count = long.ranks.len();
+            reply.array(2);
+            reply.bulk(key.bytes);
+            long.finish(shard, args, &key, reply)?;
+            record_pop(shard, args, &key, end, count);
+            return Ok(());
+        }
         if shard.write_as::<Zset>(&args.caller, &key)?.is_some() {
             return zmpop_from(shard, args, &args.caller.again(), &key, end, count, reply);
         }
@@ -193,10 +213,79 @@ pub(super) fn zmpop_from(
     reply.array(count);
     let emptied = take(zset, end, count, true, reply);
     taken(shard, args, key, end, count, emptied);
+    record_pop(shard, args, key, end, count);
+    Ok(())
+}
+
+/// Records ZPOPMIN or ZPOPMAX in place of the running command.
+fn record_pop(shard: &mut Shard, args: &Args<'_>, key: &Key<'_>, end: End, count: usize) {
     let number = format_i64(count as i64);
     let parts = [end.command(), key.bytes, number.as_bytes()];
     shard.effects.record(args.db(), &parts);
-    Ok(())
+}
+
+/// A pop of many members that a worker has prepared.
+struct LongPop {
+    end: End,
+    ranks: Range<usize>,
+    members: PreparedReply,
+    /// The set without them, unless they are removed in place.
+    rest: Option<Zset>,
+}
+
+impl LongPop {
+    fn prepare(
+        shard: &Shard,
+        args: &Args<'_>,
+        key: &Key<'_>,
+        (end, count): (End, usize),
+        nested: bool,
+    ) -> Result<Option<Self>, ErrorReply> {
+        let Some(zset) = offload::source::<Zset>(shard, args, key, count) else {
+            return Ok(None);
+        };
+        let count = count.min(zset.len());
+        offload::prepare_on_worker(args, count, || {
+            let mut ranks = 0..0;
+            let members = PreparedReply::new(args, |reply| {
+                reply.array(if nested { count } else { 2 * count });
+                ranks = write_end(zset, end, count, nested, reply);
+            });
+            let rest = is_worth_copying(zset, count, KEPT_PER_POPPED)
+                .then(|| copy_rest(shard, zset, ranks.clone()))
+                .flatten();
+            Some(LongPop {
+                end,
+                ranks,
+                members,
+                rest,
+            })
+        })
+    }
+
+    #[cold]
+    fn finish(
+        self,
+        shard: &mut Shard,
+        args: &Args<'_>,
+        key: &Key<'_>,
+        reply: &mut Reply<'_>,
+    ) -> Result<(), ErrorReply> {
+        let zset = shard
+            .write_as::<Zset>(&args.caller, key)?
+            .ok_or(ErrorReply::NO_SUCH_KEY)?;
+        let count = self.ranks.len();
+        let emptied = count == zset.len();
+        if let Some(rest) = self.rest {
+            let old = std::mem::replace(zset, rest);
+            shard.discard(Box::new(old.into_value()));
+        } else if !emptied {
+            zset.take_ranks(self.ranks.start, count, |_, _| {});
+        }
+        self.members.append_to(shard, args, reply);
+        taken(shard, args, key, self.end, count, emptied);
+        Ok(())
+    }
 }
 
 /// Takes so many members, which the set must have, from the end and writes them with their scores. True when these
@@ -208,6 +297,23 @@ pub(super) fn take(
     nested: bool,
     reply: &mut Reply<'_>,
 ) -> bool {
+    let ranks = write_end(zset, end, count, nested, reply);
+    let emptied = count == zset.len();
+    if !emptied {
+        zset.take_ranks(ranks.start, count, |_, _| {});
+    }
+    emptied
+}
+
+/// Writes `count` members from one end with their scores, and returns their ranks.
+#[inline]
+fn write_end(
+    zset: &Zset,
+    end: End,
+    count: usize,
+    nested: bool,
+    reply: &mut Reply<'_>,
+) -> Range<usize> {
     let len = zset.len();
     let write = |(name, score): Pair<'_>| {
         if nested {
@@ -225,11 +331,7 @@ pub(super) fn take(
         End::Min => members.for_each(write),
         End::Max => members.rev().for_each(write),
     }
-    let emptied = count == len;
-    if !emptied {
-        zset.take_ranks(start, count, |_, _| {});
-    }
-    emptied
+    start..start + count
 }
 
 /// What follows when members were taken.

@@ -7,7 +7,7 @@ use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
 use crate::command::{decimal, parse};
-use crate::keyspace::{Downcast, ValueType};
+use crate::keyspace::Downcast;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::offload;
@@ -349,6 +349,9 @@ fn zremrangebylex(
     remove_range(shard, args, ranks, "zremrangebylex", reply)
 }
 
+/// Copying this many members takes as long as removing one.
+const KEPT_PER_REMOVED: usize = 2;
+
 fn remove_range(
     shard: &mut Shard,
     args: &Args<'_>,
@@ -357,12 +360,16 @@ fn remove_range(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let key = args.key(1);
-    let found = shard
-        .keyspace
-        .find(args.db(), &key)
-        .filter(|it| !shard.is_due(it));
-    let rest = match found.and_then(|it| Zset::of(it.boxed()?)) {
-        Some(zset) if zset.len() > offload::LONG_ELEMENTS => copy_rest(zset, ranks(zset), args)?,
+    let rest = match offload::source::<Zset>(shard, args, &key, usize::MAX) {
+        Some(zset) if zset.len() > offload::LONG_ELEMENTS => {
+            let removed = ranks(zset);
+            match is_worth_copying(zset, removed.len(), KEPT_PER_REMOVED) {
+                true => offload::prepare_on_worker(args, removed.len(), || {
+                    copy_rest(shard, zset, removed)
+                })?,
+                false => None,
+            }
+        }
         _ => None,
     };
     let Some(zset) = shard.write_as::<Zset>(&args.caller, &key)? else {
@@ -373,8 +380,7 @@ fn remove_range(
     let count = ranks.len();
     // A range that is everything stays in the set, which is then freed in steps if it is big.
     let emptied = count == zset.len();
-    // A snapshot that is scanning the set needs to see each removal.
-    if let Some(rest) = rest.filter(|_| !ValueType::is_walking(zset)) {
+    if let Some(rest) = rest {
         let old = std::mem::replace(zset, rest);
         shard.discard(Box::new(old.into_value()));
     } else if !emptied {
@@ -390,30 +396,23 @@ fn remove_range(
     Ok(())
 }
 
-/// Lets a worker copy the members that remain, if so many are removed that this takes no longer.
-fn copy_rest(
+/// Whether some members remain after `count` are removed, and at most `factor` times as many.
+pub(super) fn is_worth_copying(zset: &Zset, count: usize, factor: usize) -> bool {
+    (1..=factor * count).contains(&(zset.len() - count)) && zset.encoding_name() == "skiplist"
+}
+
+/// On a worker: copies the members that remain, unless the set has to be changed in place.
+pub(super) fn copy_rest(
+    shard: &Shard,
     zset: &Zset,
     removed: std::ops::Range<usize>,
-    args: &Args<'_>,
-) -> Result<Option<Zset>, ErrorReply> {
-    let (count, left) = (removed.len(), zset.len() - removed.len());
-    if count < offload::LONG_ELEMENTS
-        || !(1..=2 * count).contains(&left)
-        || args.caller.deny_blocking
-        || zset.encoding_name() != "skiplist"
-    {
-        return Ok(None);
-    }
+) -> Option<Zset> {
     let rest = zset
         .iter(0..removed.start)
         .chain(zset.iter(removed.end..zset.len()));
-    offload::prepare(args, count, || {
-        Some(Zset::of_ascending(
-            rest,
-            PackLimits {
-                entries_max: 0,
-                value_bytes_max: 0,
-            },
-        ))
-    })
+    let unpacked = PackLimits {
+        entries_max: 0,
+        value_bytes_max: 0,
+    };
+    offload::may_replace(shard, zset).then(|| Zset::of_ascending(rest, unpacked))
 }

@@ -358,6 +358,7 @@ fn xread(
         });
     }
     let mut streams = Streams::begin(&options, reply);
+    let is_retry = shards.is_retry();
     // A second use of each key, as OBJECT FREQ counts it in Redis too.
     for (nth, after) in options.key_places().zip(&after) {
         let key = args.key(nth);
@@ -380,7 +381,7 @@ fn xread(
                 break;
             }
             // A request that has blocked is served within another client's command, and cannot go to a worker.
-            if options.block.is_none() {
+            if !is_retry {
                 offload::read(args, streams.entries)?;
             }
             write_entry(reply, &entry);

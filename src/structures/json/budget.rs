@@ -10,6 +10,8 @@ use super::view::Json;
 const UNITS_BASE: usize = 1 << 22;
 /// Further units for each byte of the document.
 const UNITS_PER_BYTE: usize = 8;
+/// Units for a millisecond.
+const UNITS_SHORT: usize = 1 << 15;
 /// Units for the largest documents.
 const UNITS_MAX: usize = 1 << 28;
 /// Bytes that are scanned or compared for one unit.
@@ -21,6 +23,7 @@ const READ_BYTES_PER_UNIT: usize = 8;
 #[derive(Debug)]
 pub struct Budget {
     units: usize,
+    is_short: bool,
 }
 
 impl Budget {
@@ -34,7 +37,23 @@ impl Budget {
 
     /// The budget for a request on several documents, before any is added.
     pub fn for_several() -> Budget {
-        Budget { units: UNITS_BASE }
+        Budget {
+            units: UNITS_BASE,
+            is_short: false,
+        }
+    }
+
+    /// A budget of about a millisecond.
+    pub fn short() -> Budget {
+        Budget {
+            units: UNITS_SHORT,
+            is_short: true,
+        }
+    }
+
+    /// Whether nothing is left, as after a failed charge.
+    pub fn is_spent(&self) -> bool {
+        self.units == 0
     }
 
     /// Adds the share of one document.
@@ -52,18 +71,28 @@ impl Budget {
         self.charge(bytes / READ_BYTES_PER_UNIT)
     }
 
+    /// Charges a short budget for writing these values to a reply. Otherwise the size of the reply is the limit.
+    #[inline]
+    pub fn charge_copying(&mut self, values: &[Json<'_>]) -> Result<(), JsonError> {
+        match self.is_short {
+            true => self.charge_scan(values.iter().map(|value| value.text_len()).sum()),
+            false => Ok(()),
+        }
+    }
+
     /// For a write from the AOF or a primary, which has been accepted before and must not fail now.
     pub fn unlimited() -> Budget {
-        Budget { units: usize::MAX }
+        Budget {
+            units: usize::MAX,
+            is_short: false,
+        }
     }
 
     #[inline]
     pub(super) fn charge(&mut self, units: usize) -> Result<(), JsonError> {
-        match self.units.checked_sub(units) {
-            Some(left) => self.units = left,
-            None => return Err(JsonError::PathTooComplex),
-        }
-        Ok(())
+        let left = self.units.checked_sub(units);
+        self.units = left.unwrap_or(0);
+        left.map(drop).ok_or(JsonError::PathTooComplex)
     }
 
     /// Charges one visit that scans this many bytes.

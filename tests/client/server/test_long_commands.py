@@ -1,4 +1,5 @@
 """Commands on large values run on worker threads. They stay atomic, and give the results that they give within EXEC, where they run inline."""
+import json
 import socket
 from concurrent.futures import ThreadPoolExecutor
 
@@ -15,7 +16,7 @@ AREA = "FROMLONLAT 0.5 0.1 BYRADIUS 200 km"
 READS = [
     "SMEMBERS a", "HGETALL h", "LRANGE l 0 -1", "ZRANGE y 0 -1", "DUMP y", "DUMP x", "XRANGE x - + COUNT 9000", "XREVRANGE x 9500 5", "SINTER a b a",
     "SUNION a few missing", "SDIFF a b", "SINTERCARD 2 a b", "ZDIFF 2 y z", "ZINTER 2 y b", "ZINTERCARD 2 y z", "SORT l DESC LIMIT 5 10",
-    "SORT_RO a", f"GEOSEARCH g {AREA} ASC COUNT 10",
+    "SORT_RO a", f"GEOSEARCH g {AREA} ASC COUNT 10", "XREAD BLOCK 0 STREAMS x 0", "MEMORY USAGE h SAMPLES 0",
 ]
 WRITES = [
     "SUNIONSTORE out a b few", "SINTERSTORE out out b", "SDIFFSTORE out a b", "ZUNIONSTORE out 2 y z", "ZREMRANGEBYRANK out 100 20000",
@@ -73,6 +74,53 @@ def test_long_writes_store_the_same_values_here_and_on_a_replica(servers, filled
             for write, (reply, stored) in zip(WRITES, expected):
                 found, acknowledged = client.pipeline([tuple(write.split()), ("WAIT", 1, 0)])
                 assert (comparable(found), acknowledged, digest(client), digest(copy)) == (reply, 1, stored, stored), write
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_long_pops_give_the_same_replies_and_leave_the_same_values(filled, protocol):
+    pops = [
+        "ZPOPMIN out 9000", "ZPOPMAX out 99999", "ZMPOP 2 missing out MAX COUNT 19990", "LPOP out 9000", "RPOP out 99999",
+        "LMPOP 2 missing out RIGHT COUNT 9000",
+    ]
+    with filled.client() as client:
+        client.must("HELLO", protocol)
+        for pop in pops:
+            copy = ("COPY", "y" if pop[0] == "Z" else "l", "out", "REPLACE")
+            client.must(*copy)
+            reply, stored = inline(client, *pop.split()), digest(client)
+            client.must(*copy)
+            assert (client.must(*pop.split()), digest(client)) == (reply, stored), pop
+            assert (client.pipeline([copy, tuple(pop.split()), ("ECHO", "end")]), digest(client)) == ([1, reply, b"end"], stored), pop
+
+
+def test_long_pops_reach_a_replica(servers, filled):
+    options = ("--enable-debug-command", "yes", "--replicaof", "127.0.0.1", str(filled.port))
+    with filled.client() as client, servers.slotwise(*options) as replica, replica.client() as copy:
+        wait_until(lambda: b"master_link_status:up" in copy.must("INFO", "replication"), 60, "the full sync")
+        members, popped = client.must("SMEMBERS", "a"), client.must("SPOP", "a", 9000)
+        assert len(popped) == 9000 and sorted(popped + client.must("SMEMBERS", "a")) == sorted(members)
+        assert 4000 < len(set(popped) & set(members[:SIZE // 2])) < 5000
+        assert len(set(client.must("SPOP", "b", SIZE))) == SIZE and client.must("EXISTS", "b") == 0
+        for pop in ("ZPOPMIN y 9000", "ZMPOP 1 z MAX COUNT 9000", "LMPOP 1 l LEFT COUNT 9000", "WAIT 1 0"):
+            client.must(*pop.split())
+        assert copy.must("DEBUG", "DIGEST") == client.must("DEBUG", "DIGEST")
+
+
+def test_a_blocked_reader_gets_a_long_reply(filled):
+    with filled.client() as client, filled.client() as reader:
+        reader.send("XREAD", "BLOCK", 0, "STREAMS", "out", 0)
+        wait_until(lambda: field(filled, "blocked_clients") == 1, 10, "the reader to block")
+        client.must("COPY", "x", "out")
+        assert len(reader.read()[0].value()[0][1]) == SIZE
+
+
+def test_long_json_reads_give_the_same_replies_as_inline(server):
+    reads = ["GET j", "GET j $", "GET j $..n", "GET j $..n-1", "GET j INDENT . $[0] $[*]", "GET j $[?(@.n>19990)]", "GET j ..none", "RESP j"]
+    requests = [tuple(f"JSON.{read}".split()) for read in reads]
+    with server.client() as client:
+        client.must("JSON.SET", "j", "$", json.dumps([{"n": n, "text": "x" * 50} for n in range(SIZE)]))
+        expected = [inline(client, *request) for request in requests]
+        assert [comparable(reply) for reply in client.pipeline([*requests, ("JSON.DEL", "j", "$[*].n")])] == [*expected, SIZE]
 
 
 def test_scans_and_searches_give_the_same_replies_as_inline(filled):
