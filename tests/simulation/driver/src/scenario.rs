@@ -4,10 +4,10 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use kernel::random::Random;
-use kernel::{MS, with};
+use kernel::{MS, SECOND, with};
 
 use crate::checker::{self, Operation, Outcome, Token};
-use crate::executor::{self, Task, join, random, sleep};
+use crate::executor::{self, Task, join, now, random, sleep};
 use crate::faults::{self, Fault};
 use crate::health::{self, Node};
 use crate::machine::Machine;
@@ -91,12 +91,17 @@ async fn round(
     join(tasks).await;
 
     let moves_keys = Cell::new(faults.iter().any(|it| it.moves_keys()));
+    // The last SETSLOT of a killed tool can wait for a slow replica, and open its slot after the operator has checked.
+    let uses_tool = |it: &Fault| matches!(it, Fault::Reshard | Fault::Rebalance);
+    let may_open_late = faults.len() > 1 && faults.iter().any(uses_tool);
+    let second_check = now() + 10 * SECOND;
     let recovered = async || {
         take_over_if_needed(world, &mut takeovers).await?;
         // As in Redis, a source that restarts with keys that it had moved opens their slot again.
         let may_reopen =
             world.has_default_mode() && world.machines.iter().any(|it| it.has_lost_data.get());
-        if may_reopen && moves_keys.get() {
+        let is_late = may_open_late && world.has_default_mode() && now() > second_check;
+        if is_late || may_reopen && moves_keys.get() {
             verbs::fix(world).await?;
         }
         health::converged(world).await.inspect_err(|error| {
