@@ -197,7 +197,9 @@ fn parse_field_option(field: &mut Field, words: &mut Arguments<'_>) -> Result<bo
         (b"WITHSUFFIXTRIE", Text { .. } | Tag { .. }) => options.suffix_trie = true,
         (b"INDEXEMPTY", Text { .. } | Tag { .. }) => options.index_empty = true,
         (b"INDEXMISSING", _) => options.index_missing = true,
-        (b"SORTABLE", Text { .. } | Tag { .. } | Numeric | Geo) => options.sortable = true,
+        (b"SORTABLE", Text { .. } | Tag { .. } | Numeric | Geo | GeoShape(_)) => {
+            options.sortable = true
+        }
         (b"UNF", _) if options.sortable => options.unnormalized = true,
         (b"NOINDEX", Text { .. } | Tag { .. } | Numeric | Geo | GeoShape(_)) => {
             options.no_index = true

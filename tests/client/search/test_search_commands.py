@@ -25,6 +25,12 @@ def test_search_sorts_pages_and_returns_fields(server, client):
             b"results": [{b"id": b"d:4", b"score": 1.0, b"payload": None, b"extra_attributes": {b"n": b"4"}, b"values": []}]}
 
 
+def test_a_geoshape_field_may_be_sortable(client):
+    run(client, "FT.CREATE idx SCHEMA s GEOSHAPE FLAT SORTABLE", "HSET a s 'POINT(2 2)'", "HSET b s 'POINT(1 1)'")
+    within = "'@s:[WITHIN $p]' PARAMS 2 p 'POLYGON((0 0, 0 3, 3 3, 3 0, 0 0))' DIALECT 3"
+    assert run(client, f"FT.SEARCH idx {within} SORTBY s NOCONTENT") == [2, b"b", b"a"]
+
+
 def test_json_documents_are_indexed_and_returned_by_path(server, client):
     text = b'{"name":"Ada \\"L\\"","tags":["a","b"],"ok":true,"none":null,"v":[1,2]}'
     run(client, "FT.CREATE idx ON JSON SCHEMA $.name AS name TEXT $.tags[*] AS tags TAG $.ok AS ok TAG $.none AS none NUMERIC "
