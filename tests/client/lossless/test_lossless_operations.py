@@ -7,9 +7,28 @@ from pathlib import Path
 import migration_kit as migration
 import pytest
 import support
-from cluster_kit import address, agree, ask, cli, configure, fail_over, is_ok, key_in, kill, lines, log_of, node_id, ready, reshard, shut_down
+from cluster_kit import (
+    DEBUG,
+    address,
+    agree,
+    ask,
+    cli,
+    configure,
+    fail_over,
+    gossip_quickly,
+    is_ok,
+    key_in,
+    kill,
+    lines,
+    log_of,
+    node_id,
+    ready,
+    reshard,
+    shut_down,
+    stalled_file,
+)
 from history_kit import History
-from lossless_kit import LOSSLESS, PATIENT, in_sync, join, lossless_cluster, primary_first, status, wait_until_in_sync
+from lossless_kit import AOF, LOSSLESS, PATIENT, in_sync, join, lossless_cluster, primary_first, status, wait_for_reply, wait_until_in_sync
 from support import ErrorReply, wait_until
 
 pytestmark = pytest.mark.shards(2, soak=(1, 4))
@@ -166,6 +185,23 @@ def test_a_cluster_of_an_earlier_release_is_upgraded_and_becomes_lossless(cluste
             wait_until(lambda: ask(node, "CONFIG", "SET", "cluster-lossless", "yes") == b"OK", 20, "the mode to be accepted")
         wait_until_in_sync(nodes)
         kill(primary_first(nodes)[0])
+
+
+def test_a_primary_that_stops_while_the_mode_turns_on_keeps_its_slots(clusters):
+    nodes = [clusters.node(extra=(*AOF, *PATIENT, *DEBUG, "--cluster-node-timeout", "60000")) for _ in range(3)]
+    gossip_quickly(nodes, 500)
+    join(nodes, 3)
+    first, second, last = nodes
+    wait_for_reply(last, ("SET", key_in(16000), "value"), b"OK")
+    with stalled_file(first, "nodes.conf.raft"), stalled_file(second, "nodes.conf.raft"):
+        configure(nodes, "cluster-lossless", "yes")
+        wait_until(lambda: all("being created" in status(node).get("reason", "") for node in nodes), 20, "all nodes to consent")
+        shut_down(last)
+    wait_until(lambda: status(first)["state"] == "on", 20, "the mode to turn on")
+    last.command += LOSSLESS
+    last.start()
+    wait_until_in_sync(nodes)
+    assert ask(last, "GET", key_in(16000)) == b"value"
 
 
 def test_the_mode_is_switched_on_and_off_in_a_running_cluster(clusters):
