@@ -1,7 +1,7 @@
 //! Manual failover: the primary pauses writes until the replica has all of them (specification, 5.3).
 
 use super::super::action::{Action, LinkId};
-use super::super::packet::{self, Kind};
+use super::super::packet::{self, Kind, Packet, layout};
 use super::Cluster;
 use super::table::NodeKey;
 
@@ -47,6 +47,20 @@ impl Cluster {
     /// Whether this node pauses its writes for a replica that is to take its place.
     pub fn pauses_writes(&self) -> bool {
         self.manual.is_running() && self.manual.replica.is_some()
+    }
+
+    /// Whether a packet is a replica's request to pause writes (MFSTART). Writes must be paused before it is handled.
+    pub fn asks_for_pause(&self, link: LinkId, bytes: &[u8]) -> bool {
+        if layout::u16_at(bytes, layout::TYPE) != Kind::MfStart.number() {
+            return false;
+        }
+        let Ok(Packet::Full { header, .. }) = packet::decode(bytes) else {
+            return false;
+        };
+        let members = &self.members;
+        members
+            .identify(link, &header)
+            .is_some_and(|key| members.nodes[key].primary == Some(members.myself))
     }
 
     /// A replica asks this node to pause its writes.

@@ -19,7 +19,7 @@ use crate::base::seldom::Seldom;
 use crate::base::sys;
 use crate::cluster::LinkId;
 use crate::cluster::address::IpText;
-use crate::cluster::packet::{Frame, Kind, frame, layout};
+use crate::cluster::packet::{Frame, frame, layout};
 use crate::cluster::render::LinkUse;
 use crate::command::distributed::KeyMove;
 use crate::control::context::Context;
@@ -222,20 +222,6 @@ impl Bus {
                 allocated_bytes: wire.output.capacity() * size_of::<Bytes>() + wire.queued_bytes,
                 queued_bytes: wire.queued_bytes,
             })
-    }
-
-    /// Whether the packet is a replica's request to pause writes for a manual failover (MFSTART).
-    fn asks_for_pause(&self, link: LinkId, packet: &[u8]) -> bool {
-        if layout::u16_at(packet, layout::TYPE) != Kind::MfStart.number() {
-            return false;
-        }
-        let known = self.cluster.links().find(|(id, _)| *id == link);
-        let Some(key) = known.and_then(|(_, of)| of.node) else {
-            return false;
-        };
-        let nodes = self.cluster.nodes();
-        let primary = nodes[key].primary.filter(|_| nodes[key].is_replica());
-        primary.is_some_and(|primary| nodes[primary].is_myself())
     }
 
     /// A replica wants to take over. The offset that it will be told must be the last, so all cores pause writes before
@@ -564,7 +550,7 @@ impl Bus {
                         log::warn!(
                             "Dropping a packet of type {kind} (DEBUG DROP-CLUSTER-PACKET-FILTER)"
                         );
-                    } else if self.asks_for_pause(link, packet) {
+                    } else if self.cluster.asks_for_pause(link, packet) {
                         self.begin_handover(cx, link, packet);
                     } else {
                         self.cluster.packet(now, link, packet);

@@ -284,17 +284,9 @@ impl Membership {
         let of = self.links.get_mut(&link)?;
         let (bound, is_inbound) = (of.node, of.is_inbound);
         let is_first = !std::mem::replace(&mut of.has_spoken, true);
-        if let Some(key) = bound
-            && !self.nodes[key].is_in_handshake()
-        {
-            if is_inbound {
-                self.is_known_to(env, key);
-            }
-            return Some(key);
-        }
-        let key = self.nodes.find(&header.sender)?;
-        if self.nodes[key].is_in_handshake() {
-            return None; // a temporary name that the sender has guessed
+        let key = self.identify(link, header)?;
+        if bound == Some(key) && is_inbound {
+            self.is_known_to(env, key);
         }
         if bound.is_none() && key != self.myself {
             self.bind_inbound(env, link, key);
@@ -303,5 +295,13 @@ impl Membership {
             }
         }
         Some(key)
+    }
+
+    /// The known node that has sent a packet: that of the link, or else the one that the header names.
+    pub fn identify(&self, link: LinkId, header: &Header) -> Option<NodeKey> {
+        // A node in handshake has a temporary name, which the sender could only have guessed.
+        let is_known = |key: &NodeKey| !self.nodes[*key].is_in_handshake();
+        let bound = self.links.get(&link)?.node.filter(is_known);
+        bound.or_else(|| self.nodes.find(&header.sender).filter(is_known))
     }
 }
