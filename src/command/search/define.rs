@@ -252,6 +252,9 @@ fn create(shards: &mut Shards<'_>, args: &Args<'_>, is_idempotent: bool) -> Resu
 }
 
 fn alter(shards: &mut Shards<'_>, args: &Args<'_>, is_idempotent: bool) -> Result<(), ErrorReply> {
+    if is_idempotent && args.len() == 5 && args.is(2, "SET") {
+        return set_property_field(shards, args, args.get(3), args.get(4));
+    }
     let (old, mut words) = (
         find_index(shards.any(), args, args.get(1))?,
         Arguments::new(args, 2),
@@ -275,6 +278,31 @@ fn alter(shards: &mut Shards<'_>, args: &Args<'_>, is_idempotent: bool) -> Resul
         install(shards, old.altered(schema)?, backfills);
         record_as(shards, "FT._ALTERIFNX", args);
         stamp(shards, Kind::Index, &old.schema.name, backfills);
+    }
+    Ok(())
+}
+
+/// Gives the index of a request a SCORE_FIELD, LANGUAGE_FIELD or PAYLOAD_FIELD, unless it has one.
+pub(super) fn set_property_field(
+    shards: &mut Shards<'_>,
+    args: &Args<'_>,
+    option: &[u8],
+    field: &[u8],
+) -> Result<(), ErrorReply> {
+    let old = find_index(shards.any(), args, args.get(1))?;
+    let mut schema = Schema::clone(&old.schema);
+    let setting = match option {
+        b"SCORE_FIELD" => &mut schema.score_field,
+        b"LANGUAGE_FIELD" => &mut schema.language_field,
+        b"PAYLOAD_FIELD" => &mut schema.payload_field,
+        _ => return Err(ErrorReply::SYNTAX),
+    };
+    if setting.is_none() {
+        *setting = Some(field.to_vec());
+        let (name, backfills) = (&old.schema.name, !schema.options.skip_initial_scan);
+        install(shards, old.altered(schema)?, backfills);
+        record(shards, &[b"FT._ALTERIFNX", name, b"SET", option, field]);
+        stamp(shards, Kind::Index, name, backfills);
     }
     Ok(())
 }

@@ -1,11 +1,14 @@
 //! The deprecated commands that address documents by key, which client libraries still offer.
 
-use super::define::delete_document;
+use super::define::{delete_document, set_property_field};
 use super::matching::find_index;
 use super::{GROWS, INDEX, command, docs};
+use crate::base::number::parse_f64;
 use crate::command::client::PlanFn;
 use crate::command::hash::set_pairs;
-use crate::command::spec::{Access, Argument, Arity, Command, Docs, Flags, KeySpec, Run};
+use crate::command::spec::{
+    Access, Argument, Arity, Command, Docs, Extent, Flags, KeySpec, Run, Scope,
+};
 use crate::resp::request::{Args, Key, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
 use crate::search::arguments::Arguments;
@@ -92,6 +95,7 @@ pub(super) const DEL: Command = Command {
 pub(super) const ADD: Command = Command {
     keys: &[KeySpec::one(2, Access::RW.and(Access::UPDATE))],
     flags: GROWS,
+    run: Run::Plan(add, Extent::ByArguments(add_scope)),
     ..deprecated(
         "FT.ADD",
         Arity::AtLeast(4),
@@ -131,6 +135,8 @@ struct AddRequest<'a> {
     condition: Option<&'a [u8]>,
     /// The HSET that stores the document.
     hset: Vec<&'a [u8]>,
+    /// The options, such as SCORE_FIELD, that the index lacks for this document, each with its field.
+    new_options: Vec<(&'static str, &'static [u8])>,
 }
 
 impl<'a> AddRequest<'a> {
@@ -151,11 +157,11 @@ impl<'a> AddRequest<'a> {
             .map_err(|_| ErrorReply::search_argument("Score must be between 0 and 1"))?;
         let is_default = score == schema.score;
         request.set_property(
-            "SCORE",
+            ("SCORE_FIELD", b"__score"),
             schema.score_field.as_deref(),
             args.get(3),
             is_default,
-        )?;
+        );
         loop {
             let keyword = words
                 .keyword()
@@ -167,11 +173,21 @@ impl<'a> AddRequest<'a> {
                 b"LANGUAGE" => {
                     let is_default = words.parsed(Language::parse)? == schema.language;
                     let (field, name) = (schema.language_field.as_deref(), args.get(words.at - 1));
-                    request.set_property("LANGUAGE", field, name, is_default)?;
+                    request.set_property(
+                        ("LANGUAGE_FIELD", b"__language"),
+                        field,
+                        name,
+                        is_default,
+                    );
                 }
                 b"PAYLOAD" => {
                     let field = schema.payload_field.as_deref();
-                    request.set_property("PAYLOAD", field, words.value()?, false)?;
+                    request.set_property(
+                        ("PAYLOAD_FIELD", b"__payload"),
+                        field,
+                        words.value()?,
+                        false,
+                    );
                 }
                 b"IF" if args.caller.has_write_only_keys => {
                     return Err(ErrorReply::NO_KEY_PERMISSION);
@@ -198,27 +214,47 @@ impl<'a> AddRequest<'a> {
     /// Stores a score, language or payload in the index's field for it. Only the default needs no field.
     fn set_property(
         &mut self,
-        property: &str,
+        option: (&'static str, &'static [u8]),
         field: Option<&'a [u8]>,
         value: &'a [u8],
         is_default: bool,
-    ) -> Result<(), ErrorReply> {
+    ) {
         match field {
             Some(field) => self.hset.extend([field, value]),
             None if is_default => {}
             None => {
-                return Err(ErrorReply::search_argument(format_args!(
-                    "This {property} requires an index with a {property}_FIELD"
-                )));
+                self.hset.extend([option.1, value]);
+                if !self.new_options.contains(&option) {
+                    self.new_options.push(option);
+                }
             }
         }
-        Ok(())
+    }
+}
+
+/// FT.ADD needs all shards if it may have to give the index a field for a score, a language or a payload.
+fn add_scope(args: &Args<'_>) -> Scope {
+    let mut options = (4..args.len()).take_while(|at| !args.is(*at, "FIELDS"));
+    match parse_f64(args.get(3)) != Some(1.0)
+        || options.any(|at| args.is(at, "LANGUAGE") || args.is(at, "PAYLOAD"))
+    {
+        true => Scope::All,
+        false => Scope::Keys,
     }
 }
 
 fn add(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let definition = find_index(shards.any(), args, args.get(1))?;
     let (request, key) = (AddRequest::parse(args, &definition.schema)?, args.key(2));
+    // In a cluster, the change of the index could overwrite a concurrent one on another node.
+    if let Some((option, _)) = request.new_options.first()
+        && (shards.any().slot_map.is_some() || add_scope(args) != Scope::All)
+    {
+        return Err(ErrorReply::search_argument(format_args!(
+            "This {} requires an index with a {option}",
+            option.trim_end_matches("_FIELD")
+        )));
+    }
     let shard = shards.of(&key);
     let now = shard.fields_now();
     let exists = shard
@@ -236,6 +272,10 @@ fn add(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resul
         reply.simple("NOADD");
         return Ok(());
     }
+    for (option, field) in request.new_options {
+        set_property_field(shards, args, option.as_bytes(), field)?;
+    }
+    let shard = shards.of(&key);
     if !(exists && request.is_partial) {
         delete_document(shard, &key);
     }
