@@ -312,6 +312,10 @@ impl Core {
                     answer = CoreAnswer::Found((self.cx.index as u16, found.place.token()));
                 }
             }
+            CoreAsk::PublishIndexes { note } => {
+                self.publish_indexes();
+                answer = CoreAnswer::Count(note as usize);
+            }
             CoreAsk::CountClients => answer = CoreAnswer::Classes(self.clients.client_classes()),
             CoreAsk::Configure(config) => {
                 self.cx.config = config;
@@ -377,6 +381,11 @@ impl Core {
         self.memory
             .memory_configured(&mut self.cx, &mut self.clients);
         self.clients.client_memory_configured(&mut self.cx);
+        // `search-on-oom` applies to the next query, which may come before the next tick.
+        self.memory.memory_tick(&mut self.cx, &mut self.clients);
+        if let Some(shard) = &mut self.cx.shard {
+            shard.pause_backfills(self.memory.is_exhausted());
+        }
     }
 
     /// Handles a message that needs the home shard, or defers it until the shard is back.

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use crate::base::clock::ticks;
 use crate::command::client::PlanFn;
 use crate::command::distributed::{self, Network};
 use crate::command::query::Reader;
@@ -79,6 +80,19 @@ impl Context {
 }
 
 impl Core {
+    /// Publishes the state of the home shard's indexes for INFO, after a millisecond at most of indexing the latest writes.
+    pub(super) fn publish_indexes(&mut self) {
+        let cx = &mut self.cx;
+        if let Some(mut shard) = cx.shard.take() {
+            let begun = ticks();
+            shard.index_changes(&|| cx.ns_since(begun) > 1_000_000);
+            cx.observatory.core(cx.index).indexes.publish(&shard);
+            // The next tick publishes again, even if the last index is dropped before it.
+            cx.cron.search_ms.get_or_insert(0);
+            cx.shard = Some(shard);
+        }
+    }
+
     pub(super) fn search_tick(&mut self) {
         self.resume_deferred_writes(); // the shard may have been lent when loading ended
 
@@ -101,13 +115,7 @@ impl Core {
         let interval_ms = shard.catalog().indexes.len() / INDEXES_PER_MS;
         cx.cron.search_ms = shard.has_indexes().then_some(now_ms + interval_ms as i64);
         shard.pause_backfills(self.memory.is_exhausted());
-        let stats = shard
-            .local_indexes()
-            .map(|local| (local.definition.schema.clone(), shard.index_stats(local)));
-        cx.observatory
-            .core(cx.index)
-            .indexes
-            .publish(stats.collect());
+        cx.observatory.core(cx.index).indexes.publish(shard);
         if cx.index == 0 {
             shard
                 .catalog()

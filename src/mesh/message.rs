@@ -380,6 +380,11 @@ pub enum CoreAsk {
     FindClient(u64),
     /// Number of clients in each size class, and their bytes: DEBUG CLIENT-EVICTION.
     CountClients,
+    /// Publishes the state of the search indexes.
+    PublishIndexes {
+        /// Returned as the answer's count.
+        note: u32,
+    },
     /// Reset the counters.
     ResetStats,
     /// Monitors were added or removed: `(core, client)` of all monitors.

@@ -1,14 +1,28 @@
-//! The state of the search indexes for INFO, the metrics and the dashboard. Each core publishes that of its shard at its ticks.
+//! The state of the search indexes for INFO, the metrics and the dashboard. Each core publishes that of its shard at its ticks, and
+//! when INFO asks.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::counters::Observatory;
 use super::info::{Facts, Lines};
-use crate::search::schema::Schema;
+use crate::search::catalog::Usage;
+use crate::search::schema::{Field, FieldKind, Schema, VectorAlgorithm};
+use crate::shard::Shard;
 use crate::shard::search::SearchStats;
 
-type Indexes = Vec<(Arc<Schema>, SearchStats)>;
+/// One index on one shard.
+#[derive(Debug)]
+struct Published {
+    schema: Arc<Schema>,
+    stats: SearchStats,
+    usage: Arc<Usage>,
+    /// The type of each field that has indexing failures, and their number.
+    failures: Vec<(&'static str, u64)>,
+}
+
+type Indexes = Vec<Published>;
 
 /// The indexes of one shard.
 #[derive(Debug, Default)]
@@ -16,8 +30,19 @@ pub struct PublishedIndexes(Mutex<Arc<Indexes>>);
 
 impl PublishedIndexes {
     /// Replaces them.
-    pub fn publish(&self, indexes: Indexes) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(indexes);
+    pub fn publish(&self, shard: &Shard) {
+        let indexes = shard.local_indexes().map(|local| {
+            let (schema, failures) = (&local.definition.schema, local.failures.iter());
+            Published {
+                schema: schema.clone(),
+                stats: shard.index_stats(local),
+                usage: local.definition.usage.clone(),
+                failures: failures
+                    .map(|(field, it)| (schema.fields[*field].kind.name(), it.count))
+                    .collect(),
+            }
+        });
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(indexes.collect());
     }
 
     fn get(&self) -> Arc<Indexes> {
@@ -33,7 +58,7 @@ impl Observatory {
     pub fn search_indexes(&self) -> BTreeMap<Vec<u8>, SearchStats> {
         let mut all = BTreeMap::<_, SearchStats>::new();
         for core in self.cores() {
-            for (schema, stats) in core.indexes.get().iter() {
+            for Published { schema, stats, .. } in core.indexes.get().iter() {
                 all.entry(schema.name.clone()).or_default().add(stats);
             }
         }
@@ -47,8 +72,8 @@ impl Observatory {
             let indexes = core.indexes.get();
             sum += indexes
                 .iter()
-                .find(|it| it.0.name == name)
-                .map_or(0, |it| it.1.documents);
+                .find(|it| it.schema.name == name)
+                .map_or(0, |it| it.stats.documents);
         }
         sum
     }
@@ -58,7 +83,11 @@ impl Observatory {
         let mut all = BTreeMap::new();
         for core in self.cores() {
             let indexes = core.indexes.get();
-            all.extend(indexes.iter().map(|(it, _)| (it.name.clone(), it.clone())));
+            all.extend(
+                indexes
+                    .iter()
+                    .map(|it| (it.schema.name.clone(), it.schema.clone())),
+            );
         }
         all
     }
@@ -68,6 +97,11 @@ impl Observatory {
 pub(super) fn write(lines: &mut Lines, facts: &Facts<'_>) {
     let (indexes, mut sum) = (facts.observatory.search_indexes(), SearchStats::default());
     indexes.values().for_each(|stats| sum.add(stats));
+    let shared = facts.observatory.core(0).indexes.get();
+    let cursor_reads: u64 = shared
+        .iter()
+        .map(|it| it.usage.cursor_reads.load(Relaxed))
+        .sum();
     for (name, value) in [
         ("number_of_indexes", indexes.len() as u64),
         (
@@ -78,7 +112,12 @@ pub(super) fn write(lines: &mut Lines, facts: &Facts<'_>) {
         ("used_memory_indexes", sum.bytes),
         ("used_memory_vector_index", sum.vectors.bytes),
         ("errors_indexing_failures", sum.failures),
+        (
+            "errors_for_index_with_max_failures",
+            indexes.values().map(|it| it.failures).max().unwrap_or(0),
+        ),
         ("total_queries_processed", sum.queries),
+        ("total_query_commands", sum.queries + cursor_reads),
         ("total_query_execution_time_ms", sum.query_us / 1000),
         ("total_query_timeouts", sum.timeouts),
         ("backfill_keys_remaining", sum.unscanned),
@@ -88,4 +127,65 @@ pub(super) fn write(lines: &mut Lines, facts: &Facts<'_>) {
     ] {
         lines.put(&format!("search_{name}"), value);
     }
+    let dialects = shared
+        .iter()
+        .fold(0, |all, it| all | it.usage.dialects.load(Relaxed));
+    for dialect in 1..=4 {
+        lines.put(
+            &format!("search_dialect_{dialect}"),
+            dialects >> dialect & 1,
+        );
+    }
+    write_fields(lines, facts.observatory, &shared);
+}
+
+/// Writes a line for each type of field that is in use.
+fn write_fields(lines: &mut Lines, observatory: &Observatory, indexes: &Indexes) {
+    let mut failures = BTreeMap::<_, u64>::new();
+    for core in observatory.cores() {
+        for (kind, count) in core.indexes.get().iter().flat_map(|it| &it.failures) {
+            *failures.entry(*kind).or_default() += count;
+        }
+    }
+    let mut kinds = BTreeMap::<_, (u64, BTreeMap<_, u64>)>::new();
+    for field in indexes.iter().flat_map(|it| &it.schema.fields) {
+        let (count, options) = kinds.entry(field.kind.name()).or_default();
+        *count += 1;
+        option_labels(field).for_each(|label| *options.entry(label).or_default() += 1);
+    }
+    for (kind, (count, options)) in kinds {
+        let name = kind.to_ascii_lowercase();
+        let mut text = format!("{}{}={count}", &kind[..1], &name[1..]);
+        text.extend(
+            options
+                .iter()
+                .map(|(label, count)| format!(",{label}={count}")),
+        );
+        let errors = failures.get(kind).unwrap_or(&0);
+        lines.put_joined(
+            "search_fields_",
+            &name,
+            format_args!("{text},IndexErrors={errors}"),
+        );
+    }
+}
+
+fn option_labels(field: &Field) -> impl Iterator<Item = &'static str> {
+    let of_kind = match &field.kind {
+        FieldKind::Tag { case_sensitive, .. } => case_sensitive.then_some("CaseSensitive"),
+        FieldKind::Vector(vector) => Some(match vector.algorithm {
+            VectorAlgorithm::Flat => "Flat",
+            VectorAlgorithm::Hnsw { .. } => "HNSW",
+            VectorAlgorithm::Vamana { .. } => "SVS_VAMANA",
+        }),
+        _ => None,
+    };
+    let options = &field.options;
+    [
+        options.sortable.then_some("Sortable"),
+        options.no_index.then_some("NoIndex"),
+        of_kind,
+    ]
+    .into_iter()
+    .flatten()
 }

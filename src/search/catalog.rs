@@ -111,7 +111,7 @@ pub struct Definition {
 }
 
 /// Counters that all cores update.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Usage {
     /// Commands that have opened the index.
     pub uses: AtomicU64,
@@ -121,12 +121,21 @@ pub struct Usage {
     pub query_us: AtomicU64,
     /// Those of them that have timed out.
     pub timeouts: AtomicU64,
+    /// Pages that FT.CURSOR READ has returned.
+    pub cursor_reads: AtomicU64,
     /// A bit for each dialect that a query has used.
     pub dialects: AtomicU64,
     /// The purge for which a drop has waited is over, so the drop can run.
     pub is_purged: AtomicBool,
     /// For a temporary index: the Unix time in milliseconds of the last query or write.
     last_use_ms: AtomicI64,
+}
+
+impl Usage {
+    /// Notes that a valid query has used a dialect.
+    pub fn add_dialect(&self, dialect: u8) {
+        self.dialects.fetch_or(1 << dialect, Relaxed);
+    }
 }
 
 impl std::fmt::Debug for Definition {

@@ -8,6 +8,9 @@ use crate::base::wire::{Input, Wire};
 /// Identifies a document in one shard's index. It survives updates, and is reused after removal.
 pub type DocId = u32;
 
+/// Why a GEOSHAPE field with several values cannot be indexed.
+pub const ARRAY_AS_SHAPE: &str = "Invalid JSON type: Array type cannot represent GEOMETRY field";
+
 /// One value of a field.
 #[derive(Clone, Copy, Debug)]
 pub enum FieldValue<'a> {
@@ -23,8 +26,8 @@ pub enum FieldValue<'a> {
     Null,
     /// A JSON array of numbers, for a VECTOR field.
     Vector(&'a [f64]),
-    /// A JSON object or nested array, which keeps the document out of the index.
-    Unsupported,
+    /// A JSON value that keeps the document out of the index, with the reason.
+    Unsupported(&'static str),
 }
 
 /// The value of a key.

@@ -44,7 +44,7 @@ mod tests;
 mod text;
 pub mod value;
 
-pub use document::{DocId, Document, FieldValue, SortValue, Source, compare_keys};
+pub use document::{ARRAY_AS_SHAPE, DocId, Document, FieldValue, SortValue, Source, compare_keys};
 pub use error::{Error, IndexingError};
 pub use eval::{
     Explanation, Hit, Hits, Loader, Match, Order, Profile, STEP_BUDGET, Scan, Search, Selection,

@@ -56,7 +56,8 @@ impl Shape {
         if memchr::memchr_iter(b',', text).count() >= VERTICES_MAX {
             return Err(format!("A shape is limited to {VERTICES_MAX} vertices"));
         }
-        let rings = parse_rings(text).ok_or("Invalid WKT: expected a POINT or a POLYGON")?;
+        let rings =
+            parse_rings(text).ok_or("Invalid WKT: Expected POINT(x y) or POLYGON((x y, ...))")?;
         let convert = |ring: Vec<[f64; 2]>| {
             let is_point = ring.len() == 1;
             let points: Option<Vec<Point>> =

@@ -5,7 +5,7 @@ use crate::base::glob;
 use crate::base::number::parse_i64;
 use crate::command::client::{Context, Step, ok_or_failed};
 use crate::command::spec::{Argument, Arity, Command, Docs, Flags, Run};
-use crate::config;
+use crate::config::{self, Kind};
 use crate::mesh::control_message::ControlAsk;
 use crate::mesh::message::Ask;
 use crate::resp::request::Args;
@@ -151,6 +151,7 @@ fn set(context: &mut Context<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Result<
         b"-1" | b"unlimited" if option.ends_with("RESULTS") => i64::MAX.to_string().into_bytes(),
         value => value.to_vec(),
     };
+    validate(&option, directive, &value)?;
     let (pairs, local) = (
         vec![(directive.as_bytes().to_vec(), value)],
         context.client.is_local(),
@@ -159,6 +160,32 @@ fn set(context: &mut Context<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Result<
         ask: Ask::Control(ControlAsk::ConfigSet { pairs, local }),
         then: ok_or_failed,
     })
+}
+
+/// Checks a value, so that the error names the option instead of its directive.
+fn validate(option: &str, directive: &str, value: &[u8]) -> Result<(), ErrorReply> {
+    let kind = config::all()
+        .iter()
+        .find(|it| it.name == directive)
+        .map(|it| &it.kind);
+    let problem = match (kind, parse_i64(value)) {
+        (Some(Kind::Number(..)), None) => "Could not convert argument to expected type".to_owned(),
+        (Some(&Kind::Number(min, max)), Some(number)) if !(min..=max).contains(&number) => {
+            format!(
+                "Value is outside acceptable bounds: {option} must be between {min} and {max} inclusive"
+            )
+        }
+        (Some(Kind::Choice(names)), _)
+            if !names
+                .iter()
+                .any(|it| value.eq_ignore_ascii_case(it.0.as_bytes())) =>
+        {
+            let names: Vec<_> = names.iter().map(|it| it.0).collect();
+            format!("Invalid {option} value. Use one of: {}", names.join(", "))
+        }
+        _ => return Ok(()),
+    };
+    Err(ErrorReply::search_argument(problem))
 }
 
 fn help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Result<Step, ErrorReply> {

@@ -3,6 +3,7 @@
 //! A cursor holds the final rows of an aggregation. It lacks the fields that no step used: those are loaded for each page.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::matching::open;
@@ -15,7 +16,7 @@ use crate::base::number::parse_u64;
 use crate::command::client::{Context, Step};
 use crate::command::query::{Origin, Outcome, Phase, Slice, Task};
 use crate::command::routing::require_whole_slots;
-use crate::command::spec::{Argument, Arity, Command, Flags, Run};
+use crate::command::spec::{Argument, Arity, Command, Docs, Flags, Run};
 use crate::resp::request::{Args, Caller, Key};
 use crate::resp::{ErrorReply, Reply};
 use crate::search::Source;
@@ -28,6 +29,8 @@ use crate::shard::Shard;
 /// A page leaves its cursor without yielding.
 const PAGE_ROWS_MAX: usize = 10_000;
 const ID: Argument = Argument::integer("cursor-id");
+/// A cluster client must send the request to the node that has the cursor.
+const TIPS: &[&str] = &["request_policy:special"];
 
 pub(super) const CURSOR: Command = Command {
     name: "FT.CURSOR",
@@ -44,7 +47,10 @@ pub(super) const CURSOR: Command = Command {
             Arity::Exactly(4),
             Flags::READONLY,
             Run::Query(del),
-            docs("1.1.0", "O(1)", "Deletes a cursor.", &[INDEX, ID]),
+            Docs {
+                tips: TIPS,
+                ..docs("1.1.0", "O(1)", "Deletes a cursor.", &[INDEX, ID])
+            },
         ),
         command(
             "GC",
@@ -70,16 +76,19 @@ pub(super) const CURSOR: Command = Command {
             Arity::AtLeast(4),
             Flags::READONLY,
             Run::Query(read),
-            docs(
-                "1.1.0",
-                "O(N) in the number of rows returned",
-                "Returns the next rows of a cursor.",
-                &[
-                    INDEX,
-                    ID,
-                    Argument::integer("count").token("COUNT").optional(),
-                ],
-            ),
+            Docs {
+                tips: TIPS,
+                ..docs(
+                    "1.1.0",
+                    "O(N) in the number of rows returned",
+                    "Returns the next rows of a cursor.",
+                    &[
+                        INDEX,
+                        ID,
+                        Argument::integer("count").token("COUNT").optional(),
+                    ],
+                )
+            },
         ),
     ],
     ..Command::PLAIN
@@ -216,6 +225,7 @@ fn read(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome 
         .cursors
         .take(id, now_ms)
         .ok_or_else(|| ErrorReply::cursor_not_found(id))?;
+    definition.usage.cursor_reads.fetch_add(1, Relaxed);
     let State { paging, rows } = cursor
         .state
         .downcast_mut()

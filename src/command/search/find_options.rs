@@ -93,7 +93,16 @@ impl FindOptions {
         filters: &mut Vec<Filter>,
     ) -> Result<(), ErrorReply> {
         let keyword = words.keyword().unwrap_or_default();
-        let mut value = || words.value().map(<[u8]>::to_vec);
+        let too_few = match &keyword[..] {
+            b"FILTER" => "FILTER requires 3 arguments",
+            _ => "GEOFILTER requires 5 arguments",
+        };
+        let mut value = || {
+            words
+                .value()
+                .map(<[u8]>::to_vec)
+                .map_err(|_| ErrorReply::search_argument(too_few))
+        };
         match &keyword[..] {
             b"FILTER" => filters.push(Filter::Numeric {
                 field: value()?,

@@ -357,6 +357,7 @@ impl<E: Evaluation> Task for Evaluating<E> {
 pub(super) struct Matching {
     pub query: Arc<Query>,
     definition: Arc<Definition>,
+    dialect: u8,
     pub wants_scores: bool,
     pub timeout: Duration,
     pub page_rows: usize,
@@ -377,13 +378,10 @@ impl Matching {
         text: &[u8],
         options: &MatchOptions,
     ) -> Result<Matching, ErrorReply> {
-        definition
-            .usage
-            .dialects
-            .fetch_or(1 << options.query.dialect, Relaxed);
         Ok(Matching {
             query: Arc::new(Query::parse(&definition.schema, text, &options.query)?),
             definition: definition.clone(),
+            dialect: options.query.dialect,
             wants_scores: false,
             timeout: options.timeout(),
             page_rows: options.page_rows,
@@ -403,6 +401,7 @@ impl Matching {
         mut make: impl FnMut(Arc<Query>, Arc<Statistics>) -> E + Send + 'static,
         then: impl FnOnce(Matched<E::Output>, &Slice, &mut Reply<'_>) -> Outcome + Send + 'static,
     ) -> Phase {
+        self.definition.usage.add_dialect(self.dialect);
         self.survey(Box::new(|matching, statistics| {
             let query = matching.query.clone();
             matching.scatter(

@@ -223,6 +223,7 @@ impl Check {
         terms.retain(|(term, _)| {
             seen.insert(term.clone()) && !excluded.iter().any(|it| it.contains(&term[..]))
         });
+        definition.usage.add_dialect(options.query.dialect);
         Ok(Check {
             definition,
             terms,

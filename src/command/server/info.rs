@@ -7,7 +7,7 @@ use crate::base::clock::unix_us;
 use crate::command::client::{Context, Step};
 use crate::command::table::commands;
 use crate::mesh::control_message::ControlAsk;
-use crate::mesh::message::{Ask, CoreAnswer};
+use crate::mesh::message::{Ask, CoreAnswer, CoreAsk};
 use crate::observe::info::{Facts, Section, every_section, render, sections};
 use crate::replication::report::Report;
 use crate::resp::request::Args;
@@ -29,7 +29,15 @@ pub(super) fn info(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply
             ask: Ask::Control(ControlAsk::Replication {
                 note: as_note(&wanted),
             }),
-            then: with_report,
+            then: with_answer,
+        });
+    }
+    if wanted.contains(&Section::Search) && !args.caller.from_script && !args.caller.deny_blocking {
+        return Ok(Step::Ask {
+            ask: Ask::Cores(CoreAsk::PublishIndexes {
+                note: as_note(&wanted),
+            }),
+            then: with_answer,
         });
     }
     let report = context.core.observatory.replication.last_report();
@@ -44,18 +52,19 @@ fn as_note(sections: &[Section]) -> u32 {
         .fold(0, |bits, section| bits | 1 << *section as u32)
 }
 
-fn with_report(
+fn with_answer(
     context: &mut Context<'_>,
     answers: Vec<CoreAnswer>,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
-    for answer in answers {
-        if let CoreAnswer::Replication { report, note } = answer {
-            let mut wanted = every_section();
-            wanted.retain(|section| note & 1 << *section as u32 != 0);
-            write(context, &wanted, Some(&report), reply);
-        }
-    }
+    let (report, note) = match answers.first() {
+        Some(CoreAnswer::Replication { report, note }) => (Some(&**report), *note),
+        Some(CoreAnswer::Count(note)) => (None, *note as u32),
+        _ => return Ok(()),
+    };
+    let mut wanted = every_section();
+    wanted.retain(|section| note & 1 << *section as u32 != 0);
+    write(context, &wanted, report, reply);
     Ok(())
 }
 

@@ -90,7 +90,9 @@ impl Scope {
         let mut keys = Vec::new();
         while !list.is_empty() {
             if keys.len() == SORT_KEYS_MAX {
-                return Err(ErrorReply::aggregate_limit("sort keys", SORT_KEYS_MAX));
+                return Err(ErrorReply::search_limit(format_args!(
+                    "SORTBY exceeds maximum of {SORT_KEYS_MAX} fields"
+                )));
             }
             let column = self.read(list.property()?)?;
             keys.push(SortKey {

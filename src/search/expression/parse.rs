@@ -221,6 +221,8 @@ impl Parser<'_> {
             Ok(Node::Constant(Value::Null))
         } else if name.eq_ignore_ascii_case(b"inf") {
             Ok(Node::Constant(Value::Number(f64::INFINITY)))
+        } else if self.peek().is_some_and(is_name_byte) {
+            Err(self.syntax_error())
         } else {
             Err(ErrorReply::expression_unknown("symbol", &name))
         }

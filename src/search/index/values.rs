@@ -9,7 +9,7 @@ use crate::base::number::parse_f64;
 use crate::search::error::excerpt;
 use crate::search::schema::{Field, FieldKind, VectorAlgorithm, VectorField};
 use crate::search::shape::Shape;
-use crate::search::{Document, FieldValue, fold};
+use crate::search::{ARRAY_AS_SHAPE, Document, FieldValue, fold};
 use crate::structures::vector::{Algorithm, ElementType, HnswOptions, Space};
 
 /// The values of one field. The default is a missing field.
@@ -88,18 +88,13 @@ impl Values {
                 self.codes.push(encode(point.score()));
             }
             (FieldKind::GeoShape(_), _) if self.shape.is_some() => {
-                return Err("A GEOSHAPE field takes one value".into());
+                return Err(type_error(FieldValue::Unsupported(ARRAY_AS_SHAPE)));
             }
             (FieldKind::GeoShape(system), Raw(text) | String(text)) => {
                 self.shape = Some(Box::new(Shape::parse(text, *system)?))
             }
             (FieldKind::Vector(vector), _) => return vector.append(value, &mut self.vectors),
-            (kind, _) => {
-                return Err(format!(
-                    "SEARCH_JSON_TYPE_INVALID Invalid JSON type for a {} field",
-                    kind.name()
-                ));
-            }
+            _ => return Err(type_error(value)),
         }
         if field.options.sortable && self.sort_text.is_none() && field.kind != FieldKind::Numeric {
             let verbatim = field.options.unnormalized
@@ -120,6 +115,19 @@ impl Values {
         }
         Ok(())
     }
+}
+
+/// The error for a JSON value that does not fit its field.
+fn type_error(value: FieldValue<'_>) -> String {
+    let (kind, fields) = match value {
+        FieldValue::Unsupported(reason) => return format!("SEARCH_JSON_TYPE_INVALID {reason}"),
+        FieldValue::Number(_) => ("Numeric", "NUMERIC"),
+        FieldValue::Bool(_) => ("Boolean", "TAG"),
+        _ => ("String", "TEXT, TAG, GEO or GEOMETRY"),
+    };
+    format!(
+        "SEARCH_JSON_TYPE_INVALID Invalid JSON type: {kind} type can represent only {fields} field"
+    )
 }
 
 /// Folds the case, and sorts `ß` like its capital form `SS`.
@@ -223,9 +231,7 @@ impl VectorField {
                     numbers.len()
                 ));
             }
-            _ => {
-                return Err("SEARCH_JSON_TYPE_INVALID Invalid JSON type for a VECTOR field".into());
-            }
+            _ => return Err(type_error(value)),
         }
         Ok(())
     }

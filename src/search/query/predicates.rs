@@ -1,5 +1,6 @@
 //! Parses the clauses that start with `@field`, and the equivalent FILTER and GEOFILTER arguments.
 
+use super::input::Input;
 use super::parser::{Parsed, Parser};
 use super::{Bound, Filter, Kind, Node, text_fields};
 use crate::base::geo::{self, Extent, Point};
@@ -44,13 +45,14 @@ impl Parser<'_> {
         if !self.is_dialect_1() && self.scope.is_some() {
             return Err(self.input.syntax_error());
         }
-        let field = self.field()?;
+        self.input.peek();
+        let (start, field) = (self.input, self.field()?);
         let node = if self.input.accept_all(&[":", "{"]) {
             self.braces(field)?
         } else if self.input.accept_all(&[":", "["]) {
             self.brackets(field)?
         } else if let [b':' | b'|', ..] = self.input.peek() {
-            return self.text_predicate(field);
+            return self.text_predicate(start, field);
         } else {
             self.comparison(field)?
         };
@@ -65,8 +67,8 @@ impl Parser<'_> {
         }
     }
 
-    fn text_predicate(&mut self, first: Option<usize>) -> Parsed {
-        let (start, mut named) = (self.input, vec![first]);
+    fn text_predicate(&mut self, start: Input<'_>, first: Option<usize>) -> Parsed {
+        let mut named = vec![first];
         while self.input.accept("|") {
             self.count_clause()?;
             named.push(self.field()?);
@@ -164,8 +166,8 @@ impl Parser<'_> {
 
     fn bound(&mut self) -> Result<Bound, Error> {
         let exclusive = self.input.accept("(");
-        let negated =
-            matches!(self.input.peek(), [b'-' | b'+', b'$', ..]) && self.input.take(1) == b"-";
+        let negated = matches!(self.input.peek(), [b'-' | b'+', b'$' | b' ', ..])
+            && self.input.take(1) == b"-";
         let start = self.input;
         let mut text = self.argument()?;
         // Two dots separate the bounds of `[1..inf]`.
@@ -282,15 +284,15 @@ impl Parser<'_> {
             },
             (Some(field), Filter::Geo { arguments, .. }) => Kind::Geo {
                 field,
-                area: parse_circle(arguments.each_ref().map(Vec::as_slice))?,
+                area: parse_geo_filter(arguments.each_ref().map(Vec::as_slice))?,
             },
             (None, _) if self.is_dialect_1() => Kind::Nothing,
             (None, _) => {
-                return Err(Error::syntax(format!(
-                    "Unknown {} field '{}'",
-                    expected.name(),
-                    excerpt(name)
-                )));
+                let (kind, text) = (expected.name().to_ascii_lowercase(), excerpt(name));
+                return Err(Error::syntax(match self.schema.field(name) {
+                    Some(_) => format!("Field is not a {kind} field, field: {text}"),
+                    None => format!("Unknown Field '{text}'"),
+                }));
             }
         };
         Ok(self.if_indexed(field, Node::leaf(kind)))
@@ -303,6 +305,23 @@ fn parse_bound(text: &[u8]) -> Option<Bound> {
         value: parse_f64(&text[usize::from(exclusive)..])?,
         exclusive,
     })
+}
+
+/// Parses the arguments of GEOFILTER. Its errors name the malformed one.
+fn parse_geo_filter(arguments: [&[u8]; 4]) -> Result<geo::Shape<'static>, Error> {
+    let mut numbers = ["lon", "lat", "radius"].into_iter().zip(arguments);
+    if let Some((name, _)) = numbers.find(|(_, text)| parse_f64(text).is_none()) {
+        return Err(Error::argument(format!(
+            "Bad arguments for <{name}>: Could not convert argument to expected type"
+        )));
+    }
+    match geo::unit_metres(arguments[3]) {
+        Some(_) => parse_circle(arguments),
+        None => Err(Error::argument(format!(
+            "Unknown distance unit {}",
+            excerpt(arguments[3])
+        ))),
+    }
 }
 
 fn parse_circle(

@@ -124,7 +124,8 @@ impl Parser<'_> {
             return Err(self.input.syntax_error());
         }
         if self.scope.is_some_and(|scope| {
-            scope & text_fields(self.schema, |_, field| field.options.index_empty) == 0
+            scope != 0
+                && scope & text_fields(self.schema, |_, field| field.options.index_empty) == 0
         }) {
             return Err(empty_not_indexed());
         }

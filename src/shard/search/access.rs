@@ -205,7 +205,7 @@ impl Shard {
     }
 
     /// Indexes changed keys until the time `is_over`. True if none is left.
-    fn index_changes(&mut self, is_over: &dyn Fn() -> bool) -> bool {
+    pub fn index_changes(&mut self, is_over: &dyn Fn() -> bool) -> bool {
         while self.index_one_change() && !is_over() {}
         self.keyspace.changed_keys(DB) == 0
     }

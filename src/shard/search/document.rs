@@ -13,7 +13,7 @@ use crate::search::catalog::Definition;
 use crate::search::schema::{FieldKind, KeyType, Language};
 use crate::search::selector::Selector;
 use crate::search::value::Value;
-use crate::search::{self, FieldValue, Source};
+use crate::search::{self, ARRAY_AS_SHAPE, FieldValue, Source};
 use crate::shard::access::is_due;
 use crate::structures::hash::Hash;
 use crate::structures::json::{self, Budget, Content, Json, Matches, Number};
@@ -261,15 +261,17 @@ impl search::Document for Document<'_> {
             return;
         }
         let Ok(matches) = self.matches(selector) else {
-            return visit(FieldValue::Unsupported);
+            return visit(FieldValue::Unsupported(
+                "The JSONPath is too costly for this document",
+            ));
         };
         for value in matches {
             match &self.definition.schema.fields[field].kind {
                 _ if !value.is_array() => visit_scalar(value, visit),
                 FieldKind::Vector(vector) => visit_vector(value, vector.dimensions, visit),
-                _ => value
+                kind => value
                     .children()
-                    .for_each(|(_, element)| visit_scalar(element, visit)),
+                    .for_each(|(_, element)| visit_element(element, kind, visit)),
             }
         }
     }
@@ -289,13 +291,34 @@ impl search::Document for Document<'_> {
     }
 }
 
+fn visit_element(element: Json<'_>, kind: &FieldKind, visit: &mut dyn FnMut(FieldValue<'_>)) {
+    use FieldValue::{Null, Number, String, Unsupported};
+    visit_scalar(element, &mut |value| {
+        visit(match (kind, value) {
+            (_, Null) | (FieldKind::Numeric, Number(_)) | (FieldKind::GeoShape(_), String(_)) => {
+                value
+            }
+            (FieldKind::Numeric, _) => {
+                Unsupported("NUMERIC fields can only contain numeric or nulls")
+            }
+            (FieldKind::GeoShape(_), _) => Unsupported(ARRAY_AS_SHAPE),
+            _ => value,
+        })
+    });
+}
+
 fn visit_scalar(value: Json<'_>, visit: &mut dyn FnMut(FieldValue<'_>)) {
     match value.content() {
         Content::Null => visit(FieldValue::Null),
         Content::Bool(value) => visit(FieldValue::Bool(value)),
         Content::Number(number) => visit(FieldValue::Number(number.to_f64())),
         Content::String(text) => visit(FieldValue::String(&text.decode())),
-        Content::Array | Content::Object => visit(FieldValue::Unsupported),
+        Content::Array => visit(FieldValue::Unsupported(
+            "Invalid JSON type: Nested arrays cannot be indexed",
+        )),
+        Content::Object => visit(FieldValue::Unsupported(
+            "Invalid JSON type: Object type can represent only GEOMETRY field",
+        )),
     }
 }
 
@@ -304,7 +327,11 @@ fn visit_vector(array: Json<'_>, dimensions: usize, visit: &mut dyn FnMut(FieldV
     for (_, element) in array.children() {
         match element.content() {
             Content::Number(number) => numbers.push(number.to_f64()),
-            _ => return visit(FieldValue::Unsupported),
+            _ => {
+                return visit(FieldValue::Unsupported(
+                    "VECTOR fields can only contain numbers",
+                ));
+            }
         }
     }
     visit(FieldValue::Vector(&numbers));

@@ -151,9 +151,6 @@ def test_a_refused_add_changes_nothing(client):
         "idx d:2 1 REPLACE NOCREATE FIELDS t x": "does not exist",
         "idx d:string 1 REPLACE FIELDS t x": "WRONGTYPE",
         "idx d:1 2 REPLACE FIELDS t x": "between 0 and 1",
-        "idx d:1 0.5 REPLACE FIELDS t x": "SCORE_FIELD",
-        "idx d:1 1 REPLACE PAYLOAD p FIELDS t x": "PAYLOAD_FIELD",
-        "idx d:1 1 REPLACE LANGUAGE german FIELDS t x": "LANGUAGE_FIELD",
         "idx d:1 1 REPLACE NOSAVE FIELDS t x": "not supported",
         "idx d:1 1 REPLACE FIELDS t": "pairs",
         "idx d:1 1 REPLACE NOCREATE FIELDS": "pairs",
@@ -173,6 +170,59 @@ def test_added_documents_are_replayed_from_the_aof(servers):
     terminate(server, signal.SIGKILL)
     with server.start().client() as client:
         assert run(client, "FT.SEARCH idx red") == [1, b"d:1", [b"t", b"red", b"g", b"a"]]
+
+
+@pytest.mark.shards(1, 4)
+def test_add_gives_an_index_the_fields_for_its_score_language_and_payload(servers):
+    server = servers.slotwise("--appendonly", "yes", "--repl-diskless-sync-delay", "0").start()
+    replica = servers.slotwise("--replicaof", f"127.0.0.1 {server.port}").start()
+    search = "FT.SEARCH idx Katze LANGUAGE german SCORER DOCSCORE WITHSCORES WITHPAYLOADS"
+    expected = [1, b"d:1", b"0.5", b"data", [b"t", b"Katzen"]]
+    with server.client() as client, replica.client() as follower:
+        assert run(client, CREATE, "WAIT 1 30000") == 1
+        assert run(client, "FT.ADD idx d:1 0.5 PAYLOAD data LANGUAGE german FIELDS t Katzen", "WAIT 1 30000") == 1
+        assert run(client, "HMGET d:1 __score __payload __language") == [b"0.5", b"data", b"german"]
+        assert run(client, search) == run(follower, search) == expected
+    terminate(server, signal.SIGKILL)
+    with server.start().client() as client:
+        assert run(client, search) == expected
+
+
+@pytest.mark.shards(1, 4)
+def test_info_search_counts_the_requests_just_before_it(client):
+    run(client, CREATE, "HSET d:1 n 1", "HSET d:2 n 2", "HSET d:3 n many", "FT.EXPLAIN idx * DIALECT 2")
+    _, cursor = run(client, "FT.AGGREGATE idx * WITHCURSOR COUNT 1 DIALECT 3")
+    run(client, f"FT.CURSOR READ idx {cursor}")
+    expected = {"total_num_docs_in_indexes:2", "errors_for_index_with_max_failures:1", "total_queries_processed:1",
+                "total_query_commands:2", "dialect_2:0", "dialect_3:1", "fields_tag:Tag=1,IndexErrors=0"}
+
+    def lines():
+        return {line.removeprefix("search_") for line in run(client, "INFO search").decode().splitlines()}
+
+    assert expected <= lines()
+    run(client, "FT.DROPINDEX idx")
+    assert "number_of_indexes:0" in lines()
+
+
+def test_the_next_query_obeys_a_new_memory_limit(client):
+    run(client, CREATE, "HSET d:1 n 1", "CONFIG SET search-on-oom fail maxmemory 1")
+    assert "memory" in error(client, "FT.SEARCH idx *")
+    assert run(client, "CONFIG SET maxmemory 0", "FT.SEARCH idx * NOCONTENT") == [1, b"d:1"]
+
+
+def test_errors_name_the_malformed_argument(client):
+    run(client, "FT.CREATE idx ON JSON SCHEMA $.n AS n NUMERIC $.p AS p GEO")
+    for line, message in {
+        "FT.SEARCH idx * GEOFILTER p 0 north 1 km": "<lat>",
+        "FT.SEARCH idx * FILTER n 1": "FILTER requires 3 arguments",
+        "FT.SEARCH idx * FILTER p 1 2 DIALECT 2": "not a numeric field",
+        "FT.CONFIG SET BM25STD_TANH_FACTOR 0": "BM25STD_TANH_FACTOR must be between 1 and 10000",
+        "FT.CONFIG SET ON_OOM never": "Use one of: return, fail, ignore",
+    }.items():
+        assert message in error(client, line), line
+    for value, message in {"true": b"Boolean type", "[1,true]": b"only contain numeric", "{}": b"Object type"}.items():
+        client.must("JSON.SET", "k", "$", f'{{"n":{value}}}')
+        assert message.decode() in str(run(client, "FT.INFO idx")), value
 
 
 def test_add_with_a_condition_replaces_only_if_it_holds(client):
