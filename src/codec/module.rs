@@ -25,6 +25,8 @@ use crate::base::module::Module;
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const NAME_LEN: usize = 9;
 const VERSION_BITS: u32 = 10;
+/// The opcode and name of the AUX field that may follow a value. Only t-digests have one.
+const TRAILER: &[u8] = b"\xfa\x12slotwise-tdigest-1";
 
 /// The identity of a module type.
 #[derive(Clone, Copy, Debug)]
@@ -130,6 +132,11 @@ pub trait ModuleCodec: Sized + Send + 'static {
         reader: &mut Self::Reader,
         input: &mut ModuleInput<'_, '_>,
     ) -> Result<Option<Self>, Halt>;
+
+    /// Reads what [`ModuleWriter::trailer`] may have put after the value.
+    fn read_trailer(&mut self, _input: &mut ModuleInput<'_, '_>) -> Result<(), Halt> {
+        Ok(())
+    }
 }
 
 /// Writes fields.
@@ -163,6 +170,17 @@ impl ModuleWriter<'_> {
     /// The next bytes of the string that was begun.
     pub fn string_piece(&mut self, bytes: &[u8]) {
         self.0.out.extend_from_slice(bytes);
+    }
+
+    /// In a snapshot, lets an AUX field follow the value, which other servers ignore.
+    /// This must be the last write of the value.
+    pub fn trailer(&mut self, content: impl Iterator<Item = u8>) {
+        if let Some(trailer) = &mut self.0.trailer {
+            let content = Vec::from_iter(content);
+            let mut length = Writer::new(false);
+            length.count(content.len());
+            *trailer = [TRAILER, &length.out, &content].concat();
+        }
     }
 
     /// The size of the output buffer. Its growth tells when a batch is full.
@@ -230,6 +248,11 @@ impl<'a> ModuleInput<'_, 'a> {
             }
             bytes.extend_from_slice(piece);
         })
+    }
+
+    /// The content of the trailer, if one comes next.
+    pub fn trailer(&mut self) -> Result<Option<Cow<'a, [u8]>>, Halt> {
+        self.0.accept(TRAILER)?.then(|| self.0.blob()).transpose()
     }
 
     /// The error for a field with an invalid value.
@@ -303,6 +326,11 @@ pub fn skip_field(input: &mut Input<'_>) -> Result<bool, Halt> {
     Ok(false)
 }
 
+/// Skips the trailer after a value, if it has one.
+pub fn skip_trailer(input: &mut Input<'_>) -> Result<(), Halt> {
+    ModuleInput(input).trailer().map(drop)
+}
+
 /// A partly read module value.
 pub struct Reader<T: ModuleCodec> {
     fields: T::Reader,
@@ -314,6 +342,9 @@ pub struct Reader<T: ModuleCodec> {
 fn end_if(is_complete: bool, writer: &mut Writer) -> bool {
     if is_complete {
         writer.length(tag::END);
+        if let Some(trailer) = &mut writer.trailer {
+            writer.out.extend(std::mem::take(trailer));
+        }
     }
     is_complete
 }
@@ -364,11 +395,12 @@ impl<T: ModuleCodec> Codec for T {
         _: &Limits,
     ) -> Result<Option<T>, Halt> {
         let input = &mut ModuleInput(input);
-        if reader.complete.is_none() {
+        let Some(value) = &mut reader.complete else {
             reader.complete = <T as ModuleCodec>::read_element(&mut reader.fields, input)?;
             return Ok(None);
-        }
+        };
         input.expect(tag::END, "more fields than expected")?;
+        value.read_trailer(input)?;
         Ok(reader.complete.take())
     }
 }

@@ -80,6 +80,8 @@ pub struct Writer {
     scratch: Vec<u8>,
     /// The seen and active times of the consumers of each unfinished stream. A snapshot may write one stream between two pieces of another.
     pub(super) consumer_times: Vec<Vec<(i64, i64)>>,
+    /// In a snapshot: the AUX field that follows the current module value. Other encodings have none.
+    pub(super) trailer: Option<Vec<u8>>,
 }
 
 impl Writer {
@@ -95,7 +97,14 @@ impl Writer {
             compressor: Compressor::default(),
             scratch: Vec::new(),
             consumer_times: Vec::new(),
+            trailer: None,
         }
+    }
+
+    /// The same writer for the keys of a snapshot.
+    pub fn for_snapshot(mut self) -> Self {
+        self.trailer = Some(Vec::new());
+        self
     }
 
     /// Does not compress strings of more than `length` bytes.

@@ -86,7 +86,9 @@ pub fn write(
     keyspaces: &[&Keyspace],
     about: &About<'_>,
 ) -> io::Result<u64> {
-    let mut writer = Writer::new(about.compress).speaking(about.dialect);
+    let mut writer = Writer::new(about.compress)
+        .speaking(about.dialect)
+        .for_snapshot();
     let mut sink = Sink {
         output,
         sum: 0,

@@ -886,7 +886,9 @@ impl SnapshotScan {
 
 /// A writer of records for a feed.
 fn new_writer(feed: &Feed, config: &Config) -> Writer {
-    Writer::new(config.rdbcompression).speaking(feed.dialect)
+    Writer::new(config.rdbcompression)
+        .speaking(feed.dialect)
+        .for_snapshot()
 }
 
 /// Begins a record, and returns its value.

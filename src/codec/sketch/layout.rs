@@ -52,6 +52,11 @@ pub trait Layout: State {
         part: usize,
         input: &mut ModuleInput<'_, '_>,
     ) -> Result<Read<Self>, Halt>;
+
+    /// See [`ModuleCodec::read_trailer`].
+    fn read_trailer(_: &mut Sketch<Self>, _: &mut ModuleInput<'_, '_>) -> Result<(), Halt> {
+        Ok(())
+    }
 }
 
 /// A partly read value.
@@ -171,6 +176,10 @@ impl<S: Layout> ModuleCodec for Sketch<S> {
             part: 0,
             pending: None,
         })
+    }
+
+    fn read_trailer(&mut self, input: &mut ModuleInput<'_, '_>) -> Result<(), Halt> {
+        S::read_trailer(self, input)
     }
 
     fn read_element(

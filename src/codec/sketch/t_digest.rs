@@ -4,6 +4,8 @@
 //!   double compression | double min | double max | capacity | n | buffered nodes | compressions
 //!   double weight | double buffered weight | n doubles: means | n doubles: weights
 //! ```
+//!
+//! A replica must continue with the buffer that its primary has, so its snapshots add the uncompressed nodes as a trailer.
 
 use super::layout::{Layout, Read, Written, end, narrow};
 use crate::base::module::Module;
@@ -79,6 +81,15 @@ impl Layout for TDigestState {
         } else if let Some(centroid) = centroids.get(index - centroids.len()) {
             writer.double(centroid.weight as f64);
         } else {
+            if let Some((merged, nodes)) = state.replayed_buffer() {
+                let words = nodes.iter().flat_map(|it| [it.mean.to_bits(), it.weight]);
+                writer.trailer(
+                    [merged as u64]
+                        .into_iter()
+                        .chain(words)
+                        .flat_map(u64::to_le_bytes),
+                );
+            }
             return Written::End;
         }
         Written::Fields
@@ -114,6 +125,26 @@ impl Layout for TDigestState {
             weight: weight + buffered_weight,
             centroids,
         })
+    }
+
+    fn read_trailer(digest: &mut TDigest, input: &mut ModuleInput<'_, '_>) -> Result<(), Halt> {
+        let Some(bytes) = input.trailer()? else {
+            return Ok(());
+        };
+        let node = |&[mean, weight]: &[[u8; 8]; 2]| Centroid {
+            mean: f64::from_le_bytes(mean),
+            weight: u64::from_le_bytes(weight),
+        };
+        if let ([merged, words @ ..], []) = bytes.as_chunks()
+            && let (nodes, []) = words.as_chunks()
+            && digest.restore_buffer(
+                u64::from_le_bytes(*merged) as usize,
+                nodes.iter().map(node).collect(),
+            )
+        {
+            return Ok(());
+        }
+        Err(input.invalid("the buffer is invalid"))
     }
 
     fn read_part(

@@ -157,6 +157,7 @@ fn add(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), 
         let values: SmallVec<[f64; 8]> = args.iter_from(2).map(parse).collect::<Result<_, _>>()?;
         let compresses = digest.was_read() && !is_replaying;
         digest.add(&values, compresses)?;
+        digest.set_replayed(is_replaying);
         Ok(compresses)
     })?;
     if compressed.ok_or(ErrorReply::TDIGEST_NO_KEY)? {
@@ -254,6 +255,7 @@ fn merge_sources(shards: &mut Shards<'_>, args: &Args<'_>, count: usize) -> Resu
     let shard = shards.of(&key);
     // As in Redis, the destination is a new key, without an expiry.
     shard.delete(args.db(), &key);
+    merged.set_replayed(shard.replaying);
     sketch::store(shard, args, merged);
     if !is_local {
         shard.record_value(args.db(), &key);

@@ -10,7 +10,7 @@ use super::input::{Input, Text};
 use super::problem::{Halt, Problem, What};
 use super::write::Writer;
 use crate::base::number::parse_i64;
-use crate::codec::module::{ModuleId, skip_field};
+use crate::codec::module::{ModuleId, skip_field, skip_trailer};
 use crate::codec::template::{TemplateReader, Templates};
 use crate::codec::{Codec, Limits, Part};
 use crate::keyspace::{Value, ValueType, for_each_type, with_type};
@@ -120,7 +120,10 @@ fn reads_module<T: Codec>(id: ModuleId) -> bool {
 /// decoded where they are read.
 fn skip(kind: u8, input: &mut Input<'_>) -> Result<(), Halt> {
     match outline_of(kind) {
-        Some(parts) if skip_parts(parts, input)? => Ok(()),
+        Some(parts) if skip_parts(parts, input)? => match kind {
+            value_type::MODULE_2 => skip_trailer(input),
+            _ => Ok(()),
+        },
         _ => Err(input.bad(What::Type(kind))),
     }
 }

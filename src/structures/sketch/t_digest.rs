@@ -47,6 +47,8 @@ pub struct TDigestState {
     cache: OnceCell<Vec<Centroid>>,
     /// Nothing was added since it was decoded. Encoding has compressed it, but a replica may still have the buffer.
     is_decoded: bool,
+    /// The last write came from a primary or a log, which decides when the buffer is compressed.
+    is_replayed: bool,
 }
 
 /// The counters of TDIGEST.INFO.
@@ -142,6 +144,11 @@ impl TDigestState {
         })
     }
 
+    /// If a primary may continue with the same buffer: the number of compressed centroids, and all nodes.
+    pub fn replayed_buffer(&self) -> Option<(usize, &[Centroid])> {
+        (self.is_replayed && self.has_buffer()).then_some((self.merged, &self.nodes))
+    }
+
     /// The counters, in which a cached compression counts as done.
     pub fn counters(&self) -> Counters {
         match self.cache.get() {
@@ -174,6 +181,7 @@ impl TDigestState {
             compressions: 0,
             cache: OnceCell::new(),
             is_decoded: false,
+            is_replayed: false,
         }
     }
 
@@ -278,6 +286,33 @@ impl TDigest {
             ..digest.state
         };
         Some(digest)
+    }
+
+    /// Gives a decoded digest its [`TDigestState::replayed_buffer`] back. False if that is invalid.
+    pub fn restore_buffer(&mut self, merged: usize, nodes: Vec<Centroid>) -> bool {
+        let state = &mut self.state;
+        let is_valid = (merged.saturating_add(1)..=centroids_max(state.compression) + 1)
+            .contains(&nodes.len())
+            && nodes.iter().all(|it| it.weight > 0)
+            && nodes
+                .iter()
+                .map(|it| it.weight)
+                .try_fold(0, u64::checked_add)
+                .is_some();
+        if is_valid {
+            let sum = |nodes: &[Centroid]| nodes.iter().map(|it| it.weight).sum();
+            (state.merged, state.merged_weight, state.weight) =
+                (merged, sum(&nodes[..merged]), sum(&nodes));
+            (state.nodes, state.is_replayed) = (nodes, true);
+            state.compressions = state.compressions.wrapping_sub(1);
+            state.centroids(); // saving has read them
+        }
+        is_valid
+    }
+
+    /// Notes whether the last write came from a primary or a log.
+    pub fn set_replayed(&mut self, is_replayed: bool) {
+        self.state.is_replayed = is_replayed;
     }
 
     /// Removes all observations.

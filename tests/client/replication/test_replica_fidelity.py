@@ -1,5 +1,6 @@
 """Details that a copy must share with its original: notifications, consumers' times, and the meaning of another server's writes."""
 
+import random
 import threading
 from contextlib import closing
 
@@ -51,6 +52,26 @@ def test_active_times_are_restored_from_data_that_other_servers_still_read(serve
         assert consumers(client, "s") == consumers(client, "copy") == before
         follow(other, server.port)
         assert run(other, "DBSIZE") == 2
+
+
+@pytest.mark.parametrize("write", ["TDIGEST.ADD t {}", "TDIGEST.MERGE t 1 source"])
+def test_a_restarted_replica_keeps_the_estimates_of_its_primary(servers, write):
+    def values():
+        return " ".join(str(source.random()) for _ in range(100))
+
+    source = random.Random(1)
+    primary = servers.slotwise(*QUICK).start()
+    replica = servers.slotwise("--replicaof", f"127.0.0.1 {primary.port}").start()
+    with primary.client() as client:
+        assert run(client, "TDIGEST.CREATE t", "TDIGEST.CREATE source", "WAIT 1 30000") == 1
+        assert run(client, f"TDIGEST.ADD source {values()}", f"TDIGEST.ADD t {values()}", write.format(values()), "WAIT 1 30000") == 1
+        with replica.client() as copy:
+            copy.send("SHUTDOWN", "SAVE")
+            replica.process.wait(60)
+        with replica.start().client() as copy:
+            assert run(client, f"TDIGEST.ADD t {values()}", "WAIT 1 30000") == 1
+            assert b"sync_full:1" in run(client, "INFO stats")
+            assert run(copy, "DUMP t") == run(client, "DUMP t")
 
 
 def test_a_reloaded_replica_and_its_own_replica_still_follow_redis_stack(servers):
