@@ -529,6 +529,10 @@ fields! {
     appendfilename: String = "appendfilename";
     /// Their directory, within the working directory.
     appenddirname: String = "appenddirname";
+    /// The directory of BACKUP, within the working directory.
+    backupdirname: String = "backupdirname";
+    /// Seconds after which a sealed backup is deleted; 0 for never.
+    backup_sealed_ttl_s: i64 = "backup-sealed-ttl";
     /// When what is written to them is on disk.
     appendfsync: AppendFsync = "appendfsync";
     /// Whether no sync is asked for while they are rewritten or a snapshot is.

@@ -24,6 +24,7 @@ use crate::resp::ErrorReply;
 use crate::ring::{Operation, Ring};
 
 use super::admin::Admin;
+use super::backup::Backup;
 use super::balance::Balance;
 use super::cluster::is_setslot;
 use super::cluster::{Bus, ClusterBoot, FinalState};
@@ -93,6 +94,7 @@ pub struct Control {
     shutdown: Shutdown,
     heartbeat: Heartbeat,
     pruning: Pruning,
+    backup: Backup,
     pub(super) admin: Admin,
     terminate: Arc<AtomicBool>,
     allocation: Allocation,
@@ -134,6 +136,7 @@ impl Control {
             shutdown: Shutdown::new(parts.signals),
             heartbeat: Heartbeat::default(),
             pruning: Pruning::new(),
+            backup: Backup::default(),
             admin: Admin::new(parts.config_file, parts.title),
             terminate: parts.terminate,
             allocation: Allocation::of_this_thread(),
@@ -264,6 +267,7 @@ impl Control {
             if let Some(bus) = &mut self.bus {
                 bus.check_health(&mut self.cx, hangs, self.shutdown.is_under_way());
             }
+            self.backup.expire(&self.cx);
             self.pruning.prune_retained(&self.cx, now);
             self.cx.observatory.snapshots.set_key_delay(&self.cx.config);
             self.update_window();
@@ -509,6 +513,10 @@ impl Control {
                 .replication
                 .upstream
                 .await_role(&self.cx, (from, ticket)),
+            ControlAsk::Backup(order) => {
+                self.backup
+                    .order(&mut self.cx, &mut self.replication, (from, ticket), order)
+            }
             ControlAsk::AbortShutdown => {
                 let answer = match self.shutdown.abort_shutdown(&mut self.cx) {
                     true => CoreAnswer::Done,

@@ -18,12 +18,14 @@
 //! - `tls.rs`: TLS on the control core
 //! - `users.rs`: changes of users
 //! - `window.rs`: what the control core publishes for the thread that serves metrics and the dashboard
+//! - `backup/`: the BACKUP command
 //! - `cluster/`: the cluster bus
 //! - `replication/`: replication as the control core performs it
 //! - `sentinel/`: a Sentinel at work: one thread, which does what `sentinel/` decides
 
 mod accept;
 mod admin;
+mod backup;
 mod balance;
 mod cluster;
 mod config;

@@ -134,6 +134,7 @@ impl Core {
                     ask,
                     ControlAsk::Replication { .. }
                         | ControlAsk::CountReplicas { .. }
+                        | ControlAsk::Backup(_)
                         | ControlAsk::Cluster(_)
                         | ControlAsk::ClusterChanges(_)
                 ) {

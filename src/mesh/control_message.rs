@@ -113,6 +113,8 @@ pub enum ControlMessage {
 /// A question to the control core.
 #[derive(Clone, Debug)]
 pub enum ControlAsk {
+    /// BACKUP.
+    Backup(BackupOrder),
     /// About clients: it has the replicas.
     Clients(ClientsAsk),
     /// SAVE and BGSAVE on a replica, between two commands of its primary's stream: the first core is asked to save. The answer is
@@ -251,6 +253,19 @@ pub struct Candidate {
     pub db: u32,
     /// HELLO 3.
     pub resp3: bool,
+}
+
+/// A subcommand of BACKUP that changes its state.
+#[derive(Clone, Copy, Debug)]
+pub enum BackupOrder {
+    /// Begins a backup.
+    Start,
+    /// Completes it.
+    Seal,
+    /// Cancels it.
+    Abort,
+    /// Deletes its files.
+    Cleanup,
 }
 
 /// How a full sync for replicas ended. Replicas are given by their places.

@@ -463,6 +463,10 @@ fn persistence(lines: &mut Lines, facts: &Facts<'_>) {
         rewrites.is_under_way() || matches!(saves.under_way(), Some((Purpose::Rewrite, _)));
     lines.put("aof_rewrite_in_progress", u8::from(under_way));
     lines.put("aof_rewrite_scheduled", u8::from(rewrites.is_scheduled()));
+    lines.put(
+        "backup_in_progress",
+        u8::from(facts.observatory.snapshots.backup().state.is_running()),
+    );
     lines.put("aof_last_rewrite_time_sec", rewrites.last_seconds());
     lines.put(
         "aof_current_rewrite_time_sec",

@@ -4,10 +4,11 @@
 //! running (with `parts.rs`, `spill.rs`, `packing.rs`); `load.rs` reads a file back, `flow.rs` sends its keys to the cores that
 //! own them; `aof/` is the append-only files; `file.rs` is the only place where a server creates files; `status.rs` publishes the state
 //! of all that, and `loading.rs` which load is in progress; `guard.rs` preserves snapshots that were never loaded. `streams.rs`,
-//! `compression.rs` and `output_file.rs` are the inputs and outputs of `slotwise-dump`.
+//! `compression.rs` and `output_file.rs` are the inputs and outputs of `slotwise-dump`. `backup.rs` has the state of BACKUP.
 
 pub mod aof;
 pub mod background;
+pub mod backup;
 pub mod compression;
 pub mod file;
 pub mod flow;

@@ -25,7 +25,7 @@ use super::file::{
 };
 use super::guard;
 use super::rdb::{Event, Limits, Reader};
-use crate::base::number::parse_i64;
+use crate::base::number::{parse_i64, parse_u64};
 use crate::base::slot::SLOTS;
 use crate::base::sort::ColdSort;
 use crate::config::Config;
@@ -349,6 +349,10 @@ pub struct Origin {
     pub second: Option<i64>,
     /// Whether `appendonly` was on. Only servers that record their snapshots in the AOF manifest write this.
     pub aof_enabled: Option<bool>,
+    /// Its offset in the replication stream.
+    pub stream_offset: Option<u64>,
+    /// The database that is selected there.
+    pub stream_db: Option<u64>,
 }
 
 impl Origin {
@@ -370,6 +374,10 @@ impl Origin {
                 origin.second = parse_i64(&value);
             } else if name == b"slotwise-aof" {
                 origin.aof_enabled = Some(value == b"1");
+            } else if name == b"repl-offset" {
+                origin.stream_offset = parse_u64(&value);
+            } else if name == b"repl-stream-db" {
+                origin.stream_db = parse_u64(&value);
             }
         }
         origin.version = reader.version();

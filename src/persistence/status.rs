@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use super::aof::status::LogStatus;
 use super::background::{Feed, Wake};
+use super::backup::BackupStatus;
 use super::loading::{Load, StartupData};
 use super::snapshot::StreamPlace;
 use crate::base::clock::steady_ms;
@@ -312,9 +313,15 @@ pub struct Status {
     pub stopping: AtomicBool,
     /// The offset of the primary's stream that the data correspond to. Set while a core holds all shards to save them.
     followed: Mutex<Option<StreamPlace>>,
+    backup: Mutex<BackupStatus>,
 }
 
 impl Status {
+    /// The state of the BACKUP command.
+    pub fn backup(&self) -> MutexGuard<'_, BackupStatus> {
+        self.backup.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Learns from an AUX field which server has written a snapshot. Slotwise's own fields follow `redis-ver`.
     pub fn note_writer(&self, name: &[u8], value: &[u8]) {
         let (is_valkey, is_redis_7) = match name {

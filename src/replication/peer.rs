@@ -55,6 +55,8 @@ pub struct PeerFacts {
     pub knows_two_histories: bool,
     /// It wants the copy and nothing after it.
     pub copy_only: bool,
+    /// It is this server's BACKUP command, which gets the stream but never counts as a replica.
+    pub is_local_backup: bool,
     /// The parts of the copy that it wants.
     pub filter: Filter,
     /// It has identified itself as Slotwise.
@@ -75,6 +77,11 @@ impl PeerFacts {
         self.reads_valkey && !self.is_slotwise
     }
 
+    /// Whether it fetches the data for a backup.
+    pub fn is_backup(&self) -> bool {
+        self.copy_only || self.is_local_backup
+    }
+
     /// The kind of copy that it wants.
     pub fn wanted(&self) -> Wanted {
         // Slotwise reads both forms, and so can share a copy with Redis.
@@ -85,7 +92,7 @@ impl PeerFacts {
         Wanted {
             filter: self.filter,
             dialect,
-            purpose: match self.copy_only {
+            purpose: match self.is_backup() {
                 true => Purpose::Backup,
                 false => Purpose::Sync,
             },

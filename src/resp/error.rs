@@ -20,6 +20,7 @@ macro_rules! texts {
 mod acl;
 mod aggregate;
 mod array;
+mod backup;
 mod bitmap;
 mod bloom;
 mod cluster;

@@ -1,5 +1,6 @@
 //! Server commands: what the server is, how it is set up, what it has counted, and how it stops.
 //!
+//! - `backup.rs`: BACKUP (Redis 8.10)
 //! - `client_classes.rs`: size classes of clients, by which `maxmemory-clients` chooses whom to close, and DEBUG
 //!   CLIENT-EVICTION
 //! - `command.rs`: COMMAND: what the table says of every command, as clients and tools read it
@@ -16,6 +17,7 @@
 //! - `snapshot.rs`: SAVE and BGSAVE, LASTSAVE, DEBUG RELOAD: `shard/saving.rs` does the work
 //! - `hotkeys.rs`: HOTKEYS (Redis 8.6)
 
+mod backup;
 pub mod client_classes;
 mod command;
 mod config;
@@ -48,6 +50,7 @@ use super::client::{Context, Step};
 use super::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 
 pub(super) const COMMANDS: &[Command] = &[
+    backup::BACKUP,
     Command {
         name: "COMMAND",
         arity: Arity::AtLeast(1),

@@ -1,7 +1,7 @@
 //! The directives that Redis 7.4 to 8.10 added to those of 7.2, and one that 7.0 dropped.
 //! CONFIG GET shows them when asked for by name.
 
-use super::{INT_MAX, LONG_COUNT, LONG_MAX, refused};
+use super::{INT_MAX, LONG_COUNT, LONG_MAX, base_name, refused};
 use crate::config::directive::Change::AtRunTime;
 use crate::config::directive::Directive;
 use crate::config::directive::Role::{self, Accepted, Honoured};
@@ -12,7 +12,13 @@ pub(super) const ONE_CONNECTION: Role =
     Accepted("a full sync and the writes made during it always use one connection");
 
 const NO_TEMPLATES: Role = Accepted("hash templates are loaded as ordinary hashes");
-const NO_BACKUP: Role = Accepted("backups are made with `slotwise-dump backup`");
+const BACKUP_DIRECTORY: Kind = Kind::Text {
+    unset_when_empty: false,
+    check: |name| match name {
+        b"" | b"." | b".." => Err("backupdirname must name a subdirectory"),
+        name => base_name(name, "backupdirname can't be a path, just a dirname"),
+    },
+};
 const CLUSTER_QUERIES: Role = Accepted("cluster queries have their own protocol");
 
 const fn hidden(name: &'static str, kind: Kind, default: &'static str, role: Role) -> Directive {
@@ -40,13 +46,13 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "0",
         NO_TEMPLATES,
     ),
-    hidden("backupdirname", Kind::TEXT, "backupdir", NO_BACKUP),
-    hidden("backup-sealed-ttl", LONG_COUNT, "0", NO_BACKUP),
+    hidden("backupdirname", BACKUP_DIRECTORY, "backupdir", Honoured),
+    hidden("backup-sealed-ttl", LONG_COUNT, "0", Honoured),
     hidden(
         "preload-file",
         Kind::TEXT,
         "",
-        refused("preloading a backup", ""),
+        refused("preloading a backup (use `slotwise-dump restore`)", ""),
     ),
     hidden("ts-libmr-protocol", Kind::TEXT, "INTERNAL", CLUSTER_QUERIES),
     hidden(

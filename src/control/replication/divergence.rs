@@ -144,7 +144,7 @@ impl Replication {
         let syncing = self
             .replicas
             .iter()
-            .filter(|replica| !replica.is_online() && !replica.facts.copy_only);
+            .filter(|replica| !replica.is_online() && !replica.facts.is_backup());
         let syncing: Vec<u32> = syncing.map(|replica| replica.place).collect();
         for place in syncing {
             self.replicas.close_replica(cx, &mut self.stream, place);

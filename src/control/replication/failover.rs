@@ -59,7 +59,7 @@ impl Replication {
         if self.upstream.is_replica() {
             return Err(ErrorReply::FAILOVER_OF_REPLICA);
         }
-        if self.replicas.count() == 0 {
+        if self.replicas.without_backups().next().is_none() {
             return Err(ErrorReply::FAILOVER_WITHOUT_REPLICAS);
         }
         if force && (timeout_ms.is_none() || target.is_none()) {

@@ -136,6 +136,11 @@ pub fn create(
     opened(|| File::create(logs.join(&log)))?.sync_all()?;
     opened(|| sys::sync_directory(logs))?;
     let files = [logs.join(&base), logs.join(&log)];
+    Ok((files, manifest_text(&base, &log, number)))
+}
+
+/// The manifest of a base and one incremental file with this sequence number.
+pub fn manifest_text(base: &str, log: &str, number: u64) -> Vec<u8> {
     let mut manifest = Vec::new();
     for (name, kind) in [(base, "b"), (log, "i")] {
         manifest.extend_from_slice(b"file ");
@@ -148,7 +153,7 @@ pub fn create(
         }
         manifest.extend_from_slice(format!(" seq {number} type {kind}\n").as_bytes());
     }
-    Ok((files, manifest))
+    manifest
 }
 
 /// Where Redis's own manifest is kept once a snapshot of this server has taken the place of its files.

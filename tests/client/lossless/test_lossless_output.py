@@ -113,7 +113,7 @@ def test_every_kind_of_write_waits(group):
 
 #: Commands that report on connections, the server or the cluster, or that control them. All others must wait for uncommitted data.
 WITHOUT_DATA = """acl asking auth bgrewriteaof bgsave client cluster command commandlog config debug discard echo exec failover ft.config
-    function|kill function|stats hello himport|discard himport|discardall himport|prepare
+    backup function|kill function|stats hello himport|discard himport|discardall himport|prepare
     info lastsave latency lolwut memory module monitor multi pfselftest ping psubscribe psync
     pubsub punsubscribe quit readonly readwrite replconf replicaof reset role save script select shutdown slaveof slowlog ssubscribe
     subscribe sunsubscribe sync time unsubscribe unwatch wait waitaof watch""".split()

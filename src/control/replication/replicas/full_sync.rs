@@ -93,7 +93,10 @@ impl Replicas {
             let backlog = stream.backlog.as_ref();
             backlog.is_some_and(|backlog| backlog.holds(from))
         };
-        if replica.facts.wanted() != running.wanted || !is_held(point.offset + 1) {
+        if replica.facts.wanted() != running.wanted
+            || replica.facts.is_local_backup
+            || !is_held(point.offset + 1)
+        {
             log::info!(
                 "Can't attach the replica to the current BGSAVE. Waiting for next BGSAVE for SYNC"
             );
@@ -123,14 +126,17 @@ impl Replicas {
         };
         let wanted = first.facts.wanted();
         waiting.retain(|replica| replica.facts.wanted() == wanted);
+        // BACKUP starts at once, and leaves the server's own snapshot alone.
+        let is_local = waiting.iter().any(|replica| replica.facts.is_local_backup);
         let all_marked = waiting.iter().all(|replica| replica.facts.takes_marked);
-        let is_marked =
-            all_marked && (cx.config.repl_diskless_sync || !wanted.filter.is_everything());
+        let is_marked = is_local
+            || all_marked && (cx.config.repl_diskless_sync || !wanted.filter.is_everything());
         let most = cx.config.repl_diskless_sync_max_replicas as usize;
         let delay = i64::from(cx.config.repl_diskless_sync_delay_s) * 1000;
         let longest = waiting.iter().map(|replica| now - replica.client.active_ms);
         // A full sync to sockets waits a while, so that more replicas can share it. One through a file can be joined later.
-        let is_due = !cx.config.repl_diskless_sync
+        let is_due = is_local
+            || !cx.config.repl_diskless_sync
             || !all_marked
             || (most > 0 && waiting.len() >= most)
             || longest.max().is_some_and(|longest| longest >= delay);
@@ -506,7 +512,10 @@ impl Replication {
             .waiting_for_full_sync()
             .filter(|replica| {
                 replica.facts.wanted() == wanted
-                    && (form == Form::DiskBased || replica.facts.takes_marked)
+                    && match form {
+                        Form::DiskBased => !replica.facts.is_local_backup,
+                        Form::Diskless => replica.facts.takes_marked,
+                    }
             })
             .map(|replica| replica.place)
             .collect();

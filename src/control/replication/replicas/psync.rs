@@ -146,7 +146,7 @@ impl Replication {
                 }
             }
         }
-        let is_backup = |replica: &Replica| replica.facts.copy_only;
+        let is_backup = |replica: &Replica| replica.facts.is_backup();
         if cx.has_diverged() && !self.replicas.get(place).is_some_and(is_backup) {
             return Err(ErrorReply::SYNC_FROM_DIVERGED);
         }

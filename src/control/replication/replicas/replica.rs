@@ -128,7 +128,7 @@ impl Replica {
 
     /// Whether it has all data: INFO's `online`.
     pub fn is_online(&self) -> bool {
-        matches!(self.stage, Stage::Silent | Stage::Follows)
+        matches!(self.stage, Stage::Silent | Stage::Follows) && !self.facts.is_local_backup
     }
 
     pub fn state(&self) -> ReplicaState {
@@ -257,9 +257,9 @@ impl Replicas {
         replica.filter(|replica| !replica.is_closed)
     }
 
-    /// Leaves out the connections that only fetch a snapshot.
+    /// Leaves out the connections that make a backup.
     pub fn without_backups(&self) -> impl Iterator<Item = &Replica> {
-        self.iter().filter(|replica| !replica.facts.copy_only)
+        self.iter().filter(|replica| !replica.facts.is_backup())
     }
 
     /// Whether GETACK has to be sent now. Replicas with a token acknowledge unasked.

@@ -81,7 +81,7 @@ impl Replication {
             .replicas
             .in_order()
             .into_iter()
-            .filter(|replica| !replica.facts.copy_only) // a Sentinel would monitor a backup forever
+            .filter(|replica| !replica.facts.is_backup()) // a Sentinel would monitor a backup forever
             .map(|replica| ReplicaReport {
                 ip: replica.ip(),
                 port: replica.facts.port,

@@ -1,0 +1,79 @@
+"""BACKUP: the files hold the data as of SEAL, for Slotwise and for Redis."""
+
+import os
+from pathlib import Path
+
+import pytest
+from persistence_kit import AOF, DEBUG, succeeds
+from search_kit import entries, error, run
+from support import wait_until
+
+
+def status(client):
+    return entries(run(client, "BACKUP STATUS"))
+
+
+def wait_for(client, state):
+    wait_until(lambda: status(client)["state"] == state, 30, f"the state {state}")
+
+
+def start(client):
+    run(client, "BACKUP START")
+    wait_for(client, b"incrementing")
+    [base] = run(client, "BACKUP LIST")
+    return Path(base.decode()).parent
+
+
+def restored_digest(servers, directory, scratch):
+    succeeds("restore", directory, scratch / "new")
+    with servers.slotwise(*DEBUG, "--dir", str(scratch / "new"), shards=3) as server, server.client() as client:
+        return run(client, "DEBUG DIGEST")
+
+
+@pytest.mark.shards(1, 4)
+def test_a_backup_has_the_writes_before_its_seal_and_no_others(servers, scratch):
+    with servers.slotwise(*DEBUG) as server, server.client() as client:
+        run(client, "MSET a 1 b 2")
+        directory = start(client)
+        client.must("SET", "long", os.urandom(3_000_000))
+        run(client, "PUBLISH news x", "MULTI", "INCR a", "INCR b", "EXEC", "SELECT 3", "RPUSH list x")
+        assert run(client, "WAIT 1 1") == 0 and b"connected_slaves:0" in run(client, "INFO replication")
+        client.pipeline([("SET", "before", 1), ("BACKUP", "SEAL"), ("SET", "after", 1)])
+        digest = run(client, "DEL after", "DEBUG DIGEST")
+        assert run(client, "BACKUP LIST") == sorted(bytes(path) for path in directory.iterdir())
+        assert restored_digest(servers, directory, scratch) == digest
+        with servers.redis7(*DEBUG, *AOF, "--dir", str(directory.parent), "--appenddirname", directory.name) as redis:
+            with redis.client() as other:
+                assert run(other, "DEBUG DIGEST") == digest
+
+
+def test_a_replica_is_backed_up_in_the_database_that_its_stream_has_selected(servers, scratch):
+    primary = servers.slotwise(*DEBUG, "--repl-diskless-sync-delay", "0").start()
+    replica = servers.slotwise("--replicaof", f"127.0.0.1 {primary.port}").start()
+    with primary.client() as client, replica.client() as copy:
+        assert run(client, "SELECT 5", "SET a 1", "WAIT 1 30000", "SET b 1", "WAIT 1 30000") == 1
+        directory = start(copy)
+        assert run(client, "SET c 1", "WAIT 1 30000") == 1
+        run(copy, "BACKUP SEAL")
+        assert restored_digest(servers, directory, scratch) == run(client, "DEBUG DIGEST")
+        run(copy, "BACKUP CLEANUP")
+        start(copy)
+        run(copy, "REPLICAOF NO ONE")
+        wait_for(copy, b"failed")
+        assert not list(directory.iterdir())
+
+
+def test_a_backup_is_aborted_or_expires_and_leaves_other_files_alone(client):
+    assert "No backup ready to seal" in error(client, "BACKUP SEAL")
+    directory = start(client)
+    assert all("in progress" in error(client, f"BACKUP {verb}") for verb in ("START", "CLEANUP"))
+    run(client, "BACKUP ABORT")
+    assert status(client)["error"] == b"aborted by user" and not list(directory.iterdir())
+    start(client)
+    (directory / "other").write_text("text")
+    run(client, "BACKUP SEAL")
+    assert "CLEANUP" in error(client, "BACKUP START")
+    run(client, "CONFIG SET backup-sealed-ttl 1")
+    wait_for(client, b"idle")
+    assert "not empty" in error(client, "BACKUP START")
+    assert [path.name for path in directory.iterdir()] == ["other"]
