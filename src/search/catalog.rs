@@ -117,7 +117,7 @@ pub struct Usage {
     pub uses: AtomicU64,
     /// Finished queries.
     pub queries: AtomicU64,
-    /// Their total latency.
+    /// Their total latency, with that of their cursors.
     pub query_us: AtomicU64,
     /// Those of them that have timed out.
     pub timeouts: AtomicU64,

@@ -22,7 +22,7 @@ use crate::resp::{ErrorReply, Reply};
 use crate::search::Source;
 use crate::search::aggregate::Plan;
 use crate::search::arguments::Arguments;
-use crate::search::catalog::Definition;
+use crate::search::catalog::{Definition, Usage};
 use crate::search::value::Value;
 use crate::shard::Shard;
 
@@ -200,6 +200,7 @@ impl Paging {
             late: self.late.clone(),
             warnings: Vec::new(),
             next_id: 0,
+            usage: None,
             meter: Meter::new(self.budget, self.timeout),
         }
     }
@@ -232,6 +233,7 @@ fn read(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome 
         .expect("only this file opens cursors");
     paging.count = count.filter(|count| *count > 0).unwrap_or(paging.count);
     let mut page = paging.take_page(rows);
+    page.usage = Some(definition.usage.clone());
     if page.rows.is_empty() {
         page.total = 0;
     }
@@ -287,6 +289,8 @@ struct CursorPage {
     warnings: Vec<&'static str>,
     /// Zero after the last page.
     next_id: u64,
+    /// Where FT.CURSOR READ adds its time.
+    usage: Option<Arc<Usage>>,
     meter: Meter,
 }
 
@@ -322,6 +326,11 @@ impl CursorPage {
     }
 
     fn write(self, slice: &Slice, reply: &mut Reply<'_>) -> Outcome {
+        if let Some(usage) = &self.usage {
+            usage
+                .query_us
+                .fetch_add(slice.elapsed().as_micros() as u64, Relaxed);
+        }
         let mut rows = self.rows.into_iter().map(move |row| self.plan.present(row));
         let page = Page {
             total: self.total,

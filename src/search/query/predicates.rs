@@ -263,6 +263,17 @@ impl Parser<'_> {
         Ok(Some(Node::leaf(Kind::Missing(position))))
     }
 
+    /// A number of FILTER or GEOFILTER. In dialect 1, an empty one means 0.
+    fn filter_number<'t>(&self, text: &'t [u8]) -> Result<&'t [u8], Error> {
+        match text {
+            b"" if self.is_dialect_1() => Ok(b"0"),
+            b"" => Err(Error::argument(
+                "Numeric/Geo filter value/s cannot be empty",
+            )),
+            _ => Ok(text),
+        }
+    }
+
     pub fn filter(&self, filter: &Filter) -> Result<Node, Error> {
         let (name, expected) = match filter {
             Filter::Numeric { field, .. } => (field, FieldKind::Numeric),
@@ -273,7 +284,7 @@ impl Parser<'_> {
             .field(name)
             .filter(|&field| self.schema.fields[field].kind == expected);
         let bound = |text, side| {
-            parse_bound(text)
+            parse_bound(self.filter_number(text)?)
                 .ok_or_else(|| Error::argument(format!("Bad {side} range: {}", excerpt(text))))
         };
         let kind = match (field, filter) {
@@ -282,9 +293,20 @@ impl Parser<'_> {
                 min: bound(min, "lower")?,
                 max: bound(max, "upper")?,
             },
-            (Some(field), Filter::Geo { arguments, .. }) => Kind::Geo {
+            (
+                Some(field),
+                Filter::Geo {
+                    arguments: [x, y, radius, unit],
+                    ..
+                },
+            ) => Kind::Geo {
                 field,
-                area: parse_geo_filter(arguments.each_ref().map(Vec::as_slice))?,
+                area: parse_geo_filter([
+                    self.filter_number(x)?,
+                    self.filter_number(y)?,
+                    self.filter_number(radius)?,
+                    unit,
+                ])?,
             },
             (None, _) if self.is_dialect_1() => Kind::Nothing,
             (None, _) => {

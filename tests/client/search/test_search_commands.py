@@ -18,6 +18,7 @@ def test_search_sorts_pages_and_returns_fields(server, client):
         6, b"d:2", b"#2", [b"n", b"2", b"tag", b"g2"]]
     assert run(client, "FT.SEARCH idx * FILTER n (1 3 INKEYS 2 d:1 d:3 RETURN 0") == [1, b"d:3"]
     assert run(client, "FT.SEARCH idx $w PARAMS 2 w runs DIALECT 2 RETURN 1 t HIGHLIGHT TAGS [ ]") == [1, b"d:4", [b"t", b"[running]"]]
+    assert run(client, "FT.SEARCH idx * FILTER n '' '' NOCONTENT") == [1, b"d:0"]
     assert run(client, "FT.SEARCH idx runs VERBATIM") == [0]
     with server.client(resp=3) as modern:
         assert run(modern, "FT.SEARCH idx running WITHSCORES SCORER DOCSCORE WITHPAYLOADS RETURN 1 n") == {
@@ -214,6 +215,7 @@ def test_errors_name_the_malformed_argument(client):
     run(client, "FT.CREATE idx ON JSON SCHEMA $.n AS n NUMERIC $.p AS p GEO")
     for line, message in {
         "FT.SEARCH idx * GEOFILTER p 0 north 1 km": "<lat>",
+        "FT.SEARCH idx * FILTER n '' 1 DIALECT 2": "cannot be empty",
         "FT.SEARCH idx * FILTER n 1": "FILTER requires 3 arguments",
         "FT.SEARCH idx * FILTER p 1 2 DIALECT 2": "not a numeric field",
         "FT.CONFIG SET BM25STD_TANH_FACTOR 0": "BM25STD_TANH_FACTOR must be between 1 and 10000",
