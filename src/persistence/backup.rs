@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use super::aof::redis_set::manifest_text;
+use super::aof::redis_set::{SEALED_SIZE, manifest_text};
 use crate::config::Config;
 
 /// How far a backup is.
@@ -103,10 +103,12 @@ impl BackupFiles {
         self.names().map(|name| self.directory.join(name))
     }
 
-    /// The content of the manifest.
-    pub fn manifest(&self) -> Vec<u8> {
+    /// The content of the manifest. Fails if one of the other files is missing.
+    pub fn manifest(&self) -> io::Result<Vec<u8>> {
+        let [base, incremental, _] = self.paths().map(std::fs::metadata);
+        let comment = format!("{SEALED_SIZE}{}\n", base.and(incremental)?.len());
         let [base, incremental, _] = self.names();
-        manifest_text(&base, &incremental, 1)
+        Ok([comment.into_bytes(), manifest_text(&base, &incremental, 1)].concat())
     }
 
     /// Deletes those that exist, beginning with the manifest.

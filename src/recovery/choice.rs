@@ -274,6 +274,17 @@ pub(super) fn redis_set(places: &Places) -> Result<Option<Foreign>, String> {
             ));
         }
     }
+    if let Some((last, sealed)) = files.last().zip(manifest.sealed_bytes)
+        && let Ok(facts) = fs::metadata(last)
+        && facts.len() < sealed
+    {
+        return Err(format!(
+            "The backup is truncated: '{}' has {} of {sealed} bytes. Copy it again, or remove the comment from '{}' to load what is left.",
+            last.display(),
+            facts.len(),
+            path.display()
+        ));
+    }
     Ok(Some(Foreign {
         taken: places.note(),
         files,

@@ -7,10 +7,11 @@ use crate::command::client::{ClientFn, Context, Step, ok_or_failed};
 use crate::command::spec::{Acl, Arity, Command, Docs, Flags, Group, Run};
 use crate::mesh::control_message::{BackupOrder, ControlAsk};
 use crate::mesh::message::Ask;
+use crate::resp::Reply;
 use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
 
 const SINCE: &str = "8.10.0";
+const FLAGS: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::STALE);
 
 pub(super) const BACKUP: Command = Command {
     name: "BACKUP",
@@ -21,10 +22,10 @@ pub(super) const BACKUP: Command = Command {
         subcommand(
             "ABORT",
             "Cancels a backup that is not sealed.",
-            |cx, _, _| ask(cx, BackupOrder::Abort),
+            |_, _, _| ask(BackupOrder::Abort),
         ),
-        subcommand("CLEANUP", "Deletes the files of a backup.", |cx, _, _| {
-            ask(cx, BackupOrder::Cleanup)
+        subcommand("CLEANUP", "Deletes the files of a backup.", |_, _, _| {
+            ask(BackupOrder::Cleanup)
         }),
         Command::help(Group::Server, SINCE, Acl::NONE, Run::Client(help)),
         subcommand(
@@ -32,15 +33,19 @@ pub(super) const BACKUP: Command = Command {
             "Lists the files of a backup that are ready to be copied.",
             list,
         ),
-        subcommand(
-            "SEAL",
-            "Completes a backup with all writes so far.",
-            |cx, _, _| ask(cx, BackupOrder::Seal),
-        ),
+        // The writes of a running transaction are not in the replication stream yet.
+        Command {
+            flags: FLAGS.and(Flags::NO_MULTI),
+            ..subcommand(
+                "SEAL",
+                "Completes a backup with all writes so far.",
+                |_, _, _| ask(BackupOrder::Seal),
+            )
+        },
         subcommand(
             "START",
             "Takes a snapshot, and records the writes after it.",
-            |cx, _, _| ask(cx, BackupOrder::Start),
+            |_, _, _| ask(BackupOrder::Start),
         ),
         subcommand("STATUS", "Returns the state of the backup.", status),
     ],
@@ -61,17 +66,14 @@ const fn subcommand(name: &'static str, summary: &'static str, run: ClientFn) ->
     Command {
         name,
         arity: Arity::Exactly(2),
-        flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::STALE),
+        flags: FLAGS,
         docs: docs(summary),
         run: Run::Client(run),
         ..Command::PLAIN
     }
 }
 
-fn ask(context: &Context<'_>, order: BackupOrder) -> Outcome {
-    if context.core.config.backupdirname == context.core.config.appenddirname {
-        return Err(ErrorReply::BACKUP_DIRECTORY);
-    }
+fn ask(order: BackupOrder) -> Outcome {
     Ok(Step::Ask {
         ask: Ask::Control(ControlAsk::Backup(order)),
         then: ok_or_failed,

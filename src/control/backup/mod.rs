@@ -50,6 +50,16 @@ impl Backup {
                     BackupOrder::Start | BackupOrder::Cleanup if state.is_running() => {
                         Err(ErrorReply::BACKUP_RUNNING)
                     }
+                    BackupOrder::Start | BackupOrder::Cleanup
+                        if cx.config.backupdirname == cx.config.appenddirname =>
+                    {
+                        Err(ErrorReply::BACKUP_DIRECTORY)
+                    }
+                    BackupOrder::Start | BackupOrder::Seal
+                        if replication.upstream.is_replica() && !cx.config.replica_read_only =>
+                    {
+                        Err(ErrorReply::BACKUP_OF_WRITABLE_REPLICA)
+                    }
                     BackupOrder::Start if state == BackupState::Sealed => {
                         Err(ErrorReply::BACKUP_EXISTS)
                     }

@@ -22,7 +22,7 @@ const POLL: Duration = Duration::from_millis(20);
 const READ_BYTES: usize = 64 << 10;
 /// Lets the stream follow the snapshot.
 const ACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$3\r\nACK\r\n$1\r\n0\r\n";
-const DISCONNECTED: &str = "the replication stream has ended. The log gives the reason, such as a role change or the replica output limit";
+const DISCONNECTED: &str = "its replication link was closed: by a role change, a full sync, CLIENT KILL or the replica output limit";
 
 /// How a recording ends.
 #[derive(Default)]
@@ -109,7 +109,7 @@ impl Recorder {
         self.observatory.snapshots.backup().state = BackupState::Incrementing;
         self.write_stream(&incremental, start)?;
         file::replace(&RealDisk, &manifest, false, |out| {
-            out.append(&self.files.manifest())
+            out.append(&self.files.manifest()?)
         })
     }
 

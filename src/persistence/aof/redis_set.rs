@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 use super::manifest::Taken;
 use super::taken::{files_of_redis, is_accounted_for};
-use crate::base::number::parse_i64;
+use crate::base::number::{parse_i64, parse_u64};
 use crate::base::sys;
 use crate::base::words::{self, split};
 use crate::config::Config;
@@ -25,6 +25,8 @@ use crate::persistence::file::opened;
 
 /// The longest line that Redis reads.
 const LINE_MAX: usize = 1024;
+/// Begins the comment in which BACKUP notes the size of its incremental file.
+pub const SEALED_SIZE: &str = "# slotwise-backup-1 ";
 
 /// The files in a manifest of Redis.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,6 +37,8 @@ pub struct RedisManifest {
     pub incrementals: Vec<String>,
     /// Whether it lists history files.
     pub has_history: bool,
+    /// In a backup: the size of the last file when it was sealed.
+    pub sealed_bytes: Option<u64>,
 }
 
 impl RedisManifest {
@@ -48,6 +52,9 @@ impl RedisManifest {
         let mut last = 0;
         for (at, line) in text.split_inclusive(|byte| *byte == b'\n').enumerate() {
             let wrong = |reason| (at + 1, reason);
+            if let Some(size) = line.strip_prefix(SEALED_SIZE.as_bytes()) {
+                manifest.sealed_bytes = parse_u64(size.trim_ascii());
+            }
             if line.first() == Some(&b'#') {
                 continue;
             }

@@ -13,6 +13,10 @@ impl ErrorReply {
     /// The backup's files could be mistaken for those of an AOF.
     pub const BACKUP_DIRECTORY: ErrorReply =
         ErrorReply::fixed("ERR backupdirname must differ from appenddirname");
+    /// A replica's own writes are not in its replication stream.
+    pub const BACKUP_OF_WRITABLE_REPLICA: ErrorReply = ErrorReply::fixed(
+        "ERR BACKUP cannot record the local writes of a writable replica. Use slotwise-dump backup",
+    );
     /// SEAL in another state than `incrementing`.
     pub const NO_BACKUP_TO_SEAL: ErrorReply =
         ErrorReply::fixed("ERR No backup ready to seal. BACKUP STATUS must report 'incrementing'");

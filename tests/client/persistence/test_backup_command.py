@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 import pytest
-from persistence_kit import AOF, DEBUG, succeeds
+from persistence_kit import AOF, DEBUG, fails, succeeds
 from search_kit import entries, error, run
 from support import wait_until
 
@@ -56,7 +56,9 @@ def test_a_replica_is_backed_up_in_the_database_that_its_stream_has_selected(ser
         assert run(client, "SET c 1", "WAIT 1 30000") == 1
         run(copy, "BACKUP SEAL")
         assert restored_digest(servers, directory, scratch) == run(client, "DEBUG DIGEST")
-        run(copy, "BACKUP CLEANUP")
+        run(copy, "BACKUP CLEANUP", "CONFIG SET replica-read-only no")
+        assert "writable replica" in error(copy, "BACKUP START")
+        run(copy, "CONFIG SET replica-read-only yes")
         start(copy)
         run(copy, "REPLICAOF NO ONE")
         wait_for(copy, b"failed")
@@ -77,3 +79,20 @@ def test_a_backup_is_aborted_or_expires_and_leaves_other_files_alone(client):
     wait_for(client, b"idle")
     assert "not empty" in error(client, "BACKUP START")
     assert [path.name for path in directory.iterdir()] == ["other"]
+
+
+def test_a_truncated_backup_is_refused(client, scratch):
+    directory = start(client)
+    run(client, "SET key value", "BACKUP SEAL")
+    os.truncate(directory / "appendonly.aof.1.incr.aof", 0)
+    for arguments in (("check", directory), ("restore", directory, scratch / "new")):
+        assert "truncated" in str(fails(*arguments))
+
+
+def test_a_seal_that_would_lack_data_fails(client):
+    directory = start(client)
+    run(client, "MULTI")
+    assert "not allowed inside a transaction" in error(client, "BACKUP SEAL")
+    run(client, "DISCARD")
+    (directory / "appendonly.aof.1.base.rdb").unlink()
+    assert "Backup failed" in error(client, "BACKUP SEAL")
