@@ -105,6 +105,14 @@ pub(super) fn counted(
     }
 }
 
+/// Subtracts bytes, modulo 2^64, from the calling thread's count, unless it counts separately.
+#[inline]
+pub(super) fn exclude(bytes: u64) {
+    if COUNTER.get() != SEPARATE {
+        add(bytes.wrapping_neg());
+    }
+}
+
 fn add(bytes: u64) {
     if COUNTER.get() == UNASSIGNED {
         let used = COUNTERS_USED.load(Relaxed);

@@ -231,7 +231,7 @@ thread_local! {
     static UNCOUNTED: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Allocated bytes that a core leaves out of its balance, and so out of `used_memory`, until this is dropped.
+/// Allocated bytes that are left out of `used_memory` until this is dropped, on any thread.
 #[derive(Debug, Default)]
 pub struct Uncounted(usize);
 
@@ -248,6 +248,7 @@ impl Uncounted {
     pub fn set(&mut self, bytes: usize) {
         let change = (bytes as u64).wrapping_sub(self.0 as u64);
         UNCOUNTED.set(UNCOUNTED.get().wrapping_add(change));
+        super::accounting::exclude(change);
         self.0 = bytes;
     }
 

@@ -294,3 +294,13 @@ def test_concurrent_purges_leave_the_decay_time_unchanged(servers):
         assert {connection.read()[0].value() for connection in connections for _ in range(50)} == {b"OK"}
     report = connections[0].must("MEMORY", "MALLOC-STATS").decode()
     assert set(re.findall(r"^\s*dirty:\s+(\d+)\s", report, re.MULTILINE)) == {"500"}
+
+
+@pytest.mark.shards(1)
+def test_flushing_many_scripts_hides_no_data(client):
+    client.must("SET", BALLAST, b"x" * (20 * MIB))
+    before = used(client)
+    for _ in range(5):
+        must_all(client, [("SCRIPT", "LOAD", f"return '{number:0100000}'") for number in range(50)])
+        must_all(client, [("SCRIPT", "FLUSH"), ("EVAL", "return 1", 0)])
+    wait_until(lambda: abs(used(client) - before) < TOLERANCE, 10, "used_memory to return to its baseline")
