@@ -113,6 +113,17 @@ pub(super) fn exclude(bytes: u64) {
     }
 }
 
+/// Counts all that `work` allocates, frees and excludes as one change, at its end.
+pub fn count_at_end(work: impl FnOnce()) {
+    let (counter, before) = (
+        COUNTER.replace(SEPARATE),
+        super::allocator::thread_balance(),
+    );
+    work();
+    COUNTER.set(counter);
+    exclude(before.wrapping_sub(super::allocator::thread_balance()));
+}
+
 fn add(bytes: u64) {
     if COUNTER.get() == UNASSIGNED {
         let used = COUNTERS_USED.load(Relaxed);

@@ -3,6 +3,7 @@
 //! A stateful function holds all shards while it runs. So only one runs at a time, and no core ever waits for the interpreter.
 #![allow(unsafe_code)]
 
+use crate::base::accounting::count_at_end;
 use crate::base::background_drop::drop_sized;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -16,10 +17,19 @@ struct Idle(Box<Interpreter>);
 // they all move together. Between runs it has no host and nothing in thread-local storage, and Lua is not tied to a thread.
 unsafe impl Send for Idle {}
 
+/// An interpreter that is to be freed. Its heap is not part of `used_memory`, which must not fall meanwhile.
+struct Discarded(Option<Idle>);
+
+impl Drop for Discarded {
+    fn drop(&mut self) {
+        count_at_end(|| self.0 = None);
+    }
+}
+
 /// Frees any idle interpreter, and the tables of what it has compiled, without stalling the core.
 pub(super) fn discard(interpreter: Option<Box<Interpreter>>, tables: impl Send + 'static) {
     let bytes = interpreter.as_ref().map_or(0, |it| it.memory());
-    drop_sized(bytes, (interpreter.map(Idle), tables));
+    drop_sized(bytes, (tables, Discarded(interpreter.map(Idle))));
 }
 
 /// Keeps that interpreter between runs.
