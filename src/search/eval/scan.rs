@@ -1,5 +1,6 @@
 //! Drives a query through its stages: the vector ranges, the filter and search of KNN, and the pass that yields the matches.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use roaring::RoaringBitmap;
@@ -49,6 +50,8 @@ pub(super) struct Batch<'a> {
     pub base: DocId,
     pub matches: &'a Bitmap,
     pub scores: &'a Scores,
+    /// A consumer that only reads [`Scores::competitive`] matches sets the lowest score that it still needs.
+    pub floor: &'a Cell<f64>,
 }
 
 impl Batch<'_> {
@@ -211,6 +214,7 @@ fn add_to_filter(
 #[derive(Default)]
 pub(super) struct Pass {
     scored: bool,
+    floor: Cell<f64>,
     next: DocId,
     /// Fixed at the first step, so that inserts cannot keep the pass from ending.
     end: Option<DocId>,
@@ -259,7 +263,7 @@ impl Pass {
             context.position_work.begin_window();
             let mut matches = match_window(context, &mut plan, &mut window);
             if self.scored && !matches.is_empty() {
-                scores.compute(context, &plan, &mut window, &mut matches);
+                scores.compute(context, &plan, &mut window, &mut matches, self.floor.get());
             }
             let last = consume(
                 &Batch {
@@ -268,6 +272,7 @@ impl Pass {
                     base,
                     matches: &matches,
                     scores: &scores,
+                    floor: &self.floor,
                 },
                 budget,
             );

@@ -54,12 +54,15 @@ pub struct Scores {
     /// The score of all matches, if they have the same.
     pub uniform: Option<f64>,
     by_offset: Vec<f64>,
+    /// The only matches that were scored, if the others cannot reach the floor.
+    contenders: Option<Bitmap>,
 }
 
 impl Scores {
     pub const ZERO: Scores = Scores {
         uniform: Some(0.0),
         by_offset: Vec::new(),
+        contenders: None,
     };
 
     #[inline(always)]
@@ -70,6 +73,9 @@ impl Scores {
 
     /// The matches, without the groups of 64 whose scores are all below `floor`. This is faster than visiting each match.
     pub fn competitive(&self, matches: &Bitmap, floor: f64) -> Bitmap {
+        if let Some(contenders) = &self.contenders {
+            return contenders.clone();
+        }
         let mut kept = matches.clone();
         if self.uniform.is_none() {
             let groups = kept.0.iter_mut().zip(self.by_offset.as_chunks::<64>().0);
@@ -91,14 +97,16 @@ impl Scores {
         kept
     }
 
-    /// Scores the matches. This may end the window early.
+    /// Scores at least the matches that reach `floor`. This may end the window early.
     pub fn compute(
         &mut self,
         context: &Context<'_>,
         plan: &Plan<'_>,
         window: &mut Window,
         matches: &mut Bitmap,
+        floor: f64,
     ) {
+        self.contenders = None;
         let Context { index, query, .. } = *context;
         let has_own_scores = !index.scores.chunk(window.base).is_empty();
         let constant = plan
@@ -118,6 +126,14 @@ impl Scores {
                 (true, std::mem::take(&mut scorer.cost))
             });
         }
+        if floor > 0.0
+            && !has_own_scores
+            && query.schema.score == 1.0
+            && query.scorer == Scorer::Bm25Std
+        {
+            self.contenders = plan.contenders(context, window, matches, floor);
+        }
+        let matches = self.contenders.as_ref().unwrap_or(matches);
         if matches.len() > CHUNK / 128 {
             scores.fill(0.0);
         } else {
@@ -159,6 +175,57 @@ impl Plan<'_> {
             Operator::Or | Operator::Optional => sum().filter(|&sum| sum == 0.0),
             _ => Some(0.0),
         }
+    }
+
+    /// For a list of tags of which each match has one: the matches whose text is short enough to score `floor`.
+    fn contenders(
+        &self,
+        context: &Context<'_>,
+        window: &Window,
+        matches: &Bitmap,
+        floor: f64,
+    ) -> Option<Bitmap> {
+        let Operator::Tags(tags, Some(_)) = &self.operator else {
+            return None;
+        };
+        let runs = tags.iter().flat_map(|tag| tag.reader.runs(window.end));
+        if runs.map(<[_]>::len).sum::<usize>() != matches.len() {
+            return None;
+        }
+        let idf = tags
+            .iter()
+            .map(|tag| self.weight * tag.idf)
+            .fold(0.0, f64::max);
+        let inverse_average = context.statistics.average_length().recip();
+        // The score falls as the length grows, so the greatest length is found bit by bit.
+        let longest = (0..u32::BITS).rev().fold(0, |length, bit| {
+            let longer = length | 1 << bit;
+            if bm25(idf, 1.0, longer, inverse_average) < floor {
+                length
+            } else {
+                longer
+            }
+        });
+        let (mut kept, lengths) = (
+            matches.clone(),
+            context.index.text.lengths.chunk(window.base),
+        );
+        let groups = kept.0.iter_mut().zip(lengths.as_chunks::<64>().0);
+        crate::base::simd::vectorized(
+            #[inline(always)]
+            move || {
+                for (word, lengths) in groups {
+                    if *word != 0 {
+                        let mut short = 0;
+                        for (bit, length) in lengths.iter().enumerate() {
+                            short |= u64::from(*length <= longest) << bit;
+                        }
+                        *word &= short;
+                    }
+                }
+            },
+        );
+        Some(kept)
     }
 
     /// Adds this clause's score for its matches among `wanted`.

@@ -427,6 +427,9 @@ impl<T> Best<T> {
             order,
         }));
         self.threshold = self.worst().map_or(u64::MAX, |worst| worst.code);
+        if matches!(order, Order::Score) {
+            batch.floor.set(decode(order.direct(self.threshold)));
+        }
     }
 }
 

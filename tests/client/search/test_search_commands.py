@@ -26,6 +26,18 @@ def test_search_sorts_pages_and_returns_fields(server, client):
             b"results": [{b"id": b"d:4", b"score": 1.0, b"payload": None, b"extra_attributes": {b"n": b"4"}, b"values": []}]}
 
 
+@pytest.mark.shards(1)
+def test_the_first_page_of_a_list_of_tags_is_the_start_of_its_whole_ranking(client):
+    run(client, CREATE)
+    client.pipeline([("HSET", f"d:{n}", "g", "aabbbcd"[n % 7], "t", "word " * (1 + n * 7919 % 97)) for n in range(30_000, 0, -1)])
+    run(client, "HSET d:both g a,c t 'word word word'")
+    query = "FT.SEARCH idx @g:{a|b|c} NOCONTENT WITHSCORES TIMEOUT 0 LIMIT 0"
+    ranking = run(client, f"{query} 30000")
+    assert ranking[1] == b"d:both"
+    for count in (1, 10, 500):
+        assert run(client, f"{query} {count}") == ranking[:1 + 2 * count]
+
+
 def test_a_geoshape_field_may_be_sortable(client):
     run(client, "FT.CREATE idx SCHEMA s GEOSHAPE FLAT SORTABLE", "HSET a s 'POINT(2 2)'", "HSET b s 'POINT(1 1)'")
     within = "'@s:[WITHIN $p]' PARAMS 2 p 'POLYGON((0 0, 0 3, 3 3, 3 0, 0 0))' DIALECT 3"
