@@ -34,8 +34,8 @@ def test_the_first_page_of_a_list_of_tags_is_the_start_of_its_whole_ranking(clie
     query = "FT.SEARCH idx @g:{a|b|c} NOCONTENT WITHSCORES TIMEOUT 0 LIMIT 0"
     ranking = run(client, f"{query} 30000")
     assert ranking[1] == b"d:both"
-    for count in (1, 10, 500):
-        assert run(client, f"{query} {count}") == ranking[:1 + 2 * count]
+    for limit in (1, 10, 500):
+        assert run(client, f"{query} {limit}") == ranking[:1 + 2 * limit]
 
 
 def test_a_geoshape_field_may_be_sortable(client):
