@@ -335,7 +335,9 @@ def test_info_shows_the_recoverable_range(servers, restored):
         assert value_at(restored, server.dir, first) == b"old"
         client.must("CONFIG", "SET", "aof-retention-max-size", 1)
         wait_until(lambda: since() > first, 10, "the range to shrink")
-        assert value_at(restored, server.dir, since()) == b"new"
+        # The range starts at the last SET, or at the end of the second in which the rewrite began if that is earlier.
+        expected = {b"new"} if since() % 1000 else {b"old", b"new"}
+        assert value_at(restored, server.dir, since()) in expected
 
 
 BERLIN, SHANGHAI = "CET-1CEST,M3.5.0,M10.5.0/3", "CST-8"
