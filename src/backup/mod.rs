@@ -9,6 +9,7 @@
 //! - `index.rs`: the file that lists the nodes of a cluster backup
 //! - `memory.rs`: reports that memory has run out, or is about to
 //! - `preflight.rs`: checks a running Redis before a migration
+//! - `preload.rs`: restores a backup when a server starts
 //! - `progress.rs`: the progress bar
 //! - `restore.rs`: restores a backup, or an earlier state of an AOF
 //! - `settings.rs`: the file names and limits of the server that a restore is for
@@ -22,6 +23,7 @@ mod destination;
 mod index;
 mod memory;
 mod preflight;
+mod preload;
 mod progress;
 mod restore;
 mod settings;
@@ -34,6 +36,7 @@ pub use connection::{Access, Address};
 pub use index::{is_cluster_backup, refuse_incomplete};
 pub use memory::{ReportingAllocator, warn_near_memory_limit};
 pub use preflight::{Preflight, preflight};
+pub use preload::preload;
 pub use progress::Progress;
 pub use restore::{RestoreOptions, Restored, restore};
 pub use settings::{ServerConfig, Settings};

@@ -533,6 +533,8 @@ fields! {
     backupdirname: String = "backupdirname";
     /// Seconds after which a sealed backup is deleted; 0 for never.
     backup_sealed_ttl_s: i64 = "backup-sealed-ttl";
+    /// A backup to restore at startup, as `aof:PATH` or `rdb:PATH`; empty for none.
+    preload_file: String = "preload-file";
     /// When what is written to them is on disk.
     appendfsync: AppendFsync = "appendfsync";
     /// Whether no sync is asked for while they are rewritten or a snapshot is.

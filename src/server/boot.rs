@@ -291,6 +291,7 @@ fn serve(line: &CommandLine) -> Result<(), String> {
                 .to_owned(),
         );
     }
+    crate::backup::preload(&config)?;
     let cluster = match config.cluster_enabled {
         true => Some(crate::control::ClusterBoot::new(&config)?),
         false => None,

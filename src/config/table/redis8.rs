@@ -2,7 +2,7 @@
 //! CONFIG GET shows them when asked for by name.
 
 use super::{INT_MAX, LONG_COUNT, LONG_MAX, base_name, refused};
-use crate::config::directive::Change::AtRunTime;
+use crate::config::directive::Change::{AtRunTime, Settled};
 use crate::config::directive::Directive;
 use crate::config::directive::Role::{self, Accepted, Honoured};
 use crate::config::value::Kind;
@@ -17,6 +17,16 @@ const BACKUP_DIRECTORY: Kind = Kind::Text {
     check: |name| match name {
         b"" | b"." | b".." => Err("backupdirname must name a subdirectory"),
         name => base_name(name, "backupdirname can't be a path, just a dirname"),
+    },
+};
+const PRELOAD_FILE: Kind = Kind::Text {
+    unset_when_empty: false,
+    check: |value| match value.is_empty()
+        || value.starts_with(b"aof:/")
+        || value.starts_with(b"rdb:/")
+    {
+        true => Ok(()),
+        false => Err("preload-file must be aof:PATH or rdb:PATH, with an absolute path"),
     },
 };
 const CLUSTER_QUERIES: Role = Accepted("cluster queries have their own protocol");
@@ -48,12 +58,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     ),
     hidden("backupdirname", BACKUP_DIRECTORY, "backupdir", Honoured),
     hidden("backup-sealed-ttl", LONG_COUNT, "0", Honoured),
-    hidden(
-        "preload-file",
-        Kind::TEXT,
-        "",
-        refused("preloading a backup (use `slotwise-dump restore`)", ""),
-    ),
+    Directive::new("preload-file", None, PRELOAD_FILE, "", Settled, Honoured).hidden(),
     hidden("ts-libmr-protocol", Kind::TEXT, "INTERNAL", CLUSTER_QUERIES),
     hidden(
         "gopher-enabled",

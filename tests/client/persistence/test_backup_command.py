@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 import pytest
-from persistence_kit import AOF, DEBUG, fails, succeeds
+from persistence_kit import AOF, DEBUG, fails, refusal, succeeds
 from search_kit import entries, error, run
 from support import wait_until
 
@@ -96,3 +96,42 @@ def test_a_seal_that_would_lack_data_fails(client):
     run(client, "DISCARD")
     (directory / "appendonly.aof.1.base.rdb").unlink()
     assert "Backup failed" in error(client, "BACKUP SEAL")
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("stage", ["snapshot", "stream"])
+def test_a_backup_that_fills_the_disk_fails_and_frees_its_space(servers, small_disk, stage):
+    disk = Path(small_disk("1m"))
+    with servers.slotwise("--dir", str(disk), "--save", "") as server, server.client() as client:
+        if stage == "stream":
+            start(client)
+        client.must("SET", "long", os.urandom(3_000_000))
+        if stage == "snapshot":
+            run(client, "BACKUP START")
+        wait_for(client, b"failed")
+        assert b"No space left" in status(client)["error"] and not list((disk / "backupdir").iterdir())
+        run(client, "DEL long")
+        start(client)
+        assert run(client, "BACKUP SEAL") == b"OK"
+
+
+@pytest.mark.parametrize("options", [AOF, ()], ids=["aof", "snapshot"])
+@pytest.mark.parametrize("kind, name, value", [("aof", "manifest", b"sealed"), ("rdb", "1.base.rdb", b"started")])
+def test_preload_file_replaces_the_data_and_keeps_the_old_files(servers, scratch, options, kind, name, value):
+    options = ("--dir", str(scratch), *options)
+    with servers.slotwise(*options) as server, server.client() as client:
+        run(client, "SET key started", "FT.CREATE idx SCHEMA t TEXT")
+        backup = start(client) / f"appendonly.aof.{name}"
+        run(client, "SET key sealed", "BACKUP SEAL", "MSET key later other 1", "SAVE")
+    (scratch / "corrupt").write_text("text")
+    for wrong in (f"{kind}:{backup}.missing", f"{kind}:{scratch}/corrupt", f"{kind}:{backup.parent}", f"{kind}:relative", str(backup)):
+        assert "preload-file" in refusal(servers.slotwise(*options, "--preload-file", wrong))
+    assert not list(scratch.glob("before-restore-*"))
+    with servers.slotwise(*options, "--preload-file", f"{kind}:{backup}", shards=3) as server, server.client() as client:
+        assert run(client, "MGET key other") == [value, None] and run(client, "FT._LIST") == [b"idx"]
+        run(client, "SET new 1", "SAVE")
+    with servers.slotwise(*options) as server, server.client() as client:
+        assert run(client, "MGET key other new") == [value, None, b"1"]
+    [aside] = scratch.glob("before-restore-*")
+    with servers.slotwise("--dir", str(aside)) as server, server.client() as client:
+        assert run(client, "GET key") == b"later"

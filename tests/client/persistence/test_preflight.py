@@ -40,7 +40,7 @@ def test_every_kind_of_problem_is_listed():
     vector = ["identifier", "v", "type", "VECTOR", "algorithm", "SVS-VAMANA", "data_type", "FLOAT32", "dim", "2", "distance_metric", "L2"]
     replies = {
         b"INFO": "redis_version:9.0.1\r\ncmdstat_get:calls=5,usec=1\r\ncmdstat_CL.THROTTLE:calls=3,usec=1\r\ncmdstat_script|debug:calls=1,usec=1",
-        b"CONFIG": ["maxmemory", "100", "preload-file", "rdb:/secret", "invented", "secret"],
+        b"CONFIG": ["maxmemory", "100", "search-friso-ini", "/secret", "invented", "secret"],
         b"MODULE": [["name", "cell"], ["name", "search", "args", ["INVENTED", "1"]]],
         b"FT._LIST": ["idx"],
         b"FT.INFO": ["index_definition", ["key_type", "HASH", "default_language", "klingon"], "attributes", [vector]],
@@ -52,7 +52,7 @@ def test_every_kind_of_problem_is_listed():
 
     with closing(FakePrimary(serve)) as peer:
         done = tool("preflight", "-p", str(peer.port))
-    refused = ["command CL.THROTTLE", "directive invented", "directive preload-file", "index idx", "module cell", "module search", "version"]
+    refused = ["command CL.THROTTLE", "directive invented", "directive search-friso-ini", "index idx", "module cell", "module search", "version"]
     expected = [*(f"Refused: {it}" for it in refused), "Different: command SCRIPT DEBUG", "Different: index idx", "Problems found: 9"]
     assert [line[: len(start)] for line, start in zip(done.stdout.splitlines()[1:], expected, strict=True)] == expected
     assert done.returncode == 1 and "secret" not in done.stdout
