@@ -16,7 +16,9 @@ use crate::command::spec::{Argument, Arity, Command, Flags, Run};
 use crate::config::Config;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::search::aggregate::{Builder, Combine, Environment, Fusion, KEY, Plan, SCORE, Source};
+use crate::search::aggregate::{
+    Builder, Combine, Environment, Explainer, Fusion, KEY, Plan, SCORE, Source,
+};
 use crate::search::arguments::Arguments;
 use crate::search::catalog::Definition;
 use crate::search::schema::{FieldKind, Metric, Schema};
@@ -83,6 +85,11 @@ pub(super) fn begin(
     } = Request::parse(origin, args, words.at, &mut |words| {
         hybrid.parse_clause(words)
     })?;
+    if hybrid.explains_scores && paging.is_some() {
+        return Err(ErrorReply::search_argument(
+            "EXPLAINSCORE is not supported with WITHCURSOR",
+        ));
+    }
     options.shows_warnings = true;
     options.query.tag_scoring = TagScoring::Never;
     options.query.dialect = DIALECT;
@@ -104,6 +111,12 @@ pub(super) fn begin(
         combine: hybrid.combine,
         timeout: options.timeout(),
         similarity,
+        explainer: Explainer {
+            scorer: options.query.scorer,
+            window: hybrid.window,
+            radius: hybrid.vector.radius,
+            epsilon: hybrid.vector.epsilon,
+        },
     };
     Ok(text.run(
         &schema.clone(),
@@ -157,12 +170,16 @@ fn plan(
             .zip(names)
             .filter_map(|(which, name)| Some((name?, Source::Fused(which)))),
     );
-    builder.finish(Environment {
+    let mut plan = builder.finish(Environment {
         yielded,
         available: vec![(SCORE, Source::Fused(2))],
         default_rows: Some(ROWS_DEFAULT),
         ..Environment::new(&|name| schema.field(name).is_some(), memory_limit(config))
-    })
+    })?;
+    if hybrid.explains_scores {
+        plan.explain_scores()?;
+    }
+    Ok(plan)
 }
 
 /// One of the two searches.
@@ -228,6 +245,7 @@ struct Ending {
     combine: Combine,
     timeout: Duration,
     similarity: fn(f64) -> f64,
+    explainer: Explainer,
 }
 
 impl Ending {
@@ -254,6 +272,7 @@ impl Ending {
             sides.map(|side| side.rows.into_inner()),
             self.combine,
             self.similarity,
+            self.explainer,
         );
         let mut fusion = BackgroundDrop::new(fusion, Fusion::bytes);
         let write: Then<Rows> =

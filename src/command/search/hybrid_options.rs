@@ -19,7 +19,8 @@ pub(super) struct VectorClause<'a> {
     parameter: &'a [u8],
     pub filter: Option<&'a [u8]>,
     k: usize,
-    radius: Option<f64>,
+    pub radius: Option<f64>,
+    pub epsilon: Option<f64>,
     /// EF_RUNTIME, EPSILON and POLICY, as query attributes.
     tuning: String,
 }
@@ -30,6 +31,7 @@ pub(super) struct HybridOptions<'a> {
     pub vector: VectorClause<'a>,
     pub combine: Combine,
     has_combine: bool,
+    pub explains_scores: bool,
     pub window: usize,
     /// Of the text score, the similarity and the combined score.
     pub score_names: [Option<&'a [u8]>; 3],
@@ -48,6 +50,7 @@ impl<'a> HybridOptions<'a> {
             },
             combine: Combine::ReciprocalRank(60.0),
             has_combine: false,
+            explains_scores: false,
             window: 20,
             score_names: [None; 3],
         };
@@ -64,8 +67,12 @@ impl<'a> HybridOptions<'a> {
         Ok(options)
     }
 
-    /// Consumes COMBINE, which may stand anywhere among the steps. False if something else comes next.
+    /// Consumes COMBINE or EXPLAINSCORE, which may stand anywhere among the steps. False if something else comes next.
     pub fn parse_clause(&mut self, words: &mut Arguments<'a>) -> Result<bool, ErrorReply> {
+        if words.accept("EXPLAINSCORE") {
+            self.explains_scores = true;
+            return Ok(true);
+        }
         if !words.accept("COMBINE") {
             return Ok(false);
         }
@@ -120,11 +127,11 @@ impl<'a> HybridOptions<'a> {
                     vector.radius = Some(list.float(NON_NEGATIVE).map_err(invalid("RADIUS"))?)
                 }
                 (b"EPSILON", false) => {
-                    vector.tuning = format!(
-                        "; $EPSILON: {}",
-                        list.float(f64::MIN_POSITIVE..=f64::MAX)
-                            .map_err(invalid("EPSILON"))?
-                    )
+                    let epsilon = list
+                        .float(f64::MIN_POSITIVE..=f64::MAX)
+                        .map_err(invalid("EPSILON"))?;
+                    vector.epsilon = Some(epsilon);
+                    vector.tuning = format!("; $EPSILON: {epsilon}");
                 }
                 (b"YIELD_SCORE_AS", _) => self.score_names[1] = Some(list.value()?),
                 _ => return Err(list.unknown_in(if is_knn { "KNN" } else { "RANGE" })),

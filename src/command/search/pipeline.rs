@@ -87,6 +87,7 @@ pub(super) enum Input {
     Score,
     Distance(usize),
     Terms,
+    Explanation,
     /// A field whose values the index has.
     Indexed(usize),
     Document(Fetch),
@@ -113,6 +114,7 @@ pub(super) fn inputs(plan: &Plan, schema: &Schema, dialect: u8, operand_dialect:
         Source::Key => Input::Key,
         Source::Score => Input::Score,
         Source::Distance(position) => Input::Distance(*position),
+        Source::Explanation => Input::Explanation,
         Source::MatchedTerms => Input::Terms,
         Source::AllFields => Input::Document(Fetch::AllFields(dialect)),
         Source::Loaded(name) if plan.uses(column) => operand(name, operand_dialect),
@@ -142,6 +144,7 @@ impl Input {
             Input::Distance(position) => {
                 found.distances[*position].map_or(Value::Null, Value::Number)
             }
+            Input::Explanation => found.explain().map_or(Value::Null, Value::from),
             Input::Terms => Value::List(
                 found
                     .words(MATCHED_TERMS_MAX)

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::explain::Explainer;
 use super::memory::Reservation;
 use super::merge::{Merge, Results};
 use super::order::{Position, Row, encoded, key_position};
@@ -24,7 +25,12 @@ impl Plan {
     /// A plan for the best `window` documents by a score or a distance. Its rows are this plan's inputs, the key and that number.
     pub fn ranking(&self, by: Source, window: usize, normalizes: bool) -> Plan {
         let mut inputs = self.inputs.clone();
-        inputs.iter_mut().for_each(|column| column.is_used = false);
+        for column in &mut inputs {
+            column.is_used = false;
+            if column.source == Source::Explanation && by != Source::Score {
+                column.source = Source::Computed;
+            }
+        }
         let sort = Sort::best(inputs.len() + 1, by == Source::Score, window);
         inputs.push(Column {
             name: KEY.into(),
@@ -56,6 +62,7 @@ struct Candidate {
     values: Vec<Value>,
     /// Indexed by [`Source::Fused`].
     scores: [Option<f64>; 3],
+    ranks: [f64; 2],
 }
 
 /// An incremental fusion.
@@ -64,6 +71,7 @@ pub struct Fusion {
     ranks: [f64; 2],
     combine: Combine,
     similarity: fn(f64) -> f64,
+    explainer: Explainer,
     candidates: BTreeMap<Position, Candidate>,
     memory: Reservation,
     stage: Stage,
@@ -76,12 +84,14 @@ impl Fusion {
         rankings: [Results; 2],
         combine: Combine,
         similarity: fn(f64) -> f64,
+        explainer: Explainer,
     ) -> Fusion {
         Fusion {
             rankings,
             ranks: [0.0; 2],
             combine,
             similarity,
+            explainer,
             candidates: BTreeMap::new(),
             memory: Reservation::new(plan.memory),
             stage: Stage::new(plan),
@@ -102,7 +112,15 @@ impl Fusion {
                 return self.add(side, row.values).map(|()| None);
             }
         }
-        let Some((key, Candidate { mut values, scores })) = self.candidates.pop_first() else {
+        let Some((
+            key,
+            Candidate {
+                mut values,
+                scores,
+                ranks,
+            },
+        )) = self.candidates.pop_first()
+        else {
             return Ok(Some(Merge::new(
                 self.stage.plan.clone(),
                 vec![self.stage.take_partial()],
@@ -112,6 +130,10 @@ impl Fusion {
         for (value, source) in values.iter_mut().zip(self.stage.plan.sources()) {
             if let Source::Fused(which) = source {
                 *value = scores[*which].map_or(Value::Null, Value::Number);
+            } else if *source == Source::Explanation {
+                *value = self
+                    .explainer
+                    .explain(self.combine, ranks, scores, std::mem::take(value));
             }
         }
         let mut position = encoded(&Value::Number(-scores[2].unwrap_or(0.0)));
@@ -140,7 +162,9 @@ impl Fusion {
             .or_insert(Candidate {
                 values,
                 scores: [None; 3],
+                ranks: [0.0; 2],
             });
+        candidate.ranks[side] = self.ranks[side];
         candidate.scores[side] = Some(score);
         *candidate.scores[2].get_or_insert(0.0) += match self.combine {
             Combine::ReciprocalRank(constant) => 1.0 / (constant + self.ranks[side]),

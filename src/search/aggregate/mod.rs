@@ -14,10 +14,12 @@
 //! - `exact_sum.rs`: floating-point sums without rounding errors
 //! - `merge.rs`: merges partial results and runs the remaining segments, incrementally
 //! - `fusion.rs`: combines the two rankings of FT.HYBRID
+//! - `explain.rs`: explains the combined scores
 //! - `memory.rs`: the memory limit that all aggregations share
 
 mod arguments;
 mod exact_sum;
+mod explain;
 mod fusion;
 mod memory;
 mod merge;
@@ -31,6 +33,7 @@ mod stage;
 #[cfg(test)]
 mod tests;
 
+pub use explain::Explainer;
 pub use fusion::{Combine, Fusion};
 pub use memory::MemoryLimit;
 pub use merge::{Merge, Results};

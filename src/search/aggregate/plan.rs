@@ -3,6 +3,7 @@
 use super::memory::MemoryLimit;
 use super::order::SortKey;
 use super::reducer::Reducer;
+use crate::resp::ErrorReply;
 use crate::search::expression::Expression;
 use crate::search::value::Value;
 
@@ -32,6 +33,8 @@ pub enum Source {
     AllFields,
     /// In FT.HYBRID: the text score (0), the similarity (1) or their combination (2).
     Fused(usize),
+    /// In FT.HYBRID: the explanation of the text score, and after the fusion that of the combined score.
+    Explanation,
 }
 
 #[derive(Clone, Debug)]
@@ -133,6 +136,32 @@ impl Plan {
         self.inputs[column].is_used
     }
 
+    fn is_grouped(&self) -> bool {
+        self.segments
+            .iter()
+            .any(|it| matches!(it.barrier, Barrier::Group(_)))
+    }
+
+    /// Adds the output of EXPLAINSCORE.
+    pub fn explain_scores(&mut self) -> Result<(), ErrorReply> {
+        if self.is_grouped() {
+            return Err(ErrorReply::search_argument(
+                "EXPLAINSCORE is not supported with GROUPBY",
+            ));
+        }
+        let column = Column {
+            name: b"score"[..].into(),
+            source: Source::Explanation,
+            is_used: false,
+        };
+        if self.inputs.iter().any(|it| it.name == column.name) {
+            return Err(ErrorReply::property_repeated(&column.name));
+        }
+        self.outputs.insert(0, (self.inputs.len(), column.clone()));
+        self.inputs.push(column);
+        Ok(())
+    }
+
     /// Leaves the fields that no step uses to the caller, who loads them for the final rows. Returns their columns. If there
     /// are any, each row ends with its key.
     pub fn defer_loading(&mut self) -> Vec<usize> {
@@ -146,12 +175,7 @@ impl Plan {
         let late: Vec<_> = (0..self.inputs.len())
             .filter(|it| is_late(&self.inputs[*it]))
             .collect();
-        if late.is_empty()
-            || self
-                .segments
-                .iter()
-                .any(|it| matches!(it.barrier, Barrier::Group(_)))
-        {
+        if late.is_empty() || self.is_grouped() {
             return Vec::new();
         }
         self.inputs.push(Column {

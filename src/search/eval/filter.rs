@@ -134,7 +134,7 @@ fn ids_from(ids: &[DocId], start: DocId) -> &[DocId] {
 }
 
 impl Term<'_> {
-    /// Visits the IDs and payloads of the window's postings: at least those in `wanted`, which has `count` documents.
+    /// Visits the IDs and payloads of the window's postings, in order: at least those in `wanted`, which has `count` documents.
     #[inline(always)]
     pub fn each_posting(
         &self,
@@ -177,7 +177,17 @@ fn match_terms(
     let (text, count) = (&context.index.text, candidates.len());
     for term in terms {
         term.reader.seek(window.start);
-        if term.fields == FieldMask::MAX {
+        let is_frequent = term.postings.len() > context.index.len() / 64;
+        if term.fields == FieldMask::MAX && is_frequent {
+            // The current word stays in a register. Reading it back would make each posting wait for the previous store.
+            let (mut found, mut at, mut word) = (Bitmap::EMPTY, 0, 0);
+            term.each_posting(window, candidates, count, |id, _| {
+                let previous = std::mem::replace(&mut at, id as usize % CHUNK / 64);
+                word = std::hint::select_unpredictable(at == previous, word, 0) | 1 << (id % 64);
+                found.0[at] = word;
+            });
+            matches.combine(&found, |a, b| a | b);
+        } else if term.fields == FieldMask::MAX {
             term.each_posting(window, candidates, count, |id, _| {
                 matches.insert_if(id, true)
             });

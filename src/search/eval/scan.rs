@@ -1,6 +1,6 @@
 //! Drives a query through its stages: the vector ranges, the filter and search of KNN, and the pass that yields the matches.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::sync::Arc;
 
 use roaring::RoaringBitmap;
@@ -8,7 +8,7 @@ use roaring::RoaringBitmap;
 use super::neighbors::{NeighborSearch, Neighbors};
 use super::plan::{Context, Plan, Planner};
 use super::proximity::PositionWork;
-use super::score::Scores;
+use super::score::{Explanation, Floor, Scores, explain};
 use super::window::{Bitmap, Window};
 use super::{Profile, Statistics, spend};
 use crate::search::index::column::CHUNK;
@@ -33,6 +33,11 @@ pub struct Match<'a> {
 }
 
 impl<'a> Match<'a> {
+    /// How its score is computed.
+    pub fn explain(&self) -> Option<Explanation> {
+        explain(self.batch.context, self.batch.plan, self.id)
+    }
+
     /// The first `most` distinct words through which it matches, including the expansions of patterns.
     pub fn words(&self, most: usize) -> Vec<&'a [u8]> {
         let (batch, mut words) = (self.batch, Vec::new());
@@ -50,8 +55,8 @@ pub(super) struct Batch<'a> {
     pub base: DocId,
     pub matches: &'a Bitmap,
     pub scores: &'a Scores,
-    /// A consumer that only reads [`Scores::competitive`] matches sets the lowest score that it still needs.
-    pub floor: &'a Cell<f64>,
+    /// A consumer that only reads [`Scores::competitive`] matches sets the result that they must beat.
+    pub floor: &'a RefCell<Floor>,
 }
 
 impl Batch<'_> {
@@ -214,7 +219,7 @@ fn add_to_filter(
 #[derive(Default)]
 pub(super) struct Pass {
     scored: bool,
-    floor: Cell<f64>,
+    floor: RefCell<Floor>,
     next: DocId,
     /// Fixed at the first step, so that inserts cannot keep the pass from ending.
     end: Option<DocId>,
@@ -263,7 +268,13 @@ impl Pass {
             context.position_work.begin_window();
             let mut matches = match_window(context, &mut plan, &mut window);
             if self.scored && !matches.is_empty() {
-                scores.compute(context, &plan, &mut window, &mut matches, self.floor.get());
+                scores.compute(
+                    context,
+                    &plan,
+                    &mut window,
+                    &mut matches,
+                    &self.floor.borrow(),
+                );
             }
             let last = consume(
                 &Batch {

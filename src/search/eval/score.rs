@@ -8,7 +8,7 @@ use crate::search::index::column::CHUNK;
 use crate::search::index::dictionary::Dictionary;
 use crate::search::query::Proximity;
 use crate::search::text::display;
-use crate::search::{DocId, Scorer};
+use crate::search::{DocId, Scorer, compare_keys};
 
 /// Redis's scores show that it has this constant in single precision.
 const K1: f64 = 1.2f32 as f64;
@@ -49,12 +49,19 @@ fn bm25(idf: f64, frequency: f64, length: u32, inverse_average: f64) -> f64 {
         / (frequency + K1 * (1.0 - B) + K1 * B * inverse_average * f64::from(length))
 }
 
+/// The worst result so far. A match beats it with a higher score, or with the same score and an earlier key.
+#[derive(Default)]
+pub struct Floor {
+    pub score: f64,
+    pub key: Vec<u8>,
+}
+
 /// The scores of the current window.
 pub struct Scores {
     /// The score of all matches, if they have the same.
     pub uniform: Option<f64>,
     by_offset: Vec<f64>,
-    /// The only matches that were scored, if the others cannot reach the floor.
+    /// The only matches that were scored, if the others cannot beat the floor.
     contenders: Option<Bitmap>,
 }
 
@@ -97,14 +104,14 @@ impl Scores {
         kept
     }
 
-    /// Scores at least the matches that reach `floor`. This may end the window early.
+    /// Scores at least the matches that beat `floor`. This may end the window early.
     pub fn compute(
         &mut self,
         context: &Context<'_>,
         plan: &Plan<'_>,
         window: &mut Window,
         matches: &mut Bitmap,
-        floor: f64,
+        floor: &Floor,
     ) {
         self.contenders = None;
         let Context { index, query, .. } = *context;
@@ -126,7 +133,7 @@ impl Scores {
                 (true, std::mem::take(&mut scorer.cost))
             });
         }
-        if floor > 0.0
+        if floor.score > 0.0
             && !has_own_scores
             && query.schema.score == 1.0
             && query.scorer == Scorer::Bm25Std
@@ -177,54 +184,43 @@ impl Plan<'_> {
         }
     }
 
-    /// For a list of tags of which each match has one: the matches whose text is short enough to score `floor`.
+    /// For a list of tags: the groups of 64 matches whose shortest text could beat `floor`.
     fn contenders(
         &self,
         context: &Context<'_>,
         window: &Window,
         matches: &Bitmap,
-        floor: f64,
+        floor: &Floor,
     ) -> Option<Bitmap> {
         let Operator::Tags(tags, Some(_)) = &self.operator else {
             return None;
         };
         let runs = tags.iter().flat_map(|tag| tag.reader.runs(window.end));
-        if runs.map(<[_]>::len).sum::<usize>() != matches.len() {
-            return None;
-        }
-        let idf = tags
-            .iter()
-            .map(|tag| self.weight * tag.idf)
-            .fold(0.0, f64::max);
+        let idfs = tags.iter().map(|tag| self.weight * tag.idf);
+        let has_one_each = runs.map(<[_]>::len).sum::<usize>() == matches.len();
+        let idf = match has_one_each {
+            true => idfs.fold(0.0, f64::max),
+            // The margin covers the rounding of a sum of scores.
+            false => idfs.sum::<f64>() * (1.0 + 1e-9),
+        };
         let inverse_average = context.statistics.average_length().recip();
-        // The score falls as the length grows, so the greatest length is found bit by bit.
-        let longest = (0..u32::BITS).rev().fold(0, |length, bit| {
-            let longer = length | 1 << bit;
-            if bm25(idf, 1.0, longer, inverse_average) < floor {
-                length
-            } else {
-                longer
-            }
-        });
-        let (mut kept, lengths) = (
-            matches.clone(),
-            context.index.text.lengths.chunk(window.base),
-        );
-        let groups = kept.0.iter_mut().zip(lengths.as_chunks::<64>().0);
-        crate::base::simd::vectorized(
-            #[inline(always)]
-            move || {
-                for (word, lengths) in groups {
-                    if *word != 0 {
-                        let mut short = 0;
-                        for (bit, length) in lengths.iter().enumerate() {
-                            short |= u64::from(*length <= longest) << bit;
-                        }
-                        *word &= short;
-                    }
+        let (mut kept, documents) = (matches.clone(), &context.index.documents);
+        for (group, word) in (window.base / 64..).zip(&mut kept.0) {
+            if *word != 0 {
+                let best = bm25(
+                    idf,
+                    1.0,
+                    *documents.min_text_lengths.get(group),
+                    inverse_average,
+                );
+                if best < floor.score
+                    || best == floor.score
+                        && compare_keys(documents.first_keys.get(group), &floor.key).is_ge()
+                {
+                    *word = 0;
                 }
-            },
-        );
+            }
+        }
         Some(kept)
     }
 
@@ -303,11 +299,17 @@ fn add_tags(
     let inverse_average = context.statistics.average_length().recip();
     window.cost += 4 * count;
     for tag in tags {
+        let mut add = |id| {
+            let offset = id as usize % CHUNK;
+            let length = lengths.get(offset).copied().unwrap_or(0);
+            scores[offset] += bm25(weight * tag.idf, 1.0, length, inverse_average);
+        };
+        if tags.len() == 1 {
+            return wanted.ids(0).for_each(add);
+        }
         tag.each_posting(window, wanted, count, |id, _| {
             if wanted.contains(id) {
-                let offset = id as usize % CHUNK;
-                let length = lengths.get(offset).copied().unwrap_or(0);
-                scores[offset] += bm25(weight * tag.idf, 1.0, length, inverse_average);
+                add(id);
             }
         });
     }

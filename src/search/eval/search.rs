@@ -309,6 +309,11 @@ impl<T> Best<T> {
                 return Some(id);
             }
         }
+        if let Some(worst) = self.worst().filter(|_| order == Order::Score) {
+            let mut floor = batch.floor.borrow_mut();
+            floor.score = worst.hit.score;
+            floor.key.clone_from(&worst.hit.key);
+        }
         None
     }
 
@@ -427,9 +432,6 @@ impl<T> Best<T> {
             order,
         }));
         self.threshold = self.worst().map_or(u64::MAX, |worst| worst.code);
-        if matches!(order, Order::Score) {
-            batch.floor.set(decode(order.direct(self.threshold)));
-        }
     }
 }
 

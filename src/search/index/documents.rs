@@ -13,6 +13,8 @@ pub struct Documents {
     pub live: Column<u64>,
     /// The first key in result order among each 64 IDs. A query whose matches tie skips most groups by it.
     pub first_keys: Column<Name>,
+    /// A lower bound of the text lengths among each 64 IDs, which bounds the scores of their tags.
+    pub min_text_lengths: Column<u32>,
 }
 
 impl Documents {
@@ -41,6 +43,12 @@ impl Documents {
         }
         *live |= 1 << (id % 64);
         id
+    }
+
+    pub fn set_text_length(&mut self, id: DocId, length: u32) {
+        let is_alone = *self.live.get(id / 64) == 1 << (id % 64);
+        let min = self.min_text_lengths.get_mut(id / 64);
+        *min = if is_alone { length } else { length.min(*min) };
     }
 
     pub fn remove(&mut self, id: DocId) {

@@ -81,6 +81,7 @@ impl Index {
             && self.text.free_some(budget)
             && self.documents.keys.free_some(budget)
             && self.documents.first_keys.free_some(budget)
+            && self.documents.min_text_lengths.free_some(budget)
     }
 
     /// Asserts the invariants of all structures.
@@ -88,6 +89,9 @@ impl Index {
         let ids = self.documents.ids();
         self.documents.check();
         self.text.check(&ids);
+        for &id in &ids {
+            assert!(self.documents.min_text_lengths.get(id / 64) <= self.text.lengths.get(id));
+        }
         self.fields.iter().for_each(|field| field.check(&ids));
     }
 

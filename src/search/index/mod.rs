@@ -114,6 +114,8 @@ impl Index {
             }
         }
         self.text.update(id, &self.schema, document);
+        self.documents
+            .set_text_length(id, *self.text.lengths.get(id));
         let score = document
             .score()
             .filter(|score| score.is_finite())
@@ -294,6 +296,7 @@ impl Index {
             keys,
             live,
             first_keys,
+            min_text_lengths,
         } = &self.documents;
         let mut info = IndexInfo {
             documents: self.len() as u64,
@@ -302,8 +305,10 @@ impl Index {
             records: self.text.dictionary.records() as u64,
             positions: self.text.total_tokens as u64,
             text_bytes: self.text.heap_bytes() as u64,
-            document_bytes: (live.heap_bytes() + first_keys.heap_bytes() + self.scores.heap_bytes())
-                as u64,
+            document_bytes: (live.heap_bytes()
+                + first_keys.heap_bytes()
+                + min_text_lengths.heap_bytes()
+                + self.scores.heap_bytes()) as u64,
             key_table_bytes: keys.heap_bytes() as u64,
             ..IndexInfo::default()
         };

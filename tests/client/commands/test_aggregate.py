@@ -190,3 +190,25 @@ def test_bad_hybrid_requests_name_the_problem(sales):
         "SEARCH gift VSIM @v $v COMBINE RRF 2 ALPHA 1": b"`ALPHA`", "SEARCH gift VSIM @v $v FILTER a)|(b": b"Syntax",
     }.items():
         assert message in sales.call("FT.HYBRID", "sales", *clauses.split(), *near(0)), clauses
+
+
+@pytest.mark.shards(1, 4)
+def test_hybrid_search_explains_its_scores(sales):
+    query = "SEARCH gift VSIM @v $v KNN 2 K 2"
+    rows = hybrid(sales, f"{query} EXPLAINSCORE")
+    explained = {row["__key"]: row.pop("score") for row in rows}
+    assert rows == hybrid(sales, query) and all(explained[row["__key"]][0] == row["__score"] for row in rows)
+    formula, [[method, [text, nearest]]] = explained[b"sale:10"][1]
+    assert formula.startswith(b"final score: 1 / (constant 60.00 + rank 2) + 1 / (constant 60.00 + rank 1) = 0.0325")
+    assert method == b"Hybrid score (RRF: window=20, constant=60.00)"
+    [_, _, [_, scored]] = sales.must(*"FT.SEARCH sales gift LIMIT 1 1 NOCONTENT WITHSCORES EXPLAINSCORE DIALECT 2 TIMEOUT 0".split())
+    assert text == [b"text rank = 2", [[b"Text scorer: BM25STD", [scored]]]]
+    assert nearest == [b"vector branch (KNN)", [b"vector rank = 1"]]
+    assert b"0 [text: no match]" in explained[b"sale:11"][1][0] and b"0 [vector: no match]" in explained[b"sale:0"][1][0]
+
+    [row] = hybrid(sales, "SEARCH absent VSIM @v $v RANGE 2 RADIUS 0.1 COMBINE LINEAR 4 ALPHA 1 BETA 2 EXPLAINSCORE")
+    _, [[_, [_, [branch, lines]]]] = row["score"][1]
+    assert branch == b"vector branch (RANGE: radius=0.1000)"
+    assert lines == [b"matched within radius = true", b"vector contribution = 2.0000 * 0.9412 = 1.8824", b"normalized vector score = 0.9412"]
+    for conflict in ("GROUPBY 1 @city", "WITHCURSOR", "APPLY 1 AS score"):
+        assert isinstance(sales.call("FT.HYBRID", "sales", *f"{query} EXPLAINSCORE {conflict}".split(), *near(1)), ErrorReply), conflict

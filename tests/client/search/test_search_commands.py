@@ -27,10 +27,11 @@ def test_search_sorts_pages_and_returns_fields(server, client):
 
 
 @pytest.mark.shards(1)
-def test_the_first_page_of_a_list_of_tags_is_the_start_of_its_whole_ranking(client):
+@pytest.mark.parametrize("numbers", [range(30_000), range(30_000, 0, -1)], ids=["ascending", "descending"])
+def test_the_first_page_of_a_list_of_tags_is_the_start_of_its_whole_ranking(client, numbers):
     run(client, CREATE)
-    client.pipeline([("HSET", f"d:{n}", "g", "aabbbcd"[n % 7], "t", "word " * (1 + n * 7919 % 97)) for n in range(30_000, 0, -1)])
-    run(client, "HSET d:both g a,c t 'word word word'")
+    client.pipeline([("HSET", f"d:{n}", "g", "aabbbcd"[n % 7], "t", "word " * (1 + n * 7919 % 97)) for n in numbers])
+    run(client, "HSET d:both g a,c t 'word word word'", "HSET d:15000 g c t ''")
     query = "FT.SEARCH idx @g:{a|b|c} NOCONTENT WITHSCORES TIMEOUT 0 LIMIT 0"
     ranking = run(client, f"{query} 30000")
     assert ranking[1] == b"d:both"
