@@ -1,160 +1,22 @@
-//! Pending entries that change hands: XCLAIM, XAUTOCLAIM, and how any such change is recorded.
+//! Pending entries that change hands: XCLAIM and XAUTOCLAIM.
 
 use smallvec::SmallVec;
 
-use crate::base::number::{format_i64, parse_i64};
-use crate::resp::request::{Args, Key, OwnedArgs};
+use crate::base::number::parse_i64;
+use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard};
-use crate::structures::stream::{ConsumerPlace, Group as StreamGroup, Pending, Stream, StreamId};
+use crate::shard::Shard;
+use crate::structures::stream::{Group as StreamGroup, Pending, Stream, StreamId};
 
 use super::super::spec::{
     Access, Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
+use super::claims::Claims;
+use super::long_delivery::LongDelivery;
 use super::{id, write_entry};
 
 /// How many entries XAUTOCLAIM looks at for each that it may claim.
 const ATTEMPTS: usize = 10;
-
-/// What happened to the pending entries of one group, collected while the stream is borrowed, and recorded afterwards.
-///
-/// Replicas get the outcome: for each entry an XCLAIM that gives it to its owner with its time and count, whether it is
-/// new there or not.
-pub(super) struct Claims<'a> {
-    db: usize,
-    key: &'a [u8],
-    group: &'a [u8],
-    /// The effects have a reader.
-    wanted: bool,
-    created: bool,
-    pub changes: u64,
-    effects: Vec<OwnedArgs>,
-}
-
-impl<'a> Claims<'a> {
-    pub(super) fn new(shard: &Shard, db: usize, key: &'a [u8], group: &'a [u8]) -> Self {
-        Claims {
-            db,
-            key,
-            group,
-            wanted: shard.effects.wanted(),
-            created: false,
-            changes: 0,
-            effects: Vec::new(),
-        }
-    }
-
-    fn record(&mut self, parts: &[&[u8]]) {
-        self.effects.push(parts.iter().copied().collect());
-    }
-
-    /// The consumer of this name, made if it is missing.
-    pub(super) fn consumer(
-        &mut self,
-        group: &mut StreamGroup,
-        name: &[u8],
-        now: i64,
-    ) -> ConsumerPlace {
-        group
-            .find_consumer(name)
-            .unwrap_or_else(|| self.create_consumer(group, name, now))
-    }
-
-    fn create_consumer(&mut self, group: &mut StreamGroup, name: &[u8], now: i64) -> ConsumerPlace {
-        self.created = true;
-        self.changes += 1;
-        if self.wanted {
-            self.record(&[b"XGROUP", b"CREATECONSUMER", self.key, self.group, name]);
-        }
-        group
-            .create_consumer(name, now)
-            .unwrap_or_else(|there| there)
-    }
-
-    /// Notes the present state of a pending entry.
-    pub(super) fn claimed(&mut self, group: &StreamGroup, id: StreamId) {
-        let (true, Some(pending)) = (self.wanted, group.pending(id)) else {
-            return;
-        };
-        let count = format_i64(pending.deliveries as i64);
-        let Some(owner) = pending.owner() else {
-            return self.record(&[
-                b"XNACK",
-                self.key,
-                self.group,
-                b"FAIL",
-                b"IDS",
-                b"1",
-                id.text().as_bytes(),
-                b"RETRYCOUNT",
-                count.as_bytes(),
-                b"FORCE",
-            ]);
-        };
-        let owner = group.consumer(owner).name();
-        // Without a name and a time it would be an XNACK of earlier versions.
-        let time = pending.delivery_time().max(owner.is_empty().into());
-        let time = format_i64(time);
-        self.record(&[
-            b"XCLAIM",
-            self.key,
-            self.group,
-            owner,
-            b"0",
-            id.text().as_bytes(),
-            b"TIME",
-            time.as_bytes(),
-            b"RETRYCOUNT",
-            count.as_bytes(),
-            b"FORCE",
-            b"JUSTID",
-            b"LASTID",
-            group.last_id.text().as_bytes(),
-        ]);
-    }
-
-    /// Forgets a pending entry whose entry was deleted.
-    pub(super) fn drop_deleted(&mut self, group: &mut StreamGroup, id: StreamId) {
-        let is_given_back = group.pending(id).is_some_and(Pending::is_given_back);
-        if is_given_back && self.wanted {
-            self.record(&[b"XACK", self.key, self.group, id.text().as_bytes()]);
-        } else if !is_given_back {
-            self.claimed(group, id); // a replica finds as well that the entry was deleted
-        }
-        self.changes += 1;
-        group.acknowledge(id);
-    }
-
-    /// The group has read further.
-    pub(super) fn group_moved(&mut self, group: &StreamGroup) {
-        if self.wanted {
-            let read = format_i64(group.entries_read);
-            self.record(&[
-                b"XGROUP",
-                b"SETID",
-                self.key,
-                self.group,
-                group.last_id.text().as_bytes(),
-                b"ENTRIESREAD",
-                read.as_bytes(),
-            ]);
-        }
-    }
-
-    /// Counts and records what was collected.
-    pub(super) fn finish(self, shard: &mut Shard, key: &Key<'_>) {
-        shard.count_metadata_change(self.db, key, self.changes);
-        if self.created {
-            shard.notify(self.db, key, Class::Stream, "xgroup-createconsumer");
-        }
-        shard.effects.suppress();
-        for effect in &self.effects {
-            let args = effect.args(Default::default());
-            let parts: SmallVec<[&[u8]; 16]> = args.iter_from(0).collect();
-            shard.effects.record(self.db, &parts);
-        }
-    }
-}
 
 pub(super) const XCLAIM: Command = Command {
     name: "XCLAIM",
@@ -390,41 +252,86 @@ fn xautoclaim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
             return Err(ErrorReply::SYNTAX);
         }
     }
+    let scan = AutoClaim {
+        consumer: args.get(3),
+        min_idle,
+        start,
+        count,
+        just_id,
+        now,
+    };
+    let long = LongDelivery::prepare(
+        shard,
+        args,
+        (&key, name, count),
+        |_, group, most| group.pending_from(start).take(most).count(),
+        |stream, group, claims, reply| scan.run(stream, group, claims, reply),
+    )?;
+    if let Some(long) = long {
+        return long.finish(shard, args, &key, reply);
+    }
     let mut claims = Claims::new(shard, args.db(), key.bytes, name);
-    let stream = shard.write_as::<Stream>(&args.caller.again(), &key)?;
-    let missing = || ErrorReply::no_key_or_group(key.bytes, name);
-    let stream = stream.ok_or_else(missing)?;
-    stream.group(name).ok_or_else(missing)?;
+    shard
+        .write_as::<Stream>(&args.caller.again(), &key)?
+        .and_then(|it| {
+            it.with_group(name, |stream, group| {
+                scan.run(stream, group, &mut claims, reply)
+            })
+        })
+        .ok_or_else(|| ErrorReply::no_key_or_group(key.bytes, name))?;
+    claims.finish(shard, &key);
+    Ok(())
+}
 
-    let mut entries = Vec::new();
-    let mut claimed = Reply::new(&mut entries, reply.is_resp3());
-    let mut written = 0;
-    let mut deleted: Vec<StreamId> = Vec::new();
-    let next = stream.with_group(name, |stream, group| {
-        let consumer = claims.consumer(group, args.get(3), now);
-        group.consumer_mut(consumer).seen_time = now;
-        let mut from = Some(start);
-        let mut attempts = count * ATTEMPTS;
-        while attempts > 0 && written + deleted.len() < count {
+/// A parsed XAUTOCLAIM.
+struct AutoClaim<'a> {
+    consumer: &'a [u8],
+    min_idle: i64,
+    start: StreamId,
+    count: usize,
+    just_id: bool,
+    now: i64,
+}
+
+impl AutoClaim<'_> {
+    fn run(
+        &self,
+        stream: &Stream,
+        group: &mut StreamGroup,
+        claims: &mut Claims<'_>,
+        reply: &mut Reply<'_>,
+    ) {
+        let mut entries = Vec::new();
+        let mut claimed = Reply::new(&mut entries, reply.is_resp3());
+        let (mut written, mut deleted) = (0, Vec::new());
+        let consumer = claims.consumer(group, self.consumer, self.now);
+        group.consumer_mut(consumer).seen_time = self.now;
+        let mut from = Some(self.start);
+        let mut attempts = self.count * ATTEMPTS;
+        let next = loop {
+            let Some((id, &pending)) = from.and_then(|from| group.pending_from(from).next()) else {
+                break StreamId::MIN;
+            };
+            if attempts == 0 || written + deleted.len() == self.count {
+                break id;
+            }
             attempts -= 1;
-            let (id, pending) = from.and_then(|from| group.pending_from(from).next())?;
-            let pending = *pending;
             from = id.next();
             let Some(entry) = stream.get(id) else {
                 claims.drop_deleted(group, id);
                 deleted.push(id);
                 continue;
             };
-            if !pending.is_idle(min_idle, now) {
+            if !pending.is_idle(self.min_idle, self.now) {
                 continue;
             }
-            let deliveries = match just_id {
+            let deliveries = match self.just_id {
                 true => pending.deliveries,
                 false => Pending::one_more(pending.deliveries),
             };
-            group.assign(id, consumer, now, deliveries);
-            group.consumer_mut(consumer).active_time = now;
-            if just_id {
+            group.assign(id, consumer, self.now, deliveries);
+            group.consumer_mut(consumer).active_time = self.now;
+            if self.just_id {
                 claimed.bulk_id(id);
             } else {
                 write_entry(&mut claimed, &entry);
@@ -432,17 +339,14 @@ fn xautoclaim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
             written += 1;
             claims.claimed(group, id);
             claims.changes += 1;
+        };
+        reply.array(3);
+        reply.bulk_id(next);
+        reply.array(written);
+        reply.buffer().extend_from_slice(&entries);
+        reply.array(deleted.len());
+        for id in deleted {
+            reply.bulk_id(id);
         }
-        Some(group.pending_from(from?).next()?.0)
-    });
-    claims.finish(shard, &key);
-    reply.array(3);
-    reply.bulk_id(next.flatten().unwrap_or(StreamId::MIN));
-    reply.array(written);
-    reply.buffer().extend_from_slice(&entries);
-    reply.array(deleted.len());
-    for id in deleted {
-        reply.bulk_id(id);
     }
-    Ok(())
 }

@@ -1,11 +1,13 @@
 //! Stream commands: entries under ids that rise, and groups of consumers that read them.
 //!
 //! - `add.rs`: XADD, and XSETID, which sets what XADD counts on from
-//! - `claim.rs`: pending entries that change hands: XCLAIM, XAUTOCLAIM, and how any such change is recorded
+//! - `claim.rs`: pending entries that change hands: XCLAIM and XAUTOCLAIM
+//! - `claims.rs`: records the changes to a group's pending entries
 //! - `delete.rs`: entries that go by their ids: XDEL, XDELEX, XACKDEL, and what groups keep of an entry that has gone
 //! - `group.rs`: XGROUP: groups and consumers come and go
 //! - `id.rs`: ids as clients write them
 //! - `info.rs`: XINFO: what a stream, its groups and its consumers look like
+//! - `long_delivery.rs`: delivers or claims many entries on a worker thread
 //! - `pending.rs`: the pending entries of a group: acknowledging them, giving them back, and listing them
 //! - `producers.rs`: producers that may repeat themselves: IDMP of XADD, XCFGSET, and XIDMPRECORD for logs and replicas
 //! - `range.rs`: reading a stream by ids: XRANGE, XREVRANGE, and its length
@@ -14,10 +16,12 @@
 
 mod add;
 mod claim;
+mod claims;
 mod delete;
 mod group;
 mod id;
 mod info;
+mod long_delivery;
 mod pending;
 mod producers;
 mod range;

@@ -10,7 +10,7 @@ use crate::structures::stream::{Consumer, Group as StreamGroup, Pending, Stream,
 
 use super::super::parse;
 use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
-use super::claim::Claims;
+use super::claims::Claims;
 use super::delete::IDS;
 use super::id;
 

@@ -20,8 +20,12 @@ use super::super::parse;
 use super::super::spec::{
     Access, Acl, Argument, Arity, Begin, Command, Docs, Find, Flags, Group, KeySpec, Run,
 };
-use super::claim::Claims;
+use super::claims::Claims;
+use super::long_delivery::LongDelivery;
 use super::{id, reply_bytes, write_content, write_entry};
+
+/// The least size of an entry in a reply.
+const ENTRY_BYTES_MIN: usize = 16;
 
 /// Options before the word STREAMS, with the number of arguments each takes.
 const PAST: &[(&str, u8)] = &[
@@ -460,6 +464,14 @@ fn xreadgroup(
         if !shards.claim() {
             return Ok(());
         }
+    } else if let ([after], None) = (&after[..], options.claim) {
+        let key = args.key(options.keys_at);
+        let shard = shards.of(&key);
+        if let Some(long) =
+            prepare_long_read(shard, args, (&key, *after), &options, (group, consumer))?
+        {
+            return long.finish(shard, args, &key, reply);
+        }
     }
     let mut streams = Streams::begin(&options, reply);
     for (nth, after) in options.key_places().zip(&after) {
@@ -480,6 +492,57 @@ fn xreadgroup(
         options.wait(shards, None, retry_at);
     }
     Ok(())
+}
+
+/// Passes XREADGROUP of one stream to a worker if it delivers many entries.
+fn prepare_long_read(
+    shard: &Shard,
+    args: &Args<'_>,
+    (key, after): (&Key<'_>, Option<StreamId>),
+    options: &Options<'_>,
+    (name, consumer): (&[u8], &[u8]),
+) -> Result<Option<LongDelivery>, ErrorReply> {
+    let available = |stream: &Stream, group: &StreamGroup, most| {
+        Some(match after {
+            Some(after) => group
+                .consumer(group.find_consumer(consumer)?)
+                .pending_from(after.next()?)
+                .take(most)
+                .count(),
+            None => {
+                let start = first_news(stream, group)?;
+                let counted = || stream.range(start, StreamId::MAX).take(most).count();
+                stream
+                    .lag(group)
+                    .map_or_else(counted, |lag| lag.max(1) as usize)
+            }
+        })
+    };
+    LongDelivery::prepare(
+        shard,
+        args,
+        (
+            key,
+            name,
+            options
+                .count
+                .min(options.total_count)
+                .min(options.total_bytes / ENTRY_BYTES_MIN),
+        ),
+        |stream, group, most| available(stream, group, most).unwrap_or(0),
+        |stream, group, claims, reply| {
+            let mut streams = Streams::begin(options, reply);
+            let mut reading = Reading {
+                options,
+                group: name,
+                consumer,
+                streams: &mut streams,
+                reply,
+            };
+            reading.deliver(stream, group, claims, (key, after), shard.now);
+            streams.end(reply);
+        },
+    )
 }
 
 /// A key that is named again can deliver its entries again, so that the reply is not bounded by the data. Charges the most that
@@ -559,24 +622,33 @@ impl Reading<'_, '_, '_> {
         let Some(stream) = shard.write_as::<Stream>(&args.caller, key)? else {
             return Ok(()); // it was there a moment ago
         };
-        let served = stream.with_group(self.group, |stream, group| {
-            let place = claims.consumer(group, self.consumer, now);
-            group.consumer_mut(place).seen_time = now;
-            match after {
-                _ if self.streams.is_full(self.reply) => false,
-                Some(after) => {
-                    self.streams.key(self.reply, key.bytes);
-                    self.history(stream, group, after, now);
-                    true
-                }
-                None => self.news(stream, group, &mut claims, key, now),
-            }
+        stream.with_group(self.group, |stream, group| {
+            self.deliver(stream, group, &mut claims, (key, after), now)
         });
         claims.finish(shard, key);
-        if served == Some(true) {
-            shard.count_metadata_change(db, key, 1);
-        }
         Ok(())
+    }
+
+    fn deliver(
+        &mut self,
+        stream: &Stream,
+        group: &mut StreamGroup,
+        claims: &mut Claims<'_>,
+        (key, after): (&Key<'_>, Option<StreamId>),
+        now: i64,
+    ) {
+        let place = claims.consumer(group, self.consumer, now);
+        group.consumer_mut(place).seen_time = now;
+        let is_served = match after {
+            _ if self.streams.is_full(self.reply) => false,
+            Some(after) => {
+                self.streams.key(self.reply, key.bytes);
+                self.history(stream, group, after, now);
+                true
+            }
+            None => self.news(stream, group, claims, key, now),
+        };
+        claims.changes += u64::from(is_served);
     }
 
     /// The consumer's own pending entries behind `after`.

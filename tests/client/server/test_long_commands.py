@@ -106,6 +106,41 @@ def test_long_pops_reach_a_replica(servers, filled):
         assert copy.must("DEBUG", "DIGEST") == client.must("DEBUG", "DIGEST")
 
 
+def group_state(client):
+    """Consumers and pending entries without their idle times."""
+    pending = [(name, owner, deliveries) for name, owner, _, deliveries in client.must("XPENDING", "out", "g", "-", "+", SIZE)]
+    return pending, client.must("XINFO", "GROUPS", "out")
+
+
+def test_long_deliveries_give_the_same_replies_as_inline_and_reach_redis(servers, filled):
+    requests = [tuple(line.split()) for line in [
+        "COPY x out REPLACE", "XGROUP CREATE out g 0", "XREADGROUP GROUP g one COUNT 8500 STREAMS out >", "XDEL out 5 5000 15000",
+        "XREADGROUP GROUP g one STREAMS out 0", "XREADGROUP GROUP g two BLOCK 0 STREAMS out >", "XAUTOCLAIM out g three 0 0 COUNT 9000 JUSTID",
+    ]]
+    with filled.client() as client, servers.redis8("--replicaof", "127.0.0.1", str(filled.port)) as replica, replica.client() as copy:
+        wait_until(lambda: b"master_link_status:up" in copy.must("INFO", "replication"), 60, "the full sync")
+        expected = client.transaction(requests), group_state(client)
+        assert (client.pipeline(requests), group_state(client)) == expected
+        assert client.must("WAIT", 1, 0) == 1 and group_state(copy) == expected[1]
+
+
+def test_a_long_delivery_blocks_if_a_script_has_taken_its_entries(filled):
+    take = "local pending = redis.call('xpending', 'out', 'g')[1] redis.call('xgroup', 'setid', 'out', 'g', '$') return pending"
+    with filled.client() as client, filled.client() as reader:
+        def is_overtaken():
+            client.pipeline([("COPY", "x", "out", "REPLACE"), ("XGROUP", "CREATE", "out", "g", 0), ("DEL", "n")])
+            begin(filled, reader, tuple("XREADGROUP GROUP g c BLOCK 0 STREAMS out >".split()), ("INCR", "n"))
+            delivered = client.must("EVAL", take, 0)
+            if not delivered:
+                wait_until(lambda: field(filled, "blocked_clients") == 1, 10, "the reader to block")
+                assert client.must("EXISTS", "n") == 0
+                client.must("XADD", "out", "*", "f", "new")
+            assert len(reader.read()[0].value()[0][1]) == (delivered or 1) and reader.read()[0].value() == 1
+            return not delivered
+
+        wait_until(is_overtaken, 60, "a script during the delivery")
+
+
 def test_a_blocked_reader_gets_a_long_reply(filled):
     with filled.client() as client, filled.client() as reader:
         reader.send("XREAD", "BLOCK", 0, "STREAMS", "out", 0)
