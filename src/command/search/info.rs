@@ -160,8 +160,10 @@ impl Report {
         }
         map.key("records_per_doc_avg")
             .double(ratio(sizes.records, sizes.documents));
-        map.key("bytes_per_record_avg")
-            .double(ratio(inverted, sizes.records));
+        map.key("bytes_per_record_avg").double(ratio(
+            if sizes.records > 0 { inverted } else { 0 },
+            sizes.records,
+        ));
         map.key("offsets_per_term_avg")
             .double(ratio(sizes.positions, sizes.records));
         map.key("offset_bits_per_record_avg").double(0.0);

@@ -1,5 +1,6 @@
 //! The lexical level of the query language. What a character means depends on the context, so the parser asks for each token.
 
+use crate::base::number::parse_f64;
 use crate::search::Error;
 use crate::search::error::excerpt;
 use crate::search::text::{is_word_byte, starts_word, word_end};
@@ -85,6 +86,31 @@ impl<'a> Input<'a> {
         match word_end(self.rest(), 0) {
             0 => Err(self.syntax_error()),
             length => Ok(self.take(length)),
+        }
+    }
+
+    /// A word, or an unsigned number with a decimal point or a signed exponent.
+    pub fn word_or_number(&mut self) -> Result<&'a [u8], Error> {
+        const NUMBER_BYTES_MAX: usize = 64;
+        let rest = self.rest();
+        let is_numeric = |byte: &&u8| byte.is_ascii_digit() || b".eE+-".contains(byte);
+        let run = rest
+            .iter()
+            .take(NUMBER_BYTES_MAX)
+            .take_while(is_numeric)
+            .count();
+        let (number, after) = rest.split_at(
+            rest[..run]
+                .iter()
+                .rposition(u8::is_ascii_digit)
+                .map_or(0, |at| at + 1),
+        );
+        let is_whole = number.first().is_some_and(u8::is_ascii_digit)
+            && word_end(after, 0) == 0
+            && !after.starts_with(b"*");
+        match is_whole && parse_f64(number).is_some() {
+            true => Ok(self.take(number.len())),
+            false => self.word(),
         }
     }
 

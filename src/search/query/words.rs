@@ -47,7 +47,7 @@ impl Parser<'_> {
 
     /// A minus sign before a digit is not a negation.
     pub fn negative_number(&mut self) -> Parsed {
-        let text = [self.input.take(1), self.input.word()?].concat();
+        let text = [self.input.take(1), self.input.word_or_number()?].concat();
         let pattern = affix(false, self.input.accept_adjacent("*"));
         Ok(Some(self.word(pattern, &unescape(&text), true)))
     }
@@ -63,7 +63,8 @@ impl Parser<'_> {
         let (raw, quoted, literal) = match self.input.rest() {
             [b'$', ..] => (self.parameter()?, false, true),
             [b'"' | b'\'', ..] => (self.input.quoted()?, true, false),
-            _ => (self.input.word()?, false, false),
+            _ if leading_star => (self.input.word()?, false, false),
+            _ => (self.input.word_or_number()?, false, false),
         };
         let trailing_star = self.input.accept_adjacent("*");
         let pattern = affix(leading_star, trailing_star);
@@ -78,10 +79,20 @@ impl Parser<'_> {
         if raw.is_empty() {
             return self.empty_text();
         }
+        let Some(phrase) = self.phrase(raw, quoted)? else {
+            return Ok(None);
+        };
+        if !quoted && word_end(raw, 0) < raw.len() {
+            // A document has a number or a parameter's value as one word if its separators are escaped.
+            self.count_clause()?;
+            let whole = self.word(Pattern::Exact, raw, true);
+            return Ok(Node::group(Kind::Or, vec![whole, phrase]));
+        }
         let is_quoted = quoted && !self.is_dialect_1();
-        Ok(self
-            .phrase(raw, quoted)?
-            .map(|node| Node { is_quoted, ..node }))
+        Ok(Some(Node {
+            is_quoted,
+            ..phrase
+        }))
     }
 
     /// The phrase with open ends for a Chinese prefix, suffix or infix of several words. `None` for a single word.

@@ -27,6 +27,11 @@ pub struct Suggestion {
 pub(super) fn fold(text: &[u8]) -> String {
     String::from_utf8_lossy(text)
         .chars()
+        .map(|letter| match letter {
+            'İ' => 'i',
+            'ς' => 'σ',
+            other => other,
+        })
         .flat_map(char::to_lowercase)
         .collect::<String>()
         .replace('ß', "ss")

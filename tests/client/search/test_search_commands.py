@@ -39,6 +39,28 @@ def test_the_first_page_of_a_list_of_tags_is_the_start_of_its_whole_ranking(clie
         assert run(client, f"{query} {limit}") == ranking[:1 + 2 * limit]
 
 
+def test_a_decimal_number_or_a_parameter_is_one_term(client):
+    run(client, "FT.CREATE idx SCHEMA t TEXT")
+    texts = {"escaped": r"1\.2", "plain": "version 1.2", "apart": "2 cats 1 dog", "negative": r"\-1\.2", "mail": r"me\@home 1\.2e\+3"}
+    client.pipeline([("HSET", key, "t", text) for key, text in texts.items()])
+
+    def found(*query):
+        return sorted(client.must("FT.SEARCH", "idx", *query, "NOCONTENT", "TIMEOUT", 0)[1:])
+
+    for dialect in (1, 2):
+        assert found("1.2", "DIALECT", dialect) == found("@t:1.2.", "DIALECT", dialect) == [b"escaped", b"plain"]
+        assert found("version 1.2", "SLOP", 0, "INORDER", "DIALECT", dialect) == [b"plain"]
+    assert found("-1.2", "DIALECT", 2) == [b"negative"]
+    assert found("$p", "PARAMS", 2, "p", "1.2", "DIALECT", 2) == [b"escaped", b"plain"]
+    assert found("$p 1.2e+3", "PARAMS", 2, "p", "me@home", "DIALECT", 2) == [b"mail"]
+
+
+def test_suggestions_ignore_the_case_of_dotted_i_and_final_sigma(client):
+    for text, prefix in (("İstanbul", "ist"), ("ΝΕΑΝΊΑΣ", "νεανίας")):
+        client.must("FT.SUGADD", "s", text, 1)
+        assert client.must("FT.SUGGET", "s", prefix) == [text.encode()]
+
+
 def test_a_geoshape_field_may_be_sortable(client):
     run(client, "FT.CREATE idx SCHEMA s GEOSHAPE FLAT SORTABLE", "HSET a s 'POINT(2 2)'", "HSET b s 'POINT(1 1)'")
     within = "'@s:[WITHIN $p]' PARAMS 2 p 'POLYGON((0 0, 0 3, 3 3, 3 0, 0 0))' DIALECT 3"
