@@ -3,7 +3,7 @@
 use super::plan::{Context, Operator, Plan, Term};
 use super::window::{Bitmap, Window};
 use crate::base::geo::Point;
-use crate::base::simd::vectorized;
+use crate::base::simd::{equal_mask, vectorized};
 use crate::search::DocId;
 use crate::search::index::column::CHUNK;
 use crate::search::index::numeric::{NumericIndex, decode};
@@ -13,6 +13,8 @@ use crate::search::index::text::FieldMask;
 const CLAUSE_COST: usize = 150;
 /// Reading this many postings in sequence costs as much as finding one by binary search.
 const SEARCH_RATIO: usize = 24;
+/// Terms are dense if more than one in this many documents has them.
+const DENSE_DIVISOR: usize = 16;
 
 impl Plan<'_> {
     /// A lower bound of the first match from `id` on. Later calls and windows must not start before `id`.
@@ -134,7 +136,7 @@ fn ids_from(ids: &[DocId], start: DocId) -> &[DocId] {
 }
 
 impl Term<'_> {
-    /// Visits the IDs and payloads of the window's postings, in order: at least those in `wanted`, which has `count` documents.
+    /// Visits the IDs and payloads of the window's postings: at least those in `wanted`, which has `count` documents.
     #[inline(always)]
     pub fn each_posting(
         &self,
@@ -175,19 +177,16 @@ fn match_terms(
     matches: &mut Bitmap,
 ) {
     let (text, count) = (&context.index.text, candidates.len());
+    let postings: usize = terms.iter().map(|term| term.postings.len()).sum();
+    if postings > context.index.len() / DENSE_DIVISOR
+        && count > CHUNK / DENSE_DIVISOR
+        && terms.iter().all(|term| term.fields == FieldMask::MAX)
+    {
+        return match_dense_terms(terms, window, (candidates, count), matches);
+    }
     for term in terms {
         term.reader.seek(window.start);
-        let is_frequent = term.postings.len() > context.index.len() / 64;
-        if term.fields == FieldMask::MAX && is_frequent {
-            // The current word stays in a register. Reading it back would make each posting wait for the previous store.
-            let (mut found, mut at, mut word) = (Bitmap::EMPTY, 0, 0);
-            term.each_posting(window, candidates, count, |id, _| {
-                let previous = std::mem::replace(&mut at, id as usize % CHUNK / 64);
-                word = std::hint::select_unpredictable(at == previous, word, 0) | 1 << (id % 64);
-                found.0[at] = word;
-            });
-            matches.combine(&found, |a, b| a | b);
-        } else if term.fields == FieldMask::MAX {
+        if term.fields == FieldMask::MAX {
             term.each_posting(window, candidates, count, |id, _| {
                 matches.insert_if(id, true)
             });
@@ -199,6 +198,26 @@ fn match_terms(
                 );
             });
         }
+    }
+}
+
+/// Stores a byte for each posting and then packs the bytes, which is faster than setting many single bits.
+#[inline(never)]
+fn match_dense_terms(
+    terms: &mut [Term<'_>],
+    window: &mut Window,
+    (candidates, count): (&Bitmap, usize),
+    matches: &mut Bitmap,
+) {
+    let mut found = [0; CHUNK];
+    for term in terms {
+        term.reader.seek(window.start);
+        term.each_posting(window, candidates, count, |id, _| {
+            found[id as usize % CHUNK] = 1
+        });
+    }
+    for (word, [low, high]) in matches.0.iter_mut().zip(found.as_chunks().0.as_chunks().0) {
+        *word |= u64::from(equal_mask(low, 1)) | u64::from(equal_mask(high, 1)) << 32;
     }
 }
 

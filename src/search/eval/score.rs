@@ -78,12 +78,14 @@ impl Scores {
             .unwrap_or_else(|| self.by_offset[id as usize % CHUNK])
     }
 
-    /// The matches, without the groups of 64 whose scores are all below `floor`. This is faster than visiting each match.
+    /// Whether no match of the window can beat the floor.
+    pub fn are_below_floor(&self) -> bool {
+        self.contenders.as_ref().is_some_and(Bitmap::is_empty)
+    }
+
+    /// The matches, without most of those whose scores are below `floor`. This is faster than visiting each match.
     pub fn competitive(&self, matches: &Bitmap, floor: f64) -> Bitmap {
-        if let Some(contenders) = &self.contenders {
-            return contenders.clone();
-        }
-        let mut kept = matches.clone();
+        let mut kept = self.contenders.as_ref().unwrap_or(matches).clone();
         if self.uniform.is_none() {
             let groups = kept.0.iter_mut().zip(self.by_offset.as_chunks::<64>().0);
             crate::base::simd::vectorized(
@@ -96,6 +98,12 @@ impl Scores {
                                 .fold(true, |all, &score| all & (score < floor))
                         {
                             *word = 0;
+                        } else if *word != 0 {
+                            let mut below = 0;
+                            for (bit, score) in scores.iter().enumerate() {
+                                below |= u64::from(*score < floor) << bit;
+                            }
+                            *word &= !below;
                         }
                     }
                 },
@@ -123,6 +131,16 @@ impl Scores {
         if self.uniform.is_some() {
             return;
         }
+        if floor.score > 0.0
+            && !has_own_scores
+            && query.schema.score == 1.0
+            && query.scorer == Scorer::Bm25Std
+        {
+            self.contenders = plan.contenders(context, window, matches, floor);
+        }
+        if self.are_below_floor() {
+            return;
+        }
         self.by_offset
             .resize(CHUNK.min(index.id_limit() as usize), 0.0);
         let scores = &mut self.by_offset[..];
@@ -133,16 +151,10 @@ impl Scores {
                 (true, std::mem::take(&mut scorer.cost))
             });
         }
-        if floor.score > 0.0
-            && !has_own_scores
-            && query.schema.score == 1.0
-            && query.scorer == Scorer::Bm25Std
-        {
-            self.contenders = plan.contenders(context, window, matches, floor);
-        }
         let matches = self.contenders.as_ref().unwrap_or(matches);
         if matches.len() > CHUNK / 128 {
-            scores.fill(0.0);
+            // `fill` is not inlined, and would not become a memset.
+            scores.iter_mut().for_each(|score| *score = 0.0);
         } else {
             matches
                 .ids(0)
@@ -204,21 +216,26 @@ impl Plan<'_> {
             false => idfs.sum::<f64>() * (1.0 + 1e-9),
         };
         let inverse_average = context.statistics.average_length().recip();
-        let (mut kept, documents) = (matches.clone(), &context.index.documents);
-        for (group, word) in (window.base / 64..).zip(&mut kept.0) {
-            if *word != 0 {
-                let best = bm25(
-                    idf,
-                    1.0,
-                    *documents.min_text_lengths.get(group),
-                    inverse_average,
-                );
-                if best < floor.score
-                    || best == floor.score
-                        && compare_keys(documents.first_keys.get(group), &floor.key).is_ge()
-                {
-                    *word = 0;
-                }
+        let bound = |length: &u32| bm25(idf, 1.0, *length, inverse_average);
+        let (documents, first) = (&context.index.documents, window.base / 64);
+        let lengths = &documents.min_text_lengths.chunk(first)[first as usize % CHUNK..];
+        let keys = &documents.first_keys.chunk(first)[first as usize % CHUNK..];
+        let best = bound(
+            &lengths
+                .iter()
+                .take(CHUNK / 64)
+                .fold(u32::MAX, |min, it| min.min(*it)),
+        );
+        let mut kept = Bitmap::EMPTY;
+        if best >= floor.score {
+            for (((word, matches), length), key) in
+                kept.0.iter_mut().zip(matches.0).zip(lengths).zip(keys)
+            {
+                let can_beat = match compare_keys(key, &floor.key).is_lt() {
+                    true => bound(length) >= floor.score,
+                    false => best > floor.score && bound(length) > floor.score,
+                };
+                *word = if can_beat { matches } else { 0 };
             }
         }
         Some(kept)

@@ -260,7 +260,7 @@ impl<T> Best<T> {
         budget: &mut usize,
     ) -> Option<DocId> {
         let Selection { order, limit, .. } = self.selection;
-        if limit == 0 {
+        if limit == 0 || batch.scores.are_below_floor() {
             return None;
         }
         if batch.context.query.scorer == Scorer::Bm25StdNorm {
