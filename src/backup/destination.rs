@@ -30,6 +30,8 @@ pub(super) struct Destination {
     directory: PathBuf,
     /// The files and directories to move aside.
     existing: Vec<PathBuf>,
+    /// Exists while the directory may have neither the old nor the new files.
+    marker: PathBuf,
     was_created: bool,
     _locks: Vec<Option<Held>>,
 }
@@ -86,6 +88,7 @@ impl Destination {
         Ok(Destination {
             directory: directory.to_owned(),
             existing,
+            marker: marker_of(targets[0]),
             was_created,
             _locks: locks,
         })
@@ -127,6 +130,14 @@ impl Destination {
         // Each file stays below its own directory, which may be on another file system.
         let parents: BTreeSet<&Path> = self.existing.iter().map(|it| directory_of(it)).collect();
         let asides: Vec<PathBuf> = parents.iter().map(|parent| parent.join(&name)).collect();
+        let sync = |result: io::Result<()>| {
+            result
+                .and_then(|()| sync_directory(&self.directory))
+                .map_err(|error| format!("Can't update '{}': {error}", self.marker.display()))
+        };
+        if !self.marker.exists() {
+            sync(File::create_new(&self.marker).map(drop))?;
+        }
         for aside in &asides {
             self.move_aside(aside).map_err(|error| {
                 format!(
@@ -136,6 +147,7 @@ impl Destination {
             })?;
         }
         files.iter().try_for_each(OutputFile::publish)?;
+        sync(fs::remove_file(&self.marker))?;
         let new_path = |path: &Path| {
             directory_of(path)
                 .join(&name)
@@ -164,6 +176,24 @@ impl Drop for Destination {
         if self.was_created {
             let _ = fs::remove_dir(&self.directory); // only succeeds after a failure has left it empty
         }
+    }
+}
+
+fn marker_of(snapshot: &Path) -> PathBuf {
+    let mut path = snapshot.as_os_str().to_owned();
+    path.push(".restoring");
+    path.into()
+}
+
+/// Fails if a restore has stopped while it replaced this server's files.
+pub fn refuse_interrupted_restore(config: &Config) -> Result<(), String> {
+    let marker = marker_of(&config.dir.join(&config.dbfilename));
+    match marker.exists() {
+        true => Err(format!(
+            "A restore was interrupted, and data files may be missing. Repeat it, or move the files back from '{ASIDE}*' and delete '{}'.",
+            marker.display()
+        )),
+        false => Ok(()),
     }
 }
 

@@ -33,6 +33,7 @@ mod verifier;
 pub use check::check_cluster;
 pub use cluster::back_up_cluster;
 pub use connection::{Access, Address};
+pub use destination::refuse_interrupted_restore;
 pub use index::{is_cluster_backup, refuse_incomplete};
 pub use memory::{ReportingAllocator, warn_near_memory_limit};
 pub use preflight::{Preflight, preflight};

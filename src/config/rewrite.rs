@@ -33,6 +33,9 @@ pub fn rewrite(old: &[u8], config: &Config, users: &[Vec<u8>], all: bool) -> Vec
             file.blank_the_rest(place);
             continue;
         }
+        if one.name == "preload-file" {
+            continue; // in the file, a restore from the command line would be repeated at every start
+        }
         for (line, forced) in lines_of(one, config.value(place)) {
             file.put(place, line, forced || all);
         }

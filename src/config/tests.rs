@@ -953,6 +953,13 @@ fn rewriting_removes_what_is_no_longer_set() {
 }
 
 #[test]
+fn rewriting_keeps_a_preload_file_but_adds_none() {
+    let line = "preload-file rdb:/backup.rdb\n";
+    assert!(rewritten(line, &read(line)).starts_with(line));
+    assert!(!rewritten("", &read(line)).contains("preload-file"));
+}
+
+#[test]
 fn a_rewritten_file_yields_the_same_configuration() {
     let texts = [
         include_str!("sample.conf"),

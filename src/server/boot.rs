@@ -292,6 +292,7 @@ fn serve(line: &CommandLine) -> Result<(), String> {
         );
     }
     crate::backup::preload(&config)?;
+    crate::backup::refuse_interrupted_restore(&config)?;
     let cluster = match config.cluster_enabled {
         true => Some(crate::control::ClusterBoot::new(&config)?),
         false => None,

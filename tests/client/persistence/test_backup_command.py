@@ -1,12 +1,14 @@
 """BACKUP: the files hold the data as of SEAL, for Slotwise and for Redis."""
 
 import os
+import subprocess
 from pathlib import Path
 
+import programs
 import pytest
 from persistence_kit import AOF, DEBUG, fails, refusal, succeeds
 from search_kit import entries, error, run
-from support import wait_until
+from support import default_slotwise, wait_until
 
 
 def status(client):
@@ -135,3 +137,18 @@ def test_preload_file_replaces_the_data_and_keeps_the_old_files(servers, scratch
     [aside] = scratch.glob("before-restore-*")
     with servers.slotwise("--dir", str(aside)) as server, server.client() as client:
         assert run(client, "GET key") == b"later"
+
+
+def test_an_interrupted_restore_stops_the_server_until_it_is_repeated(servers, scratch):
+    options = ("--dir", str(scratch))
+    with servers.slotwise(*options) as server, server.client() as client:
+        run(client, "SET key value", "SAVE")
+        preload = ("--preload-file", f"rdb:{start(client)}/appendonly.aof.1.base.rdb")
+        run(client, "BACKUP SEAL")
+    kill = [programs.require("strace"), "-o", os.devnull, "-e", "inject=/^rename:signal=KILL:when=2"]
+    dump = Path(default_slotwise()).with_name("slotwise-dump")
+    subprocess.run([*kill, dump, "restore", preload[1].removeprefix("rdb:"), "--force", "--", *options], timeout=60, check=False)
+    assert not (scratch / "dump.rdb").exists()
+    assert "restore was interrupted" in refusal(servers.slotwise(*options))
+    with servers.slotwise(*options, *preload) as server, server.client() as client:
+        assert run(client, "GET key") == b"value"
