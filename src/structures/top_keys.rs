@@ -7,8 +7,6 @@
 //! The inherited part is subtracted from what is reported, so no sum is ever too large. A key is found reliably if it has more than a
 //! sixteenth of what is added to its set.
 
-use crate::base::sort::ColdSort;
-
 /// Places in a set.
 const WAYS: usize = 16;
 /// Bytes kept of a key.
@@ -77,9 +75,14 @@ impl TopKeys {
                 (&set.keys[place][..], own)
             })
         });
-        let mut found: Vec<(&[u8], u64)> = places.filter(|(_, sum)| *sum > 0).collect();
-        found.cold_sort_by(|a, b| b.1.cmp(&a.1).then(a.0.cmp(b.0)));
-        found.truncate(count);
+        // Idle cores call this too. The temporary vectors of a sort would refill their allocator caches.
+        let mut found: Vec<(&[u8], u64)> =
+            Vec::with_capacity(count.min(WAYS * self.sets.len()) + 1);
+        for (key, sum) in places.filter(|(_, sum)| *sum > 0) {
+            let at = found.partition_point(|it| it.1 > sum || it.1 == sum && it.0 <= key);
+            found.insert(at, (key, sum));
+            found.truncate(count);
+        }
         found
     }
 }
