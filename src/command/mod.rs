@@ -74,7 +74,7 @@ mod array;
 mod bitmap;
 mod bloom;
 mod budget;
-mod cluster;
+pub(crate) mod cluster;
 mod cms;
 mod cuckoo;
 mod deadline;

@@ -6,9 +6,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::clock::ticks;
 use crate::command::client::PlanFn;
-use crate::command::distributed::{self, Network};
+use crate::command::distributed::{self, Network, is_shared_change};
 use crate::command::query::Reader;
-use crate::command::search::{drop_index, is_permitted, purge_batch, will_delete_documents};
+use crate::command::search::{
+    MERGE_WORDS, drop_index, is_permitted, purge_batch, purged_by_merge, will_delete_documents,
+};
 use crate::command::table::Registered;
 use crate::mesh::Place;
 use crate::net::{Awaited, Connection};
@@ -30,6 +32,15 @@ const THROTTLE_MS: i64 = 20;
 /// Up to this many documents are deleted atomically with their index.
 const ATOMIC_DROP_MAX: u64 = 10_000;
 
+/// The deletion of an index's documents.
+struct Purge {
+    definition: Arc<Definition>,
+    /// The connection whose request drops the index afterwards.
+    client: Option<Place>,
+    /// Another node has dropped the index. If the connection closes, the next reconciliation repeats its request.
+    is_merge: bool,
+}
+
 impl Context {
     /// On the first core: gives the workers of distributed queries the current slot map and configuration.
     pub(super) fn publish_network(&self) {
@@ -43,14 +54,12 @@ impl Context {
         }
     }
 
-    /// Whether the documents of an index are deleted incrementally. In a cluster, each node deletes its own when it learns of the drop.
+    /// Whether the documents of an index are deleted incrementally.
     fn needs_purge(&self, shard: &Shard, definition: &Definition) -> bool {
         let local = shard
             .local_index(definition)
             .map_or(0, |it| it.0.index.len() as u64);
-        !shard.shares_catalog()
-            && local.max(self.observatory.search_documents(&definition.schema.name))
-                > ATOMIC_DROP_MAX
+        local.max(self.observatory.search_documents(&definition.schema.name)) > ATOMIC_DROP_MAX
     }
 
     /// Throttles the writers of all cores if this shard needs that.
@@ -131,7 +140,12 @@ impl Core {
     fn expire_indexes(&mut self, held: &mut Held) {
         for definition in held[0].expired_indexes() {
             if self.cx.needs_purge(&held[0], &definition) {
-                self.begin_purge(held, definition, None);
+                let purge = Purge {
+                    definition,
+                    client: None,
+                    is_merge: false,
+                };
+                self.begin_purge(held, purge);
             } else {
                 self.apply_drop(held, drop_index, &[&definition.schema.name, b"DD"]);
             }
@@ -146,59 +160,74 @@ impl Core {
         args: &Args<'_>,
     ) -> Option<Flow> {
         let client = &connection.client;
-        if client.primary || args.db() != DB || !will_delete_documents(command.spec.name, args) {
+        let is_merge = command.spec.name.as_bytes() == MERGE_WORDS[0];
+        if client.primary
+            || args.db() != DB
+            || !(is_merge || will_delete_documents(command.spec.name, args))
+            || is_shared_change(self.cx.slots.map(), client, command)
+        {
             return None;
         }
         let Some(shard) = self.cx.shard.as_ref() else {
             return Some(Flow::Hold);
         };
-        let definition = shard.catalog().find(args.get(1))?.clone();
-        if !is_permitted(shard, &Reader::of(client, command, args), args)
-            || definition.usage.is_purged.swap(false, Relaxed)
-            || !self.cx.needs_purge(shard, &definition)
-        {
+        if !is_permitted(shard, &Reader::of(client, command, args), args) {
             return None;
         }
-        let (reason, place) = (Awaited::Purge(definition.id), connection.place);
-        self.cx.begin_all_shards_task(move |core, held| {
-            core.begin_purge(held, definition, Some(place))
-        });
+        let dropped = match is_merge {
+            true => purged_by_merge(shard, args),
+            false => vec![shard.catalog().find(args.get(1))?.clone()],
+        };
+        let is_due = |it: &&Arc<Definition>| {
+            !it.usage.is_purged.load(Relaxed) && self.cx.needs_purge(shard, it)
+        };
+        let Some(definition) = dropped.iter().find(is_due).cloned() else {
+            // If the request fails, the next one needs a purge of its own.
+            dropped
+                .iter()
+                .for_each(|it| it.usage.is_purged.store(false, Relaxed));
+            return None;
+        };
+        let reason = Awaited::Purge(definition.id);
+        let purge = Purge {
+            definition,
+            client: Some(connection.place),
+            is_merge,
+        };
+        self.cx
+            .begin_all_shards_task(move |core, held| core.begin_purge(held, purge));
         Some(self.clients.suspended.defer(&self.cx, connection, reason))
     }
 
-    fn begin_purge(&mut self, held: &mut Held, definition: Arc<Definition>, client: Option<Place>) {
+    fn begin_purge(&mut self, held: &mut Held, purge: Purge) {
         held.iter_mut()
-            .for_each(|shard| shard.begin_purge(&definition));
-        self.continue_purge(held, definition, client);
+            .for_each(|shard| shard.begin_purge(&purge.definition));
+        self.continue_purge(held, purge);
     }
 
-    fn continue_purge(
-        &mut self,
-        held: &mut Held,
-        definition: Arc<Definition>,
-        client: Option<Place>,
-    ) {
+    fn continue_purge(&mut self, held: &mut Held, purge: Purge) {
+        let definition = purge.definition.clone();
         let left: Option<usize> = held.iter().map(|it| it.unpurged(&definition)).sum();
         if left > Some(0) {
             self.apply_drop(held, purge_batch, &[&definition.schema.name]);
-            return self.cx.begin_all_shards_task(move |core, held| {
-                core.continue_purge(held, definition, client)
-            });
+            return self
+                .cx
+                .begin_all_shards_task(move |core, held| core.continue_purge(held, purge));
         }
         held.iter_mut()
             .for_each(|shard| shard.end_purge(&definition));
-        let connection = client.and_then(|place| {
-            self.clients
-                .connections
-                .get(place.index as usize)
-                .filter(|it| it.place == place)
-        });
-        if connection.is_some_and(|it| it.state.is_open()) {
+        if purge
+            .client
+            .is_some_and(|it| self.clients.connections.is_open(it))
+        {
             definition.usage.is_purged.store(true, Relaxed);
-        } else if left.is_some() {
-            self.apply_drop(held, drop_index, &[&definition.schema.name]);
-        } else {
+        } else if left.is_none() || purge.is_merge {
             definition.touch(held[0].now);
+        } else if held[0].shares_catalog() {
+            // With DD, the other nodes delete their documents too.
+            self.apply_drop(held, drop_index, &[&definition.schema.name, b"DD"]);
+        } else {
+            self.apply_drop(held, drop_index, &[&definition.schema.name]);
         }
         self.clients
             .retry(&mut self.cx, Awaited::Purge(definition.id));

@@ -25,6 +25,8 @@ pub enum Awaited {
     Pause,
     /// The deletion of the documents of the search index with this ID.
     Purge(u64),
+    /// The deletion of the keys of hash slots, for the connection with this index.
+    Trim(u32),
     /// Eviction.
     Memory,
     /// Subscriptions that other cores may have received before its PUBLISH: the number of the question to them.

@@ -35,7 +35,7 @@ impl Transfers {
     }
 
     /// Fails the transfers that `is_affected` selects, because their keys are flushed.
-    pub(super) fn on_flush(&self, is_affected: impl Fn(&Transfer) -> bool) {
+    pub fn on_flush(&self, is_affected: impl Fn(&Transfer) -> bool) {
         for transfer in self.iter().filter(|transfer| is_affected(transfer)) {
             transfer.fail("Data was flushed");
         }

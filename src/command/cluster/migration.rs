@@ -202,18 +202,31 @@ pub(super) const SYNCSLOTS: Command = Command {
     ..Command::PLAIN
 };
 
-fn trimslots(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+/// The slots whose keys a request deletes, if it is a valid TRIMSLOTS or CLUSTER FLUSHSLOT.
+pub(crate) fn deleted_slots(command: &Command, args: &Args<'_>) -> Option<SlotSet> {
+    match command.name {
+        "TRIMSLOTS" => trimmed_slots(args).ok(),
+        "FLUSHSLOT" => flushed_slot(args).ok(),
+        _ => None,
+    }
+}
+
+fn trimmed_slots(args: &Args<'_>) -> Result<SlotSet, ErrorReply> {
     if !args.is(1, "RANGES") {
         return Err(ErrorReply::MISSING_RANGES);
     }
     if parse::integer(args, 2)?.checked_mul(2) != Some(args.len() as i64 - 3) {
         return Err(ErrorReply::INVALID_RANGE_COUNT);
     }
-    let slots = wire::ranges(&args.iter_from(3).collect::<Vec<_>>())?;
+    wire::ranges(&args.iter_from(3).collect::<Vec<_>>())
+}
+
+fn trimslots(
+    shards: &mut Shards<'_>,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Result<(), ErrorReply> {
+    let slots = trimmed_slots(args)?;
     let any = shards.any();
     if let Some(map) = any.slot_map.as_ref().filter(|_| !any.replaying)
         && let Some(slot) = slots.iter().find(|slot| map.is_here(*slot))
@@ -228,13 +241,17 @@ fn flushslot(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
+    flush(shards, args, &flushed_slot(args)?, reply)
+}
+
+fn flushed_slot(args: &Args<'_>) -> Result<SlotSet, ErrorReply> {
     let slot = slot_at(args, 2)?;
     match args.len() {
         3 => {}
         4 if args.is(3, "SYNC") || args.is(3, "ASYNC") => {}
         _ => return Err(ErrorReply::SYNTAX),
     }
-    flush(shards, args, &SlotSet::range(slot, slot), reply)
+    Ok(SlotSet::range(slot, slot))
 }
 
 /// From a primary, this only describes a job: imported keys and their cleanup arrive as ordinary writes. From any other client it

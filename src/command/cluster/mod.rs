@@ -26,6 +26,8 @@ use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::Shard;
 
+pub(crate) use migration::deleted_slots;
+
 use super::client::{Context, Step};
 use super::parse;
 use super::spec::Command;

@@ -54,7 +54,7 @@ pub(crate) use define::{
     drop_index, guarded, is_guarded, is_permitted, purge_batch, will_delete_documents,
 };
 pub(crate) use restore::check_definition;
-pub(crate) use sharing::{Entry, MERGE_WORDS, note_flush};
+pub(crate) use sharing::{Entry, MERGE_WORDS, note_flush, purged_by_merge};
 
 pub(super) const COMMANDS: &[Command] = &[
     aggregate::AGGREGATE,

@@ -60,6 +60,11 @@ wire_struct!(Entry {
 });
 
 impl Entry {
+    fn is_newer(&self, old: Stamp) -> bool {
+        self.stamp.version > old.version
+            && (self.delta.is_none() || self.stamp.previous == old.version)
+    }
+
     /// The current version, if it has a stamp.
     pub fn export(catalog: &Catalog, name: Name) -> Option<Entry> {
         let stamp = *catalog.stamps.get(&name)?;
@@ -182,23 +187,41 @@ fn stamp_loaded_entries(shards: &mut Shards<'_>) {
     set_stamps(shards, stamps);
 }
 
+fn entries_of(args: &Args<'_>) -> Option<Vec<Entry>> {
+    decode(args.get(2)).filter(|_| args.get(1) == MERGE_WORDS[1] && args.db() == DB)
+}
+
+/// Whether this node knows no other. After CLUSTER RESET, they may still know it.
+fn is_alone(shard: &Shard) -> bool {
+    let map = shard.slot_map.as_ref();
+    !is_follower(shard) && map.is_some_and(|map| map.facts().members.len() == 1)
+}
+
+/// The indexes that an FT._MERGE would drop with their documents.
+pub(crate) fn purged_by_merge(shard: &Shard, args: &Args<'_>) -> Vec<Arc<Definition>> {
+    let purged = |entry: Entry| {
+        let old = shard.catalog().stamp(&entry.name);
+        let is_drop = entry.name.0 == Kind::Index && entry.content.as_ref()?.is_empty();
+        let deletes = is_drop && entry.is_newer(old) && deletes_documents(shard, entry.stamp, old);
+        shard
+            .catalog()
+            .indexes
+            .get(&entry.name.1)
+            .filter(|_| deletes)
+            .cloned()
+    };
+    let entries = entries_of(args).filter(|_| !is_alone(shard));
+    entries.into_iter().flatten().filter_map(purged).collect()
+}
+
 /// Applies the entries that are newer. An empty list asks the node to stamp its own.
 fn merge(
     shards: &mut Shards<'_>,
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
-    let entries: Vec<Entry> = decode(args.get(2))
-        .filter(|_| args.get(1) == MERGE_WORDS[1] && args.db() == DB)
-        .ok_or(ErrorReply::NODE_MESSAGE)?;
-    // After CLUSTER RESET, the other nodes may still know this one.
-    let any = shards.any();
-    if !is_follower(any)
-        && any
-            .slot_map
-            .as_ref()
-            .is_some_and(|map| map.facts().members.len() == 1)
-    {
+    let entries = entries_of(args).ok_or(ErrorReply::NODE_MESSAGE)?;
+    if is_alone(shards.any()) {
         return Err(ErrorReply::TOPOLOGY_CHANGED);
     }
     if entries.is_empty() {
@@ -207,9 +230,7 @@ fn merge(
     let mut applied = Vec::new();
     let outcome = entries.into_iter().try_for_each(|entry| {
         let old = shards.any().catalog().stamp(&entry.name);
-        if entry.stamp.version > old.version
-            && (entry.delta.is_none() || entry.stamp.previous == old.version)
-        {
+        if entry.is_newer(old) {
             apply(shards, &entry, old)?;
             applied.push(entry);
         }
@@ -261,12 +282,16 @@ fn merge_terms(catalog: &mut Catalog, name: &[u8], terms: &[Box<[u8]>], delta: O
     }
 }
 
+fn deletes_documents(shard: &Shard, tombstone: Stamp, old: Stamp) -> bool {
+    tombstone.affects_documents
+        && tombstone.created == old.created
+        && tombstone.age_ms(shard.now) < DELETION_AGE_MS_MAX
+        && !is_follower(shard)
+}
+
 fn drop_index(shards: &mut Shards<'_>, entry: &Entry, old: Stamp) -> Result<(), ErrorReply> {
-    let (any, stamp) = (shards.any(), entry.stamp);
-    let deletes = stamp.affects_documents
-        && stamp.created == old.created
-        && stamp.age_ms(any.now) < DELETION_AGE_MS_MAX
-        && !is_follower(any);
+    let any = shards.any();
+    let deletes = deletes_documents(any, entry.stamp, old);
     match any.catalog().indexes.get(&entry.name.1).cloned() {
         Some(definition) => uninstall(shards, &definition, deletes),
         None => Ok(()),

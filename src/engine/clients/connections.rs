@@ -41,6 +41,12 @@ pub(crate) struct Connections {
 }
 
 impl Connections {
+    /// Whether a connection that is not being served still accepts requests.
+    pub fn is_open(&self, place: Place) -> bool {
+        self.get(place.index as usize)
+            .is_some_and(|it| it.place == place && it.state.is_open())
+    }
+
     /// How many places there are, free ones included.
     pub fn len(&self) -> usize {
         self.places.len()

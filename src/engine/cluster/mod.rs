@@ -1,7 +1,7 @@
 //! Cluster mode on a core: `slots.rs` follows the map of slots, `migrate.rs` moves
 //! keys to other servers over the links in `target_links.rs`, `restore.rs` decodes large values incrementally, and
 //! `transfer.rs` does the work of atomic slot migrations.
-//! `exec.rs` supports CLUSTER subcommands within EXEC.
+//! `exec.rs` supports CLUSTER subcommands within EXEC, and `trim.rs` makes TRIMSLOTS incremental.
 
 pub(crate) mod exec;
 pub(crate) mod migrate;
@@ -9,3 +9,4 @@ pub(crate) mod restore;
 pub(crate) mod slots;
 pub(crate) mod target_links;
 pub(crate) mod transfer;
+mod trim;

@@ -18,6 +18,7 @@ use crate::command::spec::Flags;
 use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
 use crate::keyspace::blocked::Waiter;
+use crate::mesh::Place;
 use crate::net::Awaited;
 use crate::net::Connection;
 use crate::resp::ErrorReply;
@@ -50,6 +51,8 @@ pub(crate) struct Slots {
     reset_due: bool,
     /// Keys of slots that have to be exported, imported or deleted.
     pub transfers: TransferWork,
+    /// The connection whose slots have just been emptied, so that its request can run.
+    pub(super) trimmed_for: Option<Place>,
 }
 
 impl Slots {

@@ -145,7 +145,9 @@ impl Core {
             return Flow::Next;
         }
         if command.is_global()
-            && let Some(flow) = self.defer_large_drop(connection, command, args)
+            && let Some(flow) = self
+                .defer_large_drop(connection, command, args)
+                .or_else(|| self.defer_trim(connection, command, args))
         {
             return flow;
         }

@@ -304,6 +304,32 @@ def test_flushslot_and_trimslots_delete_the_keys_of_slots(clusters):
     assert stored(node) == 10
 
 
+@pytest.mark.parametrize("command", ["TRIMSLOTS RANGES 1 1 1", "CLUSTER FLUSHSLOT 1 ASYNC"])
+def test_other_clients_are_served_while_an_unowned_slot_is_emptied(clusters, command):
+    node, _, replica = form(clusters, "ss", AOF, replicas=[("s", 0)])
+    fill(node, 10, [2])
+    script = "for i = 1, 20000 do redis.call('SET', KEYS[1] .. i, i) end"
+    with node.client() as client, node.client() as observer:
+
+        def observes_progress():
+            client.pipeline([("CLUSTER", "ADDSLOTS", 1)])
+            wait_until(lambda: is_ok(node), 20, "all slots")
+            client.must("EVAL", script, 1, key(1, ""))
+            client.must("CLUSTER", "DELSLOTS", 1)
+            client.send(*command.split())
+            counts = [observer.must("CLUSTER", "COUNTKEYSINSLOT", 1)]
+            while counts[-1]:
+                counts.append(observer.must("CLUSTER", "COUNTKEYSINSLOT", 1))
+            assert reply_of(client) == b"OK"
+            return any(0 < count < 20_000 for count in counts)
+
+        assert any(observes_progress() for _ in range(10))
+        client.must("CLUSTER", "ADDSLOTS", 1)
+    wait_until(lambda: stored(node) == stored(replica) == 10, 10, "the deletions")
+    restart(node)
+    assert stored(node) == 10
+
+
 def test_the_internal_user_needs_the_secret_of_a_known_node(clusters):
     node = clusters.node("s")
     ask(node, "CONFIG", "SET", "requirepass", "password")

@@ -1,0 +1,107 @@
+//! Makes TRIMSLOTS and CLUSTER FLUSHSLOT incremental: the request waits while the keys are deleted in batches, and then runs.
+//!
+//! Clients could see a partly deleted slot that this node serves, so such a slot is left to the request itself.
+
+use crate::base::slot::{Slot, shard_of};
+use crate::command::cluster::deleted_slots;
+use crate::command::table::Registered;
+use crate::mesh::Place;
+use crate::net::{Awaited, Connection};
+use crate::resp::request::Args;
+use crate::shard::Shard;
+
+use crate::engine::context::Held;
+use crate::engine::core::Core;
+use crate::engine::request::pipeline::Flow;
+
+const BATCH_KEYS: usize = 512;
+
+struct Trim {
+    slots: Vec<Slot>,
+    /// The scan of the last slot.
+    cursor: u64,
+    client: Place,
+    is_replicated: bool,
+    /// A primary's TRIMSLOTS proves that it has lost the slots, which its replica may not know yet.
+    ignores_owner: bool,
+}
+
+impl Trim {
+    fn may_delete(&self, shard: &Shard, slot: Slot) -> bool {
+        let map = shard.slot_map.as_ref();
+        shard.is_replica == self.is_replicated
+            && (self.is_replicated || !shard.expiry_paused)
+            && map.is_some_and(|it| {
+                self.ignores_owner || !it.is_here(slot) && !it.is_of_my_group(slot)
+            })
+    }
+}
+
+impl Core {
+    /// Defers a request that deletes the keys of other nodes' slots, until they are deleted. It is then admitted again.
+    pub(crate) fn defer_trim(
+        &mut self,
+        connection: &mut Connection,
+        command: &Registered,
+        args: &Args<'_>,
+    ) -> Option<Flow> {
+        let (client, is_replicated) = (connection.place, connection.client.primary);
+        let trim = Trim {
+            slots: deleted_slots(command.spec, args)?.iter().collect(),
+            cursor: 0,
+            client,
+            is_replicated,
+            ignores_owner: is_replicated && command.spec.name == "TRIMSLOTS",
+        };
+        let Some(shard) = self.cx.shard.as_ref() else {
+            return Some(Flow::Hold);
+        };
+        if self
+            .cx
+            .slots
+            .trimmed_for
+            .take_if(|it| *it == client)
+            .is_some()
+            || !trim.slots.iter().all(|slot| trim.may_delete(shard, *slot))
+        {
+            return None;
+        }
+        self.cx
+            .begin_all_shards_task(|core, held| core.continue_trim(held, trim));
+        Some(
+            self.clients
+                .suspended
+                .defer(&self.cx, connection, Awaited::Trim(client.index)),
+        )
+    }
+
+    fn continue_trim(&mut self, held: &mut Held, mut trim: Trim) {
+        // After a primary's connection has closed, a full sync may replace the keys.
+        let is_wanted = !trim.is_replicated || self.clients.connections.is_open(trim.client);
+        let mut budget = BATCH_KEYS;
+        while let Some(&slot) = trim.slots.last() {
+            let shard = &mut held[shard_of(slot, self.cx.shards)];
+            if !is_wanted || !trim.may_delete(shard, slot) {
+                break;
+            }
+            if shard.slot_len(slot) == 0 {
+                trim.slots.pop();
+                trim.cursor = 0;
+            } else if budget == 0 {
+                return self
+                    .cx
+                    .begin_all_shards_task(|core, held| core.continue_trim(held, trim));
+            } else {
+                shard.transfers.on_flush(|it| it.slots.contains(slot));
+                budget =
+                    budget.saturating_sub(shard.drop_keys_of_slot(slot, &mut trim.cursor, budget));
+                self.clients.outbox.collect_pushes(&self.cx, shard, 0);
+            }
+        }
+        if trim.slots.is_empty() {
+            self.cx.slots.trimmed_for = Some(trim.client);
+        }
+        self.clients
+            .retry(&mut self.cx, Awaited::Trim(trim.client.index));
+    }
+}
