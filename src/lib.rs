@@ -6,22 +6,22 @@
 //! docs/architecture.md describes how they work together.
 
 /// Hash slots, hashing, random numbers, glob patterns, number formatting and system calls.
-pub mod base;
+pub use slotwise_foundation::base;
 
 /// Socket I/O and wakeups for one core, over io_uring or epoll.
 pub(crate) mod ring;
 
 /// In-memory data structures: hash table, listpack, intset, quicklist, sorted set, stream.
-pub mod structures;
+pub use slotwise_foundation::structures;
 
 /// The protocol: parsing requests, writing RESP2 and RESP3 replies, and all error messages.
-pub mod resp;
+pub use slotwise_foundation::resp;
 
 /// The search engine: indexes, queries, expressions and aggregation.
-pub mod search;
+pub use slotwise_search as search;
 
 /// Directives, their parsing, and the resulting `Config`.
-pub mod config;
+pub use slotwise_foundation::config;
 
 /// TLS without I/O: certificates, handshakes and records.
 pub mod tls;
@@ -57,7 +57,7 @@ pub(crate) mod replication;
 pub(crate) mod pubsub;
 
 /// Lua scripts and function libraries: the sandbox, the scripting API, and bytecode analysis.
-pub mod script;
+pub use slotwise_script as script;
 
 /// Communication between cores: messages, rings, transaction queues, parked shards and wakeups.
 pub(crate) mod mesh;
@@ -100,3 +100,13 @@ pub(crate) mod cli;
 
 /// Startup, CPU placement and shutdown.
 pub mod server;
+
+#[cfg(all(test, not(debug_assertions)))]
+compile_error!(
+    "the simulator needs debug assertions: set CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS=true"
+);
+
+/// The simulator needs the allocation counters.
+#[cfg(all(test, not(asan), not(miri)))]
+#[global_allocator]
+static ALLOCATOR: base::allocator::Jemalloc = base::allocator::Jemalloc;

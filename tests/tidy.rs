@@ -115,6 +115,7 @@ const UNSAFE: &[(&str, &str)] = &[
 const MAY_PRINT: &[&str] = &[
     "server/boot.rs",
     "cli/run.rs",
+    "script/build.rs",
     "bin/slotwise.rs",
     "bin/slotwise-dump.rs",
 ];
@@ -200,7 +201,7 @@ fn test_modules(path: &Path, text: &str) -> Vec<PathBuf> {
             .take_while(|line| line.starts_with("#["));
         let (mut tested, mut named) = (false, None);
         for attribute in attributes {
-            tested |= *attribute == "#[cfg(test)]";
+            tested |= ["#[cfg(test)]", "#[cfg(any(test, debug_assertions))]"].contains(attribute);
             named = named.or(attribute
                 .strip_prefix("#[path = \"")
                 .and_then(|rest| rest.strip_suffix("\"]")));
@@ -280,6 +281,7 @@ fn none(problems: Vec<String>) {
 fn room(line: &str) -> Option<&str> {
     let open = line.strip_prefix("pub mod ");
     open.or_else(|| line.strip_prefix("pub(crate) mod "))
+        .or_else(|| line.strip_prefix("pub use ")?.rsplit([':', ' ']).next())
 }
 
 #[test]
@@ -303,7 +305,7 @@ fn the_table_of_contents_says_what_each_room_is() {
             .file_name()
             .to_string_lossy()
             .into_owned();
-        if !["lib.rs", "bin"].contains(&name.as_str()) && !listed.contains(&name) {
+        if !["lib.rs", "bin", "foundation"].contains(&name.as_str()) && !listed.contains(&name) {
             problems.push(format!("src/{name} is no room of lib.rs"));
         }
     }
@@ -325,8 +327,9 @@ fn every_file_is_on_the_map_of_its_folder() {
                 None => continue,
             },
         };
-        let map = format!("{folder}/mod.rs");
-        let Some(map) = sources.iter().find(|source| source.path == map) else {
+        let maps = ["mod", "lib"].map(|stem| format!("{folder}/{stem}.rs"));
+        let is_map = |it: &&Source| maps.contains(&it.path) && it.path != source.path;
+        let Some(map) = sources.iter().find(is_map) else {
             continue; // beside a file that bears its name
         };
         let mut header = map.text.lines().take_while(|line| line.starts_with("//!"));

@@ -35,8 +35,8 @@ quote() {
 
 cargo metadata --locked --format-version 1 --filter-platform "$(rustc --print host-tuple)" >"$work/metadata"
 grep -o '"manifest_path":"[^"]*' "$work/metadata" | sed 's/.*"//; s/Cargo.toml$//' >"$work/directories"
-cargo tree --locked --color never --edges normal,no-proc-macro --prefix none --format '{p} {l}' >"$work/tree"
-sed '/^slotwise /d; s/ (\*)$//' "$work/tree" | sort -u >"$work/crates"
+cargo tree --locked -p slotwise --color never --edges normal,no-proc-macro --prefix none --format '{p} {l}' >"$work/tree"
+sed '/^slotwise[ -]/d; s/ (\*)$//' "$work/tree" | sort -u >"$work/crates"
 
 echo "Slotwise contains the following software. Each crate's source is available from crates.io, under its name and version."
 

@@ -43,7 +43,7 @@ asan() (
     host=$(rustc --print host-tuple)
     export RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zsanitizer=address --cfg asan" CARGO_INCREMENTAL=0
     export CARGO_BUILD_TARGET="$host" CARGO_TARGET_DIR=target/asan CARGO_PROFILE_DEV_DEBUG=line-tables-only
-    # Instrumented stack frames are larger, and Lua's pattern depth limit (build.rs) needs local variables on the real stack.
+    # Instrumented stack frames are larger, and Lua's pattern depth limit (src/script/build.rs) needs local variables on the real stack.
     export RUST_MIN_STACK=33554432 ASAN_OPTIONS=detect_stack_use_after_return=0
     step asan-unit env LSAN_OPTIONS="suppressions=$PWD/tests/leaks.supp" cargo test --locked --lib
     ASAN_OPTIONS="$ASAN_OPTIONS:detect_leaks=0" # the server does not free its data before it exits

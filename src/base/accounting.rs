@@ -63,7 +63,7 @@ pub fn count_separately() {
 
 /// Bytes allocated minus bytes freed by all threads but the cores, modulo 2^64.
 pub fn background_bytes() -> u64 {
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     if let Some(bytes) = super::sim_scheduler::with(|world, _| world.background_bytes.load(Relaxed))
     {
         return bytes;

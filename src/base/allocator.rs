@@ -12,11 +12,6 @@ use tikv_jemalloc_sys as jemalloc;
 
 use super::accounting::counted;
 
-/// The simulator needs the allocation counters.
-#[cfg(all(test, not(asan), not(miri)))]
-#[global_allocator]
-static ALLOCATOR: Jemalloc = Jemalloc;
-
 /// jemalloc, with each size padded to its alignment. The crate's allocator must not be used directly: it assumes that every size
 /// class is aligned to 16 bytes, which those of 24, 40 and 56 bytes are not (.cargo/config.toml).
 pub struct Jemalloc;

@@ -1,6 +1,7 @@
 //! Sets of named bits: one declaration gives the constants, their words and the set operations. Also iteration over bitmaps.
 
 /// Declares bit sets with names.
+#[macro_export]
 macro_rules! bits {
     ($(#[$doc:meta])* $type:ident: $repr:ty { $($(#[$bit_doc:meta])* $name:ident = $bit:literal, $shown:literal;)* }) => {
         $(#[$doc])*
@@ -49,7 +50,7 @@ macro_rules! bits {
     };
 }
 
-pub(crate) use bits;
+pub use bits;
 
 /// The indexes of the set bits, ascending.
 #[inline]

@@ -51,7 +51,7 @@ impl Moment {
 
 /// Milliseconds of `CLOCK_BOOTTIME`, which also advances while the machine is suspended. Leases use it.
 pub fn boot_ms() -> i64 {
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     if let Some(us) = super::sim_scheduler::unix_us() {
         return us / 1000;
     }
@@ -72,7 +72,7 @@ pub fn steady_ms() -> i64 {
 
 #[inline]
 fn steady_us() -> i64 {
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     if let Some(us) = super::sim_scheduler::unix_us() {
         return us;
     }
@@ -135,7 +135,7 @@ pub fn follow_system() -> Option<i64> {
 /// A reading costs some eight nanoseconds where a system clock costs twenty-five, and each command is timed.
 #[inline]
 pub fn ticks() -> u64 {
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     if let Some(ns) = super::sim_scheduler::now_ns() {
         return ns;
     }
@@ -161,7 +161,7 @@ pub struct TickScale {
 impl TickScale {
     /// Measures the counter against the monotonic clock; takes two milliseconds, once a process.
     pub fn measured() -> Self {
-        #[cfg(test)]
+        #[cfg(any(test, debug_assertions))]
         if super::sim_scheduler::is_active() {
             return TickScale {
                 ns_per_tick: 1 << 32,

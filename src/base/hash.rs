@@ -15,7 +15,7 @@ pub fn seed(seed: [u64; 4]) {
 /// The 64-bit hash of a key or a member. Stable for the life of the process, different in every process.
 #[inline]
 pub fn hash(bytes: &[u8]) -> u64 {
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     if super::sim_scheduler::is_active() {
         return xxhash_rust::xxh3::xxh3_64(bytes);
     }

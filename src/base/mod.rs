@@ -71,13 +71,13 @@ pub mod printf;
 pub mod random;
 pub mod relocate;
 pub mod reserve_thread;
-#[cfg(test)]
+#[cfg(any(test, debug_assertions))]
 pub mod seeds;
 pub mod seldom;
 pub mod sha1;
-#[cfg(test)]
+#[cfg(any(test, debug_assertions))]
 pub mod sim_scheduler;
-#[cfg(test)]
+#[cfg(any(test, debug_assertions))]
 pub mod sim_sockets;
 pub mod simd;
 pub mod slot;

@@ -65,7 +65,7 @@ pub struct Relocator {
     /// Allocations that stayed.
     pub misses: u64,
     /// The size classes of what was moved, added up.
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     pub moved_bytes: usize,
 }
 
@@ -77,7 +77,7 @@ impl Relocator {
     }
 
     /// A relocator that moves every allocation, and overwrites the old one.
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     pub fn moving_everything() -> Relocator {
         Relocator::with(None)
     }
@@ -88,7 +88,7 @@ impl Relocator {
             budget: 0,
             hits: 0,
             misses: 0,
-            #[cfg(test)]
+            #[cfg(any(test, debug_assertions))]
             moved_bytes: 0,
         }
     }
@@ -131,7 +131,7 @@ impl Relocator {
         };
         self.hits += 1;
         self.spend(1 + layout.size() / BYTES_PER_UNIT);
-        #[cfg(test)]
+        #[cfg(any(test, debug_assertions))]
         {
             // SAFETY: it only computes the size class of a size that is not zero.
             self.moved_bytes += unsafe { jemalloc::nallocx(layout.size(), 0) };

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// Ends both directions of a socket; pending receives on it complete.
 pub fn shutdown_socket(fd: RawFd) {
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     if super::sim_sockets::end(fd, false).is_some() {
         return;
     }
@@ -37,7 +37,7 @@ pub fn own(fd: RawFd) -> OwnedFd {
 
 /// Closes a descriptor that nobody else owns.
 pub fn close(fd: RawFd) {
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     if super::sim_sockets::end(fd, true).is_some() {
         return;
     }
@@ -91,7 +91,7 @@ pub fn receive_to(
     most: usize,
     behind: &mut [u8],
 ) -> io::Result<usize> {
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     if let Some(received) = super::sim_sockets::receive_to(fd, bytes, most, behind) {
         return received;
     }
@@ -490,7 +490,7 @@ pub fn fault() {
 /// Sends as much of `slices` as the socket takes without waiting, and announces that more follows. Returns the number of bytes, which
 /// is zero after an error: the next send reports it.
 pub fn send_slices(fd: RawFd, slices: &[io::IoSlice<'_>]) -> usize {
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     if let Some(sent) = super::sim_sockets::send_slices(fd, slices) {
         return sent;
     }

@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use smallvec::{Array, SmallVec};
 
+use super::background_drop::BackgroundDrop;
+
 /// Counts saturate here, so that the sum over all shards of a cluster cannot overflow.
 const COUNT_MAX: u64 = (1 << 49) - 1;
 /// Above the nesting of any query.
@@ -61,9 +63,10 @@ pub fn decode<T: Wire>(bytes: &[u8]) -> Option<T> {
 }
 
 /// Implements [`Wire`] for a struct. An optional function validates the decoded value.
+#[macro_export]
 macro_rules! wire_struct {
-    ($name:ty { $($field:tt),+ } $(if $is_valid:expr)?) => {
-        impl $crate::base::wire::Wire for $name {
+    (impl<$($param:ident)?> $name:ty { $($field:tt),+ } $(if $is_valid:expr)?) => {
+        impl<$($param: $crate::base::wire::Wire)?> $crate::base::wire::Wire for $name {
             fn put(&self, out: &mut Vec<u8>) {
                 $($crate::base::wire::Wire::put(&self.$field, out);)+
             }
@@ -73,8 +76,9 @@ macro_rules! wire_struct {
             }
         }
     };
+    ($($rest:tt)+) => { $crate::wire_struct!(impl<> $($rest)+); };
 }
-pub(crate) use wire_struct;
+pub use wire_struct;
 
 impl Wire for u8 {
     fn put(&self, out: &mut Vec<u8>) {
@@ -251,6 +255,22 @@ macro_rules! tuple {
 
 tuple!(A 0, B 1);
 tuple!(A 0, B 1, C 2);
+
+/// A value that knows its size, so that it can be decoded into a [`BackgroundDrop`].
+pub trait Measured {
+    /// The allocated bytes.
+    fn bytes(&self) -> usize;
+}
+
+impl<T: Wire + Measured + Send> Wire for BackgroundDrop<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        T::put(self, out);
+    }
+
+    fn take(input: &mut Input<'_>) -> Option<Self> {
+        T::take(input).map(|it| BackgroundDrop::new(it, T::bytes))
+    }
+}
 
 #[cfg(test)]
 mod tests {

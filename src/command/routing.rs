@@ -4,6 +4,7 @@ use smallvec::SmallVec;
 
 use crate::base::slot::Slot;
 use crate::cluster::route::{self, Presence, Request};
+use crate::command::scripting::Lookup;
 use crate::resp::ErrorReply;
 use crate::resp::request::{Args, Caller};
 use crate::script::CoreScripts;

@@ -21,7 +21,7 @@ use super::special::{
 };
 use super::table::timeseries::DefaultRule;
 use super::value::{Kind, Value};
-use crate::search::Scorer;
+use crate::config::Scorer;
 use crate::structures::series::DuplicatePolicy;
 
 /// A command that goes by another name (`rename-command`).

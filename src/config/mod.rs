@@ -9,6 +9,7 @@
 //! - `directive.rs`: what a configuration directive is, and how one is found by name
 //! - `fields.rs`: [`Config`]: the configuration in force, with a typed field for each directive that code reads
 //! - `modules.rs`: the directives that the arguments of `loadmodule` stand for
+//! - `scorer.rs`: the scoring functions of search
 //! - `title.rs`: `proc-title-template`: what `ps` shows of the server
 
 mod budgets;
@@ -19,6 +20,7 @@ mod fields;
 mod file;
 mod modules;
 mod rewrite;
+mod scorer;
 mod set;
 mod special;
 mod table;
@@ -42,6 +44,7 @@ pub use fields::{ClientMemory, Config, RenamedCommand, ShutdownWay, SlotMetrics}
 pub use file::{LoadError, Loaded, Origin, Source, Surroundings, check_directive, load};
 pub use modules::{is_retired_library, module_directives};
 pub use rewrite::rewrite;
+pub use scorer::Scorer;
 pub use set::{Changed, SetContext, SetError};
 pub use special::BufferLimits;
 pub use table::probabilistic;

@@ -42,6 +42,7 @@ mod search;
 mod sentinel;
 mod sorted_set;
 mod stream;
+mod structures;
 mod suggestion;
 mod tdigest;
 mod timeseries;

@@ -243,11 +243,11 @@ pub(super) mod reader {
     use mlua::{Lua, Table, Value};
 
     use crate::base::number::parse_i64;
-    use crate::script::raised::error_table;
-    use crate::script::stack::{REPLY_DEPTH_MAX, double};
+    use crate::raised::error_table;
+    use crate::stack::{REPLY_DEPTH_MAX, double};
 
     /// A reply of this server's own commands as a Lua value. Such replies are well formed and never deep.
-    pub(in crate::script) fn to_lua(lua: &Lua, reply: &[u8]) -> mlua::Result<Value> {
+    pub(crate) fn to_lua(lua: &Lua, reply: &[u8]) -> mlua::Result<Value> {
         let mut reader = Reader {
             lua,
             rest: reply,

@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn adding_a_library_copies_the_others_only_while_they_are_in_use() {
-        let scripts = crate::script::Scripts::default();
+        let scripts = crate::Scripts::default();
         let address = Arc::as_ptr(&scripts.libraries());
         scripts.add_library(library("a", &["f"]), false).unwrap();
         let in_use = scripts.libraries();

@@ -593,7 +593,7 @@ unsafe fn write_status(state: *mut lua_State, reply: &mut Reply<'_>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::script::convert;
+    use crate::convert;
 
     /// A value as text, the same for equal values.
     fn shown(value: &Value) -> String {

@@ -208,7 +208,7 @@ impl List {
     }
 
     /// The elements from `index` towards an end, as text.
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     pub fn texts_from(&self, index: usize, towards: End) -> Vec<Vec<u8>> {
         let mut texts = Vec::new();
         self.for_each(index, towards, usize::MAX, |item| texts.push(item.to_vec()));

@@ -55,7 +55,7 @@ pub mod suggestions;
 pub mod table;
 pub mod thin;
 pub mod times;
-pub(crate) mod top_keys;
+pub mod top_keys;
 pub mod unaligned;
 pub mod vector;
 pub mod zset;

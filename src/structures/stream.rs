@@ -40,6 +40,7 @@ pub use walk::{
 
 use super::listpack::{self, ListpackError};
 use crate::base::relocate::{Cursor, Relocate, Relocator};
+use crate::structures::thin::Packed;
 use id_map::{IdMap, Iter, IterBack};
 use node::{Entries, EntriesBack};
 
@@ -655,3 +656,5 @@ impl<'a> Iterator for RangeBack<'a> {
         None
     }
 }
+
+impl Packed for Stream {}

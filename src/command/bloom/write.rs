@@ -96,15 +96,6 @@ pub(super) const INSERT: Command = Command {
     ..Command::PLAIN
 };
 
-impl From<AddError> for ErrorReply {
-    fn from(error: AddError) -> Self {
-        match error {
-            AddError::Full => ErrorReply::BF_FULL,
-            AddError::CannotGrow => ErrorReply::BF_CANNOT_GROW,
-        }
-    }
-}
-
 /// The parameters of a new filter.
 struct Parameters {
     capacity: u64,

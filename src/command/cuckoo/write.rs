@@ -142,15 +142,6 @@ pub(super) const COMPACT: Command = Command {
     ..Command::PLAIN
 };
 
-impl From<InsertError> for ErrorReply {
-    fn from(error: InsertError) -> Self {
-        match error {
-            InsertError::Full => ErrorReply::CF_FULL,
-            InsertError::CannotGrow => ErrorReply::CF_CANNOT_GROW,
-        }
-    }
-}
-
 /// The parameters of a new filter.
 struct Parameters {
     capacity: u64,

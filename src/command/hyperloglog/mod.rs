@@ -126,12 +126,6 @@ pub(super) const PFSELFTEST: Command = Command {
     ..Command::PLAIN
 };
 
-impl From<Corrupted> for ErrorReply {
-    fn from(_: Corrupted) -> Self {
-        ErrorReply::HLL_CORRUPTED
-    }
-}
-
 /// The bytes of an entry that is a HyperLogLog.
 fn bytes_of(entry: &KeyEntry) -> Result<&[u8], ErrorReply> {
     match entry.payload() {

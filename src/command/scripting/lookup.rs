@@ -42,9 +42,26 @@ impl Found {
     }
 }
 
-impl CoreScripts {
+/// Finds scripts by request.
+pub trait Lookup {
     /// What is known of the script that a request names, without caching a new one: the request may yet be refused.
-    pub fn known(&self, source: Source, args: &Args<'_>) -> Option<Known> {
+    fn known(&self, source: Source, args: &Args<'_>) -> Option<Known>;
+    /// The digest of a script's text, and what is known of the script if it is cached.
+    fn find_body(&self, text: &[u8]) -> Result<(Sha, Option<Known>), ErrorReply>;
+    /// Whether a request runs a script that has declared that it does not write.
+    fn is_reading_script(&self, command: &Registered, args: &Args<'_>) -> bool;
+    /// Whether a request runs a script that has declared its flags and may write. A script without a declaration is judged by
+    /// the commands that it calls.
+    fn is_writing_script(&self, command: &Registered, args: &Args<'_>) -> bool;
+    /// The flags that the script of a request has declared.
+    fn script_flags(&self, command: &Registered, args: &Args<'_>) -> Option<Flags>;
+    /// The script or function that a request names, compiled on this core and cached.
+    fn script_of(&self, command: &'static Registered, args: &Args<'_>)
+    -> Result<Found, ErrorReply>;
+}
+
+impl Lookup for CoreScripts {
+    fn known(&self, source: Source, args: &Args<'_>) -> Option<Known> {
         let text = args.get(1);
         let known = match source {
             Source::Function => self.function(text, |_, known| known),
@@ -54,7 +71,6 @@ impl CoreScripts {
         Some(for_request(known.ok()??, args))
     }
 
-    /// The digest of a script's text, and what is known of the script if it is cached.
     fn find_body(&self, text: &[u8]) -> Result<(Sha, Option<Known>), ErrorReply> {
         if let Some((sha, known)) = self.find_recent(text) {
             return Ok((sha, Some(known)));
@@ -68,20 +84,16 @@ impl CoreScripts {
         Ok((sha, Some(known)))
     }
 
-    /// Whether a request runs a script that has declared that it does not write.
-    pub fn is_reading_script(&self, command: &Registered, args: &Args<'_>) -> bool {
+    fn is_reading_script(&self, command: &Registered, args: &Args<'_>) -> bool {
         self.script_flags(command, args)
             .is_some_and(|flags| !flags.has(Flags::COMPATIBLE) && flags.has(Flags::NO_WRITES))
     }
 
-    /// Whether a request runs a script that has declared its flags and may write. A script without a declaration is judged by
-    /// the commands that it calls.
-    pub fn is_writing_script(&self, command: &Registered, args: &Args<'_>) -> bool {
+    fn is_writing_script(&self, command: &Registered, args: &Args<'_>) -> bool {
         self.script_flags(command, args)
             .is_some_and(|flags| !flags.has(Flags::COMPATIBLE) && !flags.has(Flags::NO_WRITES))
     }
 
-    /// The flags that the script of a request has declared.
     fn script_flags(&self, command: &Registered, args: &Args<'_>) -> Option<Flags> {
         let Run::Script { source, .. } = command.spec.run else {
             return None;
@@ -94,8 +106,7 @@ impl CoreScripts {
         }
     }
 
-    /// The script or function that a request names, compiled on this core and cached.
-    pub fn script_of(
+    fn script_of(
         &self,
         command: &'static Registered,
         args: &Args<'_>,

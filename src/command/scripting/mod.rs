@@ -18,7 +18,7 @@ use super::spec::Command;
 
 pub use eval::{is_confined_call, read, split};
 pub use function::change_functions;
-pub use lookup::Found;
+pub use lookup::{Found, Lookup};
 pub use rights::{CROSSED, Rights, called_command, cluster_refusal};
 
 pub(super) const COMMANDS: &[Command] = &[

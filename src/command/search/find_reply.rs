@@ -33,8 +33,6 @@ impl Row {
     }
 }
 
-wire_struct!(Hits<Row> { total, max_score, hits, profile });
-
 impl Part for Hits<Row> {}
 
 /// Where a returned field comes from.

@@ -8,7 +8,6 @@ use std::time::Duration;
 use super::matching::{Evaluation, Matching, STEP_NS};
 use super::meter::{Meter, STALL_MIN};
 use crate::base::background_drop::BackgroundDrop;
-use crate::base::wire::{self, Wire};
 use crate::command::query::{Outcome, Part, Phase, Slice};
 use crate::config::Config;
 use crate::resp::{ErrorReply, Reply};
@@ -167,16 +166,6 @@ struct Aggregating {
     inputs: Arc<[Input]>,
     stage: BackgroundDrop<Stage>,
     rows: usize,
-}
-
-impl Wire for BackgroundDrop<Partial> {
-    fn put(&self, out: &mut Vec<u8>) {
-        Partial::put(self, out);
-    }
-
-    fn take(input: &mut wire::Input<'_>) -> Option<Self> {
-        Partial::take(input).map(|it| BackgroundDrop::new(it, Partial::bytes))
-    }
 }
 
 impl Part for (BackgroundDrop<Partial>, Profile) {}

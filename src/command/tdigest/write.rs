@@ -14,7 +14,6 @@ use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Shard, Shards};
 use crate::structures::sketch::TDigest;
-use crate::structures::sketch::t_digest::Overflow;
 
 const DEFAULT_COMPRESSION: u64 = 100;
 
@@ -102,12 +101,6 @@ pub(super) const MERGE: Command = Command {
     run: Run::plan(merge),
     ..Command::PLAIN
 };
-
-impl From<Overflow> for ErrorReply {
-    fn from(_: Overflow) -> Self {
-        ErrorReply::TDIGEST_OVERFLOW
-    }
-}
 
 fn parse_compression(argument: &[u8]) -> Result<u64, ErrorReply> {
     match parse_i64(argument).ok_or(ErrorReply::TDIGEST_COMPRESSION)? {

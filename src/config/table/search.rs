@@ -1,12 +1,12 @@
 //! The defaults and limits of search.
 
 use super::{COUNT, LONG_COUNT, UINT_MAX, refused};
+use crate::config::Scorer;
 use crate::config::choice::{OnOom, OnTimeout};
 use crate::config::directive::Change::{AtRunTime, Settled};
 use crate::config::directive::Directive;
 use crate::config::directive::Role::{Accepted, Honoured};
 use crate::config::value::Kind;
-use crate::search::Scorer;
 
 const POSITIVE: Kind = Kind::Number(1, i64::MAX);
 const THREADS: &str = "queries and indexing run on the cores of all shards";

@@ -5,6 +5,7 @@
 
 use crate::command::client::{Client, Multi, Queued, ReplyMode};
 use crate::command::permit::Refusal;
+use crate::command::scripting::Lookup;
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::command::{admit, transactions};

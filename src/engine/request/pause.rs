@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use crate::command::client::Client;
+use crate::command::scripting::Lookup;
 use crate::command::spec::Flags;
 use crate::command::table::Registered;
 use crate::mesh::Place;

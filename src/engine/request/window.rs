@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 use crate::base::slot::key_slot;
 use crate::command::client::Client;
 use crate::command::keys::key_places;
+use crate::command::scripting::Lookup;
 use crate::command::spec::{Flags, Run, Scope};
 use crate::command::table::Registered;
 use crate::command::transactions::is_exec;

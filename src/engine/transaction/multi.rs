@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use crate::acl;
 use crate::command::client::{Client, Queued, ReplyMode, Watching};
+use crate::command::scripting::Lookup;
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::keyspace::watch::WatchToken;

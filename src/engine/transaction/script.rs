@@ -10,6 +10,7 @@ use std::sync::Arc;
 use crate::base::clock::{ticks, unix_us};
 use crate::base::slot::key_slot;
 use crate::command::client::Client;
+use crate::command::scripting::Lookup;
 use crate::command::scripting::{Found, Rights};
 use crate::command::spec::{Run, Source};
 use crate::command::table::Registered;

@@ -4,12 +4,9 @@ use crate::codec::Limits;
 use crate::keyspace::sizes::Group;
 use crate::keyspace::{Digest, Peer, ValueType};
 use crate::structures::array::{Array, Span};
-use crate::structures::thin::Packed;
 
 /// Redis's digest takes time for every unused index. With more of them than this, the used indexes are mixed in instead.
 const DIGEST_GAPS_MAX: u64 = 100_000;
-
-impl Packed for Array {}
 
 impl ValueType for Array {
     const NAME: &'static str = "array";

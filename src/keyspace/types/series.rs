@@ -4,9 +4,6 @@ use crate::codec::Limits;
 use crate::keyspace::blocked::Awaits;
 use crate::keyspace::{Digest, ValueType};
 use crate::structures::series::Series;
-use crate::structures::thin::Packed;
-
-impl Packed for Series {}
 
 impl ValueType for Series {
     const SERVES: Option<Awaits> = Some(Awaits::Series);

@@ -3,7 +3,6 @@
 use crate::codec::{Codec, Limits};
 use crate::keyspace::{Digest, Downcast, ValueType};
 use crate::structures::sketch::{Bloom, CountMin, Cuckoo, Sketch, State, TDigest, TopK};
-use crate::structures::thin::Packed;
 
 /// The part of a value's digest that its arrays do not cover.
 pub trait DigestState {
@@ -66,8 +65,6 @@ impl DigestState for TDigest {
         }
     }
 }
-
-impl<S> Packed for Sketch<S> {}
 
 impl<S: State> ValueType for Sketch<S>
 where

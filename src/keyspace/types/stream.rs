@@ -4,10 +4,7 @@ use crate::codec::Limits;
 use crate::keyspace::blocked::Awaits;
 use crate::keyspace::{Digest, Peer, ValueType};
 use crate::structures::stream::{Extras, Producers, Stream, StreamId};
-use crate::structures::thin::Packed;
 use crate::structures::times::NEVER;
-
-impl Packed for Stream {}
 
 impl ValueType for Stream {
     const NAME: &'static str = "stream";

@@ -2,13 +2,10 @@
 
 use crate::codec::Limits;
 use crate::keyspace::{Digest, ValueType};
-use crate::structures::thin::Packed;
 use crate::structures::vector::set::VectorSet;
 
 /// About how many elements `VectorSet::free_chunk` frees.
 const CHUNK_ELEMENTS: usize = 512;
-
-impl Packed for VectorSet {}
 
 impl ValueType for VectorSet {
     fn is_empty(&self) -> bool {

@@ -4,8 +4,8 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::script::bytecode::{Constant, FIRST_CONSTANT, Op, Prototype};
-use crate::script::heap::Object;
+use crate::bytecode::{Constant, FIRST_CONSTANT, Op, Prototype};
+use crate::heap::Object;
 
 use super::library::Library;
 use super::value::{Builtin, Registers, TableSet, Value, set_of};

@@ -4,8 +4,8 @@
 //! function. A function is stateful if it can reach a mutable object, whether it writes or only reads it, because the other
 //! functions run on each core's own copy of the library.
 
-use crate::script::bytecode::{self, Constant, Op, Prototype};
-use crate::script::heap::{Heap, Object};
+use crate::bytecode::{self, Constant, Op, Prototype};
+use crate::heap::{Heap, Object};
 
 use super::flow::Analysis;
 use super::{CallCheck, Properties, REFLECTION, WORK_MAX};
@@ -21,10 +21,7 @@ pub(super) struct Library<'a> {
 }
 
 /// Returns the properties of each callback, or `None` if all have to count as stateful.
-pub(in crate::script) fn of_library(
-    heap: &Heap,
-    check: Option<CallCheck>,
-) -> Option<Vec<Properties>> {
+pub(crate) fn of_library(heap: &Heap, check: Option<CallCheck>) -> Option<Vec<Properties>> {
     let objects = &heap.objects[..];
     let prototypes = objects.iter().map(|object| match object {
         Object::Function { dump, .. } => bytecode::parse(dump),

@@ -1,6 +1,6 @@
 //! What is known about a value, and about the registers of a function.
 
-use crate::script::bytecode::Constant;
+use crate::bytecode::Constant;
 
 use super::ArgumentSet;
 

@@ -1,8 +1,8 @@
 //! Scripts in the sandbox, against a host that only echoes.
 
 use super::*;
+use crate::Pulse;
 use crate::resp::request::{Caller, OwnedArgs};
-use crate::script::Pulse;
 
 /// Answers every command with its arguments, or what it was told to.
 #[derive(Default)]

@@ -1,8 +1,8 @@
 //! EXPLAINSCORE in FT.HYBRID. An explanation is a line, or a list of a line and the explanations of its inputs.
 
 use super::fusion::Combine;
-use crate::search::value::Value;
-use crate::search::{Explanation, Scorer};
+use crate::value::Value;
+use crate::{Explanation, Scorer};
 
 const SIDES: [&str; 2] = ["text", "vector"];
 

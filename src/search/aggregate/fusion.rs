@@ -10,7 +10,7 @@ use super::order::{Position, Row, encoded, key_position};
 use super::plan::{Column, KEY, Plan, SCORE, Sort, Source};
 use super::stage::{Stage, row_bytes};
 use crate::resp::ErrorReply;
-use crate::search::value::Value;
+use crate::value::Value;
 
 /// How the two rankings give one score.
 #[derive(Clone, Copy, Debug)]

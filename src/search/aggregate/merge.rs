@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::plan::Plan;
 use super::stage::{Partial, Stage};
 use crate::resp::ErrorReply;
-use crate::search::value::Value;
+use crate::value::Value;
 
 /// The work between the shards' results and the reply.
 pub struct Merge {

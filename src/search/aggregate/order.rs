@@ -5,7 +5,7 @@
 
 use smallvec::SmallVec;
 
-use crate::search::value::Value;
+use crate::value::Value;
 
 /// Bytes whose lexicographic order is the order of rows or values.
 pub(super) type Position = SmallVec<[u8; 32]>;

@@ -7,11 +7,11 @@ use super::parse_reducer::parse_reducer;
 use super::plan::{Barrier, Column, Grouping, KEY, Plan, RowStep, SCORE, Segment, Sort, Source};
 use super::reducer::Function;
 use super::scope::Scope;
+use crate::arguments::Arguments;
 use crate::base::number::parse_i64;
 use crate::base::sort::ColdSort;
+use crate::expression::MATCHED_TERMS;
 use crate::resp::ErrorReply;
-use crate::search::arguments::Arguments;
-use crate::search::expression::MATCHED_TERMS;
 
 const CLAUSES_MAX: usize = 256;
 /// For the arguments of all clauses together.

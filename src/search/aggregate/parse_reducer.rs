@@ -4,9 +4,9 @@ use super::parse::SORTED_ROWS_DEFAULT;
 use super::plan::Sort;
 use super::reducer::{Collect, Function, Reducer, Statistic};
 use super::scope::Scope;
+use crate::arguments::Arguments;
 use crate::resp::ErrorReply;
-use crate::search::arguments::Arguments;
-use crate::search::value::Value;
+use crate::value::Value;
 
 /// As in Redis.
 const SAMPLE_MAX: usize = 1000;

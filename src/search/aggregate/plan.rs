@@ -3,9 +3,9 @@
 use super::memory::MemoryLimit;
 use super::order::SortKey;
 use super::reducer::Reducer;
+use crate::expression::Expression;
 use crate::resp::ErrorReply;
-use crate::search::expression::Expression;
-use crate::search::value::Value;
+use crate::value::Value;
 
 /// The property that holds a document's key.
 pub const KEY: &[u8] = b"__key";

@@ -18,7 +18,7 @@ use super::plan::Sort;
 use crate::base::murmur::hash64;
 use crate::base::wire::wire_struct;
 use crate::resp::ErrorReply;
-use crate::search::value::Value;
+use crate::value::Value;
 
 /// Gives a standard error of about 3 %.
 const SKETCH_HASHES: usize = 1024;

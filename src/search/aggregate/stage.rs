@@ -15,7 +15,7 @@ use super::plan::{Barrier, Grouping, Plan, RowStep, Sort};
 use super::reducer::{Progress, State};
 use crate::base::wire::wire_struct;
 use crate::resp::ErrorReply;
-use crate::search::value::{Value, total_bytes};
+use crate::value::{Value, total_bytes};
 
 /// Limits of the work for one row, which cannot yield.
 const ROW_BYTES_MAX: usize = 64 << 20;
@@ -297,6 +297,12 @@ fn run_steps(steps: &[RowStep], values: &mut Vec<Value>) -> Result<bool, ErrorRe
         }
     }
     Ok(true)
+}
+
+impl crate::base::wire::Measured for Partial {
+    fn bytes(&self) -> usize {
+        Partial::bytes(self)
+    }
 }
 
 impl Partial {

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use super::exact_sum::ExactSum;
 use super::order::encoded;
 use super::*;
+use crate::arguments::Arguments;
 use crate::base::random::Random;
 use crate::resp::ErrorReply;
 use crate::resp::request::{Caller, OwnedArgs};
-use crate::search::arguments::Arguments;
-use crate::search::value::Value;
+use crate::value::Value;
 
 static USED: AtomicUsize = AtomicUsize::new(0);
 static UNLIMITED: MemoryLimit = MemoryLimit {

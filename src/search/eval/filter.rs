@@ -2,12 +2,12 @@
 
 use super::plan::{Context, Operator, Plan, Term};
 use super::window::{Bitmap, Window};
+use crate::DocId;
 use crate::base::geo::Point;
 use crate::base::simd::{equal_mask, vectorized};
-use crate::search::DocId;
-use crate::search::index::column::CHUNK;
-use crate::search::index::numeric::{NumericIndex, decode};
-use crate::search::index::text::FieldMask;
+use crate::index::column::CHUNK;
+use crate::index::numeric::{NumericIndex, decode};
+use crate::index::text::FieldMask;
 
 /// The cost of a few operations on bitmaps.
 const CLAUSE_COST: usize = 150;

@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 
 use super::{Explanation, Profile};
 use crate::base::wire::wire_struct;
-use crate::search::index::numeric::{ABSENT, encode};
-use crate::search::{DocId, Knn, Query, Scorer, SortValue, compare_keys};
+use crate::index::numeric::{ABSENT, encode};
+use crate::{DocId, Knn, Query, Scorer, SortValue, compare_keys};
 
 /// The order of results. Ties are broken by the KNN distance, then by [`compare_keys`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -223,3 +223,5 @@ impl<T> Hits<T> {
         self.hits.truncate(count);
     }
 }
+
+crate::base::wire::wire_struct!(impl<T> Hits<T> { total, max_score, hits, profile });

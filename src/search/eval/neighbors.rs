@@ -3,9 +3,9 @@
 use roaring::RoaringBitmap;
 
 use super::plan::Context;
-use crate::search::schema::FieldKind;
-use crate::search::{DocId, compare_keys};
+use crate::schema::FieldKind;
 use crate::structures::vector::{Neighbor, Target, VectorSearch};
+use crate::{DocId, compare_keys};
 
 /// The results of a vector clause.
 pub struct Neighbors {

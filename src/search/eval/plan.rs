@@ -5,16 +5,16 @@ use super::proximity::{PositionWork, Positions};
 use super::window::Bitmap;
 use super::{LOOKUP_COST, Statistics, score};
 use crate::base::geo::{self, Probe};
-use crate::search::index::column::Column;
-use crate::search::index::dictionary::{Dictionary, TermId};
-use crate::search::index::field::Store;
-use crate::search::index::numeric::{NumericIndex, encode};
-use crate::search::index::postings::{Postings, Reader};
-use crate::search::index::text::FieldMask;
-use crate::search::query::{Kind, Node};
-use crate::search::shape::{Relation, Shape};
-use crate::search::text::Pattern;
-use crate::search::{DocId, Index, Query, Source};
+use crate::index::column::Column;
+use crate::index::dictionary::{Dictionary, TermId};
+use crate::index::field::Store;
+use crate::index::numeric::{NumericIndex, encode};
+use crate::index::postings::{Postings, Reader};
+use crate::index::text::FieldMask;
+use crate::query::{Kind, Node};
+use crate::shape::{Relation, Shape};
+use crate::text::Pattern;
+use crate::{DocId, Index, Query, Source};
 
 /// A range with more values than this, or with more than one for this many documents, scans its column.
 const SELECTED_MAX: usize = 4096;

@@ -2,8 +2,8 @@
 
 use super::plan::Plan;
 use crate::base::wire::wire_struct;
-use crate::search::query::{Kind, Node};
-use crate::search::{DocId, Query};
+use crate::query::{Kind, Node};
+use crate::{DocId, Query};
 
 /// A clause of a query.
 #[derive(Clone, Debug, Default, PartialEq)]

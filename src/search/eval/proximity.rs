@@ -8,11 +8,11 @@ use std::cmp::Reverse;
 
 use super::plan::{Context, Operator, Plan};
 use super::window::{Bitmap, Window};
-use crate::search::index::dictionary::TermId;
-use crate::search::index::text::{FieldMask, each_occurrence, has_pair};
-use crate::search::query::Proximity;
-use crate::search::text::FIRST_WORD;
+use crate::index::dictionary::TermId;
+use crate::index::text::{FieldMask, each_occurrence, has_pair};
+use crate::query::Proximity;
 use crate::structures::table::prefetch_all;
+use crate::text::FIRST_WORD;
 
 /// How many documents ahead tokens are prefetched.
 const PREFETCH_DISTANCE: usize = 8;

@@ -11,9 +11,9 @@ use super::proximity::PositionWork;
 use super::score::{Explanation, Floor, Scores, explain};
 use super::window::{Bitmap, Window};
 use super::{Profile, Statistics, spend};
-use crate::search::index::column::CHUNK;
-use crate::search::query::Kind;
-use crate::search::{DocId, Error, Index, Query, Source};
+use crate::index::column::CHUNK;
+use crate::query::Kind;
+use crate::{DocId, Error, Index, Query, Source};
 
 /// The cost of matching and scoring one posting.
 const ENTRY_COST: usize = 8;

@@ -4,11 +4,11 @@ use super::plan::{Context, Operator, Plan, Term};
 use super::proximity::Positions;
 use super::window::{Bitmap, Window};
 use crate::base::wire::wire_struct;
-use crate::search::index::column::CHUNK;
-use crate::search::index::dictionary::Dictionary;
-use crate::search::query::Proximity;
-use crate::search::text::display;
-use crate::search::{DocId, Scorer, compare_keys};
+use crate::index::column::CHUNK;
+use crate::index::dictionary::Dictionary;
+use crate::query::Proximity;
+use crate::text::display;
+use crate::{DocId, Scorer, compare_keys};
 
 /// Redis's scores show that it has this constant in single precision.
 const K1: f64 = 1.2f32 as f64;

@@ -12,10 +12,10 @@ use super::hits::{Rank, text_code};
 use super::scan::Batch;
 use super::{Hit, Hits, Order, READ_COST, Scan, Selection, Statistics, score, spend};
 use crate::base::bits::ones;
-use crate::search::index::column::CHUNK;
-use crate::search::index::numeric::{ABSENT, decode, encode};
-use crate::search::index::values::as_text;
-use crate::search::{DocId, Error, Index, Knn, Query, Scorer, SortValue, Source, compare_keys};
+use crate::index::column::CHUNK;
+use crate::index::numeric::{ABSENT, decode, encode};
+use crate::index::values::as_text;
+use crate::{DocId, Error, Index, Knn, Query, Scorer, SortValue, Source, compare_keys};
 
 /// The cost of loading a result.
 const LOAD_COST: usize = 1500;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use super::{LOOKUP_COST, spend};
 use crate::base::wire::wire_struct;
-use crate::search::text::{FIRST_WORD, Matcher, Pattern};
-use crate::search::{FieldMask, Index, Query, Source, VisibleCount};
+use crate::text::{FIRST_WORD, Matcher, Pattern};
+use crate::{FieldMask, Index, Query, Source, VisibleCount};
 
 /// The size of an expansion in its tree, without its text.
 const EXPANSION_BYTES: usize = 64;

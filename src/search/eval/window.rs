@@ -1,8 +1,8 @@
 //! A range of document IDs within one chunk, and bitmaps over that chunk.
 
+use crate::DocId;
 use crate::base::bits::ones;
-use crate::search::DocId;
-use crate::search::index::column::CHUNK;
+use crate::index::column::CHUNK;
 
 const WORDS: usize = CHUNK / 64;
 

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 
 use super::functions::{Body, Function};
 use crate::resp::ErrorReply;
-use crate::search::value::{Value, total_bytes};
+use crate::value::{Value, total_bytes};
 
 /// The total size of the operands and results of one evaluation.
 pub(super) const EVALUATION_BYTES_MAX: usize = 16 << 20;

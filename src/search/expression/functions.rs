@@ -10,7 +10,7 @@ use super::evaluate::EVALUATION_BYTES_MAX;
 use super::time;
 use crate::base::geo::Point;
 use crate::base::number::parse_f64;
-use crate::search::value::Value;
+use crate::value::Value;
 
 /// The most terms that `matched_terms()` returns.
 pub const MATCHED_TERMS_MAX: usize = 100;

@@ -7,7 +7,7 @@ use super::evaluate::{Expression, Node, Operator};
 use super::functions;
 use crate::base::number::parse_f64;
 use crate::resp::ErrorReply;
-use crate::search::value::Value;
+use crate::value::Value;
 
 const LENGTH_MAX: usize = 64 << 10;
 const DEPTH_MAX: usize = 128;

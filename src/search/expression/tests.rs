@@ -1,7 +1,7 @@
 //! Expressions and their results or errors, as text.
 
 use super::Expression;
-use crate::search::value::Value;
+use crate::value::Value;
 
 fn show(value: &Value) -> String {
     match (value, value.to_text()) {

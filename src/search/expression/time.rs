@@ -6,7 +6,7 @@ use chrono::format::{Parsed, StrftimeItems, parse_and_remainder};
 use chrono::{DateTime, Datelike, Days, NaiveDate, NaiveTime, Utc};
 
 use super::functions::text_or;
-use crate::search::value::Value;
+use crate::value::Value;
 
 /// A format expands to a multiple of its length.
 const FORMAT_BYTES_MAX: usize = 1024;

@@ -7,9 +7,9 @@ use std::ops::ControlFlow;
 use super::interner::{Interner, Name};
 use super::postings::Postings;
 use super::sorted::Sorted;
+use crate::DocId;
 use crate::base::relocate::{Cursor, Relocator};
-use crate::search::DocId;
-use crate::search::text::{Matcher, Verdict};
+use crate::text::{Matcher, Verdict};
 
 pub type TermId = u32;
 

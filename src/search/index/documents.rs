@@ -3,7 +3,7 @@
 use super::column::{CHUNK, Column};
 use super::interner::{Interner, Name};
 use crate::base::bits::ones;
-use crate::search::{DocId, compare_keys};
+use crate::{DocId, compare_keys};
 
 #[derive(Default)]
 pub struct Documents {

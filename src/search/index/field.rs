@@ -9,9 +9,9 @@ use super::dictionary::{Dictionary, TermId};
 use super::numeric::NumericIndex;
 use super::postings::Postings;
 use super::values::Values;
-use crate::search::DocId;
-use crate::search::schema::{Field, FieldKind};
-use crate::search::shape::Shape;
+use crate::DocId;
+use crate::schema::{Field, FieldKind};
+use crate::shape::Shape;
 use crate::structures::vector::VectorIndex;
 
 pub enum Store {

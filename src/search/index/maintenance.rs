@@ -4,10 +4,10 @@ use super::Index;
 use super::field::Store;
 use super::text::each_occurrence;
 use crate::base::relocate::{Cursor, Relocate, Relocator};
-use crate::search::schema::FieldKind;
-use crate::search::text::display;
-use crate::search::{DocId, Schema, Source};
+use crate::schema::FieldKind;
 use crate::structures::vector::VectorIndex;
+use crate::text::display;
+use crate::{DocId, Schema, Source};
 
 fn read_vectors(
     schema: &Schema,
@@ -25,7 +25,7 @@ fn read_vectors(
 
 impl Index {
     /// Appends a document's full vectors, which the index does not store.
-    pub(in crate::search) fn read_vectors(
+    pub(crate) fn read_vectors(
         &self,
         source: &dyn Source,
         id: DocId,

@@ -5,7 +5,7 @@
 
 use super::column::MultiColumn;
 use super::sorted::Sorted;
-use crate::search::DocId;
+use crate::DocId;
 
 /// The code of a missing number. It is above the code of infinity.
 pub const ABSENT: u64 = u64::MAX;

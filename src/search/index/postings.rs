@@ -6,8 +6,8 @@
 use smallvec::SmallVec;
 
 use super::column::spilled_bytes;
+use crate::DocId;
 use crate::base::relocate::Relocator;
-use crate::search::DocId;
 use crate::structures::table::prefetch_all;
 
 const BLOCK_MAX: usize = 512;

@@ -11,9 +11,9 @@ use super::column::Column;
 use super::dictionary::{CachedStem, Dictionary, TermId};
 use super::interner::Name;
 use crate::base::relocate::Relocator;
-use crate::search::schema::{Field, FieldKind};
-use crate::search::text::{self, Derived, MinLengths, StopWords, Tokenizer};
-use crate::search::{DocId, Document, FieldValue, Language, Schema};
+use crate::schema::{Field, FieldKind};
+use crate::text::{self, Derived, MinLengths, StopWords, Tokenizer};
+use crate::{DocId, Document, FieldValue, Language, Schema};
 
 /// One bit for each TEXT field, in schema order.
 pub type FieldMask = u128;

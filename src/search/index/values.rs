@@ -6,11 +6,11 @@ use super::interner::Name;
 use super::numeric::encode;
 use crate::base::geo::Point;
 use crate::base::number::parse_f64;
-use crate::search::error::excerpt;
-use crate::search::schema::{Field, FieldKind, VectorAlgorithm, VectorField};
-use crate::search::shape::Shape;
-use crate::search::{ARRAY_AS_SHAPE, Document, FieldValue, fold};
+use crate::error::excerpt;
+use crate::schema::{Field, FieldKind, VectorAlgorithm, VectorField};
+use crate::shape::Shape;
 use crate::structures::vector::{Algorithm, ElementType, HnswOptions, Space};
+use crate::{ARRAY_AS_SHAPE, Document, FieldValue, fold};
 
 /// The values of one field. The default is a missing field.
 #[derive(Default)]

@@ -2,7 +2,7 @@
 
 use super::Index;
 use super::text::FieldMask;
-use crate::search::{DocId, Source};
+use crate::{DocId, Source};
 
 /// The estimated nanoseconds per document.
 const COST: usize = 60;

@@ -2,12 +2,12 @@
 
 use super::parser::Parser;
 use super::{Kind, Node, VECTOR_CLAUSES_MAX, VectorClause, check_limit};
+use crate::Error;
 use crate::base::number::{parse_f64, parse_i64};
-use crate::search::Error;
-use crate::search::error::excerpt;
-use crate::search::schema::{FieldKind, VectorAlgorithm};
-use crate::search::text::unescape;
+use crate::error::excerpt;
+use crate::schema::{FieldKind, VectorAlgorithm};
 use crate::structures::vector::{EF_MAX, Target, VectorError, VectorQuery};
+use crate::text::unescape;
 
 /// An attribute's name and value.
 #[derive(Clone, Copy)]

@@ -2,10 +2,10 @@
 
 use super::parser::Parser;
 use super::{Kind, Lookup, Node, PATTERNS_MAX, POSITIONAL_WORDS_MAX, check_limit, text_fields};
-use crate::search::Error;
-use crate::search::index::text::FieldMask;
-use crate::search::schema::FieldKind;
-use crate::search::text::{self, Derived, Pattern};
+use crate::Error;
+use crate::index::text::FieldMask;
+use crate::schema::FieldKind;
+use crate::text::{self, Derived, Pattern};
 
 #[derive(Clone, Copy)]
 struct Expansion {

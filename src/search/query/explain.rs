@@ -4,9 +4,9 @@ use std::borrow::Cow;
 
 use super::{Bound, Kind, Lookup, Node, Proximity, Query, VectorClause};
 use crate::base::geo::{self, Extent};
-use crate::search::index::text::FieldMask;
-use crate::search::text::{Pattern, display};
+use crate::index::text::FieldMask;
 use crate::structures::vector::Target;
+use crate::text::{Pattern, display};
 
 impl Query {
     /// The parsed query as an indented tree.
@@ -35,7 +35,7 @@ impl Query {
 }
 
 impl Lookup {
-    pub(in crate::search) fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let text = display(&self.text);
         match self.pattern {
             Pattern::Exact => text,

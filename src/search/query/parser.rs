@@ -16,10 +16,10 @@ use super::{
     CLAUSES_MAX, DEPTH_MAX, Kind, Lookup, Node, Proximity, QUERY_BYTES_MAX, QueryOptions,
     VectorClause, check_limit, text_fields,
 };
-use crate::search::error::excerpt;
-use crate::search::index::text::FieldMask;
-use crate::search::text::StopWords;
-use crate::search::{Error, Language, Schema};
+use crate::error::excerpt;
+use crate::index::text::FieldMask;
+use crate::text::StopWords;
+use crate::{Error, Language, Schema};
 
 pub type Parsed = Result<Option<Node>, Error>;
 

@@ -3,14 +3,14 @@
 use super::input::Input;
 use super::parser::{Parsed, Parser};
 use super::{Bound, Filter, Kind, Node, text_fields};
+use crate::Error;
 use crate::base::geo::{self, Extent, Point};
 use crate::base::number::parse_f64;
-use crate::search::Error;
-use crate::search::error::excerpt;
-use crate::search::index::text::FieldMask;
-use crate::search::schema::{Coordinates, FieldKind};
-use crate::search::shape::{Relation, Shape};
-use crate::search::text::unescape;
+use crate::error::excerpt;
+use crate::index::text::FieldMask;
+use crate::schema::{Coordinates, FieldKind};
+use crate::shape::{Relation, Shape};
+use crate::text::unescape;
 
 const LOWEST: Bound = Bound {
     value: f64::NEG_INFINITY,

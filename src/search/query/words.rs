@@ -4,9 +4,9 @@ use super::parser::{Parsed, Parser};
 use super::{
     Kind, Lookup, Node, PATTERN_BYTES_MAX, Proximity, TERMS_MAX, check_limit, text_fields,
 };
-use crate::search::index::text::FieldMask;
-use crate::search::text::{Pattern, Tokenizer, unescape, word_end};
-use crate::search::{Error, fold};
+use crate::index::text::FieldMask;
+use crate::text::{Pattern, Tokenizer, unescape, word_end};
+use crate::{Error, fold};
 
 const FUZZY_DISTANCE_MAX: usize = 3;
 

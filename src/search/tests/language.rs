@@ -1,7 +1,7 @@
 //! Examples of each construct of the query language, and its errors.
 
 use super::*;
-use crate::search::{Filter, Language, Summary};
+use crate::{Filter, Language, Summary};
 
 #[test]
 fn words_match_by_stem_pattern_and_position() {

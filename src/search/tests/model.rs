@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use super::*;
 use crate::base::random::Random;
-use crate::search::{Scan, Scorer, compare_keys, edit_distance};
+use crate::{Scan, Scorer, compare_keys, edit_distance};
 
 fn word(random: &mut Random) -> String {
     let vocabulary = 2 << random.below(8);

@@ -1,7 +1,7 @@
 //! Scores, the order of results, and vector queries.
 
 use super::*;
-use crate::search::{Hit, Loader, Scorer};
+use crate::{Hit, Loader, Scorer};
 
 #[test]
 fn each_scorer_follows_its_formula() {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::base::random::Random;
 use crate::base::relocate::{Cursor, Relocate, Relocator};
-use crate::search::index::postings::Postings;
+use crate::index::postings::Postings;
 
 #[test]
 fn an_invalid_value_removes_the_whole_document() {

@@ -4,7 +4,7 @@
 
 use rphonetic::{DoubleMetaphone, Encoder};
 
-use crate::search::{Language, Schema};
+use crate::{Language, Schema};
 
 /// The stop words of an index without STOPWORDS, sorted.
 pub const DEFAULT_STOP_WORDS: &[&str] = &[

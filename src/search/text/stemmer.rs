@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use rust_stemmers::Algorithm as Snowball2;
 use snowball_stemmers_rs::Algorithm as Snowball3;
 
-use crate::search::Language;
+use crate::Language;
 
 /// Longer words are not stemmed: some stemmers take quadratic time.
 const WORD_BYTES_MAX: usize = 128;

@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use icu_segmenter::{WordSegmenter, WordSegmenterBorrowed};
 
 use super::Synonyms;
-use crate::search::Language;
+use crate::Language;
 
 /// Chinese text is segmented in pieces of at most this many characters, which keeps the time linear.
 const SEGMENTED_CHARACTERS_MAX: usize = 128;

@@ -8,6 +8,7 @@ use super::element::Element;
 use super::span::{INDEX_MAX, Span};
 use crate::base::accounting::usable_bytes;
 use crate::base::relocate::{Cursor, Relocate, Relocator};
+use crate::structures::thin::Packed;
 
 /// An estimate of what a preserved element takes, without its string.
 const PRESERVED_BYTES: usize = 48;
@@ -298,3 +299,5 @@ impl Relocate for Array {
         self.elements.relocate(cursor, relocator)
     }
 }
+
+impl Packed for Array {}

@@ -9,6 +9,7 @@ use super::labels::Labels;
 use super::rule::{Compacted, Rule};
 use super::samples::Samples;
 use crate::base::relocate::{Cursor, Relocate, Relocator};
+use crate::structures::thin::Packed;
 
 /// The valid chunk sizes, which must also be multiples of 8.
 pub const CHUNK_BYTES: RangeInclusive<i64> = 48..=1 << 20;
@@ -387,3 +388,5 @@ impl Relocate for Series {
         self.samples.relocate(cursor, relocator)
     }
 }
+
+impl Packed for Series {}

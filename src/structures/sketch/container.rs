@@ -12,6 +12,7 @@ use super::array::{Array, TooLarge};
 use crate::base::budget::Budget;
 use crate::base::relocate::{Cursor, Relocate, Relocator};
 use crate::structures::table::prefetch;
+use crate::structures::thin::Packed;
 
 /// The largest total size of a value's arrays.
 const TOTAL_BYTES_MAX: u64 = 16 << 30;
@@ -394,3 +395,5 @@ impl HeaderReader<'_> {
         Some(u64::from_le_bytes(word))
     }
 }
+
+impl<S> Packed for Sketch<S> {}

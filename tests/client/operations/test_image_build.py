@@ -44,7 +44,7 @@ def setup_on_a_bare_machine(directory, rust_version):
 
 
 def required_rust():
-    return tomllib.loads((ROOT / "Cargo.toml").read_text())["package"]["rust-version"]
+    return tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["rust-version"]
 
 
 def test_the_setup_script_and_the_build_stage_install_the_same_packages(scratch):

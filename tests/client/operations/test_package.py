@@ -30,7 +30,8 @@ def built():
 def assert_has_notices(directory, libraries=()):
     text = (directory / "THIRD-PARTY-NOTICES").read_text(errors="replace")
     sections = dict(re.findall(r"^======== (\S+) (.*?)(?=^======== |\Z)", text, re.M | re.S))
-    crates = tomllib.loads((support.ROOT / "Cargo.toml").read_text())["dependencies"]
+    dependencies = tomllib.loads((support.ROOT / "Cargo.toml").read_text())["workspace"]["dependencies"]
+    crates = [name for name in dependencies if not name.startswith("slotwise-")]
     assert {*crates, "protobuf", *(f"lib/{Path(library).name}" for library in libraries)} - set(sections) == set()
     assert [name for name, section in sections.items() if "\n-- " not in section] == [], "components without a license text"
     assert "PUC-Rio" in sections["Lua"] and "jemalloc/COPYING" in sections["tikv-jemalloc-sys"] and "MIT" in sections["t-digest-c"]

@@ -13,6 +13,7 @@ use super::projection::Projection;
 use super::stored::{Export, StoredVector};
 use crate::base::random::Random;
 use crate::base::relocate::{Cursor, Relocate, Relocator};
+use crate::structures::thin::Packed;
 use crate::structures::vector::graph::{Event, Graph, State};
 use crate::structures::vector::row::{CODE_MAX, Format, Header, Measure, Quantization};
 
@@ -352,3 +353,5 @@ impl Relocate for VectorSet {
         true
     }
 }
+
+impl Packed for VectorSet {}

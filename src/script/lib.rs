@@ -7,6 +7,7 @@
 //! - `analysis.rs`: static analysis: which keys a script or function can access, whether it loops, and whether it uses library state
 //! - `api.rs`: the table `redis` of scripts, and the functions that the prelude needs
 //! - `bits.rs`: the library `bit`: operations on 32-bit integers, as LuaJIT's BitOp defines them
+//! - `build.rs`: the build script, which patches and compiles Lua
 //! - `bytecode.rs`: reads compiled Lua functions
 //! - `convert.rs`: what a script returns as a reply
 //! - `core_scripts.rs`: scripting as one core has it: its interpreters, and what they have compiled and loaded
@@ -56,6 +57,8 @@ mod stateful;
 mod store;
 mod structs;
 
+use slotwise_foundation::{base, config, resp};
+
 pub use analysis::{CallCheck, CallSite};
 pub use core_scripts::{CoreScripts, Known};
 pub use flags::{Flags, Shebang};
@@ -64,3 +67,7 @@ pub use interpreter::{Call, Interpreter, Kind};
 pub use libraries::{Function, Libraries, Library, Metadata};
 pub use reach::Length;
 pub use store::{Running, Script, Scripts, Sha};
+
+#[cfg(all(test, not(asan), not(miri)))]
+#[global_allocator]
+static ALLOCATOR: base::allocator::Jemalloc = base::allocator::Jemalloc;

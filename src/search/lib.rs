@@ -44,6 +44,8 @@ mod tests;
 mod text;
 pub mod value;
 
+use slotwise_foundation::{base, config, resp, structures};
+
 pub use document::{ARRAY_AS_SHAPE, DocId, Document, FieldValue, SortValue, Source, compare_keys};
 pub use error::{Error, IndexingError};
 pub use eval::{
@@ -56,3 +58,7 @@ pub use index::{Index, IndexInfo, VisibleCount};
 pub use query::{Filter, Knn, Query, QueryOptions, Scorer, TagScoring};
 pub use schema::{Language, Schema};
 pub use text::{DEFAULT_STOP_WORDS, MinLengths, edit_distance, fold};
+
+#[cfg(all(test, not(asan), not(miri)))]
+#[global_allocator]
+static ALLOCATOR: base::allocator::Jemalloc = base::allocator::Jemalloc;
