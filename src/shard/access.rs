@@ -356,7 +356,7 @@ impl Shard {
         let db = caller.db as usize;
         let (keyspace, mut hooks) = self.split();
         let mut found = keyspace.found(db, key)?;
-        if hooks.is_due(found.get()) && !hooks.expiry_paused {
+        if hooks.is_due(found.get()) {
             hooks.on_expired(db, key, found.remove());
             return None;
         }
@@ -448,7 +448,7 @@ impl Shard {
         let new = || Entry::new(key.bytes, make(), clock, None);
         match keyspace.entry(db, key) {
             KeyLookup::Found(mut found) => {
-                let due = hooks.is_due(found.get()) && !hooks.expiry_paused;
+                let due = hooks.is_due(found.get());
                 if due {
                     let old = found.replace(new());
                     hooks.on_expired(db, key, old);
@@ -566,12 +566,11 @@ impl Shard {
             Ttl::Keep => old_expiry.filter(|_| !due),
             Ttl::At(at) => Some(at),
         };
-        let stays = !due || hooks.expiry_paused;
         if hooks.config.notify_keyspace_events != 0 && !due && write == Write::Overwrite {
             let old = type_name(&found.get().payload());
             hooks.notify_overwritten(db, key, old, type_name(&value.payload()));
         }
-        if stays
+        if !due
             && found.get().is_string()
             && expire_at.is_some() == old_expiry.is_some()
             && hooks.before_overwrite(db, found.get_mut())
@@ -585,14 +584,14 @@ impl Shard {
             found.set_expire_at(expire_at);
             return;
         }
-        let clock = if stays {
+        let clock = if !due {
             hooks.clock_after_overwrite(caller, found.get().clock())
         } else {
             hooks.fresh_clock()
         };
         let entry = Entry::new(key.bytes, value, clock, expire_at);
         let old = found.replace(entry);
-        if stays {
+        if !due {
             hooks.release(db, old);
         } else {
             hooks.on_expired(db, key, old);
@@ -611,7 +610,7 @@ impl Shard {
         let db = caller.db as usize;
         let (keyspace, mut hooks) = self.split();
         let mut found = keyspace.found(db, key)?;
-        if hooks.is_due(found.get()) && !hooks.expiry_paused {
+        if hooks.is_due(found.get()) {
             hooks.on_expired(db, key, found.remove());
             return None;
         }
@@ -720,9 +719,7 @@ impl Shard {
         if !hooks.is_due(found.get()) {
             return Some(found.remove());
         }
-        if !hooks.expiry_paused {
-            hooks.on_expired(db, key, found.remove());
-        }
+        hooks.on_expired(db, key, found.remove());
         None
     }
 }

@@ -157,7 +157,7 @@ pub struct Shard {
     pub hottest: Arc<Hottest>,
     /// The function libraries, which all shards share.
     pub scripts: Arc<Scripts>,
-    /// Reads leave access clocks unchanged and expired keys stay (a paused server, an import).
+    /// Only writes delete expired keys: the server is paused or loading. A write can arrive from a core that has already resumed.
     pub expiry_paused: bool,
     /// The AOF or a replication stream is being replayed. No key counts as expired, because the deletions are replayed too.
     pub replaying: bool,

@@ -259,3 +259,12 @@ def test_requests_behind_a_blocking_pop_run_once_and_only_after_it(servers):
             assert [worker.read()[0].value(), worker.read()[0].value()] == [[queue.encode(), b"late"], done + 1]
         assert [worker.read()[0].value() for _ in range(3)][2] == 0
         assert producer.must("STRLEN", "long") == 200_000
+
+
+def test_writes_after_a_pause_do_not_continue_expired_keys(server):
+    keys = [f"paused:{n}" for n in range(32)]
+    with server.client() as client:
+        for _ in range(40):
+            client.transaction([*(("SET", key, 100, "PX", 2) for key in keys), ("CLIENT", "PAUSE", 10, "WRITE")])
+            assert client.pipeline([("INCR", key) for key in keys]) == [1] * len(keys)
+            assert client.must("DEL", *keys) == len(keys)

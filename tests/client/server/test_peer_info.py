@@ -160,6 +160,7 @@ def test_active_and_lazy_expiry_are_counted_separately(servers, kind):
     names = "expired_keys", "expired_keys_active", "expired_subkeys", "expired_subkeys_active"
     with getattr(servers, kind)(*DEBUG).start().client() as client:
         client.must("DEBUG", "SET-ACTIVE-EXPIRE", 0)
+        client.must("CLIENT", "LIST")  # waits for all cores; until one knows that loading has ended, reads only hide its expired keys
         client.pipeline([("PSETEX", "a", 1, 1), ("PSETEX", "b", 1, 1), ("HSETEX", "h", "PX", 1, "FIELDS", 2, "a", 1, "b", 1), ("SET", "c", 1)])
         wait_until(lambda: client.pipeline([("GET", "a"), ("HGET", "h", "a")]) == [None, None], 10, "lazy expiry")
         client.must("RESTORE", "past", 1, client.must("DUMP", "c"), "ABSTTL")
