@@ -327,7 +327,7 @@ impl Core {
     pub(crate) fn take_completions(&mut self) {
         let mut fresh = std::mem::take(&mut self.fresh_completions);
         self.cx.ring.completions(&mut fresh);
-        if fresh.len() > 1 {
+        if fresh.iter().filter(|it| it.received.is_some()).count() > 1 {
             self.reading.prefetch_first_keys(&self.cx, &fresh);
         }
         self.completions.extend(fresh.drain(..));

@@ -213,17 +213,22 @@ impl Batch {
     #[inline]
     fn index_of(&mut self, shard: usize, pool: &mut Pool) -> usize {
         if self.indexes[shard] == 0 {
-            let mut fragment = pool.fragments.pop().unwrap_or_default();
-            (fragment.place, fragment.caller) = (self.origin.place, self.origin.caller);
-            (fragment.home, fragment.index) = (self.origin.home, self.fragments.len() as u16);
-            fragment.reply_budget = self.origin.reply_budget;
-            fragment.is_tracked = self.origin.is_tracked;
-            fragment.is_sequential = self.order >= Order::Sequential;
-            self.fragments.push((shard as u16, Some(fragment)));
-            self.last_shares.push(0);
-            self.indexes[shard] = self.fragments.len() as u16;
+            self.add_fragment(shard, pool);
         }
         usize::from(self.indexes[shard]) - 1
+    }
+
+    #[inline(never)]
+    fn add_fragment(&mut self, shard: usize, pool: &mut Pool) {
+        let mut fragment = pool.fragments.pop().unwrap_or_default();
+        (fragment.place, fragment.caller) = (self.origin.place, self.origin.caller);
+        (fragment.home, fragment.index) = (self.origin.home, self.fragments.len() as u16);
+        fragment.reply_budget = self.origin.reply_budget;
+        fragment.is_tracked = self.origin.is_tracked;
+        fragment.is_sequential = self.order >= Order::Sequential;
+        self.fragments.push((shard as u16, Some(fragment)));
+        self.last_shares.push(0);
+        self.indexes[shard] = self.fragments.len() as u16;
     }
 
     #[inline]

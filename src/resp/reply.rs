@@ -197,7 +197,7 @@ impl<'a> Reply<'a> {
     }
 
     /// An element of a list, a set or a hash as a bulk string.
-    #[inline]
+    #[inline(always)]
     pub fn bulk_item(&mut self, item: Item<'_>) {
         match item {
             Item::Int(value) => self.bulk_integer(value),

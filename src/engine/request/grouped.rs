@@ -19,7 +19,7 @@ use crate::resp::request::{Args, Span};
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::questions::Asked;
-use crate::engine::request::parse::{Item, LOOKAHEAD, Stop};
+use crate::engine::request::parse::{Item, LOOKAHEAD, Reading, Stop};
 
 /// Most answers that the CLIENT LISTs of a group wait for, unless they were parsed together.
 const ANSWERS_MAX: usize = 4096;
@@ -74,9 +74,7 @@ impl Core {
             {
                 break;
             }
-            *stop = self
-                .reading
-                .parse(&self.cx, connection, bytes, &[], at, (spans, items));
+            *stop = Reading::parse(&self.cx, connection, bytes, &[], at, (spans, items));
             if items.len() == begun {
                 break;
             }

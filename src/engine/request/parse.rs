@@ -62,11 +62,13 @@ impl Item {
     }
 
     /// Its arguments among those of all requests that were parsed together.
+    #[inline(always)]
     pub(super) fn args<'a>(&self, all: &Args<'a>) -> Args<'a> {
         all.part(self.spans_from as usize..self.spans_to as usize)
     }
 
     /// The same with the hash of its first key.
+    #[inline(always)]
     pub(super) fn hashed_args<'a>(&self, all: &Args<'a>) -> Args<'a> {
         self.args(all)
             .with_key(self.key.into(), self.hash, self.slot)
@@ -111,11 +113,11 @@ pub(crate) struct Reading {
 impl Reading {
     /// Prefetches what looking up the hinted keys will read.
     #[inline]
-    pub fn prefetch(&self, shard: &Shard) {
+    fn prefetch(&self, shard: &Shard) {
         Keyspace::prefetch(self.hints.iter().map(|hint| (&shard.keyspace, *hint)));
     }
 
-    /// The same for these keys, each with its database. A malformed request may name keys of other shards, which are skipped.
+    /// The same for these keys, each with its database. Keys of other shards are skipped.
     #[inline]
     pub fn prefetch_keys(&mut self, shard: &Shard, keys: impl Iterator<Item = (u32, KeyHash)>) {
         let shards = shard.keyspace.shards();
@@ -144,11 +146,13 @@ impl Reading {
 
     /// Prefetches the keys of parsed requests for the home shard, and then what they read within collections. A batch does so when it runs.
     #[inline]
-    pub fn prefetch_parsed(&self, cx: &Context, all: &Args<'_>, items: &[Item]) {
+    pub fn prefetch_parsed(&mut self, cx: &Context, all: &Args<'_>, items: &[Item]) {
         let Some(shard) = &cx.shard else {
             return;
         };
-        self.prefetch(shard);
+        let keys = items.iter().filter(|item| item.key > 0);
+        let keys = keys.map(|&Item { hash, slot, .. }| (all.caller.db, KeyHash { hash, slot }));
+        self.prefetch_keys(shard, keys);
         let reads = |item: &Item| item.command.map_or(Reads::Nothing, |command| command.reads);
         let is_own = |item: &Item| item.key == 1 && shard_of(item.slot, cx.shards) == cx.index;
         let is_wanted = |item: &&Item| reads(item) != Reads::Nothing && is_own(item);
@@ -161,7 +165,6 @@ impl Reading {
 
     /// Parses some more requests in `bytes`.
     pub fn parse(
-        &mut self,
         cx: &Context,
         connection: &mut Connection,
         bytes: &[u8],
@@ -181,7 +184,6 @@ impl Reading {
             connection.client.heavy = false;
             connection.client.refresh();
         }
-        self.hints.clear();
         let most = items.len() + LOOKAHEAD;
         while items.len() < most {
             let known = spans.len();
@@ -222,12 +224,6 @@ impl Reading {
                         let key = args.get(key);
                         let key = Key::new(key);
                         (slot, hash) = (key.slot, key.hash);
-                        if let Some(shard) = &cx.shard
-                            && shard_of(slot, cx.shards) == cx.index
-                        {
-                            let db = connection.client.db;
-                            self.hints.push(shard.keyspace.hint(db, slot, hash));
-                        }
                     }
                     items.push(Item {
                         command,

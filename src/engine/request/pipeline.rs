@@ -23,7 +23,7 @@ use crate::structures::entry::Text;
 use crate::transaction::plan::{Need, Order};
 
 use crate::engine::core::Core;
-use crate::engine::request::parse::{Item, Stop};
+use crate::engine::request::parse::{Item, Reading, Stop};
 use crate::engine::request::plan::Plan;
 
 /// The most requests of a batch after one that may block. If it does, planning them was wasted.
@@ -131,9 +131,7 @@ impl Core {
         spans.clear();
         items.clear();
         let (cx, long) = (&self.cx, cursor.long_arguments());
-        let mut stop =
-            self.reading
-                .parse(cx, connection, bytes, long, cursor.bytes, (spans, items));
+        let mut stop = Reading::parse(cx, connection, bytes, long, cursor.bytes, (spans, items));
         let mut grouped = 0;
         if items.len() > 1 && items[0].names_subcommand() && cursor.long.is_none() {
             let most = cursor.budget as usize;
@@ -311,8 +309,7 @@ impl Core {
         };
         let mut requests = Requests::default();
         let parsed = (&mut requests.spans, &mut requests.items);
-        self.reading
-            .parse(&self.cx, connection, &request, &[], 0, parsed);
+        Reading::parse(&self.cx, connection, &request, &[], 0, parsed);
         match requests.items.first_mut() {
             Some(item) => item.end = (at + length) as u32, // an offset in the received bytes, not in the converted request
             None => cursor.bytes = at + length,

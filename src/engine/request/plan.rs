@@ -26,7 +26,7 @@ pub(crate) struct Plan {
     pub count: usize,
     /// The order of the batch that they join, unless they run [`Order::Alone`].
     pub order: Order,
-    /// They are sequential, and return to a slot after they have left its shard.
+    /// They are sequential, and may return to a slot after they have left its shard.
     pub revisits: bool,
     /// It is a single request, and no other has been parsed behind it.
     pub is_lone: bool,
@@ -190,8 +190,9 @@ impl Core {
         let mut plan = Plan::new(count, order);
         (plan.is_lone, plan.scripts) = (items.len() == 1, window.scripts.get());
         if matches!(order, Order::Sequential | Order::Blocking | Order::Last) {
-            (0..count).for_each(|index| _ = need(index));
-            plan.revisits = plan::revisits_a_slot((0..count).map(need));
+            // A batch with a request for several shards is exclusive anyway.
+            let widest = (0..count).map(|index| need(index).owners.len()).max();
+            plan.revisits = widest > Some(1) || plan::revisits_a_slot((0..count).map(need));
         }
         let publishes = (window.publishes || plan.scripts.may_publish)
             && items[count - 1].end as usize > connection.drained_input;

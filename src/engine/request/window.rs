@@ -124,7 +124,7 @@ impl<'a> Window<'a> {
                     let (name, at) = (command.spec.name, Some(index as u8));
                     let described = match is_in_multi && is_exec(command) {
                         true => (window.order_of_exec(span, index), Role::Exec(span)),
-                        false => window.describe(command, &item.hashed_args(all)),
+                        false => window.describe(command, &item.hashed_args(all), &needs[index]),
                     };
                     match name {
                         "WATCH" => window.may_watch = true,
@@ -144,7 +144,7 @@ impl<'a> Window<'a> {
                             span.unwatch = Some(index as u8);
                         }
                     }
-                    window.describe(command, &item.hashed_args(all))
+                    window.describe(command, &item.hashed_args(all), &needs[index])
                 }
             };
             may_block |= order == Order::Blocking;
@@ -177,10 +177,20 @@ impl<'a> Window<'a> {
         }
     }
 
+    /// The order and role of a request. If they depend on its shards, those are kept in `need`.
     #[inline]
-    fn describe(&self, command: &'static Registered, args: &Args<'_>) -> (Order, Role) {
+    fn describe(
+        &self,
+        command: &'static Registered,
+        args: &Args<'_>,
+        need: &OnceCell<Need>,
+    ) -> (Order, Role) {
         let (cx, client, flags) = (&self.core.cx, self.client, command.spec.flags);
-        let on_one_shard = || match cx.owners_of(command, args).len() {
+        let on_one_shard = || match need
+            .get_or_init(|| need_of(cx, command, args, false))
+            .owners
+            .len()
+        {
             1 => Order::Split,
             _ => Order::Sequential,
         };
@@ -379,7 +389,7 @@ impl<'a> Window<'a> {
                 _ if command.spec.flags.has(Flags::BLOCKING) && !self.client.subscribed => {
                     Order::Sequential
                 }
-                _ => self.describe(command, &args).0,
+                _ => self.describe(command, &args, &OnceCell::new()).0,
             });
         }
         let earlier = self.client.multi.as_ref().filter(|_| span.multi.is_none());
@@ -512,8 +522,11 @@ pub fn declared_need(
         (_, Some((_, key))) if has_one_key => Slots::from_slice(&[key.slot]),
         _ => {
             let places = key_places(command.spec, args).unwrap_or_default();
-            let keys = places.iter().map(|(place, _)| args.get(*place as usize));
-            keys.map(key_slot).collect()
+            let slot = |place: usize| match args.hashed_key() {
+                Some((index, key)) if index == place => key.slot,
+                _ => key_slot(args.get(place)),
+            };
+            places.iter().map(|it| slot(it.0 as usize)).collect()
         }
     };
     let owners = match is_wide || scope == Scope::All {
