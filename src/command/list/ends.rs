@@ -254,7 +254,7 @@ fn pop(
 }
 
 /// Lets a worker write the elements of a long pop. Removing them is quick, because whole nodes are freed lazily.
-fn prepare_pop(
+pub(super) fn prepare_pop(
     shard: &Shard,
     args: &Args<'_>,
     key: &Key<'_>,

@@ -153,12 +153,7 @@ fn zmpop(
         let key = args.key(at);
         let shard = shards.of(&key);
         if let Some(long) = LongPop::prepare(shard, args, &key, (end, count), true)? {
-            let count = long.ranks.len();
-            reply.array(2);
-            reply.bulk(key.bytes);
-            long.finish(shard, args, &key, reply)?;
-            record_pop(shard, args, &key, end, count);
-            return Ok(());
+            return finish_zmpop(shard, args, &key, (end, long), reply);
         }
         if shard.write_as::<Zset>(&args.caller, &key)?.is_some() {
             return zmpop_from(shard, args, &args.caller.again(), &key, end, count, reply);
@@ -193,6 +188,22 @@ pub(super) fn zmpop_arguments(
     Ok((numkeys + 1..end_at, end, count.unwrap_or(1)))
 }
 
+/// Stores a worker's result, and replies with the key and the removed members.
+pub(super) fn finish_zmpop(
+    shard: &mut Shard,
+    args: &Args<'_>,
+    key: &Key<'_>,
+    (end, long): (End, LongPop),
+    reply: &mut Reply<'_>,
+) -> Result<(), ErrorReply> {
+    let count = long.ranks.len();
+    reply.array(2);
+    reply.bulk(key.bytes);
+    long.finish(shard, args, key, reply)?;
+    record_pop(shard, args, key, end, count);
+    Ok(())
+}
+
 /// Takes members from a sorted set that is there and replies the key with them. Whether that counts as one more use of
 /// it is up to `caller`.
 pub(super) fn zmpop_from(
@@ -225,7 +236,7 @@ fn record_pop(shard: &mut Shard, args: &Args<'_>, key: &Key<'_>, end: End, count
 }
 
 /// A pop of many members that a worker has prepared.
-struct LongPop {
+pub(super) struct LongPop {
     end: End,
     ranks: Range<usize>,
     members: PreparedReply,
@@ -234,7 +245,7 @@ struct LongPop {
 }
 
 impl LongPop {
-    fn prepare(
+    pub fn prepare(
         shard: &Shard,
         args: &Args<'_>,
         key: &Key<'_>,

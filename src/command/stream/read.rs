@@ -362,7 +362,6 @@ fn xread(
         });
     }
     let mut streams = Streams::begin(&options, reply);
-    let is_retry = shards.is_retry();
     // A second use of each key, as OBJECT FREQ counts it in Redis too.
     for (nth, after) in options.key_places().zip(&after) {
         let key = args.key(nth);
@@ -384,10 +383,7 @@ fn xread(
             if !streams.admit(reply) {
                 break;
             }
-            // A request that has blocked is served within another client's command, and cannot go to a worker.
-            if !is_retry {
-                offload::read(args, streams.entries)?;
-            }
+            offload::read(args, streams.entries)?;
             write_entry(reply, &entry);
         }
         reply.array_at(header, streams.entries - before);

@@ -286,7 +286,8 @@ pub fn register(
 ) -> Arc<Waiter> {
     let again = wait.again.take();
     let again = again.unwrap_or_else(|| OwnedArgs::copy_of(args));
-    let (caller, place) = (args.caller, place.token());
+    let (mut caller, place) = (args.caller, place.token());
+    caller.waits = false; // it is served within another client's command, and cannot go to a worker
     let waiter = Waiter::new(home, place, command.id, again, caller, wait);
     let waiter = Arc::new(waiter);
     for key in waiter.keys() {

@@ -80,17 +80,27 @@ def test_long_writes_store_the_same_values_here_and_on_a_replica(servers, filled
 def test_long_pops_give_the_same_replies_and_leave_the_same_values(filled, protocol):
     pops = [
         "ZPOPMIN out 9000", "ZPOPMAX out 99999", "ZMPOP 2 missing out MAX COUNT 19990", "LPOP out 9000", "RPOP out 99999",
-        "LMPOP 2 missing out RIGHT COUNT 9000",
+        "LMPOP 2 missing out RIGHT COUNT 9000", "BLMPOP 0 2 missing out LEFT COUNT 9000", "BZMPOP 0 2 missing out MIN COUNT 9000",
     ]
     with filled.client() as client:
         client.must("HELLO", protocol)
         for pop in pops:
-            copy = ("COPY", "y" if pop[0] == "Z" else "l", "out", "REPLACE")
+            copy = ("COPY", "y" if "Z" in pop else "l", "out", "REPLACE")
             client.must(*copy)
             reply, stored = inline(client, *pop.split()), digest(client)
             client.must(*copy)
             assert (client.must(*pop.split()), digest(client)) == (reply, stored), pop
             assert (client.pipeline([copy, tuple(pop.split()), ("ECHO", "end")]), digest(client)) == ([1, reply, b"end"], stored), pop
+
+
+@pytest.mark.parametrize("command, source, end", [("BLMPOP", "l", "LEFT"), ("BZMPOP", "y", "MIN")])
+def test_a_blocked_long_pop_is_served(filled, command, source, end):
+    with filled.client() as client, filled.client() as waiter:
+        client.must("DEL", "out")
+        waiter.send(command, 0, 2, "missing", "out", end, "COUNT", 9000)
+        wait_until(lambda: b"blocked_clients:1" in client.must("INFO", "clients"), 10, "the client to block")
+        client.must("COPY", source, "out")
+        assert waiter.read()[0].value() == [b"out", client.must(command[1:], 1, source, end, "COUNT", 9000)[1]]
 
 
 def test_long_pops_reach_a_replica(servers, filled):
@@ -101,7 +111,8 @@ def test_long_pops_reach_a_replica(servers, filled):
         assert len(popped) == 9000 and sorted(popped + client.must("SMEMBERS", "a")) == sorted(members)
         assert 4000 < len(set(popped) & set(members[:SIZE // 2])) < 5000
         assert len(set(client.must("SPOP", "b", SIZE))) == SIZE and client.must("EXISTS", "b") == 0
-        for pop in ("ZPOPMIN y 9000", "ZMPOP 1 z MAX COUNT 9000", "LMPOP 1 l LEFT COUNT 9000", "WAIT 1 0"):
+        for pop in ("ZPOPMIN y 9000", "ZMPOP 1 z MAX COUNT 9000", "LMPOP 1 l LEFT COUNT 9000",
+                    "BLMPOP 0 1 l RIGHT COUNT 9000", "BZMPOP 0 1 z MIN COUNT 9000", "WAIT 1 0"):
             client.must(*pop.split())
         assert copy.must("DEBUG", "DIGEST") == client.must("DEBUG", "DIGEST")
 
