@@ -428,8 +428,11 @@ fn sort_any(
         .and_then(|it| it.boxed());
     let size = match found {
         // A worker has no other keys. Without sorting, only the range of LIMIT is read.
-        _ if request.reaches_everything() || request.by.is_some() => 0,
-        Some(value @ (Value::List(_) | Value::Zset(_) | Value::Set(_))) => value.elements(),
+        _ if request.reaches_everything() => 0,
+        Some(value @ (Value::List(_) | Value::Zset(_) | Value::Set(_))) => match request.by {
+            Some(_) => request.window(value.elements()).len(),
+            None => value.elements(),
+        },
         _ => 0,
     };
     let is_long = size >= offload::LONG_ELEMENTS

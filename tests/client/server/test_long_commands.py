@@ -16,11 +16,12 @@ AREA = "FROMLONLAT 0.5 0.1 BYRADIUS 200 km"
 READS = [
     "SMEMBERS a", "HGETALL h", "LRANGE l 0 -1", "ZRANGE y 0 -1", "DUMP y", "DUMP x", "XRANGE x - + COUNT 9000", "XREVRANGE x 9500 5", "SINTER a b a",
     "SUNION a few missing", "SDIFF a b", "SINTERCARD 2 a b", "ZDIFF 2 y z", "ZINTER 2 y b", "ZINTERCARD 2 y z", "SORT l DESC LIMIT 5 10",
-    "SORT_RO a", f"GEOSEARCH g {AREA} ASC COUNT 10", "XREAD BLOCK 0 STREAMS x 0", "MEMORY USAGE h SAMPLES 0",
+    "SORT_RO a", "SORT y BY nosort DESC", f"GEOSEARCH g {AREA} ASC COUNT 10", "XREAD BLOCK 0 STREAMS x 0", "MEMORY USAGE h SAMPLES 0",
 ]
 WRITES = [
     "SUNIONSTORE out a b few", "SINTERSTORE out out b", "SDIFFSTORE out a b", "ZUNIONSTORE out 2 y z", "ZREMRANGEBYRANK out 100 20000",
-    "ZRANGESTORE out y 5 -1", "SORT l STORE out", "SORT a STORE out", "COPY h out REPLACE", f"GEOSEARCHSTORE out g {AREA}",
+    "ZRANGESTORE out y 5 -1", "SORT l STORE out", "SORT a STORE out", "SORT a BY nosort STORE out",
+    "COPY h out REPLACE", f"GEOSEARCHSTORE out g {AREA}",
 ]
 SLOW_READ = ("ZINTERCARD", 60, *["y", "g"] * 30)
 SLOW_WRITE = ("ZUNIONSTORE", "{y}out", 20, *["y"] * 20)
