@@ -17,11 +17,11 @@ pub use slotwise_foundation::structures;
 /// The protocol: parsing requests, writing RESP2 and RESP3 replies, and all error messages.
 pub use slotwise_foundation::resp;
 
-/// The search engine: indexes, queries, expressions and aggregation.
-pub use slotwise_search as search;
-
 /// Directives, their parsing, and the resulting `Config`.
 pub use slotwise_foundation::config;
+
+/// The search engine: indexes, queries, expressions and aggregation.
+pub use slotwise_search as search;
 
 /// TLS without I/O: certificates, handshakes and records.
 pub mod tls;

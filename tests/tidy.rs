@@ -352,6 +352,12 @@ fn a_room_uses_only_rooms_listed_before_it() {
         if source.is_test {
             continue;
         }
+        // In a module that is a crate by itself, `crate::{...}` lists its own items.
+        let is_crate = root()
+            .join("src")
+            .join(source.room())
+            .join("lib.rs")
+            .exists();
         for (number, line) in &source.code {
             for (at, _) in line.match_indices("crate::") {
                 let rest = &line[at + "crate::".len()..];
@@ -359,7 +365,7 @@ fn a_room_uses_only_rooms_listed_before_it() {
                     .bytes()
                     .position(|byte| !is_word_byte(byte))
                     .unwrap_or(rest.len());
-                if rest.starts_with('{') {
+                if rest.starts_with('{') && !is_crate {
                     problems.push(format!(
                         "{}:{number}: one `use` for each room, please",
                         source.path
