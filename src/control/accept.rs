@@ -8,7 +8,6 @@ use socket2::{SockAddr, Socket};
 
 use crate::acl::Users;
 use crate::base::seldom::Seldom;
-use crate::base::sys;
 use crate::config::Config;
 use crate::mesh::message::{Accepted, CoreMessage};
 use crate::ring::Completion;
@@ -83,10 +82,6 @@ pub(super) fn on_accepted(
         return;
     }
     let (peer, local) = names(&socket, unix);
-    if !unix {
-        let _ = socket.set_tcp_nodelay(true);
-        keep_alive(&cx.config, socket.as_raw_fd());
-    }
     let client = cx.next_client_id();
     let core = least_connected(cx, balance);
     let link = cx.links.core(core);
@@ -132,22 +127,6 @@ fn least_connected(cx: &Context, balance: &Balance) -> usize {
         .map_or(0, |(index, _)| index)
 }
 
-/// TCP keep-alive as `tcp-keepalive` says: first probe after that time, then three more in a third of it each.
-pub(super) fn keep_alive(config: &Config, fd: RawFd) {
-    let seconds = config.tcp_keepalive_seconds as i32;
-    if seconds > 0 {
-        sys::set_socket_option(fd, libc::SOL_SOCKET, libc::SO_KEEPALIVE, 1);
-        sys::set_socket_option(fd, libc::IPPROTO_TCP, libc::TCP_KEEPIDLE, seconds);
-        sys::set_socket_option(
-            fd,
-            libc::IPPROTO_TCP,
-            libc::TCP_KEEPINTVL,
-            (seconds / 3).max(1),
-        );
-        sys::set_socket_option(fd, libc::IPPROTO_TCP, libc::TCP_KEEPCNT, 3);
-    }
-}
-
 /// The error for a new connection that is refused; `None` if it is accepted. `connected` others are served now. It is
 /// `None` for the few connections of the dashboard, which must work at `maxclients`.
 pub(super) fn refusal(
@@ -160,14 +139,12 @@ pub(super) fn refusal(
     if connected.is_some_and(|count| count >= u64::from(config.maxclients)) {
         return Some(TOO_MANY);
     }
-    let is_local = unix
-        || socket
-            .peer_addr()
-            .ok()
-            .and_then(|peer| peer.as_socket())
-            .is_some_and(is_loopback);
+    let is_local = || {
+        let peer = socket.peer_addr().ok();
+        peer.and_then(|it| it.as_socket()).is_some_and(is_loopback)
+    };
     let is_protected = config.protected_mode && users.default_user().needs_no_password();
-    (is_protected && !is_local).then_some(PROTECTED)
+    (is_protected && !unix && !is_local()).then_some(PROTECTED)
 }
 
 /// Sends the reason to a connection that is about to be closed.

@@ -152,6 +152,7 @@ impl Control {
             self.take_required_password();
         }
         super::logging::configure(&self.cx.config);
+        self.acceptor.configure(&self.cx.config);
         self.admin.update_title(&self.cx.config);
         self.replication
             .replicas

@@ -3,13 +3,14 @@
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::Path;
 use std::time::Duration;
 
 use socket2::{Domain, SockAddr, Socket, Type};
 
+use crate::base::sys;
 use crate::config::Config;
 
 use super::context::Context;
@@ -189,7 +190,7 @@ fn open_all(
 ) -> Result<Vec<Listener>, ListenError> {
     let mut listeners = Vec::with_capacity(addresses.len());
     for address in addresses {
-        match tcp(address, config.tcp_backlog, tries) {
+        match tcp(address, config, tries) {
             Ok(listener) => listeners.push(listener),
             Err(error) if address.optional && may_be_missing(&error) => {}
             Err(error) => {
@@ -220,10 +221,17 @@ impl Acceptor {
         self.listeners.get(token as usize)?.as_ref()
     }
 
+    /// Applies `tcp-keepalive` to the connections that are accepted from now on.
+    pub(super) fn configure(&self, config: &Config) {
+        for listener in self.listeners.iter().flatten().filter(|it| !it.unix) {
+            set_keepalive(config, listener.fd.as_raw_fd());
+        }
+    }
+
     /// Refuses all further connections.
     pub(super) fn stop_listening(&self) {
         for listener in self.listeners.iter().flatten() {
-            crate::base::sys::shutdown_socket(listener.fd.as_raw_fd());
+            sys::shutdown_socket(listener.fd.as_raw_fd());
         }
     }
 
@@ -340,7 +348,7 @@ fn may_be_missing(error: &io::Error) -> bool {
     )
 }
 
-fn tcp(wanted: &Address, backlog: i32, mut tries: u32) -> io::Result<Listener> {
+fn tcp(wanted: &Address, config: &Config, mut tries: u32) -> io::Result<Listener> {
     let address = SocketAddr::new(wanted.ip.clone().map_err(io::Error::other)?, wanted.port);
     let socket = Socket::new(Domain::for_address(address), Type::STREAM.cloexec(), None)?;
     socket.set_reuse_address(true)?;
@@ -354,13 +362,37 @@ fn tcp(wanted: &Address, backlog: i32, mut tries: u32) -> io::Result<Listener> {
         }
         std::thread::sleep(BIND_PAUSE);
     }
-    socket.listen(backlog)?;
+    // Accepted sockets inherit these options, which saves five system calls for each.
+    socket.set_tcp_nodelay(true)?;
+    set_keepalive(config, socket.as_raw_fd());
+    socket.listen(config.tcp_backlog)?;
     Ok(Listener {
         fd: socket.into(),
         unix: false,
         tls: wanted.tls,
         address: Some(wanted.clone()),
     })
+}
+
+/// Applies `tcp-keepalive`: the first probe follows after that time, and three more after a third of it each.
+fn set_keepalive(config: &Config, fd: RawFd) {
+    let seconds = config.tcp_keepalive_seconds as i32;
+    sys::set_socket_option(
+        fd,
+        libc::SOL_SOCKET,
+        libc::SO_KEEPALIVE,
+        (seconds > 0).into(),
+    );
+    if seconds > 0 {
+        sys::set_socket_option(fd, libc::IPPROTO_TCP, libc::TCP_KEEPIDLE, seconds);
+        sys::set_socket_option(
+            fd,
+            libc::IPPROTO_TCP,
+            libc::TCP_KEEPINTVL,
+            (seconds / 3).max(1),
+        );
+        sys::set_socket_option(fd, libc::IPPROTO_TCP, libc::TCP_KEEPCNT, 3);
+    }
 }
 
 fn resolve(name: &str) -> io::Result<IpAddr> {

@@ -17,7 +17,7 @@ use crate::acl::Users;
 use crate::base::clock::Moment;
 use crate::command::client::Client;
 use crate::config::Config;
-use crate::control::accept::{keep_alive, names, refusal, refuse};
+use crate::control::accept::{names, refusal, refuse};
 use crate::control::listen::Listener;
 use crate::control::logging;
 use crate::observe::{Observatory, Shown};
@@ -246,10 +246,6 @@ impl SentinelProcess {
             return;
         }
         self.observatory.core(0).accepted.add(1);
-        if !unix {
-            let _ = socket.set_tcp_nodelay(true);
-            keep_alive(&self.config, socket.as_raw_fd());
-        }
         let (peer, local) = names(&socket, unix);
         self.last_client += 1;
         let fd = socket.as_raw_fd();

@@ -1,6 +1,7 @@
 """The server listens where it is told to, admits or refuses clients with a reason, and keeps idle connections cheaply."""
 
 import os
+import re
 import resource
 import socket
 import subprocess
@@ -193,3 +194,13 @@ def test_tcp_keepalive_is_set_on_connections(servers):
         command = [programs.require("ss"), "-tno", "sport", "=", f":{server.port}"]
         # Until the reply is acknowledged, ss shows the retransmission timer instead.
         wait_until(lambda: b"timer:(keepalive" in subprocess.check_output(command), 5, "the keepalive timer")
+
+
+def test_a_change_of_tcp_keepalive_applies_to_new_connections(servers):
+    with servers.slotwise("--tcp-keepalive", "0") as server, server.client() as operator:
+        for seconds, expected in [(600, rb"timer:\(keepalive,(9|10)min"), (0, rb"^((?!timer).)*$")]:
+            operator.must("CONFIG", "SET", "tcp-keepalive", seconds)
+            with server.client() as client:
+                assert client.call("PING") == b"PONG"
+                command = [programs.require("ss"), "-Htno", "dport", "=", f":{client.socket.getsockname()[1]}"]
+                wait_until(lambda c=command, e=expected: re.search(e, subprocess.check_output(c)), 5, "the expected timer")
