@@ -71,6 +71,7 @@ impl Clock {
     }
 
     /// Begins a turn.
+    #[inline]
     pub(super) fn begin_turn(&mut self) {
         self.last = ticks();
         self.begun = self.last;

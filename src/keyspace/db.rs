@@ -586,15 +586,20 @@ impl Keyspace {
     /// Prefetches what looking up these keys will read, each in its keyspace, stage by stage, so that the cache misses of all
     /// of them overlap. Use it for a few dozen at a time: more would evict each other from the cache.
     #[inline]
-    pub fn prefetch<'a>(keys: impl Iterator<Item = (&'a Keyspace, Hint)> + Clone) {
-        let tables = || {
-            keys.clone().filter_map(|(keyspace, key)| {
-                Some((keyspace.table(key.db as usize, key.slot)?, key.hash))
-            })
-        };
-        tables().for_each(|(table, hash)| table.prefetch_bucket(hash));
-        tables().for_each(|(table, hash)| table.prefetch_element(hash));
-        tables().for_each(|(table, hash)| table.prefetch_rest(hash));
+    pub fn prefetch<'a>(keys: impl Iterator<Item = (&'a Keyspace, Hint)>) {
+        let mut lookups = smallvec::SmallVec::<[_; 48]>::new();
+        for (keyspace, key) in keys {
+            if let Some(table) = keyspace.table(key.db as usize, key.slot) {
+                table.prefetch_bucket(key.hash);
+                lookups.push((table, key.hash));
+            }
+        }
+        for (table, hash) in &lookups {
+            table.prefetch_element(*hash);
+        }
+        for (table, hash) in &lookups {
+            table.prefetch_rest(*hash);
+        }
     }
 
     /// The entry of a key, expired or not.

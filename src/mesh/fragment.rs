@@ -304,7 +304,7 @@ impl Fragment {
     }
 
     /// Appends a request, copying its arguments and keeping the hash of its key.
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, command: u16, args: &Args<'_>) {
         let (spans_from, keys_from) = (self.spans.len() as u32, self.keys.len() as u32);
         self.prefetch_room();
@@ -386,10 +386,12 @@ impl Fragment {
         let base = self.bytes.len() as u32;
         self.bytes
             .extend_from_slice(&bytes[start as usize..end as usize]);
-        self.spans.extend(spans.iter().map(|span| Span {
-            start: span.start - start + base,
-            length: span.length,
-        }));
+        for span in spans {
+            self.spans.push(Span {
+                start: span.start - start + base,
+                length: span.length,
+            });
+        }
     }
 
     /// Appends arguments of which some are stored separately: those are shared, not copied.

@@ -38,6 +38,7 @@ impl Default for Sleep {
 
 impl Sleep {
     /// Announces that the core is about to sleep. It must check all its queues again before it does.
+    #[inline]
     pub fn going_to_sleep(&self) {
         // An exchange rather than a store, which is the same instruction on x86-64: it takes its place after the exchange
         // of a late waker for loom too, which orders plain stores less strictly than the standard.
@@ -46,6 +47,7 @@ impl Sleep {
     }
 
     /// The core is awake.
+    #[inline]
     pub fn awake(&self) {
         self.sleeping.store(false, Ordering::Relaxed);
     }

@@ -258,7 +258,7 @@ impl Batch {
     }
 
     /// Adds a request to the fragment for `shard`, and returns that. The only fragment of a sequential batch is at shard zero.
-    #[inline]
+    #[inline(always)]
     pub fn push(
         &mut self,
         shard: usize,

@@ -243,7 +243,7 @@ impl<'a> Args<'a> {
     }
 
     /// Argument `index` as a key.
-    #[inline]
+    #[inline(always)]
     pub fn key(&self, index: usize) -> Key<'a> {
         let bytes = self.get(index);
         match self.hashed {

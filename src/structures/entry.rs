@@ -809,6 +809,7 @@ impl<V: Held> Drop for Entry<V> {
 }
 
 impl<V: Held> Element for Entry<V> {
+    #[inline]
     fn key(&self) -> &[u8] {
         Entry::key(self)
     }

@@ -85,6 +85,7 @@ impl Scripting {
     }
 
     /// Whether a script on any core is over its time limit.
+    #[inline]
     pub fn is_busy(&self) -> bool {
         self.scripts.scripts.is_busy()
     }

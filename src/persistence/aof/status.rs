@@ -79,6 +79,7 @@ impl LogStatus {
     }
 
     /// Why write commands are refused, if they are: an errno.
+    #[inline]
     pub fn trouble(&self) -> Option<i32> {
         let error = |of: &AtomicI32| Some(of.load(Relaxed)).filter(|&error| error != 0);
         error(&self.write_error).or_else(|| error(&self.sync_error))
