@@ -15,6 +15,9 @@ use crate::resp::request::{Args, Caller, Key, OwnedArgs};
 use crate::shard::{IncrementalReply, Shard, Shards, offload};
 use crate::structures::json::Document;
 
+/// Short batches are joined up to this size. The client's core sends such a piece as it is, but would copy a short one.
+const MIN_PIECE_BYTES: usize = 64 * 1024;
+
 /// A request, and what it needs of its shard.
 pub(crate) struct Task {
     command: &'static Registered,
@@ -58,7 +61,10 @@ impl Task {
         let (value, mut pieces, mut is_complete) = (entries[0].payload(), vec![first], false);
         while !is_complete {
             let mut piece = Vec::new();
-            is_complete = rest.write_batch(&value, &mut Reply::new(&mut piece, self.caller.resp3));
+            while !is_complete && piece.len() < MIN_PIECE_BYTES {
+                let reply = &mut Reply::new(&mut piece, self.caller.resp3);
+                is_complete = rest.write_batch(&value, reply);
+            }
             on_piece(piece.capacity() as u64);
             pieces.push(piece);
         }
