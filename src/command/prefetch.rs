@@ -96,9 +96,11 @@ pub fn prefetch_elements<'a>(
             (Some(Hash::Small(Small::Listpack(pack))), ..) | (_, Some(Set::Listpack(pack)), _) => {
                 pack.prefetch()
             }
-            (Some(Hash::Table(members)), ..) | (_, Some(Set::Table(members)), _) => {
-                in_tables.begin(members, name)
-            }
+            (Some(Hash::Table(members)), ..) => in_tables.begin(members, name),
+            (_, Some(Set::Table(members)), _) => members
+                .peek()
+                .into_iter()
+                .for_each(|it| in_tables.begin(it, name)),
             (.., Some(zset)) => match zset.as_table() {
                 Some(table) => in_sorted_sets.begin(table, name),
                 None => zset.as_listpack().into_iter().for_each(Listpack::prefetch),

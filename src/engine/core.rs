@@ -31,7 +31,7 @@ use crate::engine::questions::Questions;
 use crate::engine::replication::apply::Following;
 use crate::engine::replication::cuts::StreamCuts;
 use crate::engine::request::exchange::Exchange;
-use crate::engine::request::long_command::LongCommands;
+use crate::engine::request::long_command::{LongCommands, workers};
 use crate::engine::request::parse::Reading;
 use crate::engine::request::pause::PauseRequest;
 use crate::engine::request::query::Queries;
@@ -101,7 +101,8 @@ pub struct Core {
 
 impl Core {
     /// Builds the core on its own thread, which has set up `ring`.
-    pub fn new(parts: CoreParts, ring: Ring) -> Self {
+    pub fn new(mut parts: CoreParts, ring: Ring) -> Self {
+        parts.shard.workers = Some(workers(parts.links.locks.clone(), parts.cpus));
         let mut cx = Context::new(
             parts.shard,
             ring,

@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
 
 use crate::keyspace::pins::Pin;
@@ -15,18 +15,25 @@ use super::sync::lock;
 
 type Callback = Box<dyn FnOnce() + Send>;
 
-/// The locks of a server. Each is named by the hash of a key, or by a number that stands for the end of a command.
+/// The locks of a server. Each is named by the hash of a key, which stops its writers, by the complement of that hash, which stops its
+/// readers, or by a number that stands for the end of a command.
 #[derive(Default)]
 #[repr(align(128))]
 pub struct KeyLocks {
     has_any: AtomicBool,
     /// The number of holders of each, and its waiters.
     held: Mutex<HashMap<u64, (usize, Vec<Callback>)>>,
+    /// The number of guards that stop readers.
+    exclusive: AtomicUsize,
     last_number: AtomicU64,
 }
 
 /// Holds locks until it is dropped.
-pub struct Guard(Arc<KeyLocks>, Vec<u64>);
+pub struct Guard {
+    locks: Arc<KeyLocks>,
+    names: Vec<u64>,
+    is_exclusive: bool,
+}
 
 impl KeyLocks {
     /// Whether any lock is held.
@@ -47,7 +54,25 @@ impl KeyLocks {
             .iter()
             .for_each(|name| held.entry(*name).or_default().0 += 1);
         self.has_any.store(!held.is_empty(), SeqCst);
-        Guard(self.clone(), names)
+        Guard {
+            locks: self.clone(),
+            names,
+            is_exclusive: false,
+        }
+    }
+
+    /// Locks a key against writers and readers.
+    pub fn acquire_exclusive(self: &Arc<Self>, hash: u64) -> Guard {
+        let mut guard = self.acquire(vec![hash, !hash]);
+        guard.is_exclusive = true;
+        self.exclusive.fetch_add(1, SeqCst);
+        guard
+    }
+
+    /// Whether some key is locked against readers.
+    #[inline]
+    pub fn has_exclusive(&self) -> bool {
+        self.exclusive.load(SeqCst) > 0
     }
 
     /// The number of waiters for a lock, if it is held.
@@ -66,8 +91,8 @@ impl KeyLocks {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        let (mut held, mut waiters) = (lock(&self.0.held), Vec::new());
-        for name in &self.1 {
+        let (mut held, mut waiters) = (lock(&self.locks.held), Vec::new());
+        for name in &self.names {
             let (holders, waiting) = held.get_mut(name).expect("it is held");
             *holders -= 1;
             if *holders == 0 {
@@ -75,7 +100,10 @@ impl Drop for Guard {
                 held.remove(name);
             }
         }
-        self.0.has_any.store(!held.is_empty(), SeqCst);
+        self.locks
+            .exclusive
+            .fetch_sub(self.is_exclusive.into(), SeqCst);
+        self.locks.has_any.store(!held.is_empty(), SeqCst);
         drop(held);
         waiters.into_iter().for_each(|then| then());
     }

@@ -2,6 +2,8 @@
 //!
 //! It calls [`read`] or [`prepare`] after its lookups and before any change. If the work is long, that fails with a marker, and the handler
 //! runs again on the worker, with a shard that has only the request's declared keys.
+//!
+//! A removal whose result is known in advance takes effect at once instead, and the handler passes the work to [`defer`].
 
 use std::any::Any;
 use std::cell::Cell;
@@ -10,6 +12,7 @@ use super::Shard;
 use crate::keyspace::{Downcast, ValueType, pins};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Lent, Reply};
+use crate::structures::deferred::Job;
 use crate::structures::entry::Text;
 
 /// Work on this many elements is long. It takes one to a few milliseconds, and passing it on about 0.1.
@@ -24,6 +27,9 @@ const SIZE_SAMPLES: usize = 16;
 
 /// The result of a computation, of a type that only its handler knows.
 pub type Prepared = Box<dyn Any + Send>;
+
+/// Runs a job on a worker. Requests for the key with the given hash wait for it.
+pub type Workers = Box<dyn Fn(u64, Job) + Send>;
 
 thread_local! {
     /// Passes that result out of the handler on the worker, and into it on the core.
@@ -81,6 +87,15 @@ pub fn prepare_on_worker<T: Send + 'static>(
     compute: impl FnOnce() -> Option<T>,
 ) -> Result<Option<T>, ErrorReply> {
     prepare(args, elements, || pins::is_reading().then(compute)?)
+}
+
+/// Lets a worker complete a removal from a key.
+#[cold]
+pub fn defer(shard: &Shard, key: &Key<'_>, job: Job) {
+    match &shard.workers {
+        Some(submit) => submit(key.hash, job),
+        None => job(),
+    }
 }
 
 /// The value from which a write removes up to `count` elements, if that may be long. This does not count as an access.

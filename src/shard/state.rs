@@ -29,6 +29,7 @@ use super::key_size::MeanKeySize;
 use super::load::{HotKeys, Hottest, LoadMeter, SlotCosts};
 use super::long_reply::IncrementalReply;
 use super::migrating::MigrationFence;
+use super::offload::Workers;
 use super::search::{Indexes, LocalIndex};
 use super::transfers::Transfers;
 use super::upkeep::Upkeep;
@@ -138,6 +139,8 @@ pub struct Shard {
     pub shared_strings: Vec<Lent>,
     /// The rest of that reply, if it is written incrementally.
     pub unfinished_reply: Option<Box<dyn IncrementalReply>>,
+    /// Completes its long removals. Without it, they run at once.
+    pub workers: Option<Workers>,
     /// Unix milliseconds of the running batch or transaction, used for expiry. It only goes back if the system clock is set
     /// back.
     pub now: i64,
@@ -385,6 +388,7 @@ impl Shard {
             pushes: PendingPushes::default(),
             shared_strings: Vec::new(),
             unfinished_reply: None,
+            workers: None,
             now: 0,
             steady_ms: 0,
             random: Random::new(seed ^ (index as u64) << 32),

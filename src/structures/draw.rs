@@ -2,14 +2,15 @@
 //!
 //! Without repetition there are two ways, as in Redis. A large part of a collection is a shuffle of all of it that stops
 //! early (Fisher and Yates); a small part of a large table is drawn one by one, doubles being thrown away. The second
-//! would take ever longer where few are left to draw, so it is used below a third, and its tries have a bound.
+//! would take ever longer where few are left to draw, and each draw misses the cache, so it is used below a twelfth, and its
+//! tries have a bound.
 
 use std::collections::HashSet;
 
 use super::blob::Blob;
 use super::table::Table;
 
-/// Tries for each member wanted. One and a half are the most to expect below a third.
+/// Tries for each member wanted. Little more than one is to be expected below a twelfth.
 const TRIES: usize = 8;
 
 /// A uniform number below `bound`, out of a uniform 64-bit one.
@@ -38,7 +39,7 @@ pub(super) fn distinct<'a>(
     count: usize,
     supply: &mut impl FnMut() -> u64,
 ) -> Vec<&'a Blob> {
-    if count < table.len().div_ceil(3) {
+    if count < table.len().div_ceil(12) {
         let mut seen = HashSet::with_capacity(count);
         let mut drawn = Vec::with_capacity(count);
         for _ in 0..count.saturating_mul(TRIES) {

@@ -197,9 +197,13 @@ impl List {
             End::Tail => self.len().saturating_sub(1),
         };
         let compared = if compared == 0 { usize::MAX } else { compared };
-        let mut passed = 0;
+        let (wanted, mut passed) = (Item::of(element), 0);
         self.visit(start, from.opposite(), compared, |item| {
-            if item.is(element) {
+            let is_match = match item {
+                Item::Int(value) => matches!(wanted, Item::Int(wanted) if wanted == value),
+                Item::Bytes(_) => item.is(element),
+            };
+            if is_match {
                 found(start.abs_diff(passed))?;
             }
             passed += 1;

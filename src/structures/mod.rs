@@ -3,6 +3,7 @@
 //! - `array/`: sparse sequences of strings
 //! - `bitmap.rs`: strings as arrays of bits, the first bit being the highest of the first byte
 //! - `blob.rs`: a key with a value behind a handle of one word
+//! - `deferred.rs`: a box whose content another thread can edit
 //! - `draw.rs`: several members of a collection at random: SRANDMEMBER, SPOP and HRANDFIELD with a count
 //! - `entry.rs`: one key with what it holds, in one allocation for the usual small value
 //! - `hash.rs`: the hash as a value: fields with their values in a packed row, or in a table
@@ -33,6 +34,7 @@
 pub mod array;
 pub mod bitmap;
 pub mod blob;
+pub mod deferred;
 mod draw;
 pub mod entry;
 pub mod hash;

@@ -18,12 +18,12 @@ mod packed;
 use std::cmp::Ordering;
 use std::ops::{ControlFlow, Range};
 
+use super::deferred::{DeferredBox, Job, Size};
 use super::listpack::{Item, Listpack, Needle, Pos, TextBuffer};
 use super::member::Member;
 use super::ordered::{self, LexBound, Ordered, ScoreBound};
 use super::ordered_walk::{Direction, OrderedWalk};
 use super::table::{Element, Table, prefetch};
-use super::unaligned::UnalignedBox;
 
 use crate::base::hash::hash;
 use packed::{score_checked, score_of};
@@ -37,7 +37,7 @@ pub struct Zset {
 #[derive(Debug)]
 enum Form {
     Packed(Listpack),
-    Tree(UnalignedBox<Tree>),
+    Tree(DeferredBox<Tree>),
 }
 
 struct Tree {
@@ -262,7 +262,9 @@ impl Zset {
     pub fn len(&self) -> usize {
         match &self.form {
             Form::Packed(pack) => pack.len() / 2,
-            Form::Tree(tree) => tree.order.len(),
+            Form::Tree(tree) => tree
+                .peek()
+                .map_or_else(|it| it.elements, |it| it.order.len()),
         }
     }
 
@@ -279,12 +281,12 @@ impl Zset {
         }
     }
 
-    /// The table of a tree's members by name.
+    /// The table of a tree's members by name, unless a removal is unfinished.
     #[inline]
     pub fn as_table(&self) -> Option<&Table<Member>> {
         match &self.form {
             Form::Packed(_) => None,
-            Form::Tree(tree) => Some(&tree.table),
+            Form::Tree(tree) => Some(&tree.peek().ok()?.table),
         }
     }
 
@@ -489,17 +491,23 @@ impl Zset {
                     pack.remove_range(2 * rank as i64, 2 * count.min(len - rank));
                 }
             }
-            Form::Tree(tree) => {
-                let Tree { table, order, walk } = &mut **tree;
-                order.take_at_rank(rank, count, |member| {
-                    let name = member.bytes();
-                    show(Item::Bytes(name), member.score());
-                    if let Some(walk) = walk {
-                        walk.before_write(name, Some(member.score()), None);
-                    }
-                    let removed = table.remove(hash(name), name);
-                    assert!(removed.is_some(), "table and order hold the same members");
-                });
+            Form::Tree(tree) => tree.take_ranks(rank, count, show),
+        }
+    }
+
+    /// Removes a range of ranks, and leaves the work to the returned job. A packed set and one with a walk need no job.
+    pub fn remove_deferred(&mut self, ranks: Range<usize>) -> Option<Job> {
+        let (elements, bytes) = (self.len(), self.allocated());
+        match &mut self.form {
+            Form::Tree(tree) if tree.walk.is_none() => {
+                let size = Size { elements, bytes }.without(ranks.len());
+                Some(tree.defer(size, move |it| {
+                    it.take_ranks(ranks.start, ranks.len(), |_, _| {})
+                }))
+            }
+            _ => {
+                self.take_ranks(ranks.start, ranks.len(), |_, _| {});
+                None
             }
         }
     }
@@ -555,9 +563,15 @@ impl Zset {
     pub fn allocated(&self) -> usize {
         match &self.form {
             Form::Packed(pack) => pack.allocated(),
-            Form::Tree(tree) => {
-                size_of::<Tree>() + tree.table.heap_bytes() + tree.order.heap_bytes()
-            }
+            Form::Tree(tree) => match tree.peek() {
+                Ok(it) => {
+                    size_of::<Tree>()
+                        + DeferredBox::<Tree>::OVERHEAD
+                        + it.table.heap_bytes()
+                        + it.order.heap_bytes()
+                }
+                Err(size) => size.bytes,
+            },
         }
     }
 
@@ -582,7 +596,7 @@ impl Zset {
 
     /// Whether a walk is under way.
     pub fn is_walking(&self) -> bool {
-        matches!(&self.form, Form::Tree(tree) if tree.walk.is_some())
+        matches!(&self.form, Form::Tree(tree) if tree.peek().is_ok_and(|it| it.walk.is_some()))
     }
 
     /// Bytes that are kept only because of a walk.
@@ -728,7 +742,7 @@ impl Form {
         let members =
             pairs.map(|(name, score)| Member::new(score, name.text(&mut TextBuffer::new())));
         let order = Ordered::of_ascending(len, members);
-        Form::Tree(UnalignedBox::from(Tree {
+        Form::Tree(DeferredBox::from(Tree {
             table: Table::of_distinct(order.iter(0..len).map(Member::share)),
             order,
             walk: None,
@@ -745,6 +759,20 @@ impl Tree {
         let member = Member::new(score, name);
         self.order.insert(&member);
         self.table.insert(hash(name), member);
+    }
+
+    /// See [`Zset::take_ranks`].
+    fn take_ranks(&mut self, rank: usize, count: usize, mut show: impl FnMut(Item<'_>, f64)) {
+        let Tree { table, order, walk } = self;
+        order.take_at_rank(rank, count, |member| {
+            let name = member.bytes();
+            show(Item::Bytes(name), member.score());
+            if let Some(walk) = walk {
+                walk.before_write(name, Some(member.score()), None);
+            }
+            let removed = table.remove(hash(name), name);
+            assert!(removed.is_some(), "table and order hold the same members");
+        });
     }
 }
 

@@ -3,7 +3,8 @@
 use std::ops::ControlFlow;
 
 use crate::config::CompatVersion;
-use crate::resp::request::Args;
+use crate::keyspace::Value;
+use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{BatchLimit, Class, Elements, Shard, offload};
 use crate::structures::list::List;
@@ -12,6 +13,9 @@ use crate::structures::quicklist::End;
 use super::super::parse;
 use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::fill;
+
+/// A comparison is much cheaper than the usual work on an element.
+const COMPARISONS_PER_ELEMENT: usize = 8;
 
 /// Two indexes as a client gives them (negative ones count from the last) as the first and the last index between them;
 /// none when nothing lies there.
@@ -215,12 +219,25 @@ fn lrem(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
     {
         return Err(ErrorReply::out_of_range(-i64::MAX, i64::MAX));
     }
+    let matches = Matches::prepare(shard, args, &key, count)?;
     let Some(list) = shard.write_as::<List>(&args.caller, &key)? else {
         reply.integer(0);
         return Ok(());
     };
-    let removed = list.remove_matching(args.get(3), count, fill);
-    let empty = list.is_empty();
+    let (len, mut old) = (list.len(), None);
+    match matches {
+        None => _ = list.remove_matching(args.get(3), count, fill),
+        Some(Matches::At(indexes)) => {
+            for index in indexes {
+                list.remove_range(index, 1, fill);
+            }
+        }
+        Some(Matches::RemovedFrom(copy)) => old = Some(std::mem::replace(list, copy)),
+    }
+    let (removed, empty) = (len - list.len(), list.is_empty());
+    if let Some(old) = old {
+        shard.discard(Box::new(Value::List(old)));
+    }
     if removed > 0 {
         shard.changed_by(args.db(), &key, Class::List, "lrem", removed as u64);
     }
@@ -229,6 +246,66 @@ fn lrem(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
     }
     reply.count(removed);
     Ok(())
+}
+
+/// What a worker has found for LREM.
+enum Matches {
+    /// A few, at these indexes in descending order.
+    At(Vec<usize>),
+    /// Many. This is the list without them.
+    RemovedFrom(List),
+}
+
+impl Matches {
+    /// The most that are removed one by one, each with a seek.
+    const FEW: usize = 16;
+
+    /// Lets a worker search a long list, unless `count` matches are near the end at which LREM begins.
+    fn prepare(
+        shard: &Shard,
+        args: &Args<'_>,
+        key: &Key<'_>,
+        count: i64,
+    ) -> Result<Option<Matches>, ErrorReply> {
+        const NEAR: usize = offload::LONG_ELEMENTS * COMPARISONS_PER_ELEMENT;
+        let list = offload::source::<List>(shard, args, key, usize::MAX);
+        let Some(list) = list.filter(|it| it.len() > 2 * NEAR) else {
+            return Ok(None);
+        };
+        let (element, from) = (args.get(3), if count < 0 { End::Tail } else { End::Head });
+        let wanted = if count == 0 {
+            usize::MAX
+        } else {
+            count.unsigned_abs() as usize
+        };
+        let find = |compared, most| {
+            let mut indexes = Vec::new();
+            list.positions(element, from, compared, |index| {
+                indexes.push(index);
+                if indexes.len() < most {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                }
+            });
+            indexes
+        };
+        if args.caller.waits && wanted <= NEAR && find(NEAR, wanted).len() == wanted {
+            return Ok(None);
+        }
+        offload::prepare_on_worker(args, list.len(), || {
+            let mut indexes = find(0, wanted.min(Self::FEW + 1));
+            if indexes.len() <= Self::FEW {
+                if from == End::Head {
+                    indexes.reverse();
+                }
+                return Some(Matches::At(indexes));
+            }
+            let mut copy = offload::may_replace(shard, list).then(|| list.clone())?;
+            copy.remove_matching(element, count, fill(shard));
+            Some(Matches::RemovedFrom(copy))
+        })
+    }
 }
 
 pub(super) const LTRIM: Command = Command {
@@ -385,8 +462,6 @@ fn lpos(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
     let header = count.map(|_| reply.deferred());
     let mut shown = 0;
     if let Some(list) = list {
-        // A comparison is much cheaper than the usual work on an element.
-        const COMPARISONS_PER_ELEMENT: usize = 8;
         let limit = offload::search_limit(args)
             .saturating_mul(COMPARISONS_PER_ELEMENT)
             .min(list.len());

@@ -8,7 +8,7 @@ use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::offload::{self, PreparedReply};
 use crate::shard::{Class, Shard};
-use crate::structures::listpack::{Item, Listpack};
+use crate::structures::listpack::{Item, Listpack, TextBuffer};
 use crate::structures::set::Set;
 
 use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
@@ -18,8 +18,6 @@ use super::{limits, members};
 /// SPOP moves the members that stay into a new set when they are at most this part of those that go: fewer draws. Redis
 /// (SPOP_MOVE_STRATEGY_MUL) has the same figure, and OBJECT ENCODING shows the new set.
 const POPPED_PER_KEPT: usize = 5;
-/// Copying this many members takes as long as popping one.
-const KEPT_PER_POPPED: usize = 4;
 /// Members named by one SREM among the effects, at most.
 const MEMBERS_PER_EFFECT: usize = 1024;
 
@@ -226,12 +224,14 @@ fn spop_some(
     Ok(())
 }
 
-/// A pop of many members that a worker has prepared.
+/// A pop of many members, which a worker has drawn.
 struct LongPop {
     members: PreparedReply,
-    /// Where each member is in that reply.
+    /// Their names in one buffer, and where each is.
+    names: Vec<u8>,
     spans: Vec<Range<usize>>,
-    rest: Set,
+    /// The other members, if they are few enough to move into a new set.
+    rest: Option<Set>,
 }
 
 impl LongPop {
@@ -242,40 +242,44 @@ impl LongPop {
         count: usize,
         random: &mut Random,
     ) -> Result<Option<Self>, ErrorReply> {
-        let is_worth_copying = |set: &&Set| {
-            set.len() / (1 + KEPT_PER_POPPED) <= count && set.encoding_name() == "hashtable"
-        };
-        let Some(set) = offload::source(shard, args, key, count).filter(is_worth_copying) else {
+        let Some(set) = offload::source::<Set>(shard, args, key, count) else {
             return Ok(None);
         };
         let count = count.min(set.len());
         offload::prepare_on_worker(args, count, || {
-            (count == set.len() || offload::may_replace(shard, set))
-                .then(|| LongPop::draw(shard, args, set, count, random))
+            Some(LongPop::draw(shard, args, set, count, random))
         })
     }
 
-    /// Divides the members in one pass, by selection sampling.
     fn draw(shard: &Shard, args: &Args<'_>, set: &Set, count: usize, random: &mut Random) -> Self {
-        let (limits, mut spans) = (limits(shard), Vec::with_capacity(count));
-        let mut rest = Set::for_members(b"", set.len() - count, limits);
+        let (limits, kept) = (limits(shard), set.len() - count);
+        let moves =
+            kept == 0 || kept * POPPED_PER_KEPT <= count && offload::may_replace(shard, set);
+        let mut rest = moves.then(|| match set {
+            Set::Intset(_) => Set::new(),
+            _ => Set::for_members(b"", kept, limits),
+        });
+        let drawn = set.draw_distinct(if moves { set.len() } else { count }, &mut || {
+            random.next_u64()
+        });
+        let (mut names, mut spans) = (Vec::new(), Vec::with_capacity(count));
         let members = PreparedReply::new(args, |reply| {
             reply.set(count);
-            for (member, unseen) in set.iter().zip((1..=set.len() as u64).rev()) {
-                let Item::Bytes(member) = member else {
-                    unreachable!("a hash table stores strings")
-                };
-                if random.next_u64() % unseen < (count - spans.len()) as u64 {
-                    reply.bulk(member);
-                    let end = reply.written() - b"\r\n".len();
-                    spans.push(end - member.len()..end);
-                } else {
-                    rest.add(member, limits);
-                }
+            for member in &drawn[..count] {
+                reply.bulk_item(*member);
+                let start = names.len();
+                names.extend_from_slice(member.text(&mut TextBuffer::new()));
+                spans.push(start..names.len());
             }
         });
+        if let Some(rest) = &mut rest {
+            drawn[count..]
+                .iter()
+                .for_each(|it| _ = rest.add_item(*it, limits));
+        }
         LongPop {
             members,
+            names,
             spans,
             rest,
         }
@@ -290,19 +294,34 @@ impl LongPop {
         reply: &mut Reply<'_>,
     ) -> Result<(), ErrorReply> {
         let (db, count) = (args.db(), self.spans.len() as u64);
-        let set = shard
-            .write_as::<Set>(&args.caller, key)?
-            .ok_or(ErrorReply::NO_SUCH_KEY)?;
-        if self.rest.is_empty() {
-            pop_all(shard, db, key, count);
-        } else {
-            let old = std::mem::replace(set, self.rest);
-            shard.discard(Box::new(Value::Set(old)));
-            shard.changed_by(db, key, Class::Set, "spop", count);
-            let members = self.spans.into_iter().map(|span| &self.members.0[span]);
-            record_removal(shard, db, key, members);
-        }
         self.members.append_to(shard, args, reply);
+        let empties = self.rest.as_ref().is_some_and(Set::is_empty);
+        if !empties {
+            record_removal(
+                shard,
+                db,
+                key,
+                self.spans.iter().map(|it| &self.names[it.clone()]),
+            );
+        }
+        let set = shard.write_as::<Set>(&args.caller, key)?;
+        let set = set.expect("the key is unchanged since the draw");
+        match self.rest {
+            Some(_) if empties => {
+                pop_all(shard, db, key, count);
+                return Ok(());
+            }
+            Some(rest) => {
+                let old = std::mem::replace(set, rest);
+                shard.discard(Box::new(Value::Set(old)));
+            }
+            None => {
+                if let Some(job) = set.remove_deferred(self.names, self.spans) {
+                    offload::defer(shard, key, job);
+                }
+            }
+        }
+        shard.changed_by(db, key, Class::Set, "spop", count);
         Ok(())
     }
 }

@@ -9,7 +9,7 @@ use crate::resp::{ErrorReply, Reply};
 use crate::shard::Shards;
 use crate::structures::zset::Zset;
 
-use super::pop::{End, LongPop, finish_zmpop, take, taken, zmpop_arguments, zmpop_from};
+use super::pop::{End, LongPop, finish_zmpop, take, zmpop_arguments, zmpop_from};
 
 pub(super) const BZPOPMIN: Command = Command {
     name: "BZPOPMIN",
@@ -82,8 +82,7 @@ fn pop(
             let zset = shard
                 .write_as::<Zset>(&args.caller, key)?
                 .ok_or(ErrorReply::NO_SUCH_KEY)?;
-            let emptied = take(zset, end, 1, false, reply);
-            taken(shard, args, key, end, 1, emptied);
+            take(zset, end, 1, false, reply).finish(shard, args, key, end.event());
             let parts = [end.command(), key.bytes];
             shard.effects.record(args.db(), &parts);
             Ok(())

@@ -7,17 +7,13 @@ use crate::command::parse;
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use crate::keyspace::Downcast;
 use crate::resp::request::{Args, Caller, Key};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::offload::{self, PreparedReply};
-use crate::shard::{Class, Shard, Shards};
+use crate::shard::{Shard, Shards};
 use crate::structures::zset::{Pair, Zset};
 
-use super::write::{copy_rest, is_worth_copying};
-
-/// Copying this many members takes as long as popping one.
-const KEPT_PER_POPPED: usize = 4;
+use super::write::Removal;
 
 pub(super) const ZPOPMIN: Command = Command {
     name: "ZPOPMIN",
@@ -138,8 +134,7 @@ fn pop(
     // Without a count even RESP3 gets one flat pair.
     let nested = count.is_some() && reply.is_resp3();
     reply.array(if nested { count_taken } else { 2 * count_taken });
-    let emptied = take(zset, end, count_taken, nested, reply);
-    taken(shard, args, &key, end, count_taken, emptied);
+    take(zset, end, count_taken, nested, reply).finish(shard, args, &key, end.event());
     Ok(())
 }
 
@@ -222,8 +217,7 @@ pub(super) fn zmpop_from(
     reply.array(2);
     reply.bulk(key.bytes);
     reply.array(count);
-    let emptied = take(zset, end, count, true, reply);
-    taken(shard, args, key, end, count, emptied);
+    take(zset, end, count, true, reply).finish(shard, args, key, end.event());
     record_pop(shard, args, key, end, count);
     Ok(())
 }
@@ -235,13 +229,11 @@ fn record_pop(shard: &mut Shard, args: &Args<'_>, key: &Key<'_>, end: End, count
     shard.effects.record(args.db(), &parts);
 }
 
-/// A pop of many members that a worker has prepared.
+/// A pop of many members, whose reply a worker has written.
 pub(super) struct LongPop {
     end: End,
     ranks: Range<usize>,
     members: PreparedReply,
-    /// The set without them, unless they are removed in place.
-    rest: Option<Zset>,
 }
 
 impl LongPop {
@@ -262,14 +254,10 @@ impl LongPop {
                 reply.array(if nested { count } else { 2 * count });
                 ranks = write_end(zset, end, count, nested, reply);
             });
-            let rest = is_worth_copying(zset, count, KEPT_PER_POPPED)
-                .then(|| copy_rest(shard, zset, ranks.clone()))
-                .flatten();
             Some(LongPop {
                 end,
                 ranks,
                 members,
-                rest,
             })
         })
     }
@@ -285,35 +273,22 @@ impl LongPop {
         let zset = shard
             .write_as::<Zset>(&args.caller, key)?
             .ok_or(ErrorReply::NO_SUCH_KEY)?;
-        let count = self.ranks.len();
-        let emptied = count == zset.len();
-        if let Some(rest) = self.rest {
-            let old = std::mem::replace(zset, rest);
-            shard.discard(Box::new(old.into_value()));
-        } else if !emptied {
-            zset.take_ranks(self.ranks.start, count, |_, _| {});
-        }
+        Removal::of(zset, self.ranks).finish(shard, args, key, self.end.event());
         self.members.append_to(shard, args, reply);
-        taken(shard, args, key, self.end, count, emptied);
         Ok(())
     }
 }
 
-/// Takes so many members, which the set must have, from the end and writes them with their scores. True when these
-/// were all: then they stay inside, and a big set is freed in steps when its key goes.
+/// Removes `count` members, which the set must have, from one end and writes them with their scores.
 pub(super) fn take(
     zset: &mut Zset,
     end: End,
     count: usize,
     nested: bool,
     reply: &mut Reply<'_>,
-) -> bool {
+) -> Removal {
     let ranks = write_end(zset, end, count, nested, reply);
-    let emptied = count == zset.len();
-    if !emptied {
-        zset.take_ranks(ranks.start, count, |_, _| {});
-    }
-    emptied
+    Removal::of(zset, ranks)
 }
 
 /// Writes `count` members from one end with their scores, and returns their ranks.
@@ -343,22 +318,4 @@ fn write_end(
         End::Max => members.rev().for_each(write),
     }
     start..start + count
-}
-
-/// What follows when members were taken.
-pub(super) fn taken(
-    shard: &mut Shard,
-    args: &Args<'_>,
-    key: &Key<'_>,
-    end: End,
-    count: usize,
-    emptied: bool,
-) {
-    if count == 0 {
-        return;
-    }
-    shard.changed_by(args.db(), key, Class::Zset, end.event(), count as u64);
-    if emptied {
-        shard.delete_emptied(args.db(), key);
-    }
 }

@@ -1,5 +1,7 @@
 //! Commands that change members: ZADD, ZINCRBY, ZREM and the three that remove ranges.
 
+use std::ops::Range;
+
 use smallvec::SmallVec;
 
 use crate::base::number::parse_f64;
@@ -7,13 +9,12 @@ use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
 use crate::command::{decimal, parse};
-use crate::keyspace::Downcast;
-use crate::resp::request::Args;
+use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::offload;
 use crate::shard::{Class, Shard};
+use crate::structures::deferred::Job;
 use crate::structures::member::MEMBER_BYTES_MAX;
-use crate::structures::zset::PackLimits;
 use crate::structures::zset::{AddOptions, Added, Zset};
 
 use super::bounds::{lex_bounds, pack_limits, rank_bounds, score_bounds};
@@ -349,70 +350,61 @@ fn zremrangebylex(
     remove_range(shard, args, ranks, "zremrangebylex", reply)
 }
 
-/// Copying this many members takes as long as removing one.
-const KEPT_PER_REMOVED: usize = 2;
-
 fn remove_range(
     shard: &mut Shard,
     args: &Args<'_>,
-    ranks: impl Fn(&Zset) -> std::ops::Range<usize>,
+    ranks: impl FnOnce(&Zset) -> Range<usize>,
     event: &'static str,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let key = args.key(1);
-    let rest = match offload::source::<Zset>(shard, args, &key, usize::MAX) {
-        Some(zset) if zset.len() > offload::LONG_ELEMENTS => {
-            let removed = ranks(zset);
-            match is_worth_copying(zset, removed.len(), KEPT_PER_REMOVED) {
-                true => offload::prepare_on_worker(args, removed.len(), || {
-                    copy_rest(shard, zset, removed)
-                })?,
-                false => None,
-            }
-        }
-        _ => None,
-    };
     let Some(zset) = shard.write_as::<Zset>(&args.caller, &key)? else {
         reply.count(0);
         return Ok(());
     };
     let ranks = ranks(zset);
-    let count = ranks.len();
-    // A range that is everything stays in the set, which is then freed in steps if it is big.
-    let emptied = count == zset.len();
-    if let Some(rest) = rest {
-        let old = std::mem::replace(zset, rest);
-        shard.discard(Box::new(old.into_value()));
-    } else if !emptied {
-        zset.take_ranks(ranks.start, count, |_, _| {});
-    }
-    if count > 0 {
-        shard.changed_by(args.db(), &key, Class::Zset, event, count as u64);
-        if emptied {
-            shard.delete_emptied(args.db(), &key);
-        }
-    }
-    reply.count(count);
+    reply.count(ranks.len());
+    Removal::of(zset, ranks).finish(shard, args, &key, event);
     Ok(())
 }
 
-/// Whether some members remain after `count` are removed, and at most `factor` times as many.
-pub(super) fn is_worth_copying(zset: &Zset, count: usize, factor: usize) -> bool {
-    (1..=factor * count).contains(&(zset.len() - count)) && zset.encoding_name() == "skiplist"
+/// The removal of a range of ranks, which its shard has yet to learn about.
+#[must_use]
+pub(super) struct Removal {
+    count: usize,
+    /// They were all members. These stay in the set, which is freed lazily if it is large.
+    empties: bool,
+    job: Option<Job>,
 }
 
-/// On a worker: copies the members that remain, unless the set has to be changed in place.
-pub(super) fn copy_rest(
-    shard: &Shard,
-    zset: &Zset,
-    removed: std::ops::Range<usize>,
-) -> Option<Zset> {
-    let rest = zset
-        .iter(0..removed.start)
-        .chain(zset.iter(removed.end..zset.len()));
-    let unpacked = PackLimits {
-        entries_max: 0,
-        value_bytes_max: 0,
-    };
-    offload::may_replace(shard, zset).then(|| Zset::of_ascending(rest, unpacked))
+impl Removal {
+    #[inline]
+    pub fn of(zset: &mut Zset, ranks: Range<usize>) -> Removal {
+        let (count, mut job) = (ranks.len(), None);
+        let empties = count == zset.len();
+        match count {
+            _ if empties => {}
+            offload::LONG_ELEMENTS.. => job = zset.remove_deferred(ranks),
+            _ => zset.take_ranks(ranks.start, count, |_, _| {}),
+        }
+        Removal {
+            count,
+            empties,
+            job,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self, shard: &mut Shard, args: &Args<'_>, key: &Key<'_>, event: &'static str) {
+        if self.count == 0 {
+            return;
+        }
+        if let Some(job) = self.job {
+            offload::defer(shard, key, job);
+        }
+        shard.changed_by(args.db(), key, Class::Zset, event, self.count as u64);
+        if self.empties {
+            shard.delete_emptied(args.db(), key);
+        }
+    }
 }

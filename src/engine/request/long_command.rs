@@ -4,6 +4,7 @@
 //!
 //! - A read takes effect when it begins. Its fragment continues, and the home core inserts the reply.
 //! - A write takes effect when it ends. Its fragment returns home, and runs the request again with the worker's result.
+//! - A removal takes effect before the worker performs it (`structures/deferred.rs`), so reads of its key wait as well.
 
 use std::cell::Cell;
 use std::collections::{HashMap, VecDeque};
@@ -19,12 +20,13 @@ use crate::command::transactions::is_exec;
 use crate::command::worker::{Task, keys_of, live_entry, version_of};
 use crate::keyspace::pins::Pin;
 use crate::mesh::Fragment;
-use crate::mesh::long_commands::{LongCommand, Outcome};
+use crate::mesh::long_commands::{KeyLocks, LongCommand, Outcome};
 use crate::mesh::message::CoreMessage;
 use crate::mesh::sync::lock;
 use crate::net::{Awaited, Batch, Connection};
 use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Lent};
+use crate::shard::offload::Workers;
 use crate::shard::{Class, Shards, offload};
 use crate::structures::entry::Text;
 use crate::transaction::plan::Order;
@@ -155,28 +157,16 @@ impl Core {
             locks.acquire(keys.iter().map(|key| key.hash).collect()),
         ));
         let inputs = writes.then(|| (lease.clone(), entries.map(version_of).collect()));
-        let (number, core) = (locks.next_number(), std::thread::current().id());
+        let number = locks.next_number();
         let running = locks.acquire(vec![number]);
         let job = move || {
-            // At the thread limit it runs on the core, which must keep its priority.
-            if std::thread::current().id() != core && !IS_BACKGROUND.replace(true) {
-                sys::be_background();
-            }
             lease.0.finish();
             drop(lease);
             drop(running);
         };
-        let workers = || {
-            Pool::new(
-                "long-command",
-                self.cpus.max(2),
-                Duration::from_secs(10),
-                Fallback::Caller,
-            )
-        };
         match cfg!(test) {
             true => self.long.simulated.push_back(Box::new(job)),
-            false => WORKERS.get_or_init(workers).submit(job),
+            false => submit(self.cpus, job),
         }
         self.long.started = Some(LongCommand {
             number,
@@ -238,7 +228,7 @@ impl Core {
         rerun
     }
 
-    /// Defers a write to a locked key. A read that may be long waits once behind such writes, or readers could starve them.
+    /// Defers a request for a locked key. A read that may be long waits once behind deferred writes, or readers could starve them.
     #[cold]
     pub(super) fn await_keys(
         &mut self,
@@ -287,7 +277,7 @@ impl Core {
         is_locked.then(|| self.clients.suspended.defer(cx, connection, reason))
     }
 
-    /// Resumes the writes to a key that has been released. The next tick resumes the reads.
+    /// Resumes the requests for a lock that has been released. The next tick resumes the reads that waited behind them.
     pub(crate) fn on_unlocked(&mut self, hash: u64) {
         self.clients.retry(&mut self.cx, Awaited::Key(hash));
         if let Some(readers) = self.long.readers.remove(&hash) {
@@ -391,18 +381,39 @@ pub(super) fn reserve_reply(
     long
 }
 
-/// The hash of a locked key of a request, if the request may write.
+/// The name of a lock for which a request has to wait.
 pub(super) fn locked_key(
     cx: &Context,
     command: &'static Registered,
     args: &Args<'_>,
 ) -> Option<u64> {
-    let keys = command
-        .spec
-        .flags
-        .any(Flags::CHANGES)
-        .then(|| keys_of(command, args))?;
+    let (locks, writes) = (&cx.links.locks, command.spec.flags.any(Flags::CHANGES));
+    let keys = (writes || locks.has_exclusive()).then(|| keys_of(command, args))?;
     keys.iter()
-        .map(|key| key.hash)
-        .find(|hash| cx.links.locks.waiters(*hash).is_some())
+        .map(|key| if writes { key.hash } else { !key.hash })
+        .find(|name| locks.waiters(*name).is_some())
+}
+
+/// The workers to which a shard passes its long removals.
+pub(crate) fn workers(locks: Arc<KeyLocks>, cpus: usize) -> Workers {
+    Box::new(move |hash, job| {
+        let guard = locks.acquire_exclusive(hash);
+        submit(cpus, move || {
+            job();
+            drop(guard);
+        });
+    })
+}
+
+/// Runs a job on a worker thread.
+fn submit(cpus: usize, job: impl FnOnce() + Send + 'static) {
+    let (idle, core) = (Duration::from_secs(10), std::thread::current().id());
+    let start = || Pool::new("long-command", cpus.max(2), idle, Fallback::Caller);
+    WORKERS.get_or_init(start).submit(move || {
+        // At the thread limit it runs on the core, which must keep its priority.
+        if std::thread::current().id() != core && !IS_BACKGROUND.replace(true) {
+            sys::be_background();
+        }
+        job();
+    });
 }
