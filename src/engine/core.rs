@@ -221,6 +221,7 @@ impl Core {
 
     /// Logs the changes so far, and sends what waits for other cores.
     pub(crate) fn send_to_cores(&mut self) {
+        self.cx.publish(); // INFO on any core must count a write whose reply has left
         self.log_changes();
         self.flush_outgoing();
         self.aof.send_logged_mails(&mut self.cx);

@@ -134,15 +134,17 @@ impl Context {
 
     /// Publishes what other cores read: key counts, memory.
     pub fn publish(&self) {
-        self.publish_memory();
         self.counters().enters.set(self.ring.enters());
-        if let Some(shard) = &self.shard {
-            self.publish_shard(shard);
+        match &self.shard {
+            Some(shard) => self.publish_shard(shard),
+            None => self.publish_memory(),
         }
     }
 
-    /// Publishes a shard's counts for INFO and metrics. Called by the core that holds the shard.
+    /// Publishes a shard's counts for INFO and metrics. Called by the core that holds the shard, which is also charged for
+    /// the memory that its work on the shard allocated or freed.
     pub fn publish_shard(&self, shard: &Shard) {
+        self.publish_memory();
         let counters = self.observatory.core(shard.index);
         counters.changes.set(shard.effects.changes());
         counters.hits.set(shard.stats.hits);

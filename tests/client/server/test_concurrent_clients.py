@@ -180,6 +180,16 @@ def test_work_over_several_shards_by_many_clients_ends_in_peace(server, size, se
     assert terminate(server) == 0, "exit status"
 
 
+def test_info_counts_a_slow_write_that_another_connection_has_completed(server):
+    fill = "for i = 1, 2000 do redis.call('rpush', KEYS[1], string.rep('x', 1000)) end"
+    with ExitStack() as stack:
+        clients = [stack.enter_context(server.client()) for _ in range(4)]
+        for number in range(40):
+            writer, reader = clients[number % 4], clients[(number + 1) % 4]
+            writer.must("EVAL", fill, 1, f"list:{number}")
+            assert f"db0:keys={number + 1},".encode() in reader.must("INFO", "keyspace")
+
+
 def test_transactions_that_queue_up_are_all_answered(server):
     request = encode("MSET", *(word for n in range(40) for word in (f"t:{n}", "v")))
     socks = [connect(server) for _ in range(100)]
