@@ -30,7 +30,7 @@ struct Job {
 }
 
 /// All jobs, in the order in which they take their steps.
-const JOBS: [Job; 8] = [
+const JOBS: [Job; 9] = [
     Job {
         is_pending: |core| core.cx.shard.as_ref().is_some_and(|it| it.has_garbage()),
         step: |core, _| {
@@ -77,6 +77,10 @@ const JOBS: [Job; 8] = [
     Job {
         is_pending: |core| core.memory.is_pressing(),
         step: |core, _| core.memory.memory_tick(&mut core.cx, &mut core.clients),
+    },
+    Job {
+        is_pending: |core| core.memory.has_sleeping(),
+        step: |core, _| core.evict_borrowed(),
     },
 ];
 

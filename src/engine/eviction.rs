@@ -20,6 +20,7 @@ use crate::shard::{Eviction, QUANTILES, Shard, threshold};
 use crate::engine::clients::Clients;
 use crate::engine::clients::memory::ClientMemory;
 use crate::engine::context::Context;
+use crate::engine::core::Core;
 
 /// The tolerated excess, for each shard.
 const TOLERANCE_PER_SHARD: u64 = 1 << 20;
@@ -127,8 +128,10 @@ pub(crate) struct Memory {
     best_core: Option<usize>,
     /// This core has keys to evict before it may sleep.
     is_pressing: bool,
-    /// Other cores were woken in this iteration.
+    /// Other cores have to evict in this iteration.
     has_delegated: bool,
+    /// One that was asleep with the best candidate. It is not woken if its shard can be borrowed.
+    sleeping: Option<usize>,
     resample_at_ms: i64,
     /// Counts the attempts to evict from held shards.
     turn: usize,
@@ -146,6 +149,7 @@ impl Default for Memory {
             best_core: None,
             is_pressing: false,
             has_delegated: false,
+            sleeping: None,
             resample_at_ms: 0,
             turn: 0,
         }
@@ -166,6 +170,11 @@ impl Memory {
     /// Whether this core has keys to evict before it may sleep.
     pub fn is_pressing(&self) -> bool {
         self.is_pressing
+    }
+
+    /// Whether keys have to be evicted from the shard of a sleeping core.
+    pub fn has_sleeping(&self) -> bool {
+        self.sleeping.is_some()
     }
 
     /// Whether a command that needs memory has to call [`Memory::make_room`] first.
@@ -327,7 +336,10 @@ impl Memory {
                     && !shard.has_garbage()
                     && let Some(core) = self.better_core(cx, shard.index, best)
                 {
-                    self.delegate(cx, [core].into_iter());
+                    match cx.links.core(core).parking.is_filled() && !self.has_delegated {
+                        true => (self.sleeping, self.has_delegated) = (Some(core), true),
+                        false => self.delegate(cx, [core].into_iter()),
+                    }
                     break;
                 }
                 threshold = self.threshold.get(cx);
@@ -403,6 +415,27 @@ impl Memory {
                 cx.send(core, CoreMessage::Evict);
             }
         }
+    }
+}
+
+impl Core {
+    /// Evicts a small excess from the shard of a sleeping core. That saves waking it, and the invalidations leave in this iteration.
+    pub(super) fn evict_borrowed(&mut self) {
+        let Some(core) = self.memory.sleeping.take() else {
+            return;
+        };
+        let Some(mut held) = self.borrow_all(&[core as u16]) else {
+            return self.cx.send(core, CoreMessage::Evict);
+        };
+        let (cx, clients) = (&mut self.cx, &mut self.clients);
+        if self
+            .memory
+            .enforce(cx, clients, Some(&mut held[0]), u64::MAX)
+            > 0
+        {
+            cx.send(core, CoreMessage::Evict);
+        }
+        self.release_shards(held);
     }
 }
 

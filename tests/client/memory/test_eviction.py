@@ -358,3 +358,22 @@ def test_a_snapshot_of_a_full_cache_evicts_few_keys(servers, command, running):
         client.must(command)
         support.wait_until(lambda: info(client, running, "persistence") == "0", 30, "the end of the snapshot")
         assert client.must("DBSIZE") > keys * 0.8
+
+
+def test_a_key_on_an_idle_shard_is_evicted_with_its_invalidation_and_log_entry(servers):
+    options = ("--appendonly", "yes", "--maxmemory-policy", "volatile-random", "--enable-debug-command", "yes")
+    with servers.slotwise(*options) as server, server.client() as client, server.client() as cache:
+        cache.must("HELLO", 3)
+        cache.must("CLIENT", "TRACKING", "ON")
+        client.must("SETRANGE", "ballast", 4 * MIB, "x")  # no single value may exceed maxmemory
+        for key in (b"a", b"b", b"c", b"d"):  # one on each of four shards
+            client.must("CONFIG", "SET", "maxmemory", 0)
+            client.must("DEL", "large")
+            client.must("SET", key, 1, "EX", 10_000)
+            cache.must("GET", key)
+            client.must("CONFIG", "SET", "maxmemory", used(client) + MIB // 2)
+            client.must("SETBIT", "large", 8 * MIB, 1)
+            assert cache.read()[0].value() == [b"invalidate", [key]]
+        client.must("CONFIG", "SET", "maxmemory", 0)
+        client.must("DEBUG", "LOADAOF")
+        assert sorted(client.must("KEYS", "*")) == [b"ballast", b"large"]
