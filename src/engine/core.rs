@@ -158,6 +158,11 @@ impl Core {
         self.receive();
         self.run_due();
         self.end_turn();
+        if self.memory.has_grown() {
+            // Commands on borrowed shards ran after the eviction job. Their excess is evicted before the next request is read.
+            self.run_due();
+            self.end_turn();
+        }
         self.count_turn();
     }
 

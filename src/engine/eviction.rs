@@ -180,8 +180,13 @@ impl Memory {
     /// Whether a command that needs memory has to call [`Memory::make_room`] first.
     #[inline]
     pub fn is_short(&self) -> bool {
-        let allocated = || self.allocation.balance().wrapping_sub(self.recheck_at) as i64;
-        self.is_limited && (self.room != Room::Enough || allocated() > 0)
+        self.is_limited && self.room != Room::Enough || self.has_grown()
+    }
+
+    /// Whether this core has allocated so much since the last check that the limit may be exceeded.
+    #[inline]
+    pub fn has_grown(&self) -> bool {
+        self.is_limited && self.allocation.balance().wrapping_sub(self.recheck_at) as i64 > 0
     }
 
     /// Applies the configured limit.

@@ -377,3 +377,17 @@ def test_a_key_on_an_idle_shard_is_evicted_with_its_invalidation_and_log_entry(s
         client.must("CONFIG", "SET", "maxmemory", 0)
         client.must("DEBUG", "LOADAOF")
         assert sorted(client.must("KEYS", "*")) == [b"ballast", b"large"]
+
+
+def test_a_write_on_an_idle_shard_usually_evicts_before_the_next_request(servers):
+    with servers.slotwise("--maxmemory-policy", "volatile-random") as server, server.client() as client:
+        client.must("SETRANGE", "ballast", MIB, "x")  # no single value may exceed maxmemory
+        survivors = 0
+        for number in range(40):
+            client.must("CONFIG", "SET", "maxmemory", used(client) + 100_000)
+            client.must("SET", "volatile", 1, "EX", 10_000)
+            time.sleep(0.02)  # a core that is awake evicts concurrently
+            client.must("SETBIT", f"large:{number}", 1_600_000, 0)
+            survivors += client.must("EXISTS", "volatile")
+            client.must("CONFIG", "SET", "maxmemory", 0)
+        assert survivors < 10
