@@ -297,6 +297,7 @@ impl Memory {
             || cx.pause.until_ms() > cx.clock.steady_ms();
         match shard {
             _ if used <= limit => {}
+            Some(shard) if !has_same_settings(cx, shard) => {}
             Some(shard) => used = self.evict(cx, &clients.memory, shard, used, emergency),
             None => {
                 let core = self.better_core(cx, cx.index, 0);
@@ -442,6 +443,14 @@ impl Core {
         }
         self.release_shards(held);
     }
+}
+
+/// Whether this core and a shard agree on what may be evicted. Cores apply a CONFIG SET or a new role one by one, and check the limit
+/// afterwards. Until then, this core's limit could meet the previous policy of a borrowed shard.
+fn has_same_settings(cx: &Context, shard: &Shard) -> bool {
+    cx.config.maxmemory == shard.config.maxmemory
+        && cx.config.maxmemory_policy == shard.config.maxmemory_policy
+        && cx.role.is_replica == shard.is_replica
 }
 
 /// Whether some shard has keys to evict, or has not yet counted them under the current policy.

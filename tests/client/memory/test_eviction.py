@@ -391,3 +391,15 @@ def test_a_write_on_an_idle_shard_usually_evicts_before_the_next_request(servers
             survivors += client.must("EXISTS", "volatile")
             client.must("CONFIG", "SET", "maxmemory", 0)
         assert survivors < 10
+
+
+def test_a_new_limit_is_never_applied_with_the_previous_policy(servers):
+    with servers.slotwise() as server, server.client() as client:
+        for key in "abcd":  # one on each of four shards
+            client.must("SETRANGE", key, MIB, "x")
+        low, high = used(client) - 100_000, used(client) + 8 * MIB
+        for _ in range(200):
+            client.must("CONFIG", "SET", "maxmemory-policy", "allkeys-lru", "maxmemory", high)
+            time.sleep(0.001)  # the cores go to sleep
+            client.must("CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", low)
+            assert client.must("DBSIZE") == 4
