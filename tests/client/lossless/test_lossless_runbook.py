@@ -92,7 +92,7 @@ def test_a_lost_majority_returns_after_takeover_and_forget(clusters, reaches_sur
         for node in lost:
             wait_for_reply(node, ("SET", "key", "split brain"), address(survivor).encode())
         for node in lost:
-            assert ask(node, "CLUSTER", "RESET", "HARD") == b"OK"
+            wait_for_reply(node, ("CLUSTER", "RESET", "HARD"), b"OK")  # LOADING during its full sync
     else:
         with survivor.suspended():
             for node in lost:
