@@ -1,7 +1,7 @@
 //! A box whose content another thread can edit, while its owner already treats the edit as done.
 //!
 //! The content moves into a job. Any access waits for that job, or runs it if no thread has begun to, so the edit is atomic
-//! whoever looks. Only [`DeferredBox::peek`] never waits.
+//! for every reader. Only [`DeferredBox::peek`] never waits.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
