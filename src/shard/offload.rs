@@ -149,7 +149,8 @@ pub fn take_prepared<T: 'static>() -> Option<T> {
     Some(*PREPARED.take()?.downcast().ok()?)
 }
 
+/// Whether the work on this many elements is long.
 #[inline]
-fn is_long(elements: usize) -> bool {
+pub fn is_long(elements: usize) -> bool {
     elements >= LONG_ELEMENTS || cfg!(test) && IS_FORCED.get()
 }

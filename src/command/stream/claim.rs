@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 use crate::base::number::parse_i64;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
+use crate::shard::{Shard, Shards};
 use crate::structures::stream::{Group as StreamGroup, Pending, Stream, StreamId};
 
 use super::super::spec::{
@@ -260,15 +260,21 @@ fn xautoclaim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
         just_id,
         now,
     };
+    let (total, held) = (shard.keyspace.shards(), &mut [&mut *shard]);
+    let shards = &mut Shards::new(held, total);
     let long = LongDelivery::prepare(
-        shard,
+        shards,
         args,
-        (&key, name, count),
-        |_, group, most| group.pending_from(start).take(most).count(),
-        |stream, group, claims, reply| scan.run(stream, group, claims, reply),
+        (1..2, name, count),
+        |_, _, group, most| group.pending_from(start).take(most).count(),
+        |sources, reply| {
+            let source = &mut sources[0];
+            scan.run(source.stream, &mut source.group, &mut source.claims, reply);
+            true
+        },
     )?;
     if let Some(long) = long {
-        return long.finish(shard, args, &key, reply);
+        return long.finish(shards, args, reply);
     }
     let mut claims = Claims::new(shard, args.db(), key.bytes, name);
     shard

@@ -1,9 +1,13 @@
-//! Delivers or claims many entries on a worker thread, which changes a copy of the consumer group.
+//! Delivers or claims many entries on a worker thread, which changes copies of the consumer groups.
+
+use std::ops::Range;
+
+use hashbrown::HashSet;
 
 use crate::keyspace::Value;
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
+use crate::shard::Shards;
 use crate::shard::offload::{self, LONG_ELEMENTS, PreparedReply};
 use crate::structures::stream::{Group, Stream};
 
@@ -12,68 +16,108 @@ use super::claims::{Claims, Collected};
 /// Copying this many pending entries costs about as much as delivering one.
 const COPIED_PER_DELIVERED: usize = 32;
 
+/// One of a request's streams on the worker.
+pub(super) struct Source<'a> {
+    pub key: Key<'a>,
+    pub stream: &'a Stream,
+    /// The copy of its group, and the changes to that.
+    pub group: Group,
+    pub claims: Claims<'a>,
+}
+
 /// The result of the worker.
 pub(super) struct LongDelivery {
-    group: Group,
-    collected: Collected,
+    /// The indexes of the keys among the arguments.
+    keys: Range<usize>,
+    groups: Vec<(Group, Collected)>,
     reply: PreparedReply,
 }
 
 impl LongDelivery {
-    /// Has a worker call `deliver` if that is long. The request asks for up to `count` entries. `available` returns how many there
-    /// are, and need not count beyond its last argument.
+    /// Has a worker call `deliver` if that is long. The request asks for up to `count` entries of the group `name` from the streams
+    /// at `keys`. `available` returns how many the nth stream has, and need not count beyond its last argument. `deliver` returns
+    /// false if it has found nothing.
     #[inline]
     pub fn prepare(
-        shard: &Shard,
+        shards: &Shards<'_>,
         args: &Args<'_>,
-        (key, name, count): (&Key<'_>, &[u8], usize),
-        available: impl FnOnce(&Stream, &Group, usize) -> usize,
-        deliver: impl FnOnce(&Stream, &mut Group, &mut Claims<'_>, &mut Reply<'_>),
+        (keys, name, count): (Range<usize>, &[u8], usize),
+        available: impl Fn(usize, &Stream, &Group, usize) -> usize,
+        deliver: impl FnOnce(&mut [Source<'_>], &mut Reply<'_>) -> bool,
     ) -> Result<Option<Self>, ErrorReply> {
-        let stream = offload::source::<Stream>(shard, args, key, count);
-        let Some((stream, group)) = stream.and_then(|it| Some((it, it.group(name)?))) else {
+        if !offload::is_long(count) {
             return Ok(None);
+        }
+        let find = |at: usize| {
+            let key = args.key(at);
+            let stream = offload::source::<Stream>(shards.at(&key), args, &key, count)?;
+            Some((key, stream, stream.group(name)?))
         };
-        let copy_cost = group.pending_len() / COPIED_PER_DELIVERED;
-        let count = count.min(available(stream, group, LONG_ELEMENTS.max(copy_cost + 1)));
-        if count <= copy_cost {
+        let (mut copy_cost, mut found) = (0, 0usize);
+        for (nth, at) in keys.clone().enumerate() {
+            let Some((_, stream, group)) = find(at) else {
+                return Ok(None);
+            };
+            copy_cost += group.pending_len() / COPIED_PER_DELIVERED;
+            let most = LONG_ELEMENTS.max(copy_cost + 1);
+            found = found.saturating_add(available(nth, stream, group, most));
+        }
+        // A repeated key needs the group as its first delivery has left it.
+        let is_distinct = || {
+            let names: HashSet<_> = keys.clone().map(|at| args.get(at)).collect();
+            names.len() == keys.len()
+        };
+        let count = count.min(found);
+        if count <= copy_cost || !offload::is_long(count) || !is_distinct() {
             return Ok(None);
         }
         offload::prepare_on_worker(args, count, || {
-            let mut group = offload::may_replace(shard, stream).then(|| group.clone())?;
-            let mut claims = Claims::new(shard, args.db(), key.bytes, name);
-            let reply = PreparedReply::new(args, |reply| {
-                deliver(stream, &mut group, &mut claims, reply)
-            });
-            Some(LongDelivery {
-                group,
-                collected: claims.collect(),
+            let copy = |at| {
+                let (key, stream, group) = find(at)?;
+                let shard = shards.at(&key);
+                offload::may_replace(shard, stream).then(|| Source {
+                    claims: Claims::new(shard, args.db(), key.bytes, name),
+                    group: group.clone(),
+                    key,
+                    stream,
+                })
+            };
+            let mut sources: Vec<_> = keys.clone().map(copy).collect::<Option<_>>()?;
+            let mut has_found = false;
+            let reply = PreparedReply::new(args, |reply| has_found = deliver(&mut sources, reply));
+            let groups = sources
+                .into_iter()
+                .map(|it| (it.group, it.claims.collect()));
+            has_found.then(|| LongDelivery {
+                keys: keys.clone(),
+                groups: groups.collect(),
                 reply,
             })
         })
     }
 
-    /// Replaces the group, and writes the reply.
+    /// Replaces the groups, and writes the reply.
     #[cold]
     pub fn finish(
         self,
-        shard: &mut Shard,
+        shards: &mut Shards<'_>,
         args: &Args<'_>,
-        key: &Key<'_>,
         reply: &mut Reply<'_>,
     ) -> Result<(), ErrorReply> {
-        let stream = shard
-            .write_as::<Stream>(&args.caller.again(), key)?
-            .ok_or(ErrorReply::NO_SUCH_KEY)?;
-        let old = stream
-            .take_group(self.group.name())
-            .expect("the stream has not changed");
-        stream
-            .put_group(Box::new(self.group))
-            .expect("the name is free");
-        shard.discard(Box::new(Value::Stream(old.into())));
-        self.collected.record(shard, args.db(), key);
-        self.reply.append_to(shard, args, reply);
+        for (at, (group, collected)) in self.keys.zip(self.groups) {
+            let key = args.key(at);
+            let shard = shards.of(&key);
+            let stream = shard
+                .write_as::<Stream>(&args.caller.again(), &key)?
+                .ok_or(ErrorReply::NO_SUCH_KEY)?;
+            let old = stream
+                .take_group(group.name())
+                .expect("the stream has not changed");
+            stream.put_group(Box::new(group)).expect("the name is free");
+            shard.discard(Box::new(Value::Stream(old.into())));
+            collected.record(shard, args.db(), &key);
+        }
+        self.reply.append_to(shards.any(), args, reply);
         Ok(())
     }
 }

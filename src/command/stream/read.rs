@@ -424,16 +424,9 @@ fn xreadgroup(
     // None for new entries, else the consumer's own from there on.
     let mut after = SmallVec::<[Option<StreamId>; 8]>::new();
     let mut has_news = false;
-    let mut retry_at: Option<i64> = None;
     for nth in options.key_places() {
         let key = args.key(nth);
         if let Some(shard) = shards.get(&key) {
-            if let (Some(min_idle), b">") = (options.claim, args.get(nth + options.keys)) {
-                let next = next_claim(shard, args, &key, group, min_idle)?;
-                has_news |= next.is_some_and(|next| next <= shard.now);
-                let next = next.unwrap_or_else(|| shard.now.saturating_add(min_idle));
-                retry_at = Some(retry_at.map_or(next, |known| known.min(next)));
-            }
             let stream = shard.read_as::<Stream>(&args.caller, &key)?;
             let found = stream.and_then(|stream| Some((stream, stream.group(group)?)));
             let Some((stream, group)) = found else {
@@ -451,6 +444,23 @@ fn xreadgroup(
     if options.keys > 1 {
         check_repeated_keys(shards, args, &options)?;
     }
+    if !shards.is_retry()
+        && let Some(long) = prepare_long_read(shards, args, &after, &options, (group, consumer))?
+    {
+        return long.finish(shards, args, reply);
+    }
+    let mut retry_at: Option<i64> = None;
+    for nth in options.key_places() {
+        if let (Some(min_idle), b">") = (options.claim, args.get(nth + options.keys))
+            && let key = args.key(nth)
+            && let Some(shard) = shards.get(&key)
+        {
+            let next = next_claim(shard, args, &key, group, min_idle)?;
+            has_news |= next.is_some_and(|next| next <= shard.now);
+            let next = next.unwrap_or_else(|| shard.now.saturating_add(min_idle));
+            retry_at = Some(retry_at.map_or(next, |known| known.min(next)));
+        }
+    }
     if shards.is_retry() {
         if !has_news {
             reply.null_array();
@@ -459,14 +469,6 @@ fn xreadgroup(
         }
         if !shards.claim() {
             return Ok(());
-        }
-    } else if let ([after], None) = (&after[..], options.claim) {
-        let key = args.key(options.keys_at);
-        let shard = shards.of(&key);
-        if let Some(long) =
-            prepare_long_read(shard, args, (&key, *after), &options, (group, consumer))?
-        {
-            return long.finish(shard, args, &key, reply);
         }
     }
     let mut streams = Streams::begin(&options, reply);
@@ -490,55 +492,59 @@ fn xreadgroup(
     Ok(())
 }
 
-/// Passes XREADGROUP of one stream to a worker if it delivers many entries.
+/// Passes XREADGROUP to a worker if it delivers many entries. `after` has the ID for each stream, or `None` for new entries.
 fn prepare_long_read(
-    shard: &Shard,
+    shards: &mut Shards<'_>,
     args: &Args<'_>,
-    (key, after): (&Key<'_>, Option<StreamId>),
+    after: &[Option<StreamId>],
     options: &Options<'_>,
     (name, consumer): (&[u8], &[u8]),
 ) -> Result<Option<LongDelivery>, ErrorReply> {
-    let available = |stream: &Stream, group: &StreamGroup, most| {
-        Some(match after {
-            Some(after) => group
-                .consumer(group.find_consumer(consumer)?)
-                .pending_from(after.next()?)
-                .take(most)
-                .count(),
-            None => {
-                let start = first_news(stream, group)?;
-                let counted = || stream.range(start, StreamId::MAX).take(most).count();
-                stream
-                    .lag(group)
-                    .map_or_else(counted, |lag| lag.max(1) as usize)
-            }
+    let now = shards.any().now;
+    let own = |group: &StreamGroup, after: StreamId, most| {
+        let consumer = group.consumer(group.find_consumer(consumer)?);
+        Some(consumer.pending_from(after.next()?).take(most).count())
+    };
+    let new = |stream: &Stream, group: &StreamGroup, most| {
+        let start = first_news(stream, group)?;
+        let counted = || stream.range(start, StreamId::MAX).take(most).count();
+        let lag = stream.lag(group);
+        Some(lag.map_or_else(counted, |lag| lag.max(1) as usize))
+    };
+    let available = |nth: usize, stream: &Stream, group: &StreamGroup, most| {
+        let idle =
+            |min_idle| group.count_delivered_until(now.saturating_sub(min_idle).max(0), most);
+        options.count.min(match after[nth] {
+            Some(after) => own(group, after, most).unwrap_or(0),
+            None => new(stream, group, most).unwrap_or(0) + options.claim.map_or(0, idle),
         })
     };
-    LongDelivery::prepare(
-        shard,
-        args,
-        (
-            key,
-            name,
-            options
-                .count
-                .min(options.total_count)
-                .min(options.total_bytes / ENTRY_BYTES_MIN),
-        ),
-        |stream, group, most| available(stream, group, most).unwrap_or(0),
-        |stream, group, claims, reply| {
-            let mut streams = Streams::begin(options, reply);
-            let mut reading = Reading {
-                options,
-                group: name,
-                consumer,
-                streams: &mut streams,
-                reply,
-            };
-            reading.deliver(stream, group, claims, (key, after), shard.now);
-            streams.end(reply);
-        },
-    )
+    let count = options
+        .count
+        .saturating_mul(options.keys)
+        .min(options.total_count)
+        .min(options.total_bytes / ENTRY_BYTES_MIN);
+    let request = (options.key_places(), name, count);
+    LongDelivery::prepare(shards, args, request, available, |sources, reply| {
+        let mut streams = Streams::begin(options, reply);
+        let mut reading = Reading {
+            options,
+            group: name,
+            consumer,
+            streams: &mut streams,
+            reply,
+        };
+        for (it, after) in sources.iter_mut().zip(after) {
+            reading.deliver(
+                it.stream,
+                &mut it.group,
+                &mut it.claims,
+                (&it.key, *after),
+                now,
+            );
+        }
+        streams.end(reply)
+    })
 }
 
 /// A key that is named again can deliver its entries again, so that the reply is not bounded by the data. Charges the most that
