@@ -429,8 +429,10 @@ pub enum Extent {
     Keys,
     /// All. Such a request runs between batches, because it may change how later ones are planned.
     All,
-    /// It depends on the arguments: SORT with BY, or the cursor of SCAN.
+    /// It depends on the arguments, as for SORT with BY.
     ByArguments(fn(&Args<'_>) -> Scope),
+    /// The same for SCAN. Outside of EXEC and scripts, a long request runs as the query that the second function returns.
+    OrQuery(fn(&Args<'_>) -> Scope, fn(&Args<'_>) -> Option<BeginFn>),
 }
 
 /// Which shards one request needs.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::acl::{Catalog, Entry, is_foreign_command};
 use crate::base::bytes::first_word;
+use crate::command::query::BeginFn;
 use crate::command::spec::{Extent, Scope};
 use crate::config::{CompatVersion, Config};
 use crate::resp::request::Args;
@@ -314,8 +315,18 @@ impl Registered {
             Run::Client(_) if self.spec.name != "WATCH" => Scope::Any,
             Run::Any(_) => Scope::Any,
             Run::Every { .. } | Run::Query(_) | Run::Plan(_, Extent::All) => Scope::All,
-            Run::Plan(_, Extent::ByArguments(scope)) => scope(args),
+            Run::Plan(_, Extent::ByArguments(scope) | Extent::OrQuery(scope, _)) => scope(args),
             _ => Scope::Keys,
+        }
+    }
+
+    /// The query for a request that runs as one, unless it is within EXEC or a script.
+    #[inline]
+    pub fn query(&self, args: &Args<'_>) -> Option<BeginFn> {
+        match self.spec.run {
+            Run::Query(begin) => Some(begin),
+            Run::Plan(_, Extent::OrQuery(_, query)) => query(args),
+            _ => None,
         }
     }
 

@@ -21,7 +21,7 @@ use super::changes::Changes;
 use super::deadlines::{DeadlineIndex, KeyPosition};
 use super::expiry::earliest_field;
 use super::labels::{LabelIndex, series_in};
-use super::listing::Listings;
+use super::listing::{Change, Listings};
 use super::per_slot::{PerSlot, Vacant};
 use super::sizes::{SizeClass, Sizes};
 use super::types::Value;
@@ -245,6 +245,9 @@ impl<'a> FoundKey<'a> {
     pub fn update<T>(&mut self, edit: impl FnOnce(&mut KeyEntry) -> T) -> T {
         let entry = self.found.get_mut();
         self.counts.changes.record(|| entry.key());
+        self.counts
+            .listings
+            .record(self.table_index, entry, Change::Edit);
         let before = SizeClass::of(entry);
         let result = edit(entry);
         self.counts.sizes.reclassify(before, entry);
@@ -276,6 +279,9 @@ impl<'a> FoundKey<'a> {
     pub fn replace(&mut self, mut entry: KeyEntry) -> KeyEntry {
         entry.set_stamp(self.stamp);
         let (position, old) = (self.position(), self.get().expire_at());
+        self.counts
+            .listings
+            .record(self.table_index, self.found.get(), Change::Remove);
         self.counts.index_value(position, &entry);
         self.counts.change_expiry(position, old, entry.expire_at());
         self.counts.labels.on_remove(self.found.get());
@@ -288,7 +294,7 @@ impl<'a> FoundKey<'a> {
         self.counts.changes.record(|| self.found.get().key());
         self.counts
             .listings
-            .record(self.table_index, self.found.get(), false);
+            .record(self.table_index, self.found.get(), Change::Remove);
         self.counts.keys -= 1;
         self.counts.labels.on_remove(self.found.get());
         self.counts.sizes.add(SizeClass::of(self.get()), -1);
@@ -427,7 +433,9 @@ impl<'a> VacantKey<'a> {
         self.counts
             .change_expiry(self.position(), None, entry.expire_at());
         self.counts.changes.record(|| entry.key());
-        self.counts.listings.record(self.table_index, &entry, true);
+        self.counts
+            .listings
+            .record(self.table_index, &entry, Change::Insert);
         self.counts.keys += 1;
         self.counts.labels.on_insert(&mut entry);
         self.counts.sizes.add(SizeClass::of(&entry), 1);

@@ -137,7 +137,7 @@ pub fn walked(cursor: u64, hash: u64) -> bool {
 
 /// The place of a hash in scan order: its lowest 38 bits, reversed.
 #[inline]
-pub(super) fn position_of(hash: u64) -> u64 {
+pub fn position_of(hash: u64) -> u64 {
     hash.reverse_bits() >> (64 - CURSOR_BITS)
 }
 

@@ -1,97 +1,177 @@
-//! KEYS: all shards begin at one instant, and list their keys of that instant between other requests.
+//! KEYS, and SCAN with a large COUNT: all shards begin at one instant, and list their keys of that instant between other requests.
 
 use std::sync::Arc;
 
 use crate::base::glob;
-use crate::command::query::{Origin, Outcome, Phase, Slice, Task};
+use crate::base::number::format_u64;
+use crate::command::query::{BeginFn, Origin, Outcome, Phase, Slice, Task};
 use crate::keyspace::listing::Listing;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
+use crate::shard::{Shard, offload};
+
+use super::scan::{cursor_at, cursor_of, filter, first_of_next, place_of, slot_of};
 
 #[derive(Clone)]
 struct Request {
     db: usize,
-    pattern: Arc<[u8]>,
+    pattern: Option<Arc<[u8]>>,
+    type_name: Option<Arc<[u8]>>,
+    /// `None` for KEYS, which lists all keys and replies with no cursor.
+    cursor: Option<u64>,
+    /// The number of keys after which it stops.
+    count: u64,
     may_yield: bool,
+}
+
+/// The names from one shard.
+#[derive(Default)]
+struct Part {
+    /// The cursors at which they begin and end. There is none if the shard is left to a later call.
+    start: Option<u64>,
+    end: u64,
+    visited: u64,
+    count: usize,
+    /// Bulk strings.
+    names: Vec<u8>,
 }
 
 struct ListKeys {
     request: Request,
     listing: Option<Listing>,
-    count: usize,
-    names: Vec<u8>,
+    part: Part,
 }
 
 pub(super) fn keys(_: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
     Ok(list(Request {
         db: args.db(),
-        pattern: args.get(1).into(),
+        pattern: Some(args.get(1)).filter(|it| *it != b"*").map(Arc::from),
+        type_name: None,
+        cursor: None,
+        count: u64::MAX,
+        may_yield: true,
+    }))
+}
+
+/// The query for a SCAN whose COUNT makes it long.
+pub(super) fn long_scan(args: &Args<'_>) -> Option<BeginFn> {
+    (filter(args).ok()?.count >= offload::LONG_ELEMENTS as u64).then_some(scan)
+}
+
+fn scan(_: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
+    let cursor = cursor_of(args.get(1)).ok_or(ErrorReply::INVALID_CURSOR)?;
+    let filter = filter(args)?;
+    Ok(list(Request {
+        db: args.db(),
+        pattern: filter.pattern.map(Arc::from),
+        type_name: filter.type_name.map(Arc::from),
+        cursor: Some(cursor),
+        count: filter.count,
         may_yield: true,
     }))
 }
 
 fn list(request: Request) -> Phase {
-    // Otherwise frequent flushes could restart it forever.
-    let retry = Request {
-        may_yield: false,
-        ..request.clone()
-    };
+    let shared = request.clone();
     let make = move || ListKeys {
-        request: request.clone(),
+        request: shared.clone(),
         listing: None,
-        count: 0,
-        names: Vec::new(),
+        part: Part::default(),
     };
     Phase::scatter_locally(make, |parts, _, reply| {
-        let Some(parts) = parts.into_iter().collect::<Option<Vec<_>>>() else {
-            return Ok(list(retry));
-        };
-        reply.array(parts.iter().map(|(count, _)| count).sum());
-        parts
-            .iter()
-            .for_each(|(_, names)| reply.buffer().extend_from_slice(names));
+        match parts.into_iter().collect::<Option<Vec<_>>>() {
+            Some(parts) => write_reply(&request, parts, reply),
+            None => {
+                // Otherwise frequent flushes could restart it forever.
+                let may_yield = false;
+                return Ok(list(Request {
+                    may_yield,
+                    ..request
+                }));
+            }
+        }
         Ok(Phase::DONE)
     })
 }
 
+/// Joins the parts that continue one another, until they have enough keys.
+fn write_reply(request: &Request, mut parts: Vec<Part>, reply: &mut Reply<'_>) {
+    let (mut cursor, mut visited, mut joined) = (request.cursor.unwrap_or(0), 0, Vec::new());
+    while visited < request.count
+        && let Some(at) = parts.iter().position(|it| it.start == Some(cursor))
+    {
+        let part = parts.swap_remove(at);
+        (cursor, visited) = (part.end, visited + part.visited);
+        joined.push(part);
+    }
+    if request.cursor.is_some() {
+        reply.array(2);
+        reply.bulk(&format_u64(cursor));
+    }
+    reply.array(joined.iter().map(|it| it.count).sum());
+    for part in joined {
+        reply.buffer().extend_from_slice(&part.names);
+    }
+}
+
+impl Request {
+    /// The cursor at which a shard begins. The first call of SCAN also takes later shards with few keys, so that it lists a small
+    /// database completely.
+    fn start_on(&self, shard: &Shard) -> Option<u64> {
+        let cursor = self.cursor.unwrap_or(0);
+        if shard.has_slot(slot_of(cursor)) {
+            return Some(cursor);
+        }
+        let is_small = shard.keyspace.visible_keys(self.db) as u64 <= self.count;
+        (cursor == 0 && is_small).then_some(shard.index as u64)
+    }
+}
+
 impl Task for ListKeys {
-    /// The number of names and their bulk strings; `None` if all shards have to begin again.
-    type Output = Option<(usize, Vec<u8>)>;
+    /// `None` if all shards have to begin again.
+    type Output = Option<Part>;
 
     fn run(
         &mut self,
         shard: &mut Shard,
         slice: &Slice,
     ) -> Result<Option<Self::Output>, ErrorReply> {
-        // An element that a blocked client is about to move to another shard must not be seen.
-        if self.listing.is_none() && slice.can_yield() && shard.blocked.has_ready() {
-            return Ok(Some(None));
-        }
-        let Request {
-            db,
-            pattern,
-            may_yield,
-        } = &self.request;
-        let listing = self
-            .listing
-            .get_or_insert_with(|| Listing::begin(&mut shard.keyspace, *db, shard.now));
+        let (request, part) = (&self.request, &mut self.part);
+        let listing = match &mut self.listing {
+            Some(listing) => listing,
+            // An element that a blocked client is about to move to another shard must not be seen.
+            None if slice.can_yield() && shard.blocked.has_ready() => return Ok(Some(None)),
+            None => {
+                part.start = request.start_on(shard);
+                let Some(start) = part.start else {
+                    return Ok(Some(Some(Part::default())));
+                };
+                let from = (request.db, place_of(&shard.keyspace, start));
+                let type_name = request.type_name.as_deref();
+                let listing = Listing::begin(&mut shard.keyspace, from, type_name, shard.now);
+                self.listing.insert(listing)
+            }
+        };
         if !listing.is_valid(&shard.keyspace) {
             return Ok(Some(None));
         }
-        let is_all = **pattern == *b"*";
-        let mut reply = Reply::new(&mut self.names, false);
-        let is_complete = listing.advance(
-            &shard.keyspace,
-            || *may_yield && slice.is_over(),
-            |name| {
-                if is_all || glob::matches(pattern, name, false) {
-                    self.count += 1;
-                    reply.bulk(name);
-                }
-            },
-        );
-        shard.reply_budget().check(self.names.len())?;
-        Ok(is_complete.then(|| Some((self.count, std::mem::take(&mut self.names)))))
+        let mut reply = Reply::new(&mut part.names, false);
+        let must_stop = |visited| visited >= request.count || request.may_yield && slice.is_over();
+        let next = listing.advance(&shard.keyspace, must_stop, |name| {
+            let pattern = request.pattern.as_ref();
+            if pattern.is_none_or(|pattern| glob::matches(pattern, name, false)) {
+                part.count += 1;
+                reply.bulk(name);
+            }
+        });
+        shard.reply_budget().check(part.names.len())?;
+        part.visited = listing.visited;
+        part.end = match next {
+            Some(_) if part.visited < request.count => return Ok(None),
+            Some(place) => cursor_at(&shard.keyspace, place),
+            None => first_of_next(shard),
+        };
+        self.listing = None;
+        Ok(Some(Some(std::mem::take(part))))
     }
 }

@@ -12,11 +12,14 @@ use crate::base::glob;
 use crate::base::number::{format_u64, parse_i64};
 use crate::base::slot::{SLOTS, Slot};
 use crate::command::spec::{Extent, Scope};
-use crate::keyspace::KeyEntry;
+use crate::keyspace::listing::Place;
+use crate::keyspace::{KeyEntry, Keyspace};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Shard, Shards};
+use crate::structures::table::CURSOR_BITS;
 
+use super::list_keys::long_scan;
 use super::object::type_name;
 use crate::command::spec::{Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, Run};
 
@@ -50,7 +53,7 @@ pub(super) const SCAN: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(scan, Extent::ByArguments(scan_scope)),
+    run: Run::Plan(scan, Extent::OrQuery(scan_scope, long_scan)),
     ..Command::PLAIN
 };
 
@@ -114,13 +117,24 @@ fn scan_scope(args: &Args<'_>) -> Scope {
     }
 }
 
-fn slot_of(cursor: u64) -> Slot {
+pub(super) fn slot_of(cursor: u64) -> Slot {
     (cursor % SLOTS as u64) as Slot
+}
+
+/// The place that a cursor names in the keyspace that has its slot.
+pub(super) fn place_of(keyspace: &Keyspace, cursor: u64) -> Place {
+    let position = (cursor >> SLOT_BITS) % (1 << CURSOR_BITS);
+    (keyspace.table_index(slot_of(cursor)), position)
+}
+
+/// The cursor for a place in a keyspace.
+pub(super) fn cursor_at(keyspace: &Keyspace, (table, position): Place) -> u64 {
+    position << SLOT_BITS | u64::from(keyspace.slot_at(table))
 }
 
 /// Reads a cursor as C's `strtoul` does, which Redis hands it to: nothing at all is 0, and a sign is allowed. Leading
 /// space is not.
-fn cursor_of(text: &[u8]) -> Option<u64> {
+pub(super) fn cursor_of(text: &[u8]) -> Option<u64> {
     let (negative, digits) = match text {
         [] => return Some(0),
         [b'-', digits @ ..] => (true, digits),
@@ -144,8 +158,8 @@ fn cursor_of(text: &[u8]) -> Option<u64> {
 /// What SCAN is asked to show.
 pub(in crate::command) struct Filter<'a> {
     pub pattern: Option<&'a [u8]>,
-    type_name: Option<&'a [u8]>,
-    count: u64,
+    pub type_name: Option<&'a [u8]>,
+    pub count: u64,
     /// The command runs in a transaction or script.
     is_nested: bool,
 }
@@ -164,7 +178,7 @@ impl Filter<'_> {
     }
 }
 
-fn filter<'a>(args: &Args<'a>) -> Result<Filter<'a>, ErrorReply> {
+pub(super) fn filter<'a>(args: &Args<'a>) -> Result<Filter<'a>, ErrorReply> {
     filter_with(args, |_| Err(ErrorReply::SYNTAX))
 }
 
@@ -339,7 +353,7 @@ fn walk(
     mut visit: impl FnMut(&KeyEntry),
 ) -> (u64, u64) {
     let keyspace = &shard.keyspace;
-    let (mut place, mut position) = (keyspace.table_index(slot_of(cursor)), cursor >> SLOT_BITS);
+    let (mut place, mut position) = place_of(keyspace, cursor);
     let parts_max = count.saturating_mul(PARTS_PER_KEY);
     let (mut visited, mut parts) = (0, 0);
     loop {
@@ -351,8 +365,7 @@ fn walk(
             }
         }
         if visited >= count || parts >= parts_max {
-            let cursor = position << SLOT_BITS | u64::from(keyspace.slot_at(place));
-            return (cursor, visited);
+            return (cursor_at(keyspace, (place, position)), visited);
         }
         position = keyspace.scan(db, place, position, |entry| {
             visited += 1;
@@ -366,7 +379,7 @@ fn walk(
 }
 
 /// The first slot of the next shard, or the end.
-fn first_of_next(shard: &Shard) -> u64 {
+pub(super) fn first_of_next(shard: &Shard) -> u64 {
     match shard.index + 1 {
         next if next < shard.keyspace.shards() => next as u64,
         _ => 0,

@@ -216,7 +216,7 @@ pub fn needs_home_shard(cx: &Context, command: &'static Registered, args: &Args<
     match command.spec.run {
         // A loading server runs the same ones.
         Run::Client(_) => !command.spec.flags.any(Flags::LOADING.and(Flags::FAST)),
-        Run::Query(_) => true,
+        _ if command.query(args).is_some() => true,
         // It may be forwarded to another node, as a query.
         _ if command.changes_search_catalog() && cx.slots.map().is_some() => true,
         _ => {

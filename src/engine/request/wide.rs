@@ -27,10 +27,12 @@ impl Core {
         command: &'static Registered,
         args: &Args<'_>,
     ) {
+        if let Some(begin) = command.query(args) {
+            return self.begin_query(connection, (command, begin), args);
+        }
         let (cx, client) = (&self.cx, &connection.client);
         match command.spec.run {
             Run::Client(handler) => self.run_client_command(connection, command, handler, args),
-            Run::Query(begin) => self.begin_query(connection, (command, begin), args),
             Run::Script { .. } => self.run_script_wide(connection, *planned, command, args),
             _ if is_shared_change(cx.slots.map(), client, command) => {
                 self.begin_query(connection, (command, forward_change), args)

@@ -222,6 +222,7 @@ impl<'a> Window<'a> {
                     false => Order::Last,
                 }
             }
+            Run::Plan(..) if command.query(args).is_some() => Order::Alone,
             Run::Plan(..) if command.scope(args) != Scope::Keys => Order::Sequential,
             Run::Keys { .. } => Order::Sequential,
             Run::Plan(..) => on_one_shard(),

@@ -1,4 +1,5 @@
 """Commands on large values run on worker threads. They stay atomic, and give the results that they give within EXEC, where they run inline."""
+import itertools
 import json
 import socket
 from concurrent.futures import ThreadPoolExecutor
@@ -134,6 +135,30 @@ def test_long_deliveries_give_the_same_replies_as_inline_and_reach_redis(servers
         expected = client.transaction(requests), group_state(client)
         assert (client.pipeline(requests), group_state(client)) == expected
         assert client.must("WAIT", 1, 0) == 1 and group_state(copy) == expected[1]
+
+
+def without_idle_times(reply):
+    return [(key, [entry[:2] + entry[3:] for entry in entries]) for key, entries in reply or []]
+
+
+def test_long_deliveries_from_several_streams_and_with_claim_are_the_same_as_inline(servers, filled):
+    setup = [tuple(line.format(key).split()) for key in ("out", "other") for line in ("COPY x {} REPLACE", "XGROUP CREATE {} g 0")]
+    reads = [("XREADGROUP", "GROUP", "g", *line.split()) for line in [
+        "one COUNT 4500 STREAMS out other > >", "one MAXCOUNT 9000 STREAMS other out 4400 >", "two COUNT 4200 STREAMS other other > >",
+        "three CLAIM 999999 COUNT 4200 STREAMS out other > >", "four CLAIM 0 STREAMS out >", "five CLAIM 999999 BLOCK 1 STREAMS out >",
+    ]]
+    options = ("--shards", "2", "--replicaof", "127.0.0.1", str(filled.port))
+    with filled.client() as client, servers.slotwise(*options) as replica, replica.client() as copy:
+        wait_until(lambda: b"master_link_status:up" in copy.must("INFO", "replication"), 60, "the full sync")
+
+        def outcome(run):
+            replies = run(setup + reads)[len(setup):]
+            return [without_idle_times(it) for it in replies], group_state(client), client.must("XINFO", "GROUPS", "other")
+
+        expected = outcome(client.transaction)
+        assert [sum(len(entries) for _, entries in it) for it in expected[0]] == [9000, 9000, 8400, 8400, SIZE, 0]
+        assert outcome(client.pipeline) == expected
+        assert client.must("WAIT", 1, 0) == 1 and (group_state(copy), copy.must("XINFO", "GROUPS", "other")) == expected[1:]
 
 
 def test_a_long_delivery_blocks_if_a_script_has_taken_its_entries(filled):
@@ -283,14 +308,39 @@ def test_a_replica_keeps_the_writes_that_wait_for_a_long_read_when_its_primary_d
 
 
 @pytest.mark.parametrize("shards", ["1", "3"])
-def test_keys_lists_one_instant_while_keys_are_renamed_and_swapped(servers, shards):
+def test_keys_and_a_long_scan_list_one_instant_while_keys_are_renamed_and_swapped(servers, shards):
+    def count_keys():
+        """There is always one moving key, and one of the two others is a set."""
+        scans = [("MATCH", "moving:*"), ("TYPE", "set")]
+        return {len(reader.must("KEYS", "moving:*"))} | {len(reader.must("SCAN", 0, "COUNT", 10**6, *it)[1]) for it in scans}
+
     with servers.slotwise("--shards", shards, "--enable-debug-command", "yes") as server, server.client() as reader, server.client() as writer:
-        writer.must("DEBUG", "POPULATE", 50_000)
-        writer.must("SET", "moving:0", 1)
+        writer.must("DEBUG", "POPULATE", 25_000)
+        writer.must("DEBUG", "POPULATE", 25_000, "{one-slot}")
+        writer.pipeline([("SET", "moving:0", 1), ("SADD", "typed:0", 1), ("SET", "typed:1", 1)])
         with ThreadPoolExecutor() as pool:
-            counts, step = pool.submit(lambda: {len(reader.must("KEYS", "moving:*")) for _ in range(20)}), 0
+            counts, step = pool.submit(lambda: set().union(*(count_keys() for _ in range(8)))), 0
             while not counts.done():
-                writer.must("RENAME", f"moving:{step}", f"moving:{step + 1}")
+                old, new = f"typed:{step % 2}", f"typed:{1 - step % 2}"
+                writer.transaction([("RENAME", f"moving:{step}", f"moving:{step + 1}"), ("SUNIONSTORE", new, old), ("SET", old, 1)])
                 if (step := step + 1) % 100 == 0:
-                    writer.pipeline([("MULTI",), ("SWAPDB", 0, 1), ("SWAPDB", 0, 1), ("EXEC",)])
+                    writer.transaction([("SWAPDB", 0, 1), ("SWAPDB", 0, 1)])
         assert counts.result() == {1}
+
+
+@pytest.mark.parametrize("shards", ["1", "3"])
+def test_long_and_short_scans_continue_one_another(servers, shards):
+    with servers.slotwise("--shards", shards, "--enable-debug-command", "yes") as server, server.client() as client:
+        assert client.must("SCAN", 0, "COUNT", 9000) == [b"0", []]
+        client.must("DEBUG", "POPULATE", 9000)
+        assert len(client.must("SCAN", 0, "COUNT", 9000)[1]) == 9000
+        client.must("DEBUG", "POPULATE", 30_000, "{one-slot}")
+        cursor, keys = None, []
+        for count in itertools.cycle([9000, 7]):
+            cursor, found = client.pipeline([("PING",), ("SCAN", cursor or 0, "COUNT", count), ("GET", "k")])[1]
+            assert len(found) < 2 * count + 50
+            keys += found
+            if cursor == b"0":
+                break
+        assert sorted(keys) == sorted(client.must("KEYS", "*")) and len(keys) == 39_000
+        assert str(client.call("SCAN", "x", "COUNT", 9000)) == str(client.call("SCAN", "x"))
