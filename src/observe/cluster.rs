@@ -11,6 +11,9 @@ use crate::cluster::{Cluster, NodeFlags, NodeId};
 use super::metric_names::Kind::{Counter, Gauge};
 use super::metrics::{Metrics, Value::Count};
 
+/// A node is shown as not responding when a ping has been unanswered for this long.
+const SILENT_MS: i64 = 1000;
+
 /// The condition of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
@@ -18,6 +21,8 @@ pub enum Health {
     Ok,
     /// It is loading, or is a replica without a link to its primary.
     Syncing,
+    /// It has not answered for a second, but `cluster-node-timeout` has not passed.
+    Silent,
     /// This node cannot reach it.
     Unreachable,
     /// A majority of the primaries cannot.
@@ -25,11 +30,14 @@ pub enum Health {
 }
 
 impl Health {
-    fn of(cluster: &Cluster, node: &Node) -> Self {
+    fn of(cluster: &Cluster, node: &Node, now_ms: i64) -> Self {
+        let silent_ms = now_ms - node.ping_sent_ms.max(node.data_received_ms);
         if node.has_failed() {
             Health::Failed
         } else if node.flags.has(NodeFlags::PFAIL | NodeFlags::NO_ADDRESS) {
             Health::Unreachable
+        } else if node.ping_sent_ms != 0 && silent_ms > SILENT_MS {
+            Health::Silent
         } else if cluster
             .rebalancer()
             .summary_of(node.id)
@@ -41,11 +49,17 @@ impl Health {
         }
     }
 
+    /// Whether the node answers.
+    pub fn responds(self) -> bool {
+        matches!(self, Health::Ok | Health::Syncing)
+    }
+
     /// The name in the dashboard.
     pub fn name(self) -> &'static str {
         match self {
             Health::Ok => "ok",
             Health::Syncing => "syncing",
+            Health::Silent => "not responding",
             Health::Unreachable => "unreachable",
             Health::Failed => "failed",
         }
@@ -53,8 +67,8 @@ impl Health {
 }
 
 /// The summary of a node, unless the node has since become silent.
-fn current_summary<'a>(cluster: &'a Cluster, node: &Node) -> Option<&'a Summary> {
-    let responds = matches!(Health::of(cluster, node), Health::Ok | Health::Syncing);
+fn current_summary<'a>(cluster: &'a Cluster, node: &Node, now_ms: i64) -> Option<&'a Summary> {
+    let responds = Health::of(cluster, node, now_ms).responds();
     cluster
         .rebalancer()
         .summary_of(node.id)
@@ -87,10 +101,16 @@ pub struct NodeView {
 }
 
 impl NodeView {
-    fn of(cluster: &Cluster, node: &Node) -> Self {
+    fn of(cluster: &Cluster, node: &Node, now_ms: i64) -> Self {
+        let health = Health::of(cluster, node, now_ms);
+        // The replicas of a lost primary have no link, and can still take over.
+        let can_take_over = |replica| match Health::of(cluster, replica, now_ms) {
+            Health::Syncing => !health.responds(),
+            other => other == Health::Ok,
+        };
         let primary = node.primary.map(|key| &cluster.nodes()[key]);
         let lag = primary
-            .and_then(|primary| current_summary(cluster, primary))
+            .and_then(|primary| current_summary(cluster, primary, now_ms))
             .and_then(|summary| summary.replica_lags.iter().find(|it| it.0 == node.id));
         let mut replicas = node.replicas.iter().map(|key| &cluster.nodes()[*key]);
         let port = node.address.client_port(node.address.port == 0);
@@ -98,13 +118,12 @@ impl NodeView {
             id: node.id,
             address: format!("{}:{port}", node.address.ip),
             hostname: node.hostname.clone(),
-            health: Health::of(cluster, node),
+            health,
             is_replica: node.is_replica(),
             primary: primary.map(|it| it.id),
             slots: node.slots.ranges(),
-            lacks_replica: node.is_voter()
-                && !replicas.any(|it| Health::of(cluster, it) == Health::Ok),
-            resources: current_summary(cluster, node).map(|it| it.resources),
+            lacks_replica: node.is_voter() && !replicas.any(can_take_over),
+            resources: current_summary(cluster, node, now_ms).map(|it| it.resources),
             lag_bytes: lag.map(|it| it.1),
         }
     }
@@ -138,9 +157,11 @@ impl ClusterView {
             .iter()
             .filter(|(_, it)| !it.is_in_handshake())
         {
-            nodes.push(NodeView::of(cluster, node));
+            nodes.push(NodeView::of(cluster, node, now_ms));
             // Both ends report a migration.
-            if let Some(summary) = current_summary(cluster, node).filter(|_| node.is_primary()) {
+            if let Some(summary) =
+                current_summary(cluster, node, now_ms).filter(|_| node.is_primary())
+            {
                 jobs.extend(summary.jobs.iter().map(|job| (job.id, &job.transfer)));
                 open_slots.extend(summary.open_slots.iter().map(|open| (open.slot, *open)));
             }

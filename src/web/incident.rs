@@ -13,13 +13,8 @@ pub(super) struct Incident {
     pub summary: String,
     /// The remedy for the worst condition.
     pub remedy: &'static str,
-    /// Whether a node is unreachable, and not merely behind.
+    /// Whether a node does not answer, and not merely behind.
     pub has_missing_nodes: bool,
-}
-
-/// Whether a node has failed or is unreachable.
-fn is_missing(node: &NodeView) -> bool {
-    matches!(node.health, Health::Failed | Health::Unreachable)
 }
 
 impl Incident {
@@ -34,6 +29,15 @@ impl Incident {
                 groups.any(|group| group.primary == primary && !group.in_sync.contains(&id))
             })
         };
+        let has_lost_primary = |node: &NodeView| {
+            let mut nodes = view.nodes.iter();
+            nodes.any(|it| Some(it.id) == node.primary && !it.health.responds())
+        };
+        let is_at_fault = |node: &NodeView| match node.health {
+            Health::Ok => is_out_of_sync(node),
+            Health::Syncing => !has_lost_primary(node),
+            _ => true,
+        };
         let conditions = [
             (
                 Health::Failed,
@@ -43,6 +47,11 @@ impl Incident {
             (
                 Health::Unreachable,
                 ["is unreachable", "are unreachable"],
+                "Check that each node is running, and check the network, including the cluster bus port.",
+            ),
+            (
+                Health::Silent,
+                ["is not responding", "are not responding"],
                 "Check that each node is running, and check the network, including the cluster bus port.",
             ),
             (
@@ -62,7 +71,7 @@ impl Incident {
         let (mut sentences, mut first_remedy) = (Vec::new(), None);
         for (health, [one, many], remedy) in conditions {
             let ids: Vec<String> = (view.nodes.iter())
-                .filter(|it| it.health == health && (health != Health::Ok || is_out_of_sync(it)))
+                .filter(|it| it.health == health && is_at_fault(it))
                 .map(|it| it.id.to_string())
                 .collect();
             sentences.push(match ids.len() {
@@ -75,7 +84,7 @@ impl Incident {
         Some(Incident {
             summary: sentences.join(" "),
             remedy: first_remedy?,
-            has_missing_nodes: view.nodes.iter().any(is_missing),
+            has_missing_nodes: view.nodes.iter().any(|it| !it.health.responds()),
         })
     }
 }

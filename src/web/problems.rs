@@ -12,7 +12,9 @@ use crate::base::sys;
 use crate::cluster::rebalance::message::{State, Status as RebalanceStatus};
 use crate::config::Config;
 use crate::observe::info::human;
-use crate::observe::{ClusterView, LosslessInfo, LostReplicas, MemoryFacts, Observatory, Shown};
+use crate::observe::{
+    ClusterView, Health, LosslessInfo, LostReplicas, MemoryFacts, Observatory, Shown,
+};
 use crate::replication::report::{LinkState, Report};
 use crate::sentinel::Status;
 
@@ -70,6 +72,7 @@ pub(super) fn find(
         problems.check_cluster(info);
         problems.check_failure_domains(&lossless);
         if lossless.state() != "on" {
+            problems.check_silent_primaries(view);
             problems.check_groups(view); // otherwise the in-sync sets decide
         }
         problems.check_open_slots(view);
@@ -209,6 +212,25 @@ impl Problems {
                     "Spread the nodes over three or more, and keep each replica apart from its primary.",
                 );
             }
+        }
+    }
+
+    /// Until such a primary is marked as failed, CLUSTER INFO reports the cluster as up.
+    fn check_silent_primaries(&mut self, view: &ClusterView) {
+        let nodes = view.nodes.iter();
+        let silent = nodes.filter(|it| matches!(it.health, Health::Silent | Health::Unreachable));
+        let ranges = silent.flat_map(|node| &node.slots);
+        let slots: u64 = ranges
+            .map(|(first, last)| u64::from(last - first) + 1)
+            .sum();
+        if slots > 0 {
+            self.symptom(
+                Warning,
+                format!(
+                    "Requests for {slots} slots may fail. After cluster-node-timeout, a replica takes over if there is one."
+                ),
+                "Check the primaries of these slots.",
+            );
         }
     }
 

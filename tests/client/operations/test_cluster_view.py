@@ -39,6 +39,18 @@ def test_the_load_and_the_failure_of_another_groups_replica_are_reported(cluster
     site.wait_for_no_problems()
 
 
+def test_a_dead_primary_is_named_before_the_node_timeout_and_its_replica_is_not(clusters):
+    site = ClusterSite(clusters, "ssss", 2)
+    _, primary, _, replica = site.nodes
+    site.wait_for_no_problems()
+    configure(site.nodes, "cluster-node-timeout", 120_000)
+    kill(primary)
+    wait_until(lambda: row(site, replica)["health"] == "syncing", 20, "the replica to report its lost link")
+    site.wait_for_problem("warning", rf"^Node {address(primary)} is not responding\. Requests for 8192 slots may fail")
+    assert not any(address(replica) in text or "cannot fail over" in text for text in site.problems())
+    assert row(site, primary)["resources"] is None and "cluster forget" in site.get("/runbook")[2]
+
+
 def test_migrations_of_both_kinds_between_other_nodes_are_listed_once(clusters):
     site = ClusterSite(clusters, "sssr", 4, *DEBUG, index=2)
     source, target, _, redis = site.nodes
