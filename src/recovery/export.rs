@@ -50,7 +50,7 @@ impl Written {
             ..=10 => "Redis 7.0 or newer",
             11..=12 => "Redis 7.4 or newer, because hash fields have a TTL",
             13 => "Redis 8.6 or newer, because streams have idempotent producers",
-            14.. => "Redis 8.8 or newer, because streams have NACKed entries",
+            14.. => "Redis 8.8 or newer, because there are arrays or streams with NACKed entries",
         }
     }
 }
