@@ -7,7 +7,7 @@ use crate::base::number::parse_i64;
 use crate::command::spec::{Argument, Arity, Command, Docs, Flags, Run};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{BatchLimit, Elements, Shard};
+use crate::shard::{BatchLimit, Elements, Shard, offload};
 use crate::structures::array::{Array, INDEX_MAX, SLICE_SIZE, Span};
 
 /// The most indexes of ARGETRANGE, as in Redis.
@@ -54,6 +54,7 @@ pub(super) const ARMGET: Command = Command {
 
 fn armget(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let array = shard.read_as::<Array>(&args.caller, &args.key(1))?;
+    offload::read(args, args.len())?;
     let indexes = parse_indexes(args, 1)?;
     reply.array(indexes.len());
     for index in &indexes {

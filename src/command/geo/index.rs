@@ -10,7 +10,7 @@ use crate::command::spec::{
 };
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard};
+use crate::shard::{Class, Shard, offload};
 use crate::structures::member::MEMBER_BYTES_MAX;
 use crate::structures::zset::{AddOptions, Added, Zset};
 
@@ -185,6 +185,7 @@ fn geodist(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
 
 fn geohash(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let zset = shard.read_as::<Zset>(&args.caller, &args.key(1))?;
+    offload::read(args, args.len())?;
     reply.array(args.len() - 2);
     for member in args.iter_from(2) {
         match zset.and_then(|zset| zset.score(member)) {
@@ -198,6 +199,7 @@ fn geohash(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
 fn geopos(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let version = shard.config.compat_version;
     let zset = shard.read_as::<Zset>(&args.caller, &args.key(1))?;
+    offload::read(args, args.len())?;
     reply.array(args.len() - 2);
     for member in args.iter_from(2) {
         match zset.and_then(|zset| zset.score(member)) {

@@ -4,7 +4,7 @@ use crate::base::long_double::LongDouble;
 use crate::base::number::{format_i64, parse_i64};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, FieldAccess, Shard};
+use crate::shard::{Class, FieldAccess, Shard, offload};
 use crate::structures::hash::Hash;
 use crate::structures::listpack::Item;
 
@@ -188,8 +188,12 @@ fn read_fields(
 ) -> Result<(), ErrorReply> {
     let (key, now) = (args.key(1), shard.fields_now());
     let hash = shard.read_as::<Hash>(&args.caller, &key)?;
+    let expiring = hash.filter(|hash| hash.earliest() <= now);
+    if expiring.is_none() {
+        offload::read(args, args.len())?; // a worker cannot delete fields
+    }
     read(hash, now);
-    if let Some(hash) = hash.filter(|hash| hash.earliest() <= now)
+    if let Some(hash) = expiring
         && args
             .iter_from(2)
             .any(|field| time_kept(hash, field).is_some_and(|time| time <= now))

@@ -163,6 +163,7 @@ pub(super) const SMISMEMBER: Command = Command {
 fn smismember(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let set = shard.read_as::<Set>(&args.caller, &args.key(1))?;
     let members = args.iter_from(2);
+    offload::read(args, members.len())?;
     reply.array(members.len());
     for member in members {
         reply.integer(set.is_some_and(|set| set.contains(member)).into());

@@ -5,7 +5,7 @@ use crate::command::spec::{
 };
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
+use crate::shard::{Shard, offload};
 use crate::structures::zset::Zset;
 
 use super::bounds::{lex_bounds, score_bounds};
@@ -151,6 +151,7 @@ fn zscore(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
 
 fn zmscore(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let zset = shard.read_as::<Zset>(&args.caller, &args.key(1))?;
+    offload::read(args, args.len())?;
     reply.array(args.len() - 2);
     for name in args.iter_from(2) {
         write_score(reply, zset.and_then(|zset| zset.score(name)));

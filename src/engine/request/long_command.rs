@@ -246,9 +246,11 @@ impl Core {
             None => locked_key(cx, command, args),
         };
         let is_contended = |hash: &u64| cx.links.locks.waiters(*hash) > Some(0);
+        let is_short =
+            (flags.has(Flags::FAST) || command.quick) && args.len() < offload::LONG_ELEMENTS;
         let (hash, reason) = match written {
             Some(hash) => (hash, Awaited::Key(hash)),
-            None if flags.has(Flags::FAST) || command.quick || cx.pause.is_on() => return None,
+            None if is_short || cx.pause.is_on() => return None,
             None if self
                 .long
                 .has_turn(connection.place.index, cx.clock.steady_ms()) =>

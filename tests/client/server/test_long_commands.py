@@ -19,6 +19,7 @@ READS = [
     "SUNION a few missing", "SDIFF a b", "SINTERCARD 2 a b", "ZDIFF 2 y z", "ZINTER 2 y b", "ZINTERCARD 2 y z", "SORT l DESC LIMIT 5 10",
     "SORT_RO a", "SORT y BY nosort DESC", f"GEOSEARCH g {AREA} ASC COUNT 10", "XREAD BLOCK 0 STREAMS x 0", "MEMORY USAGE h SAMPLES 0",
 ]
+LOOKUPS = ["HMGET h", "SMISMEMBER a", "ZMSCORE y", "GEOPOS g", "GEOHASH g", "ZMSCORE missing", "HMGET a", "ARMGET missing"]
 WRITES = [
     "SUNIONSTORE out a b few", "SINTERSTORE out out b", "SDIFFSTORE out a b", "ZUNIONSTORE out 2 y z", "ZREMRANGEBYRANK out 100 20000",
     "ZRANGESTORE out y 5 -1", "SORT l STORE out", "SORT a STORE out", "SORT a BY nosort STORE out",
@@ -57,7 +58,8 @@ def filled(servers, request):
 
 
 def test_long_reads_give_the_same_replies_alone_and_in_a_pipeline(filled):
-    requests = [tuple(read.split()) for read in READS]
+    members = [f"member:{n}" for n in range(SIZE - 8000, SIZE + 1000)]
+    requests = [tuple(read.split()) for read in READS] + [(*read.split(), *members) for read in LOOKUPS]
     with filled.client() as client:
         expected = [inline(client, *request) for request in requests]
         assert [comparable(client.call(*request)) for request in requests] == expected
