@@ -558,7 +558,6 @@ impl Execution<'_> {
         let is_on_one = self.held.len() == 1
             || self.held[self.at].index == usize::from(request.shard) && !command.follows_links;
         let (shard, out) = (&mut *self.held[self.at], &mut self.out);
-        args.caller.borrows &= is_on_one;
         let wait = match run {
             Run::Shard(handler) if is_on_one => {
                 return core.execute(shard, command, handler, &args, out);
@@ -632,7 +631,14 @@ impl Execution<'_> {
                 return;
             }
             _ if is_on_one => core.run_held(&mut self.held[self.at..=self.at], command, &args, out),
-            _ => core.run_held(self.held, command, &args, &mut self.out),
+            _ => {
+                let wait = core.run_held(self.held, command, &args, &mut self.out);
+                // A worker's reply may have been lent by any of the shards.
+                let held = self.held.iter_mut();
+                let lent: Vec<_> = held.flat_map(|it| it.shared_strings.drain(..)).collect();
+                self.held[self.at].shared_strings.extend(lent);
+                wait
+            }
         };
         if let Some(wait) = wait {
             let home = (fragment.home.into(), fragment.place);
