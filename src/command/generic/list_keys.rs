@@ -1,6 +1,7 @@
 //! KEYS, and SCAN with a large COUNT: all shards begin at one instant, and list their keys of that instant between other requests.
 
 use std::sync::Arc;
+use std::vec::IntoIter;
 
 use crate::base::glob;
 use crate::base::number::format_u64;
@@ -11,6 +12,9 @@ use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Shard, offload};
 
 use super::scan::{cursor_at, cursor_of, filter, first_of_next, place_of, slot_of};
+
+/// Names are collected in chunks of about this size, because growing or copying one large buffer would stall the core.
+const CHUNK_BYTES: usize = 60 * 1024;
 
 #[derive(Clone)]
 struct Request {
@@ -32,8 +36,22 @@ struct Part {
     end: u64,
     visited: u64,
     count: usize,
-    /// Bulk strings.
-    names: Vec<u8>,
+    /// Bulk strings, and their total length.
+    chunks: Vec<Vec<u8>>,
+    bytes: usize,
+}
+
+impl Part {
+    fn push(&mut self, name: &[u8]) {
+        if self.chunks.last().is_none_or(|it| it.len() >= CHUNK_BYTES) {
+            self.chunks.push(Vec::new());
+        }
+        let chunk = self.chunks.last_mut().expect("there is a chunk");
+        let before = chunk.len();
+        Reply::new(chunk, false).bulk(name);
+        self.bytes += chunk.len() - before;
+        self.count += 1;
+    }
 }
 
 struct ListKeys {
@@ -78,40 +96,58 @@ fn list(request: Request) -> Phase {
         listing: None,
         part: Part::default(),
     };
-    Phase::scatter_locally(make, |parts, _, reply| {
+    Phase::scatter_locally(make, |parts, slice, reply| {
         match parts.into_iter().collect::<Option<Vec<_>>>() {
-            Some(parts) => write_reply(&request, parts, reply),
-            None => {
-                // Otherwise frequent flushes could restart it forever.
-                let may_yield = false;
-                return Ok(list(Request {
-                    may_yield,
-                    ..request
-                }));
-            }
+            Some(parts) => write_reply(&request, parts, slice, reply),
+            // Otherwise frequent flushes could restart it forever.
+            None => Ok(list(Request {
+                may_yield: false,
+                ..request
+            })),
         }
-        Ok(Phase::DONE)
     })
 }
 
 /// Joins the parts that continue one another, until they have enough keys.
-fn write_reply(request: &Request, mut parts: Vec<Part>, reply: &mut Reply<'_>) {
-    let (mut cursor, mut visited, mut joined) = (request.cursor.unwrap_or(0), 0, Vec::new());
-    while visited < request.count
-        && let Some(at) = parts.iter().position(|it| it.start == Some(cursor))
+fn write_reply(
+    request: &Request,
+    mut parts: Vec<Part>,
+    slice: &Slice,
+    reply: &mut Reply<'_>,
+) -> Outcome {
+    let mut all = Part {
+        end: request.cursor.unwrap_or(0),
+        ..Part::default()
+    };
+    while all.visited < request.count
+        && let Some(at) = parts.iter().position(|it| it.start == Some(all.end))
     {
         let part = parts.swap_remove(at);
-        (cursor, visited) = (part.end, visited + part.visited);
-        joined.push(part);
+        all.end = part.end;
+        all.visited += part.visited;
+        all.count += part.count;
+        all.bytes += part.bytes;
+        all.chunks.extend(part.chunks);
     }
     if request.cursor.is_some() {
         reply.array(2);
-        reply.bulk(&format_u64(cursor));
+        reply.bulk(&format_u64(all.end));
     }
-    reply.array(joined.iter().map(|it| it.count).sum());
-    for part in joined {
-        reply.buffer().extend_from_slice(&part.names);
+    reply.array(all.count);
+    reply.reserve(all.bytes)?;
+    copy_chunks(all.chunks.into_iter(), slice, reply)
+}
+
+fn copy_chunks(mut chunks: IntoIter<Vec<u8>>, slice: &Slice, reply: &mut Reply<'_>) -> Outcome {
+    while let Some(chunk) = chunks.next() {
+        reply.buffer().extend_from_slice(&chunk);
+        if chunks.len() > 0 && slice.is_over() {
+            return Ok(Phase::resume(|slice, reply| {
+                copy_chunks(chunks, slice, reply)
+            }));
+        }
     }
+    Ok(Phase::DONE)
 }
 
 impl Request {
@@ -155,16 +191,14 @@ impl Task for ListKeys {
         if !listing.is_valid(&shard.keyspace) {
             return Ok(Some(None));
         }
-        let mut reply = Reply::new(&mut part.names, false);
         let must_stop = |visited| visited >= request.count || request.may_yield && slice.is_over();
         let next = listing.advance(&shard.keyspace, must_stop, |name| {
             let pattern = request.pattern.as_ref();
             if pattern.is_none_or(|pattern| glob::matches(pattern, name, false)) {
-                part.count += 1;
-                reply.bulk(name);
+                part.push(name);
             }
         });
-        shard.reply_budget().check(part.names.len())?;
+        shard.reply_budget().check(part.bytes)?;
         part.visited = listing.visited;
         part.end = match next {
             Some(_) if part.visited < request.count => return Ok(None),
