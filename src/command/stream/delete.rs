@@ -77,8 +77,8 @@ pub(super) struct Position {
 pub(super) struct Removal {
     references: References,
     entries: Vec<StreamId>,
-    /// The pending entries, by the names of their groups.
-    forgotten: Vec<(Box<[u8]>, StreamId)>,
+    /// The pending entries of each group, in the order of the groups' names.
+    forgotten: Vec<(Box<[u8]>, Vec<StreamId>)>,
     /// An entry stayed that others may stand behind.
     has_spared: bool,
 }
@@ -104,7 +104,12 @@ impl Removal {
             References::Keep => {}
             References::Drop => {
                 let forgotten = &mut self.forgotten;
-                stream.forget(id, |group| forgotten.push((group.into(), id)));
+                stream.forget(id, |group| {
+                    match forgotten.binary_search_by(|it| (*it.0).cmp(group)) {
+                        Ok(at) => forgotten[at].1.push(id),
+                        Err(at) => forgotten.insert(at, (group.into(), vec![id])),
+                    }
+                });
             }
             References::Await if stream.is_awaited(id) => {
                 self.has_spared = true;
@@ -131,7 +136,7 @@ impl Removal {
     /// The number of changes: removed entries, or else references that groups have dropped.
     fn changes(&self) -> u64 {
         match self.entries.len() {
-            0 => self.forgotten.len() as u64,
+            0 => self.forgotten.iter().map(|it| it.1.len() as u64).sum(),
             deleted => deleted as u64,
         }
     }
@@ -174,8 +179,8 @@ impl Removal {
     }
 
     fn record_forgotten(&self, shard: &mut Shard, db: usize, key: &Key<'_>) {
-        for (group, id) in &self.forgotten {
-            record_ids(shard, db, &[b"XACK", key.bytes, group], &[*id]);
+        for (group, ids) in &self.forgotten {
+            record_ids(shard, db, &[b"XACK", key.bytes, group], ids);
         }
     }
 }

@@ -13,8 +13,8 @@ use crate::structures::stream::{Group, Stream};
 
 use super::claims::{Claims, Collected};
 
-/// Copying this many pending entries costs about as much as delivering one.
-const COPIED_PER_DELIVERED: usize = 32;
+/// Copying this many entries costs about as much as delivering or removing one.
+pub(super) const COPIED_PER_CHANGED: usize = 32;
 
 /// One of a request's streams on the worker.
 pub(super) struct Source<'a> {
@@ -58,7 +58,7 @@ impl LongDelivery {
             let Some((_, stream, group)) = find(at) else {
                 return Ok(None);
             };
-            copy_cost += group.pending_len() / COPIED_PER_DELIVERED;
+            copy_cost += group.pending_len() / COPIED_PER_CHANGED;
             let most = LONG_ELEMENTS.max(copy_cost + 1);
             found = found.saturating_add(available(nth, stream, group, most));
         }
@@ -110,14 +110,20 @@ impl LongDelivery {
             let stream = shard
                 .write_as::<Stream>(&args.caller.again(), &key)?
                 .ok_or(ErrorReply::NO_SUCH_KEY)?;
-            let old = stream
-                .take_group(group.name())
-                .expect("the stream has not changed");
-            stream.put_group(Box::new(group)).expect("the name is free");
-            shard.discard(Box::new(Value::Stream(old.into())));
+            let old = replace_group(stream, group);
+            shard.discard(old);
             collected.record(shard, args.db(), &key);
         }
         self.reply.append_to(shards.any(), args, reply);
         Ok(())
     }
+}
+
+/// Puts a worker's copy of a group in the place of the original, which it returns for freeing.
+pub(super) fn replace_group(stream: &mut Stream, copy: Group) -> Box<Value> {
+    let old = stream
+        .take_group(copy.name())
+        .expect("the stream has not changed");
+    stream.put_group(Box::new(copy)).expect("the name is free");
+    Box::new(Value::Stream(old.into()))
 }

@@ -6,6 +6,7 @@ use crate::base::number::format_i64;
 use crate::keyspace::Value;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
+use crate::shard::offload::{self, LONG_ELEMENTS};
 use crate::shard::{Class, Shard};
 use crate::structures::stream::{Stream, StreamId, TrimTo};
 
@@ -13,6 +14,7 @@ use super::super::parse;
 use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::delete::{Position, REFERENCES, References, Removal};
 use super::id::{self, NewId};
+use super::long_delivery::COPIED_PER_CHANGED;
 use super::producers::Sender;
 
 /// Most nodes that an approximate trim without LIMIT removes, and the limits in entries if nodes are unbounded or huge.
@@ -179,6 +181,43 @@ impl Trim {
         }
     }
 
+    /// Has a worker trim a copy of the stream if its groups have to be asked about many entries. The copy is returned if it differs.
+    fn prepare(
+        &self,
+        shard: &Shard,
+        args: &Args<'_>,
+        references: Option<References>,
+    ) -> Result<Option<(Option<Stream>, Trimmed)>, ErrorReply> {
+        let limit = if self.limit == 0 {
+            usize::MAX
+        } else {
+            self.limit as usize
+        };
+        let stream = references
+            .filter(|it| *it != References::Keep)
+            .and_then(|_| offload::source::<Stream>(shard, args, &args.key(1), limit));
+        let Some(stream) = stream.filter(|it| offload::is_long(it.length() as usize)) else {
+            return Ok(None);
+        };
+        let pending: usize = stream.groups().map(|group| group.pending_len()).sum();
+        let copy_cost = (stream.length() as usize + pending) / COPIED_PER_CHANGED;
+        let count = limit.min(match self.to {
+            TrimTo::Length(length) => stream.length().saturating_sub(length) as usize,
+            TrimTo::Id(first) => {
+                let entries = stream.range(StreamId::MIN, first);
+                entries.take(LONG_ELEMENTS.max(copy_cost + 1)).count()
+            }
+        });
+        if count <= copy_cost {
+            return Ok(None);
+        }
+        offload::prepare_on_worker(args, count, || {
+            let mut copy = offload::may_replace(shard, stream).then(|| stream.clone())?;
+            let trimmed = self.run(&mut copy, references);
+            Some(((trimmed.count > 0).then_some(copy), trimmed))
+        })
+    }
+
     /// The threshold that does the same without `~`.
     fn outcome(&self, stream: &Stream) -> SmallVec<[u8; 48]> {
         match self.to {
@@ -274,12 +313,19 @@ pub(super) const XTRIM: Command = Command {
 fn xtrim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let options = options(shard, args, false)?;
     let trim = options.trim.ok_or(ErrorReply::TRIM_STRATEGY_MISSING)?;
-    let key = args.key(1);
+    let (key, prepared) = (args.key(1), trim.prepare(shard, args, options.references)?);
     let Some(stream) = shard.write_as::<Stream>(&args.caller, &key)? else {
         reply.integer(0);
         return Ok(());
     };
-    let trimmed = trim.run(stream, options.references);
+    let trimmed = match prepared {
+        Some((Some(copy), trimmed)) => Trimmed {
+            gone: std::mem::replace(stream, copy),
+            ..trimmed
+        },
+        Some((None, trimmed)) => trimmed,
+        None => trim.run(stream, options.references),
+    };
     let count = trimmed.count;
     if count > 0 {
         shard.changed_by(args.db(), &key, Class::Stream, "xtrim", count);

@@ -163,6 +163,23 @@ def test_long_deliveries_from_several_streams_and_with_claim_are_the_same_as_inl
         assert client.must("WAIT", 1, 0) == 1 and (group_state(copy), copy.must("XINFO", "GROUPS", "other")) == expected[1:]
 
 
+def test_long_removals_of_pending_entries_are_the_same_as_inline_and_reach_redis(servers, filled):
+    setup = ["COPY x out REPLACE", "XGROUP CREATE out g 0", "XREADGROUP GROUP g one COUNT 9000 STREAMS out >",
+             "XREADGROUP GROUP g two COUNT 10500 STREAMS out >"]
+    removals = ["XTRIM out MAXLEN 0 ACKED", "XGROUP DELCONSUMER out g two", "XTRIM out MINID 9500 ACKED", "XTRIM out MAXLEN 10700 DELREF"]
+    requests = [tuple(line.split()) for line in setup + removals]
+    with filled.client() as client, servers.redis8("--replicaof", "127.0.0.1", str(filled.port)) as replica, replica.client() as copy:
+        wait_until(lambda: b"master_link_status:up" in copy.must("INFO", "replication"), 60, "the full sync")
+
+        def state(server):
+            return server.must("XPENDING", "out", "g"), server.must("XRANGE", "out", "-", "+")
+
+        expected = client.transaction(requests)[len(setup):], state(client)
+        assert expected[0] == [0, 10500, 499, 8801]
+        assert (client.pipeline(requests)[len(setup):], state(client)) == expected
+        assert client.must("WAIT", 1, 0) == 1 and state(copy) == expected[1]
+
+
 def test_a_long_delivery_blocks_if_a_script_has_taken_its_entries(filled):
     take = "local pending = redis.call('xpending', 'out', 'g')[1] redis.call('xgroup', 'setid', 'out', 'g', '$') return pending"
     with filled.client() as client, filled.client() as reader:
