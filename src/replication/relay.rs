@@ -47,9 +47,14 @@ impl ReplicaSocket {
         self.watches.fetch_add(1, SeqCst);
     }
 
+    /// A number that changes whenever a watch begins or ends.
+    pub fn watches(&self) -> u64 {
+        self.watches.load(SeqCst)
+    }
+
     /// The number of the current watch, if there is one.
     pub fn watch(&self) -> Option<u64> {
-        Some(self.watches.load(SeqCst)).filter(|it| it % 2 == 1)
+        Some(self.watches()).filter(|it| it % 2 == 1)
     }
 }
 

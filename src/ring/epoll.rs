@@ -427,6 +427,8 @@ impl Ring {
                     self.of(fd).reader = Reader::Nobody;
                     into.push(Completion::of(Operation::Readable, token, events as i32));
                 }
+                // Another thread may read the socket now, and each of its packets would wake this one.
+                Reader::Nobody if writer == Writer::Nobody => self.forget(fd),
                 Reader::Nobody => {}
             }
         }

@@ -33,9 +33,9 @@ struct Parked {
 }
 
 impl Replication {
-    /// Parks the stream if only routine work is expected. Nothing here may be used until `unpark`.
-    pub fn park(&mut self, cx: &Context) {
-        let is_routine = !self.stream.needs_control()
+    /// Whether only work is expected that a data core can do.
+    pub(super) fn is_routine(&self, cx: &Context) -> bool {
+        !self.stream.needs_control()
             && self.is_settled_primary()
             && self.failover.is_none()
             && !self.lossless.is_fenced()
@@ -44,8 +44,12 @@ impl Replication {
             && self.replicas.keep_up()
             && self
                 .replicas
-                .have_replicas_reached(self.awaited_offset.min(self.stream.offset_of_changes()));
-        if is_routine {
+                .have_replicas_reached(self.awaited_offset.min(self.stream.offset_of_changes()))
+    }
+
+    /// Parks the stream if only routine work is expected. Nothing here may be used until `unpark`.
+    pub fn park(&mut self, cx: &Context) {
+        if self.is_routine(cx) {
             self.awaited_offset = 0;
             let empty = ReplicationStream::new(self.stream.history);
             *lock(&cx.links.relay) = Some(Box::new(Parked {

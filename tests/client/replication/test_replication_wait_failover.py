@@ -7,7 +7,7 @@ import time
 import pytest
 from replication_helpers import error
 from replication_kit import NO_PINGS, WAIT_MS, fill_all, starts, wait_same, wait_same_offset
-from support import ErrorReply, wait_until
+from support import ErrorReply, of_threads, wait_until
 
 pytestmark = pytest.mark.ends("both")
 
@@ -262,3 +262,20 @@ def test_a_forced_failover_does_not_wait_and_can_be_aborted(topology):
         replica.go_on()
     wait_until(lambda: replica.link_up() and replica.must("GET", "after") == b"1", 20, "the replica to follow again")
     wait_same(primary, replica)
+
+
+@pytest.mark.ends("both", default=("s2:s2",), soak=())
+def test_acknowledgements_for_wait_do_not_wake_the_control_core(topology):
+    def wakeups():
+        [status] = [text for text in of_threads(primary.pid, "status") if text.startswith("Name:\tcontrol\n")]
+        return int(re.search(r"\nvoluntary_ctxt_switches:\s*(\d+)", status)[1])
+
+    def is_rarely_woken():
+        before = wakeups()
+        for n in range(200):
+            assert client.pipeline([("SET", f"key:{n}", n), ("WAIT", 1, 0)]) == [b"OK", 1]
+        return wakeups() - before < 20
+
+    primary, _ = topology.pair()
+    with primary.client() as client:
+        wait_until(is_rarely_woken, 60, "WAIT without the control core")

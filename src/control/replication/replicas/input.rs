@@ -17,6 +17,8 @@ use crate::resp::request::Args;
 const INPUT_MAX: usize = 64 * 1024;
 /// Bytes that are read at once: about a hundred acknowledgements.
 const READ_BYTES: usize = 4096;
+/// After a data core's watch has ended, the control core expects another for this long.
+const NEXT_WATCH_MS: i64 = 50;
 
 /// Why a replica's connection has to be closed. Reading again finds the same reason.
 pub(in crate::control::replication) enum Ending {
@@ -156,12 +158,25 @@ impl Replication {
     }
 
     /// Makes the ring watch the replicas' sockets. Input is left to a data core that watches for it and has not missed it twice.
+    ///
+    /// Between two watches it is also left to them if no acknowledgement is due. Otherwise each one would wake both cores, and the data
+    /// core would end its watch again because this one is awake.
     pub fn watch_replicas(&mut self, cx: &mut Context) {
+        let (now, changes) = (steady_ms(), self.stream.offset_of_changes());
+        let is_quiet = self.waits.is_empty() && self.is_routine(cx);
         for replica in self.replicas.places.iter_mut().flatten() {
             replica.sender.poll(&mut cx.ring, &replica.socket);
             let watch = replica.socket.watch();
             let is_watched = watch.is_some() && (replica.missed.0 != watch || replica.missed.1 < 2);
-            if !(is_watched || replica.is_closed || replica.receiving) {
+            let watches = replica.socket.watches();
+            if watches != replica.last_watch.0 {
+                replica.last_watch = (watches, now);
+            }
+            let is_between_watches = is_quiet
+                && watch.is_none()
+                && replica.acked >= changes
+                && now - replica.last_watch.1 < NEXT_WATCH_MS;
+            if !(is_watched || is_between_watches || replica.is_closed || replica.receiving) {
                 replica.receiving = true;
                 cx.ring
                     .await_readable(replica.fd(), token_of(replica.place));

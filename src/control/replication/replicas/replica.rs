@@ -97,6 +97,8 @@ pub(in crate::control) struct Replica {
     pub(super) receiving: bool,
     /// The watch of a data core during which this core has found unread input, and how often.
     pub(super) missed: (Option<u64>, u32),
+    /// The socket's count of watches, and when this core saw it change, on the steady clock.
+    pub(super) last_watch: (u64, i64),
     pub(in crate::control::replication) sender: Sender,
     pub(in crate::control::replication) is_closed: bool,
     /// Since when it is too far behind for the soft limit, in milliseconds on the steady clock; zero when it is not.
@@ -594,6 +596,7 @@ impl Replication {
             input,
             receiving: false,
             missed: (None, 0),
+            last_watch: (0, 0),
             sender: Sender::new(token_of(place)),
             is_closed: false,
             over_soft_ms: 0,
