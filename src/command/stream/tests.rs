@@ -427,8 +427,7 @@ fn a_trim_spares_what_is_awaited_and_is_recorded_so_that_older_servers_end_up_al
             "XACK s h 1-1",
             "XADD s 7-1 f v",
             "XTRIM s MAXLEN = 3",
-            "XACK s g 3-1",
-            "XACK s g 4-1",
+            "XACK s g 3-1 4-1",
             "XADD s 8-1 f v",
         ]
     );
