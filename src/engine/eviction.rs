@@ -214,10 +214,16 @@ impl Memory {
         let mut shard = cx.shard.take();
         self.enforce(cx, clients, shard.as_deref_mut(), u64::MAX);
         cx.shard = shard;
-        self.room
+        // As in Redis, a paused server evicts nothing and refuses nothing for it.
+        match is_paused(cx) {
+            true => Room::Enough,
+            false => self.room,
+        }
     }
 
-    /// Makes room on the held shards for a command that cannot wait. False if memory is used up and no key can be evicted.
+    /// Makes room on the held shards for a write that cannot wait. False if memory is used up and no key can be evicted.
+    ///
+    /// The write has been admitted, so no pause or load is in force, even if the owner of a shard has yet to learn of its end.
     #[cold]
     pub fn make_room_on(
         &mut self,
@@ -234,7 +240,9 @@ impl Memory {
             let shard: &mut Shard = &mut held[self.turn % count];
             cx.publish_shard(shard);
             let evicted = shard.stats.evicted;
+            let was_paused = std::mem::take(&mut shard.expiry_paused);
             self.enforce(cx, clients, Some(shard), emergency);
+            shard.expiry_paused = was_paused;
             fruitless = if shard.stats.evicted == evicted {
                 fruitless + 1
             } else {
@@ -242,7 +250,9 @@ impl Memory {
             };
             // This ends soon: the excess beyond the tolerance is what the last commands have allocated.
             if self.room == Room::Enough || fruitless == count {
-                return self.room != Room::Nothing;
+                // Without eviction, nothing would take back what is written while another shard frees deleted values.
+                let evicts = cx.config.maxmemory_policy != MaxmemoryPolicy::Noeviction;
+                return self.room == Room::Enough || self.room == Room::Later && evicts;
             }
         }
     }
@@ -274,7 +284,7 @@ impl Memory {
             excess > 0 && !self.has_delegated && shard.as_deref().is_some_and(can_free);
         cx.shard = shard;
         record_excess(cx, excess);
-        if clients.suspended.has(Awaited::Memory) && self.room != Room::Later {
+        if clients.suspended.has(Awaited::Memory) && (self.room != Room::Later || is_paused(cx)) {
             clients.retry(cx, Awaited::Memory);
         }
     }
@@ -293,8 +303,6 @@ impl Memory {
             clients.limit_clients(cx); // `maxmemory-clients` comes before keys
             used = used_memory(cx, &clients.memory);
         }
-        let is_paused = shard.as_ref().is_some_and(|shard| shard.expiry_paused)
-            || cx.pause.until_ms() > cx.clock.steady_ms();
         match shard {
             _ if used <= limit => {}
             Some(shard) if !has_same_settings(cx, shard) => {}
@@ -306,7 +314,6 @@ impl Memory {
         }
         let excess = used.saturating_sub(limit);
         self.room = match excess {
-            1.. if is_paused => Room::Enough, // as in Redis: a paused server evicts nothing and refuses nothing for it
             1.. if !may_have_victims(cx) => Room::Nothing,
             _ => self.tolerance.admit(excess),
         };
@@ -443,6 +450,11 @@ impl Core {
         }
         self.release_shards(held);
     }
+}
+
+/// Whether a pause or a load keeps the server from evicting.
+fn is_paused(cx: &Context) -> bool {
+    cx.pause.until_ms() > cx.clock.steady_ms() || cx.observatory.snapshots.loading.blocks_data()
 }
 
 /// Whether this core and a shard agree on what may be evicted. Cores apply a CONFIG SET or a new role one by one, and check the limit

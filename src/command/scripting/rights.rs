@@ -47,7 +47,8 @@ impl Rights {
         if read_only && writes {
             return Err(ErrorReply::SCRIPT_MAY_WRITE);
         }
-        let short_of_memory = !declares(Declared::ALLOW_OOM.and(Declared::NO_WRITES)) && is_full();
+        let short_of_memory =
+            !read_only && !declares(Declared::ALLOW_OOM.and(Declared::NO_WRITES)) && is_full();
         if short_of_memory && has_flags {
             return Err(ErrorReply::SCRIPT_OUT_OF_MEMORY);
         }

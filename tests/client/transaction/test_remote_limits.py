@@ -44,6 +44,19 @@ def test_a_pipeline_stops_growing_at_maxmemory(servers, prefix, in_exec):
 
 
 @pytest.mark.jemalloc
+@pytest.mark.shards(8)
+def test_maxmemory_applies_as_soon_as_a_pause_ends(servers):
+    """Each core ends a pause by its own timer, so the first writes can reach a shard whose core still sleeps."""
+    with servers.slotwise("--maxmemory", "10mb") as server:
+        client = server.client()
+        for turn in range(40):
+            client.must("CLIENT", "PAUSE", 5, "WRITE")
+            client.pipeline([("SETBIT", f"{{{turn}}}:{number}", 8 * MB, 1) for number in range(30)])
+            assert 3 < client.must("DBSIZE") < 15
+            client.must("FLUSHALL", "SYNC")
+
+
+@pytest.mark.jemalloc
 @pytest.mark.shards("2-epoll")
 @pytest.mark.parametrize("threshold", [5000, 10], ids=["long", "busy"])
 def test_input_behind_a_script_waits_in_the_kernel(servers, threshold):
