@@ -18,7 +18,7 @@ use crate::command::spec::{
 };
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, Shards};
+use crate::shard::{Shard, Shards, offload};
 
 use super::in_cluster;
 
@@ -130,7 +130,7 @@ fn clusterscan(
 ) -> Result<(), ErrorReply> {
     in_cluster(&shards.any().config)?;
     let mut named = None;
-    let filter = filter_with(args, |at| {
+    let mut filter = filter_with(args, |at| {
         if !args.is(at, "SLOT") || named.is_some() {
             return Err(ErrorReply::SYNTAX);
         }
@@ -138,6 +138,10 @@ fn clusterscan(
         named = Some(slot.ok_or(ErrorReply::INVALID_SLOT)? as Slot);
         Ok(())
     })?;
+    if !args.caller.deny_blocking {
+        // COUNT is a hint, and a larger one would stall all shards.
+        filter.count = filter.count.min(offload::LONG_ELEMENTS as u64);
+    }
     let mut shown = Shown::new(&filter);
     let only = named.or(filter.pattern.and_then(slot_of_pattern));
     if args.get(1) == END.as_bytes() {

@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::keyspace::KeyEntry;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard};
+use crate::shard::{Class, Shard, offload};
 
 use super::with_bytes;
 use crate::command::spec::{
@@ -174,7 +174,13 @@ fn delete(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) {
 fn digest(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     match shard.read(&args.caller, &args.key(1)) {
         None => reply.null(),
-        entry => reply.bulk(with_bytes(entry, digest_of)?.as_bytes()),
+        entry => {
+            offload::read(
+                args,
+                with_bytes(entry, <[u8]>::len)? / offload::BYTES_PER_ELEMENT,
+            )?;
+            reply.bulk(with_bytes(entry, digest_of)?.as_bytes());
+        }
     }
     Ok(())
 }

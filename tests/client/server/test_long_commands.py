@@ -219,7 +219,7 @@ def test_scans_and_searches_give_the_same_replies_as_inline(filled):
         "HSCAN h 0 COUNT 9000", "SSCAN a 0 COUNT 9000 MATCH *7", "ZSCAN y 0 COUNT 9000", "XREAD COUNT 9000 STREAMS missing x 0 7", "XREAD STREAMS x 0",
         "XINFO STREAM x FULL COUNT 9000", "LPOS l last", "LPOS l last COUNT 0", "LPOS l last MAXLEN 80000", "LPOS l last RANK -1", "BITCOUNT bits",
         "BITCOUNT bits 1 -2", "BITPOS bits 1", "BITPOS bits 1 0 -2", "LCS s t IDX", "BITOP NOT out bits", "BITPOS out 0", "BITCOUNT out",
-        "COPY bits out REPLACE", "BITCOUNT out",
+        "COPY bits out REPLACE", "BITCOUNT out", "DIGEST bits",
     ]]
     with filled.client() as client:
         client.must("HEXPIRE", "h", 1000, "FIELDS", 1, "member:1")
