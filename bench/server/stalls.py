@@ -15,10 +15,11 @@ from support import Server, encode, redis, slotwise
 
 FILL = """for i = ARGV[1], ARGV[2] do local c = redis.call
   c('set', 'key:' .. i, i) c('sadd', 'set:1', 'm' .. i) c('sadd', 'set:2', 'm' .. 2 * i) c('hset', 'hash', i, i)
-  c('zadd', 'zset', i, 'm' .. i) c('rpush', 'list', i * 48271 % 2147483647) end"""
+  c('zadd', 'zset', i, 'm' .. i) c('rpush', 'list', i * 48271 % 2147483647) c('rpush', 'ids', i) end"""
 COMMANDS = [
     "HGETALL hash", "SINTER set:1 set:2", "ZUNIONSTORE out 2 zset set:2", "SORT list LIMIT 0 10", "COPY hash out REPLACE", "KEYS *",
     "SCAN 0 MATCH none* COUNT 9999999", "DUMP hash", "LREM list 0 none", "SPOP set:1 100000", "ZREMRANGEBYRANK zset 0 99999",
+    "SORT_RO ids BY key:* DESC GET key:*",
 ]
 END = b"end of the reply\r\n"
 

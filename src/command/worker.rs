@@ -12,6 +12,7 @@ use crate::mesh::long_commands::{Outcome, Version};
 use crate::persistence::rdb;
 use crate::resp::Reply;
 use crate::resp::request::{Args, Caller, Key, OwnedArgs};
+use crate::shard::offload::Suspended;
 use crate::shard::{IncrementalReply, Shard, Shards, offload};
 use crate::structures::json::Document;
 
@@ -25,6 +26,8 @@ pub(crate) struct Task {
     caller: Caller,
     /// The rest of a reply and its beginning. Without them, the handler runs again.
     unfinished: Option<(Box<dyn IncrementalReply>, Vec<u8>)>,
+    /// What the handler has left for its next step.
+    pub suspended: Option<Suspended>,
     config: Arc<Config>,
     time: Moment,
     seed: u64,
@@ -47,6 +50,7 @@ impl Task {
                 ..caller
             },
             unfinished: shard.unfinished_reply.take().map(|rest| (rest, first)),
+            suspended: offload::take_prepared(),
             config: shard.config.clone(),
             time: shard.time(),
             seed: shard.random.next_u64(),
@@ -89,7 +93,7 @@ impl Task {
         }
         let reply = &mut Reply::new(&mut out, self.caller.resp3);
         // A core may run this in the middle of a write that has yet to take its own result.
-        let outer = offload::PREPARED.take();
+        let outer = offload::PREPARED.replace(self.suspended.map(|it| Box::new(it) as _));
         let result = match command.spec.run {
             Run::Shard(handler) => command.within_budget(handler, &mut shard, &args, reply),
             Run::Plan(plan, _) => command.plan_within_budget(

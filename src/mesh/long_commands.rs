@@ -4,16 +4,20 @@ use std::any::Any;
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
+use crate::keyspace::pattern_watch::PatternWatch;
 use crate::keyspace::pins::Pin;
 use crate::resp::ErrorReply;
-use crate::resp::request::OwnedArgs;
+use crate::resp::request::{Key, OwnedArgs};
 use crate::structures::entry::Text;
 
 use super::sync::lock;
 
 type Callback = Box<dyn FnOnce() + Send>;
+
+/// The lock of all commands that read keys by pattern. With one lock each, overlapping commands could starve a writer.
+pub const PATTERNS_LOCK: u64 = u64::MAX;
 
 /// The locks of a server. Each is named by the hash of a key, which stops its writers, by the complement of that hash, which stops its
 /// readers, or by a number that stands for the end of a command.
@@ -25,6 +29,8 @@ pub struct KeyLocks {
     held: Mutex<HashMap<u64, (usize, Vec<Callback>)>>,
     /// The number of guards that stop readers.
     exclusive: AtomicUsize,
+    /// The keys whose writers wait for [`PATTERNS_LOCK`].
+    patterns: Mutex<Vec<Weak<PatternWatch>>>,
     last_number: AtomicU64,
 }
 
@@ -67,6 +73,21 @@ impl KeyLocks {
         guard.is_exclusive = true;
         self.exclusive.fetch_add(1, SeqCst);
         guard
+    }
+
+    /// Extends [`PATTERNS_LOCK`] to the keys of a watch, until that is dropped.
+    pub fn add_patterns(&self, watch: &Arc<PatternWatch>) {
+        watch.add_to(&mut lock(&self.patterns));
+    }
+
+    /// Whether [`PATTERNS_LOCK`] is held for one of these keys.
+    pub fn is_locked_by_pattern(&self, keys: &[Key<'_>]) -> bool {
+        let matches = |watch: Arc<PatternWatch>| keys.iter().any(|key| watch.matches(key.bytes));
+        let is_covered = lock(&self.patterns)
+            .iter()
+            .filter_map(Weak::upgrade)
+            .any(matches);
+        is_covered && self.waiters(PATTERNS_LOCK).is_some()
     }
 
     /// Whether some key is locked against readers.
@@ -119,6 +140,8 @@ pub struct LongCommand {
     pub args: Arc<OwnedArgs>,
     /// The worker's result, and the clock ticks that it took.
     pub outcome: Arc<Mutex<Option<(Outcome, u64)>>>,
+    /// The clock ticks that it took before that.
+    pub spent_before: u64,
     /// For a read: where its reply belongs in the fragment's output.
     pub at: usize,
     /// For a write, which has not run yet: what keeps its keys unchanged, and their versions.

@@ -4,11 +4,14 @@
 //! runs again on the worker, with a shard that has only the request's declared keys.
 //!
 //! A removal whose result is known in advance takes effect at once instead, and the handler passes the work to [`defer`].
+//! A handler that reads undeclared keys alternates between the worker and its shards with [`suspend`].
 
 use std::any::Any;
 use std::cell::Cell;
+use std::sync::Arc;
 
 use super::Shard;
+use crate::keyspace::pattern_watch::PatternWatch;
 use crate::keyspace::{Downcast, ValueType, pins};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Lent, Reply};
@@ -87,6 +90,22 @@ pub fn prepare_on_worker<T: Send + 'static>(
     compute: impl FnOnce() -> Option<T>,
 ) -> Result<Option<T>, ErrorReply> {
     prepare(args, elements, || pins::is_reading().then(compute)?)
+}
+
+/// A command between two steps.
+pub struct Suspended {
+    /// The undeclared keys that it reads. Writes to them wait for it.
+    pub watch: Arc<PatternWatch>,
+    /// Only its handler knows the type.
+    pub state: Prepared,
+}
+
+/// Ends a step with the returned marker. After a step on the shards the handler runs on the worker, and vice versa. It gets a
+/// [`Suspended`] from [`take_prepared`], unless a declared key has changed; then it has to run to its end.
+pub fn suspend<T: Send + 'static>(watch: Arc<PatternWatch>, state: T) -> ErrorReply {
+    let state = Box::new(state);
+    PREPARED.set(Some(Box::new(Suspended { watch, state })));
+    ErrorReply::LONG_WRITE
 }
 
 /// Lets a worker complete a removal from a key.

@@ -7,18 +7,14 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use crate::base::collate::Collation;
 use crate::base::number::parse_f64;
-use crate::base::slot::{Slot, hash_tag, key_slot};
-use crate::command::decimal;
-use crate::command::list::fill;
 use crate::command::parse;
 use crate::command::spec::{
     Access, Acl, Argument, ArgumentKind, Arity, Begin, Command, Docs, Find, Flags, Group, KeySpec,
     Run,
 };
 use crate::command::spec::{Extent, Scope};
-use crate::command::string::with_bytes;
+use crate::command::worker::live_entry;
 use crate::config::CompatVersion;
 use crate::keyspace::{Downcast, Value};
 use crate::resp::request::{Args, Key};
@@ -26,14 +22,17 @@ use crate::resp::{ErrorReply, Reply};
 use crate::shard::offload;
 use crate::shard::{Class, Shards};
 use crate::structures::entry::NewValue;
-use crate::structures::hash::Hash;
 use crate::structures::list::List;
 use crate::structures::listpack::{Item, TextBuffer};
 use crate::structures::quicklist::End;
 
+use pattern::Pattern;
+use stages::Sorting;
+
+mod pattern;
+mod stages;
+
 const COMPLEXITY: &str = "O(N+M*log(M)) where N is the number of elements in the list or set to sort, and M the number of returned elements. When the elements are not sorted, complexity is O(N).";
-/// The least that a list needs for an element besides its bytes.
-const ELEMENT_OVERHEAD: usize = 2;
 /// Keys that the elements name.
 const BY_PATTERNS: KeySpec = KeySpec {
     begin: Begin::Unknown,
@@ -158,102 +157,6 @@ fn reaches_everything(args: &Args<'_>) -> bool {
     Request::read(args, true).is_ok_and(|request| request.reaches_everything())
 }
 
-/// What BY and GET look up for an element.
-#[derive(Clone, Copy)]
-enum Pattern<'a> {
-    /// `#`: the element itself.
-    Element,
-    /// Names no key: nothing is found.
-    Nothing,
-    /// A key, or a field of a hash.
-    Key {
-        before: &'a [u8],
-        behind: &'a [u8],
-        field: Option<&'a [u8]>,
-    },
-}
-
-impl<'a> Pattern<'a> {
-    /// As C reads it: what makes the pattern one must come before any NUL byte.
-    fn read(text: &'a [u8]) -> Pattern<'a> {
-        if text == b"#" {
-            return Pattern::Element;
-        }
-        let end = memchr::memchr(0, text).unwrap_or(text.len());
-        let Some(star) = memchr::memchr(b'*', &text[..end]) else {
-            return Pattern::Nothing;
-        };
-        let (before, behind) = (&text[..star], &text[star + 1..]);
-        let arrow = memchr::memmem::find(&text[star + 1..end], b"->");
-        // An arrow at the end is a part of the key's name.
-        match arrow.filter(|arrow| star + 1 + arrow + 2 < end) {
-            Some(arrow) => Pattern::Key {
-                before,
-                behind: &behind[..arrow],
-                field: Some(&behind[arrow + 2..]),
-            },
-            None => Pattern::Key {
-                before,
-                behind,
-                field: None,
-            },
-        }
-    }
-
-    fn is_key(self) -> bool {
-        matches!(self, Pattern::Key { .. })
-    }
-
-    /// The slot of all its keys, if a complete hash tag precedes the element.
-    fn slot(self) -> Option<Slot> {
-        match self {
-            Pattern::Key { before, .. } if hash_tag(before) != before => Some(key_slot(before)),
-            _ => None,
-        }
-    }
-
-    /// Calls `use_value` with what is found for an element.
-    fn look_up<R>(
-        self,
-        shards: &mut Shards<'_>,
-        args: &Args<'_>,
-        element: &[u8],
-        use_value: impl FnOnce(Option<&[u8]>) -> R,
-    ) -> R {
-        let (before, behind, field) = match self {
-            Pattern::Element => return use_value(Some(element)),
-            Pattern::Nothing => return use_value(None),
-            Pattern::Key {
-                before,
-                behind,
-                field,
-            } => (before, behind, field),
-        };
-        let name = [before, element, behind].concat();
-        let key = Key::new(&name);
-        let shard = shards.of(&key);
-        let now = shard.fields_now();
-        let Some(entry) = shard.read(&args.caller, &key) else {
-            return use_value(None);
-        };
-        let Some(field) = field else {
-            if !entry.is_string() {
-                return use_value(None);
-            }
-            return with_bytes(Some(entry), |bytes| use_value(Some(bytes)))
-                .unwrap_or_else(|_| unreachable!("a string has bytes"));
-        };
-        let hash = entry.boxed().and_then(Hash::of);
-        let value = hash.and_then(|hash| hash.get(field, now));
-        if value.is_none() && hash.is_some_and(|hash| hash.earliest() <= now) {
-            shard.expire_read_fields(args.db(), &key, std::iter::once(field));
-            return use_value(None);
-        }
-        let mut digits = TextBuffer::new();
-        use_value(value.as_ref().map(|value| value.text(&mut digits)))
-    }
-}
-
 /// What a request asks for.
 struct Request<'a> {
     descending: bool,
@@ -308,11 +211,28 @@ impl<'a> Request<'a> {
         Ok(request)
     }
 
+    fn patterns(&self) -> impl Iterator<Item = Pattern<'a>> {
+        self.by.iter().chain(&self.get).copied()
+    }
+
     fn reaches_everything(&self) -> bool {
-        self.by
-            .iter()
-            .chain(&self.get)
-            .any(|pattern| pattern.is_key())
+        self.patterns().any(Pattern::is_key)
+    }
+
+    /// A BY that names no key says that nothing is to be sorted.
+    fn keeps_order(&self) -> bool {
+        self.by.is_some_and(|by| !by.is_key())
+    }
+
+    /// Whether the elements are sorted by their own bytes.
+    fn compares_bytes(&self) -> bool {
+        self.texts && self.by.is_none() && self.store.is_some()
+    }
+
+    /// The number of elements or values that it reads, for a source of this length.
+    fn work(&self, len: usize) -> usize {
+        let sorted = if self.keeps_order() { 0 } else { len };
+        sorted.max(self.window(len).len() * self.get.len().max(1))
     }
 
     /// Sorts places by their heads and, where these are equal, by `compare`. Equal ones keep their order, as far as the
@@ -375,12 +295,10 @@ impl Elements {
         let start = index.checked_sub(1).map_or(0, |before| self.ends[before]);
         &self.bytes[start..self.ends[index]]
     }
-}
 
-/// What is sorted, and whether its own order stands.
-struct Loaded {
-    elements: Elements,
-    keeps_order: bool,
+    fn iter(&self) -> impl Iterator<Item = &[u8]> + Clone {
+        (0..self.len()).map(|index| self.get(index))
+    }
 }
 
 fn sort(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
@@ -421,50 +339,35 @@ fn sort_any(
         return Err(ErrorReply::NOT_FROM_HERE); // keys out of reach must not look missing
     }
     let source = args.key(1);
-    let found = shards
-        .at(&source)
-        .keyspace
-        .find(args.db(), &source)
-        .and_then(|it| it.boxed());
-    let size = match found {
-        // A worker has no other keys. Without sorting, only the range of LIMIT is read.
-        _ if request.reaches_everything() => 0,
-        Some(value @ (Value::List(_) | Value::Zset(_) | Value::Set(_))) => match request.by {
-            Some(_) => request.window(value.elements()).len(),
-            None => value.elements(),
-        },
+    let value = live_entry(shards.at(&source), args, &source).and_then(|it| it.boxed());
+    // A set has no order of its own: what is stored, or what a script sees, must not depend on chance.
+    let needs_order = request.store.is_some() || args.caller.deny_blocking;
+    if request.keeps_order() && needs_order && matches!(value, Some(Value::Set(_))) {
+        (request.texts, request.by) = (true, None);
+    }
+    let work = match value {
+        Some(value @ (Value::List(_) | Value::Zset(_) | Value::Set(_))) => {
+            request.work(value.elements())
+        }
         _ => 0,
     };
-    let is_long = size >= offload::LONG_ELEMENTS
-        && (!args.caller.waits || shards.of(&source).read(&args.caller, &source).is_some());
-    let size = if is_long { size } else { 0 };
-    let Some(destination) = request.store else {
-        offload::read(args, size)?;
-        let (elements, order) = load_in_order(shards, args, &mut request)?;
-        reply.set_budget(shards.any().reply_budget());
-        reply.array(order.len() * request.get.len().max(1));
-        for &index in &order {
-            let element = elements.get(index);
-            if request.get.is_empty() {
-                reply.bulk(element);
-            }
-            for pattern in &request.get {
-                pattern.look_up(shards, args, element, |value| match value {
-                    Some(value) => reply.bulk(value),
-                    None => reply.null(),
-                });
-                reply.check()?;
-            }
-        }
-        return Ok(());
+    let is_long = offload::is_long(work);
+    if is_long && args.caller.waits {
+        shards.of(&source).read(&args.caller, &source); // the worker's access does not count
+    }
+    let sorted = if request.reaches_everything() {
+        Sorting::run_in_steps(shards, args, &request, reply, is_long)?
+    } else if request.store.is_some() {
+        offload::prepare(args, work, || Sorting::run(shards, args, &request, reply))??
+    } else {
+        offload::read(args, work)?;
+        Sorting::run(shards, args, &request, reply)?
     };
-    let (result, is_portable) =
-        offload::prepare(args, size, || sorted_list(shards, args, &mut request))??;
-    reply.count(result.len());
-    let destination = args.key(destination);
-    let together =
-        shards.together(&source, &destination) && !request.reaches_everything() && is_portable;
-    store(shards, args, &destination, result, together);
+    if let Some(destination) = request.store.map(|at| args.key(at)) {
+        reply.count(sorted.list.len());
+        let together = shards.together(&source, &destination) && sorted.is_replayable;
+        store(shards, args, &destination, sorted.list, together);
+    }
     Ok(())
 }
 
@@ -491,36 +394,23 @@ fn store(shards: &mut Shards<'_>, args: &Args<'_>, key: &Key<'_>, result: List, 
 fn load(
     shards: &mut Shards<'_>,
     args: &Args<'_>,
-    request: &mut Request<'_>,
-) -> Result<Loaded, ErrorReply> {
-    let source = args.key(1);
-    let mut loaded = Loaded {
-        elements: Elements::default(),
-        // A BY that names no key says that nothing is to be sorted.
-        keeps_order: request.by.is_some_and(|by| !by.is_key()),
-    };
+    request: &Request<'_>,
+) -> Result<Elements, ErrorReply> {
+    let (source, mut elements) = (args.key(1), Elements::default());
     let Some(entry) = shards.of(&source).read(&args.caller, &source) else {
-        return Ok(loaded);
+        return Ok(elements);
     };
     let Some(value @ (Value::List(_) | Value::Zset(_) | Value::Set(_))) = entry.boxed() else {
         return Err(ErrorReply::WRONG_TYPE);
     };
-    // A set has no order of its own: what is stored, or what a script sees, must not depend on chance.
-    let is_told = request.store.is_some() || args.caller.deny_blocking;
-    if loaded.keeps_order && is_told && matches!(value, Value::Set(_)) {
-        loaded.keeps_order = false;
-        request.texts = true;
-        request.by = None;
-    }
-    let elements = &mut loaded.elements;
-    let backwards = loaded.keeps_order && request.descending;
+    let backwards = request.keeps_order() && request.descending;
     let len = value.elements();
-    let wanted = match loaded.keeps_order {
+    let wanted = match request.keeps_order() {
         true => request.window(len),
         false => 0..len,
     };
     if wanted.is_empty() {
-        return Ok(loaded);
+        return Ok(elements);
     }
     match value {
         Value::List(list) => {
@@ -541,56 +431,7 @@ fn load(
         }
         _ => unreachable!("refused above"),
     }
-    Ok(loaded)
-}
-
-/// The places of the elements that LIMIT leaves, in order.
-fn put_in_order(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    request: &Request<'_>,
-    elements: &Elements,
-) -> Result<Vec<usize>, ErrorReply> {
-    if !request.texts {
-        let scores = scores(shards, args, request, elements)?;
-        let heads = scores.into_iter().map(head_of_score);
-        return Ok(request.arrange(heads, |one, other| {
-            elements.get(one).cmp(elements.get(other))
-        }));
-    }
-    // What is stored must not depend on the locale either.
-    let collation = match request.store {
-        Some(_) => Collation::bytes(),
-        None => Collation::named(&shards.any().config.locale_collate),
-    };
-    if let Some(by) = request.by {
-        let mut budget = shards.any().budget();
-        let values: Vec<Option<Vec<u8>>> = (0..elements.len())
-            .map(|index| {
-                by.look_up(shards, args, elements.get(index), |value| {
-                    budget.charge(value.map_or(0, <[u8]>::len))?;
-                    Ok(value.map(|value| collation.key(value)))
-                })
-            })
-            .collect::<Result<_, ErrorReply>>()?;
-        let heads = heads(
-            values
-                .iter()
-                .map(|value| value.as_deref().unwrap_or_default()),
-        );
-        return Ok(request.arrange(heads, |one, other| values[one].cmp(&values[other])));
-    }
-    if request.store.is_some() {
-        let heads = heads((0..elements.len()).map(|index| elements.get(index)));
-        return Ok(request.arrange(heads, |one, other| {
-            elements.get(one).cmp(elements.get(other))
-        }));
-    }
-    let keys: Vec<Vec<u8>> = (0..elements.len())
-        .map(|index| collation.key(elements.get(index)))
-        .collect();
-    let heads = heads(keys.iter().map(Vec::as_slice));
-    Ok(request.arrange(heads, |one, other| keys[one].cmp(&keys[other])))
+    Ok(elements)
 }
 
 /// A number that orders scores as they are. There is no NaN among them.
@@ -619,26 +460,6 @@ fn heads<'a>(texts: impl Iterator<Item = &'a [u8]> + Clone) -> impl Iterator<Ite
     })
 }
 
-/// The number of each element, or of what BY finds for it; where that is nothing, zero.
-fn scores(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    request: &Request<'_>,
-    elements: &Elements,
-) -> Result<Vec<f64>, ErrorReply> {
-    let by = request.by.unwrap_or(Pattern::Element);
-    // All are looked up even where one is no number, since looking up is a use of the key.
-    let scores: Vec<Option<f64>> = (0..elements.len())
-        .map(|index| {
-            by.look_up(shards, args, elements.get(index), |value| {
-                value.map_or(Some(0.0), score_of)
-            })
-        })
-        .collect();
-    let scores: Option<Vec<f64>> = scores.into_iter().collect();
-    scores.ok_or(ErrorReply::SORT_SCORES)
-}
-
 /// A number as C's `strtod` reads a whole string: nothing is zero, blanks may come first, a NUL byte ends it, and what a
 /// double cannot hold is refused.
 fn score_of(text: &[u8]) -> Option<f64> {
@@ -657,55 +478,6 @@ fn scope(args: &Args<'_>) -> Scope {
     } else {
         Scope::Keys
     }
-}
-
-/// The elements of the source, and their indexes in the requested order.
-fn load_in_order(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    request: &mut Request<'_>,
-) -> Result<(Elements, Vec<usize>), ErrorReply> {
-    let Loaded {
-        elements,
-        keeps_order,
-    } = load(shards, args, request)?;
-    let order = match keeps_order {
-        true => (0..elements.len()).collect(),
-        false => put_in_order(shards, args, request, &elements)?,
-    };
-    Ok((elements, order))
-}
-
-/// The list to store, and whether all servers read its elements as the same numbers.
-fn sorted_list(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    request: &mut Request<'_>,
-) -> Result<(List, bool), ErrorReply> {
-    let (elements, order) = load_in_order(shards, args, request)?;
-    let fill = fill(shards.any());
-    let mut result = List::new();
-    if request.get.is_empty() {
-        let ordered = order.iter().map(|&index| elements.get(index));
-        result.push_all(End::Tail, ordered, fill);
-    } else {
-        let mut budget = shards.any().budget().min(shards.any().value_budget());
-        for (&index, pattern) in order
-            .iter()
-            .flat_map(|index| request.get.iter().map(move |pattern| (index, pattern)))
-        {
-            pattern.look_up(shards, args, elements.get(index), |value| {
-                let value = value.unwrap_or_default();
-                budget
-                    .charge(ELEMENT_OVERHEAD + value.len())
-                    .map(|()| result.push(End::Tail, value, fill))
-            })?;
-        }
-    }
-    Ok((
-        result,
-        (0..elements.len()).all(|index| decimal::is_portable(elements.get(index))),
-    ))
 }
 
 #[cfg(test)]

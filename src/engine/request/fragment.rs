@@ -429,11 +429,12 @@ impl Execution<'_> {
                 _ => self.execute(core, command, request, args),
             }
         }
-        if request.shard == SEVERAL_SHARDS && !self.needs_all {
+        if request.shard == SEVERAL_SHARDS && !self.needs_all && !is_resumed {
             core.cx.counters_of(command).cross_shard.add(1);
         }
         if let Some(rerun) = rerun {
             rerun.end(self.held);
+            self.shown.clear(); // monitors have seen its first run
         }
         if core.long.started.is_some()
             && let Some(long) = core.long.started.take()

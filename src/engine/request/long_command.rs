@@ -4,6 +4,7 @@
 //!
 //! - A read takes effect when it begins. Its fragment continues, and the home core inserts the reply.
 //! - A write takes effect when it ends. Its fragment returns home, and runs the request again with the worker's result.
+//! - A command that reads keys by pattern runs like a write, and repeats that for each of its steps.
 //! - A removal takes effect before the worker performs it (`structures/deferred.rs`), so reads of its key wait as well.
 
 use std::cell::Cell;
@@ -14,24 +15,24 @@ use std::time::Duration;
 use crate::base::clock::ticks;
 use crate::base::pool::{Fallback, Pool};
 use crate::base::sys;
-use crate::command::spec::Flags;
+use crate::command::spec::{Flags, Scope};
 use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
 use crate::command::worker::{Task, keys_of, live_entry, version_of};
 use crate::keyspace::pins::Pin;
 use crate::mesh::Fragment;
-use crate::mesh::long_commands::{KeyLocks, LongCommand, Outcome};
+use crate::mesh::long_commands::{Guard, KeyLocks, LongCommand, Outcome, PATTERNS_LOCK};
 use crate::mesh::message::CoreMessage;
 use crate::mesh::sync::lock;
 use crate::net::{Awaited, Batch, Connection};
 use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Lent};
-use crate::shard::offload::Workers;
+use crate::shard::offload::{Suspended, Workers};
 use crate::shard::{Class, Shards, offload};
 use crate::structures::entry::Text;
 use crate::transaction::plan::Order;
 
-use crate::engine::context::{Context, Held, shard_refs};
+use crate::engine::context::{Context, Held, shard_for};
 use crate::engine::core::Core;
 use crate::engine::request::pipeline::Flow;
 use crate::engine::request::plan::Plan;
@@ -72,30 +73,40 @@ impl LongCommands {
     }
 }
 
-/// The hits and misses of the held shards before a write runs again. Its first run has counted and notified its lookups.
-pub(super) struct Rerun(Vec<(u64, u64)>);
+/// What lasts while a command runs again with its worker's result.
+pub(super) enum Rerun {
+    /// The hits and misses of the held shards. The first run has counted and notified the lookups.
+    Repeat(Vec<(u64, u64)>),
+    /// The locks of a suspended command's previous step. No writer may pass before the next step has taken them again.
+    Step(Arc<(Pin, Guard)>),
+}
 
 impl Rerun {
-    fn begin(held: &mut Held) -> Rerun {
+    fn repeat(held: &mut Held) -> Rerun {
         for shard in held.iter_mut() {
             shard
                 .pushes
                 .set_events(shard.config.notify_keyspace_events & !Class::Miss.bit());
         }
-        Rerun(
+        Rerun::Repeat(
             held.iter()
                 .map(|it| (it.stats.hits, it.stats.misses))
                 .collect(),
         )
     }
 
-    /// Called after the write.
+    /// Called after the command.
     #[cold]
     pub fn end(self, held: &mut Held) {
         offload::PREPARED.take(); // it is left if the request has failed
-        for (shard, counts) in held.iter_mut().zip(self.0) {
-            (shard.stats.hits, shard.stats.misses) = counts;
-            shard.pushes.set_events(shard.config.notify_keyspace_events);
+        match self {
+            Rerun::Step(lease) => drop(lease),
+            Rerun::Repeat(counts) => {
+                for (shard, counts) in held.iter_mut().zip(counts) {
+                    (shard.stats.hits, shard.stats.misses) = counts;
+                    shard.pushes.set_events(shard.config.notify_keyspace_events);
+                }
+            }
         }
     }
 }
@@ -135,6 +146,11 @@ impl Core {
             outcome.clone(),
             self.cx.links.locks.clone(),
         );
+        let mut names: Vec<_> = keys.iter().map(|key| key.hash).collect();
+        if let Some(suspended) = &task.suspended {
+            locks.add_patterns(&suspended.watch);
+            names.push(PATTERNS_LOCK);
+        }
         let entries = keys.iter().map(|key| live_entry(shards.at(key), args, key));
         let (observatory, index) = (self.cx.observatory.clone(), self.cx.index);
         let pin = Pin::new(
@@ -152,10 +168,7 @@ impl Core {
                 *lock(&result) = Some((outcome, ticks().wrapping_sub(begun)));
             },
         );
-        let lease = Arc::new((
-            pin,
-            locks.acquire(keys.iter().map(|key| key.hash).collect()),
-        ));
+        let lease = Arc::new((pin, locks.acquire(names)));
         let inputs = writes.then(|| (lease.clone(), entries.map(version_of).collect()));
         let number = locks.next_number();
         let running = locks.acquire(vec![number]);
@@ -173,6 +186,7 @@ impl Core {
             command: command.id,
             args: owned,
             outcome,
+            spent_before: ticks().saturating_sub(self.cx.clock.last()),
             at: 0,
             inputs,
         });
@@ -207,25 +221,27 @@ impl Core {
         long: LongCommand,
         args: &Args<'_>,
     ) -> Rerun {
-        let rerun = Rerun::begin(held);
         let (Some((lease, versions)), Some((Outcome::Prepared(result), spent))) =
             (long.inputs, lock(&long.outcome).take())
         else {
-            return rerun;
+            return Rerun::repeat(held);
         };
-        let (mut refs, keys) = (
-            shard_refs(held),
-            keys_of(self.cx.table.by_id(long.command), args),
-        );
-        let shards = Shards::new(&mut refs, self.cx.shards);
-        let current = keys
-            .iter()
-            .map(|key| version_of(live_entry(shards.at(key), args, key)));
+        let keys = keys_of(self.cx.table.by_id(long.command), args);
+        let current = keys.iter().map(|key| {
+            let shard = shard_for(held, key.bytes).expect("a command has the shards of its keys");
+            version_of(live_entry(shard, args, key))
+        });
+        let is_step = result.is::<Suspended>();
         if !lease.0.has_changed() && current.eq(versions) {
             offload::PREPARED.set(Some(result));
         }
-        self.cx.clock.restart(ticks().wrapping_sub(spent));
-        rerun
+        self.cx
+            .clock
+            .restart(ticks().wrapping_sub(long.spent_before + spent));
+        match is_step {
+            true => Rerun::Step(lease),
+            false => Rerun::repeat(held),
+        }
     }
 
     /// Defers a request for a locked key. A read that may be long waits once behind deferred writes, or readers could starve them.
@@ -261,6 +277,7 @@ impl Core {
                 keys_of(command, args)
                     .iter()
                     .map(|key| key.hash)
+                    .chain(reads_by_pattern(command, args).then_some(PATTERNS_LOCK))
                     .find(is_contended)?,
                 Awaited::Writers,
             ),
@@ -394,6 +411,12 @@ pub(super) fn locked_key(
     keys.iter()
         .map(|key| if writes { key.hash } else { !key.hash })
         .find(|name| locks.waiters(*name).is_some())
+        .or_else(|| (writes && locks.is_locked_by_pattern(&keys)).then_some(PATTERNS_LOCK))
+}
+
+/// Whether a request reads further keys besides those that it declares.
+fn reads_by_pattern(command: &Registered, args: &Args<'_>) -> bool {
+    command.spec.flags.has(Flags::MOVABLE_KEYS) && command.scope(args) == Scope::All
 }
 
 /// The workers to which a shard passes its long removals.

@@ -469,6 +469,9 @@ impl Workload {
             self.private_key(),
             self.private_key(),
         );
+        if one_in(random, 3) {
+            return sort_by_keys(&from, pick(random, &[GROUP, VOLATILE]));
+        }
         let read = format!("GETDEL {to}");
         match one_in(random, 3) {
             true => {
@@ -703,6 +706,14 @@ impl Workload {
             _ => Op::new(words([&"ECHO", &token]), Meaning::Equals(token)),
         }
     }
+}
+
+/// Reads keys that always have equal values through SORT's patterns. Their names are a common letter and a digit.
+fn sort_by_keys(source: &str, keys: [&str; 5]) -> Op {
+    let members = keys.map(|key| format!("0 {}", &key[1..])).join(" ");
+    let fill = format!("ZADD {source} {members}");
+    let sort = format!("SORT_RO {source} BY {0}* ALPHA GET {0}*", &keys[0][..1]);
+    Op::lines(&[&fill, &sort], Meaning::Uniform { except: None })
 }
 
 fn read_string(key: &'static str) -> Op {

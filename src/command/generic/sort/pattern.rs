@@ -1,0 +1,194 @@
+//! The patterns of SORT's BY and GET, and the lookups of the keys that they name.
+
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+
+use crate::base::slot::{Slot, hash_tag, key_slot};
+use crate::command::string::with_bytes;
+use crate::keyspace::pattern_watch::PatternWatch;
+use crate::keyspace::{Downcast, Keyspace};
+use crate::resp::request::{Args, Key};
+use crate::shard::{Shards, offload};
+use crate::structures::hash::Hash;
+use crate::structures::listpack::TextBuffer;
+use crate::structures::times::NEVER;
+
+/// The number of keys that are prefetched together.
+pub(super) const PREFETCHED: usize = 16;
+
+/// What BY and GET look up for an element.
+#[derive(Clone, Copy)]
+pub(super) enum Pattern<'a> {
+    /// `#`: the element itself.
+    Element,
+    /// Names no key: nothing is found.
+    Nothing,
+    /// A key, or a field of a hash.
+    Key {
+        before: &'a [u8],
+        behind: &'a [u8],
+        field: Option<&'a [u8]>,
+    },
+}
+
+impl<'a> Pattern<'a> {
+    /// As C reads it: what makes the pattern one must come before any NUL byte.
+    pub fn read(text: &'a [u8]) -> Pattern<'a> {
+        if text == b"#" {
+            return Pattern::Element;
+        }
+        let end = memchr::memchr(0, text).unwrap_or(text.len());
+        let Some(star) = memchr::memchr(b'*', &text[..end]) else {
+            return Pattern::Nothing;
+        };
+        let (before, behind) = (&text[..star], &text[star + 1..]);
+        let arrow = memchr::memmem::find(&text[star + 1..end], b"->");
+        // An arrow at the end is a part of the key's name.
+        match arrow.filter(|arrow| star + 1 + arrow + 2 < end) {
+            Some(arrow) => Pattern::Key {
+                before,
+                behind: &behind[..arrow],
+                field: Some(&behind[arrow + 2..]),
+            },
+            None => Pattern::Key {
+                before,
+                behind,
+                field: None,
+            },
+        }
+    }
+
+    pub fn is_key(self) -> bool {
+        matches!(self, Pattern::Key { .. })
+    }
+
+    /// The slot of all its keys, if a complete hash tag precedes the element.
+    pub fn slot(self) -> Option<Slot> {
+        match self {
+            Pattern::Key { before, .. } if hash_tag(before) != before => Some(key_slot(before)),
+            _ => None,
+        }
+    }
+
+    /// The prefix and the suffix of its keys.
+    pub fn affixes(self) -> Option<(&'a [u8], &'a [u8])> {
+        match self {
+            Pattern::Key { before, behind, .. } => Some((before, behind)),
+            _ => None,
+        }
+    }
+
+    /// The key for an element, with its name in `buffer`.
+    fn key<'k>(self, element: &[u8], buffer: &'k mut Vec<u8>) -> Option<Key<'k>> {
+        let (prefix, suffix) = self.affixes()?;
+        buffer.clear();
+        for part in [prefix, element, suffix] {
+            buffer.extend_from_slice(part);
+        }
+        Some(Key::new(buffer))
+    }
+}
+
+/// The lookups of one SORT.
+#[derive(Default)]
+pub(super) struct Lookups {
+    name: Vec<u8>,
+    /// The work of the current step, in elements, if that is limited.
+    work: Option<usize>,
+    /// When the first of the keys and fields that were read expires. `None` before the first lookup.
+    valid_until: Option<i64>,
+}
+
+impl Lookups {
+    pub fn begin_step(&mut self, is_limited: bool) {
+        self.work = is_limited.then_some(0);
+    }
+
+    pub fn is_step_over(&self) -> bool {
+        self.work.is_some_and(|it| it > 0 && offload::is_long(it))
+    }
+
+    /// Whether the lookups of earlier steps would find the same now. It also watches for changes from here on.
+    pub fn are_current(
+        &self,
+        shards: &mut Shards<'_>,
+        db: usize,
+        watch: &Arc<PatternWatch>,
+    ) -> bool {
+        let mut has_changed = watch.take_change();
+        for shard in shards.iter_mut() {
+            has_changed |= shard.keyspace.watch_patterns(db, watch);
+        }
+        self.valid_until
+            .is_none_or(|it| !has_changed && shards.any().now < it)
+    }
+
+    /// Prefetches the keys of the first of these patterns and elements.
+    pub fn prefetch<'a>(
+        &mut self,
+        shards: &Shards<'_>,
+        args: &Args<'_>,
+        next: impl Iterator<Item = (Pattern<'a>, &'a [u8])>,
+    ) {
+        let hints = next.take(PREFETCHED).filter_map(|(pattern, element)| {
+            let key = pattern.key(element, &mut self.name)?;
+            let keyspace = &shards.at(&key).keyspace;
+            Some((keyspace, keyspace.hint(args.caller.db, key.slot, key.hash)))
+        });
+        Keyspace::prefetch(hints.collect::<SmallVec<[_; PREFETCHED]>>().into_iter());
+    }
+
+    /// Calls `use_value` with what a pattern finds for an element.
+    #[inline]
+    pub fn get<R>(
+        &mut self,
+        shards: &mut Shards<'_>,
+        args: &Args<'_>,
+        (pattern, element): (Pattern<'_>, &[u8]),
+        use_value: impl FnOnce(Option<&[u8]>) -> R,
+    ) -> R {
+        let use_value = |value: Option<&[u8]>| {
+            if let Some(work) = &mut self.work {
+                *work +=
+                    1 + (element.len() + value.map_or(0, <[u8]>::len)) / offload::BYTES_PER_ELEMENT;
+            }
+            use_value(value)
+        };
+        let (Pattern::Key { field, .. }, Some(key)) =
+            (pattern, pattern.key(element, &mut self.name))
+        else {
+            return use_value(matches!(pattern, Pattern::Element).then_some(element));
+        };
+        let (shard, valid_until) = (shards.of(&key), self.valid_until.get_or_insert(NEVER));
+        let now = shard.fields_now();
+        let Some(entry) = shard.read(&args.caller, &key) else {
+            return use_value(None);
+        };
+        *valid_until = entry.expire_at().unwrap_or(NEVER).min(*valid_until);
+        let Some(field) = field else {
+            if !entry.is_string() {
+                return use_value(None);
+            }
+            return with_bytes(Some(entry), |bytes| use_value(Some(bytes)))
+                .unwrap_or_else(|_| unreachable!("a string has bytes"));
+        };
+        let Some(hash) = entry.boxed().and_then(Hash::of) else {
+            return use_value(None);
+        };
+        let Some(value) = hash.get(field, now) else {
+            if hash.earliest() <= now {
+                shard.expire_read_fields(args.db(), &key, std::iter::once(field));
+            }
+            return use_value(None);
+        };
+        if hash.earliest() < *valid_until {
+            *valid_until = hash
+                .time(field)
+                .flatten()
+                .unwrap_or(NEVER)
+                .min(*valid_until);
+        }
+        use_value(Some(value.text(&mut TextBuffer::new())))
+    }
+}
