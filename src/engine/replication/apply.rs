@@ -40,7 +40,9 @@ use crate::engine::transaction::pending::AllShardsTask;
 /// How often it is logged that the stream is applied although the disk accepts no data.
 const TROUBLE_LOGGED_EVERY_MS: i64 = 10_000;
 
-/// Without sub-replicas, the control core is woken for applied bytes at most this often. Any question to it finds them first.
+/// Without sub-replicas, the control core is woken for this many applied bytes. Its timer, and any question to it, finds the rest.
+const REPORT_BYTES: u64 = 256 * 1024;
+/// In a cluster, where a manual failover waits for the offset, it is also woken this often.
 const REPORT_EVERY_MS: i64 = 5;
 
 /// The stream being applied.
@@ -83,9 +85,9 @@ pub(crate) struct Feed {
     /// In lossless mode: the last progress that was queued, and the progress that waits for the AOF, oldest first.
     queued: Option<u64>,
     unlogged: VecDeque<Unlogged>,
-    /// The control core has not been woken for the last applied bytes, and when it may be next.
-    is_report_due: bool,
-    next_report_ms: i64,
+    /// The applied bytes for which the control core has been woken, and in a cluster, when it is woken for more.
+    reported: u64,
+    next_report_ms: Option<i64>,
 }
 
 /// Progress that is reported when the AOF has its writes.
@@ -125,14 +127,18 @@ impl Feed {
             cx.links
                 .control()
                 .mail(ControlMessage::Applied(self.link.generation, bytes));
-            self.is_report_due = true;
         }
         let now_ms = cx.clock.steady_ms();
-        if self.is_report_due
-            && (now_ms >= self.next_report_ms
+        if self.applied > self.reported
+            && (self.applied - self.reported >= REPORT_BYTES
+                || cx.config.cluster_enabled && Some(now_ms) >= self.next_report_ms
                 || cx.observatory.replication.replicas.load(Relaxed) > 0)
         {
-            (self.is_report_due, self.next_report_ms) = (false, now_ms + REPORT_EVERY_MS);
+            self.reported = self.applied;
+            self.next_report_ms = cx
+                .config
+                .cluster_enabled
+                .then_some(now_ms + REPORT_EVERY_MS);
             cx.links.control().wake_by_event();
         }
     }
@@ -175,8 +181,8 @@ impl Following {
         let feed = self
             .feed
             .as_ref()
-            .filter(|it| it.is_report_due && !it.broken)?;
-        Some(feed.next_report_ms)
+            .filter(|it| it.applied > it.reported && !it.broken)?;
+        feed.next_report_ms
     }
 
     /// Whether a stream is applied here.
