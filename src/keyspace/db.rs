@@ -310,18 +310,6 @@ impl<'a> FoundKey<'a> {
 }
 
 impl Db {
-    /// Prepares database `number` for its first key. Database 0, which most servers use alone, gets the fastest lookup at once.
-    #[inline]
-    pub(super) fn prepare(&mut self, number: usize, slots: usize) {
-        if self.counts.used.is_empty() {
-            if number == 0 {
-                self.tables.make_dense(slots);
-            }
-            self.counts.used.resize(slots.div_ceil(64), 0);
-            self.counts.sizes = Sizes::new();
-        }
-    }
-
     /// Passes the group index and buckets of each size histogram that has changed since the last call.
     #[inline]
     pub fn report_sizes(&self, report: impl FnMut(usize, &[Cell<u64>])) {
@@ -461,6 +449,8 @@ pub enum KeyLookup<'a> {
 /// All databases of one shard.
 pub struct Keyspace {
     pub(super) dbs: Vec<Db>,
+    /// No database from this number on has had a key.
+    databases_used: usize,
     index: usize,
     shards: usize,
     /// `floor(2^32 / shards) + 1`: turns the division by `shards` on every request into a multiplication.
@@ -487,6 +477,7 @@ impl Keyspace {
         );
         Keyspace {
             dbs: (0..databases).map(|_| Db::default()).collect(),
+            databases_used: 0,
             index,
             shards,
             reciprocal: (1u64 << 32) / shards as u64 + 1,
@@ -501,6 +492,25 @@ impl Keyspace {
     /// How many databases there are.
     pub fn databases(&self) -> usize {
         self.dbs.len()
+    }
+
+    /// The databases from this number on are empty.
+    pub fn databases_used(&self) -> usize {
+        self.databases_used
+    }
+
+    /// Prepares a database for its first key. Database 0, which most servers use alone, gets the fastest lookup at once.
+    #[inline]
+    pub(super) fn prepare(&mut self, number: usize) {
+        if self.dbs[number].counts.used.is_empty() {
+            let (slots, db) = (self.slots(), &mut self.dbs[number]);
+            if number == 0 {
+                db.tables.make_dense(slots);
+            }
+            db.counts.used.resize(slots.div_ceil(64), 0);
+            db.counts.sizes = Sizes::new();
+            self.databases_used = self.databases_used.max(number + 1);
+        }
     }
 
     /// Clears the flags for features of newer RDB versions that no value uses any more, visiting about `budget` keys. Deleting a
@@ -675,7 +685,7 @@ impl Keyspace {
     #[inline]
     fn vacant(&mut self, db: usize, key: &Key<'_>) -> VacantKey<'_> {
         let (table_index, slots, stamp) = (self.table_index(key.slot), self.slots(), self.stamp);
-        self.dbs[db].prepare(db, slots);
+        self.prepare(db);
         let Db { tables, counts } = &mut self.dbs[db];
         counts.sizes.settle_before(tables, key.hash);
         VacantKey {
@@ -817,10 +827,9 @@ impl Keyspace {
         }
         let taken = std::mem::take(&mut self.dbs[0]);
         let slots = self.slots();
-        let fresh = &mut self.dbs[0];
-        fresh.prepare(0, slots);
+        self.prepare(0);
         if taken.counts.volatile.is_dense() {
-            fresh.counts.volatile.make_dense(slots);
+            self.dbs[0].counts.volatile.make_dense(slots);
         }
         taken
     }
@@ -828,6 +837,7 @@ impl Keyspace {
     /// Swaps two databases.
     pub fn swap(&mut self, a: usize, b: usize) {
         self.dbs.swap(a, b);
+        self.databases_used = self.databases_used.max(a.max(b) + 1);
         for db in [a, b] {
             self.dbs[db].counts.sizes.invalidate_report();
             self.dbs[db].counts.changes = Changes::default();

@@ -58,8 +58,8 @@ impl Keyspace {
         );
         let (table_index, slots) = (self.table_index(taken.slot), self.slots());
         for (number, table, deadlines) in taken.tables {
+            self.prepare(number);
             let db = &mut self.dbs[number];
-            db.prepare(number, slots);
             assert!(
                 db.tables.entry(table_index, slots).is_empty(),
                 "the slot holds no key"

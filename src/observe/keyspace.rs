@@ -45,7 +45,8 @@ impl CoreCounters {
     #[inline]
     pub fn publish_keyspace(&self, keyspace: &Keyspace) {
         let mut databases_used = 0;
-        for index in 0..keyspace.databases() {
+        let published = self.databases_used.get() as usize;
+        for index in 0..keyspace.databases_used().max(published) {
             let db = keyspace.db(index);
             if db.keys() > 0 {
                 databases_used = index as u64 + 1;
