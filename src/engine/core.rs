@@ -414,9 +414,14 @@ impl Core {
         self.cx.ring.turn(None);
     }
 
-    /// Returns shards to their cores.
+    /// Ends a transaction, and returns its shards to their cores.
     pub(crate) fn release_shards(&mut self, mut held: Held) {
         self.end_transaction(&mut held);
+        self.return_shards(held);
+    }
+
+    /// Returns the shards of a transaction that has ended.
+    pub(crate) fn return_shards(&mut self, held: Held) {
         for shard in held {
             let owner = shard.index;
             self.cx.publish_shard(&shard);

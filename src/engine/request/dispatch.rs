@@ -78,13 +78,20 @@ impl Core {
     ) -> Flow {
         let (command, is_alone) = (found.command, plan.order == Order::Alone);
         let owner = shard_of(found.slot, self.cx.shards);
-        if !is_alone || owner != self.cx.index || self.cx.crosses_link(command, || *args) {
-            self.add_request(connection, plan, owner, command, args);
-            return if is_alone { Flow::Stop } else { Flow::Next };
-        }
-        let Some(mut shard) = self.cx.shard.take() else {
-            return Flow::Hold;
-        };
+        let mut shard =
+            if is_alone && owner == self.cx.index && !self.cx.crosses_link(command, || *args) {
+                let Some(shard) = self.cx.shard.take() else {
+                    return Flow::Hold;
+                };
+                shard
+            } else if plan.may_borrow
+                && let Some(shard) = self.borrow_inline(connection, found, args)
+            {
+                shard
+            } else {
+                self.add_request(connection, plan, owner, command, args);
+                return if is_alone { Flow::Stop } else { Flow::Next };
+            };
         if command.spec.flags.any(Flags::CHANGES) {
             let round = self.cx.round.number();
             connection.unlogged.note(round, shard.uncommitted);
@@ -92,21 +99,24 @@ impl Core {
         let out = connection.output.buffer();
         let start = out.len();
         self.execute(&mut shard, command, handler, args, out);
-        if self.long.started.is_some() {
-            self.batch_long_command(connection, command, args);
-            self.restore_home(shard);
-            return Flow::Stop;
-        }
-        if !shard.shared_strings.is_empty() {
-            connection.output.insert(&mut shard.shared_strings);
-        }
-        if muted {
-            connection.end_reply(start);
+        let is_long = self.long.started.is_some();
+        if is_long {
+            self.batch_long_command(connection, owner, command, args);
         } else {
-            connection.output.close_reply();
+            if !shard.shared_strings.is_empty() {
+                connection.output.insert(&mut shard.shared_strings);
+            }
+            if muted {
+                connection.end_reply(start);
+            } else {
+                connection.output.close_reply();
+            }
         }
-        self.restore_home(shard);
-        Flow::Next
+        match is_alone {
+            true => self.restore_home(shard),
+            false => self.return_borrowed(vec![shard]),
+        }
+        if is_long { Flow::Stop } else { Flow::Next }
     }
 
     /// Runs a command that is not for a single key.

@@ -7,16 +7,20 @@
 use std::collections::VecDeque;
 
 use crate::base::clock::ticks;
+use crate::base::slot::shard_of;
 use crate::command::spec::{Flags, Run};
+use crate::command::table::Registered;
 use crate::mesh::Fragment;
 use crate::mesh::fragment::FragmentRequest;
+use crate::net::Connection;
+use crate::resp::request::Args;
 use crate::shard::Shard;
 
-use crate::engine::context::Context;
+use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::request::exchange::Exchange;
 use crate::engine::request::fragment::Progress;
-use crate::engine::request::parse::Reading;
+use crate::engine::request::parse::{Found, Reading};
 
 /// Most key accesses that run on a borrowed shard at once. Waking a core, sending it fragments and taking them back costs both
 /// cores together as much as about a hundred quick commands; above that, the sleeping core should share the work.
@@ -191,19 +195,67 @@ impl Core {
         }
     }
 
-    /// Runs the requests for a core on its parked shard, if that is free. What cannot run stays queued.
-    fn run_borrowed(&mut self, to: usize) {
-        let Some(mut shard) = self.cx.links.core(to).parking.borrow() else {
-            return;
-        };
-        // This core has released its replies for this turn already, so nothing may run whose effects on others have to wait.
+    /// Takes the parked shard of a core, if no earlier work waits for it and replies need not wait for its log.
+    fn borrow_free(&mut self, owner: usize) -> Option<Box<Shard>> {
+        let mut shard = self.cx.links.core(owner).parking.borrow()?;
         let is_free = !shard.log.as_ref().is_some_and(|log| log.is_slow())
             && self.cx.uncommitted(&mut shard) == 0
-            && !self.cx.links.core(to).has_scheduled()
+            && !self.cx.links.core(owner).has_scheduled()
             && !shard.blocked.has_ready();
-        if !is_free {
-            return self.release_shards(vec![shard]);
+        if is_free {
+            return Some(shard);
         }
+        self.release_shards(vec![shard]);
+        None
+    }
+
+    /// Logs what has run on a borrowed shard, and returns it.
+    pub(super) fn return_borrowed(&mut self, mut held: Held) {
+        self.unblock_held(&mut held);
+        self.end_transaction(&mut held);
+        self.flush_pushes(); // before the owner causes later ones
+        self.return_shards(held);
+    }
+
+    /// Borrows the shard of an admitted request with one key, unless the request needs what only a fragment provides.
+    pub(super) fn borrow_inline(
+        &mut self,
+        connection: &mut Connection,
+        found: &Found,
+        args: &Args<'_>,
+    ) -> Option<Box<Shard>> {
+        let (cx, command) = (&self.cx, found.command);
+        let owner = shard_of(found.slot, cx.shards);
+        let applies = cx.config.borrow
+            && owner != cx.index
+            && self.exchange.outstanding(owner) == 0
+            && !(cx.round.is_gating() || cx.has_gates() || cx.scripting.runs() || self.transactions.has_new())
+            // The log of the home shard has to get the connection's earlier writes first.
+            && connection.unlogged.round != cx.round.number()
+            && !(connection.batch.is_some() || connection.tracks || connection.client.subscribed)
+            && !(command.follows_links || command.spec.flags.has(Flags::QUICK_IF_SMALL))
+            && args.len() <= BORROW_MAX
+            && is_quick_command(cx, command, owner);
+        let mut shard = applies.then(|| self.borrow_free(owner))??;
+        if self.cx.links.locks.has_any()
+            || shard.slot_map.is_some() && !shard.serves(found.slot) && !args.caller.primary
+        {
+            self.release_shards(vec![shard]);
+            return None;
+        }
+        self.cx.advance_clock(&mut shard);
+        shard.replaying = args.caller.primary;
+        connection.unlogged.exclusive_round = self.cx.round.number();
+        self.cx.counters().borrowed.add(1);
+        self.reading.has_borrowed = true;
+        Some(shard)
+    }
+
+    /// Runs the requests for a core on its parked shard, if that is free. What cannot run stays queued.
+    fn run_borrowed(&mut self, to: usize) {
+        let Some(shard) = self.borrow_free(to) else {
+            return;
+        };
         let mut fragments = VecDeque::from(self.exchange.take_requests(to));
         let (mut held, mut prefetched, mut own) = (vec![shard], 0, Vec::new());
         while !fragments.is_empty() && !held[0].blocked.has_ready() {
@@ -227,9 +279,7 @@ impl Core {
                 _ => self.exchange.passing.push(fragment),
             }
         }
-        self.end_transaction(&mut held);
-        self.flush_pushes(); // before the owner causes later ones
-        self.release_shards(held);
+        self.return_borrowed(held);
         for fragment in fragments.drain(..) {
             self.exchange.pass_to(to, fragment);
         }
@@ -279,15 +329,17 @@ fn has_large_value(cx: &Context, shard: &Shard, fragment: &Fragment) -> bool {
 
 /// Whether a fragment cannot hold up this core's clients for long.
 fn is_quick(cx: &Context, fragment: &Fragment, owner: usize) -> bool {
-    let is_quick = |request: &FragmentRequest| {
-        let command = cx.table.by_id(request.command);
-        command.quick
-            || command.spec.flags.any(Flags::FAST.and(Flags::BLOCKING))
-            || matches!(command.spec.run, Run::Script { .. })
-            || command.publishes()
-            || !command.spec.keys.is_empty() && has_been_quick(cx, request.command, owner)
-    };
+    let is_quick = |it: &FragmentRequest| is_quick_command(cx, cx.table.by_id(it.command), owner);
     !fragment.is_slow && (!fragment.execs.is_empty() || fragment.remaining().iter().all(is_quick))
+}
+
+#[inline]
+fn is_quick_command(cx: &Context, command: &Registered, owner: usize) -> bool {
+    command.quick
+        || command.spec.flags.any(Flags::FAST.and(Flags::BLOCKING))
+        || matches!(command.spec.run, Run::Script { .. })
+        || command.publishes()
+        || !command.spec.keys.is_empty() && has_been_quick(cx, command.id, owner)
 }
 
 /// Whether a command has run on this core or on `owner`, and was quick on average.

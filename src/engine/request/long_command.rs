@@ -193,20 +193,18 @@ impl Core {
         self.cx.clock.restart(ticks());
     }
 
-    /// If a request that has run on the home shard was passed to a worker, gives it a batch in which it waits.
+    /// If a request that has run inline on `shard` was passed to a worker, gives it a batch in which it waits.
     #[cold]
     pub(super) fn batch_long_command(
         &mut self,
         connection: &mut Connection,
+        shard: usize,
         command: &Registered,
         args: &Args<'_>,
     ) {
-        let (long, home) = (
-            self.long.started.take().expect("the command is long"),
-            self.cx.index,
-        );
+        let long = self.long.started.take().expect("the command is long");
         let (batch, pool) = self.open_batch(connection, &Plan::new(1, Order::Split));
-        let fragment = batch.push(home, command, args, pool);
+        let fragment = batch.push(shard, command, args, pool);
         fragment.awaited.push(long.number);
         fragment
             .long

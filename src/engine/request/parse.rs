@@ -106,6 +106,8 @@ pub(crate) struct Reading {
     pub(super) reply: Vec<u8>,
     /// The number of requests in this input that have become exclusive tasks.
     pub gathered: u64,
+    /// The first one has run inline on a borrowed shard.
+    pub(super) has_borrowed: bool,
     /// A buffer for the name of a channel.
     pub(super) channel: RefCell<Vec<u8>>,
 }

@@ -181,6 +181,13 @@ impl Core {
             let all = Args::new(bytes, &requests.spans, connection.client.caller());
             let all = all.with_apart(cursor.long_arguments());
             flow = match self.plan(connection, (&all, items), &mut requests.needs) {
+                Ok(mut plan)
+                    if (plan.count, plan.order, cursor.requests) == (1, Order::Split, 0)
+                        && self.completions.iter().all(|it| it.received.is_none()) =>
+                {
+                    plan.may_borrow = true;
+                    self.run_plan(connection, &plan, (bytes, requests, begun), cursor)
+                }
                 Ok(plan)
                     if plan.is_admitted
                         && cursor.long.is_none()
@@ -338,13 +345,15 @@ impl Core {
     fn count_unbatched(&mut self, connection: &Connection, requests: usize) {
         let batched = connection.batch.as_ref().map_or(0, |batch| batch.requests);
         let gathered = std::mem::take(&mut self.reading.gathered);
+        let borrowed = u64::from(std::mem::take(&mut self.reading.has_borrowed));
         let paths = &self.cx.counters().paths;
+        paths.count(Path::Forward, borrowed);
         if gathered > 0 {
             paths.count_exclusive(ExclusiveCause::CrossShard, gathered);
         }
         paths.count(
             Path::Local,
-            (requests as u64).saturating_sub(batched + gathered),
+            (requests as u64).saturating_sub(batched + gathered + borrowed),
         );
     }
 }

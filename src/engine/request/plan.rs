@@ -32,6 +32,8 @@ pub(crate) struct Plan {
     pub is_lone: bool,
     /// They have one key each, join a batch, and have passed admission together.
     pub is_admitted: bool,
+    /// It would be the only request in its batch, and no other input waits. Running it inline on a borrowed shard saves the batch.
+    pub may_borrow: bool,
     pub scripts: ScriptSummary,
 }
 
@@ -44,6 +46,7 @@ impl Plan {
             revisits: false,
             is_lone: false,
             is_admitted: false,
+            may_borrow: false,
             scripts: ScriptSummary::default(),
         }
     }

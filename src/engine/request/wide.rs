@@ -98,7 +98,7 @@ impl Core {
             let waiter = register(&mut [&mut *shard], home, command, args, wait);
             self.clients.block_on_keys(&mut self.cx, connection, waiter);
         } else if self.long.started.is_some() {
-            self.batch_long_command(connection, command, args);
+            self.batch_long_command(connection, shard.index, command, args);
         } else {
             connection.end_reply(start);
         }
