@@ -23,7 +23,7 @@ use super::{Elements, Request, head_of_score, heads, load, score_of};
 
 /// The least that a list needs for an element besides its bytes.
 const ELEMENT_OVERHEAD: usize = 2;
-/// A worker reserves this much for the next step's reply, because growing a large buffer would stall the core.
+/// A worker reserves up to this much for the next step's reply, because growing a large buffer would stall the core.
 const STEP_REPLY_BYTES: usize = 2 * offload::LONG_ELEMENTS * offload::BYTES_PER_ELEMENT;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -113,8 +113,8 @@ impl Sorting {
             drop((sorting, out));
             return Sorting::run(shards, args, request, reply);
         }
-        if mode == Mode::Worker && sorting.stage == Stage::Output && request.store.is_none() {
-            out.reserve(STEP_REPLY_BYTES);
+        if mode == Mode::Worker {
+            out.reserve(out.len().min(STEP_REPLY_BYTES));
         }
         let left = shards.any().reply_budget().left().saturating_sub(out.len());
         let mut partial = Reply::new(&mut out, args.caller.resp3);
