@@ -18,7 +18,9 @@ elif [ -n "${1:-}" ]; then
 fi
 if [ -z "$programs" ]; then
     programs=target/release
-    [ -x "$programs/slotwise" ] || cargo build --release --locked --bins
+    for program in slotwise slotwise-dump; do
+        [ -x "$programs/$program" ] || cargo build --release --locked --bin "$program"
+    done
 fi
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 case $(uname -m) in
