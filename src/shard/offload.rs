@@ -94,15 +94,15 @@ pub fn prepare_on_worker<T: Send + 'static>(
 
 /// A command between two steps.
 pub struct Suspended {
-    /// The undeclared keys that it reads. Writes to them wait for it.
-    pub watch: Arc<PatternWatch>,
+    /// The undeclared keys that it reads, once it is ready to. Writes to them wait for it.
+    pub watch: Option<Arc<PatternWatch>>,
     /// Only its handler knows the type.
     pub state: Prepared,
 }
 
 /// Ends a step with the returned marker. After a step on the shards the handler runs on the worker, and vice versa. It gets a
 /// [`Suspended`] from [`take_prepared`], unless a declared key has changed; then it has to run to its end.
-pub fn suspend<T: Send + 'static>(watch: Arc<PatternWatch>, state: T) -> ErrorReply {
+pub fn suspend<T: Send + 'static>(watch: Option<Arc<PatternWatch>>, state: T) -> ErrorReply {
     let state = Box::new(state);
     PREPARED.set(Some(Box::new(Suspended { watch, state })));
     ErrorReply::LONG_WRITE

@@ -147,9 +147,9 @@ impl Core {
             self.cx.links.locks.clone(),
         );
         let mut names: Vec<_> = keys.iter().map(|key| key.hash).collect();
-        if let Some(suspended) = &task.suspended {
-            locks.add_patterns(&suspended.watch);
-            names.push(PATTERNS_LOCK);
+        if let Some(watch) = task.suspended.as_ref().and_then(|it| it.watch.as_ref()) {
+            locks.add_patterns(watch);
+            names.insert(0, PATTERNS_LOCK); // its waiters resume first
         }
         let entries = keys.iter().map(|key| live_entry(shards.at(key), args, key));
         let (observatory, index) = (self.cx.observatory.clone(), self.cx.index);

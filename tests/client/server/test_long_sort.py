@@ -62,12 +62,14 @@ def test_it_reads_one_instant_while_its_keys_change(server, client):
             assert [reply[0] for reply in replies.result()] == [reply[-1] for reply in replies.result()]
 
 
-def test_overlapping_sorts_do_not_starve_a_writer(server, client):
-    with server.client() as one, server.client() as other:
-        with repeating(lambda *_: one.must("SORT_RO", "ids", "BY", "weight:*", "LIMIT", 0, 1)):
-            with repeating(lambda *_: other.must("SORT_RO", "members", "BY", "weight:*", "LIMIT", 0, 1)):
-                wait_until(lambda: field(server, "keyspace_hits") > 2 * SIZE, 60, "the sorts to begin")
-                assert [client.must("INCR", FIRST) for _ in range(5)] == list(range(7920, 7925))
+@pytest.mark.parametrize("sorts", [
+    ["SORT_RO ids BY weight:* LIMIT 0 1", "SORT_RO members BY weight:* LIMIT 0 1"], ["SORT ids BY weight:* STORE out"] * 3,
+], ids=["overlapping", "consecutive"])
+def test_sorts_do_not_starve_a_writer(server, client, sorts):
+    sorters = [server.client() for _ in sorts]
+    with repeating(lambda number, _: sorters[number].must(*sorts[number].split()), len(sorts)):
+        wait_until(lambda: field(server, "keyspace_hits") > 2 * SIZE, 60, "the sorts to begin")
+        assert [client.must("INCR", FIRST) for _ in range(5)] == list(range(7920, 7925))
 
 
 def test_a_monitor_sees_it_once(server, client):

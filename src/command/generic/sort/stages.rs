@@ -96,31 +96,35 @@ impl Sorting {
             if !(is_long && args.caller.waits) {
                 return Sorting::run(shards, args, request, reply);
             }
-            let watch = PatternWatch::new(request.patterns().filter_map(Pattern::affixes));
-            return Err(offload::suspend(
-                Arc::new(watch),
-                State::Ok(Default::default()),
-            ));
+            return Err(offload::suspend(None, State::Ok(Default::default())));
         };
         let state: State = *state.downcast().expect("SORT has suspended it");
         let (mut sorting, mut out) = state?;
-        let mode = if pins::is_reading() {
-            Mode::Worker
-        } else {
-            Mode::Shards
+        let mode = match &watch {
+            _ if pins::is_reading() => {
+                out.reserve(out.len().min(STEP_REPLY_BYTES));
+                Mode::Worker
+            }
+            // The patterns are locked only after loading, so that writers get a turn between consecutive commands. The lookups
+            // begin one step later, when the writes that were already admitted have run.
+            None => {
+                let watch = PatternWatch::new(request.patterns().filter_map(Pattern::affixes));
+                return Err(offload::suspend(
+                    Some(Arc::new(watch)),
+                    State::Ok((sorting, out)),
+                ));
+            }
+            Some(watch) if sorting.lookups.are_current(shards, args.db(), watch) => Mode::Shards,
+            Some(_) => {
+                drop((sorting, out));
+                return Sorting::run(shards, args, request, reply);
+            }
         };
-        if mode == Mode::Shards && !sorting.lookups.are_current(shards, args.db(), &watch) {
-            drop((sorting, out));
-            return Sorting::run(shards, args, request, reply);
-        }
-        if mode == Mode::Worker {
-            out.reserve(out.len().min(STEP_REPLY_BYTES));
-        }
         let left = shards.any().reply_budget().left().saturating_sub(out.len());
         let mut partial = Reply::new(&mut out, args.caller.resp3);
         partial.set_budget(Budget::new(left));
         let result = sorting.advance(shards, args, request, &mut partial, mode);
-        if mode == Mode::Shards {
+        if let (Mode::Shards, Some(watch)) = (mode, &watch) {
             watch.take_change(); // the lookups have deleted expired keys
             if sorting.stage == Stage::Done {
                 if request.store.is_none() {
