@@ -15,7 +15,15 @@ use crate::structures::listpack::TextBuffer;
 use crate::structures::times::NEVER;
 
 /// The number of keys that are prefetched together.
-pub(super) const PREFETCHED: usize = 16;
+const PREFETCHED: usize = 16;
+/// Prefetching hashes each key twice, which only costs time if the keys are few enough to stay in the CPU's cache.
+const PREFETCHED_TOTAL_MIN: usize = 1024;
+
+/// Whether the next keys are prefetched before lookup `index` of `total`.
+#[inline]
+pub(super) fn is_prefetch_due(index: usize, total: usize) -> bool {
+    total >= PREFETCHED_TOTAL_MIN && index.is_multiple_of(PREFETCHED)
+}
 
 /// What BY and GET look up for an element.
 #[derive(Clone, Copy)]
@@ -80,6 +88,7 @@ impl<'a> Pattern<'a> {
     }
 
     /// The key for an element, with its name in `buffer`.
+    #[inline]
     fn key<'k>(self, element: &[u8], buffer: &'k mut Vec<u8>) -> Option<Key<'k>> {
         let (prefix, suffix) = self.affixes()?;
         buffer.clear();
@@ -105,6 +114,7 @@ impl Lookups {
         self.work = is_limited.then_some(0);
     }
 
+    #[inline]
     pub fn is_step_over(&self) -> bool {
         self.work.is_some_and(|it| it > 0 && offload::is_long(it))
     }

@@ -18,7 +18,7 @@ use crate::shard::offload::{self, Suspended};
 use crate::structures::list::List;
 use crate::structures::quicklist::End;
 
-use super::pattern::{Lookups, PREFETCHED, Pattern};
+use super::pattern::{Lookups, Pattern, is_prefetch_due};
 use super::{Elements, Request, head_of_score, heads, load, score_of};
 
 /// The least that a list needs for an element besides its bytes.
@@ -208,7 +208,7 @@ impl Sorting {
             if lookups.is_step_over() {
                 return Ok(Stage::Weigh);
             }
-            if index.is_multiple_of(PREFETCHED) && by.is_key() {
+            if is_prefetch_due(index, elements.len()) && by.is_key() {
                 let next = (index..elements.len()).map(|it| (by, elements.get(it)));
                 lookups.prefetch(shards, args, next);
             }
@@ -277,7 +277,7 @@ impl Sorting {
             if self.lookups.is_step_over() {
                 return Ok(Stage::Output);
             }
-            if self.written.is_multiple_of(PREFETCHED) {
+            if is_prefetch_due(self.written, total) {
                 self.lookups
                     .prefetch(shards, args, (self.written..total).map(lookup));
             }
