@@ -291,6 +291,7 @@ impl Elements {
         self.ends.len()
     }
 
+    #[inline]
     fn get(&self, index: usize) -> &[u8] {
         let start = index.checked_sub(1).map_or(0, |before| self.ends[before]);
         &self.bytes[start..self.ends[index]]
@@ -462,6 +463,7 @@ fn heads<'a>(texts: impl Iterator<Item = &'a [u8]> + Clone) -> impl Iterator<Ite
 
 /// A number as C's `strtod` reads a whole string: nothing is zero, blanks may come first, a NUL byte ends it, and what a
 /// double cannot hold is refused.
+#[inline]
 fn score_of(text: &[u8]) -> Option<f64> {
     let end = memchr::memchr(0, text).unwrap_or(text.len());
     if end == 0 {
