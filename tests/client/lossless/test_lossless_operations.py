@@ -139,6 +139,7 @@ def test_redis_cli_creates_grows_reshards_fixes_and_shrinks_a_cluster(clusters):
         cli("--cluster", "del-node", address(first), node_id(replica))
         wait_until(lambda: agree([*nodes, primary]), 20, "the nodes to agree")
         reshard([*nodes, primary], primary, first, 4)  # `fix` may have given it the uncovered slot
+        ready([*nodes, primary], 1)  # it becomes a replica, and as in Redis refuses CLUSTER RESET while it loads
         cli("--cluster", "del-node", address(first), node_id(primary))
         wait_until(lambda: agree(nodes) and all(len(lines(node)) == 3 for node in nodes), 20, "three nodes")
         cli("--cluster", "check", address(first))

@@ -2,6 +2,7 @@
 
 import pytest
 
+from cluster_kit import has_data
 from cluster_kit import DEBUG, SLOTS, address, agree, ask, cli, configure, field, gossip_quickly, is_primary, key_in, kill, node_id
 from lossless_kit import AOF, LOSSLESS, PATIENT, lossless_cluster
 from migration_kit import VALKEY, form, jobs, prevent_pause
@@ -24,7 +25,7 @@ def test_an_added_node_is_filled_and_a_drained_one_can_be_deleted(clusters, is_l
         set_weight(old, 0)
         eventually(new, lambda: not slots_of(old) and agree(nodes), "the old node to be empty")
         wait_for_status(new, "idle", "balanced")
-        wait_until(lambda: not is_primary(old) or ask(old, "DBSIZE") == 0, 20, "its keys to be deleted")
+        wait_until(lambda: ask(old, "DBSIZE") == 0 if is_primary(old) else has_data(old), 20, "its keys to be deleted or replaced")
         cli("--cluster", "del-node", address(new), node_id(old))
     assert all(len(slots_of(node)) >= 0.9 * SLOTS / 3 for node in others)
 
