@@ -2,8 +2,7 @@
 
 import pytest
 
-from cluster_kit import has_data
-from cluster_kit import DEBUG, SLOTS, address, agree, ask, cli, configure, field, gossip_quickly, is_primary, key_in, kill, node_id
+from cluster_kit import DEBUG, SLOTS, address, agree, ask, cli, configure, field, gossip_quickly, has_data, is_primary, key_in, kill, node_id
 from lossless_kit import AOF, LOSSLESS, PATIENT, lossless_cluster
 from migration_kit import VALKEY, form, jobs, prevent_pause
 from rebalance_kit import ON, QUICK, Counters, eventually, set_weight, slots_of, status, wait_for_status
