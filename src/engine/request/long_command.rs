@@ -135,12 +135,11 @@ impl Core {
             Arc::new(OwnedArgs::copy_of(args)),
             Arc::new(Mutex::new(None)),
         );
-        let task = Task::new(
-            shards.any(),
-            command,
-            (owned.clone(), args.caller),
-            out.split_off(start),
-        );
+        // Until `finish_batch`, the reply is counted for no client. That includes its beginning, while the task waits for a worker.
+        let first = out.split_off(start);
+        let mut counted = first.capacity() as u64;
+        self.cx.observatory.replies_left.add(self.cx.index, counted);
+        let task = Task::new(shards.any(), command, (owned.clone(), args.caller), first);
         let (keys, result, locks) = (
             keys_of(command, args),
             outcome.clone(),
@@ -156,8 +155,7 @@ impl Core {
         let pin = Pin::new(
             &entries.clone().flatten().collect::<Vec<_>>(),
             move |entries| {
-                // Until `finish_batch`, the reply is counted for no client.
-                let (begun, mut counted) = (ticks(), 0);
+                let begun = ticks();
                 let outcome = task.run(entries, |bytes| {
                     counted += bytes;
                     observatory.replies_left.add(index, bytes);
