@@ -312,6 +312,7 @@ impl Clients {
             self.shut_down(cx, &mut connection);
         }
         if connection.state.is_closed()
+            && !connection.client.primary // `end_feed` has to find it first
             && !connection.receiving
             && !connection.output.is_sending()
             && !connection.state.is_waiting()

@@ -481,6 +481,7 @@ impl Following {
         connection.receiving &= feed.stream.is_some();
         connection.output.clear();
         clients.shut_down(cx, &mut connection);
+        connection.client.primary = false; // it can now be freed like any other
         clients.put_back(cx, connection);
         if feed.broken {
             feed.link.disconnect();
