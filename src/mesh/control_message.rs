@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use crate::acl::User;
 use crate::config::ShutdownWay;
-use crate::replication::{Backlog, PeerFacts, Replid, SyncRequest};
+use crate::replication::{Backlog, ChunkQueue, PeerFacts, Replid, SyncRequest};
 use crate::tls::Secured;
 
 use super::flow::FlowEnd;
@@ -53,7 +53,7 @@ pub enum ControlMessage {
     /// The thread of the link with this number has an event.
     Link(u64, LinkEvent),
     /// Bytes of the stream of this link have been applied.
-    Applied(u64, Vec<bytes::Bytes>),
+    Applied(u64, ChunkQueue),
     /// The stream of this link has ended.
     FeedEnded {
         /// The link.

@@ -116,6 +116,15 @@ impl<S, T, M> CoreLink<S, T, M> {
         self.has_mail.store(true, Ordering::SeqCst);
     }
 
+    /// Like [`Self::mail`], but `compose` may extend the last unread message instead of returning a new one.
+    pub fn mail_or_extend(&self, compose: impl FnOnce(Option<&mut M>) -> Option<M>) {
+        let mut inbox = lock(&self.inbox);
+        if let Some(message) = compose(inbox.back_mut()) {
+            inbox.push_back(message);
+            self.has_mail.store(true, Ordering::SeqCst);
+        }
+    }
+
     /// Whether there are messages.
     #[inline]
     pub fn has_mail(&self) -> bool {

@@ -25,7 +25,7 @@ use crate::persistence::loading::Load;
 use crate::persistence::snapshot::StreamPlace;
 use crate::replication::link::{Attempt, FeedMessage, LinkEvent, PrimaryLink};
 use crate::replication::report::{LinkReport, LinkState, TransferReport};
-use crate::replication::{Backlog, Replid, Standing, Streaming, SyncRequest};
+use crate::replication::{Backlog, ChunkQueue, Replid, Standing, Streaming, SyncRequest};
 use crate::resp::ErrorReply;
 
 /// A replica's side of replication.
@@ -869,9 +869,9 @@ impl Replication {
     }
 
     /// The first core has applied bytes of the primary's stream: they become part of the own stream.
-    pub fn on_applied(&mut self, cx: &mut Context, generation: u64, bytes: &[bytes::Bytes]) {
+    pub fn on_applied(&mut self, cx: &mut Context, generation: u64, bytes: &ChunkQueue) {
         if self.upstream.is_current_link(generation) {
-            for bytes in bytes {
+            for bytes in bytes.slices() {
                 self.stream.append(bytes);
             }
             self.replicas.stream_grew(cx, &mut self.stream);

@@ -10,8 +10,6 @@ use std::os::fd::IntoRawFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 
-use bytes::Bytes;
-
 use crate::command::client::Client;
 use crate::command::spec::Flags;
 use crate::command::table::Registered;
@@ -44,6 +42,8 @@ const TROUBLE_LOGGED_EVERY_MS: i64 = 10_000;
 const REPORT_BYTES: u64 = 256 * 1024;
 /// In a cluster, where a manual failover waits for the offset, it is also woken this often.
 const REPORT_EVERY_MS: i64 = 5;
+/// Short writes share a message of up to this size. Handling one message for each would occupy a CPU in bursts of a millisecond.
+const MERGED_BYTES_MAX: usize = 8 * 1024;
 
 /// The stream being applied.
 #[derive(Default)]
@@ -122,11 +122,10 @@ impl Feed {
     /// Passes the bytes up to `executed` to the control core.
     fn report_applied(&mut self, cx: &Context, executed: u64) {
         if executed > self.applied {
-            let bytes = self.take_applied(executed);
             self.link.applied.store(self.start + executed, Release);
             cx.links
                 .control()
-                .mail(ControlMessage::Applied(self.link.generation, bytes));
+                .mail_or_extend(|last| self.take_applied(executed, last));
         }
         let now_ms = cx.clock.steady_ms();
         if self.applied > self.reported
@@ -143,10 +142,24 @@ impl Feed {
         }
     }
 
-    /// Takes the kept bytes up to `applied`.
-    fn take_applied(&mut self, applied: u64) -> Vec<Bytes> {
-        let count = applied - std::mem::replace(&mut self.applied, applied);
-        self.kept.drain(count as usize).collect()
+    /// Moves the kept bytes up to `applied` into the control core's `last` unread message, or else into a new one.
+    fn take_applied(
+        &mut self,
+        applied: u64,
+        last: Option<&mut ControlMessage>,
+    ) -> Option<ControlMessage> {
+        let count = (applied - std::mem::replace(&mut self.applied, applied)) as usize;
+        let chunks = self.kept.drain(count);
+        if let Some(ControlMessage::Applied(link, bytes)) = last
+            && *link == self.link.generation
+            && bytes.len() + count <= MERGED_BYTES_MAX
+        {
+            chunks.for_each(|chunk| bytes.extend_from_slice(&chunk));
+            return None;
+        }
+        let mut bytes = ChunkQueue::default();
+        chunks.for_each(|chunk| bytes.push(chunk));
+        Some(ControlMessage::Applied(self.link.generation, bytes))
     }
 }
 
@@ -742,7 +755,7 @@ mod tests {
     fn feed(chunks: &[&[u8]]) -> Feed {
         let mut feed = Feed::default();
         for chunk in chunks {
-            feed.kept.push(Bytes::copy_from_slice(chunk));
+            feed.kept.push(chunk.to_vec().into());
         }
         feed
     }
@@ -750,14 +763,25 @@ mod tests {
     #[test]
     fn what_is_applied_leaves_in_order_whatever_the_pieces() {
         let mut feed = feed(&[b"abc", b"de", b"fghij"]);
-        let mut all = Vec::new();
-        for applied in [1, 2, 3, 6, 6, 9, 10] {
-            for bytes in feed.take_applied(applied) {
-                all.extend(bytes);
-            }
+        let mut message = feed.take_applied(1, None).unwrap();
+        for applied in [2, 3, 6, 6, 9, 10] {
+            assert!(feed.take_applied(applied, Some(&mut message)).is_none());
+            let ControlMessage::Applied(_, bytes) = &message else {
+                unreachable!();
+            };
+            let all = bytes.slices().collect::<Vec<_>>().concat();
             assert_eq!(all, b"abcdefghij"[..applied as usize], "{applied}");
         }
         assert!(feed.kept.is_empty());
+    }
+
+    #[test]
+    fn applied_bytes_pass_no_other_message_and_join_no_other_link() {
+        let mut feed = feed(&[b"ab"]);
+        let mut cut = ControlMessage::CutWithoutStream { number: 1, db: 0 };
+        assert!(feed.take_applied(1, Some(&mut cut)).is_some());
+        let mut other = ControlMessage::Applied(feed.link.generation + 1, ChunkQueue::default());
+        assert!(feed.take_applied(2, Some(&mut other)).is_some());
     }
 
     #[test]
