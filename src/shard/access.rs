@@ -30,7 +30,7 @@ pub enum Ttl {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Write {
     Overwrite,
-    Increment,
+    Update,
 }
 
 /// What a command does to a key's expiry, after it has seen the current one.
@@ -507,10 +507,25 @@ impl Shard {
         sum: NewValue<'_, Value>,
         ttl: Ttl,
     ) {
-        self.replace(caller, key, sum, ttl, Write::Increment);
+        self.replace(caller, key, sum, ttl, Write::Update);
         if self.is_replica && matches!(ttl, Ttl::At(_)) {
             self.track_local_expiry(caller.db as usize, key);
         }
+    }
+
+    /// Stores a changed copy of a key's value. Swapping the two in place would lose the original, which a snapshot may still need.
+    #[cold]
+    pub fn put_changed_copy(&mut self, caller: &Caller, key: &Key<'_>, copy: impl Downcast) {
+        let copy = Box::new(copy.into_value());
+        let built = copy.elements();
+        self.replace(
+            &caller.again(),
+            key,
+            NewValue::Boxed(copy),
+            Ttl::Keep,
+            Write::Update,
+        );
+        self.free_for_built(built);
     }
 
     /// Deletes a key that RENAME, COPY or RESTORE is about to replace. Returns its type, or `None` if there was no such key.

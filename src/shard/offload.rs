@@ -132,7 +132,7 @@ pub fn source<'a, T: Downcast>(
     T::of(entry.filter(|it| !shard.is_due(it))?.boxed()?)
 }
 
-/// Whether a worker may build a replacement for a value. A snapshot that is scanning it needs to see each removal instead.
+/// Whether a worker may build a changed copy of a value, for [`Shard::put_changed_copy`]. One that a snapshot is scanning is changed in place.
 pub fn may_replace(shard: &Shard, value: &impl ValueType) -> bool {
     let limit = shard.config.maxmemory;
     !value.is_walking()

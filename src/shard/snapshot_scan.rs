@@ -739,6 +739,7 @@ impl SnapshotScan {
                     .find_mut(*db, &Key::new(key))
                     .and_then(KeyEntry::boxed_mut)
                     .expect("an open value is under its recorded name");
+                assert!(value.is_walking(), "an open value is not replaced in place");
                 let over = self.piece(value, &mut open, config, PIECE_ELEMENTS);
                 if over {
                     self.trash.extend(value.end_walk(&Limits::of(config)));

@@ -3,7 +3,6 @@
 use std::ops::ControlFlow;
 
 use crate::config::CompatVersion;
-use crate::keyspace::Value;
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{BatchLimit, Class, Elements, Shard, offload};
@@ -224,7 +223,7 @@ fn lrem(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
         reply.integer(0);
         return Ok(());
     };
-    let (len, mut old) = (list.len(), None);
+    let (len, mut copy) = (list.len(), None);
     match matches {
         None => _ = list.remove_matching(args.get(3), count, fill),
         Some(Matches::At(indexes)) => {
@@ -232,11 +231,12 @@ fn lrem(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
                 list.remove_range(index, 1, fill);
             }
         }
-        Some(Matches::RemovedFrom(copy)) => old = Some(std::mem::replace(list, copy)),
+        Some(Matches::RemovedFrom(rest)) => copy = Some(rest),
     }
-    let (removed, empty) = (len - list.len(), list.is_empty());
-    if let Some(old) = old {
-        shard.discard(Box::new(Value::List(old)));
+    let left = copy.as_ref().unwrap_or(list).len();
+    let (removed, empty) = (len - left, left == 0);
+    if let Some(copy) = copy.filter(|_| !empty) {
+        shard.put_changed_copy(&args.caller, &key, copy);
     }
     if removed > 0 {
         shard.changed_by(args.db(), &key, Class::List, "lrem", removed as u64);

@@ -311,10 +311,7 @@ impl LongPop {
                 pop_all(shard, db, key, count);
                 return Ok(());
             }
-            Some(rest) => {
-                let old = std::mem::replace(set, rest);
-                shard.discard(Box::new(Value::Set(old)));
-            }
+            Some(rest) => shard.put_changed_copy(&args.caller, key, rest),
             None => {
                 if let Some(job) = set.remove_deferred(self.names, self.spans) {
                     offload::defer(shard, key, job);

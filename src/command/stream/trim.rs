@@ -319,10 +319,10 @@ fn xtrim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
         return Ok(());
     };
     let trimmed = match prepared {
-        Some((Some(copy), trimmed)) => Trimmed {
-            gone: std::mem::replace(stream, copy),
-            ..trimmed
-        },
+        Some((Some(copy), trimmed)) => {
+            shard.put_changed_copy(&args.caller, &key, copy);
+            trimmed
+        }
         Some((None, trimmed)) => trimmed,
         None => trim.run(stream, options.references),
     };
