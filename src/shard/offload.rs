@@ -59,6 +59,22 @@ pub fn search_limit(args: &Args<'_>) -> usize {
     }
 }
 
+/// For a read that ends when it has found `wanted` of `elements`. `find` gets how many it may examine, and returns how many it has found.
+#[inline]
+pub fn search(
+    args: &Args<'_>,
+    elements: usize,
+    wanted: usize,
+    find: impl FnOnce(usize) -> usize,
+) -> Result<usize, ErrorReply> {
+    read(args, elements.min(wanted))?;
+    let found = find(search_limit(args));
+    if found < wanted {
+        read(args, elements)?;
+    }
+    Ok(found)
+}
+
 /// Computes what a write stores, from about this many elements. If that is long, the worker does, and the handler then runs a third
 /// time on the same data to store the result.
 #[inline]
@@ -77,10 +93,15 @@ pub fn prepare<T: Send + 'static>(
     }
     let result = compute();
     if pins::is_reading() {
-        PREPARED.set(Some(Box::new(result)));
-        return Err(ErrorReply::LONG_WRITE);
+        return Err(complete(result));
     }
     Ok(result)
+}
+
+/// Ends a handler on the worker with the returned marker. Its next run gets `result` from [`take_prepared`].
+pub fn complete<T: Send + 'static>(result: T) -> ErrorReply {
+    PREPARED.set(Some(Box::new(result)));
+    ErrorReply::LONG_WRITE
 }
 
 /// Like [`prepare`], for a write that is cheaper in place if no worker helps. It then gets `None`.
@@ -104,8 +125,7 @@ pub struct Suspended {
 /// [`Suspended`] from [`take_prepared`], unless a declared key has changed; then it has to run to its end.
 pub fn suspend<T: Send + 'static>(watch: Option<Arc<PatternWatch>>, state: T) -> ErrorReply {
     let state = Box::new(state);
-    PREPARED.set(Some(Box::new(Suspended { watch, state })));
-    ErrorReply::LONG_WRITE
+    complete(Suspended { watch, state })
 }
 
 /// Lets a worker complete a removal from a key.
@@ -134,9 +154,13 @@ pub fn source<'a, T: Downcast>(
 
 /// Whether a worker may build a changed copy of a value, for [`Shard::put_changed_copy`]. One that a snapshot is scanning is changed in place.
 pub fn may_replace(shard: &Shard, value: &impl ValueType) -> bool {
+    !value.is_walking() && has_room_to_copy(shard, value)
+}
+
+/// Whether a temporary copy of a value is small compared with `maxmemory`.
+pub fn has_room_to_copy(shard: &Shard, value: &impl ValueType) -> bool {
     let limit = shard.config.maxmemory;
-    !value.is_walking()
-        && (limit == 0 || value.allocated(SIZE_SAMPLES) as u64 <= limit / MEMORY_PER_COPY)
+    limit == 0 || value.allocated(SIZE_SAMPLES) as u64 <= limit / MEMORY_PER_COPY
 }
 
 /// The end of a write's reply, written by the worker.

@@ -1,10 +1,12 @@
 //! What all JSON commands share: parts of their declarations, their arguments, and access to the key.
 
+use super::long;
 use crate::base::number::parse_i64;
 use crate::command::spec::{Access, Argument, KeySpec};
-use crate::keyspace::Downcast;
-use crate::resp::ErrorReply;
+use crate::keyspace::{Downcast, pins};
 use crate::resp::request::{Args, Key};
+use crate::resp::{ErrorReply, Reply};
+use crate::shard::offload::PreparedReply;
 use crate::shard::{Class, Shard};
 use crate::structures::json::{
     Budget, Document, Editor, Json, JsonError, Matches, Path, UpdateLimits, Updated,
@@ -89,12 +91,7 @@ impl PathArgument {
         self.parsed.as_ref().is_ok_and(Path::is_root)
     }
 
-    #[inline]
-    pub fn select<'a>(&self, root: Json<'a>) -> Result<Matches<'a>, JsonError> {
-        self.get()?.select(root, &mut Budget::of(root))
-    }
-
-    /// The same for the replies in which Redis takes an invalid path to match nothing.
+    /// The matches, for the replies in which Redis takes an invalid path to match nothing.
     pub fn select_or_none<'a>(
         &self,
         root: Json<'a>,
@@ -147,7 +144,7 @@ pub(super) fn limits(shard: &Shard) -> UpdateLimits {
 /// Runs an operation on a key's document, and reports a change as `event`. Returns the result and whether there was a change;
 /// `None` if there is no such key.
 #[inline]
-pub(super) fn try_update<T>(
+pub(super) fn try_update<T: Send + 'static>(
     shard: &mut Shard,
     args: &Args<'_>,
     key: &Key<'_>,
@@ -155,10 +152,18 @@ pub(super) fn try_update<T>(
     operation: impl FnOnce(&mut Editor<'_>) -> Result<T, ErrorReply>,
 ) -> Result<Option<(T, bool)>, ErrorReply> {
     let limits = limits(shard);
-    let document = shard.write_as::<Document>(&args.caller, key);
-    let Some(document) = document.map_err(|_| ErrorReply::JSON_WRONG_TYPE)? else {
+    let Some(entry) = shard.write(&args.caller, key) else {
         return Ok(None);
     };
+    if entry
+        .boxed()
+        .and_then(Document::of)
+        .is_some_and(|it| long::is_large(it.root()))
+    {
+        return long::update_or_offload(shard, args, key, event, operation).map(Some);
+    }
+    let document = entry.boxed_mut().and_then(Document::of_mut);
+    let document = document.ok_or(ErrorReply::JSON_WRONG_TYPE)?;
     let updated = document.update(limits, operation);
     let is_changed = updated.is_changed;
     Ok(Some((
@@ -167,18 +172,23 @@ pub(super) fn try_update<T>(
     )))
 }
 
-/// The same for the first argument, which must be an existing key.
+/// The same for the first argument, which must be an existing key. The operation writes the reply, which may be as long as its work.
 #[inline]
-pub(super) fn update<T>(
+pub(super) fn update(
     shard: &mut Shard,
     args: &Args<'_>,
+    reply: &mut Reply<'_>,
     event: &'static str,
-    operation: impl FnOnce(&mut Editor<'_>) -> Result<T, ErrorReply>,
-) -> Result<T, ErrorReply> {
-    let updated = try_update(shard, args, &args.key(1), event, operation)?;
-    updated
-        .map(|(result, _)| result)
-        .ok_or(ErrorReply::JSON_NO_KEY)
+    operation: impl FnOnce(&mut Editor<'_>, &mut Reply<'_>) -> Outcome,
+) -> Outcome {
+    let updated = try_update(shard, args, &args.key(1), event, |editor| {
+        operation(editor, reply)?;
+        Ok(pins::is_reading().then(|| PreparedReply(std::mem::take(reply.buffer()))))
+    })?;
+    if let (Some(prepared), _) = updated.ok_or(ErrorReply::JSON_NO_KEY)? {
+        prepared.append_to(shard, args, reply);
+    }
+    Ok(())
 }
 
 /// Frees what an update has removed, and reports its change.

@@ -6,6 +6,7 @@ use super::access::{
     self, BY_PATH, BY_PATH_AND_VALUE, KEY, Outcome, PATH, PathArgument, READS, READS_AND_UPDATES,
     UPDATES, VALUE, integer, text, wrong_arity,
 };
+use super::long::read_or_offload;
 use super::output::{self, Format, Output};
 use crate::base::number::parse_i64;
 use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
@@ -162,10 +163,10 @@ fn insert(
     if values.is_empty() {
         return Err(wrong_arity(args));
     }
-    let outcomes = access::update(shard, args, event, |editor| {
-        Ok(editor.insert(path.get()?, index, &values)?)
-    })?;
-    output::lengths(reply, &outcomes, path.is_legacy, ErrorReply::JSON_NO_ARRAY)
+    access::update(shard, args, reply, event, |editor, reply| {
+        let outcomes = editor.insert(path.get()?, index, &values)?;
+        output::lengths(reply, &outcomes, path.is_legacy, ErrorReply::JSON_NO_ARRAY)
+    })
 }
 
 fn arrpop(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -183,28 +184,29 @@ fn arrpop(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome 
     if path.is_legacy && format != Format::Text {
         return Err(ErrorReply::JSON_FORMAT_LEGACY);
     }
-    let outcomes = access::update(shard, args, "json.arrpop", |editor| {
-        Ok(editor.pop(path.get()?, index)?)
+    access::update(shard, args, reply, "json.arrpop", |editor, reply| {
+        let outcomes = editor.pop(path.get()?, index)?;
+        let write = |reply: &mut Reply<'_>, element: &Option<Parsed>| match element {
+            Some(element) => {
+                let element = element.value();
+                let written = Output::write(reply, element, Style::default(), |out| {
+                    out.value(element, format)
+                });
+                debug_assert!(written.is_ok(), "compact text is not limited");
+            }
+            None => reply.null(),
+        };
+        match path.is_legacy {
+            true => write(reply, outcomes.last().ok_or(ErrorReply::JSON_NO_ARRAY)?),
+            false => output::each(reply, &outcomes, write),
+        }
+        Ok(())
     })?;
     if path_at > 2 && shard.effects.has_changed() {
         // Redis would refuse FORMAT from the AOF or a primary, whose connections use RESP2.
         let mut effect = vec![args.get(0), args.get(1)];
         effect.extend(args.iter_from(path_at));
         shard.effects.record(args.db(), &effect);
-    }
-    let write = |reply: &mut Reply<'_>, element: &Option<Parsed>| match element {
-        Some(element) => {
-            let element = element.value();
-            let written = Output::write(reply, element, Style::default(), |out| {
-                out.value(element, format)
-            });
-            debug_assert!(written.is_ok(), "compact text is not limited");
-        }
-        None => reply.null(),
-    };
-    match path.is_legacy {
-        true => write(reply, outcomes.last().ok_or(ErrorReply::JSON_NO_ARRAY)?),
-        false => output::each(reply, &outcomes, write),
     }
     Ok(())
 }
@@ -215,10 +217,10 @@ fn arrtrim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome
         integer(args, 3)?,
         integer(args, 4)?,
     );
-    let outcomes = access::update(shard, args, "json.arrtrim", |editor| {
-        Ok(editor.trim(path.get()?, start, stop)?)
-    })?;
-    output::lengths(reply, &outcomes, path.is_legacy, ErrorReply::JSON_NO_ARRAY)
+    access::update(shard, args, reply, "json.arrtrim", |editor, reply| {
+        let outcomes = editor.trim(path.get()?, start, stop)?;
+        output::lengths(reply, &outcomes, path.is_legacy, ErrorReply::JSON_NO_ARRAY)
+    })
 }
 
 fn arrindex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -236,26 +238,27 @@ fn arrindex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcom
     }
     let wanted = Document::new(&Parsed::new(source).map_err(ErrorReply::json_operand)?);
     let root = access::read(shard, args, &args.key(1))?.ok_or(ErrorReply::JSON_NO_PATH)?;
-    let mut budget = Budget::of(root);
-    let matches = path.get()?.select(root, &mut budget)?;
-    let mut find = |array: Json<'_>| match array.is_array() {
-        true => arrindex_in(array, wanted.root(), (start, stop), &mut budget).map(Some),
-        false => Ok(None),
-    };
-    if path.is_legacy {
-        let found = find(*matches.first().ok_or(ErrorReply::JSON_NO_PATH)?)?;
-        reply.integer(found.ok_or(ErrorReply::JSON_EXPECTED_ARRAY)?);
-        return Ok(());
-    }
-    let found: Vec<_> = matches.into_iter().map(find).collect::<Result<_, _>>()?;
-    reply.array(found.len());
-    for index in found {
-        match index {
-            Some(index) => reply.integer(index),
-            None => reply.null(),
+    read_or_offload(args, root, |budget| {
+        let matches = path.get()?.select(root, budget)?;
+        let mut find = |array: Json<'_>| match array.is_array() {
+            true => arrindex_in(array, wanted.root(), (start, stop), budget).map(Some),
+            false => Ok(None),
+        };
+        if path.is_legacy {
+            let found = find(*matches.first().ok_or(ErrorReply::JSON_NO_PATH)?)?;
+            reply.integer(found.ok_or(ErrorReply::JSON_EXPECTED_ARRAY)?);
+            return Ok(());
         }
-    }
-    Ok(())
+        let found: Vec<_> = matches.into_iter().map(find).collect::<Result<_, _>>()?;
+        reply.array(found.len());
+        for index in found {
+            match index {
+                Some(index) => reply.integer(index),
+                None => reply.null(),
+            }
+        }
+        Ok(())
+    })
 }
 
 /// The index of the first equal element, or -1. `stop` is exclusive, and 0 means the end.

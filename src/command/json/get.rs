@@ -4,6 +4,7 @@ use hashbrown::HashSet;
 use smallvec::SmallVec;
 
 use super::access::{self, BY_PATH_AND_VALUE, KEY, Outcome, PATH, READS, text};
+use super::long::{is_large, read_or_offload};
 use super::output::{self, Format, Output};
 use super::query::{Found, Query};
 use crate::command::spec::{
@@ -162,26 +163,6 @@ fn get(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     })
 }
 
-/// Runs a read with its budget. On a large document it gets about a millisecond, and starts again on a worker if it needs more.
-#[inline]
-fn read_or_offload(
-    args: &Args<'_>,
-    root: Json<'_>,
-    read: impl FnOnce(&mut Budget) -> Outcome,
-) -> Outcome {
-    const LARGE_BYTES: usize = 256 * 1024;
-    let is_attempt = args.caller.waits && root.text_len() >= LARGE_BYTES;
-    let mut budget = match is_attempt {
-        true => Budget::short(),
-        false => Budget::of(root),
-    };
-    let outcome = read(&mut budget);
-    match is_attempt && budget.is_spent() {
-        true => Err(ErrorReply::LONG_READ),
-        false => outcome,
-    }
-}
-
 fn get_one(out: &mut Output<'_, '_, '_>, found: &Found<'_>) -> Outcome {
     match found {
         Found::Legacy(matches) => out.text(*matches.first().ok_or(ErrorReply::JSON_NO_PATH)?),
@@ -248,22 +229,36 @@ fn mget(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outc
     let path = Query::new(text(args, args.len() - 1)?);
     let (start, mut budget) = (reply.deferred(), Budget::for_several());
     reply.array(args.len() - 2);
-    let written = (1..args.len() - 1).try_for_each(|at| {
-        let key = args.key(at);
-        let Ok(Some(root)) = access::read(shards.of(&key), args, &key) else {
+    let (mut attempt, mut written) = (Budget::short(), Ok(()));
+    for key in (1..args.len() - 1).map(|at| args.key(at)) {
+        // All keys are looked up here, even if a worker writes the reply.
+        let root = access::read(shards.of(&key), args, &key);
+        let (Ok(Some(root)), Ok(())) = (root, &written) else {
             reply.null();
-            return Ok(());
+            continue;
         };
         budget.add(root);
-        match path.run_or_none(root, &mut budget)? {
-            Some(found) if !found.is_missing() => {
-                return Output::write(reply, root, Style::default(), |out| get_one(out, &found));
-            }
-            _ => reply.null(),
-        }
-        Ok(())
-    });
-    written.inspect_err(|_| reply.rewind(start))
+        written = match args.caller.waits && is_large(root) {
+            true => mget_one(reply, &path, root, &mut attempt),
+            false => mget_one(reply, &path, root, &mut budget),
+        };
+    }
+    match attempt.is_spent() {
+        true => Err(ErrorReply::LONG_READ),
+        false => written.inspect_err(|_| reply.rewind(start)),
+    }
+}
+
+fn mget_one(reply: &mut Reply<'_>, path: &Query, root: Json<'_>, budget: &mut Budget) -> Outcome {
+    let Some(found) = path
+        .run_or_none(root, budget)?
+        .filter(|it| !it.is_missing())
+    else {
+        reply.null();
+        return Ok(());
+    };
+    found.with_values(|values| budget.charge_copying(values))?;
+    Output::write(reply, root, Style::default(), |out| get_one(out, &found))
 }
 
 fn resp(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {

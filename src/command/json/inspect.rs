@@ -3,13 +3,14 @@
 use super::access::{
     self, BY_PATH, BY_PATH_AND_VALUE, KEY, Outcome, PATH, PathArgument, READS, text, wrong_arity,
 };
+use super::long::read_or_offload;
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Begin, Command, Docs, Flags, Group, KeySpec, Run,
 };
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Shard, Shards};
-use crate::structures::json::{Budget, Content, Json, Number};
+use crate::structures::json::{Content, Json, Number};
 
 pub(super) const TYPE: Command = Command {
     name: "JSON.TYPE",
@@ -120,25 +121,29 @@ pub(super) const DEBUG: Command = Command {
 /// In RESP3, the reply is wrapped in one more array.
 fn type_of(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let path = PathArgument::lenient(args, 2);
-    let matches = match access::read(shard, args, &args.key(1))? {
-        Some(root) if path.is_legacy => path.select_or_none(root, &mut Budget::of(root))?,
-        Some(root) => Some(path.select(root)?),
-        None => None,
-    };
+    let root = access::read(shard, args, &args.key(1))?;
     if reply.is_resp3() {
         reply.array(1);
     }
-    match (matches.as_deref(), path.is_legacy) {
-        (None, _) | (Some([]), true) => reply.null(),
-        (Some([first, ..]), true) => reply.bulk(type_name(*first)),
-        (Some(matches), false) => {
-            reply.array(matches.len());
-            matches
-                .iter()
-                .for_each(|value| reply.bulk(type_name(*value)));
+    let Some(root) = root else {
+        reply.null();
+        return Ok(());
+    };
+    read_or_offload(args, root, |budget| {
+        if path.is_legacy {
+            match path.select_or_none(root, budget)?.as_deref() {
+                Some([first, ..]) => reply.bulk(type_name(*first)),
+                _ => reply.null(),
+            }
+            return Ok(());
         }
-    }
-    Ok(())
+        let matches = path.get()?.select(root, budget)?;
+        reply.array(matches.len());
+        matches
+            .iter()
+            .for_each(|value| reply.bulk(type_name(*value)));
+        Ok(())
+    })
 }
 
 fn type_name(value: Json<'_>) -> &'static [u8] {
@@ -173,33 +178,37 @@ impl Inspection {
         let Some(root) = access::read(shard, args, &args.key(1))? else {
             return path.is_legacy.then(|| reply.null()).ok_or(self.no_key);
         };
-        let mut budget = Budget::of(root);
-        let mut matches = match path.is_legacy && self.is_lenient {
-            true => path.select_or_none(root, &mut budget)?.unwrap_or_default(),
-            false => path.get()?.select(root, &mut budget)?,
-        };
-        if path.is_legacy {
-            matches.truncate(1);
-            match matches.first() {
-                Some(value) if (self.has_type)(*value) => (self.describe)(reply, *value),
-                Some(_) => return Err(self.wrong_type),
-                None if self.is_lenient => reply.null(),
-                None => return Err(ErrorReply::JSON_NO_PATH),
+        read_or_offload(args, root, |budget| {
+            let mut matches = match path.is_legacy && self.is_lenient {
+                true => path.select_or_none(root, budget)?.unwrap_or_default(),
+                false => path.get()?.select(root, budget)?,
+            };
+            if path.is_legacy {
+                matches.truncate(1);
+                if self.is_linear {
+                    budget.charge_copying(&matches)?;
+                }
+                match matches.first() {
+                    Some(value) if (self.has_type)(*value) => (self.describe)(reply, *value),
+                    Some(_) => return Err(self.wrong_type),
+                    None if self.is_lenient => reply.null(),
+                    None => return Err(ErrorReply::JSON_NO_PATH),
+                }
+                return Ok(());
             }
-            return Ok(());
-        }
-        if self.is_linear {
-            let typed = matches.iter().filter(|value| (self.has_type)(**value));
-            budget.charge_reading(typed)?;
-        }
-        reply.array(matches.len());
-        for value in matches {
-            match (self.has_type)(value) {
-                true => (self.describe)(reply, value),
-                false => reply.null(),
+            if self.is_linear {
+                let typed = matches.iter().filter(|value| (self.has_type)(**value));
+                budget.charge_reading(typed)?;
             }
-        }
-        Ok(())
+            reply.array(matches.len());
+            for value in matches {
+                match (self.has_type)(value) {
+                    true => (self.describe)(reply, value),
+                    false => reply.null(),
+                }
+            }
+            Ok(())
+        })
     }
 }
 
@@ -285,16 +294,17 @@ fn debug_memory(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Ou
         }
         return Ok(());
     };
-    let mut budget = Budget::of(root);
-    let matches = path.get()?.select(root, &mut budget)?;
-    if path.is_legacy {
-        reply.count(matches.first().ok_or(ErrorReply::JSON_NO_PATH)?.allocated());
-        return Ok(());
-    }
-    budget.charge_reading(&matches)?;
-    reply.array(matches.len());
-    matches
-        .iter()
-        .for_each(|value| reply.count(value.allocated()));
-    Ok(())
+    read_or_offload(args, root, |budget| {
+        let matches = path.get()?.select(root, budget)?;
+        if path.is_legacy {
+            reply.count(matches.first().ok_or(ErrorReply::JSON_NO_PATH)?.allocated());
+            return Ok(());
+        }
+        budget.charge_reading(&matches)?;
+        reply.array(matches.len());
+        matches
+            .iter()
+            .for_each(|value| reply.count(value.allocated()));
+        Ok(())
+    })
 }

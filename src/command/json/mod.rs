@@ -7,6 +7,7 @@
 //! - `array.rs`: the commands for arrays
 //! - `get.rs`: JSON.GET, JSON.MGET and JSON.RESP
 //! - `inspect.rs`: types, lengths, names and memory
+//! - `long.rs`: passing long requests to a worker
 //! - `output.rs`: values as replies
 //! - `query.rs`: a path or a projection, for the commands that return values
 //! - `scalar.rs`: the writes to numbers, booleans and strings
@@ -16,6 +17,7 @@ mod access;
 mod array;
 mod get;
 mod inspect;
+mod long;
 mod output;
 mod query;
 mod scalar;

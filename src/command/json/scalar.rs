@@ -113,23 +113,25 @@ fn calculate(
         Content::Number(number) => Ok(number),
         _ => Err(ErrorReply::JSON_BAD_OPERAND),
     });
-    let outcomes = access::update(shard, args, event, |editor| match operand {
-        Ok(operand) => Ok(editor.calculate(path.get()?, operation, operand)?),
-        Err(error) => editor
-            .unless_any(path.get()?, |value| value.is_number())?
-            .ok_or(error),
-    })?;
-    if reply.is_resp3() {
-        output::each(reply, &outcomes, |reply, number| {
-            output::number(reply, *number)
-        });
-    } else if path.is_legacy {
-        let number = outcomes.last().ok_or(ErrorReply::JSON_NO_NUMBER)?;
-        number.with_text(|text| reply.bulk(text));
-    } else {
-        reply.bulk(&array_text(&outcomes.results));
-    }
-    Ok(())
+    access::update(shard, args, reply, event, |editor, reply| {
+        let outcomes = match operand {
+            Ok(operand) => editor.calculate(path.get()?, operation, operand)?,
+            Err(error) => editor
+                .unless_any(path.get()?, |value| value.is_number())?
+                .ok_or(error)?,
+        };
+        if reply.is_resp3() {
+            output::each(reply, &outcomes, |reply, number| {
+                output::number(reply, *number)
+            });
+        } else if path.is_legacy {
+            let number = outcomes.last().ok_or(ErrorReply::JSON_NO_NUMBER)?;
+            number.with_text(|text| reply.bulk(text));
+        } else {
+            reply.bulk(&array_text(&outcomes.results));
+        }
+        Ok(())
+    })
 }
 
 fn array_text(numbers: &[Option<Number>]) -> SmallVec<[u8; 32]> {
@@ -149,18 +151,18 @@ fn array_text(numbers: &[Option<Number>]) -> SmallVec<[u8; 32]> {
 
 fn toggle(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let path = PathArgument::at(args, 2)?;
-    let outcomes = access::update(shard, args, "json.toggle", |editor| {
-        Ok(editor.toggle(path.get()?)?)
-    })?;
-    if path.is_legacy {
-        let value = outcomes.last().ok_or(ErrorReply::JSON_NO_BOOL)?;
-        reply.bulk(if *value { b"true" } else { b"false" });
-    } else {
-        output::each(reply, &outcomes, |reply, value| {
-            reply.integer((*value).into())
-        });
-    }
-    Ok(())
+    access::update(shard, args, reply, "json.toggle", |editor, reply| {
+        let outcomes = editor.toggle(path.get()?)?;
+        if path.is_legacy {
+            let value = outcomes.last().ok_or(ErrorReply::JSON_NO_BOOL)?;
+            reply.bulk(if *value { b"true" } else { b"false" });
+        } else {
+            output::each(reply, &outcomes, |reply, value| {
+                reply.integer((*value).into())
+            });
+        }
+        Ok(())
+    })
 }
 
 fn strappend(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -169,15 +171,18 @@ fn strappend(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outco
         _ => (PathArgument::at(args, 2)?, text(args, 3)?),
     };
     let suffix = Parsed::new(source).map_err(ErrorReply::json_operand);
-    let outcomes = access::update(shard, args, "json.strappend", |editor| {
-        let error = match suffix.as_ref().map(|suffix| suffix.value().content()) {
-            Ok(Content::String(suffix)) => return Ok(editor.append_string(path.get()?, suffix)?),
-            Ok(_) => ErrorReply::JSON_EXPECTED_STRING,
-            Err(error) => error.clone(),
+    let suffix = match suffix.as_ref().map(|suffix| suffix.value().content()) {
+        Ok(Content::String(suffix)) => Ok(suffix),
+        Ok(_) => Err(ErrorReply::JSON_EXPECTED_STRING),
+        Err(error) => Err(error.clone()),
+    };
+    access::update(shard, args, reply, "json.strappend", |editor, reply| {
+        let outcomes = match suffix {
+            Ok(suffix) => editor.append_string(path.get()?, suffix)?,
+            Err(error) => editor
+                .unless_any(path.get()?, |value| value.is_string())?
+                .ok_or(error)?,
         };
-        editor
-            .unless_any(path.get()?, |value| value.is_string())?
-            .ok_or(error)
-    })?;
-    output::lengths(reply, &outcomes, path.is_legacy, ErrorReply::JSON_NO_STRING)
+        output::lengths(reply, &outcomes, path.is_legacy, ErrorReply::JSON_NO_STRING)
+    })
 }

@@ -286,6 +286,8 @@ fn mset(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outc
         }
         writes.push((key, plan.map(|(_, plan)| plan), value));
     }
+    let args = &mut { *args };
+    args.caller.waits = false; // no triplet can start again after another has been written
     for (key, plan, value) in &writes {
         let shard = shards.of(key);
         let written = match plan {
@@ -354,9 +356,9 @@ fn clear(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         return Err(wrong_arity(args));
     }
     let path = PathArgument::lenient(args, 2);
-    let cleared = access::update(shard, args, "json.clear", |editor| {
-        Ok(editor.clear(path.get()?)?)
-    })?;
-    reply.count(cleared);
-    Ok(())
+    access::update(shard, args, reply, "json.clear", |editor, reply| {
+        let cleared = editor.clear(path.get()?)?;
+        reply.count(cleared);
+        Ok(())
+    })
 }

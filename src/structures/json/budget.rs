@@ -18,6 +18,8 @@ const UNITS_MAX: usize = 1 << 28;
 const SCANNED_BYTES_PER_UNIT: usize = 32;
 /// Bytes whose values are decoded one by one for one unit.
 const READ_BYTES_PER_UNIT: usize = 8;
+/// Units for changing one value.
+const UNITS_PER_EDIT: usize = 16;
 
 /// The work that a request may still do.
 #[derive(Debug)]
@@ -78,6 +80,16 @@ impl Budget {
             true => self.charge_scan(values.iter().map(|value| value.text_len()).sum()),
             false => Ok(()),
         }
+    }
+
+    /// Charges a short budget for changing this many values. Otherwise finding them is the limit.
+    #[inline]
+    pub(super) fn charge_edits(&mut self, count: usize) -> Result<(), JsonError> {
+        self.charge(if self.is_short {
+            count * UNITS_PER_EDIT
+        } else {
+            0
+        })
     }
 
     /// For a write from the AOF or a primary, which has been accepted before and must not fail now.

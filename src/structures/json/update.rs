@@ -169,6 +169,7 @@ impl Targets {
         budget: &mut Budget,
     ) -> Result<Targets, JsonError> {
         let mut locations = path.locate(root, budget)?;
+        budget.charge_edits(locations.len())?;
         let mut new_name = None;
         let exists = !locations.is_empty();
         if condition == Condition::IfAbsent || (condition == Condition::Always && !exists) {
@@ -283,6 +284,13 @@ impl Editor<'_> {
     #[inline]
     pub fn root(&self) -> Json<'_> {
         self.document.root()
+    }
+
+    /// Runs an operation if it takes about a millisecond at most. Otherwise it changes nothing, and gives `None`.
+    pub fn attempt<T>(&mut self, operation: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        self.budget = Budget::short();
+        let result = operation(self);
+        (self.is_changed || !self.budget.is_spent()).then_some(result)
     }
 
     #[inline]
@@ -405,6 +413,7 @@ impl Editor<'_> {
     pub fn delete(&mut self, path: &Path) -> Result<usize, JsonError> {
         let root = self.document.root();
         let mut locations = path.locate(root, &mut self.budget)?;
+        self.budget.charge_edits(locations.len())?;
         keep_outermost(&mut locations);
         if let [location] = &locations[..] {
             self.delete_at(location);
@@ -466,6 +475,7 @@ impl Editor<'_> {
             }
             matches += 1;
         })?;
+        self.budget.charge_edits(typed.len())?;
         Ok(Selection { matches, typed })
     }
 
