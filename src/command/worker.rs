@@ -7,14 +7,13 @@ use crate::command::keys::key_places;
 use crate::command::spec::Run;
 use crate::command::table::Registered;
 use crate::config::Config;
-use crate::keyspace::{Downcast, KeyEntry, Value, pins};
+use crate::keyspace::{KeyEntry, Value, pins};
 use crate::mesh::long_commands::{Outcome, Version};
 use crate::persistence::rdb;
 use crate::resp::Reply;
 use crate::resp::request::{Args, Caller, Key, OwnedArgs};
 use crate::shard::offload::Suspended;
 use crate::shard::{IncrementalReply, Shard, Shards, offload};
-use crate::structures::json::Document;
 
 /// Short batches are joined up to this size. The client's core sends such a piece as it is, but would copy a short one.
 const MIN_PIECE_BYTES: usize = 64 * 1024;
@@ -83,9 +82,7 @@ impl Task {
         let mut shard = Shard::new(0, 1, self.config, self.seed);
         shard.set_clock(self.time);
         (shard.expiry_paused, shard.replaying) = (true, self.caller.primary);
-        // Such handlers read no module's type but JSON, though a destination may have any.
-        let is_read = |value: &Value| value.module().is_none() || Document::of(value).is_some();
-        for entry in entries.extract_if(.., |it| it.boxed().is_none_or(is_read)) {
+        for entry in entries.extract_if(.., |it| it.boxed().is_none_or(is_readable)) {
             let name = entry.key().to_vec();
             shard
                 .keyspace
@@ -115,6 +112,14 @@ impl Task {
             (None, Err(error)) => Outcome::Failed(error),
         }
     }
+}
+
+/// Whether a handler on a worker finds this value. A t-digest changes when it is read, and the others register with their keyspace.
+pub(crate) fn is_readable(value: &Value) -> bool {
+    !matches!(
+        value,
+        Value::TDigest(_) | Value::Series(_) | Value::VectorSet(_)
+    )
 }
 
 /// The declared keys of a request, each once.

@@ -13,7 +13,7 @@ use crate::shard::Shard;
 use crate::structures::entry::{INLINE_MAX, NewValue};
 
 use super::spec::Command;
-use super::string::edit;
+use super::string::{edit, grow_on_worker};
 
 mod bit;
 mod field;
@@ -56,6 +56,7 @@ fn room_for<'a>(
 ) -> Result<(&'a mut [u8], bool), ErrorReply> {
     static ZEROS: [u8; INLINE_MAX] = [0; INLINE_MAX];
     shard.check_value_size(bytes)?;
+    let is_padded = grow_on_worker(shard, args, key, bytes)?;
     let zeros = || match ZEROS.get(..bytes) {
         Some(zeros) => NewValue::Bytes(zeros),
         None => NewValue::Long(Arc::new(vec![0; bytes])),
@@ -64,7 +65,7 @@ fn room_for<'a>(
     if !entry.is_string() {
         return Err(ErrorReply::WRONG_TYPE);
     }
-    let mut grown = new;
+    let mut grown = new || is_padded;
     if entry.bytes_mut().is_none_or(|old| old.len() < bytes) {
         edit(entry, |old| {
             grown |= old.len() < bytes;

@@ -6,7 +6,7 @@ use crate::base::number::{parse_f64, parse_i64};
 use crate::keyspace::{Downcast, KeyEntry};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, Shards};
+use crate::shard::{Shard, Shards, offload};
 use crate::structures::sketch::CountMin;
 
 pub(super) const COMMANDS: &[Command] = &[INITBYDIM, INITBYPROB, INCRBY, QUERY, MERGE, INFO];
@@ -206,6 +206,9 @@ fn query(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
     Ok(())
 }
 
+/// Adding this many counters takes about as long as the work on one element of a collection.
+const COUNTERS_PER_ELEMENT: usize = 32;
+
 /// The number of sources, and whether weights follow them.
 fn merge_sources(args: &Args<'_>) -> Result<(usize, bool), ErrorReply> {
     let count = parse_i64(args.get(2)).ok_or(ErrorReply::CMS_NUMKEYS)?;
@@ -227,8 +230,12 @@ fn merge(
     // With an invalid key count the request is not routed by its keys, so that error comes first.
     let (count, has_weights) = merge_sources(args)?;
     let key = args.key(1);
-    let destination = shards.of(&key).write_as::<CountMin>(&args.caller, &key)?;
-    let dimensions = destination.ok_or(ErrorReply::CMS_NO_KEY)?.dimensions();
+    let destination = shards.of(&key).write(&args.caller, &key);
+    let destination = destination
+        .ok_or(ErrorReply::CMS_NO_KEY)?
+        .boxed()
+        .and_then(CountMin::of);
+    let dimensions = destination.ok_or(ErrorReply::WRONG_TYPE)?.dimensions();
     let mut weights = Vec::with_capacity(count);
     for at in 3..3 + count {
         weights.push(match has_weights {
@@ -248,7 +255,11 @@ fn merge(
         source.expect("it has just been read")
     };
     let sources: Vec<_> = (3..3 + count).map(source).zip(weights).collect();
-    let sum = CountMin::weighted_sum(&sources).map_err(|_| ErrorReply::CMS_MERGE_OVERFLOW)?;
+    let counters = count * dimensions.0 as usize * dimensions.1 as usize;
+    let sum = offload::prepare(args, counters / COUNTERS_PER_ELEMENT, || {
+        CountMin::weighted_sum(&sources)
+    })?;
+    let sum = sum.map_err(|_| ErrorReply::CMS_MERGE_OVERFLOW)?;
 
     let is_local = (3..3 + count).all(|at| shards.together(&key, &args.key(at)));
     let shard = shards.of(&key);

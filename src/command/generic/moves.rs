@@ -2,6 +2,7 @@
 
 use crate::base::number::parse_i64;
 use crate::command::timeseries::{Renaming, check_rule_access};
+use crate::command::worker;
 use crate::keyspace::{KeyEntry, Value, series_in_mut};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
@@ -262,6 +263,10 @@ fn copy(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
     let elements = match found.payload() {
         Payload::Bytes(bytes) => bytes.len() / offload::BYTES_PER_ELEMENT,
         Payload::Boxed(value) if value.module().is_none() => value.elements(),
+        Payload::Boxed(Value::Json(_)) => 0, // a copy shares its parts
+        Payload::Boxed(value) if worker::is_readable(value) => value
+            .elements()
+            .max(value.allocated(1) / offload::BYTES_PER_ELEMENT),
         _ => 0,
     };
     let mut entry = offload::prepare(args, elements, || {

@@ -2,13 +2,17 @@
 //!
 //! A move is propagated as pushes and pops, which replicas without these commands can apply too.
 
+use std::ops::Range;
+
 use crate::base::number::format_u64;
 use crate::command::parse;
 use crate::command::spec::{Argument, Arity, Command, Docs, Flags, Run};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
+use crate::shard::offload::{self, PreparedReply};
 use crate::shard::{Class, Shards};
 use crate::structures::list::List;
+use crate::structures::listpack::TextBuffer;
 use crate::structures::quicklist::End;
 
 use super::blocking::{ENDS, wait_to_move};
@@ -95,6 +99,22 @@ fn blmovem(
     Ok(())
 }
 
+/// Copying this many elements with their nodes takes about as long as pushing one.
+const COPIED_PER_PUSHED: usize = 16;
+
+/// The elements of a move, in the order in which they are pushed.
+#[derive(Default)]
+struct Elements {
+    bytes: Vec<u8>,
+    spans: Vec<Range<usize>>,
+}
+
+impl Elements {
+    fn iter(&self) -> impl DoubleEndedIterator<Item = &[u8]> + ExactSizeIterator + Clone {
+        self.spans.iter().map(|span| &self.bytes[span.clone()])
+    }
+}
+
 struct Move {
     from: End,
     to: End,
@@ -139,6 +159,7 @@ impl Move {
         reply: &mut Reply<'_>,
     ) -> Result<bool, ErrorReply> {
         let (source, destination) = (args.key(1), args.key(2));
+        let prepared = self.prepare(shards, args)?;
         let list = shards.of(&source).write_as::<List>(&args.caller, &source)?;
         let len = list.map_or(0, |list| list.len());
         if len == 0 || self.is_exact && len < self.count {
@@ -148,39 +169,108 @@ impl Move {
         shards
             .of(&destination)
             .write_as::<List>(&args.caller, &destination)?;
-        if shards.claim() {
-            let mut elements = self.transfer(shards, args, self.count.min(len))?;
-            if self.to == End::Head {
-                elements.reverse();
-            }
-            reply.array(elements.len());
-            elements.iter().for_each(|element| reply.bulk(element));
+        if !shards.claim() {
+            return Ok(true);
+        }
+        if let Some((elements, copy, prepared)) = prepared {
+            self.transfer(shards, args, &elements, Some(copy))?;
+            prepared.append_to(shards.any(), args, reply);
+        } else {
+            let list = shards
+                .of(&source)
+                .write_as::<List>(&args.caller.again(), &source)?;
+            let elements = self.read(list.ok_or(ErrorReply::NO_SUCH_KEY)?, reply);
+            self.transfer(shards, args, &elements, None)?;
         }
         Ok(true)
     }
 
-    /// Moves the elements, and returns them in the order in which they were pushed.
+    /// Copies the elements that move, and writes the reply.
+    fn read(&self, source: &List, reply: &mut Reply<'_>) -> Elements {
+        let (count, mut elements) = (self.count.min(source.len()), Elements::default());
+        let first = if self.from == End::Head {
+            0
+        } else {
+            source.len() - 1
+        };
+        source.for_each(first, self.from.opposite(), count, |item| {
+            let start = elements.bytes.len();
+            elements
+                .bytes
+                .extend_from_slice(item.text(&mut TextBuffer::new()));
+            elements.spans.push(start..elements.bytes.len());
+        });
+        if self.keeps_order && self.from == self.to {
+            elements.spans.reverse();
+        }
+        reply.array(count);
+        match self.to {
+            End::Head => elements.iter().rev().for_each(|it| reply.bulk(it)),
+            End::Tail => elements.iter().for_each(|it| reply.bulk(it)),
+        }
+        elements
+    }
+
+    /// For a long move between two keys, lets a worker write the reply and push to a copy of the destination.
+    fn prepare(
+        &self,
+        shards: &Shards<'_>,
+        args: &Args<'_>,
+    ) -> Result<Option<(Elements, List, PreparedReply)>, ErrorReply> {
+        let [source, destination] = [1, 2].map(|at| {
+            let key = args.key(at);
+            offload::source::<List>(shards.at(&key), args, &key, self.count)
+        });
+        let Some(source) = source.filter(|it| !self.is_exact || it.len() >= self.count) else {
+            return Ok(None);
+        };
+        let (count, shard) = (self.count.min(source.len()), shards.at(&args.key(2)));
+        if args.get(1) == args.get(2)
+            || destination.is_some_and(|it| it.len() / COPIED_PER_PUSHED > count)
+        {
+            return Ok(None);
+        }
+        offload::prepare_on_worker(args, count, || {
+            let mut copy = match destination {
+                Some(list) => offload::may_replace(shard, list).then(|| list.clone())?,
+                None => List::new(),
+            };
+            let mut elements = Elements::default();
+            let reply = PreparedReply::new(args, |reply| elements = self.read(source, reply));
+            copy.push_all(self.to, elements.iter(), fill(shard));
+            Some((elements, copy, reply))
+        })
+    }
+
+    /// Moves the elements. `copy` is the destination with them, if a worker has built that.
     fn transfer(
         &self,
         shards: &mut Shards<'_>,
         args: &Args<'_>,
-        count: usize,
-    ) -> Result<Vec<Vec<u8>>, ErrorReply> {
-        let (source, destination) = (args.key(1), args.key(2));
+        elements: &Elements,
+        copy: Option<List>,
+    ) -> Result<(), ErrorReply> {
+        let (source, destination, count) = (args.key(1), args.key(2), elements.spans.len());
         let (caller, db, fill) = (args.caller.again(), args.db(), fill(shards.any()));
         let list = shards.of(&source).write_as::<List>(&caller, &source)?;
         let list = list.ok_or(ErrorReply::NO_SUCH_KEY)?;
-        let pop = |_| list.pop(self.from, fill, |item| item.to_vec());
-        let mut elements: Vec<Vec<u8>> = (0..count).map_while(pop).collect();
+        let first = if self.from == End::Head {
+            0
+        } else {
+            list.len() - count
+        };
+        let removed = list.remove_range(first, count, fill);
         let (is_drained, is_same) = (list.is_empty(), source.bytes == destination.bytes);
-        if self.keeps_order && self.from == self.to {
-            elements.reverse();
-        }
-        let pushed = elements.iter().map(Vec::as_slice);
+        shards.of(&source).discard_nodes(removed);
         let shard = shards.of(&destination);
-        shard
-            .create_as(&caller, &destination, List::new)?
-            .push_all(self.to, pushed.clone(), fill);
+        match copy {
+            Some(copy) => shard.put_changed_copy(&caller, &destination, copy),
+            None => shard.create_as(&caller, &destination, List::new)?.push_all(
+                self.to,
+                elements.iter(),
+                fill,
+            ),
+        }
         shard.changed_by(
             db,
             &destination,
@@ -196,11 +286,13 @@ impl Move {
             count,
             is_drained && !is_same,
         );
-
+        if !shards.iter_mut().any(|shard| shard.effects.wanted()) {
+            return Ok(());
+        }
         let count = format_u64(count as u64);
         let push: Vec<&[u8]> = [push_command(self.to), destination.bytes]
             .into_iter()
-            .chain(pushed)
+            .chain(elements.iter())
             .collect();
         if is_same && is_drained {
             // Popping first would delete the key with its TTL.
@@ -219,6 +311,6 @@ impl Move {
                 .record(db, &[pop_command(self.from), source.bytes, &count]);
             shards.of(&destination).effects.record(db, &push);
         }
-        Ok(elements)
+        Ok(())
     }
 }

@@ -175,13 +175,25 @@ fn filter_integers(first: &Set, others: &[&Set], shared: bool) -> Option<Vec<i64
     Some(integers)
 }
 
+/// An intersection or a difference ends when it has found or examined this many members.
+#[derive(Clone, Copy)]
+struct Limit {
+    found: usize,
+    examined: usize,
+}
+
+const UNLIMITED: Limit = Limit {
+    found: usize::MAX,
+    examined: usize::MAX,
+};
+
 /// Shows up to `limit` members that all of these sets have, the smallest of which is the first. Returns their number.
 #[inline]
-fn intersection<'s>(sets: &[&'s Set], limit: usize, mut show: impl FnMut(Item<'s>)) -> usize {
+fn intersection<'s>(sets: &[&'s Set], limit: Limit, mut show: impl FnMut(Item<'s>)) -> usize {
     let (smallest, others) = sets.split_first().expect("a set at least is intersected");
-    let others = Lookup::of_each(others, smallest.len().min(limit));
+    let others = Lookup::of_each(others, smallest.len().min(limit.found));
     let mut count = 0;
-    'members: for member in smallest.iter() {
+    'members: for member in smallest.iter().take(limit.examined) {
         for set in &others {
             if !set.contains(member) {
                 continue 'members;
@@ -189,7 +201,7 @@ fn intersection<'s>(sets: &[&'s Set], limit: usize, mut show: impl FnMut(Item<'s
         }
         show(member);
         count += 1;
-        if count == limit {
+        if count == limit.found {
             break;
         }
     }
@@ -202,7 +214,7 @@ fn intersection_set(sets: &[&Set], limits: SetLimits) -> Set {
         return Set::of_ascending(&integers, limits);
     }
     let mut result = Set::for_intersection(sets[0]);
-    intersection(sets, usize::MAX, |member| {
+    intersection(sets, UNLIMITED, |member| {
         result.add_item(member, limits);
     });
     result.into_intset_if_integers(limits)
@@ -234,7 +246,7 @@ fn is_lookup_cheaper(first: &Set, others: &[&Set]) -> bool {
 fn difference<'s>(
     first: &'s Set,
     others: &mut [&'s Set],
-    limit: usize,
+    limit: Limit,
     show: impl FnMut(Item<'s>),
 ) {
     if others.iter().any(|set| std::ptr::eq(*set, first)) {
@@ -242,14 +254,15 @@ fn difference<'s>(
     }
     // The biggest one is the likeliest to have a member.
     others.sort_by_key(|set| std::cmp::Reverse(set.len()));
-    let others = match is_lookup_cheaper(first, others) {
+    let others = match limit.examined < first.len() || is_lookup_cheaper(first, others) {
         true => Lookup::of_each(others, first.len()),
         false => vec![Lookup::Mapped(members_of(others))],
     };
     let members = first
         .iter()
+        .take(limit.examined)
         .filter(|member| !others.iter().any(|set| set.contains(*member)));
-    members.take(limit).for_each(show);
+    members.take(limit.found).for_each(show);
 }
 
 /// The same as a set. Unless lookups are cheaper, the first set is copied and the members of the others are taken out of the copy.
@@ -259,7 +272,7 @@ fn difference_set<'s>(first: &'s Set, others: &mut [&'s Set], limits: SetLimits)
         if let Some(integers) = filter_integers(first, others, false) {
             return Set::of_ascending(&integers, limits);
         }
-        difference(first, others, usize::MAX, |member| {
+        difference(first, others, UNLIMITED, |member| {
             result.add_item(member, limits);
         });
         return result;
@@ -338,7 +351,7 @@ fn sinter(
         Some([set]) => reply_all(set, reply),
         Some(sets) => {
             let header = reply.deferred();
-            let count = intersection(sets, usize::MAX, |member| reply.bulk_item(member));
+            let count = intersection(sets, UNLIMITED, |member| reply.bulk_item(member));
             reply.set_at(header, count);
         }
     }
@@ -401,11 +414,16 @@ fn sintercard(
     let count = match sources.sets_to_intersect(shards).as_deref() {
         None => 0,
         Some([set]) => set.len().min(limit),
-        // With a limit it usually ends early.
-        Some(sets) => {
-            offload::read(args, sources.smallest.min(limit))?;
-            intersection(sets, limit, |_| {})
-        }
+        Some(sets) => offload::search(args, sources.smallest, limit, |examined| {
+            intersection(
+                sets,
+                Limit {
+                    found: limit,
+                    examined,
+                },
+                |_| {},
+            )
+        })?,
     };
     reply.count(count);
     Ok(())
@@ -539,7 +557,7 @@ fn sdiff(
     offload::read(args, sources.first)?;
     let (header, mut count) = (reply.deferred(), 0);
     if let Some((first, mut others)) = sources.sets_to_subtract(shards) {
-        difference(first, &mut others, usize::MAX, |member| {
+        difference(first, &mut others, UNLIMITED, |member| {
             reply.bulk_item(member);
             count += 1;
         });
@@ -632,11 +650,21 @@ fn sdiffcard(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let (sources, limit) = count_arguments(shards, args, false)?;
-    offload::read(args, sources.first.min(limit))?;
-    let mut count = 0;
-    if let Some((first, mut others)) = sources.sets_to_subtract(shards) {
-        difference(first, &mut others, limit, |_| count += 1);
-    }
+    let count = offload::search(args, sources.first, limit, |examined| {
+        let mut count = 0;
+        if let Some((first, mut others)) = sources.sets_to_subtract(shards) {
+            difference(
+                first,
+                &mut others,
+                Limit {
+                    found: limit,
+                    examined,
+                },
+                |_| count += 1,
+            );
+        }
+        count
+    })?;
     reply.count(count);
     Ok(())
 }

@@ -120,7 +120,16 @@ fn xadd(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
             Ok(())
         }
     };
-    let (stream, id) = match shard.write_as::<Stream>(&args.caller, &key)? {
+    let prepared = match &options.trim {
+        Some(trim) if options.references.is_some() && sent.is_none() && !too_large => trim
+            .prepare(shard, args, options.references, |copy| {
+                let id = choose(Some(copy), options.id, now).ok()?;
+                copy.append(id, fields.clone(), limits);
+                Some(())
+            })?,
+        _ => None,
+    };
+    let (stream, mut id) = match shard.write_as::<Stream>(&args.caller, &key)? {
         Some(stream) => {
             let id = choose(Some(stream), options.id, now)?;
             refuse_too_large()?;
@@ -137,11 +146,22 @@ fn xadd(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
             (stream, id)
         }
     };
-    stream.append(id, fields, limits);
     let trim = options.trim.as_ref();
     // The producer's entry is recorded before the trim, which may remove it.
     let references = options.references.or(sent.map(|_| References::Keep));
-    let trimmed = trim.map(|trim| trim.run(stream, references));
+    let trimmed = match prepared {
+        Some((Some(copy), trimmed)) => {
+            id = copy.last_id;
+            shard.put_changed_copy(&args.caller, &key, copy);
+            Some(trimmed)
+        }
+        prepared => {
+            stream.append(id, fields, limits);
+            prepared
+                .map(|it| it.1)
+                .or_else(|| Some(trim?.run(stream, references)))
+        }
+    };
     shard.changed(args.db(), &key, Class::Stream, "xadd");
     let (mut threshold, mut removal) = (None, None);
     if let Some(trimmed) = trimmed {

@@ -280,7 +280,8 @@ fn xpending(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
         None => write_summary(reply, group),
         Some(filter) => {
             offload::read(args, filter.count.min(group.pending_len()))?;
-            write_list(reply, group, &filter, now);
+            let examined = write_list(reply, group, &filter, now, offload::search_limit(args));
+            offload::read(args, examined)?;
         }
     }
     Ok(())
@@ -308,8 +309,17 @@ fn write_summary(reply: &mut Reply<'_>, group: &StreamGroup) {
     }
 }
 
-fn write_list(reply: &mut Reply<'_>, group: &StreamGroup, filter: &Filter<'_>, now: i64) {
+/// Examines up to `limit` entries, and returns their number.
+fn write_list(
+    reply: &mut Reply<'_>,
+    group: &StreamGroup,
+    filter: &Filter<'_>,
+    now: i64,
+    limit: usize,
+) -> usize {
+    let mut examined = 0;
     let listed = |(id, pending): &(StreamId, &Pending)| {
+        examined += 1;
         *id <= filter.end && pending.is_idle(filter.min_idle, now)
     };
     let (header, mut written) = (reply.deferred(), 0);
@@ -333,6 +343,7 @@ fn write_list(reply: &mut Reply<'_>, group: &StreamGroup, filter: &Filter<'_>, n
         None => group
             .pending_from(filter.start)
             .take_while(|(id, _)| *id <= filter.end)
+            .take(limit)
             .filter(listed)
             .take(filter.count)
             .for_each(&mut write),
@@ -343,6 +354,7 @@ fn write_list(reply: &mut Reply<'_>, group: &StreamGroup, filter: &Filter<'_>, n
                     .pending_from(filter.start)
                     .take_while(|id| *id <= filter.end)
                     .filter_map(|id| group.pending(id).map(|pending| (id, pending)))
+                    .take(limit)
                     .filter(listed)
                     .take(filter.count)
                     .for_each(&mut write);
@@ -350,4 +362,5 @@ fn write_list(reply: &mut Reply<'_>, group: &StreamGroup, filter: &Filter<'_>, n
         }
     }
     reply.array_at(header, written);
+    examined
 }

@@ -181,12 +181,14 @@ impl Trim {
         }
     }
 
-    /// Has a worker trim a copy of the stream if its groups have to be asked about many entries. The copy is returned if it differs.
-    fn prepare(
+    /// Has a worker trim a copy of the stream if its groups have to be asked about many entries. `append` runs on the copy first,
+    /// and may fail. The copy is returned if the trim has changed it.
+    pub fn prepare(
         &self,
         shard: &Shard,
         args: &Args<'_>,
         references: Option<References>,
+        append: impl FnOnce(&mut Stream) -> Option<()>,
     ) -> Result<Option<(Option<Stream>, Trimmed)>, ErrorReply> {
         let limit = if self.limit == 0 {
             usize::MAX
@@ -213,6 +215,7 @@ impl Trim {
         }
         offload::prepare_on_worker(args, count, || {
             let mut copy = offload::may_replace(shard, stream).then(|| stream.clone())?;
+            append(&mut copy)?;
             let trimmed = self.run(&mut copy, references);
             Some(((trimmed.count > 0).then_some(copy), trimmed))
         })
@@ -313,7 +316,10 @@ pub(super) const XTRIM: Command = Command {
 fn xtrim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let options = options(shard, args, false)?;
     let trim = options.trim.ok_or(ErrorReply::TRIM_STRATEGY_MISSING)?;
-    let (key, prepared) = (args.key(1), trim.prepare(shard, args, options.references)?);
+    let (key, prepared) = (
+        args.key(1),
+        trim.prepare(shard, args, options.references, |_| Some(()))?,
+    );
     let Some(stream) = shard.write_as::<Stream>(&args.caller, &key)? else {
         reply.integer(0);
         return Ok(());

@@ -111,14 +111,20 @@ impl<'a> Comparison<'a> {
     }
 
     /// Whether the string of a key is as it must be. One that is missing is unlike any.
-    pub(super) fn holds(self, entry: Option<&KeyEntry>) -> Result<bool, ErrorReply> {
+    pub(super) fn holds(
+        self,
+        args: &Args<'_>,
+        entry: Option<&KeyEntry>,
+    ) -> Result<bool, ErrorReply> {
         if entry.is_none() {
             return Ok(!self.equal);
         }
         let is_equal = with_bytes(entry, |bytes| match self.by_digest {
-            true => digest_of(bytes).as_bytes().eq_ignore_ascii_case(self.with),
-            false => bytes == self.with,
-        })?;
+            true => offload::prepare(args, bytes.len() / offload::BYTES_PER_ELEMENT, || {
+                digest_of(bytes).as_bytes().eq_ignore_ascii_case(self.with)
+            }),
+            false => Ok(bytes == self.with),
+        })??;
         if self.by_digest && self.with.len() != DIGITS {
             return Err(ErrorReply::DIGEST_DIGITS);
         }
@@ -141,7 +147,7 @@ fn delex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
             return Err(ErrorReply::DELEX_TYPE);
         }
         let comparison = Comparison::at(args, 2).ok_or(ErrorReply::DELEX_CONDITION)?;
-        if !comparison.holds(entry.as_deref())? {
+        if !comparison.holds(args, entry.as_deref())? {
             reply.integer(0);
             return Ok(());
         }

@@ -6,7 +6,7 @@ use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Class, Shard};
 
 use super::set::{Expiry, Options, options};
-use super::{reply_entry, reply_string};
+use super::{reply_entry, reply_or_lend};
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
@@ -105,7 +105,8 @@ fn getex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
         Expiry::At(unit, number) => Some(unit.deadline(number, 1, now, "getex")?),
         _ => None,
     };
-    reply_string(&entry.payload(), reply)?;
+    let lent = reply_or_lend(entry, args, reply)?;
+    shard.shared_strings.extend(lent);
     match (expire_at, expiry) {
         (Some(at), _) if at <= now => {
             shard.delete(db, &key);

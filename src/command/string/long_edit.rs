@@ -1,8 +1,10 @@
-//! APPEND and SETRANGE where much has to be copied: the new string is made in steps beside the old one, and takes its place
+//! APPEND, SETRANGE and bit writes where much has to be copied: the new string is made in steps beside the old one, and takes its place
 //! when it is there (see `shard/long_reply.rs`).
 
+use std::ops::Range;
+
 use crate::keyspace::Value;
-use crate::resp::{Args, Key, Reply};
+use crate::resp::{Args, ErrorReply, Key, Reply};
 use crate::shard::offload;
 use crate::shard::{IncrementalReply, Shard};
 use crate::structures::entry::{Payload, Text};
@@ -70,6 +72,43 @@ pub(super) enum Edited {
     Later,
 }
 
+/// Replaces a string with a worker's copy, which differs in these bytes and may be longer.
+fn store(shard: &mut Shard, args: &Args<'_>, key: &Key<'_>, changes: Range<usize>, text: Vec<u8>) {
+    let entry = shard.edit_bytes(args.db(), key, changes);
+    let entry = entry.expect("the key is unchanged since the copy");
+    let old = entry.take_text().and_then(Text::into_inner);
+    entry.set_string(text);
+    entry.set_raw(true);
+    old.into_iter().for_each(|old| shard.discard_string(old));
+}
+
+/// Has a worker pad a string with zeros to `length` bytes, if that is long work. True if the string has grown.
+#[inline]
+pub fn grow_on_worker(
+    shard: &mut Shard,
+    args: &Args<'_>,
+    key: &Key<'_>,
+    length: usize,
+) -> Result<bool, ErrorReply> {
+    let entry = (length > AT_ONCE_BYTES)
+        .then(|| shard.peek(args.db(), key))
+        .flatten();
+    let (entry, old) = match entry.map(|entry| (entry, entry.payload())) {
+        Some((entry, Payload::Bytes(old))) if old.len() < length => (entry, old),
+        _ => return Ok(false),
+    };
+    let bytes = entry.copied_for(length) + length - old.len();
+    let padded = offload::prepare_on_worker(args, bytes / offload::BYTES_PER_ELEMENT, || {
+        let mut text = vec![0; length + length / ROOM];
+        text[..old.len()].copy_from_slice(old);
+        text.truncate(length);
+        Some(text)
+    })?;
+    Ok(padded
+        .map(|text| store(shard, args, key, 0..0, text))
+        .is_some())
+}
+
 /// Puts argument `index` at `offset` into the string of `key`, where that means to copy much.
 #[cold]
 pub(super) fn edit_in_steps(
@@ -81,13 +120,7 @@ pub(super) fn edit_in_steps(
     let part = args.get(index);
     let end = offset + part.len();
     if let Some(text) = offload::take_prepared() {
-        let Some(entry) = shard.edit_bytes(args.db(), key, offset..end) else {
-            return Edited::No;
-        };
-        let old = entry.take_text().and_then(Text::into_inner);
-        entry.set_string(text);
-        entry.set_raw(true);
-        old.into_iter().for_each(|old| shard.discard_string(old));
+        store(shard, args, key, offset..end, text);
         return Edited::Yes;
     }
     let entry = shard.keyspace.find(args.db(), key);

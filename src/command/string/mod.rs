@@ -15,7 +15,7 @@
 
 use crate::base::number::{format_i64, parse_i64};
 use crate::keyspace::{KeyEntry, Value};
-use crate::resp::{Args, ErrorReply, Key, LENT_MIN, Reply};
+use crate::resp::{Args, ErrorReply, Key, LENT_MIN, Lent, Reply};
 use crate::shard::Shard;
 use crate::structures::entry::{INLINE_MAX, NewValue, Payload};
 
@@ -31,6 +31,7 @@ mod number;
 mod range;
 mod set;
 
+pub(super) use long_edit::grow_on_worker;
 pub(super) use range::edit;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -98,17 +99,29 @@ pub(super) fn reply_entry(
         reply.null();
         return Ok(false);
     };
+    if let Some(lent) = reply_or_lend(entry, args, reply)? {
+        shard.shared_strings.push(lent);
+    }
+    Ok(true)
+}
+
+/// The same for an entry. The result belongs in `Shard::shared_strings`.
+#[inline(always)]
+fn reply_or_lend(
+    entry: &KeyEntry,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Result<Option<Lent>, ErrorReply> {
     let payload = entry.payload();
     if let Payload::Bytes(bytes) = payload
         && bytes.len() >= LENT_MIN
         && args.caller.borrows
         && let Some(text) = entry.text()
     {
-        shard.shared_strings.push(reply.bulk_lent(text));
-        return Ok(true);
+        return Ok(Some(reply.bulk_lent(text)));
     }
     reply_string(&payload, reply)?;
-    Ok(true)
+    Ok(None)
 }
 
 /// Replies with a string entry's value.

@@ -276,7 +276,7 @@ fn set_with(
     };
     let mut caller = args.caller;
     let is_wanted = match options.comparison {
-        Some(comparison) => comparison.holds(shard.write(&caller, key).as_deref())?,
+        Some(comparison) => comparison.holds(args, shard.write(&caller, key).as_deref())?,
         None => true,
     };
     if options.get {

@@ -18,6 +18,7 @@ READS = [
     "SMEMBERS a", "HGETALL h", "LRANGE l 0 -1", "ZRANGE y 0 -1", "DUMP y", "DUMP x", "XRANGE x - + COUNT 9000", "XREVRANGE x 9500 5", "SINTER a b a",
     "SUNION a few missing", "SDIFF a b", "SINTERCARD 2 a b", "ZDIFF 2 y z", "ZINTER 2 y b", "ZINTERCARD 2 y z", "SORT l DESC LIMIT 5 10",
     "SORT_RO a", "SORT y BY nosort DESC", f"GEOSEARCH g {AREA} ASC COUNT 10", "XREAD BLOCK 0 STREAMS x 0", "MEMORY USAGE h SAMPLES 0",
+    "SINTERCARD 2 a b LIMIT 8000", "SDIFFCARD 2 a b LIMIT 8000",
 ]
 LOOKUPS = ["HMGET h", "SMISMEMBER a", "ZMSCORE y", "GEOPOS g", "GEOHASH g", "ZMSCORE missing", "HMGET a", "ARMGET missing"]
 WRITES = [
@@ -206,7 +207,8 @@ def test_a_blocked_reader_gets_a_long_reply(filled):
 
 
 def test_long_json_reads_give_the_same_replies_as_inline(server):
-    reads = ["GET j", "GET j $", "GET j $..n", "GET j $..n-1", "GET j INDENT . $[0] $[*]", "GET j $[?(@.n>19990)]", "GET j ..none", "RESP j"]
+    reads = ["GET j", "GET j $", "GET j $..n", "GET j $..n-1", "GET j INDENT . $[0] $[*]", "GET j $[?(@.n>19990)]", "GET j ..none", "RESP j",
+             "MGET j none j $..n", "TYPE j $..n", "TYPE j ..none", "OBJKEYS j $[*]", "STRLEN j $..text", "ARRINDEX j $ 1", "DEBUG MEMORY j $..n"]
     requests = [tuple(f"JSON.{read}".split()) for read in reads]
     with server.client() as client:
         client.must("JSON.SET", "j", "$", json.dumps([{"n": n, "text": "x" * 50} for n in range(SIZE)]))
@@ -232,6 +234,8 @@ def test_scans_and_searches_give_the_same_replies_as_inline(filled):
         assert [client.must(*request) for request in requests] == expected
         assert client.pipeline(requests) == expected
         assert [entry[0] for entry in client.must("XPENDING", "x", "group", "-", "+", 9000)] == [b"%d-0" % n for n in range(1, 9001)]
+        client.must("XCLAIM", "x", "group", "consumer", 0, "15000-0", "IDLE", 10**9)
+        assert [entry[0] for entry in client.must("XPENDING", "x", "group", "IDLE", 10**8, "-", "+", 5)] == [b"15000-0"]
         for request in [("HRANDFIELD", "h"), ("SRANDMEMBER", "a"), ("ZRANDMEMBER", "y")]:
             first, second = (set(client.must(*request, 9000)) for _ in range(2))
             assert len(first) == len(second) == 9000 and first != second
