@@ -140,7 +140,7 @@ impl Timed {
 
     /// Adds a field that is not there.
     fn put(&mut self, field: &[u8], value: &[u8], time: Option<i64>) {
-        let mut pos = match time {
+        let pos = match time {
             Some(time) => self.place_of(time),
             None => self.0.end(),
         };
@@ -149,10 +149,7 @@ impl Timed {
             Needle::new(value),
             Needle::from_item(Item::Int(time.unwrap_or(NONE))),
         ];
-        for needle in needles {
-            self.0.insert(pos, &needle);
-            pos = self.0.after(pos);
-        }
+        self.0.insert_all(pos, &needles);
     }
 
     /// Where a field with this time belongs: behind those with the same.
@@ -161,6 +158,11 @@ impl Timed {
             (1..=TIME_MAX).contains(&time),
             "a time that the row can hold"
         );
+        // With a constant TTL, each field expires after all earlier ones.
+        let latest = self.0.last().and_then(|pos| time_of(self.0.at(pos)));
+        if latest.is_some_and(|it| it <= time) {
+            return self.0.end();
+        }
         let mut pos = self.0.first();
         while pos != self.0.end() {
             let time_at = self.time_at(pos);
