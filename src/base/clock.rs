@@ -156,6 +156,8 @@ pub fn ticks() -> u64 {
 pub struct TickScale {
     /// Nanoseconds per tick, as a 32.32 fixed-point number.
     ns_per_tick: u64,
+    /// Its reciprocal, which saves a 128-bit division in every event-loop iteration.
+    ticks_per_ns: u64,
 }
 
 impl TickScale {
@@ -165,6 +167,7 @@ impl TickScale {
         if super::sim_scheduler::is_active() {
             return TickScale {
                 ns_per_tick: 1 << 32,
+                ticks_per_ns: 1 << 32,
             };
         }
         static SCALE: OnceLock<TickScale> = OnceLock::new();
@@ -178,6 +181,7 @@ impl TickScale {
             let passed = end_ticks.wrapping_sub(start_ticks).max(1);
             TickScale {
                 ns_per_tick: ((ns << 32) / u128::from(passed)) as u64,
+                ticks_per_ns: ((u128::from(passed) << 32) / ns) as u64,
             }
         })
     }
@@ -189,8 +193,9 @@ impl TickScale {
     }
 
     /// Ticks in so many nanoseconds.
+    #[inline]
     pub fn ticks(self, ns: u64) -> u64 {
-        ((u128::from(ns) << 32) / u128::from(self.ns_per_tick.max(1))) as u64
+        ((u128::from(ns) * u128::from(self.ticks_per_ns)) >> 32) as u64
     }
 }
 
