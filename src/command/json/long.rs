@@ -7,12 +7,13 @@ use crate::resp::request::{Args, Key};
 use crate::shard::{Shard, offload};
 use crate::structures::json::{Budget, Document, Editor, Json, Updated};
 
-const LARGE_BYTES: usize = 256 * 1024;
+/// Searching this much text takes about as long as the work on one element of a collection.
+const BYTES_PER_ELEMENT: usize = 32;
 
 /// Whether a request on this document may be long.
 #[inline]
 pub(super) fn is_large(root: Json<'_>) -> bool {
-    root.text_len() >= LARGE_BYTES
+    offload::is_long(root.text_len() / BYTES_PER_ELEMENT)
 }
 
 /// Runs a read with its budget.

@@ -3,6 +3,7 @@
 //! - `desk.rs`: runs client commands without a server
 //! - `harness.rs`: runs commands against shards without sockets
 //! - `walk_tests.rs`, `undo_tests.rs`, `sketch_tests.rs`: snapshots and script rollback during random writes
+//! - `worker_tests.rs`: long commands on a worker, during a snapshot
 
 #[cfg(test)]
 pub(super) mod desk;
@@ -14,3 +15,5 @@ mod sketch_tests;
 mod undo_tests;
 #[cfg(test)]
 mod walk_tests;
+#[cfg(test)]
+mod worker_tests;
