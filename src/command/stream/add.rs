@@ -12,7 +12,7 @@ use super::delete::{REFERENCES, References};
 use super::id::{self, NewId};
 use super::limits;
 use super::producers::{ContentId, SENDER};
-use super::trim::{self, TRIM};
+use super::trim::{self, Prepared, TRIM};
 
 pub(super) const XADD: Command = Command {
     name: "XADD",
@@ -127,7 +127,7 @@ fn xadd(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
                 copy.append(id, fields.clone(), limits);
                 Some(())
             })?,
-        _ => None,
+        _ => Prepared::InPlace(None),
     };
     let (stream, mut id) = match shard.write_as::<Stream>(&args.caller, &key)? {
         Some(stream) => {
@@ -150,16 +150,14 @@ fn xadd(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
     // The producer's entry is recorded before the trim, which may remove it.
     let references = options.references.or(sent.map(|_| References::Keep));
     let trimmed = match prepared {
-        Some((Some(copy), trimmed)) => {
+        Prepared::Copy(copy, trimmed) => {
             id = copy.last_id;
-            shard.put_changed_copy(&args.caller, &key, copy);
-            Some(trimmed)
+            shard.put_changed_copy(&args.caller, &key, *copy);
+            Some(*trimmed)
         }
-        prepared => {
+        Prepared::InPlace(last) => {
             stream.append(id, fields, limits);
-            prepared
-                .map(|it| it.1)
-                .or_else(|| Some(trim?.run(stream, references)))
+            trim.map(|trim| trim.run(stream, references, last))
         }
     };
     shard.changed(args.db(), &key, Class::Stream, "xadd");

@@ -44,6 +44,25 @@ pub(super) struct Trimmed {
     pub threshold: Option<(usize, SmallVec<[u8; 48]>)>,
 }
 
+/// What a worker has done for a trim.
+pub(super) enum Prepared {
+    /// It has trimmed this copy.
+    Copy(Box<Stream>, Box<Trimmed>),
+    /// Nothing, or it has found that few entries can be removed, and none after this ID.
+    InPlace(Option<StreamId>),
+}
+
+/// An ID after which a trim can remove no entry: with ACKED, the last one that all groups have read.
+fn last_candidate(stream: &Stream, references: Option<References>) -> StreamId {
+    let groups = stream
+        .groups()
+        .filter(|_| references == Some(References::Await));
+    groups
+        .map(|group| group.last_id)
+        .min()
+        .unwrap_or(StreamId::MAX)
+}
+
 /// The options that XADD and XTRIM share, and XADD's own.
 pub(super) struct Options<'a> {
     pub trim: Option<Trim>,
@@ -155,15 +174,21 @@ pub(super) fn options<'a>(
 }
 
 impl Trim {
-    /// Trims. `references` is the word that says what groups keep, if there is one.
-    pub fn run(&self, stream: &mut Stream, references: Option<References>) -> Trimmed {
+    /// Trims. `references` is the word that says what groups keep, if there is one. With ACKED, no entry after `last` can be removed.
+    pub fn run(
+        &self,
+        stream: &mut Stream,
+        references: Option<References>,
+        last: Option<StreamId>,
+    ) -> Trimmed {
         let (to, whole_nodes, limit) = (self.to, self.whole_nodes, self.limit);
         let mut gone = Stream::new();
         let mut removal = references.map(Removal::new);
         let count = match &mut removal {
             Some(removal) if removal.minds_groups() => {
                 let takes = |stream: &mut Stream, id| removal.takes(stream, id);
-                stream.trim_some(to, limit, takes)
+                let last = last.unwrap_or_else(|| last_candidate(stream, references));
+                stream.trim_some(to, limit, last, takes)
             }
             _ => stream.trim(to, whole_nodes, limit, &mut gone),
         };
@@ -182,14 +207,14 @@ impl Trim {
     }
 
     /// Has a worker trim a copy of the stream if its groups have to be asked about many entries. `append` runs on the copy first,
-    /// and may fail. The copy is returned if the trim has changed it.
+    /// and may fail.
     pub fn prepare(
         &self,
         shard: &Shard,
         args: &Args<'_>,
         references: Option<References>,
         append: impl FnOnce(&mut Stream) -> Option<()>,
-    ) -> Result<Option<(Option<Stream>, Trimmed)>, ErrorReply> {
+    ) -> Result<Prepared, ErrorReply> {
         let limit = if self.limit == 0 {
             usize::MAX
         } else {
@@ -199,26 +224,40 @@ impl Trim {
             .filter(|it| *it != References::Keep)
             .and_then(|_| offload::source::<Stream>(shard, args, &args.key(1), limit));
         let Some(stream) = stream.filter(|it| offload::is_long(it.length() as usize)) else {
-            return Ok(None);
+            return Ok(Prepared::InPlace(None));
         };
         let pending: usize = stream.groups().map(|group| group.pending_len()).sum();
         let copy_cost = (stream.length() as usize + pending) / COPIED_PER_CHANGED;
-        let count = limit.min(match self.to {
-            TrimTo::Length(length) => stream.length().saturating_sub(length) as usize,
-            TrimTo::Id(first) => {
-                let entries = stream.range(StreamId::MIN, first);
-                entries.take(LONG_ELEMENTS.max(copy_cost + 1)).count()
-            }
-        });
-        if count <= copy_cost {
-            return Ok(None);
+        let last = last_candidate(stream, references);
+        let (excess, end) = match self.to {
+            TrimTo::Length(length) => (stream.length().saturating_sub(length) as usize, last),
+            TrimTo::Id(first) => (usize::MAX, first.min(last)),
+        };
+        let (most, many) = (excess.min(limit), LONG_ELEMENTS.max(copy_cost + 1));
+        let candidates = || stream.range(StreamId::MIN, end).map(|entry| entry.id);
+        let is_worth_a_copy = |count| count > copy_cost && offload::is_long(count);
+        if !is_worth_a_copy(most) || !is_worth_a_copy(candidates().take(many).count()) {
+            return Ok(Prepared::InPlace(None));
         }
-        offload::prepare_on_worker(args, count, || {
+        let prepared = offload::prepare_on_worker(args, most, || {
+            // Unless a group's ID is in the future, an appended entry is not a candidate.
+            if references == Some(References::Await) && last <= stream.last_id {
+                let acked: Vec<_> = candidates()
+                    .filter(|id| !stream.is_awaited(*id))
+                    .take(many)
+                    .collect();
+                if !is_worth_a_copy(acked.len()) {
+                    return Some(Prepared::InPlace(Some(
+                        acked.last().copied().unwrap_or(StreamId::MIN),
+                    )));
+                }
+            }
             let mut copy = offload::may_replace(shard, stream).then(|| stream.clone())?;
             append(&mut copy)?;
-            let trimmed = self.run(&mut copy, references);
-            Some(((trimmed.count > 0).then_some(copy), trimmed))
-        })
+            let trimmed = self.run(&mut copy, references, None);
+            Some(Prepared::Copy(copy.into(), trimmed.into()))
+        })?;
+        Ok(prepared.unwrap_or(Prepared::InPlace(None)))
     }
 
     /// The threshold that does the same without `~`.
@@ -325,12 +364,11 @@ fn xtrim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
         return Ok(());
     };
     let trimmed = match prepared {
-        Some((Some(copy), trimmed)) => {
-            shard.put_changed_copy(&args.caller, &key, copy);
-            trimmed
+        Prepared::Copy(copy, trimmed) => {
+            shard.put_changed_copy(&args.caller, &key, *copy);
+            *trimmed
         }
-        Some((None, trimmed)) => trimmed,
-        None => trim.run(stream, options.references),
+        Prepared::InPlace(last) => trim.run(stream, options.references, last),
     };
     let count = trimmed.count;
     if count > 0 {

@@ -45,16 +45,17 @@ impl Stream {
     }
 
     /// Trims entry by entry, as [`Stream::trim`] does without `whole_nodes`, but leaves each entry that `takes` wants to
-    /// stay. It is asked with the entry still there, and may change what groups know of it.
+    /// stay. It is asked with the entry still there, and may change what groups know of it. It must want all after `last` to stay.
     pub fn trim_some(
         &mut self,
         to: TrimTo,
         limit: u64,
+        last: StreamId,
         mut takes: impl FnMut(&mut Stream, StreamId) -> bool,
     ) -> u64 {
         let (mut trimmed, mut from) = (0, StreamId::MIN);
         while let Some((own, node)) = self.nodes.ceiling(from) {
-            if matches!(to, TrimTo::Length(length) if self.length <= length) {
+            if own > last || matches!(to, TrimTo::Length(length) if self.length <= length) {
                 break;
             }
             let live = node.live();
