@@ -57,9 +57,14 @@ impl Task {
     }
 
     /// Runs it with the entries of its keys. Calls `on_piece` with the size of each piece of an incremental reply.
-    pub fn run(mut self, entries: &mut Vec<KeyEntry>, mut on_piece: impl FnMut(u64)) -> Outcome {
+    pub fn run(
+        mut self,
+        entries: &mut Vec<KeyEntry>,
+        used_memory: u64,
+        mut on_piece: impl FnMut(u64),
+    ) -> Outcome {
         let Some((mut rest, first)) = self.unfinished.take() else {
-            return self.run_handler(entries);
+            return self.run_handler(entries, used_memory);
         };
         let (value, mut pieces, mut is_complete) = (entries[0].payload(), vec![first], false);
         while !is_complete {
@@ -77,10 +82,11 @@ impl Task {
         })
     }
 
-    fn run_handler(self, entries: &mut Vec<KeyEntry>) -> Outcome {
+    fn run_handler(self, entries: &mut Vec<KeyEntry>, used_memory: u64) -> Outcome {
         let (args, command, mut out) = (self.args.args(self.caller), self.command, Vec::new());
         let mut shard = Shard::new(0, 1, self.config, self.seed);
         shard.set_clock(self.time);
+        shard.copy_bytes_max = offload::copy_bytes_max(&shard.config, used_memory);
         (shard.expiry_paused, shard.replaying) = (true, self.caller.primary);
         for entry in entries.extract_if(.., |it| it.boxed().is_none_or(is_readable)) {
             let name = entry.key().to_vec();

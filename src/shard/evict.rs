@@ -73,7 +73,7 @@ pub fn threshold(shards: impl Iterator<Item = (u64, [u64; QUANTILES])>) -> u64 {
 }
 
 /// The keys that may be evicted under a policy.
-fn scope(policy: MaxmemoryPolicy) -> Option<EvictionScope> {
+pub(super) fn scope(policy: MaxmemoryPolicy) -> Option<EvictionScope> {
     use MaxmemoryPolicy::*;
     match policy {
         AllkeysLru | AllkeysLrm | AllkeysLfu | AllkeysRandom => Some(EvictionScope::All),

@@ -11,8 +11,9 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use super::Shard;
+use crate::config::Config;
 use crate::keyspace::pattern_watch::PatternWatch;
-use crate::keyspace::{Downcast, ValueType, pins};
+use crate::keyspace::{Downcast, EvictionScope, ValueType, pins};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Lent, Reply};
 use crate::structures::deferred::Job;
@@ -23,9 +24,11 @@ pub const LONG_ELEMENTS: usize = 8192;
 /// Copying or scanning this many bytes of a string takes about as long as the work on one element.
 pub const BYTES_PER_ELEMENT: usize = 512;
 
-/// A worker copies a value in order to remove elements only if `maxmemory` is this many times its size. The copy could cause eviction.
+/// A temporary copy may take this fraction of the memory that is free below `maxmemory`. Other workers may make copies too.
+const FREE_PER_COPY: u64 = 4;
+/// If keys can be evicted for it, it may also take this fraction of `maxmemory`.
 const MEMORY_PER_COPY: u64 = 16;
-/// The number of elements from which that size is estimated.
+/// The number of elements from which a copy's size is estimated.
 const SIZE_SAMPLES: usize = 16;
 
 /// The result of a computation, of a type that only its handler knows.
@@ -157,10 +160,19 @@ pub fn may_replace(shard: &Shard, value: &impl ValueType) -> bool {
     !value.is_walking() && has_room_to_copy(shard, value)
 }
 
-/// Whether a temporary copy of a value is small compared with `maxmemory`.
+/// On a worker: whether there is memory for a temporary copy of a value.
 pub fn has_room_to_copy(shard: &Shard, value: &impl ValueType) -> bool {
-    let limit = shard.config.maxmemory;
-    limit == 0 || value.allocated(SIZE_SAMPLES) as u64 <= limit / MEMORY_PER_COPY
+    value.allocated(SIZE_SAMPLES) as u64 <= shard.copy_bytes_max
+}
+
+/// The size of the largest such copy while `used` bytes are in use. A larger one could make other writes fail.
+pub fn copy_bytes_max(config: &Config, used: u64) -> u64 {
+    let free = config.maxmemory.saturating_sub(used) / FREE_PER_COPY;
+    match super::evict::scope(config.maxmemory_policy) {
+        _ if config.maxmemory == 0 => u64::MAX,
+        Some(EvictionScope::All) => free.max(config.maxmemory / MEMORY_PER_COPY),
+        _ => free,
+    }
 }
 
 /// The end of a write's reply, written by the worker.

@@ -137,6 +137,8 @@ pub struct Shard {
     pub pushes: PendingPushes,
     /// Long strings that the running command's reply refers to instead of copying them.
     pub shared_strings: Vec<Lent>,
+    /// On a worker's shard: see `offload::copy_bytes_max`.
+    pub copy_bytes_max: u64,
     /// The rest of that reply, if it is written incrementally.
     pub unfinished_reply: Option<Box<dyn IncrementalReply>>,
     /// Completes its long removals. Without it, they run at once.
@@ -387,6 +389,7 @@ impl Shard {
             uncommitted: 0,
             pushes: PendingPushes::default(),
             shared_strings: Vec::new(),
+            copy_bytes_max: 0,
             unfinished_reply: None,
             workers: None,
             now: 0,

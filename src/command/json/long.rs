@@ -46,9 +46,11 @@ pub(super) fn update_or_offload<T: Send + 'static>(
 ) -> Result<(T, bool), ErrorReply> {
     let limits = limits(shard);
     let updated: Updated<Result<T, ErrorReply>> = if pins::is_reading() {
-        let mut copy = peek(shard, args, key)?
-            .expect("the document is pinned")
-            .copy();
+        let document = peek(shard, args, key)?.expect("the document is pinned");
+        let mut copy = document.copy();
+        if !offload::has_room_to_copy(shard, &copy) {
+            return Err(offload::complete(())); // the shard changes it in place
+        }
         let mut updated = copy.update(limits, operation);
         updated.removed = None;
         return Err(offload::complete((
@@ -61,13 +63,10 @@ pub(super) fn update_or_offload<T: Send + 'static>(
         }
         updated
     } else {
-        let document = offload::source::<Document>(shard, args, key, usize::MAX);
-        let is_attempt =
-            args.caller.waits && document.is_some_and(|it| offload::has_room_to_copy(shard, it));
         let document = shard.write_as::<Document>(&args.caller.again(), key)?;
         document
             .expect("it has just been found")
-            .update(limits, |editor| match is_attempt {
+            .update(limits, |editor| match args.caller.waits {
                 true => editor
                     .attempt(operation)
                     .unwrap_or(Err(ErrorReply::LONG_WRITE)),

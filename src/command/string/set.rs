@@ -276,7 +276,11 @@ fn set_with(
     };
     let mut caller = args.caller;
     let is_wanted = match options.comparison {
-        Some(comparison) => comparison.holds(args, shard.write(&caller, key).as_deref())?,
+        Some(comparison) => {
+            let mut args = *args;
+            args.caller.waits &= !options.get; // a lookup after the worker's step would not count as a hit
+            comparison.holds(&args, shard.write(&caller, key).as_deref())?
+        }
         None => true,
     };
     if options.get {

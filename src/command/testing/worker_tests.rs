@@ -25,8 +25,9 @@ const REQUESTS: &str = "SMEMBERS s#; SINTER s# s#; SUNION s# s#; SDIFF s# s#; SI
     LMOVEM l# l# RIGHT LEFT EXACTLY % OBO; LMOVEM l# out LEFT RIGHT COUNT % OBO; SORT s# ALPHA STORE l#; SORT l# ALPHA LIMIT 0 9 GET t*;
     XRANGE x# - + COUNT %; XTRIM x# MAXLEN % DELREF; XTRIM x# MINID % ACKED; XADD x# DELREF MAXLEN % * f v; XADD x# ACKED MINID % * f v;
     XADD x# DELREF MAXLEN 1 1 f v; XREADGROUP GROUP g c# COUNT % STREAMS x# x# > >; XAUTOCLAIM x# g c# 0 0 COUNT %;
-    XGROUP DELCONSUMER x# g c#; XPENDING x# g IDLE 0 - + %; BITOP XOR t# t# t#; BITCOUNT t#; DIGEST t#; LCS t# t#;
-    SET t# % IFDNE 0123456789abcdef GET; DELEX t# IFDNE 0123456789abcdef; JSON.NUMINCRBY j# $[*] %; JSON.SET j# $[*] %;
+    XACK x# g % % % %; XGROUP DELCONSUMER x# g c#;
+    XPENDING x# g IDLE 0 - + %; BITOP XOR t# t# t#; BITCOUNT t#; DIGEST t#; LCS t# t#;
+    SET t# % IFDNE 0123456789abcdef; DELEX t# IFDNE 0123456789abcdef; JSON.NUMINCRBY j# $[*] %; JSON.SET j# $[*] %;
     JSON.DEL j# $[%:]; JSON.CLEAR j# $[*]; JSON.MSET j# $[*] 1 j# $[*] 2; CMS.MERGE c# 2 c# c#; COPY c# out REPLACE; COPY x# x# REPLACE;
     COPY h# out REPLACE; COPY z# z# REPLACE; PEXPIRE l# 1000; PEXPIRE x# 1000; PEXPIRE j# 1000; PEXPIRE s# 1000; RENAME out l#";
 const KEYS_PER_TYPE: u64 = 3;
@@ -88,7 +89,7 @@ fn run_with_worker(world: &mut World, line: &str) -> (Vec<u8>, usize) {
             .collect();
         let (sender, outcome) = mpsc::channel();
         let pin = Pin::new(&entries, move |entries| {
-            drop(sender.send(task.run(entries, |_| {})))
+            drop(sender.send(task.run(entries, 0, |_| {})))
         });
         world.step(0, 1);
         pin.finish();

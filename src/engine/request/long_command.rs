@@ -156,7 +156,7 @@ impl Core {
             &entries.clone().flatten().collect::<Vec<_>>(),
             move |entries| {
                 let begun = ticks();
-                let outcome = task.run(entries, |bytes| {
+                let outcome = task.run(entries, observatory.used_memory(), |bytes| {
                     counted += bytes;
                     observatory.replies_left.add(index, bytes);
                 });

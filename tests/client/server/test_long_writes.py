@@ -3,7 +3,7 @@ import json
 
 import pytest
 from cluster_kit import field
-from support import wait_until
+from support import readable, wait_until
 
 SIZE = 20_000
 DB = 1
@@ -78,3 +78,27 @@ def test_a_snapshot_keeps_the_values_that_it_had_not_reached_before_their_long_w
         assert state(client) != before
         client.must("DEBUG", "RELOAD", "NOSAVE")
         assert state(client) == before
+
+
+def test_a_trim_copies_no_stream_whose_entries_are_unread_or_pending(servers):
+    with servers.slotwise() as server, server.client() as client:
+        client.must("EVAL", "for i = 1, ARGV[1] do redis.call('xadd', 'x', i, 'f', string.rep('v', 1000)) end", 0, SIZE)
+        client.must("XGROUP", "CREATE", "x", "g", 0)
+        used = field(server, "used_memory")
+        for acked in range(1, 41):
+            client.must("XREADGROUP", "GROUP", "g", "c", "COUNT", 500, "STREAMS", "x", ">")
+            add = ("XADD", "x", "ACKED", "MAXLEN", 10, "*", "f", "v")
+            assert client.pipeline([("XACK", "x", "g", 300 * acked), add, ("INFO", "memory"), ("XLEN", "x")])[-1] == SIZE
+        assert field(server, "used_memory_peak") < 1.5 * used
+
+
+def test_a_long_write_does_not_exceed_maxmemory_for_a_copy(servers):
+    with servers.slotwise("--shards", "1", *OPTIONS) as server, server.client() as client, server.client() as other:
+        client.must("JSON.SET", "j", "$", json.dumps([{"n": 100, "text": "x" * 200}] * SIZE))
+        client.must("DEBUG", "POPULATE", 10_000, "other", 10_000)
+        client.must("CONFIG", "SET", "maxmemory", field(server, "used_memory") + 2_000_000)
+        for _ in range(5):
+            client.send("JSON.SET", "j", "$[*].n", 200)
+            while not readable(client):
+                other.must("SET", "{j}k", 1)
+            assert client.read()[0].value() == b"OK"
