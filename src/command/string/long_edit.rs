@@ -1,5 +1,4 @@
-//! APPEND, SETRANGE and bit writes where much has to be copied: the new string is made in steps beside the old one, and takes its place
-//! when it is there (see `shard/long_reply.rs`).
+//! APPEND, SETRANGE and bit writes that copy much of a string. A worker builds the new string, which then replaces the old one.
 
 use std::ops::Range;
 
