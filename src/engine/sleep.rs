@@ -55,12 +55,6 @@ impl Core {
         // Joining the idle cores takes system calls, which a core that is woken often should not repeat.
         let joins =
             probes.has_idle_set() && self.ticks_slowly() && now_ms - self.idle.joined_ms >= TICK_MS;
-        let free_probe = self.cx.ring.free_probe();
-        if !joins && free_probe.is_some() && self.cx.shards <= self.cpus {
-            probes.publish(index, free_probe);
-            self.cx.ring.turn(Some(limit));
-            return probes.publish(index, None);
-        }
         let is_wanted = joins || probes.are_wanted(now_ms) && link.connections.load(Relaxed) > 0;
         let sockets = self
             .clients

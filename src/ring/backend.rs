@@ -187,16 +187,6 @@ impl Ring {
         }
     }
 
-    /// A descriptor that shows input during an ordinary `turn`, except for the microseconds in which the thread moves bytes
-    /// from a socket to the ring. So it is reliable only if the thread has a CPU of its own.
-    #[inline]
-    pub fn free_probe(&self) -> Option<RawFd> {
-        match self {
-            Ring::Uring(ring) => Some(ring.descriptor()),
-            _ => None,
-        }
-    }
-
     /// Returns the pages of the receive buffers to the kernel, until they are used again. False if some are in use.
     pub fn release_buffers(&mut self) -> bool {
         match self {

@@ -62,7 +62,8 @@ impl ProbeSet {
 ///
 /// The ring empties a socket before its wait returns, and epoll drops the event of a socket that is no longer ready. So sockets
 /// are also watched for writability: the event of an arrival then stays until `reset`. Rejected: an eventfd that is registered
-/// with the ring, because the kernel may signal it late.
+/// with the ring, because the kernel may signal it late; and the ring's own descriptor, which shows nothing while the kernel
+/// copies the input, or while a send has locked the socket.
 pub(super) struct SocketProbe {
     epoll: Poll,
     /// All sockets with a receive are registered.

@@ -348,7 +348,8 @@ impl Ring {
         self.submit();
         self.enters += 1;
         if !self.probe.reset() || self.has_unreaped() {
-            return self.turn(None);
+            // The kernel notifies the probe before the ring, so the completion for a discarded event may still be on its way.
+            return self.turn(Some(limit));
         }
         set_asleep(true);
         self.turn(Some(limit));
@@ -361,12 +362,6 @@ impl Ring {
         let is_in_kernel = queue.taskrun() || queue.cq_overflow();
         drop(queue);
         is_in_kernel || self.has_completions()
-    }
-
-    /// The ring's own descriptor.
-    #[inline]
-    pub fn descriptor(&self) -> RawFd {
-        self.uring.as_raw_fd()
     }
 
     /// Returns the pages of the receive buffers to the kernel. False if some are in use.

@@ -6,6 +6,8 @@
 //! others: each reads its pending input, announces new subscriptions and answers. A core that sleeps without input is
 //! not asked (`mesh/probes.rs`), so a PUBLISH on a quiet server wakes no core.
 //!
+//! The core also asks itself if it has other input, because the kernel does not always report sockets in arrival order.
+//!
 //! A client may be on its way from one core to another (`migration.rs`). The core that it leaves answers when the client has
 //! settled on the other one, and is asked though it sleeps; the core that asks waits for its own such clients, too. This ends:
 //! only clients count that began to leave before the core had read its input, and a client settles whatever others wait for.
@@ -58,8 +60,8 @@ impl PublishBarrier {
         !self.owed.is_empty()
     }
 
-    /// Asks the other cores that may have pending input. Returns the number of the question, or zero if there is no such core.
-    fn request_drain(&mut self, cx: &mut Context) -> u64 {
+    /// Asks the cores that may have pending input. Returns the number of the question, or zero if there is no such core.
+    fn request_drain(&mut self, cx: &mut Context, has_other_input: bool) -> u64 {
         let own = cx.index;
         let links = &cx.links;
         let departs = |core: usize| links.core(core).departures.load(SeqCst) > 0;
@@ -71,8 +73,8 @@ impl PublishBarrier {
         );
         // Sleeping cores may have sent announcements first, which lie in this core's inbox. A message to itself comes after
         // them.
-        let has_departures = departs(own);
-        if cx.link().has_mail() || cx.mail.has_deferred() || has_departures {
+        let drains_own = has_other_input || departs(own);
+        if cx.link().has_mail() || cx.mail.has_deferred() || drains_own {
             whom.push(own);
         }
         if whom.is_empty() {
@@ -85,7 +87,7 @@ impl PublishBarrier {
             missing: whom.len(),
         });
         for core in whom {
-            if core == own && !has_departures {
+            if core == own && !drains_own {
                 cx.link().mail(CoreMessage::InputDrained { number });
                 continue;
             }
@@ -103,12 +105,17 @@ struct Question {
 }
 
 impl Clients {
-    /// Whether other cores may have subscriptions that came before the connection's input. Its next requests, of which one
-    /// publishes, are then deferred.
-    pub fn awaits_subscribers(&mut self, cx: &mut Context, connection: &mut Connection) -> bool {
+    /// Whether subscriptions that came before the connection's input may not have run yet. Its next requests, of which one
+    /// publishes, are then deferred. `has_other_input` is about this core's other connections.
+    pub fn awaits_subscribers(
+        &mut self,
+        cx: &mut Context,
+        connection: &mut Connection,
+        has_other_input: bool,
+    ) -> bool {
         let (barrier, turn) = (&mut self.barrier, cx.counters().turns.get());
         if std::mem::replace(&mut barrier.looked_in, turn) != turn {
-            barrier.number = barrier.request_drain(cx);
+            barrier.number = barrier.request_drain(cx, has_other_input);
         }
         let is_open = barrier.open.iter().any(|it| it.number == barrier.number);
         if is_open && connection.batch.is_none() {

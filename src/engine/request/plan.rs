@@ -6,8 +6,11 @@ use std::cell::OnceCell;
 
 use crate::base::slot::shard_of;
 use crate::command::client::Client;
+use crate::command::scripting::Lookup;
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
+use crate::command::transactions::is_exec;
+use crate::mesh::Place;
 use crate::net::Connection;
 use crate::resp::request::Args;
 use crate::script::{Known, Length};
@@ -93,6 +96,13 @@ impl Core {
     ) -> Result<Plan, Flow> {
         let cx = &self.cx;
         if cx.shards == 1 {
+            let may_publish = |it: &Item| it.command.is_some_and(|it| !it.has_one_key());
+            if items.iter().any(may_publish)
+                && self.has_other_input(connection)
+                && publishes(cx, &connection.client, all, items)
+            {
+                self.await_subscribers(connection, items)?;
+            }
             return Ok(Plan::new(items.len(), Order::Alone));
         }
         let is_home_ready = cx.shard.is_some() && cx.link().has_passed(connection.barrier);
@@ -197,14 +207,64 @@ impl Core {
             let widest = (0..count).map(|index| need(index).owners.len()).max();
             plan.revisits = widest > Some(1) || plan::revisits_a_slot((0..count).map(need));
         }
-        let publishes = (window.publishes || plan.scripts.may_publish)
-            && items[count - 1].end as usize > connection.drained_input;
+        let publishes = window.publishes || plan.scripts.may_publish;
         drop(window);
-        match publishes && self.clients.awaits_subscribers(&mut self.cx, connection) {
-            true => Err(Flow::Hold),
-            false => Ok(plan),
+        if publishes {
+            self.await_subscribers(connection, &items[..count])?;
         }
+        Ok(plan)
     }
+
+    /// Defers requests that publish until the subscriptions that arrived before them have run.
+    fn await_subscribers(
+        &mut self,
+        connection: &mut Connection,
+        items: &[Item],
+    ) -> Result<(), Flow> {
+        if items
+            .last()
+            .is_some_and(|it| it.end as usize > connection.drained_input)
+        {
+            let has_other_input = self.has_other_input(connection);
+            if self
+                .clients
+                .awaits_subscribers(&mut self.cx, connection, has_other_input)
+            {
+                return Err(Flow::Hold);
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether another connection of this core may have input that has not run.
+    fn has_other_input(&self, connection: &Connection) -> bool {
+        let mut inputs = self.completions.iter().filter(|it| it.received.is_some());
+        self.cx.ring.is_behind()
+            || self.clients.connections.ready() > 0
+            || inputs.any(|it| Place::of_token(it.token) != connection.place)
+    }
+}
+
+/// Whether one of these requests may publish. With several shards, [`Window`] finds that out.
+#[inline(never)]
+fn publishes(cx: &Context, client: &Client, all: &Args<'_>, items: &[Item]) -> bool {
+    let publishes = |command: &Registered, args: Args<'_>| match command.spec.run {
+        Run::Script { source, .. } if args.len() > 2 => {
+            let known = cx.scripting.scripts().known(source, &args);
+            known.is_none_or(|it| it.may_publish)
+        }
+        _ => command.publishes(),
+    };
+    let mut queued = client.multi.iter().flat_map(|multi| &multi.queue);
+    !client.primary
+        && !cx.refuses_most()
+        && items.iter().any(|item| match item.command {
+            Some(command) if is_exec(command) => {
+                queued.any(|it| publishes(it.command, it.args(all.caller)))
+            }
+            Some(command) => publishes(command, item.args(all)),
+            None => false,
+        })
 }
 
 /// Whether the requests of a client can be admitted before earlier ones have finished.

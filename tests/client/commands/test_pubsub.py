@@ -170,6 +170,22 @@ def test_a_subscription_hears_what_is_published_after_it_though_nobody_awaits_it
             assert [entry[2] for entry in seen[:-1]] == list(range(1, turn % 7 + 2)), "confirmations in order"
 
 
+@pytest.mark.shards(1, 4)
+def test_an_unconfirmed_subscription_comes_first_even_if_the_kernel_reports_the_publisher_first(server, shards):
+    publisher = server.client()
+    script = "return redis.call('PUBLISH', ARGV[1], 'm')"
+    for channel in range(4 * shards):
+        request = encode("EVAL", script, 0, channel) if channel < 2 * shards else encode("PUBLISH", channel, "m")
+        subscriber = server.client()
+        subscriber.must("PING")
+        publisher.must("PING")
+        with server.suspended():
+            publisher.send_raw(request[:1])
+            subscriber.send("SUBSCRIBE", channel)
+            publisher.send_raw(request[1:])
+        assert read(publisher) == 1
+
+
 def test_a_script_publishes_to_an_unconfirmed_subscription_and_counts_it(server, shards):
     publishers = [server.client() for _ in range(max(shards, 2))]
     script = "return {redis.call('PUBLISH', ARGV[1], 'first'), redis.call('PUBLISH', ARGV[1], 'second')}"
