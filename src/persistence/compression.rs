@@ -3,14 +3,11 @@
 //! Input is recognized by its first bytes, whatever its name. Both directions stream in bounded memory.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Cursor, Read, Write};
+use std::io::{self, Cursor, Read, Write};
 use std::path::Path;
 
 use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
-use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
-use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
-use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 
 /// Bytes that identify a format.
 const MAGIC_BYTES: u64 = 4;
@@ -101,10 +98,7 @@ pub fn decompress(mut input: Input) -> io::Result<Input> {
     Ok(match format {
         Compression::None => input,
         Compression::Gzip => Box::new(Decoder("gzip", MultiGzDecoder::new(input))),
-        Compression::Zstd => {
-            let (input, frame) = (BufReader::new(input), FrameDecoder::new());
-            Box::new(Decoder("zstd", ZstdFrames { input, frame }))
-        }
+        Compression::Zstd => Box::new(Decoder("zstd", zstd::Decoder::new(input)?)),
     })
 }
 
@@ -119,49 +113,6 @@ impl<R: Read> Read for Decoder<R> {
                 Some(_) => error,
                 None => io::Error::other(format!("truncated or corrupt {} data ({error})", self.0)),
             })
-    }
-}
-
-/// Decodes consecutive frames and compares their checksums; the library's own reader does neither.
-struct ZstdFrames {
-    input: BufReader<Input>,
-    frame: FrameDecoder,
-}
-
-impl ZstdFrames {
-    /// Returns false at the end of the input.
-    fn begin_frame(&mut self) -> io::Result<bool> {
-        use {FrameDecoderError::ReadFrameHeaderError as Header, ReadFrameHeaderError::SkipFrame};
-        while !self.input.fill_buf()?.is_empty() {
-            match self.frame.reset(&mut self.input) {
-                Ok(()) => return Ok(true),
-                Err(Header(SkipFrame { length, .. })) => {
-                    io::copy(&mut (&mut self.input).take(length.into()), &mut io::sink())?;
-                }
-                Err(error) => return Err(io::Error::other(error)),
-            }
-        }
-        Ok(false)
-    }
-}
-
-impl Read for ZstdFrames {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        while self.frame.can_collect() == 0 {
-            if self.frame.is_finished() {
-                let stored = self.frame.get_checksum_from_data();
-                if stored.is_some() && stored != self.frame.get_calculated_checksum() {
-                    return Err(io::Error::other("wrong checksum"));
-                }
-                if !self.begin_frame()? {
-                    return Ok(0);
-                }
-            }
-            let one_block = BlockDecodingStrategy::UptoBlocks(1);
-            let decoded = self.frame.decode_blocks(&mut self.input, one_block);
-            decoded.map_err(io::Error::other)?;
-        }
-        self.frame.read(into)
     }
 }
 
@@ -213,12 +164,8 @@ impl Encoder {
     }
 }
 
-/// Compresses a frame and decodes it again: this encoder is far less proven than the reference implementation.
 fn zstd_frame(bytes: &[u8]) -> io::Result<Vec<u8>> {
-    let frame = compress_to_vec(bytes, CompressionLevel::Fastest);
-    let mut decoded = Vec::with_capacity(bytes.len());
-    match FrameDecoder::new().decode_all_to_vec(&frame, &mut decoded) {
-        Ok(()) if decoded == bytes => Ok(frame),
-        _ => Err(io::Error::other("zstd compression failed verification")),
-    }
+    let mut compressor = zstd::bulk::Compressor::new(1)?;
+    compressor.set_parameter(zstd::zstd_safe::CParameter::ChecksumFlag(true))?;
+    compressor.compress(bytes)
 }
