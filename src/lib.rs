@@ -35,6 +35,9 @@ pub(crate) mod effect;
 /// The RDB encoding of strings and of each value type.
 pub(crate) mod codec;
 
+/// The storage of cold values: compressed in memory, or on disk.
+pub mod tier;
+
 /// Databases: values and their encodings, expiry, eviction, watched keys.
 pub mod keyspace;
 

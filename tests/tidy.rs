@@ -88,6 +88,7 @@ const UNSAFE: &[(&str, &str)] = &[
     ("structures/array/element.rs", "a tagged pointer"),
     ("structures/blob.rs", "packed bytes in one allocation"),
     ("structures/entry.rs", "key and value in one allocation"),
+    ("structures/entry/cold.rs", "the stub in that allocation"),
     (
         "structures/hyperloglog/dense.rs",
         "vector instructions, detected at run time",

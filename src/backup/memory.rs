@@ -8,13 +8,13 @@ use std::alloc::{GlobalAlloc, Layout};
 use std::io::Write;
 use std::time::Duration;
 
+use crate::base::accounting::CountingAllocator;
 use crate::base::affinity::Helper;
-use crate::base::allocator::Jemalloc;
 use crate::base::{control_group, system};
 use crate::persistence::output_file::remove_unpublished;
 
 const ADVICE: &str = "'check', 'merge', 'export' and a restore from an AOF load the whole data set. Raise the memory limit, or \
-                      copy the files to a larger machine.";
+                      keep the values on disk with --tier-dir.";
 /// The share of the limit at which the warning is given.
 const WARNING_PERCENT: u64 = 80;
 const POLL_PERIOD: Duration = Duration::from_millis(20);
@@ -26,22 +26,22 @@ pub struct ReportingAllocator;
 unsafe impl GlobalAlloc for ReportingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller's contract is the same.
-        exit_if_null(unsafe { Jemalloc.alloc(layout) })
+        exit_if_null(unsafe { CountingAllocator.alloc(layout) })
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller's contract is the same.
-        exit_if_null(unsafe { Jemalloc.alloc_zeroed(layout) })
+        exit_if_null(unsafe { CountingAllocator.alloc_zeroed(layout) })
     }
 
     unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // SAFETY: the caller's contract is the same.
-        exit_if_null(unsafe { Jemalloc.realloc(at, layout, size) })
+        exit_if_null(unsafe { CountingAllocator.realloc(at, layout, size) })
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
         // SAFETY: the caller's contract is the same.
-        unsafe { Jemalloc.dealloc(at, layout) }
+        unsafe { CountingAllocator.dealloc(at, layout) }
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::io;
 use std::mem::MaybeUninit;
-use std::os::fd::{FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -499,4 +499,34 @@ pub fn send_slices(fd: RawFd, slices: &[io::IoSlice<'_>]) -> usize {
     let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL | libc::MSG_MORE;
     let sent = socket2::SockRef::from(&fd).send_vectored_with_flags(slices, flags);
     sent.unwrap_or(0)
+}
+
+/// Switches O_DIRECT on or off for an open file that has no other status flags.
+pub fn set_direct_io(file: &impl AsRawFd, is_direct: bool) -> io::Result<()> {
+    let flags = if is_direct { libc::O_DIRECT } else { 0 };
+    // SAFETY: the call takes no pointer.
+    match unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, flags) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+/// Reserves the disk space for the first `bytes` of a file, if its file system can do that.
+pub fn preallocate(file: &impl AsRawFd, bytes: u64) -> io::Result<()> {
+    let mut system = MaybeUninit::<libc::statvfs>::zeroed();
+    // SAFETY: the pointer is valid for the call, and zeros are a valid `statvfs`.
+    let system = unsafe {
+        libc::fstatvfs(file.as_raw_fd(), system.as_mut_ptr());
+        system.assume_init()
+    };
+    // A failing call would fill the disk first, which could make other processes' writes fail.
+    if system.f_blocks > 0 && system.f_bavail.saturating_mul(system.f_frsize) < bytes {
+        return Err(io::Error::from_raw_os_error(libc::ENOSPC));
+    }
+    // SAFETY: the call takes no pointer.
+    let has_failed = unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, bytes as i64) } != 0;
+    let error = has_failed.then(io::Error::last_os_error);
+    error
+        .filter(|it| it.raw_os_error() != Some(libc::EOPNOTSUPP))
+        .map_or(Ok(()), Err)
 }

@@ -236,7 +236,7 @@ fn log_command() -> Command {
 fn command_line() -> Command {
     let name = |name: &'static str, help: &'static str| Arg::new(name).long(name).help(help);
     let where_ = "A server's data directory, a Slotwise or Redis AOF directory, a single file, or - for a snapshot on standard input";
-    Command::new("slotwise-dump")
+    Command::new("slotwise-dump").arg(option("tier-dir", "DIR", "Keep loaded values in a scratch file in DIR, for data sets larger than memory").value_parser(value_parser!(PathBuf)).global(true))
         .version(env!("CARGO_PKG_VERSION"))
         .about("Backs up and restores servers; inspects, repairs and converts RDB and AOF files")
         .subcommand_required(true)
@@ -290,6 +290,13 @@ fn main() -> ExitCode {
         .init();
     let matches = command_line().get_matches();
     backup::warn_near_memory_limit();
+    if let Some(Err(text)) = matches
+        .get_one::<PathBuf>("tier-dir")
+        .map(|it| slotwise::recovery::tool::use_tier_dir(it))
+    {
+        eprintln!("{text}");
+        return ExitCode::FAILURE;
+    }
     let outcome = match matches.subcommand() {
         Some(("backup", matches)) => run_backup(matches),
         Some(("restore", matches)) => run_restore(matches),

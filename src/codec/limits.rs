@@ -29,6 +29,27 @@ impl Limits {
         Limits { expansion, ..self }
     }
 
+    /// Limits under which no collection gets a compact encoding.
+    pub fn unpacked() -> Self {
+        Limits {
+            expansion: Budget::UNLIMITED,
+            list: Fill::new(1),
+            set: SetLimits {
+                intset_entries: 0,
+                listpack_entries: 0,
+                listpack_value: 0,
+            },
+            hash: HashLimits {
+                listpack_entries: 0,
+                listpack_value: 0,
+            },
+            zset: PackLimits {
+                entries_max: 0,
+                value_bytes_max: 0,
+            },
+        }
+    }
+
     /// The limits of a configuration.
     pub fn of(config: &Config) -> Self {
         Limits {

@@ -22,6 +22,9 @@ impl Registered {
         reply: &mut Reply<'_>,
     ) -> Result<(), ErrorReply> {
         self.set_budget(shard, reply);
+        if shard.has_tiers() {
+            self.load_values_on(shard, args)?;
+        }
         handler(shard, args, reply)?;
         check(shard, reply)
     }
@@ -36,6 +39,9 @@ impl Registered {
         reply: &mut Reply<'_>,
     ) -> Result<(), ErrorReply> {
         self.set_budget(shards.any(), reply);
+        if shards.any().has_tiers() {
+            self.load_values(shards, args)?;
+        }
         plan(shards, args, reply)?;
         check(shards.any(), reply)
     }

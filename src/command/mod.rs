@@ -4,6 +4,7 @@
 //! - `budget.rs`: runs handlers with a budget for their reply
 //! - `charge.rs`: charges the cost of a command to its slot and its keys
 //! - `client.rs`: what is remembered of a client, and what the handlers of client commands may ask of their core
+//! - `cold.rs`: loads the cold values that a request needs
 //! - `deadline.rs`: when a key or a field of a hash expires, as clients write it
 //! - `decimal.rs`: floating-point arguments in a notation that every replica accepts
 //! - `draw.rs`: drawing elements at random: what HRANDFIELD, SRANDMEMBER and ZRANDMEMBER have in common
@@ -76,6 +77,7 @@ mod bloom;
 mod budget;
 pub(crate) mod cluster;
 mod cms;
+mod cold;
 mod cuckoo;
 mod deadline;
 mod decimal;

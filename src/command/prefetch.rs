@@ -82,7 +82,7 @@ pub fn prefetch_elements<'a>(
     for (reads, args) in requests {
         let Some(value) = keyspace
             .find(args.db(), &args.key(1))
-            .and_then(KeyEntry::boxed)
+            .and_then(KeyEntry::boxed_in_memory)
         else {
             continue;
         };

@@ -3,6 +3,7 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::cold::ValueUse;
 use crate::acl::{Catalog, Entry, is_foreign_command};
 use crate::base::bytes::first_word;
 use crate::command::query::BeginFn;
@@ -39,6 +40,8 @@ pub struct Registered {
     pub(crate) across_shards: Option<PlanFn>,
     /// What is prefetched for it besides its key.
     pub(crate) reads: Reads,
+    /// Whether cold values are loaded for it.
+    pub(super) value_use: ValueUse,
 }
 
 /// The `Registered::weight` that lets four requests run together.
@@ -222,6 +225,7 @@ impl CommandTable {
         let registered: &'static Registered = Box::leak(Box::new(Registered {
             spec,
             id: u16::try_from(id).expect("far fewer commands than 65536"),
+            value_use: ValueUse::of(&name),
             name,
             first_key: first_key as u16,
             subcommands,

@@ -280,6 +280,18 @@ fields! {
     databases: u32 = "databases";
     /// Bytes of memory before eviction begins; 0 means no limit.
     maxmemory: u64 = "maxmemory";
+    /// Idle values are compressed.
+    value_compression: bool = "value-compression";
+    /// The directory of the disk tier, if that is on.
+    tier_dir: Option<PathBuf> = "tier-dir";
+    /// The size of its file.
+    tier_max_size: u64 = "tier-max-size";
+    /// Smaller values never become cold.
+    tier_min_value_size: u64 = "tier-min-value-size";
+    /// For tests: the values of each command become cold after it.
+    tier_stress: bool = "tier-stress";
+    /// For tests: microseconds that are added to each read from the disk tier.
+    tier_read_delay_us: u64 = "tier-read-delay";
     /// What is evicted.
     maxmemory_policy: MaxmemoryPolicy = "maxmemory-policy";
     /// Keys looked at to find one to evict.

@@ -30,7 +30,15 @@ struct Job {
 }
 
 /// All jobs, in the order in which they take their steps.
-const JOBS: [Job; 9] = [
+const JOBS: [Job; 11] = [
+    Job {
+        is_pending: |core| core.preloads.has_work(),
+        step: |core, _| core.continue_preloads(),
+    },
+    Job {
+        is_pending: |core| core.tiering.is_due(&core.cx),
+        step: Core::demote_some,
+    },
     Job {
         is_pending: |core| core.cx.shard.as_ref().is_some_and(|it| it.has_garbage()),
         step: |core, _| {
@@ -221,6 +229,9 @@ impl Core {
             tick_at_end_of_pause(&mut self.cx);
         }
         self.update_backpressure();
+        if self.tiering.is_on {
+            self.watch_tiers();
+        }
         let until = start + (waited / SHARE_DIVISOR).min(scale.ticks(BURST_MAX_NS));
         self.run_jobs(until);
         if self.rewriting.is_synced() {

@@ -24,6 +24,7 @@ use crate::observe::Observatory;
 use crate::replication::commit::Dependency;
 use crate::ring::Ring;
 use crate::shard::Shard;
+use crate::tier::Tiers;
 use crate::transaction::Transaction;
 
 use crate::engine::background::Cron;
@@ -46,6 +47,10 @@ pub(crate) struct Context {
     pub ring: Ring,
     pub links: Arc<SharedLinks>,
     pub observatory: Arc<Observatory>,
+    /// The storage of cold values.
+    pub tiers: Arc<Tiers>,
+    /// Memory is above `maxmemory`, and demoting values will free some.
+    pub awaits_demotion: bool,
     pub config: Arc<Config>,
     pub users: Arc<Users>,
     pub table: &'static CommandTable,
@@ -121,6 +126,8 @@ impl Context {
             allocation: Allocation::of_this_thread(),
             allocated_at_start: 0,
             links,
+            tiers: observatory.snapshots.tiers.clone(),
+            awaits_demotion: false,
             observatory,
         };
         context.role.is_replica = context.observatory.replication.is_replica.load(Relaxed);

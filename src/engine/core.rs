@@ -34,7 +34,9 @@ use crate::engine::request::exchange::Exchange;
 use crate::engine::request::long_command::{LongCommands, workers};
 use crate::engine::request::parse::Reading;
 use crate::engine::request::pause::PauseRequest;
+use crate::engine::request::preload::Preloads;
 use crate::engine::request::query::Queries;
+use crate::engine::tiering::Tiering;
 use crate::engine::transaction::pending::Transactions;
 use crate::engine::transaction::remote_queue::lend_on;
 
@@ -83,6 +85,8 @@ pub struct Core {
     pub(super) defrag: Defrag,
     pub(super) idle: Idle,
     pub(super) memory: Memory,
+    pub(super) tiering: Tiering,
+    pub(super) preloads: Preloads,
     pub(super) aof: Aof,
     pub(super) saving: Saving,
     pub(super) rewriting: Rewriting,
@@ -128,6 +132,8 @@ impl Core {
             defrag: Defrag::default(),
             idle: Idle::default(),
             memory: Memory::default(),
+            tiering: Tiering::default(),
+            preloads: Preloads::default(),
             aof: Aof::default(),
             saving: Saving::default(),
             rewriting: Rewriting::default(),
@@ -393,6 +399,7 @@ impl Core {
                 Operation::Sync => self
                     .aof
                     .on_synced(&mut self.cx, &mut self.clients, &completion),
+                Operation::Read => self.on_file_read(&completion),
                 Operation::Wake | Operation::Accept | Operation::Writable => {}
             }
         }

@@ -21,6 +21,7 @@ use crate::engine::clients::Clients;
 use crate::engine::clients::memory::ClientMemory;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
+use crate::engine::tiering::can_demote;
 
 /// The tolerated excess, for each shard.
 const TOLERANCE_PER_SHARD: u64 = 1 << 20;
@@ -303,6 +304,10 @@ impl Memory {
             clients.limit_clients(cx); // `maxmemory-clients` comes before keys
             used = used_memory(cx, &clients.memory);
         }
+        if used > limit && can_demote(cx) {
+            // Later requests wait for that (`request/preload.rs`).
+            (cx.awaits_demotion, used) = (true, limit);
+        }
         match shard {
             _ if used <= limit => {}
             Some(shard) if !has_same_settings(cx, shard) => {}
@@ -486,7 +491,7 @@ fn time_limit_ns(tenacity: u8) -> u64 {
 
 /// Memory that counts for eviction: without snapshot and AOF buffers, the backlog that only slow replicas need, and clients that are about
 /// to be closed.
-fn used_memory(cx: &Context, clients: &ClientMemory) -> u64 {
+pub(super) fn used_memory(cx: &Context, clients: &ClientMemory) -> u64 {
     cx.publish_memory();
     // Other threads change both sums meanwhile. Use the larger reading, so that freed buffers are not taken for data.
     let uncounted = || cx.observatory.uncounted_memory() + clients.excess_of_clients(cx);

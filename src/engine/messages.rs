@@ -103,6 +103,7 @@ impl Core {
             CoreMessage::BusDeliver(_)
             | CoreMessage::TermChanged
             | CoreMessage::Load(_)
+            | CoreMessage::ValueRead(_)
             | CoreMessage::CloseReplacedLogs
             | CoreMessage::KeepLog(_)
             | CoreMessage::Adopt(_) => self.on_shard_message(message),
@@ -118,6 +119,8 @@ impl Core {
                 waiter,
                 reply,
             } => self.clients.on_served(&mut self.cx, place, waiter, reply),
+            CoreMessage::Preload(requester, keys) => self.preloads.add(requester, keys),
+            CoreMessage::Preloaded(place) => self.on_preloaded(place),
             CoreMessage::Unlocked(hash) => self.on_unlocked(hash),
             // The transaction may have been given up since this turn began.
             CoreMessage::Complete => self.take_back_lent_shard(),
@@ -336,6 +339,7 @@ impl Core {
                 if self.cx.index == 0 {
                     self.cx.observatory.replication.reset_counts();
                     self.cx.observatory.scripts.reset_stats();
+                    self.cx.tiers.stats.reset();
                 }
             }
         }
@@ -378,6 +382,7 @@ impl Core {
             .configure_logs(&mut self.cx, &mut self.clients.connections);
         self.rewriting.switch_logs(&mut self.cx);
         self.cx.role_configured();
+        self.tiering.configure(&mut self.cx);
         self.memory
             .memory_configured(&mut self.cx, &mut self.clients);
         self.clients.client_memory_configured(&mut self.cx);
@@ -411,6 +416,7 @@ impl Core {
                 }
             }
             CoreMessage::TermChanged => self.cx.adopt_term(&mut shard),
+            CoreMessage::ValueRead(read) => self.on_value_read(&mut shard, *read),
             CoreMessage::Load(shipment) => load_keys(&self.cx, &mut shard, shipment),
             CoreMessage::Adopt(keyspace) => {
                 assert_eq!(

@@ -7,6 +7,7 @@
 //! - `transaction/`: the split and exclusive paths, EXEC and scripts
 //! - `clients/`: connections, blocking, pub/sub, tracking and client limits
 //! - `eviction.rs`: enforces `maxmemory`
+//! - `tiering.rs`: decides when values are compressed or moved to disk
 //! - `persistence/`, `replication/`, `cluster/`: a core's share of each
 //! - `idle.rs`: slower ticks and less memory while there is no traffic
 //! - `messages.rs`: handles messages from other cores; `questions.rs` sends those that a command has to wait for
@@ -31,6 +32,7 @@ mod search;
 #[cfg(test)]
 mod simulation;
 mod sleep;
+mod tiering;
 mod transaction;
 
 pub use self::core::{Core, CoreParts, SharedLinks};

@@ -253,8 +253,13 @@ impl Simulation {
 
 /// Runs one seed, and returns a hash of its schedule.
 fn simulate(seed: u64) -> Verdict<u64> {
+    simulate_with(seed, |_| ())
+}
+
+fn simulate_with(seed: u64, adjust: impl FnOnce(&mut Config)) -> Verdict<u64> {
     let mut random = Random::new(!seed);
-    let config = draw_config(&mut random);
+    let mut config = draw_config(&mut random);
+    adjust(&mut config);
     let setup = format!(
         "{} shards, borrow {}, long commands {}, appendonly {} {:?}, maxmemory {}, busy after {} ms, events {}",
         config.shards,
@@ -287,6 +292,18 @@ fn check_seeds<T>(few: u64, scenario: impl Fn(u64) -> Verdict<T>) {
 #[cfg_attr(miri, ignore = "calls Lua")]
 fn clients_that_mix_all_features_see_one_legal_history() {
     check_seeds(150, simulate);
+}
+
+#[test]
+#[cfg_attr(miri, ignore = "calls Lua")]
+fn histories_stay_legal_if_every_value_is_cold_after_every_request() {
+    check_seeds(45, |seed| {
+        simulate_with(seed, |config| {
+            (config.tier_stress, config.value_compression) = (true, seed % 3 != 0);
+            config.tier_dir = (seed % 3 != 1).then(std::env::temp_dir);
+            config.tier_max_size = u64::from(config.shards) * (8 << 20);
+        })
+    });
 }
 
 /// In these schedules, an invalidation follows a worker's reply, or competes with a long string.

@@ -120,6 +120,7 @@ impl Core {
         let has_corked_output = self.clients.connections.dirty() > 0;
         let naps = refuses
             || has_corked_output
+            || self.cx.awaits_demotion
             || self.clients.suspended.has(Awaited::Memory)
             || self.clients.outbox.is_choked();
         let limit = match naps {
@@ -129,6 +130,7 @@ impl Core {
         // The clocks were read at the beginning of the turn, which may have been long.
         let limit = limit.saturating_sub(Duration::from_nanos(self.cx.clock.spent_ns()));
         let limit = limit.min(self.saving.next_step_in(&self.cx).unwrap_or(limit));
+        let limit = limit.min(self.tiering.sleep_limit(&self.cx));
         limit.min(self.defrag.sleep_limit(self.cx.observatory.scale))
     }
 
@@ -211,6 +213,9 @@ impl Core {
         shard.wake_for_deadline_before = None;
         shard.scan_is_paused = false;
         shard.configure(&self.cx.config);
+        if self.tiering.is_on {
+            shard.enable_tiers(&self.cx.tiers);
+        }
         shard.expiry_paused = self.cx.pause.is_on() || self.cx.gates.loading;
         shard.is_replica = self.cx.role.is_replica;
         self.cx.adopt_term(&mut shard);

@@ -93,7 +93,7 @@ pub(super) type TableDeadlines = (i64, i64);
 impl Counts {
     /// Indexes the field deadlines and stream features of a value that was loaded, restored or moved here.
     fn index_value(&mut self, key: KeyPosition, entry: &KeyEntry) {
-        if let Some(value) = entry.boxed() {
+        if let Some(value) = entry.boxed_in_memory() {
             self.streams = self.streams.and(value.extras());
             self.field_deadlines.add(key, value.earliest_expiry());
         }
@@ -435,7 +435,10 @@ impl<'a> VacantKey<'a> {
 
 /// The features of a stream that some RDB versions lack. Other values have none.
 fn stream_extras(entry: &KeyEntry) -> Extras {
-    entry.boxed().map(Value::extras).unwrap_or_default()
+    entry
+        .boxed_in_memory()
+        .map(Value::extras)
+        .unwrap_or_default()
 }
 
 /// The result of [`Keyspace::entry`].
@@ -901,7 +904,7 @@ impl Db {
                 keep(job);
                 return 1;
             }
-            let elements = entry.boxed().map_or(0, Value::elements);
+            let elements = entry.boxed_in_memory().map_or(0, Value::elements);
             elements.max(1)
         })
     }

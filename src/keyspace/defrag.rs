@@ -98,6 +98,7 @@ impl DefragPass {
 /// Continues with the memory that a collection has outside its entry; true when that is done.
 fn relocate_value(entry: &mut KeyEntry, cursor: &mut Cursor, relocator: &mut Relocator) -> bool {
     entry.is_embedded()
+        || entry.is_cold()
         || entry
             .boxed_mut()
             .is_none_or(|value| value.relocate(cursor, relocator))

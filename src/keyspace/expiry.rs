@@ -13,7 +13,9 @@ use super::types::Value;
 
 /// A time before which no hash field or stream idempotency record of this key expires.
 pub(super) fn earliest_field(entry: &KeyEntry) -> i64 {
-    entry.boxed().map_or(NEVER, Value::earliest_expiry)
+    entry
+        .boxed_in_memory()
+        .map_or(NEVER, Value::earliest_expiry)
 }
 
 impl Db {

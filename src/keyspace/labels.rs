@@ -24,7 +24,7 @@ fn term((name, value): (&[u8], &[u8])) -> Term {
 /// The series in an entry, if it has that type.
 #[inline]
 pub fn series_in(entry: &KeyEntry) -> Option<&Series> {
-    entry.boxed().and_then(Series::of)
+    entry.boxed_in_memory().and_then(Series::of)
 }
 
 /// The same, to change it.

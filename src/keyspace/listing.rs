@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use crate::base::hash::hash;
+use crate::keyspace::cold::ColdEntry;
 use crate::structures::table::position_of;
 use crate::structures::times::NEVER;
 
@@ -46,7 +47,7 @@ struct State {
 impl State {
     fn is_of_type(&self, entry: &KeyEntry) -> bool {
         self.type_name.as_ref().is_none_or(|wanted| {
-            let name = entry.boxed().map_or("string", |value| value.type_name());
+            let name = entry.type_name();
             wanted.eq_ignore_ascii_case(name.as_bytes())
         })
     }

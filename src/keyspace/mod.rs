@@ -2,6 +2,7 @@
 //!
 //! - `blocked.rs`: blocked keys
 //! - `changes.rs`: the names of changed keys, for derived data
+//! - `cold.rs`: values that are compressed or on disk
 //! - `db.rs`: one shard's databases
 //! - `deadlines.rs`: the index by which due keys are found
 //! - `defrag.rs`: one pass of active defragmentation over all keys
@@ -23,6 +24,7 @@
 
 pub mod blocked;
 mod changes;
+pub mod cold;
 mod db;
 mod deadlines;
 mod defrag;

@@ -12,6 +12,7 @@ use std::cell::Cell;
 
 use crate::structures::entry::Payload;
 use crate::structures::table::Element;
+use crate::tier::Header;
 
 use super::db::{KeyEntry, Keyspace, Tables};
 
@@ -44,11 +45,14 @@ pub enum Group {
 
 /// A bucket of one group: `group * BUCKETS + bucket`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct SizeClass(usize);
+pub(super) struct SizeClass(pub usize);
 
 impl SizeClass {
     #[inline]
     pub(super) fn of(entry: &KeyEntry) -> Self {
+        if entry.is_cold() {
+            return SizeClass::of_cold(entry);
+        }
         let (group, size) = match entry.payload() {
             Payload::Bytes(bytes) => (Group::Strings, bytes.len()),
             Payload::Int(number) => (Group::Strings, digits_rounded_down(number)),
@@ -56,6 +60,15 @@ impl SizeClass {
         };
         let bucket = (usize::BITS - size.leading_zeros()) as usize;
         SizeClass(group as usize * BUCKETS + bucket.min(BUCKETS - 1))
+    }
+
+    #[cold]
+    fn of_cold(entry: &KeyEntry) -> Self {
+        SizeClass(
+            entry
+                .stub()
+                .map_or(0, |it| Header::of(it).size_class.into()),
+        )
     }
 }
 

@@ -163,6 +163,8 @@ impl Relocate for Value {
 }
 
 impl Held for Value {
+    type Store = crate::tier::Store;
+
     #[inline]
     fn before_change(&self) {
         crate::keyspace::pins::before_change(self);

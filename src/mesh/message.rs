@@ -7,6 +7,7 @@ use std::os::fd::RawFd;
 use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
+use super::preload::{Requester, ValueRead, WantedKey};
 use crate::acl::Users;
 use crate::base::slot::Slot;
 use crate::cluster::rebalance::message::Loads;
@@ -90,6 +91,12 @@ pub enum CoreMessage {
     Complete,
     /// Memory is used up and the receiver has good candidates for eviction. It checks its memory every turn.
     Evict,
+    /// Keys of the receiver's shard, whose values a connection needs in memory.
+    Preload(Requester, Vec<WantedKey>),
+    /// One of those reads has ended.
+    ValueRead(Box<ValueRead>),
+    /// All of them have, for a connection of the receiver.
+    Preloaded(Place),
     /// Messages to clients of the receiver, in order.
     Push(Vec<Push>, Dependency, Unsynced),
     /// From the receiver itself: the pushes that these connections have caused no longer wait for an fsync.

@@ -11,6 +11,7 @@
 //! - `long_commands.rs`: the commands that worker threads run, and the keys that they lock
 //! - `message.rs`: everything that is sent to a data core, but for requests and what belongs to them
 //! - `place.rs`: where a connection is kept on its core, by which messages between cores refer to it
+//! - `preload.rs`: the messages that have cold values read
 //! - `probes.rs`: finds the cores that may have unread input, without waking the others
 //! - `sleep.rs`: how a core goes to sleep without missing messages
 //! - `sync.rs`: where the mesh's lock-free parts get their atomics
@@ -28,6 +29,7 @@ pub mod long_commands;
 pub mod message;
 mod parking;
 mod place;
+pub mod preload;
 mod probes;
 mod sequencer;
 mod sleep;

@@ -101,6 +101,8 @@ pub struct Connection {
     /// Number of bytes of kept input that came before other cores were asked for their pending input
     /// (`engine/clients/publish_barrier.rs`).
     pub drained_input: usize,
+    /// The number of its next requests whose values have just been read from the disk tier.
+    pub preloaded: u8,
     /// Its PUBLISH is answered when this message has been delivered.
     pub publication: Option<Arc<Publication>>,
     /// It is in the core's list of connections with output to send.
@@ -346,6 +348,7 @@ impl Connection {
             missing_acks: 0,
             announced: (0, 0),
             drained_input: 0,
+            preloaded: 0,
             publication: None,
             dirty: false,
             ready: false,

@@ -29,6 +29,10 @@ pub enum Awaited {
     Trim(u32),
     /// Eviction.
     Memory,
+    /// Cold values to leave memory.
+    Demotion,
+    /// Values from the disk tier.
+    Values,
     /// Subscriptions that other cores may have received before its PUBLISH: the number of the question to them.
     Subscribers(u64),
     /// All shards to confirm its subscriptions.

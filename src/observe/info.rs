@@ -47,6 +47,7 @@ pub enum Section {
     Shards,
     Execution,
     Requests,
+    Tiering,
     Tls,
     Search,
     Debug,
@@ -74,6 +75,7 @@ const SECTIONS: &[(Section, &str, bool, bool)] = &[
     (Shards, "shards", false, true),
     (Execution, "execution", false, true),
     (Requests, "requests", false, true),
+    (Tiering, "tiering", false, true),
     (Tls, "tls", false, true),
     (Search, "search", false, false),
     (Debug, "debug", false, false), // only when asked for by name (INFO, 7.2)
@@ -199,6 +201,7 @@ pub fn render(sections: &[Section], facts: &Facts<'_>) -> String {
             Shards => ("Shards", shards),
             Execution => ("Execution", super::execution::write),
             Requests => ("Requests", super::request_latency::write),
+            Tiering => ("Tiering", super::tiering::write),
             Tls => ("TLS", certificates::write),
             Search => ("Search", super::search::write),
             Debug => ("Debug", debug),

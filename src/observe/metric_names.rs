@@ -456,6 +456,76 @@ pub(super) const NEWER_FIELDS: &[Field] = &[
 
 /// Fields that the exporter does not have. Their metrics begin with `slotwise_`.
 pub(super) const OWN_FIELDS: &[Field] = &[
+    ("tier_accesses", "tier_accesses_total", Counter),
+    ("tier_compressed_values", "tier_compressed_values", Gauge),
+    (
+        "tier_compressed_value_bytes",
+        "tier_compressed_value_bytes",
+        Gauge,
+    ),
+    (
+        "tier_compressed_stored_bytes",
+        "tier_compressed_stored_bytes",
+        Gauge,
+    ),
+    (
+        "tier_compressed_cached_bytes",
+        "tier_compressed_cached_bytes",
+        Gauge,
+    ),
+    (
+        "tier_compressed_loads",
+        "tier_compressed_loads_total",
+        Counter,
+    ),
+    (
+        "tier_compressed_load_usec",
+        "tier_compressed_load_seconds_total",
+        Counter,
+    ),
+    ("tier_disk_values", "tier_disk_values", Gauge),
+    ("tier_disk_value_bytes", "tier_disk_value_bytes", Gauge),
+    ("tier_disk_stored_bytes", "tier_disk_stored_bytes", Gauge),
+    ("tier_disk_cached_bytes", "tier_disk_cached_bytes", Gauge),
+    (
+        "tier_disk_capacity_bytes",
+        "tier_disk_capacity_bytes",
+        Gauge,
+    ),
+    ("tier_disk_used_bytes", "tier_disk_used_bytes", Gauge),
+    ("tier_disk_full", "tier_disk_full", Gauge),
+    ("tier_disk_write_status", "tier_disk_write_status", Gauge),
+    ("tier_disk_loads", "tier_disk_loads_total", Counter),
+    (
+        "tier_disk_blocking_loads",
+        "tier_disk_blocking_loads_total",
+        Counter,
+    ),
+    (
+        "tier_disk_read_errors",
+        "tier_disk_read_errors_total",
+        Counter,
+    ),
+    (
+        "tier_disk_write_errors",
+        "tier_disk_write_errors_total",
+        Counter,
+    ),
+    (
+        "tier_disk_written_bytes",
+        "tier_disk_written_bytes_total",
+        Counter,
+    ),
+    (
+        "tier_disk_compacted_bytes",
+        "tier_disk_compacted_bytes_total",
+        Counter,
+    ),
+    (
+        "tier_disk_load_usec",
+        "tier_disk_load_seconds_total",
+        Counter,
+    ),
     ("replica_diverged", "replica_diverged", Gauge),
     ("eventloop_duration_aof_sum", "log_seconds_total", Counter),
     (

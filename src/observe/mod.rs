@@ -26,6 +26,7 @@
 //! - `sentinel_metrics.rs`: the metrics that only a Sentinel has
 //! - `slowlog.rs`: the command logs: the last commands that took long, or whose request or reply was large
 //! - `striped.rs`: a sum that every core both changes and reads
+//! - `tiering.rs`: the section on cold values
 //! - `window.rs`: what the control core publishes for the thread that serves metrics and the dashboard
 //! - `request_latency.rs`: the time from reading a request to sending its reply
 //! - `latencies.rs`: INFO's section on latencies: percentiles of the durations of each command
@@ -58,6 +59,7 @@ mod search;
 mod sentinel_metrics;
 pub mod slowlog;
 mod striped;
+mod tiering;
 mod window;
 
 pub use cluster::{ClusterView, Health, NodeView};

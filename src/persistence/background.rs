@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use super::cold_keys::ColdKeys;
 use super::file::{Disk, Output, Syncing};
 use super::packing::{Packed, Packing};
 use super::rdb::{Compressor, Dialect, Newer, Writer};
@@ -66,7 +67,6 @@ pub enum Part {
 }
 
 /// Bytes on their way from a walk to the writer.
-#[derive(Debug)]
 pub struct Chunk {
     /// The shard whose walk has filled it.
     pub shard: usize,
@@ -79,6 +79,8 @@ pub struct Chunk {
     pub long: Option<(usize, usize)>,
     /// Strings that the writer encodes, each with its index in `bytes`, in order.
     pub strings: Vec<(usize, Box<[u8]>)>,
+    /// Further whole records.
+    pub cold: ColdKeys,
     /// Keys that are complete with this chunk.
     pub keys: u64,
 }
@@ -86,7 +88,7 @@ pub struct Chunk {
 impl Chunk {
     fn weight(&self) -> usize {
         let strings: usize = self.strings.iter().map(|(_, string)| string.len()).sum();
-        self.bytes.len() + strings
+        self.bytes.len() + strings + self.cold.memory()
     }
 
     /// The memory that it occupies.
@@ -589,7 +591,9 @@ struct Writing<'a> {
 impl<'a> Writing<'a> {
     fn new(feed: &'a Feed, plan: Plan, consumer: Box<dyn Consumer>, outputs: usize) -> Self {
         Writing {
-            encoder: Writer::new(plan.compress).speaking(plan.dialect),
+            encoder: Writer::new(plan.compress)
+                .speaking(plan.dialect)
+                .for_snapshot(),
             compressor: Compressor::default(),
             feed,
             plan,
@@ -721,6 +725,9 @@ impl<'a> Writing<'a> {
 
     fn take(&mut self, mut chunk: Chunk) -> io::Result<()> {
         self.encode(&mut chunk);
+        self.encoder.out = chunk.bytes;
+        chunk.cold.write(&mut self.encoder)?;
+        chunk.bytes = std::mem::take(&mut self.encoder.out);
         self.count(chunk.keys);
         let number = self.feed.output_of(chunk.shard);
         let target = &mut self.targets[number];

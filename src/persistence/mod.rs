@@ -1,7 +1,7 @@
 //! What outlives the process: the snapshot format, and the files.
 //!
 //! `rdb/` is the format; `snapshot.rs` writes a keyspace in it while nothing changes, `background.rs` while the server keeps
-//! running (with `parts.rs`, `spill.rs`, `packing.rs`); `load.rs` reads a file back, `flow.rs` sends its keys to the cores that
+//! running (with `cold_keys.rs`, `parts.rs`, `spill.rs`, `packing.rs`); `load.rs` reads a file back, `flow.rs` sends its keys to the cores that
 //! own them; `aof/` is the append-only files; `file.rs` is the only place where a server creates files; `status.rs` publishes the state
 //! of all that, and `loading.rs` which load is in progress; `guard.rs` preserves snapshots that were never loaded. `streams.rs`,
 //! `compression.rs` and `output_file.rs` are the inputs and outputs of `slotwise-dump`. `backup.rs` has the state of BACKUP.
@@ -9,6 +9,7 @@
 pub mod aof;
 pub mod background;
 pub mod backup;
+pub mod cold_keys;
 pub mod compression;
 pub mod file;
 pub mod flow;

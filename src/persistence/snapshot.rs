@@ -118,7 +118,7 @@ pub fn write(
         }
         writer.select(db, total, of(crate::keyspace::Db::expires));
         for keyspace in keyspaces {
-            for entry in keyspace.entries(db) {
+            keyspace.for_each_loaded(db, &mut |entry| {
                 let payload = entry.payload();
                 writer.entry(
                     entry.key(),
@@ -131,7 +131,7 @@ pub fn write(
                 if about.key_delay_us > 0 {
                     std::thread::sleep(Duration::from_micros(about.key_delay_us));
                 }
-            }
+            })?;
             if let Some(error) = sink.failed.take() {
                 return Err(error);
             }

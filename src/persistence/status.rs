@@ -16,6 +16,7 @@ use super::loading::{Load, StartupData};
 use super::snapshot::StreamPlace;
 use crate::base::clock::steady_ms;
 use crate::config::Config;
+use crate::tier::Tiers;
 
 /// The source of the function libraries, which a snapshot holds beside the keys.
 #[derive(Default)]
@@ -267,6 +268,8 @@ pub enum Trouble {
 /// The state of snapshots and append-only files; see the head of the file.
 #[derive(Debug, Default)]
 pub struct Status {
+    /// The storage of cold values, which loading fills.
+    pub tiers: Arc<Tiers>,
     /// Snapshots in the background.
     pub saves: Saves,
     /// Function libraries.

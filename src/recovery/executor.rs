@@ -202,6 +202,7 @@ impl Executor {
         if let Err(error) = outcome? {
             self.failed(command, &error);
         }
+        self.shard.demote_while_loading();
         if self.shard.has_garbage() {
             self.shard.free_some(FREE_BUDGET);
         }

@@ -14,6 +14,7 @@ use crate::base::module::Module;
 use crate::base::sys::is_open_elsewhere;
 use crate::config::{Config, SnapshotFiles};
 use crate::keyspace::Keyspace;
+use crate::keyspace::cold::ColdEntry;
 use crate::persistence::aof::hold::{Held, hold_directory};
 use crate::persistence::aof::redis_set;
 use crate::persistence::aof::taken::files_of_redis;
@@ -266,7 +267,7 @@ pub(super) fn write_loaded(
         databases: source::databases_used(keyspace),
         modules: (0..keyspace.databases())
             .flat_map(|db| keyspace.entries(db))
-            .filter_map(|entry| Some(entry.boxed()?.module()?.name()))
+            .filter_map(|entry| Some(entry.module()?.name()))
             .chain(
                 keyspace
                     .catalog

@@ -100,7 +100,8 @@ pub(super) struct Feed<'a> {
 }
 
 impl<'a> Feed<'a> {
-    pub fn new(executor: Executor, config: &'a Config, status: &'a Status) -> Self {
+    pub fn new(mut executor: Executor, config: &'a Config, status: &'a Status) -> Self {
+        executor.shard().enable_tiers(&status.tiers);
         Feed {
             executor,
             config,

@@ -14,6 +14,7 @@
 //! - `source.rs`: finds and loads the data set at a path given to `slotwise-dump`
 //! - `history/`: lists logged commands, and loads the data set as it was at an earlier point
 //! - `skipped.rs`: reports the files that startup does not load
+//! - `tool.rs`: the settings for loads by `slotwise-dump`
 //! - `watermark.rs`: detects that the AOF of a lossless node has become shorter
 //! - `power_disk.rs`: a simulated disk that knows what a power loss would leave
 
@@ -32,6 +33,7 @@ mod own;
 mod script;
 mod skipped;
 mod source;
+pub mod tool;
 pub mod watermark;
 
 #[cfg(test)]

@@ -120,7 +120,7 @@ pub(super) fn recover_until(
     bound: &Bound,
     config: &Arc<Config>,
 ) -> Result<(Keyspace, Vec<FunctionChange>), Halt> {
-    let status = Status::default();
+    let status = super::tool::status();
     let (mut keyspaces, mut functions) = (empty(config, 1), Vec::new());
     for (at, generation) in generations.iter().enumerate() {
         let set = Logs::new(directory, generation, at + 1 == generations.len());

@@ -13,7 +13,6 @@ use crate::base::sort::ColdSort;
 use crate::command::digest_of;
 use crate::config::Config;
 use crate::keyspace::Keyspace;
-use crate::persistence::Status;
 use crate::persistence::aof::hold::is_held;
 use crate::persistence::aof::manifest::{self, Manifest};
 use crate::persistence::aof::set::newest;
@@ -96,9 +95,7 @@ impl Source {
 
     /// Loads the keys into one keyspace, and the function libraries. The error is the one that would stop startup.
     pub fn load(&self) -> Result<(Recovered, Arc<Scripts>), String> {
-        let mut config = Config::default();
-        config.databases = DATABASES;
-        let (config, status) = (Arc::new(config), Status::default());
+        let (config, status) = (super::tool::config(), super::tool::status());
         let recovered = match self {
             Source::Own(path, manifest) => own::recover(
                 directory_of(path),
@@ -333,7 +330,7 @@ fn latest(aof: &Source, snapshot: &Source) -> Latest {
 
 fn digest(source: &Source) -> Option<String> {
     let (data, _) = source.load().ok()?;
-    Some(digest_of(&[&data.keyspaces[0]]))
+    digest_of(&[&data.keyspaces[0]]).ok()
 }
 
 pub(super) fn of_file(path: &Path) -> Result<Source, String> {

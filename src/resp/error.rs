@@ -741,6 +741,13 @@ impl ErrorReply {
         Self::text([b"REDIRECT ", host, format!(":{port}").as_bytes()].concat())
     }
 
+    /// The disk tier has failed to return a value.
+    pub fn unreadable_value(cause: impl std::fmt::Display) -> Self {
+        Self::text(format!(
+            "IOERR can't read the value from the disk tier: {cause}. Overwrite or delete the key, or fail over to a replica"
+        ))
+    }
+
     /// A part of the server this build does not have.
     pub fn not_in_this_build(what: &str) -> Self {
         Self::text(format!(

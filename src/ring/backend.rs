@@ -116,6 +116,14 @@ impl Ring {
         either!(self, ring => ring.sync(fd, token));
     }
 
+    /// The ring, if it can read files.
+    pub fn for_files(&mut self) -> Option<&mut uring::Ring> {
+        match self {
+            Ring::Uring(ring) => Some(ring),
+            _ => None,
+        }
+    }
+
     /// Waits, once, until a socket takes bytes, or has failed.
     pub fn await_writable(&mut self, fd: RawFd, token: u64) {
         either!(self, ring => ring.await_writable(fd, token));

@@ -16,6 +16,8 @@ pub enum Operation {
     Accept,
     /// A file's data is on disk, or could not be put there.
     Sync,
+    /// A read from a file has ended.
+    Read,
     /// A socket takes bytes again, has connected, or has failed.
     Writable,
     /// A socket has bytes to read, has ended, or has failed.

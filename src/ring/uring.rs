@@ -5,7 +5,10 @@
 //! out together. Registered descriptors and bundles were rejected: they save nothing measurable (docs/performance.md).
 #![allow(unsafe_code)]
 
+use std::collections::HashMap;
 use std::io;
+use std::mem::ManuallyDrop;
+use std::ops::Range;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +47,7 @@ const TAG_TIMER: u64 = 7;
 const TAG_SYNC: u64 = 8;
 const TAG_WRITABLE: u64 = 9;
 const TAG_READABLE: u64 = 10;
+const TAG_READ: u64 = 11;
 
 /// One core's ring.
 pub struct Ring {
@@ -70,6 +74,8 @@ pub struct Ring {
     quick_taken: usize,
     /// The token and file of each sync that the kernel has.
     syncing: Vec<(u64, RawFd)>,
+    /// The buffers of file reads, by token. The kernel may still fill them after the ring is closed.
+    reading: HashMap<u64, ManuallyDrop<Vec<u8>>, ahash::RandomState>,
     pool: Syncs,
     /// Syncs for the pool before the kernel is tried again.
     pool_syncs_left: u32,
@@ -110,6 +116,7 @@ impl Ring {
             quick: Vec::new(),
             quick_taken: 0,
             syncing: Vec::new(),
+            reading: HashMap::default(),
             pool,
             pool_syncs_left: 0,
         })
@@ -199,6 +206,34 @@ impl Ring {
         );
     }
 
+    /// Reads from a file into a part of a buffer, which `take_read` returns after the completion.
+    pub fn read(
+        &mut self,
+        fd: RawFd,
+        offset: u64,
+        (buffer, range): (Vec<u8>, Range<usize>),
+        token: u64,
+    ) {
+        let part = &mut self
+            .reading
+            .entry(token)
+            .or_insert(ManuallyDrop::new(buffer))[range];
+        let read = opcode::Read::new(types::Fd(fd), part.as_mut_ptr(), part.len() as u32);
+        self.push(
+            read.offset(offset)
+                .build()
+                .user_data(TAG_READ << TAG_SHIFT | token),
+        );
+    }
+
+    /// The buffer of a completed read.
+    pub fn take_read(&mut self, token: u64) -> Vec<u8> {
+        self.reading
+            .remove(&token)
+            .map(ManuallyDrop::into_inner)
+            .unwrap_or_default()
+    }
+
     /// Waits, once, until a socket takes bytes, or has failed.
     pub fn await_writable(&mut self, fd: RawFd, token: u64) {
         self.push(
@@ -254,7 +289,7 @@ impl Ring {
     #[inline]
     fn push(&mut self, entry: squeue::Entry) {
         loop {
-            // SAFETY: every operation is built here; those with a pointer are `send`, whose bytes the ring keeps until
+            // SAFETY: every operation is built here; those with a pointer are `send` and `read`, whose bytes the ring keeps until
             // their completion, and the timer, whose time is boxed and read by the kernel when it is submitted.
             if unsafe { self.uring.submission().push(&entry) }.is_ok() {
                 return;
@@ -489,6 +524,7 @@ impl Ring {
                     }
                     Operation::Sync
                 }
+                TAG_READ => Operation::Read,
                 TAG_WRITABLE => Operation::Writable,
                 TAG_READABLE => Operation::Readable,
                 TAG_WAKE => Operation::Wake,

@@ -33,6 +33,7 @@ use crate::persistence::file;
 use crate::pubsub::Tracking;
 use crate::ring::Backend;
 use crate::shard::Shard;
+use crate::tier::Disk;
 use crate::web;
 
 use super::names::{self, Mode};
@@ -449,6 +450,15 @@ fn run(
     observatory.scripts.tell_version(config.compat_version);
     observatory.tls.set(tls);
     let observatory = Arc::new(observatory);
+    let (tiers, measured) = (&observatory.snapshots.tiers, Arc::downgrade(&observatory));
+    _ = tiers.used_memory.set(Box::new(move || {
+        measured.upgrade().map_or(0, |it| {
+            it.used_memory().saturating_sub(it.uncounted_memory())
+        })
+    }));
+    if let Some(disk) = Disk::configured(&config, shards)? {
+        _ = tiers.disk.set(disk);
+    }
     // Before a core lets anybody in.
     let is_replica = match &cluster {
         Some(cluster) => cluster.is_replica(),

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::ops::Range;
 
 use crate::config::Config;
+use crate::keyspace::cold::ColdEntry;
 use crate::keyspace::{Downcast, FoundKey, KeyEntry, KeyLookup, Value};
 use crate::persistence::rdb::Usage;
 use crate::resp::ErrorReply;
@@ -531,7 +532,7 @@ impl Shard {
     /// Deletes a key that RENAME, COPY or RESTORE is about to replace. Returns its type, or `None` if there was no such key.
     pub fn delete_replaced(&mut self, db: usize, key: &Key<'_>) -> Option<&'static str> {
         let entry = self.remove_live(db, key)?;
-        let name = type_name(&entry.payload());
+        let name = entry.type_name();
         self.release(db, entry);
         Some(name)
     }
@@ -543,7 +544,7 @@ impl Shard {
             && let Some(old) = old
             && let Some(new) = keyspace.find(db, key)
         {
-            hooks.notify_overwritten(db, key, old, type_name(&new.payload()));
+            hooks.notify_overwritten(db, key, old, new.type_name());
         }
     }
 
@@ -582,7 +583,7 @@ impl Shard {
             Ttl::At(at) => Some(at),
         };
         if hooks.config.notify_keyspace_events != 0 && !due && write == Write::Overwrite {
-            let old = type_name(&found.get().payload());
+            let old = found.get().type_name();
             hooks.notify_overwritten(db, key, old, type_name(&value.payload()));
         }
         if !due

@@ -16,11 +16,13 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 
-use super::key_size::{SAMPLES, key_bytes};
+use super::cold_reads::ReadBatch;
+use super::key_size::stored_bytes;
 use super::state::Shard;
 use crate::base::number::format_i64;
 use crate::base::slot::Slot;
 use crate::cluster::migration::transfer::{Cargo, Transfer, Way};
+use crate::keyspace::cold::{ColdEntry, decode, unreadable};
 use crate::keyspace::watch::WatchToken;
 use crate::keyspace::{KeyEntry, Keyspace, Peer, built_in_modules};
 use crate::persistence::rdb::{self, Dialect, Dumping};
@@ -37,6 +39,8 @@ const VISIT_BYTES: usize = 16;
 /// Values with more elements or bytes are serialized incrementally.
 const ELEMENTS_AT_ONCE: usize = 512;
 const BYTES_AT_ONCE: usize = 256 * 1024;
+/// The most buckets whose values are read from disk together.
+const READ_AHEAD_BUCKETS: usize = 1024;
 /// The memory overhead of a name in a set.
 const NAME_OVERHEAD: usize = 32;
 /// How often writes may undo progress on a scanned slot before they have to wait.
@@ -72,6 +76,8 @@ pub struct Export {
     is_reported: bool,
     /// Forwarded writes that have not been queued yet.
     writes: Vec<u8>,
+    /// The values on disk that the scan reaches next.
+    read_ahead: ReadBatch,
 }
 
 impl Export {
@@ -98,6 +104,7 @@ impl Export {
             is_set_back: false,
             is_reported: false,
             writes: Vec::new(),
+            read_ahead: ReadBatch::default(),
         })
     }
 
@@ -147,7 +154,7 @@ impl Export {
     /// Fails the transfer if one of these keys has a value that the target cannot store.
     fn check_values(&self, keyspace: &Keyspace, keys: &[&[u8]]) {
         let unsupported = keys.iter().find_map(|key| {
-            let value = keyspace.find(DB, &Key::new(key))?.boxed()?;
+            let value = keyspace.find(DB, &Key::new(key))?.boxed_in_memory()?;
             value.unsupported_by(self.peer.get()?)
         });
         if let Some(value) = unsupported {
@@ -195,7 +202,10 @@ impl Export {
 
     /// Whether a batch can be copied now.
     pub(super) fn is_ready(&self) -> bool {
-        !self.is_reported && self.peer.get().is_some() && self.transfer.has_room()
+        !self.read_ahead.is_running()
+            && !self.is_reported
+            && self.peer.get().is_some()
+            && self.transfer.has_room()
     }
 
     /// Copies some keys. All writes so far must have been passed to [`Export::on_write`] and flushed.
@@ -226,6 +236,9 @@ impl Export {
                 self.resend(shard, name, &mut out);
             }
             if let Some(cursor) = self.cursor {
+                if shard.has_tiers() && self.awaits_disk(shard, slot, cursor) {
+                    break;
+                }
                 self.scan(shard, slot, cursor, &mut out);
             } else if changed.is_some() {
                 continue;
@@ -239,6 +252,9 @@ impl Export {
         if let Some(value) = out.unsupported {
             return self.fail_for(&value);
         }
+        if self.transfer.is_stopped() {
+            return;
+        }
         if !out.bytes.is_empty() {
             out.bytes.shrink_to(2 * out.bytes.len());
             self.transfer.send(Cargo::Keys, [out.bytes]);
@@ -249,14 +265,65 @@ impl Export {
         }
     }
 
+    /// If the next bucket has values on disk that have not been read, begins to read them and those that follow.
+    fn awaits_disk(&mut self, shard: &Shard, slot: Slot, mut cursor: u64) -> bool {
+        let (keyspace, mut is_missing) = (&shard.keyspace, false);
+        keyspace.scan(DB, keyspace.table_index(slot), cursor, |entry| {
+            is_missing |= entry.needs_read() && self.read_ahead.result(entry).is_none()
+        });
+        let Some(disk) = shard.snapshots.tiers.disk.get().filter(|_| is_missing) else {
+            return false;
+        };
+        let (mut batch, mut slots) = (ReadBatch::default(), self.slots.iter().peekable());
+        for _ in 0..READ_AHEAD_BUCKETS {
+            let Some(slot) = slots.peek().filter(|_| !batch.is_full()) else {
+                break;
+            };
+            cursor = keyspace.scan(DB, keyspace.table_index(**slot), cursor, |entry| {
+                if entry.needs_read() {
+                    batch.add(DB, entry);
+                }
+            });
+            slots.next_if(|_| cursor == 0);
+        }
+        let (wake, core) = (shard.snapshots.saves.wake(), shard.index);
+        batch.begin(disk, move || wake.iter().for_each(|wake| wake(core)));
+        self.read_ahead = batch;
+        true
+    }
+
+    /// Sends a key. A cold value stays cold.
+    fn put(&self, entry: &KeyEntry, out: &mut Output) {
+        let Some((store, stub)) = entry.cold().filter(|_| entry.needs_load()) else {
+            return out.put(entry);
+        };
+        let bytes = match self.read_ahead.result(entry) {
+            Some(Ok(bytes)) => Ok(bytes.clone()),
+            _ => store.read(stub),
+        };
+        match bytes {
+            Ok(bytes) => out.put(&entry.with_loaded(decode(stub, bytes))),
+            Err(error) => self
+                .transfer
+                .fail(format!("On the source, {}", unreadable(error))),
+        }
+    }
+
+    fn put_or_delete(&self, name: &[u8], entry: Option<&KeyEntry>, out: &mut Output) {
+        match entry {
+            Some(entry) => self.put(entry, out),
+            None => write_command(&mut out.bytes, &[b"DEL", name]),
+        }
+    }
+
     fn scan(&mut self, shard: &Shard, slot: Slot, cursor: u64, out: &mut Output) {
         let next = shard
             .keyspace
             .scan(DB, shard.keyspace.table_index(slot), cursor, |entry| {
-                self.transfer.reserve(|| key_bytes(entry, SAMPLES));
+                self.transfer.reserve(|| stored_bytes(entry));
                 match is_large(entry) {
                     true => _ = self.postponed.insert(entry.key().into()),
-                    false => out.put(entry),
+                    false => self.put(entry, out),
                 }
             });
         self.cursor = (next != 0).then_some(next);
@@ -267,7 +334,7 @@ impl Export {
         self.transfer.changed_bytes.fetch_sub(bytes, Relaxed);
         match shard.keyspace.find(DB, &Key::new(name)) {
             Some(entry) if is_large(entry) => _ = self.postponed.insert(name.into()),
-            entry => out.put_or_delete(name, entry),
+            entry => self.put_or_delete(name, entry, out),
         }
     }
 
@@ -281,7 +348,11 @@ impl Export {
         let Some(mut large) = self.large.take().or_else(|| self.begin_large(shard, out)) else {
             return;
         };
-        let Some(entry) = shard.keyspace.find(DB, &Key::new(&large.name)) else {
+        let Some(entry) = shard
+            .keyspace
+            .find(DB, &Key::new(&large.name))
+            .filter(|it| !it.is_cold())
+        else {
             large.token.set_broken();
             self.large = Some(large);
             return;
@@ -306,10 +377,11 @@ impl Export {
     fn begin_large(&mut self, shard: &mut Shard, out: &mut Output) -> Option<Large> {
         let name = self.postponed.pop_first()?;
         let entry = shard.keyspace.find(DB, &Key::new(&name));
-        let dumping =
-            entry.and_then(|entry| Dumping::begin(&entry.payload(), false, out.dialect_for(entry)));
+        let dumping = entry
+            .filter(|it| !it.is_cold())
+            .and_then(|entry| Dumping::begin(&entry.payload(), false, out.dialect_for(entry)));
         let Some(dumping) = dumping else {
-            out.put_or_delete(&name, entry);
+            self.put_or_delete(&name, entry, out);
             return None;
         };
         let token = Arc::new(WatchToken::strict());
@@ -339,6 +411,9 @@ impl Export {
 }
 
 fn is_large(entry: &KeyEntry) -> bool {
+    if entry.is_cold() {
+        return false;
+    }
     match entry.payload() {
         Payload::Bytes(bytes) => bytes.len() > BYTES_AT_ONCE,
         Payload::Int(_) => false,
@@ -397,13 +472,6 @@ impl Output {
         match entry.expire_at() {
             None => write_command(out, &[b"SET", key, value]),
             Some(at) => write_command(out, &[b"SET", key, value, b"PXAT", &format_i64(at.max(1))]),
-        }
-    }
-
-    fn put_or_delete(&mut self, name: &[u8], entry: Option<&KeyEntry>) {
-        match entry {
-            Some(entry) => self.put(entry),
-            None => write_command(&mut self.bytes, &[b"DEL", name]),
         }
     }
 }

@@ -87,6 +87,7 @@ impl Shard {
         match staged.entry(db, &key) {
             KeyLookup::Vacant(vacant) => {
                 vacant.insert_external(entry);
+                self.demote_while_loading();
                 Ok(())
             }
             KeyLookup::Found(_) => Err(LoadError::Duplicate(loaded.key, loaded.db)),
@@ -111,6 +112,7 @@ impl Shard {
             }
             KeyLookup::Found(_) => return Err(LoadError::Duplicate(loaded.key, loaded.db)),
         }
+        self.demote_while_loading();
         Ok(())
     }
 }

@@ -5,6 +5,7 @@
 //! average.
 
 use crate::keyspace::{EvictionScope, KeyEntry};
+use crate::tier::{Header, Tier};
 
 use super::state::Shard;
 
@@ -13,7 +14,7 @@ const SAMPLED_KEYS: usize = 4;
 /// The mean covers about this many of the last keys.
 const REMEMBERED: f64 = 128.0;
 /// Elements sampled in a large value.
-pub(super) const SAMPLES: usize = 5;
+const SAMPLES: usize = 5;
 /// A key's share of its hash table: one cell with its tag, at the usual load factor.
 const CELL_BYTES: usize = 64 / 7 + 2;
 
@@ -26,9 +27,15 @@ pub(super) struct MeanKeySize {
 
 /// Bytes that a key takes with its value, estimated from `samples` elements (0: all of them): MEMORY USAGE.
 pub fn key_bytes(entry: &KeyEntry, samples: usize) -> usize {
-    let apart = entry.boxed().filter(|_| !entry.is_embedded());
+    let apart = entry.boxed_in_memory().filter(|_| !entry.is_embedded());
     let value = apart.map_or(0, |value| value.allocated(samples));
     entry.allocated_bytes() + value + CELL_BYTES
+}
+
+/// Bytes that a key takes in memory and in the disk tier, for rebalancing.
+pub(super) fn stored_bytes(entry: &KeyEntry) -> usize {
+    let on_disk = entry.cold().filter(|(store, _)| store.tier() == Tier::Disk);
+    key_bytes(entry, SAMPLES) + on_disk.map_or(0, |(_, stub)| Header::of(stub).length as usize)
 }
 
 impl Shard {

@@ -6,7 +6,9 @@
 //!
 //! - `access.rs`: key lookup for handlers, with expiry, access clocks and hit counts
 //! - `budget.rs`: the memory budgets of the running request
+//! - `cold_reads.rs`: loads cold values
 //! - `copy_on_write.rs`: copy-on-write hooks for snapshots and the undo log
+//! - `demotion.rs`: finds idle values and makes them cold
 //! - `evict.rs`: eviction on one shard
 //! - `export.rs`: copies migrating slots while commands change them
 //! - `field_expiry.rs`: expiry of hash fields
@@ -33,7 +35,9 @@ mod access;
 mod budget;
 #[cfg(test)]
 mod change_tests;
+mod cold_reads;
 mod copy_on_write;
+pub mod demotion;
 mod evict;
 mod export;
 mod field_expiry;

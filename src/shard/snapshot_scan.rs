@@ -25,6 +25,7 @@ use std::sync::Arc;
 use crate::config::Config;
 use crate::keyspace::{Db, KeyEntry, Keyspace, Value};
 use crate::persistence::background::{Chunk, Feed, Part};
+use crate::persistence::cold_keys::ColdKeys;
 use crate::persistence::rdb::{Limits, Writer};
 use crate::resp::request::Key;
 use crate::structures::entry::{Payload, STAMPS};
@@ -124,6 +125,8 @@ pub struct SnapshotScan {
     writer: Writer,
     /// Keys in the writer's buffer.
     keys: u64,
+    /// The cold keys among them, which the writer's thread loads.
+    cold: ColdKeys,
     /// The database of the records in the buffer.
     selected: Option<usize>,
     /// For each database its number at the snapshot point; `None` if it has been emptied since.
@@ -150,7 +153,16 @@ fn address_of(value: &Value) -> usize {
 
 /// Whether a string is written in pieces.
 fn is_long_string(entry: &KeyEntry) -> bool {
-    matches!(entry.payload(), Payload::Bytes(bytes) if bytes.len() >= LONG_STRING)
+    !entry.is_cold()
+        && matches!(entry.payload(), Payload::Bytes(bytes) if bytes.len() >= LONG_STRING)
+}
+
+/// Whether a value of another type is.
+fn is_large(entry: &KeyEntry) -> bool {
+    !entry.is_cold()
+        && entry
+            .boxed()
+            .is_some_and(|value| !value.is_small(ELEMENTS_AT_ONCE, BYTES_AT_ONCE))
 }
 
 fn length_of(entry: &KeyEntry) -> usize {
@@ -181,6 +193,7 @@ impl SnapshotScan {
             shard,
             stamp,
             keys: 0,
+            cold: ColdKeys::default(),
             selected: None,
             numbers: (0..keyspace.databases()).map(Some).collect(),
             flushed: Vec::new(),
@@ -264,7 +277,7 @@ impl SnapshotScan {
 
     /// Records that a command is about to change an open value, which may retain memory.
     fn mark_touched(&mut self, entry: &KeyEntry) {
-        if let Some(value) = entry.boxed()
+        if let Some(value) = entry.boxed_in_memory()
             && value.is_walking()
         {
             let address = address_of(value);
@@ -290,7 +303,7 @@ impl SnapshotScan {
 
     /// Whether changing or removing this entry may make the scan send or retain more.
     pub(super) fn would_retain(&self, entry: &KeyEntry) -> bool {
-        entry.stamp() != self.stamp || entry.boxed().is_some_and(Value::is_walking)
+        entry.stamp() != self.stamp || entry.boxed_in_memory().is_some_and(Value::is_walking)
     }
 
     /// Called before bytes of an entry change in place: at most these, and others may be appended.
@@ -372,7 +385,7 @@ impl SnapshotScan {
         if entry.stamp() != self.stamp {
             self.serialize_before_write(db, &mut entry, config, now);
         }
-        let value = entry.boxed()?;
+        let value = entry.boxed_in_memory()?;
         if !value.is_walking() {
             return Some(entry);
         }
@@ -404,7 +417,7 @@ impl SnapshotScan {
             entry.set_stamp(stamp); // so that changes are still noticed
             return;
         }
-        if let Some(value) = entry.boxed()
+        if let Some(value) = entry.boxed_in_memory()
             && value.is_walking()
         {
             let (address, key) = (address_of(value), entry.key().into());
@@ -511,10 +524,7 @@ impl SnapshotScan {
     fn serialize(&mut self, db: usize, entry: &mut KeyEntry, config: &Config, now: i64) {
         let stamp = self.stamp;
         debug_assert_ne!(entry.stamp(), stamp, "an entry is serialized once");
-        let is_large = entry
-            .boxed()
-            .is_some_and(|value| !value.is_small(ELEMENTS_AT_ONCE, BYTES_AT_ONCE));
-        if is_large {
+        if is_large(entry) {
             let head = self.head(db, entry, config, now);
             let key: Box<[u8]> = entry.key().into();
             if let Some(value) = entry.boxed_mut() {
@@ -523,12 +533,23 @@ impl SnapshotScan {
                 self.push_open(head, Source::Live(db, key), address);
             }
         } else {
-            self.select(self.numbers[db]);
-            write_entry(&mut self.writer, entry, config, now);
-            self.keys += 1;
-            self.flush_if(CHUNK);
+            let number = self.numbers[db].expect("an unstamped entry is in a numbered database");
+            self.write_whole(number, entry, config, now);
         }
         entry.set_stamp(stamp);
+    }
+
+    /// Writes a record of the database with this number.
+    fn write_whole(&mut self, number: usize, entry: &KeyEntry, config: &Config, now: i64) {
+        if entry.is_cold() {
+            self.cold.push(number, entry, usage(entry, config, now));
+        } else {
+            self.select(Some(number));
+            let payload = begin_entry(&mut self.writer, entry, config, now);
+            self.writer.value(&payload, |_| {});
+        }
+        self.keys += 1;
+        self.flush_if(if self.cold.is_full() { 0 } else { CHUNK });
     }
 
     /// Writes the database of the next record; `None` if the record contains it.
@@ -594,16 +615,20 @@ impl SnapshotScan {
             .iter()
             .map(|(_, string)| string.len())
             .sum();
-        if self.writer.out.len() + strings < at_least.max(1) {
+        if self.writer.out.len() + strings + self.cold.memory() < at_least.max(1) {
             return;
         }
         self.selected = None;
+        if self.cold.memory() > 0 {
+            self.writer.out.shrink_to_fit(); // the queue is limited by length
+        }
         self.feed.send(Chunk {
             shard: self.shard,
             part: Part::Whole,
             long: None,
             bytes: std::mem::replace(&mut self.writer.out, Vec::with_capacity(CHUNK + 1024)),
             strings: std::mem::take(&mut self.writer.put_off),
+            cold: std::mem::take(&mut self.cold),
             keys: std::mem::take(&mut self.keys),
         });
     }
@@ -690,10 +715,7 @@ impl SnapshotScan {
         let stamp = self.stamp;
         let done = db.drain_with(FLUSHED_BATCH, |mut entry| {
             if entry.stamp() != stamp {
-                let is_large = entry
-                    .boxed()
-                    .is_some_and(|value| !value.is_small(ELEMENTS_AT_ONCE, BYTES_AT_ONCE));
-                if is_large || is_long_string(&entry) {
+                if is_large(&entry) || is_long_string(&entry) {
                     let mut writer = new_writer(&self.feed, config);
                     writer.database(number);
                     begin_record(&mut writer, &entry, config, now);
@@ -712,10 +734,7 @@ impl SnapshotScan {
                     }
                     return 1;
                 }
-                self.select(Some(number));
-                write_entry(&mut self.writer, &entry, config, now);
-                self.keys += 1;
-                self.flush_if(CHUNK);
+                self.write_whole(number, &entry, config, now);
             }
             self.trash.extend(entry.take_boxed());
             1
@@ -846,6 +865,7 @@ impl SnapshotScan {
             long,
             bytes,
             strings,
+            cold: ColdKeys::default(),
             keys: over.into(),
         });
     }
@@ -916,10 +936,4 @@ fn begin_record(writer: &mut Writer, entry: &KeyEntry, config: &Config, now: i64
     if let Payload::Boxed(value) = payload {
         writer.begin_walked(value);
     }
-}
-
-/// Writes a whole record.
-fn write_entry(writer: &mut Writer, entry: &KeyEntry, config: &Config, now: i64) {
-    let payload = begin_entry(writer, entry, config, now);
-    writer.value(&payload, |_| {});
 }

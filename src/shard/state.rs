@@ -24,6 +24,7 @@ use crate::script::Scripts;
 use crate::structures::quicklist;
 
 use super::copy_on_write::CopyOnWrite;
+use super::demotion::Demoter;
 use super::evict::Evictor;
 use super::key_size::MeanKeySize;
 use super::load::{HotKeys, Hottest, LoadMeter, SlotCosts};
@@ -206,6 +207,8 @@ pub struct Shard {
     pub builds_indexes: bool,
     /// Keys with background work.
     pub(super) upkeep: Upkeep,
+    /// The state of demotion, if values can be cold.
+    pub(super) demoter: Option<Box<Demoter>>,
     /// The state of eviction.
     pub(super) evictor: Evictor,
     /// The estimated size of its keys.
@@ -423,6 +426,7 @@ impl Shard {
             indexes: None,
             index_epoch: 0,
             builds_indexes: true,
+            demoter: None,
             evictor: Evictor::default(),
             mean_key_size: MeanKeySize::default(),
             cow: None,

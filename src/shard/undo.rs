@@ -126,6 +126,7 @@ impl Undo {
             return;
         }
         if let Some(bytes) = bytes
+            && !entry.is_cold()
             && let Payload::Bytes(string) = entry.payload()
             && string.len() > LONG_STRING
         {
@@ -139,7 +140,7 @@ impl Undo {
 
     /// Records the whole state of an entry that stays in the keyspace.
     fn keep(&mut self, db: usize, entry: &mut KeyEntry) {
-        if let Some(value) = entry.boxed() {
+        if let Some(value) = entry.boxed_in_memory() {
             if self.is_own(value) {
                 return; // its value came from another key, which has a record
             }
@@ -147,7 +148,9 @@ impl Undo {
                 return self.keep_changes(db, entry);
             }
         }
-        let bytes = entry.boxed().map_or(0, |value| value.allocated(1));
+        let bytes = entry
+            .boxed_in_memory()
+            .map_or(0, |value| value.allocated(1));
         let copy = entry.duplicate(|value| Box::new(value.copy()));
         self.record(bytes + copy.allocated_bytes(), Record::Copy(db, copy));
     }
@@ -178,13 +181,18 @@ impl Undo {
 
     /// Keeps a removed entry, or returns it if the log does not need it.
     pub(super) fn release(&mut self, db: usize, entry: KeyEntry) -> Option<KeyEntry> {
-        if entry.boxed().is_some_and(|value| self.is_own(value)) {
+        if entry
+            .boxed_in_memory()
+            .is_some_and(|value| self.is_own(value))
+        {
             self.removed.push((db, entry));
         } else if self.has_record(db, entry.key()) {
             return Some(entry);
         } else {
             // Its memory is not freed, as it would have been without the log.
-            let bytes = entry.boxed().map_or(0, |value| value.allocated(1));
+            let bytes = entry
+                .boxed_in_memory()
+                .map_or(0, |value| value.allocated(1));
             self.record(bytes + entry.allocated_bytes(), Record::Whole(db, entry));
         }
         None
@@ -195,7 +203,9 @@ impl Undo {
         if !self.has_record(db, entry.key()) {
             self.keep(db, &mut entry);
         }
-        let is_own = entry.boxed().is_some_and(|value| self.is_own(value));
+        let is_own = entry
+            .boxed_in_memory()
+            .is_some_and(|value| self.is_own(value));
         if stays || !is_own {
             return entry;
         }
@@ -207,7 +217,7 @@ impl Undo {
 
     /// Called after an entry was inserted that comes from another key.
     pub(super) fn placed(&mut self, db: usize, entry: &KeyEntry) {
-        if let Some(value) = entry.boxed()
+        if let Some(value) = entry.boxed_in_memory()
             && self.is_own(value)
         {
             self.large
@@ -238,7 +248,7 @@ impl Shard {
         let undo = &cow.undo;
         let of_large = undo.large.iter().filter_map(|(_, (db, key))| {
             let entry = self.keyspace.find(*db, &Key::new(key))?;
-            entry.boxed().map(Value::walk_kept_bytes)
+            entry.boxed_in_memory().map(Value::walk_kept_bytes)
         });
         undo.kept > BYTES_MAX || undo.kept + of_large.sum::<usize>() > BYTES_MAX
     }
@@ -254,7 +264,7 @@ impl Shard {
                 let cow = self.cow.as_ref();
                 cow.is_some_and(|cow| cow.undo.is_own(value))
             };
-            let value = entry.boxed().filter(|value| is_large(value));
+            let value = entry.boxed_in_memory().filter(|value| is_large(value));
             scan.would_retain(entry) && value.is_some_and(|value| !is_own(value))
         })
     }
@@ -263,7 +273,7 @@ impl Shard {
     /// `may_move` to another shard.
     pub fn is_costly_to_undo(&self, db: usize, key: &[u8], may_move: bool) -> bool {
         let entry = self.keyspace.find(db, &Key::new(key));
-        let value = entry.and_then(KeyEntry::boxed);
+        let value = entry.and_then(KeyEntry::boxed_in_memory);
         value.is_some_and(|value| match may_move {
             true => is_large(value),
             false => value.is_costly_to_walk(COPIED_ELEMENTS),
@@ -323,7 +333,7 @@ pub fn rollback(shards: &mut [impl DerefMut<Target = Shard>]) {
     let mut undone: Vec<Undo> = shards.iter_mut().map(|shard| shard.take_undo()).collect();
     // First remove the current entries. Large values are set aside, because each belongs to a record.
     let is_recorded = |entry: &KeyEntry| {
-        let address = entry.boxed().map(address_of);
+        let address = entry.boxed_in_memory().map(address_of);
         let mut all = undone.iter().flat_map(|undo| &undo.large);
         address.is_some_and(|address| all.any(|(at, _)| *at == address))
     };
@@ -372,7 +382,8 @@ impl Shard {
                 entry.set_stamp(stamp); // the running snapshot has not written it
             }
             Record::Large((db, key), address, expire_at) => {
-                let is_it = |entry: &KeyEntry| entry.boxed().map(address_of) == Some(address);
+                let is_it =
+                    |entry: &KeyEntry| entry.boxed_in_memory().map(address_of) == Some(address);
                 let at = aside.iter().position(is_it);
                 let mut entry = aside.swap_remove(at.expect("a large value keeps its address"));
                 if let Some(value) = entry.boxed_mut() {

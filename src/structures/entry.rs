@@ -9,9 +9,9 @@
 //! ```
 //!
 //! - `clock`: LRU or LFU clock, as the keyspace wants it. `flags`: has an expiry, string made by an edit ("raw"),
-//!   and in its upper half the stamp of a walk.
+//!   its [`Age`], and in its upper half the stamp of a walk.
 //! - `kind`: what `value` is: an `i64`, `inline` bytes, a pointer to a [`Text`] (long strings), or a `V` followed by
-//!   `inline` bytes of room.
+//!   `inline` bytes of room. `entry/cold.rs` has two more kinds.
 //! - `klen` is 255 when the length needs the long field.
 //!
 //! **Embedding.** If a `V` is one short run of bytes (a small listpack or intset), that run lies in the room behind it, so a
@@ -27,6 +27,8 @@
 //! `bench/run.py compare get_set` are what it buys (96 bytes for a 20-byte key with 64 bytes of value, two misses for a GET).
 #![allow(unsafe_code)]
 
+mod cold;
+
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
 use std::mem::ManuallyDrop;
@@ -38,6 +40,8 @@ use crate::base::relocate::Relocator;
 
 use super::table::{Element, prefetch};
 use super::thin::Packed;
+
+pub use cold::{Age, ColdStore, Loaded, STUB_MAX};
 
 /// Strings up to this many bytes lie beside their key; longer ones in an allocation of their own.
 pub const INLINE_MAX: usize = 512;
@@ -59,6 +63,9 @@ const LONG_KEY: u8 = 255;
 
 const FLAG_EXPIRE: u8 = 1;
 const FLAG_RAW: u8 = 2;
+/// Where the [`Age`] is in the first word.
+const AGE_SHIFT: u32 = 26;
+const AGE_MASK: u32 = 3 << AGE_SHIFT;
 /// Where the stamp begins.
 const STAMP_SHIFT: u32 = 4;
 /// Stamps are below this.
@@ -69,9 +76,14 @@ const KIND_INLINE: u8 = 1;
 const KIND_LONG: u8 = 2;
 const KIND_VALUE: u8 = 3;
 const KIND_EMBEDDED: u8 = 4;
+const KIND_COLD: u8 = 5;
+const KIND_CACHED: u8 = 6;
 
 /// What a key of a type other than string holds. It must need no alignment.
-pub trait Held: Packed {
+pub trait Held: Packed + Sized {
+    /// Where cold values are.
+    type Store: ColdStore<Self>;
+
     /// The address that a command reads after the entry, for prefetching.
     fn heap_address(&self) -> usize;
 
@@ -214,7 +226,7 @@ impl<V: Held> Entry<V> {
         unsafe { std::slice::from_raw_parts(self.at.as_ptr().add(offset), length) }
     }
 
-    /// What the key holds.
+    /// What the key holds. A cold value is loaded.
     #[inline]
     pub fn payload(&self) -> Payload<'_, V> {
         let offset = self.value_offset();
@@ -227,7 +239,8 @@ impl<V: Held> Entry<V> {
                     self.inline_len(),
                 )),
                 KIND_LONG => Payload::Bytes(&*self.take::<*const Vec<u8>>(offset)), // as `Arc::into_raw` gave it
-                _ => Payload::Boxed(&*self.value_at(offset)),
+                KIND_VALUE | KIND_EMBEDDED => Payload::Boxed(&*self.value_at(offset)),
+                _ => self.load().payload(),
             }
         }
     }
@@ -235,8 +248,8 @@ impl<V: Held> Entry<V> {
     /// The value of a type other than string.
     #[inline]
     pub fn boxed(&self) -> Option<&V> {
-        match self.payload() {
-            Payload::Boxed(value) => Some(value),
+        match (!self.is_string()).then(|| self.payload()) {
+            Some(Payload::Boxed(value)) => Some(value),
             _ => None,
         }
     }
@@ -247,6 +260,7 @@ impl<V: Held> Entry<V> {
         if self.is_string() {
             return None;
         }
+        self.make_resident();
         self.before_change();
         // SAFETY: the kind says that a `V` lies here; `&mut self` makes the access exclusive. It owns its memory when it is
         // handed out.
@@ -348,9 +362,9 @@ impl<V: Held> Entry<V> {
         self.at.as_ptr().wrapping_add(offset).cast()
     }
 
-    /// Takes the value of a type other than string out and leaves a string: the caller is about to drop the entry.
+    /// Takes a resident value of a type other than string out and leaves a string: the caller is about to drop the entry.
     pub fn take_boxed(&mut self) -> Option<Box<V>> {
-        if self.is_string() {
+        if self.is_cold() || self.is_string() {
             return None;
         }
         match self.take_value() {
@@ -368,7 +382,7 @@ impl<V: Held> Entry<V> {
     /// Whether the entry holds a string.
     #[inline]
     pub fn is_string(&self) -> bool {
-        self.kind() < KIND_VALUE
+        self.kind() < KIND_VALUE || self.is_cold() && self.is_cold_string()
     }
 
     /// The LRU or LFU clock, 24 bits.
@@ -380,7 +394,7 @@ impl<V: Held> Entry<V> {
     /// Sets the LRU or LFU clock, 24 bits.
     #[inline]
     pub fn set_clock(&mut self, clock: u32) {
-        self.set_word(self.word() & 0xff00_0000 | clock & 0x00ff_ffff);
+        self.set_word(self.word() & 0xff00_0000 & !AGE_MASK | clock & 0x00ff_ffff);
     }
 
     /// When the key expires, in Unix milliseconds.
@@ -472,6 +486,7 @@ impl<V: Held> Entry<V> {
 
     /// Takes a string out as bytes that can be edited and grown; put them back with `set_string`.
     pub fn take_string(&mut self) -> Option<Vec<u8>> {
+        self.make_resident();
         let offset = self.value_offset();
         match self.kind() {
             KIND_INT => {
@@ -488,7 +503,7 @@ impl<V: Held> Entry<V> {
         }
     }
 
-    /// Takes a long string out and leaves an integer.
+    /// Takes a resident long string out and leaves an integer.
     pub fn take_text(&mut self) -> Option<Text> {
         if self.kind() != KIND_LONG {
             return None;
@@ -504,7 +519,7 @@ impl<V: Held> Entry<V> {
         }
     }
 
-    /// A long string, to be read on when the entry has changed.
+    /// A resident long string, to be read on when the entry has changed.
     pub fn text(&self) -> Option<Text> {
         if self.kind() != KIND_LONG {
             return None;
@@ -536,6 +551,7 @@ impl<V: Held> Entry<V> {
 
     /// The bytes of a string that is not an integer, to change without changing the length.
     pub fn bytes_mut(&mut self) -> Option<&mut [u8]> {
+        self.make_resident();
         let offset = self.value_offset();
         // SAFETY: as in `payload`, with exclusive access.
         unsafe {
@@ -552,6 +568,7 @@ impl<V: Held> Entry<V> {
 
     /// The vector of a long string, to append to.
     pub fn long_mut(&mut self) -> Option<&mut Vec<u8>> {
+        self.make_resident();
         if self.kind() != KIND_LONG {
             return None;
         }
@@ -588,6 +605,11 @@ impl<V: Held> Entry<V> {
 
     /// A second entry like this one. A long string is shared; a value of another type is copied by `copy`.
     pub fn duplicate(&self, copy: impl FnOnce(&V) -> Box<V>) -> Self {
+        if self.needs_load()
+            && let Some((store, stub)) = self.share_cold()
+        {
+            return self.with_stub(store, stub);
+        }
         let value = match (self.payload(), self.text()) {
             (_, Some(text)) => NewValue::Long(text),
             (Payload::Int(value), _) => NewValue::Int(value),
@@ -614,6 +636,9 @@ impl<V: Held> Entry<V> {
 
     /// Bytes this entry asked of the allocator, a boxed value's own aside.
     pub fn allocated_bytes(&self) -> usize {
+        if self.is_cold() {
+            return class_size(self.size()) + self.cached_bytes();
+        }
         let long = match self.payload() {
             Payload::Bytes(bytes) if self.kind() == KIND_LONG => {
                 class_size(bytes.len()) + size_of::<[usize; 2]>() + size_of::<Vec<u8>>()
@@ -626,13 +651,18 @@ impl<V: Held> Entry<V> {
     /// Moves everything into an allocation that fits the new value.
     #[cold]
     fn rebuild(&mut self, value: NewValue<'_, V>) {
+        *self = self.with_value(value);
+    }
+
+    fn with_value(&self, value: NewValue<'_, V>) -> Self {
         let mut new = Entry::new(self.key(), value, 0, self.expire_at());
         new.set_word(self.word());
-        *self = new;
+        new
     }
 
     /// Takes the value out and leaves a string of the same size, so that dropping the entry frees the value no second time.
     fn take_value(&mut self) -> Taken<V> {
+        self.make_resident();
         self.before_change();
         let offset = self.value_offset();
         // SAFETY: the kind says what lies at the offset; what is owned there is turned into a harmless integer or zero bytes
@@ -715,6 +745,7 @@ impl<V: Held> Entry<V> {
             + match self.kind() {
                 KIND_INLINE => self.inline_len(),
                 KIND_INT | KIND_LONG => 8,
+                KIND_COLD | KIND_CACHED => 8 + self.inline_len(),
                 _ => size_of::<V>() + self.inline_len(),
             }
     }
@@ -801,6 +832,8 @@ impl<V: Held> Drop for Entry<V> {
             KIND_LONG => drop(self.take_text()),
             // SAFETY: the kind says that a `V` lies here that owns its memory. An embedded one owns nothing.
             KIND_VALUE => unsafe { self.value_at(self.value_offset()).drop_in_place() },
+            // SAFETY: it is deallocated below.
+            KIND_COLD | KIND_CACHED => unsafe { self.drop_cold() },
             _ => {}
         }
         // SAFETY: every allocation is made with the layout of its class, and every change of size keeps the class.
@@ -832,7 +865,10 @@ impl<V: Held> Element for Entry<V> {
             prefetch(start.wrapping_add(behind));
             behind += LINE;
         }
-        if self.lies_apart() && size <= here {
+        if self.kind() == KIND_CACHED {
+            // SAFETY: the kind says that a pointer lies at the value's offset.
+            prefetch(unsafe { self.take(self.value_offset()) });
+        } else if self.lies_apart() && size <= here {
             prefetch(match self.boxed() {
                 Some(value) => std::ptr::without_provenance(value.heap_address()),
                 // SAFETY: the kind says that a pointer lies at the value's offset.

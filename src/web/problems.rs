@@ -17,6 +17,7 @@ use crate::observe::{
 };
 use crate::replication::report::{LinkState, Report};
 use crate::sentinel::Status;
+use crate::tier::{Stat, Tier, Tiers};
 
 use super::incident::{self, Incident};
 use Severity::{Critical, Notice, Warning};
@@ -93,7 +94,12 @@ pub(super) fn find(
             problems.check_availability(observatory);
             problems.check_persistence(observatory, config);
             let uncounted = observatory.replication.uncounted_bytes();
-            problems.check_maxmemory(memory.used.saturating_sub(uncounted), config);
+            let tiers = &observatory.snapshots.tiers;
+            problems.check_disk_tier(tiers);
+            // With a disk tier, memory is meant to be nearly full.
+            if tiers.disk.get().is_none() || !tiers.can_demote(observatory.cores().len() - 1) {
+                problems.check_maxmemory(memory.used.saturating_sub(uncounted), config);
+            }
             problems.check_fragmentation(memory.allocator.allocated, memory.allocator.active);
         }
     }
@@ -454,6 +460,41 @@ impl Problems {
                 Warning,
                 "The last AOF rewrite failed.",
                 "Check the free space and permissions of the data directory, then run BGREWRITEAOF. The log has the error.",
+            );
+        }
+    }
+
+    fn check_disk_tier(&mut self, tiers: &Tiers) {
+        let Some(disk) = tiers.disk.get() else {
+            return;
+        };
+        if let errors @ 1.. = tiers.stats.sum(Tier::Disk, Stat::ReadErrors) {
+            let summary = format!(
+                "{errors} reads from the disk tier have failed. Commands and snapshots that need those values fail."
+            );
+            self.add(
+                Critical,
+                summary,
+                "Fail over to a replica, and check the disk. CONFIG RESETSTAT clears this message.",
+            );
+        }
+        if disk.is_failing() {
+            self.add(
+                Critical,
+                "Writes to the disk tier fail, so values stay in memory.".to_owned(),
+                "Check the disk of tier-dir. The log has the error.",
+            );
+        } else if let Some(percent) = percent_if_near(
+            tiers.stats.sum(Tier::Disk, Stat::StoredBytes),
+            disk.usable_bytes(),
+        ) {
+            let summary = format!(
+                "Values take {percent} % of the disk tier's usable size. When it is full, maxmemory-policy applies."
+            );
+            self.add(
+                Warning,
+                summary,
+                "Delete keys, or restart with a larger tier-max-size.",
             );
         }
     }

@@ -76,6 +76,7 @@ const SHOWN: &[Section] = &[
     Section::Replication,
     Section::Cluster,
     Section::Keyspace,
+    Section::Tiering,
 ];
 /// The dashboard loads nothing from other origins, and no other site may frame it.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; \

@@ -19,6 +19,11 @@ from programs import Servers
 
 DEFAULT_SEED = 7200
 DEFAULT_SHARDS = 2
+MODE_OPTIONS = {
+    "epoll": "--io-backend epoll",
+    "zstd": "--tier-stress yes --value-compression yes",
+    "disk": "--tier-stress yes --tier-dir . --tier-max-size 256mb",
+}
 
 
 def pytest_addoption(parser):
@@ -32,7 +37,7 @@ def pytest_addoption(parser):
 def pytest_configure(config):
     gc.set_threshold(20_000)  # parsing a long reply would otherwise start hundreds of collections
     for marker in (
-        "shards(*variants, soak=()): run once per variant: a shard count, optionally with -epoll or -tls; `soak` adds variants to --soak",
+        "shards(*variants, soak=()): run once per variant: a shard count, optionally with -epoll, -tls, -zstd or -disk; `soak` adds to --soak",
         "min_shards(count): leave out variants with fewer shards",
         "soak: long or exhaustive; selected only with --soak",
         "outside: another project's test suite; needs a checkout, and cannot run beside other tests",
@@ -45,8 +50,8 @@ def pytest_configure(config):
     if not (found := shutil.which(binary)) and not (config.option.collectonly or config.option.help):
         raise pytest.UsageError(f"{binary} does not exist; run 'cargo build' or pass --slotwise")
     os.environ["SLOTWISE"] = os.path.abspath(found or binary)
-    if config.option.shards and not all(re.fullmatch(r"[1-9]\d*(-epoll|-tls)*", one) for one in config.option.shards.split(",")):
-        raise pytest.UsageError("--shards takes shard counts, each optionally followed by -epoll or -tls, such as 1,8,2-epoll")
+    if config.option.shards and not all(re.fullmatch(r"[1-9]\d*(-epoll|-tls|-zstd|-disk)*", it) for it in config.option.shards.split(",")):
+        raise pytest.UsageError("--shards takes shard counts, each optionally followed by -epoll, -tls, -zstd or -disk, such as 1,8,2-epoll")
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # like Ctrl-C, so that fixtures remove servers, mounts and namespaces
     if hasattr(config, "workerinput"):
         config.option.seed = config.workerinput["seed"]
@@ -115,16 +120,16 @@ def stop_servers():
 
 @pytest.fixture
 def shards(request, monkeypatch):
-    """The shard count of this variant. Also applies the variant's I/O backend or TLS."""
+    """The shard count of this variant. Also applies the variant's I/O backend, TLS or tiers."""
     least = request.node.get_closest_marker("min_shards")
     variant = getattr(request, "param", None) or str(max(DEFAULT_SHARDS, least.args[0] if least else 0))
     for mode in variant.split("-")[1:]:
-        if mode == "epoll":
-            monkeypatch.setenv("SLOTWISE_OPTIONS", os.environ.get("SLOTWISE_OPTIONS", "") + " --io-backend epoll")
+        if mode in MODE_OPTIONS:
+            monkeypatch.setenv("SLOTWISE_OPTIONS", f"{os.environ.get('SLOTWISE_OPTIONS', '')} {MODE_OPTIONS[mode]}")
         elif mode == "tls":
             request.getfixturevalue("tls_everywhere")
         else:
-            pytest.fail(f"unknown variant {variant!r}: a shard count may be followed by -epoll or -tls", pytrace=False)
+            pytest.fail(f"unknown variant {variant!r}: a shard count may be followed by -epoll, -tls, -zstd or -disk", pytrace=False)
     return shard_count(variant)
 
 

@@ -22,6 +22,7 @@ use crate::cluster::SlotMap;
 use crate::cluster::node_id::NodeId;
 use crate::command::client::Migration;
 use crate::config::Config;
+use crate::keyspace::cold::ColdEntry;
 use crate::keyspace::watch::WatchToken;
 use crate::keyspace::{KeyEntry, Peer, Value};
 use crate::persistence::rdb::{self, Dialect, Dumping};
@@ -283,6 +284,10 @@ impl KeyCopy {
                 }
                 continue;
             };
+            if let Err(error) = entry.loaded() {
+                self.error.get_or_insert(error);
+                continue;
+            }
             if let Some(dumping) = Dumping::begin(&entry.payload(), compress, self.dialect) {
                 shard.watched.add(db, &name, &token);
                 self.copying = Some(Box::new(Copying {
@@ -317,7 +322,7 @@ impl KeyCopy {
         let (now, restore) = (shard.now, restore_command(&shard.config));
         let entry = match copying.token.is_broken() {
             true => None,
-            false => shard.peek(db, &key),
+            false => shard.peek(db, &key).and_then(|it| it.loaded().ok()),
         };
         let Some(entry) = entry else {
             // The key has changed or was deleted: copy whatever it is now from the beginning.
@@ -436,7 +441,10 @@ impl KeyCopy {
                     self.what.keys.push_back(name);
                 }
                 Some(line) if line.first() == Some(&b'-') => {
-                    let value = shard.keyspace.find(db, &key).and_then(KeyEntry::boxed);
+                    let value = shard
+                        .keyspace
+                        .find(db, &key)
+                        .and_then(KeyEntry::boxed_in_memory);
                     first_error.get_or_insert_with(|| explained(line, value));
                 }
                 Some(_) if refusal.is_some() || self.what.copy || self.is_demoted(shard) => {}

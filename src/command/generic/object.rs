@@ -3,6 +3,7 @@
 use crate::command::client::{Context, Step};
 use crate::config::CompatVersion;
 use crate::keyspace::KeyEntry;
+use crate::keyspace::cold::ColdEntry;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::Shard;
@@ -134,11 +135,6 @@ const SHARED_INTEGERS: i64 = 10_000;
 /// ... and claim to have this many references.
 const SHARED_REFERENCES: i64 = i32::MAX as i64;
 
-/// The word that TYPE replies.
-pub(super) fn type_name(entry: &KeyEntry) -> &'static str {
-    entry.boxed().map_or("string", |value| value.type_name())
-}
-
 /// The word that OBJECT ENCODING replies.
 pub(crate) fn encoding_name(entry: &KeyEntry) -> &'static str {
     match entry.payload() {
@@ -151,7 +147,7 @@ pub(crate) fn encoding_name(entry: &KeyEntry) -> &'static str {
 
 fn type_of(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let entry = shard.peek_counted(args.db(), &args.key(1));
-    reply.simple(entry.map_or("none", type_name));
+    reply.simple(entry.map_or("none", ColdEntry::type_name));
     Ok(())
 }
 

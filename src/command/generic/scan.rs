@@ -12,6 +12,7 @@ use crate::base::glob;
 use crate::base::number::{format_u64, parse_i64};
 use crate::base::slot::{SLOTS, Slot};
 use crate::command::spec::{Extent, Scope};
+use crate::keyspace::cold::ColdEntry;
 use crate::keyspace::listing::Place;
 use crate::keyspace::{KeyEntry, Keyspace};
 use crate::resp::request::{Args, Key};
@@ -20,7 +21,6 @@ use crate::shard::{Shard, Shards};
 use crate::structures::table::CURSOR_BITS;
 
 use super::list_keys::long_scan;
-use super::object::type_name;
 use crate::command::spec::{Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, Run};
 
 pub(super) const SCAN: Command = Command {
@@ -174,7 +174,7 @@ impl Filter<'_> {
     /// Whether the type is the one that is asked for.
     fn takes_type(&self, entry: &KeyEntry) -> bool {
         self.type_name
-            .is_none_or(|name| name.eq_ignore_ascii_case(type_name(entry).as_bytes()))
+            .is_none_or(|name| name.eq_ignore_ascii_case(entry.type_name().as_bytes()))
     }
 }
 

@@ -10,6 +10,7 @@ use crate::base::glob;
 use crate::base::number::{parse_f64, parse_i64};
 use crate::command::client::{Context, Reload, Step};
 use crate::config;
+use crate::keyspace::cold::ColdEntry;
 use crate::keyspace::{KeyEntry, Value};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
@@ -187,6 +188,7 @@ fn object(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Do
     let Some(entry) = shard.keyspace.find(args.db(), &key) else {
         return Err(ErrorReply::NO_SUCH_KEY);
     };
+    let entry = entry.loaded()?;
     let clock = entry.clock();
     let (lru, idle) = if lfu {
         (clock, 0)
@@ -225,6 +227,7 @@ fn listpack(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> 
     let Some(entry) = shards.of(&key).keyspace.find(args.db(), &key) else {
         return Err(ErrorReply::NO_SUCH_KEY);
     };
+    let entry = entry.loaded()?;
     if encoding_name(entry) != "listpack" {
         return Err(ErrorReply::DEBUG_NO_LISTPACK);
     }
@@ -270,6 +273,7 @@ fn key_table_stats(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'
     let Some(entry) = shards.of(&key).keyspace.find(args.db(), &key) else {
         return Err(ErrorReply::NO_SUCH_KEY);
     };
+    let entry = entry.loaded()?;
     if !matches!(encoding_name(entry), "hashtable" | "skiplist") {
         return Err(ErrorReply::DEBUG_NO_TABLE);
     }

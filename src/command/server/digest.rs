@@ -1,6 +1,7 @@
 //! DEBUG DIGEST and DEBUG DIGEST-VALUE: one number for a data set or a value, the same as Redis's, so that tests can
 //! compare servers.
 
+use crate::keyspace::cold::ColdEntry;
 use crate::keyspace::{Digest, Keyspace};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
@@ -13,26 +14,30 @@ pub(in crate::command) fn digest(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let keyspaces: Vec<&Keyspace> = shards.iter().map(|shard| &shard.keyspace).collect();
-    reply.simple(&digest_of(&keyspaces));
+    reply.simple(
+        &digest_of(&keyspaces).map_err(|error| ErrorReply::text(format!("IOERR {error}")))?,
+    );
     Ok(())
 }
 
 /// The digest of a data set, given the keyspaces of its shards.
-pub fn digest_of(keyspaces: &[&Keyspace]) -> String {
+pub fn digest_of(keyspaces: &[&Keyspace]) -> std::io::Result<String> {
     let mut total = Digest::default();
     for db in 0..keyspaces[0].databases() {
         if keyspaces.iter().all(|keyspace| keyspace.db(db).keys() == 0) {
             continue;
         }
         total.mix(&(db as u32).to_be_bytes());
-        for entry in keyspaces.iter().flat_map(|keyspace| keyspace.entries(db)) {
-            let mut sum = Digest::default();
-            sum.mix(entry.key());
-            sum.value(entry);
-            total.add_digest(&sum);
+        for keyspace in keyspaces {
+            keyspace.for_each_loaded(db, &mut |entry| {
+                let mut sum = Digest::default();
+                sum.mix(entry.key());
+                sum.value(entry);
+                total.add_digest(&sum);
+            })?;
         }
     }
-    total.text()
+    Ok(total.text())
 }
 
 /// DEBUG DIGEST-VALUE key [key ...].
@@ -46,7 +51,7 @@ pub(super) fn digest_values(
         let key = args.key(at);
         let mut sum = Digest::default();
         if let Some(entry) = shards.at(&key).keyspace.find(args.db(), &key) {
-            sum.value(entry);
+            sum.value(entry.loaded()?);
         }
         reply.simple(&sum.text());
     }

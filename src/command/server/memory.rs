@@ -146,7 +146,10 @@ fn memory_usage(
         reply.null();
         return Ok(());
     };
-    if let Some(value) = entry.boxed().filter(|value| value.module().is_none()) {
+    if let Some(value) = entry
+        .boxed_in_memory()
+        .filter(|value| value.module().is_none())
+    {
         let sampled = if samples == 0 { i64::MAX } else { samples };
         offload::read(args, value.elements().min(sampled as usize))?;
     }

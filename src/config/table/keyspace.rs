@@ -22,6 +22,42 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         AtStart,
         Honoured,
     ),
+    // Cold values.
+    Directive::new(
+        "value-compression",
+        None,
+        Kind::YesNo,
+        "no",
+        AtRunTime,
+        Honoured,
+    ),
+    Directive::new("tier-dir", None, Kind::OPTIONAL_TEXT, "", AtStart, Honoured),
+    Directive::new(
+        "tier-max-size",
+        None,
+        Kind::Memory(0, 1 << 50),
+        "0",
+        AtStart,
+        Honoured,
+    ),
+    Directive::new(
+        "tier-min-value-size",
+        None,
+        Kind::Memory(32, 1 << 20),
+        "128",
+        AtRunTime,
+        Honoured,
+    ),
+    Directive::new("tier-stress", None, Kind::YesNo, "no", AtStart, Honoured).hidden(),
+    Directive::new(
+        "tier-read-delay",
+        None,
+        Kind::Number(0, 10_000_000),
+        "0",
+        AtRunTime,
+        Honoured,
+    )
+    .hidden(),
     // Memory.
     Directive::new(
         "maxmemory",

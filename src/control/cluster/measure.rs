@@ -9,6 +9,7 @@ use crate::config::RebalanceMode;
 use crate::control::context::Context;
 use crate::control::replication::Replication;
 use crate::mesh::message::{CoreAsk, CoreMessage};
+use crate::tier::{Stat, Tier};
 
 /// Marks the requests to the cores.
 const TICKET: u64 = 1 << 58;
@@ -143,12 +144,15 @@ impl Bus {
                 meter.since_sweep = BusyTimes::read(cx); // the shards are not sampling
             }
         }
+        let tiers = &cx.observatory.snapshots.tiers;
+        let disk_bytes = tiers.disk.get().map_or(0, |disk| disk.usable_bytes());
         let resources = Resources {
             cores: cx.links.shards() as u16,
             cpu_percent: meter.utilization.0,
             busiest_core_percent: meter.utilization.1,
-            used_bytes: cx.observatory.used_memory(),
-            limit_bytes: lower_limit(meter.host_bytes, cx.config.maxmemory),
+            used_bytes: cx.observatory.used_memory()
+                + tiers.stats.sum(Tier::Disk, Stat::ValueBytes),
+            limit_bytes: lower_limit(meter.host_bytes, cx.config.maxmemory) + disk_bytes,
             keys: super::asks::published_keys(cx) as u64,
         };
         let replicas = self

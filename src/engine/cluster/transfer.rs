@@ -97,6 +97,7 @@ impl TransferWork {
 fn may_change_data(cx: &Context) -> bool {
     !(cx.pause.is_on()
         || cx.gates.loading
+        || cx.awaits_demotion
         || cx.gates.snapshot_memory_full
         || cx.gates.stream_backpressure
         || cx.gates.trouble == Some(Trouble::Behind)
@@ -326,6 +327,9 @@ fn run_imported(
     };
     if !is_allowed {
         return Err(ErrorReply::NOT_IMPORTED);
+    }
+    if shard.has_tiers() {
+        command.load_values_on(shard, &args)?;
     }
     let total = shard.keyspace.shards();
     shard.effects.begin();

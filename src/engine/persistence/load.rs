@@ -91,6 +91,9 @@ pub fn load_keys(cx: &Context, shard: &mut Shard, shipment: Shipment) {
             empty += 1;
             return Ok(());
         }
+        if shard.has_tiers() {
+            cx.publish_memory();
+        }
         match apart {
             true => shard.load_staged(loaded),
             false => shard.load(loaded, false),

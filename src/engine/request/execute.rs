@@ -17,6 +17,7 @@ use crate::command::charge::charge;
 use crate::engine::context::{begin_unit_on, find_shard, shard_refs};
 use crate::engine::core::Core;
 use crate::engine::persistence::log::end_unit_on;
+use crate::engine::tiering::demote_keys;
 
 impl Core {
     /// Runs a handler on a held shard.
@@ -81,6 +82,7 @@ impl Core {
             | args.caller.remembers
             | shard.is_charging()
             | shard.has_indexes()
+            | shard.has_tiers()
             | shard.snapshot_scan().is_some()
             | (shard.uncommitted != 0)
             | shard.effects.write_stamps.is_some()
@@ -103,6 +105,14 @@ impl Core {
             self.cx.note_command(shard, command, args);
         }
         self.limit_index_backlog(shard, command, args);
+        if shard.demotes_at_once() {
+            demote_keys(
+                &self.cx,
+                &mut Shards::new(&mut [shard], self.cx.shards),
+                command,
+                args,
+            );
+        }
         if shard.is_charging() {
             charge([&mut *shard], command, args, (self.cx.command_ns(), bytes));
         }
@@ -183,6 +193,9 @@ impl Core {
             if shard.effects.write_stamps.is_some() {
                 self.cx.note_command(shard, command, args);
             }
+        }
+        if shards.any().demotes_at_once() {
+            demote_keys(&self.cx, &mut shards, command, args);
         }
         if is_step {
             end_unit_on(&self.cx, shards.all());

@@ -321,7 +321,7 @@ fn has_large_value(cx: &Context, shard: &Shard, fragment: &Fragment) -> bool {
     requests.iter().filter(depends_on_size).any(|request| {
         let args = fragment.args(request);
         let entry = shard.keyspace.find(args.db(), &args.key(1));
-        let value = entry.and_then(|entry| entry.boxed());
+        let value = entry.and_then(|entry| entry.boxed_in_memory());
         args.wire_bytes() > SMALL_BYTES_MAX
             || value.is_some_and(|value| value.elements() > SMALL_ELEMENTS_MAX)
     })

@@ -3,6 +3,7 @@
 //! - `pipeline.rs`: the stages of a request, in order. Start here
 //! - `input.rs`: keeps and limits input that has to wait; `long_input.rs` receives long arguments
 //! - `parse.rs`: parses requests and prefetches their keys
+//! - `preload.rs`: reads their values from the disk tier
 //! - `plan.rs`: decides how they run, as `window.rs` describes them
 //! - `dispatch.rs`: runs one request or adds it to a batch; `wide.rs` has those that are not for a single key
 //! - `grouped.rs`: asks other cores once for several requests
@@ -31,6 +32,7 @@ pub(crate) mod parse;
 pub(crate) mod pause;
 pub(crate) mod pipeline;
 pub(crate) mod plan;
+pub(crate) mod preload;
 pub(crate) mod query;
 mod refuse;
 pub(crate) mod suspend;

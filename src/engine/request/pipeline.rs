@@ -3,6 +3,7 @@
 //! | Stage | Function | Result |
 //! |---|---|---|
 //! | parse | `Reading::parse` | up to 32 requests, and where parsing stopped |
+//! | preload | `Core::preload`, only with cold values | their values are in memory |
 //! | plan | `Core::plan` | a [`Plan`] for the first of them |
 //! | run | `Core::dispatch`, for each request | a [`Flow`]; the request has run on the home shard, or has joined the batch |
 //! | | `Core::launch_batch` | the batch takes the forward, split or exclusive path |
@@ -175,6 +176,16 @@ impl Core {
         requests: &mut Requests,
         cursor: &mut Cursor,
     ) -> Flow {
+        if self.tiering.is_on {
+            let all = Args::new(bytes, &requests.spans, connection.client.caller());
+            if let Some(flow) = self.preload(
+                connection,
+                &all.with_apart(cursor.long_arguments()),
+                &requests.items,
+            ) {
+                return flow;
+            }
+        }
         let (first, mut begun, mut flow) = (cursor.requests, 0, Flow::Next);
         while flow == Flow::Next && begun < requests.items.len() {
             let items = &requests.items[begun..];

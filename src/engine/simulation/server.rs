@@ -57,6 +57,9 @@ impl Server {
         let now = crate::base::clock::unix_ms();
         let observatory = Arc::new(Observatory::new(shards, count, 16, now, String::new()));
         observatory.snapshots.loading.begin_startup();
+        if let Some(file) = crate::tier::Disk::configured(&config, shards).unwrap() {
+            _ = observatory.snapshots.tiers.disk.set(file);
+        }
         let (links, users) = (Arc::new(Links::new(shards)), Arc::new(users));
         let (producers, flows) = flows(shards, usize::MAX / 2, links.stamps.clone());
         let (tracked_keys, mut producers) = (Arc::default(), producers.into_iter());

@@ -8,14 +8,12 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::config::Config;
 use crate::persistence::Status;
 use crate::persistence::aof::annotation::TransactionMark;
 use crate::persistence::aof::recovery::Position;
 use crate::persistence::output_file::OutputFile;
 use crate::recovery::export::{Written, write_loaded};
 use crate::recovery::own::{Bound, recover_until};
-use crate::recovery::source::DATABASES;
 use crate::recovery::{Halt, functions, in_parallel};
 use crate::script::Scripts;
 
@@ -44,9 +42,7 @@ struct Located<'a> {
 
 /// Writes the data set of the AOF at `path`, as it was at `point`, into the snapshot `out`.
 pub fn write_snapshot(path: &Path, point: &Point, out: &mut OutputFile) -> Result<Written, String> {
-    let mut config = Config::default();
-    config.databases = DATABASES;
-    let config = Arc::new(config);
+    let config = crate::recovery::tool::config();
     let (source, (mut keyspace, changes)) = with_segments(path, |segments| {
         let located = match point {
             Point::Time(time) => locate_time(segments, *time)?,

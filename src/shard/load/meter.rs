@@ -11,7 +11,7 @@ use crate::cluster::SlotSet;
 use crate::cluster::rebalance::message::{Loads, SlotLoad};
 use crate::config::RebalanceMode;
 use crate::shard::Shard;
-use crate::shard::key_size::{SAMPLES, key_bytes};
+use crate::shard::key_size::stored_bytes;
 
 /// Within each second, the sampling period grows by one after this many timed commands, divided by the rebalancer's interval in
 /// seconds, up to a limit. A long interval collects enough samples at a lower rate.
@@ -154,7 +154,7 @@ impl Shard {
         let (mut count, mut sum, mut largest, mut cursor) = (0, 0, 0, 0);
         while count < keys.min(SAMPLED_KEYS) {
             cursor = self.keyspace.scan(0, index, cursor, |entry| {
-                let bytes = key_bytes(entry, SAMPLES);
+                let bytes = stored_bytes(entry);
                 (count, sum, largest) = (count + 1, sum + bytes, largest.max(bytes));
             });
             if cursor == 0 {

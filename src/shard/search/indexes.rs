@@ -93,6 +93,11 @@ impl Indexes {
         Some(local)
     }
 
+    /// Whether a key has the prefix of an index.
+    pub fn cover(&self, key: &[u8]) -> bool {
+        !self.prefixes.covering(key).is_empty()
+    }
+
     pub(super) fn prefixes(&self) -> Vec<Box<[u8]>> {
         self.prefixes.ids.keys().cloned().collect()
     }
@@ -255,7 +260,7 @@ impl Backfill {
         }
         self.cursor = keyspace.scan(DB, self.table, self.cursor, |entry: &KeyEntry| {
             self.scanned += 1;
-            if entry.boxed().is_some() && !prefixes.covering(entry.key()).is_empty() {
+            if !entry.is_string() && !prefixes.covering(entry.key()).is_empty() {
                 self.found.push(entry.key().into());
             }
         });

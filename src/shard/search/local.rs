@@ -11,6 +11,7 @@ use super::purge::Purge;
 use crate::base::slot::{Slot, key_slot};
 use crate::base::wire::wire_struct;
 use crate::config::Config;
+use crate::keyspace::cold::{ColdEntry, format_of};
 use crate::keyspace::{KeyEntry, Keyspace};
 use crate::resp::request::Key;
 use crate::search::catalog::Definition;
@@ -105,6 +106,18 @@ impl LocalIndex {
             && let Some(deadline) = self.deadlines.remove(&id)
         {
             self.by_deadline.remove(&(deadline, id));
+        }
+        let entry = entry.filter(|it| it.stub().is_none_or(|stub| format_of(stub).is_document()));
+        if let Some(Err(error)) = entry.map(ColdEntry::loaded) {
+            let failures = self.failures.entry(0).or_default();
+            failures.count += 1;
+            failures.last = Some((
+                now,
+                String::from_utf8_lossy(error.as_bytes()).into_owned(),
+                key.to_vec(),
+            ));
+            self.index.remove(key);
+            return false;
         }
         let document = entry.and_then(|entry| Document::of(entry, &self.definition, now));
         let Some(document) = document.filter(Document::is_accepted) else {

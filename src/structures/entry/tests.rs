@@ -6,7 +6,68 @@ use crate::structures::listpack::Listpack;
 
 type Tested = Entry<Listpack>;
 
+/// A store whose stubs are a type byte and the content. It counts entries and copies.
+#[derive(Default)]
+pub struct PlainStore(std::sync::Mutex<(i64, i64)>);
+
+impl ColdStore<Listpack> for PlainStore {
+    fn is_string(stub: &[u8]) -> bool {
+        stub[0] == b's'
+    }
+
+    fn load(&self, stub: &[u8]) -> Loaded<Listpack> {
+        match Self::is_string(stub) {
+            true => Loaded::String(stub[1..].to_vec()),
+            false => Loaded::Value(pack_of(&stub[1..])),
+        }
+    }
+
+    fn count(&self, _: &[u8], entries: i64, copies: i64) {
+        let mut counts = self.0.lock().unwrap();
+        *counts = (counts.0 + entries, counts.1 + copies);
+    }
+}
+
+#[test]
+fn a_cold_value_is_cached_by_reads_and_made_resident_by_writes() {
+    let store = Arc::new(PlainStore::default());
+    let counts = || *store.0.lock().unwrap();
+    for key in [&b"key"[..], &[b'k'; 300]] {
+        let mut string = Tested::new(key, NewValue::Bytes(b"text"), 7, None);
+        let mut pack = Tested::new(key, NewValue::Boxed(Box::new(pack_of(b"item"))), 7, Some(5));
+        string.set_raw(true);
+        string.set_stamp(3);
+        string.make_cold(store.clone(), b"stext");
+        pack.make_cold(store.clone(), b"pitem");
+        let copy = pack.duplicate(|it| Box::new(it.clone()));
+        assert!(string.is_string() && string.boxed().is_none() && !pack.is_string());
+        assert_eq!(counts(), (3, 0));
+        assert!(matches!(string.payload(), Payload::Bytes(b"text")));
+        assert_eq!(copy.boxed().unwrap().bytes(), pack_of(b"item").bytes());
+        string.set_expire_at(Some(9));
+        assert_eq!(counts(), (3, 2));
+        assert_eq!(string.bytes_mut().unwrap(), b"text");
+        pack.boxed_mut().unwrap().push_back(b"more");
+        assert_eq!(
+            (
+                string.key(),
+                string.clock(),
+                string.stamp(),
+                string.is_raw()
+            ),
+            (key, 7, 3, true)
+        );
+        assert_eq!(
+            (string.expire_at(), pack.expire_at(), counts()),
+            (Some(9), Some(5), (1, 1))
+        );
+    }
+    assert_eq!((counts(), Arc::strong_count(&store)), ((0, 0), 1));
+}
+
 impl Held for Listpack {
+    type Store = PlainStore;
+
     fn heap_address(&self) -> usize {
         self.bytes().as_ptr().addr()
     }

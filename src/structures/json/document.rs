@@ -50,8 +50,9 @@ impl Document {
         Document::from_text(&value.text)
     }
 
+    /// A document from the canonical text of a value.
     #[inline]
-    fn from_text(text: &[u8]) -> Document {
+    pub fn from_text(text: &[u8]) -> Document {
         match text.len() <= TEXT_MAX {
             true => Document(Form::Text(ThinBytes::with_body(text))),
             false => Document::from_node(split::node_of(text)),

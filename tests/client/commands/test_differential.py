@@ -696,7 +696,7 @@ def test_raw_inputs_with_newer_commands_get_the_replies_of_redis(pair):
 
 
 @with_both
-@pytest.mark.shards(3, soak=(1, 2, 5, 8))
+@pytest.mark.shards(3, "2-disk", soak=(1, 2, 5, 8, "1-zstd", "4-zstd-disk-epoll"))
 @pytest.mark.timeout(1800)  # for --soak
 def test_random_commands_get_the_replies_of_redis(pair, shards, seed, size):
     # Each shard count gets rounds of its own.

@@ -667,7 +667,7 @@ def begins_with(client):
     return got
 
 
-@pytest.mark.shards(1, 4)
+@pytest.mark.shards(1, 4, "2-zstd", "2-disk")
 def test_every_command_runs_and_replies_with_the_type_that_redis_does(servers, port):
     no_delay = ("--repl-diskless-sync-delay", "0")  # SYNC and PSYNC would each wait five seconds
     reference = servers.redis7(*no_delay).start()

@@ -253,6 +253,20 @@ def test_search_indexes_are_listed_with_their_measured_recall(servers, browser):
         browser.picture("search")
 
 
+def test_tiers_show_their_sizes_hit_rates_and_load_times(servers, browser):
+    options = ("--tier-stress", "yes", "--value-compression", "yes", "--tier-dir", ".", "--tier-max-size", "128mb")
+    with site(servers, *options) as (server, port), server.client() as client:
+        client.must("SET", "key", "v" * 2048)
+        browser.show(port)
+        browser.wait_for("time per load")
+        wait_until(lambda: client.must("GET", "key") and browser.texts("#tiers td")[-1].endswith("s"), 20, "a load time")
+        assert browser.texts("#tiers td")[7:9] == ["disk", "1"]
+        browser.picture("tiers")
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
+            connection.request("GET", "/metrics")
+            assert b"\nslotwise_tier_disk_value_bytes 2048\n" in connection.getresponse().read()
+
+
 def test_hostile_names_stay_text(servers, browser):
     with site(servers, "--slowlog-log-slower-than", "0") as (server, port), server.client() as client:
         client.must("CLIENT", "SETNAME", HOSTILE.replace(" ", "/"))

@@ -190,6 +190,7 @@ def round_of(server, writers, source, steps):
     assert not ended_early, "a client lost its connection before the kill"
 
 
+@pytest.mark.shards(2, "2-zstd-disk")
 @pytest.mark.timeout(1800)
 def test_kills_lose_no_acknowledged_write_and_split_no_transaction(servers, seed, size):
     source = random.Random(seed)

@@ -6,8 +6,10 @@ use smallvec::SmallVec;
 
 use crate::base::slot::{Slot, hash_tag, key_slot};
 use crate::command::string::with_bytes;
+use crate::keyspace::cold::ColdEntry;
 use crate::keyspace::pattern_watch::PatternWatch;
 use crate::keyspace::{Downcast, Keyspace};
+use crate::resp::ErrorReply;
 use crate::resp::request::{Args, Key};
 use crate::shard::{Shards, offload};
 use crate::structures::hash::Hash;
@@ -107,6 +109,8 @@ pub(super) struct Lookups {
     work: Option<usize>,
     /// When the first of the keys and fields that were read expires. `None` before the first lookup.
     valid_until: Option<i64>,
+    /// A value that could not be read fails the command.
+    pub error: Option<ErrorReply>,
 }
 
 impl Lookups {
@@ -175,6 +179,10 @@ impl Lookups {
         let Some(entry) = shard.read(&args.caller, &key) else {
             return use_value(None);
         };
+        if let Err(error) = entry.loaded() {
+            self.error = Some(error);
+            return use_value(None);
+        }
         *valid_until = entry.expire_at().unwrap_or(NEVER).min(*valid_until);
         let Some(field) = field else {
             if !entry.is_string() {

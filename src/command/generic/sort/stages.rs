@@ -163,6 +163,7 @@ impl Sorting {
                 Stage::Sort => self.sort(request, reply)?,
                 _ => self.output(shards, args, request, reply)?,
             };
+            self.lookups.error.take().map_or(Ok(()), Err)?;
         }
         Ok(())
     }

@@ -1,0 +1,94 @@
+//! Loads the cold values of a request's keys before its handler runs, so that a read error fails it before any change.
+
+use super::keys::key_places;
+use super::table::Registered;
+use crate::resp::ErrorReply;
+use crate::resp::request::{Args, Key};
+use crate::shard::{Shard, Shards};
+
+/// Whether a command needs the values of its keys. One that is not listed here only costs a needless load.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ValueUse {
+    Always,
+    Never,
+    /// With the option GET, or a condition on the old value.
+    ByOptions,
+}
+
+impl ValueUse {
+    pub(super) fn of(name: &str) -> ValueUse {
+        match name {
+            "set" => ValueUse::ByOptions,
+            "del" | "unlink" | "exists" | "type" | "touch" | "watch" | "ttl" | "pttl"
+            | "expiretime" | "pexpiretime" | "expire" | "pexpire" | "expireat" | "pexpireat"
+            | "persist" | "setex" | "psetex" | "setnx" | "mset" | "msetnx" | "msetex"
+            | "restore" | "restore-asking" | "memory|usage" | "object|idletime" | "object|freq" => {
+                ValueUse::Never
+            }
+            _ => ValueUse::Always,
+        }
+    }
+}
+
+impl Registered {
+    /// Whether a request needs the values of its keys.
+    #[inline]
+    pub(crate) fn needs_values(&self, args: &Args<'_>) -> bool {
+        let reads = |option: &[u8]| matches!(option, [b'g' | b'G' | b'i' | b'I', ..]);
+        match self.value_use {
+            ValueUse::Always => true,
+            ValueUse::Never => false,
+            ValueUse::ByOptions => args.len() > 3 && args.iter_from(3).any(reads),
+        }
+    }
+
+    /// Visits the declared keys of a request with a valid number of arguments.
+    #[inline]
+    pub(crate) fn for_each_key<'a>(&self, args: &Args<'a>, mut visit: impl FnMut(Key<'a>)) {
+        if self.has_one_key() && self.first_key > 0 {
+            return visit(args.key(self.first_key.into()));
+        }
+        for (place, _) in key_places(self.spec, args).unwrap_or_default() {
+            visit(args.key(place as usize));
+        }
+    }
+
+    /// Loads the values that a request needs from one shard.
+    #[inline(never)]
+    pub(crate) fn load_values_on(
+        &self,
+        shard: &mut Shard,
+        args: &Args<'_>,
+    ) -> Result<(), ErrorReply> {
+        if self.has_one_key() && self.first_key > 0 && self.needs_values(args) {
+            return shard
+                .load_value(args.db(), &args.key(self.first_key.into()))
+                .map(drop);
+        }
+        let total = shard.keyspace.shards();
+        self.load_values(&mut Shards::new(&mut [shard], total), args)
+    }
+
+    /// Loads the values that a request needs, within `request-memory-limit`.
+    #[inline(never)]
+    pub(crate) fn load_values(
+        &self,
+        shards: &mut Shards<'_>,
+        args: &Args<'_>,
+    ) -> Result<(), ErrorReply> {
+        let mut loaded = Ok(0);
+        if self.needs_values(args) {
+            self.for_each_key(args, |key| {
+                if let (&Ok(before), Some(shard)) = (&loaded, shards.get(&key)) {
+                    loaded = shard.load_value(args.db(), &key).and_then(|bytes| {
+                        if bytes > 0 {
+                            shard.budget().check(before + bytes)?;
+                        }
+                        Ok(before + bytes)
+                    });
+                }
+            });
+        }
+        loaded.map(drop)
+    }
+}

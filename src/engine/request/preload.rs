@@ -1,0 +1,335 @@
+//! The preload stage: reads the values that the next requests need from the disk tier, before any of them is planned.
+//!
+//! All execution paths follow this stage, so none of them has to wait for the disk. The connection waits without holding anything,
+//! and its requests are admitted afterwards. Correctness does not depend on it: a value that is still missing is read on use.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use hashbrown::HashMap;
+
+use crate::base::number::parse_i64;
+use crate::command::admit;
+use crate::command::spec::{Flags, Run};
+use crate::command::table::Registered;
+use crate::command::transactions::is_exec;
+use crate::mesh::Place;
+use crate::mesh::message::CoreMessage;
+use crate::mesh::preload::{Requester, ValueRead, WantedKey};
+use crate::net::{Awaited, Connection};
+use crate::resp::request::{Args, Key};
+use crate::ring::Completion;
+use crate::shard::Shard;
+use crate::tier::{Disk, FileRead};
+
+use crate::engine::core::Core;
+use crate::engine::request::parse::Item;
+use crate::engine::request::pipeline::Flow;
+
+/// The most bytes that a core reads at a time, where each read counts as at least the second size.
+const IN_FLIGHT_BYTES: usize = 2 << 20;
+const READ_BYTES_MIN: usize = 8 << 10;
+/// Keys that are looked up in one step.
+const STEP_KEYS: usize = 256;
+
+/// A core's reads from the disk tier.
+#[derive(Default)]
+pub(crate) struct Preloads {
+    /// They take turns, so that a large request does not delay the small ones.
+    queue: VecDeque<Preload>,
+    /// The reads that the ring performs, by token.
+    in_ring: HashMap<u64, (Box<ValueRead>, FileRead)>,
+    last_token: u64,
+    in_flight_bytes: usize,
+}
+
+/// What one connection needs from this core's shard.
+struct Preload {
+    requester: Requester,
+    keys: std::vec::IntoIter<WantedKey>,
+    bytes: usize,
+}
+
+impl Preloads {
+    /// Whether more reads can begin.
+    #[inline]
+    pub fn has_work(&self) -> bool {
+        !self.queue.is_empty() && self.in_flight_bytes < IN_FLIGHT_BYTES
+    }
+
+    pub fn add(&mut self, requester: Requester, keys: Vec<WantedKey>) {
+        self.queue.push_back(Preload {
+            requester,
+            keys: keys.into_iter(),
+            bytes: 0,
+        });
+    }
+}
+
+impl Core {
+    /// Makes a connection wait if these requests need values from disk, or memory that demotion is about to free.
+    #[inline(never)]
+    pub(super) fn preload(
+        &mut self,
+        connection: &mut Connection,
+        all: &Args<'_>,
+        items: &[Item],
+    ) -> Option<Flow> {
+        let client = &connection.client;
+        if self.cx.refuses_most() || !client.authenticated {
+            return None;
+        }
+        let preloaded = std::mem::take(&mut connection.preloaded).into();
+        let wanted = self.wanted_keys(connection, all, items, preloaded);
+        let allocates = |it: &'static Registered| {
+            it.spec.flags.has(Flags::DENYOOM)
+                || matches!(it.spec.run, Run::Script { .. })
+                || admit::needs_memory(it, &connection.client)
+        };
+        // Preloaded values can only be demoted after their requests have run.
+        if self.cx.awaits_demotion
+            && preloaded == 0
+            && (!wanted.is_empty() || items.iter().any(|it| it.command.is_some_and(allocates)))
+        {
+            return Some(
+                self.clients
+                    .suspended
+                    .defer(&self.cx, connection, Awaited::Demotion),
+            );
+        }
+        if wanted.is_empty() {
+            return None;
+        }
+        if connection.batch.is_none() {
+            connection.state.wait_for(Awaited::Values);
+            connection.preloaded = items.len() as u8;
+            let requesters = vec![Arc::new((self.cx.index, connection.place)); wanted.len()];
+            for ((owner, keys), requester) in wanted.into_iter().zip(requesters) {
+                match owner == self.cx.index {
+                    true => self.preloads.add(requester, keys),
+                    false => self.cx.send(owner, CoreMessage::Preload(requester, keys)),
+                }
+            }
+        }
+        Some(Flow::Hold)
+    }
+
+    /// By shard, the keys that may need a read, except for those of the first `skipped` requests.
+    fn wanted_keys(
+        &mut self,
+        connection: &Connection,
+        all: &Args<'_>,
+        items: &[Item],
+        skipped: usize,
+    ) -> Vec<(usize, Vec<WantedKey>)> {
+        let (cx, mut wanted) = (&mut self.cx, Vec::<(usize, Vec<_>)>::new());
+        let Some(disk) = cx.tiers.disk.get().filter(|it| it.used_bytes() > 0) else {
+            return wanted;
+        };
+        let mut db = all.db();
+        let mut add = |command: &'static Registered, args: &Args<'_>, is_skipped: bool| {
+            let subcommand = || command.subcommand(args.opt(1)?);
+            let command = if command.subcommands.is_empty() {
+                command
+            } else {
+                subcommand().unwrap_or(command)
+            };
+            if !command.spec.arity.accepts(args.len()) {
+                return;
+            }
+            if command.first_key == 0 && command.name == "select" {
+                db = parse_i64(args.get(1)).map_or(db, |it| it as usize);
+            } else if !is_skipped && command.needs_values(args) {
+                command.for_each_key(args, |key| {
+                    if disk.hints.contains(db, key.hash) {
+                        return;
+                    }
+                    let owner = key.shard(cx.shards);
+                    let home = cx.shard.as_mut().filter(|_| owner == cx.index);
+                    if home.is_none_or(|shard| shard.begin_preload(disk, db, &key).is_some()) {
+                        match wanted.iter_mut().find(|it| it.0 == owner) {
+                            Some((_, keys)) => keys.push((db, key.bytes.into())),
+                            None => wanted.push((owner, vec![(db, key.bytes.into())])),
+                        }
+                    }
+                });
+            }
+        };
+        let mut first = 0;
+        if let Some(multi) = &connection.client.multi {
+            let exec = items.iter().position(|it| it.command.is_some_and(is_exec));
+            match exec {
+                Some(exec) => multi
+                    .queue
+                    .iter()
+                    .for_each(|it| add(it.command, &it.args(all.caller), exec < skipped)),
+                None => {
+                    first = items
+                        .iter()
+                        .position(|it| {
+                            it.command
+                                .is_some_and(|it| it.spec.flags.has(Flags::IMMEDIATE))
+                        })
+                        .unwrap_or(items.len())
+                }
+            }
+        }
+        for (index, item) in items.iter().enumerate().skip(first) {
+            if let Some(command) = item.command {
+                add(command, &item.hashed_args(all), index < skipped);
+            }
+        }
+        wanted
+    }
+
+    /// Looks up the next wanted keys, and begins their reads.
+    pub(crate) fn continue_preloads(&mut self) {
+        let Some(disk) = self.tiering.disk.take() else {
+            return;
+        };
+        if let Some(mut shard) = self.cx.shard.take() {
+            for _ in 0..STEP_KEYS {
+                if !self.preloads.has_work() {
+                    break;
+                }
+                self.preload_next(&disk, &mut shard);
+            }
+            self.cx.shard = Some(shard);
+        }
+        self.tiering.disk = Some(disk);
+    }
+
+    fn preload_next(&mut self, disk: &Disk, shard: &mut Shard) {
+        let Some(mut preload) = self.preloads.queue.pop_front() else {
+            return;
+        };
+        if let Some(key) = preload.keys.next()
+            && let Some(record) = shard.begin_preload(disk, key.0, &Key::new(&key.1))
+        {
+            preload.bytes += record.length();
+            self.preloads.in_flight_bytes += record.length().max(READ_BYTES_MIN);
+            let (requester, begun) = (preload.requester.clone(), self.cx.clock.last());
+            self.begin_read(
+                disk,
+                shard,
+                Box::new(ValueRead {
+                    requester,
+                    key,
+                    record,
+                    begun,
+                    bytes: None,
+                }),
+            );
+        }
+        match preload.keys.len() > 0
+            && shard
+                .reply_budget()
+                .check(preload.bytes * self.cx.shards)
+                .is_ok()
+        {
+            true => self.preloads.queue.push_back(preload),
+            false => self.release_requester(preload.requester),
+        }
+    }
+
+    fn begin_read(&mut self, disk: &Disk, shard: &mut Shard, mut read: Box<ValueRead>) {
+        let Some(ring) = self
+            .cx
+            .ring
+            .for_files()
+            .filter(|_| disk.read_delay_us.load(Relaxed) == 0)
+        else {
+            return self.read_on_thread(read);
+        };
+        match read.record.begin_read() {
+            Ok(bytes) => {
+                read.bytes = Some(bytes);
+                self.on_value_read(shard, *read);
+            }
+            Err(mut io) => {
+                self.preloads.last_token += 1;
+                let token = self.preloads.last_token;
+                ring.read(
+                    io.fd,
+                    io.offset,
+                    (std::mem::take(&mut io.buffer), io.range.clone()),
+                    token,
+                );
+                self.preloads.in_ring.insert(token, (read, io));
+            }
+        }
+    }
+
+    fn read_on_thread(&mut self, mut read: Box<ValueRead>) {
+        let (links, owner) = (self.cx.links.clone(), self.cx.index);
+        let job = move || {
+            read.bytes = read.record.read().ok();
+            links.core(owner).mail(CoreMessage::ValueRead(read));
+            links.core(owner).wake_by_event();
+        };
+        match cfg!(test) {
+            true => self.long.simulated.push_back(Box::new(job)),
+            false => self
+                .cx
+                .tiers
+                .disk
+                .get()
+                .expect("the value is on disk")
+                .spawn(job),
+        }
+    }
+
+    /// The ring has completed a read. After a failure a thread repeats it, since the cause may lie in io_uring.
+    pub(crate) fn on_file_read(&mut self, completion: &Completion) {
+        let (mut read, mut io) = self
+            .preloads
+            .in_ring
+            .remove(&completion.token)
+            .expect("a read completes once");
+        io.buffer = self
+            .cx
+            .ring
+            .for_files()
+            .expect("it has performed the read")
+            .take_read(completion.token);
+        if usize::try_from(completion.result) == Ok(io.range.len()) {
+            read.bytes = read.record.end_read(&io);
+        }
+        match read.bytes {
+            Some(_) => self.on_message(CoreMessage::ValueRead(read)),
+            None => self.read_on_thread(read),
+        }
+    }
+
+    /// Caches a value that has been read. After a failure the request runs anyway, tries again, and reports the error.
+    pub(crate) fn on_value_read(&mut self, shard: &mut Shard, read: ValueRead) {
+        self.preloads.in_flight_bytes -= read.record.length().max(READ_BYTES_MIN);
+        if let (Some(bytes), Some(disk)) = (read.bytes, self.cx.tiers.disk.get()) {
+            let (db, key) = (read.key.0, Key::new(&read.key.1));
+            shard.end_preload(db, &key, &read.record, bytes);
+            read.record.store.count_load(read.begun);
+            if shard.begin_preload(disk, db, &key).is_some() && !self.cx.config.tier_stress {
+                return self.preloads.add(read.requester, vec![read.key]); // compaction has moved it meanwhile
+            }
+        }
+        self.release_requester(read.requester);
+    }
+
+    fn release_requester(&mut self, requester: Requester) {
+        match Arc::into_inner(requester) {
+            Some((home, place)) if home == self.cx.index => self.on_preloaded(place),
+            Some((home, place)) => self.cx.send(home, CoreMessage::Preloaded(place)),
+            None => {}
+        }
+    }
+
+    /// Resumes a connection whose values are in memory.
+    pub(crate) fn on_preloaded(&mut self, place: Place) {
+        if let Some(mut connection) = self.clients.connections.take(place) {
+            connection.state.end_wait(Awaited::Values);
+            self.clients.resume(&mut self.cx, &mut connection);
+            self.clients.put_back(&mut self.cx, connection);
+        }
+    }
+}

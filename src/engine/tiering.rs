@@ -1,0 +1,340 @@
+//! Decides when a core demotes values (`shard/demotion.rs`), and whether requests wait for that.
+//!
+//! | Pressure | Sweeps |
+//! |---|---|
+//! | none | compress, with a small share of a busy core's time |
+//! | the cached copies of compressed values exceed their budget | drop copies, as a background job |
+//! | memory is above the watermark | do everything, as a background job |
+//!
+//! Above `maxmemory`, requests that need memory wait, and nothing is evicted. That ends when every shard is *exhausted*: its sweeps
+//! free too little. Then `maxmemory-policy` applies, and sweeps only check from time to time whether that has changed.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use crate::command::query::Slice;
+use crate::command::table::Registered;
+use crate::keyspace::EvictionScope;
+use crate::mesh::message::CoreMessage;
+use crate::net::Awaited;
+use crate::resp::request::Args;
+use crate::shard::demotion::{Findings, Goals, Sweep, watermark};
+use crate::shard::{Shard, Shards};
+use crate::tier::{Disk, Stat, Tier};
+
+use crate::engine::context::Context;
+use crate::engine::core::{Core, TICK_MS};
+use crate::engine::eviction::used_memory;
+
+/// Cached copies may take this fraction of the uncompressed size of all compressed values, and at least the second size.
+const CACHE_DIVISOR: u64 = 10;
+const CACHE_BYTES_MIN: u64 = 1 << 20;
+/// Pressure ends this fraction below where it began. A sweep must also free this fraction of its shard's share to count as useful.
+const MARGIN_DIVISOR: u64 = 64;
+/// An unused value is demoted by the third sweep at the latest, and by one more if compressing it fails.
+const USELESS_SWEEPS_MAX: u32 = 5;
+/// After this many sweeps above `maxmemory`, readers must be taking back what is freed.
+const SWEEPS_OVER_LIMIT_MAX: u32 = 16;
+/// Without pressure, a core that has requests takes a step this often.
+const PACE_MS: i64 = 4;
+/// The pause between sweeps without pressure: a second, or a millisecond for this many keys.
+const REST_MS: i64 = 1000;
+const KEYS_PER_REST_MS: u64 = 500;
+/// How often a core under pressure wakes the others, so that they do their part.
+const WAKE_MS: i64 = 5;
+/// How often preloaded values lose their protection.
+const AWAITED_MS: i64 = 2000;
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Pressure {
+    #[default]
+    None,
+    Cache,
+    Memory,
+}
+
+/// One core's schedule. Times are on the steady clock.
+#[derive(Default)]
+pub(crate) struct Tiering {
+    /// A tier has been configured at some time.
+    pub is_on: bool,
+    pub disk: Option<Arc<Disk>>,
+    pressure: Pressure,
+    /// What a useful sweep frees under that pressure.
+    useful_bytes: u64,
+    /// The size of all cached copies, now and at the end of the last sweep.
+    cached_bytes: (u64, u64),
+    useless_sweeps: u32,
+    sweeps_over_limit: u32,
+    /// The shortage in which this shard counts as exhausted.
+    exhausted_in: Option<u32>,
+    /// What was decided at the start of the running sweep.
+    sweep: Option<Goals>,
+    /// Summarizes the shard and the settings at the start of the last sweep; `None` if that has left work.
+    swept_state: Option<[u64; 4]>,
+    dictionaries: u64,
+    /// The core's counter of commands at the last step.
+    processed: u64,
+    /// Its counter of received bytes at the last measurement.
+    received: u64,
+    next_step_ms: Option<i64>,
+    paced_ms: i64,
+    rests_until_ms: i64,
+    waits_until_ms: i64,
+    measured_ms: i64,
+    woken_ms: i64,
+    retried_ms: i64,
+    expired_awaited_ms: i64,
+}
+
+impl Tiering {
+    /// Applies the configuration.
+    pub fn configure(&mut self, cx: &mut Context) {
+        self.disk = cx.tiers.disk.get().cloned();
+        self.is_on |= cx.config.value_compression || self.disk.is_some();
+        self.disk.iter().for_each(|it| {
+            it.read_delay_us
+                .store(cx.config.tier_read_delay_us, Relaxed)
+        });
+        cx.shard
+            .iter_mut()
+            .for_each(|it| it.enable_tiers(&cx.tiers));
+        (self.measured_ms, self.rests_until_ms, self.swept_state) = (0, 0, None);
+        cx.tiers.end_shortage();
+    }
+
+    /// Whether a step is due.
+    #[inline]
+    pub fn is_due(&self, cx: &Context) -> bool {
+        self.next_step_ms
+            .is_some_and(|it| it <= cx.clock.steady_ms())
+    }
+
+    /// How long the core may sleep.
+    #[inline]
+    pub fn sleep_limit(&self, cx: &Context) -> Duration {
+        let wait_ms = self
+            .next_step_ms
+            .map(|it| (it - cx.clock.steady_ms()).max(1) as u64);
+        wait_ms.map_or(Duration::MAX, Duration::from_millis)
+    }
+
+    fn is_urgent(&self) -> bool {
+        self.pressure > Pressure::None && self.useless_sweeps < USELESS_SWEEPS_MAX
+    }
+
+    fn measure(&mut self, cx: &mut Context, used: u64) {
+        let (tiers, now_ms) = (&cx.tiers, cx.clock.steady_ms());
+        let backlog = self.disk.as_ref().map_or(0, |it| it.backlog() as u64);
+        let cached = tiers.stats.sum(Tier::Compressed, Stat::CachedBytes);
+        let budget = (tiers.stats.sum(Tier::Compressed, Stat::ValueBytes) / CACHE_DIVISOR)
+            .max(CACHE_BYTES_MIN);
+        let lowered = |limit: u64| limit - limit / MARGIN_DIVISOR;
+        let exceeds = |amount, limit, pressure| {
+            amount
+                > if self.pressure == pressure {
+                    lowered(limit)
+                } else {
+                    limit
+                }
+        };
+        let (pressure, limit) = match watermark(&cx.config) {
+            limit if exceeds(used.saturating_sub(backlog), limit, Pressure::Memory) => {
+                (Pressure::Memory, limit)
+            }
+            _ if exceeds(cached, budget, Pressure::Cache) => (Pressure::Cache, budget),
+            _ => (Pressure::None, u64::MAX),
+        };
+        if used.saturating_sub(backlog) <= lowered(watermark(&cx.config)) {
+            tiers.end_shortage();
+        }
+        let has_ended = self
+            .exhausted_in
+            .take_if(|it| *it != tiers.shortage())
+            .is_some();
+        self.cached_bytes.0 = cached + tiers.stats.sum(Tier::Disk, Stat::CachedBytes);
+        let has_cached_more =
+            self.cached_bytes.0.saturating_sub(self.cached_bytes.1) > limit / MARGIN_DIVISOR;
+        if pressure != self.pressure || has_ended || has_cached_more {
+            self.useless_sweeps = 0;
+        }
+        (self.pressure, self.useful_bytes) = (pressure, limit / MARGIN_DIVISOR / cx.shards as u64);
+        let is_over_limit = cx.config.maxmemory > 0 && used > cx.config.maxmemory;
+        if !is_over_limit {
+            self.sweeps_over_limit = 0;
+        }
+        cx.awaits_demotion = is_over_limit && can_demote(cx);
+        if let Some(disk) = self
+            .disk
+            .as_ref()
+            .filter(|it| it.is_failing() && now_ms >= self.retried_ms + REST_MS)
+        {
+            self.retried_ms = now_ms;
+            disk.retry_writes();
+        }
+        self.measured_ms = now_ms;
+    }
+
+    fn schedule(&mut self, cx: &Context) {
+        let has_work = |shard: &Shard| self.swept_state != Some(state_of(cx, shard));
+        self.next_step_ms = match self.sweep {
+            _ if self.is_urgent() => Some(0),
+            Some(_) if cx.counters().processed.get() == self.processed => Some(0),
+            Some(_) => Some(self.paced_ms + PACE_MS),
+            None if self.pressure > Pressure::None => Some(self.rests_until_ms),
+            None => (cx.config.value_compression && cx.shard.as_deref().is_some_and(has_work))
+                .then_some(self.rests_until_ms),
+        }
+        .map(|at_ms| at_ms.max(self.waits_until_ms));
+    }
+
+    fn step(&mut self, cx: &Context, shard: &mut Shard, slice: &Slice) {
+        let now_ms = cx.clock.steady_ms();
+        if self.sweep.is_none() {
+            self.swept_state = Some(state_of(cx, shard));
+            let expires_awaited = now_ms >= self.expired_awaited_ms + AWAITED_MS;
+            if expires_awaited {
+                self.expired_awaited_ms = now_ms;
+            }
+            let retries = std::mem::replace(&mut self.dictionaries, cx.tiers.dictionaries())
+                != self.dictionaries;
+            self.sweep = Some(Goals {
+                retries,
+                expires_awaited,
+                ..Goals::default()
+            });
+        }
+        let is_paced = self.pressure != Pressure::Cache || now_ms >= self.paced_ms + PACE_MS;
+        if is_paced {
+            self.paced_ms = now_ms;
+        }
+        self.processed = cx.counters().processed.get();
+        let goals = Goals {
+            compresses: is_paced,
+            trims_cache: self.pressure >= Pressure::Cache,
+            spills: self.pressure == Pressure::Memory,
+            ..self.sweep.unwrap_or_default()
+        };
+        let is_locked = |hash| is_locked(cx, hash);
+        match shard.sweep(
+            goals,
+            cx.links.locks.has_any().then_some(&is_locked),
+            &|| slice.is_over(),
+        ) {
+            Sweep::Running => {}
+            Sweep::Waiting => self.waits_until_ms = now_ms + 1,
+            Sweep::Complete(findings) => self.end_sweep(cx, findings),
+        }
+    }
+
+    fn end_sweep(&mut self, cx: &Context, findings: Findings) {
+        let now_ms = cx.clock.steady_ms();
+        (self.sweep, self.cached_bytes.1) = (None, self.cached_bytes.0);
+        self.swept_state.take_if(|_| findings.remaining > 0);
+        let rest_ms = if self.pressure == Pressure::None {
+            REST_MS
+        } else {
+            TICK_MS
+        };
+        self.rests_until_ms = now_ms + rest_ms.max((findings.visited / KEYS_PER_REST_MS) as i64);
+        self.waits_until_ms = now_ms + 1; // hot values of a small shard need time to be used again
+        if self.disk.as_ref().is_some_and(|it| it.backlog() > 0) && cx.awaits_demotion {
+            return; // the queued writes will free memory
+        }
+        self.useless_sweeps = if findings.freed > self.useful_bytes {
+            0
+        } else {
+            self.useless_sweeps.saturating_add(1)
+        };
+        self.sweeps_over_limit += u32::from(cx.awaits_demotion);
+        let is_useless = self.useless_sweeps >= USELESS_SWEEPS_MAX
+            || self.sweeps_over_limit >= SWEEPS_OVER_LIMIT_MAX;
+        match (
+            self.pressure == Pressure::Memory && is_useless,
+            self.exhausted_in,
+        ) {
+            (true, None) => cx
+                .tiers
+                .count_exhausted(*self.exhausted_in.insert(cx.tiers.shortage()), 1),
+            (false, Some(shortage)) if self.useless_sweeps == 0 => {
+                self.exhausted_in = None;
+                cx.tiers.count_exhausted(shortage, -1);
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Core {
+    /// Measures the pressure, at most once a millisecond, and schedules the next step.
+    #[inline(never)]
+    pub(super) fn watch_tiers(&mut self) {
+        let (tiering, cx) = (&mut self.tiering, &mut self.cx);
+        cx.shard.iter_mut().for_each(|it| it.publish_accesses());
+        let now_ms = cx.clock.steady_ms();
+        if now_ms != tiering.measured_ms {
+            tiering.measure(cx, used_memory(cx, &self.clients.memory));
+            let is_active = std::mem::replace(&mut tiering.received, cx.counters().bytes_in.get())
+                != tiering.received;
+            let needs_help = cx.awaits_demotion || is_active && tiering.pressure > Pressure::None;
+            if needs_help && now_ms >= tiering.woken_ms + WAKE_MS {
+                tiering.woken_ms = now_ms;
+                for core in 0..cx.shards {
+                    if cx.links.core(core).sleep.is_asleep() {
+                        cx.send(core, CoreMessage::Evict);
+                    }
+                }
+            }
+        }
+        if !cx.awaits_demotion && self.clients.suspended.has(Awaited::Demotion) {
+            self.clients.retry(cx, Awaited::Demotion);
+        }
+        tiering.schedule(cx);
+    }
+
+    /// Sweeps for one slice.
+    pub(super) fn demote_some(&mut self, slice: &Slice) {
+        if let Some(mut shard) = self.cx.shard.take() {
+            self.tiering.step(&self.cx, &mut shard, slice);
+            self.cx.shard = Some(shard);
+            self.tiering.measured_ms = 0;
+            self.watch_tiers();
+        }
+    }
+}
+
+/// Whether demotion takes the place of eviction.
+pub(super) fn can_demote(cx: &Context) -> bool {
+    (cx.config.value_compression || cx.tiers.disk.get().is_some()) && cx.tiers.can_demote(cx.shards)
+}
+
+/// See [`Shard::demotes_at_once`].
+#[cold]
+pub(super) fn demote_keys(
+    cx: &Context,
+    shards: &mut Shards<'_>,
+    command: &Registered,
+    args: &Args<'_>,
+) {
+    command.for_each_key(args, |key| {
+        if let Some(shard) = shards.get(&key).filter(|_| !is_locked(cx, key.hash)) {
+            shard.demote_key(args.db(), &key);
+        }
+    });
+}
+
+fn is_locked(cx: &Context, hash: u64) -> bool {
+    cx.links.locks.has_any() && cx.links.locks.waiters(hash).is_some()
+}
+
+/// Changes when there may be new values to compress.
+fn state_of(cx: &Context, shard: &Shard) -> [u64; 4] {
+    let keys = shard.keyspace.population(EvictionScope::All) as u64;
+    [
+        shard.effects.changes(),
+        keys,
+        shard.index_epoch,
+        cx.tiers.dictionaries(),
+    ]
+}

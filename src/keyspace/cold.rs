@@ -1,0 +1,184 @@
+//! Connects entries (`structures/entry/cold.rs`) with the tiers that store their cold values.
+//!
+//! Reading a cold value through its entry always works, but caches it, and ends the process if the disk fails. So commands call
+//! [`ColdEntry::loaded`] first, and scans use [`Keyspace::for_each_loaded`] or [`ColdEntry::record`].
+
+mod format;
+
+use std::borrow::Cow;
+use std::io;
+
+use super::sizes::SizeClass;
+use super::{KeyEntry, Keyspace, Value};
+use crate::base::module::Module;
+use crate::resp::ErrorReply;
+use crate::resp::request::Key;
+use crate::structures::entry::{ColdStore, Loaded};
+use crate::tier::{Header, Record, Store, Tier, read_all};
+
+pub use format::Format;
+
+/// Scans read this many bytes of cold values at a time.
+pub const READ_BATCH_BYTES: usize = 512 << 10;
+/// What each value adds to that besides its bytes.
+pub const READ_OVERHEAD: usize = 128;
+
+impl ColdStore<Value> for Store {
+    fn is_string(stub: &[u8]) -> bool {
+        format_of(stub) == Format::String
+    }
+
+    fn load(&self, stub: &[u8]) -> Loaded<Value> {
+        match self.load_now(stub) {
+            Ok(bytes) => decode(stub, bytes),
+            Err(error) => panic!(
+                "a command that may be half applied cannot read a value from the disk tier: {error}"
+            ),
+        }
+    }
+
+    fn count(&self, stub: &[u8], entries: i64, copies: i64) {
+        self.account(stub, entries, copies);
+    }
+}
+
+/// The format of a stub's value.
+#[inline]
+pub fn format_of(stub: &[u8]) -> Format {
+    Format::numbered(Header::of(stub).format)
+}
+
+/// The value of a stub, from the bytes that were read for it.
+pub fn decode(stub: &[u8], bytes: Vec<u8>) -> Loaded<Value> {
+    format_of(stub).decode(bytes)
+}
+
+/// Explains a read error that has ended a scan.
+pub fn unreadable(error: io::Error) -> io::Error {
+    io::Error::other(format!(
+        "a value can't be read from the disk tier ({error})"
+    ))
+}
+
+/// Methods of a [`KeyEntry`] that may be cold.
+pub trait ColdEntry {
+    /// The reply of TYPE, without a load.
+    fn type_name(&self) -> &'static str;
+
+    /// The module that defines its type in Redis, without a load.
+    fn module(&self) -> Option<Module>;
+
+    /// Whether reading its value would wait for the disk.
+    fn needs_read(&self) -> bool;
+
+    /// The entry with its value in memory.
+    fn loaded(&self) -> Result<&Self, ErrorReply>;
+
+    /// A reference to its cold value.
+    fn record(&self) -> Option<Record>;
+
+    /// Whether this is still its value.
+    fn has_record(&self, record: &Record) -> bool;
+
+    /// What a tier stores for a resident or compressed value in this format.
+    fn encode(&self, format: Format) -> Option<(Header, Cow<'_, [u8]>)>;
+}
+
+impl ColdEntry for KeyEntry {
+    fn type_name(&self) -> &'static str {
+        match self.stub() {
+            Some(stub) => format_of(stub).type_name(),
+            None => self.boxed().map_or("string", Value::type_name),
+        }
+    }
+
+    fn module(&self) -> Option<Module> {
+        match self.stub() {
+            Some(stub) => (format_of(stub) == Format::Json).then_some(Module::Json),
+            None => self.boxed()?.module(),
+        }
+    }
+
+    #[inline]
+    fn needs_read(&self) -> bool {
+        self.needs_load()
+            && self
+                .cold()
+                .is_some_and(|(store, _)| store.tier() == Tier::Disk)
+    }
+
+    #[inline]
+    fn loaded(&self) -> Result<&Self, ErrorReply> {
+        if self.needs_load()
+            && let Some((store, stub)) = self.cold()
+        {
+            self.cache(decode(
+                stub,
+                store.load_now(stub).map_err(ErrorReply::unreadable_value)?,
+            ));
+        }
+        Ok(self)
+    }
+
+    fn record(&self) -> Option<Record> {
+        self.share_cold().map(|(store, stub)| Record {
+            store,
+            stub: smallvec::SmallVec::from_slice(stub),
+        })
+    }
+
+    fn has_record(&self, record: &Record) -> bool {
+        self.cold().is_some_and(|(store, stub)| {
+            std::ptr::eq(store, &*record.store) && *stub == *record.stub
+        })
+    }
+
+    fn encode(&self, format: Format) -> Option<(Header, Cow<'_, [u8]>)> {
+        let bytes = match self.cold() {
+            Some((store, stub)) => store.read(stub).ok()?.into(),
+            None => format.encode(&self.payload())?,
+        };
+        let header = Header {
+            format: format as u8,
+            size_class: SizeClass::of(self).0 as u16,
+            length: bytes.len() as u32,
+        };
+        Some((header, bytes))
+    }
+}
+
+impl Keyspace {
+    /// The entry of a key, to move its value between tiers. That is no change of the key.
+    #[inline]
+    pub fn find_to_move(&mut self, db: usize, key: &Key<'_>) -> Option<&mut KeyEntry> {
+        let table_index = self.table_index(key.slot);
+        self.dbs
+            .get_mut(db)?
+            .tables
+            .get_mut(table_index)?
+            .find_mut(key.hash, key.bytes)
+    }
+
+    /// Visits all entries of a database, with temporary copies in place of the cold ones. It blocks while they are read.
+    pub fn for_each_loaded(&self, db: usize, visit: &mut dyn FnMut(&KeyEntry)) -> io::Result<()> {
+        let mut entries = self.entries(db).peekable();
+        while entries.peek().is_some() {
+            let (mut cold, mut bytes) = (Vec::new(), 0);
+            while bytes < READ_BATCH_BYTES
+                && let Some(entry) = entries.next()
+            {
+                match entry.record().filter(|_| entry.needs_load()) {
+                    Some(record) => {
+                        bytes += record.length() + READ_OVERHEAD;
+                        cold.push((entry, record));
+                    }
+                    None => visit(entry),
+                }
+            }
+            for ((entry, record), bytes) in cold.iter().zip(read_all(cold.iter().map(|it| &it.1))) {
+                visit(&entry.with_loaded(decode(&record.stub, bytes.map_err(unreadable)?)));
+            }
+        }
+        Ok(())
+    }
+}

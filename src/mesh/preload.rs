@@ -1,0 +1,23 @@
+//! The messages with which cold values are read before their requests run (`engine/request/preload.rs`).
+
+use std::sync::Arc;
+
+use super::Place;
+use crate::tier::Record;
+
+/// The core and the connection that wait. The last owner resumes it.
+pub type Requester = Arc<(usize, Place)>;
+
+/// A key of the receiver's shard, with its database.
+pub type WantedKey = (usize, Box<[u8]>);
+
+/// The read of one value.
+pub struct ValueRead {
+    pub requester: Requester,
+    pub key: WantedKey,
+    pub record: Record,
+    /// In clock ticks.
+    pub begun: u64,
+    /// `None` until it has succeeded.
+    pub bytes: Option<Vec<u8>>,
+}

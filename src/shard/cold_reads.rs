@@ -1,0 +1,126 @@
+//! Loads a shard's cold values: for the running command, ahead of a request, and in batches for background work.
+
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use super::state::Shard;
+use crate::base::sort::ColdSort;
+use crate::keyspace::KeyEntry;
+use crate::keyspace::cold::{ColdEntry, READ_BATCH_BYTES, READ_OVERHEAD, decode};
+use crate::resp::ErrorReply;
+use crate::resp::request::Key;
+use crate::structures::entry::Age;
+use crate::tier::{Disk, Header, Record, read_all};
+
+impl Shard {
+    /// Whether values can be cold.
+    #[inline]
+    pub fn has_tiers(&self) -> bool {
+        self.demoter.is_some()
+    }
+
+    /// Brings a value into memory for the running command, and returns the bytes that this has loaded.
+    #[inline]
+    pub fn load_value(&mut self, db: usize, key: &Key<'_>) -> Result<usize, ErrorReply> {
+        let (Some(demoter), Some(entry)) = (&mut self.demoter, self.keyspace.find_to_move(db, key))
+        else {
+            return Ok(0);
+        };
+        demoter.accesses += 1;
+        if entry.age() != Age::Recent {
+            entry.set_age(Age::Recent);
+        }
+        if !entry.needs_load() || super::access::is_due(entry, self.now) && !self.replaying {
+            return Ok(0);
+        }
+        let bytes = entry
+            .loaded()?
+            .stub()
+            .map_or(0, |it| Header::of(it).length as usize);
+        demoter.loaded_bytes += bytes;
+        Ok(bytes)
+    }
+
+    /// What has to be read before a request can use this key. If nothing, the other cores get a hint.
+    pub fn begin_preload(&mut self, disk: &Disk, db: usize, key: &Key<'_>) -> Option<Record> {
+        match self.keyspace.find_to_move(db, key) {
+            Some(entry) if entry.needs_read() => return entry.record(),
+            Some(entry) => entry.set_age(Age::Awaited),
+            None => {}
+        }
+        disk.hints.insert(db, key.hash, self.random.next_u64());
+        None
+    }
+
+    /// Caches the bytes of that record, unless the key has changed.
+    pub fn end_preload(&mut self, db: usize, key: &Key<'_>, record: &Record, bytes: Vec<u8>) {
+        if let Some(entry) = self.keyspace.find_to_move(db, key)
+            && entry.needs_load()
+            && entry.has_record(record)
+        {
+            entry.cache(decode(&record.stub, bytes));
+        }
+    }
+}
+
+/// Cold values that another thread reads together.
+#[derive(Default)]
+pub(super) struct ReadBatch {
+    /// With the database and name of each.
+    pub records: Vec<(usize, Box<[u8]>, Record)>,
+    bytes: usize,
+    /// `None` until the read begins.
+    results: Option<Arc<OnceLock<Vec<io::Result<Vec<u8>>>>>>,
+}
+
+impl ReadBatch {
+    pub fn add(&mut self, db: usize, entry: &KeyEntry) {
+        assert!(self.results.is_none(), "the read has not begun");
+        if let Some(record) = entry.record() {
+            self.bytes += record.length() + READ_OVERHEAD;
+            self.records.push((db, entry.key().into(), record));
+        }
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.bytes >= READ_BATCH_BYTES
+    }
+
+    /// Begins the read. Its thread calls `on_end`.
+    pub fn begin(&mut self, disk: &Disk, on_end: impl FnOnce() + Send + 'static) {
+        self.records.cold_sort_by(|a, b| a.1.cmp(&b.1));
+        let records: Vec<_> = self.records.iter().map(|it| it.2.clone()).collect();
+        let results = self.results.insert(Arc::default()).clone();
+        disk.spawn(move || {
+            let bytes = read_all(records.iter());
+            drop(records);
+            _ = results.set(bytes);
+            on_end();
+        });
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.results.as_ref().is_some_and(|it| it.get().is_none())
+    }
+
+    /// Blocks while the read runs.
+    pub fn wait(&self) {
+        self.results.as_ref().map(|it| it.wait());
+    }
+
+    /// What was read for an entry. All records must be from one database.
+    pub fn result(&self, entry: &KeyEntry) -> Option<&io::Result<Vec<u8>>> {
+        let index = self
+            .records
+            .binary_search_by(|it| (*it.1).cmp(entry.key()))
+            .ok()?;
+        self.results()?
+            .get(index)
+            .filter(|_| entry.has_record(&self.records[index].2))
+    }
+
+    /// The bytes of each record, once the read has ended.
+    pub fn results(&self) -> Option<&[io::Result<Vec<u8>>]> {
+        self.results.as_ref()?.get().map(Vec::as_slice)
+    }
+}

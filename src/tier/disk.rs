@@ -1,0 +1,315 @@
+//! The scratch file of the disk tier, and its free segments.
+//!
+//! The file has no name, so it disappears with the process, and nothing in it has to survive a crash.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::ops::Range;
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::hints::Hints;
+use super::{lock, submit};
+use crate::base::pool::{Fallback, Pool};
+use crate::base::sys;
+use crate::config::Config;
+
+/// The unit in which space is allocated and reused.
+pub(super) const SEGMENT_BYTES: usize = 1 << 20;
+/// The alignment of writes.
+pub(super) const PAGE: usize = 4096;
+const SECTOR: usize = 512;
+/// Demotion waits while this much is queued for writing.
+const BACKLOG_MAX: usize = 2 << 20;
+const SEGMENTS_PER_SHARD_MIN: u64 = 8;
+/// This fraction of the file is reserved for compaction, besides two segments for each shard.
+const RESERVE_DIVISOR: usize = 32;
+/// Compaction begins when only this fraction of the file is free besides the reserve.
+const COMPACTION_DIVISOR: usize = 10;
+/// A segment is not worth compacting if more than this percentage is in use.
+const COMPACTED_PERCENT_MAX: u64 = 80;
+const READERS: usize = 64;
+const WRITERS: usize = 4;
+const THREAD_IDLE: Duration = Duration::from_secs(10);
+
+/// See the module documentation.
+pub struct Disk {
+    /// The keys that need no read.
+    pub hints: Hints,
+    /// `tier-read-delay`.
+    pub read_delay_us: AtomicU64,
+    pub(super) file: File,
+    /// The alignment of reads: 1 without O_DIRECT.
+    alignment: usize,
+    segments: usize,
+    shards: usize,
+    space: Mutex<Space>,
+    used_segments: AtomicUsize,
+    /// The bytes that compaction has undertaken to move.
+    pub(super) promised: AtomicI64,
+    /// Bytes that are queued for writing.
+    pub(super) backlog: AtomicUsize,
+    /// The writes that have failed, to be repeated, and the number of those that have not succeeded since.
+    pub(super) retries: Mutex<Vec<Box<dyn FnOnce() + Send>>>,
+    pub(super) failed_writes: AtomicUsize,
+    pub(super) readers: Pool,
+    pub(super) writers: Pool,
+}
+
+#[derive(Default)]
+struct Space {
+    /// Segments that were in use before. Those that never were follow the used ones.
+    free: Vec<u32>,
+    allocations: u32,
+}
+
+impl Disk {
+    /// Creates the file that `config` asks for, if any. The error is for the operator.
+    pub fn configured(config: &Config, shards: usize) -> Result<Option<Arc<Disk>>, String> {
+        let Some(directory) = &config.tier_dir else {
+            return Ok(None);
+        };
+        let (size, least_mb) = (config.tier_max_size, SEGMENTS_PER_SHARD_MIN * shards as u64);
+        if config.maxmemory == 0 && !config.tier_stress {
+            return Err(
+                "'tier-dir' needs 'maxmemory', which decides when values move to disk.".to_owned(),
+            );
+        }
+        if size < least_mb << 20 {
+            return Err(format!(
+                "'tier-dir' needs a 'tier-max-size' of at least {least_mb}mb: {SEGMENTS_PER_SHARD_MIN}mb for each shard."
+            ));
+        }
+        let disk = Disk::create(directory, size, shards, config.maxmemory).and_then(|disk| {
+            sys::preallocate(&disk.file, disk.capacity())?;
+            Ok(disk)
+        });
+        let (path, megabytes) = (directory.display(), size >> 20);
+        let disk = disk.map_err(|error| {
+            format!("Can't create a file of {megabytes} MB in '{path}': {error}. Check 'tier-dir' and 'tier-max-size'.")
+        })?;
+        let mode = if disk.is_direct() {
+            "with direct I/O"
+        } else {
+            "through the page cache"
+        };
+        log::info!("Cold values move to a file of {megabytes} MB in '{path}', {mode}");
+        Ok(Some(disk))
+    }
+
+    /// Creates a file that grows up to `size` bytes.
+    pub fn create(
+        directory: &Path,
+        size: u64,
+        shards: usize,
+        maxmemory: u64,
+    ) -> io::Result<Arc<Disk>> {
+        let path = directory.join(format!("slotwise-tier-{:016x}", sys::entropy()));
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).mode(0o600);
+        let file = options.create_new(true).open(&path)?;
+        std::fs::remove_file(&path)?;
+        let alignment = match cfg!(test) {
+            true => 1,
+            false => enable_direct_io(&file)?,
+        };
+        Ok(Arc::new(Disk {
+            hints: Hints::new(maxmemory),
+            read_delay_us: 0.into(),
+            file,
+            alignment,
+            segments: (size / SEGMENT_BYTES as u64).min(u32::MAX.into()) as usize,
+            shards,
+            space: Mutex::default(),
+            used_segments: 0.into(),
+            promised: 0.into(),
+            backlog: 0.into(),
+            retries: Mutex::default(),
+            failed_writes: 0.into(),
+            readers: Pool::new("tier-read", READERS, THREAD_IDLE, Fallback::Caller),
+            writers: Pool::new("tier-write", WRITERS, THREAD_IDLE, Fallback::Caller),
+        }))
+    }
+
+    /// Whether it bypasses the page cache.
+    pub fn is_direct(&self) -> bool {
+        self.alignment > 1
+    }
+
+    /// The size of the file.
+    pub fn capacity(&self) -> u64 {
+        (self.segments * SEGMENT_BYTES) as u64
+    }
+
+    /// The part of that which values can fill even if they are deleted at random.
+    pub fn usable_bytes(&self) -> u64 {
+        (self.segments.saturating_sub(self.reserve()) * SEGMENT_BYTES) as u64 / 100
+            * COMPACTED_PERCENT_MAX
+    }
+
+    /// The size of the segments that are in use, with the deleted records in them.
+    #[inline]
+    pub fn used_bytes(&self) -> u64 {
+        (self.used_segments.load(Relaxed) * SEGMENT_BYTES) as u64
+    }
+
+    /// The memory that is about to be freed by writes.
+    pub fn backlog(&self) -> usize {
+        if self.is_failing() {
+            0
+        } else {
+            self.backlog.load(Relaxed)
+        }
+    }
+
+    /// Whether demotion has to wait for the disk.
+    pub fn is_behind(&self) -> bool {
+        self.backlog() > BACKLOG_MAX
+    }
+
+    /// Blocks while the backlog is more than `factor` times its limit. For loading, which has no clients to slow down.
+    pub fn await_writes(&self, factor: usize) {
+        while self.backlog() > factor * BACKLOG_MAX {
+            std::thread::sleep(Duration::from_micros(200));
+        }
+    }
+
+    /// Whether a write has failed and has not succeeded since.
+    pub fn is_failing(&self) -> bool {
+        self.failed_writes.load(Relaxed) > 0
+    }
+
+    /// Repeats the failed writes.
+    pub fn retry_writes(&self) {
+        let retries = std::mem::take(&mut *lock(&self.retries));
+        retries
+            .into_iter()
+            .for_each(|write| submit(&self.writers, write));
+    }
+
+    fn free_segments(&self) -> usize {
+        self.segments - self.used_segments.load(Relaxed)
+    }
+
+    fn reserve(&self) -> usize {
+        2 * self.shards + self.segments / RESERVE_DIVISOR
+    }
+
+    /// Whether only the reserve is free.
+    pub fn is_full(&self) -> bool {
+        self.free_segments() <= self.reserve()
+    }
+
+    /// Segments with fewer live bytes should be compacted, given the live bytes of all. It is zero while there is enough room.
+    pub fn compaction_threshold(&self, live_bytes: u64) -> u64 {
+        if self.free_segments() > self.reserve() + self.segments / COMPACTION_DIVISOR {
+            return 0;
+        }
+        let most = SEGMENT_BYTES as u64 * COMPACTED_PERCENT_MAX / 100;
+        let mean = live_bytes / self.used_segments.load(Relaxed).max(1) as u64;
+        match self.is_full() {
+            true => (mean + SEGMENT_BYTES as u64 / 8).min(most),
+            false => mean * COMPACTED_PERCENT_MAX / 100,
+        }
+    }
+
+    /// Sets room aside to move this many bytes. Half-moved segments free nothing, so they must not use up the reserve.
+    pub(super) fn promise(&self, bytes: i64) -> bool {
+        let room = self
+            .free_segments()
+            .min(self.reserve())
+            .saturating_sub(self.shards)
+            * SEGMENT_BYTES;
+        let added = |promised| {
+            (promised == 0 || promised + bytes <= room as i64).then_some(promised + bytes)
+        };
+        self.promised.fetch_update(Relaxed, Relaxed, added).is_ok()
+    }
+
+    /// The index of a free segment, and a number that distinguishes this use of it.
+    pub(super) fn allocate(&self, uses_reserve: bool) -> Option<(u32, u32)> {
+        let mut space = lock(&self.space);
+        if self.free_segments() == 0 || self.is_full() && !uses_reserve {
+            return None;
+        }
+        let first_unused = self.used_segments.fetch_add(1, Relaxed) as u32;
+        space.allocations = space.allocations.wrapping_add(1);
+        Some((space.free.pop().unwrap_or(first_unused), space.allocations))
+    }
+
+    pub(super) fn release(&self, segment: u32) {
+        let mut space = lock(&self.space);
+        space.free.push(segment);
+        self.used_segments.fetch_sub(1, Relaxed);
+    }
+
+    /// Runs a job that reads the file on another thread.
+    pub fn spawn(&self, job: impl FnOnce() + Send + 'static) {
+        submit(&self.readers, job);
+    }
+
+    /// Prepares to read at least these bytes.
+    pub(super) fn prepare_read(&self, bytes: Range<u64>) -> FileRead {
+        let offset = bytes.start - bytes.start % self.alignment as u64;
+        let length = ((bytes.end - offset) as usize).next_multiple_of(self.alignment);
+        let (buffer, range) = aligned(length, self.alignment);
+        FileRead {
+            fd: self.file.as_raw_fd(),
+            offset,
+            buffer,
+            range,
+        }
+    }
+
+    /// Reads them on this thread.
+    pub(super) fn read(&self, bytes: Range<u64>) -> io::Result<FileRead> {
+        if let delay @ 1.. = self.read_delay_us.load(Relaxed) {
+            std::thread::sleep(Duration::from_micros(delay));
+        }
+        let mut read = self.prepare_read(bytes);
+        self.file
+            .read_exact_at(&mut read.buffer[read.range.clone()], read.offset)?;
+        Ok(read)
+    }
+}
+
+/// A read of `buffer[range]` from `offset` of the file, with the alignment that O_DIRECT needs.
+#[allow(missing_docs)]
+pub struct FileRead {
+    pub fd: RawFd,
+    pub offset: u64,
+    pub buffer: Vec<u8>,
+    pub range: Range<usize>,
+}
+
+/// A buffer, and `length` aligned bytes in it.
+pub(super) fn aligned(length: usize, alignment: usize) -> (Vec<u8>, Range<usize>) {
+    let buffer = vec![0; length + alignment - 1];
+    let start = buffer.as_ptr().addr().wrapping_neg() % alignment;
+    (buffer, start..start + length)
+}
+
+/// Switches to O_DIRECT if the file system supports it, and returns the alignment of reads.
+fn enable_direct_io(file: &File) -> io::Result<usize> {
+    let (mut buffer, range) = aligned(2 * PAGE, PAGE);
+    let pages = &mut buffer[range];
+    if sys::set_direct_io(file, true).is_err() {
+        return Ok(1);
+    }
+    if file.write_all_at(pages, 0).is_ok() {
+        for size in [SECTOR, PAGE] {
+            if file
+                .read_exact_at(&mut pages[size..2 * size], size as u64)
+                .is_ok()
+            {
+                return Ok(size);
+            }
+        }
+    }
+    sys::set_direct_io(file, false).map(|()| 1)
+}

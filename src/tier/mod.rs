@@ -1,0 +1,84 @@
+//! The two places for cold values: compressed in memory, and a scratch file on disk (docs/design/tiering.md).
+//!
+//! This module stores bytes. `keyspace/cold.rs` converts values, and `shard/demotion.rs` chooses them.
+//!
+//! - `compression.rs`: zstd, and the training of its dictionaries
+//! - `disk.rs`: the file and its free space
+//! - `hints.rs`: which keys are known to be in memory
+//! - `record.rs`: stubs, and reading what they stand for
+//! - `segment.rs`: appends records to a part of the file
+//! - `stats.rs`: the counters for INFO
+
+mod compression;
+mod disk;
+mod hints;
+mod record;
+mod segment;
+mod stats;
+#[cfg(test)]
+mod tests;
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use crate::base::pool::Pool;
+
+pub use compression::{COMPRESSED_MAX, Compressor};
+pub use disk::{Disk, FileRead};
+pub use record::{Header, Record, Store, Tier, read_all};
+pub use segment::{Appender, RECORD_MAX};
+pub use stats::{Stat, Stats};
+
+/// What all shards of a server share.
+#[derive(Default)]
+pub struct Tiers {
+    /// Set at startup, with `tier-dir`.
+    pub disk: OnceLock<Arc<Disk>>,
+    /// Returns the memory that counts for `maxmemory`.
+    pub used_memory: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
+    /// The counters.
+    pub stats: stats::Stripes,
+    trainer: Arc<compression::Trainer>,
+    /// The number of the current memory shortage in the upper half, and in the lower the shards that have nothing left to demote.
+    exhausted: AtomicU64,
+}
+
+impl Tiers {
+    /// Whether one of this many shards may be able to free memory without evicting keys.
+    pub fn can_demote(&self, shards: usize) -> bool {
+        (self.exhausted.load(Relaxed) as u32 as usize) < shards
+    }
+
+    /// The number of the current memory shortage.
+    pub fn shortage(&self) -> u32 {
+        (self.exhausted.load(Relaxed) >> 32) as u32
+    }
+
+    /// Adds or removes a shard that has nothing left to demote, unless that shortage has ended.
+    pub fn count_exhausted(&self, shortage: u32, change: i64) {
+        let changed =
+            |word: u64| ((word >> 32) as u32 == shortage).then(|| word.wrapping_add_signed(change));
+        _ = self.exhausted.fetch_update(Relaxed, Relaxed, changed);
+    }
+
+    /// There is enough memory, so in the next shortage all shards try again.
+    pub fn end_shortage(&self) {
+        let next = |word: u64| (word as u32 > 0).then(|| ((word >> 32) + 1) << 32);
+        _ = self.exhausted.fetch_update(Relaxed, Relaxed, next);
+    }
+}
+
+impl std::fmt::Debug for Tiers {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Tiers").finish_non_exhaustive()
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Runs a job on a pool. Unit tests and simulations must be deterministic, so there it runs at once.
+fn submit(pool: &Pool, job: impl FnOnce() + Send + 'static) {
+    if cfg!(test) { job() } else { pool.submit(job) }
+}
