@@ -30,6 +30,8 @@ use crate::engine::eviction::used_memory;
 /// Cached copies may take this fraction of the uncompressed size of all compressed values, and at least the second size.
 const CACHE_DIVISOR: u64 = 10;
 const CACHE_BYTES_MIN: u64 = 1 << 20;
+/// Copies may also take this fraction of `maxmemory` above the watermark, as long as the same fraction is free.
+const SPARED_DIVISOR: u64 = 16;
 /// Pressure ends this fraction below where it began. A sweep must also free this fraction of its shard's share to count as useful.
 const MARGIN_DIVISOR: u64 = 64;
 /// An unused value is demoted by the third sweep at the latest, and by one more if compressing it fails.
@@ -61,6 +63,8 @@ pub(crate) struct Tiering {
     pub is_on: bool,
     pub disk: Option<Arc<Disk>>,
     pressure: Pressure,
+    /// Cached copies have to go.
+    trims_cache: bool,
     /// What a useful sweep frees under that pressure.
     useful_bytes: u64,
     /// The size of all cached copies, now and at the end of the last sweep.
@@ -156,6 +160,18 @@ impl Tiering {
         self.cached_bytes.0 = cached + tiers.stats.sum(Tier::Disk, Stat::CachedBytes);
         let has_cached_more =
             self.cached_bytes.0.saturating_sub(self.cached_bytes.1) > limit / MARGIN_DIVISOR;
+        let spared = cx.config.maxmemory / SPARED_DIVISOR;
+        self.trims_cache = match pressure {
+            Pressure::Memory => {
+                cached > budget
+                    || self.cached_bytes.0 > spared
+                    || used + spared > cx.config.maxmemory
+            }
+            _ => pressure == Pressure::Cache,
+        };
+        if let Some(shard) = cx.shard.as_mut().filter(|_| pressure < self.pressure) {
+            shard.end_pressure();
+        }
         if pressure != self.pressure || has_ended || has_cached_more {
             self.useless_sweeps = 0;
         }
@@ -180,10 +196,14 @@ impl Tiering {
         let has_work = |shard: &Shard| self.swept_state != Some(state_of(cx, shard));
         self.next_step_ms = match self.sweep {
             _ if self.is_urgent() => Some(0),
+            _ if self.pressure == Pressure::None && !cx.config.value_compression => None,
             Some(_) if cx.counters().processed.get() == self.processed => Some(0),
             Some(_) => Some(self.paced_ms + PACE_MS),
             None if self.pressure > Pressure::None => Some(self.rests_until_ms),
-            None => (cx.config.value_compression && cx.shard.as_deref().is_some_and(has_work))
+            None => cx
+                .shard
+                .as_deref()
+                .is_some_and(has_work)
                 .then_some(self.rests_until_ms),
         }
         .map(|at_ms| at_ms.max(self.waits_until_ms));
@@ -191,6 +211,12 @@ impl Tiering {
 
     fn step(&mut self, cx: &Context, shard: &mut Shard, slice: &Slice) {
         let now_ms = cx.clock.steady_ms();
+        let before = (
+            self.sweep,
+            self.swept_state,
+            self.dictionaries,
+            self.expired_awaited_ms,
+        );
         if self.sweep.is_none() {
             self.swept_state = Some(state_of(cx, shard));
             let expires_awaited = now_ms >= self.expired_awaited_ms + AWAITED_MS;
@@ -205,14 +231,11 @@ impl Tiering {
                 ..Goals::default()
             });
         }
-        let is_paced = self.pressure != Pressure::Cache || now_ms >= self.paced_ms + PACE_MS;
-        if is_paced {
-            self.paced_ms = now_ms;
-        }
+
         self.processed = cx.counters().processed.get();
         let goals = Goals {
-            compresses: is_paced,
-            trims_cache: self.pressure >= Pressure::Cache,
+            compresses: self.pressure != Pressure::Cache,
+            trims_cache: self.trims_cache,
             spills: self.pressure == Pressure::Memory,
             ..self.sweep.unwrap_or_default()
         };
@@ -222,7 +245,16 @@ impl Tiering {
             cx.links.locks.has_any().then_some(&is_locked),
             &|| slice.is_over(),
         ) {
-            Sweep::Running => {}
+            // No sweep has begun.
+            Sweep::Trimmed => {
+                (
+                    self.sweep,
+                    self.swept_state,
+                    self.dictionaries,
+                    self.expired_awaited_ms,
+                ) = before
+            }
+            Sweep::Running => self.paced_ms = now_ms,
             Sweep::Waiting => self.waits_until_ms = now_ms + 1,
             Sweep::Complete(findings) => self.end_sweep(cx, findings),
         }

@@ -9,11 +9,12 @@ use std::borrow::Cow;
 use std::io;
 
 use super::sizes::SizeClass;
-use super::{KeyEntry, Keyspace, Value};
+use super::{Hint, KeyEntry, Keyspace, Value};
 use crate::base::module::Module;
 use crate::resp::ErrorReply;
 use crate::resp::request::Key;
 use crate::structures::entry::{ColdStore, Loaded};
+use crate::structures::table::Element;
 use crate::tier::{Header, Record, Store, Tier, read_all};
 
 pub use format::Format;
@@ -157,6 +158,16 @@ impl Keyspace {
             .tables
             .get_mut(table_index)?
             .find_mut(key.hash, key.bytes)
+    }
+
+    /// The same by the key's hash, with its database.
+    pub fn find_hinted(&mut self, key: Hint) -> Option<(usize, &mut KeyEntry)> {
+        let (db, table_index) = (key.db as usize, self.table_index(key.slot));
+        let table = self.dbs[db].tables.get_mut(table_index)?;
+        Some((
+            db,
+            table.find_mut_by(key.hash, |entry| entry.hash() == key.hash)?,
+        ))
     }
 
     /// Visits all entries of a database, with temporary copies in place of the cold ones. It blocks while they are read.

@@ -46,9 +46,9 @@ impl Vacant for Table<KeyEntry> {
 /// A key that will be looked up soon; from [`Keyspace::hint`].
 #[derive(Clone, Copy)]
 pub struct Hint {
-    hash: u64,
-    db: u32,
-    slot: Slot,
+    pub(super) hash: u64,
+    pub(super) db: u32,
+    pub(super) slot: Slot,
 }
 
 /// If drawing a table takes more tries than this on average, it is quicker to count through all of them.

@@ -10,7 +10,10 @@ use crate::keyspace::cold::{ColdEntry, READ_BATCH_BYTES, READ_OVERHEAD, decode};
 use crate::resp::ErrorReply;
 use crate::resp::request::Key;
 use crate::structures::entry::Age;
-use crate::tier::{Disk, Header, Record, read_all};
+use crate::tier::{Disk, Header, Record, Tier, read_all};
+
+/// The most uses that a cached copy is credited with.
+const USES_MAX: u8 = 4;
 
 impl Shard {
     /// Whether values can be cold.
@@ -30,13 +33,21 @@ impl Shard {
         if entry.age() != Age::Recent {
             entry.set_age(Age::Recent);
         }
-        if !entry.needs_load() || super::access::is_due(entry, self.now) && !self.replaying {
+        if !entry.is_cold() || super::access::is_due(entry, self.now) && !self.replaying {
             return Ok(0);
         }
-        let bytes = entry
-            .loaded()?
-            .stub()
-            .map_or(0, |it| Header::of(it).length as usize);
+        let loaded = entry
+            .cold()
+            .filter(|_| entry.needs_load())
+            .map(|(store, stub)| (store.tier(), Header::of(stub).length as usize));
+        entry.loaded()?;
+        if let Some(uses) = entry.cached_uses().filter(|it| **it < USES_MAX) {
+            *uses += 1;
+        }
+        let Some((tier, bytes)) = loaded else {
+            return Ok(0);
+        };
+        demoter.add_copy(tier, self.keyspace.hint(db as u32, key.slot, key.hash));
         demoter.loaded_bytes += bytes;
         Ok(bytes)
     }
@@ -52,14 +63,30 @@ impl Shard {
         None
     }
 
-    /// Caches the bytes of that record, unless the key has changed.
-    pub fn end_preload(&mut self, db: usize, key: &Key<'_>, record: &Record, bytes: Vec<u8>) {
-        if let Some(entry) = self.keyspace.find_to_move(db, key)
-            && entry.needs_load()
-            && entry.has_record(record)
-        {
-            entry.cache(decode(&record.stub, bytes));
+    /// Caches the bytes of that record, unless the key has changed. False if its value has to be read from another place now.
+    pub fn end_preload(
+        &mut self,
+        db: usize,
+        key: &Key<'_>,
+        record: &Record,
+        bytes: Vec<u8>,
+    ) -> bool {
+        let (Some(demoter), Some(entry)) = (&mut self.demoter, self.keyspace.find_to_move(db, key))
+        else {
+            return true;
+        };
+        if entry.needs_read() && !entry.has_record(record) {
+            return false;
         }
+        entry.set_age(Age::Awaited);
+        if entry.needs_read() {
+            entry.cache(decode(&record.stub, bytes));
+            demoter.add_copy(
+                Tier::Disk,
+                self.keyspace.hint(db as u32, key.slot, key.hash),
+            );
+        }
+        true
     }
 }
 

@@ -7,11 +7,12 @@
 use std::sync::Arc;
 
 use super::cold_reads::ReadBatch;
+use super::copy_queue::{CopyQueue, Trimmed};
 use super::search::{self, Indexes};
 use super::state::Shard;
 use crate::config::Config;
 use crate::keyspace::cold::{ColdEntry, Format, format_of};
-use crate::keyspace::{KeyEntry, Keyspace};
+use crate::keyspace::{Hint, KeyEntry, Keyspace};
 use crate::resp::request::Key;
 use crate::structures::entry::Age;
 use crate::structures::table::Element;
@@ -19,8 +20,11 @@ use crate::tier::{
     Appender, COMPRESSED_MAX, Compressor, Disk, Header, Record, Stat, Stats, Tier, Tiers,
 };
 
-/// Values are demoted from this percentage of `maxmemory` on.
-const WATERMARK_PERCENT: u64 = 90;
+/// Values are demoted from this percentage of `maxmemory` on. The rest absorbs bursts, and the fragmentation that demotion causes.
+const WATERMARK_PERCENT: u64 = 80;
+/// The percentage of new copies that displace other copies, after a sweep that has found few resident values to demote or many. The
+/// others displace whatever the sweep finds, so that idle resident values give way to the cache.
+const DISPLACING_PERCENT: (usize, usize) = (95, 60);
 /// Compression must shrink a value to this percentage.
 const COMPRESSED_PERCENT_MAX: usize = 80;
 /// A shorter compressed value would free too little by moving to disk.
@@ -48,9 +52,9 @@ pub fn watermark(config: &Config) -> u64 {
 pub struct Goals {
     /// It compresses resident values.
     pub compresses: bool,
-    /// It drops the copies of compressed values.
+    /// It drops cached copies. Those of values on disk only if it also `spills`.
     pub trims_cache: bool,
-    /// It moves values to disk, and drops the copies of those that are there.
+    /// It moves values to disk.
     pub spills: bool,
     /// It demotes recently used values too.
     pub ignores_age: bool,
@@ -67,12 +71,16 @@ pub struct Findings {
     pub visited: u64,
     /// Bytes of memory that it has freed, and of records that it has compacted.
     pub freed: u64,
+    /// The part of that which were cached copies.
+    dropped: u64,
     /// Bytes that a later sweep may demote.
     pub remaining: u64,
 }
 
 /// The result of a step.
 pub enum Sweep {
+    /// The step has only dropped copies.
+    Trimmed,
     /// It continues.
     Running,
     /// It waits for the disk or for a dictionary.
@@ -97,6 +105,10 @@ pub(super) struct Demoter {
     /// In the live keyspace, and in the one that is being loaded.
     positions: [Position; 2],
     findings: Findings,
+    /// The last sweep has mostly dropped copies.
+    finds_only_copies: bool,
+    /// By tier.
+    copies: [CopyQueue; 2],
     /// The records that compaction moves next.
     moving: ReadBatch,
     /// While loading: the memory use from which compressing is worth another try.
@@ -116,6 +128,13 @@ struct Rules<'a> {
     compaction_threshold: u64,
 }
 
+impl Rules<'_> {
+    fn is_locked(&self, entry: &KeyEntry) -> bool {
+        self.is_locked
+            .is_some_and(|is_locked| is_locked(entry.hash()))
+    }
+}
+
 enum Action {
     DropCopy,
     Compress,
@@ -131,6 +150,52 @@ impl Demoter {
         self.disk().map_or(0, |disk| {
             disk.compaction_threshold(self.tiers.stats.sum(Tier::Disk, Stat::StoredBytes))
         })
+    }
+
+    /// Registers a new cached copy.
+    pub fn add_copy(&mut self, tier: Tier, key: Hint) {
+        self.copies[tier as usize].push(key, self.stats.get(tier, Stat::Copies));
+    }
+
+    /// Drops a few copies from a queue. False if it is the sweep's turn instead.
+    fn trim(&mut self, keyspace: &mut Keyspace, rules: &Rules<'_>) -> bool {
+        let percent = if self.finds_only_copies {
+            DISPLACING_PERCENT.0
+        } else {
+            DISPLACING_PERCENT.1
+        };
+        let is_due = |tier: &Tier| {
+            let queue = &self.copies[*tier as usize];
+            queue.has_candidates()
+                && if rules.goals.spills {
+                    queue.is_behind(percent)
+                } else {
+                    *tier == Tier::Compressed
+                }
+        };
+        let Some(tier) = [Tier::Compressed, Tier::Disk].into_iter().find(is_due) else {
+            return false;
+        };
+        let mut queue = std::mem::take(&mut self.copies[tier as usize]);
+        queue.trim(keyspace, |db, entry| {
+            let stays = entry.age() == Age::Awaited
+                || rules.is_locked(entry)
+                || self.choose(db, entry, rules).is_none()
+                || tier == Tier::Disk && self.remove_hint(db, entry);
+            if stays {
+                return Trimmed::Kept;
+            }
+            entry.take_cached();
+            Trimmed::Dropped
+        });
+        self.copies[tier as usize] = queue;
+        true
+    }
+
+    /// True if the key had a hint. Requests may then be on their way, so its value has to stay in memory a little longer.
+    fn remove_hint(&self, db: usize, entry: &KeyEntry) -> bool {
+        self.disk()
+            .is_some_and(|it| it.hints.remove(db, entry.hash()))
     }
 
     /// Visits the next bucket. False if there is none.
@@ -225,19 +290,12 @@ impl Demoter {
             entry.make_resident();
             return None;
         }
-        let drops = if is_on_disk {
-            goals.spills
-        } else {
-            goals.trims_cache
-        };
+        let drops = goals.trims_cache && (goals.spills || !is_on_disk);
         drops.then_some((Action::DropCopy, format, Header::of(stub).length as usize))
     }
 
     fn visit(&mut self, db: usize, entry: &mut KeyEntry, rules: &Rules<'_>) {
-        if rules
-            .is_locked
-            .is_some_and(|is_locked| is_locked(entry.hash()))
-        {
+        if rules.is_locked(entry) {
             return;
         }
         let Some((action, format, bytes)) = self.choose(db, entry, rules) else {
@@ -252,15 +310,13 @@ impl Demoter {
             }
             _ => true,
         };
-        // Requests may be on their way because of a hint, so the value stays for one more sweep.
-        let was_hinted = is_idle
-            && goals.spills
-            && self
-                .disk()
-                .is_some_and(|it| it.hints.remove(db, entry.hash()));
+        let was_hinted = is_idle && goals.spills && self.remove_hint(db, entry);
         let freed = match action {
             _ if !is_idle || was_hinted && !goals.ignores_age => None,
-            Action::DropCopy => entry.take_cached().map(|_| bytes),
+            Action::DropCopy => {
+                self.findings.dropped += bytes as u64;
+                entry.take_cached().map(|_| bytes)
+            }
             Action::Compress if !goals.compresses => None,
             Action::Compress => {
                 let stub_max = if rules.config.tier_stress {
@@ -359,6 +415,8 @@ impl Shard {
                 stats,
                 positions: Default::default(),
                 findings: Findings::default(),
+                finds_only_copies: false,
+                copies: Default::default(),
                 moving: ReadBatch::default(),
                 compresses_from: 0,
                 accesses: 0,
@@ -377,6 +435,14 @@ impl Shard {
         }
     }
 
+    /// Memory is no longer short, so the copies so far have been paid for.
+    pub fn end_pressure(&mut self) {
+        self.demoter
+            .iter_mut()
+            .flat_map(|it| &mut it.copies)
+            .for_each(CopyQueue::reset_balance);
+    }
+
     /// Continues the sweep until the time `is_over`.
     pub fn sweep(
         &mut self,
@@ -387,9 +453,7 @@ impl Shard {
         let Some(demoter) = &mut self.demoter else {
             return Sweep::Complete(Findings::default());
         };
-        if demoter.tiers.awaits_dictionary() || demoter.disk().is_some_and(|it| it.is_behind()) {
-            return Sweep::Waiting;
-        }
+
         let compaction_threshold = demoter.compaction_threshold();
         let rules = Rules {
             goals,
@@ -398,6 +462,15 @@ impl Shard {
             is_locked,
             compaction_threshold,
         };
+        while goals.trims_cache && demoter.trim(&mut self.keyspace, &rules) {
+            if is_over() {
+                return Sweep::Trimmed;
+            }
+        }
+        if demoter.tiers.awaits_dictionary() || demoter.disk().is_some_and(|disk| disk.is_behind())
+        {
+            return Sweep::Waiting;
+        }
         let mut checked = demoter.findings;
         while demoter.compact(&mut self.keyspace, false) {
             if !demoter.sweep_bucket(&mut self.keyspace, false, &rules) {
@@ -405,6 +478,8 @@ impl Shard {
                     break;
                 }
                 demoter.positions[0] = Position::default();
+                demoter.finds_only_copies =
+                    4 * demoter.findings.dropped >= 3 * demoter.findings.freed;
                 return Sweep::Complete(std::mem::take(&mut demoter.findings));
             }
             let now = demoter.findings;

@@ -154,7 +154,11 @@ impl Export {
     /// Fails the transfer if one of these keys has a value that the target cannot store.
     fn check_values(&self, keyspace: &Keyspace, keys: &[&[u8]]) {
         let unsupported = keys.iter().find_map(|key| {
-            let value = keyspace.find(DB, &Key::new(key))?.boxed_in_memory()?;
+            // Of the values that can be cold, only those of modules can be unsupported.
+            let entry = keyspace
+                .find(DB, &Key::new(key))
+                .filter(|it| !it.is_cold() || it.module().is_some());
+            let value = entry?.loaded().ok()?.boxed()?;
             value.unsupported_by(self.peer.get()?)
         });
         if let Some(value) = unsupported {

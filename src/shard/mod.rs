@@ -8,6 +8,7 @@
 //! - `budget.rs`: the memory budgets of the running request
 //! - `cold_reads.rs`: loads cold values
 //! - `copy_on_write.rs`: copy-on-write hooks for snapshots and the undo log
+//! - `copy_queue.rs`: chooses which cached copies of cold values to drop
 //! - `demotion.rs`: finds idle values and makes them cold
 //! - `evict.rs`: eviction on one shard
 //! - `export.rs`: copies migrating slots while commands change them
@@ -37,6 +38,7 @@ mod budget;
 mod change_tests;
 mod cold_reads;
 mod copy_on_write;
+mod copy_queue;
 pub mod demotion;
 mod evict;
 mod export;

@@ -335,6 +335,7 @@ impl<V: Held> Entry<V> {
         // SAFETY: it was allocated with this layout and is borrowed exclusively; only an embedded value points into it.
         self.at = unsafe { relocator.raw(self.at, layout(self.size())) };
         self.follow_move();
+        self.relocate_cached(relocator);
         if let Some(mut text) = self.take_text() {
             relocator.unshared(&mut text);
             // SAFETY: the pointer goes back to where it was, over the integer that took its place.

@@ -105,6 +105,7 @@ impl Store {
     /// Counts added or removed entries with this stub, and cached copies of its value.
     pub fn account(&self, stub: &[u8], entries: i64, copies: i64) {
         let (tier, length) = (self.tier(), i64::from(Header::of(stub).length));
+        self.stats.add(tier, Stat::Copies, copies);
         self.stats.add(tier, Stat::CachedBytes, copies * length);
         if entries != 0 {
             let mut stored = stub.len() as i64;

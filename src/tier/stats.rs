@@ -16,7 +16,9 @@ pub enum Stat {
     ValueBytes,
     /// Their size in the tier.
     StoredBytes,
-    /// The size of those that have a cached copy.
+    /// Those that have a cached copy.
+    Copies,
+    /// The size of these.
     CachedBytes,
     /// Values that were loaded for commands. CONFIG RESETSTAT resets this counter and the following ones.
     Loads,
@@ -49,6 +51,13 @@ impl Stats {
         if amount != 0 {
             self.by_tier[tier as usize][stat as usize].fetch_add(amount, Relaxed);
         }
+    }
+
+    /// This stripe's part of a counter.
+    pub fn get(&self, tier: Tier, stat: Stat) -> usize {
+        self.by_tier[tier as usize][stat as usize]
+            .load(Relaxed)
+            .max(0) as usize
     }
 
     /// Counts values that commands have needed, wherever they were.

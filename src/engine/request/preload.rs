@@ -305,11 +305,10 @@ impl Core {
     /// Caches a value that has been read. After a failure the request runs anyway, tries again, and reports the error.
     pub(crate) fn on_value_read(&mut self, shard: &mut Shard, read: ValueRead) {
         self.preloads.in_flight_bytes -= read.record.length().max(READ_BYTES_MIN);
-        if let (Some(bytes), Some(disk)) = (read.bytes, self.cx.tiers.disk.get()) {
+        if let Some(bytes) = read.bytes {
             let (db, key) = (read.key.0, Key::new(&read.key.1));
-            shard.end_preload(db, &key, &read.record, bytes);
             read.record.store.count_load(read.begun);
-            if shard.begin_preload(disk, db, &key).is_some() && !self.cx.config.tier_stress {
+            if !shard.end_preload(db, &key, &read.record, bytes) && !self.cx.config.tier_stress {
                 return self.preloads.add(read.requester, vec![read.key]); // compaction has moved it meanwhile
             }
         }

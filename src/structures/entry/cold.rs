@@ -12,6 +12,7 @@ use super::{
     AGE_MASK, AGE_SHIFT, Entry, Held, INLINE_MAX, KIND_CACHED, KIND_COLD, NewValue, Payload,
     allocate,
 };
+use crate::base::relocate::Relocator;
 
 /// The longest stub.
 pub const STUB_MAX: usize = u16::MAX as usize;
@@ -64,6 +65,7 @@ pub enum Age {
 struct Cached<V: Held> {
     store: Arc<V::Store>,
     value: Loaded<V>,
+    uses: u8,
 }
 
 impl<V: Held> Entry<V> {
@@ -167,10 +169,41 @@ impl<V: Held> Entry<V> {
                 let store = Arc::from_raw(self.store_pointer());
                 self.set_pointer(
                     KIND_CACHED,
-                    Box::into_raw(Box::new(Cached { store, value })),
+                    Box::into_raw(Box::new(Cached {
+                        store,
+                        value,
+                        uses: 0,
+                    })),
                 );
             }
         }
+    }
+
+    /// A counter that belongs to the cached copy, for the replacement policy.
+    #[inline]
+    pub fn cached_uses(&mut self) -> Option<&mut u8> {
+        // SAFETY: the kind says that the entry owns such a box, and it is borrowed exclusively.
+        (self.kind() == KIND_CACHED)
+            .then(|| unsafe { &mut (*self.take::<*mut Cached<V>>(self.value_offset())).uses })
+    }
+
+    /// Offers the cached copy for defragmentation, unless it consists of several allocations.
+    pub(super) fn relocate_cached(&mut self, relocator: &mut Relocator) {
+        if self.kind() != KIND_CACHED {
+            return;
+        }
+        // SAFETY: as in `take_cached`. The box goes back below.
+        let mut cached = unsafe { Box::from_raw(self.take::<*mut Cached<V>>(self.value_offset())) };
+        relocator.boxed(&mut cached);
+        match &mut cached.value {
+            Loaded::String(bytes) => relocator.vec(bytes),
+            Loaded::Value(value) => value
+                .run_mut()
+                .into_iter()
+                .for_each(|run| run.relocate(relocator)),
+        }
+        // SAFETY: the box has taken over the previous pointer.
+        unsafe { self.set_pointer(KIND_CACHED, Box::into_raw(cached)) };
     }
 
     /// Removes the cached copy.
@@ -180,7 +213,7 @@ impl<V: Held> Entry<V> {
         }
         // SAFETY: the pointer came from `Box::into_raw`, and is replaced here. `&mut self` excludes references to the copy.
         unsafe {
-            let Cached { store, value } =
+            let Cached { store, value, .. } =
                 *Box::from_raw(self.take::<*mut Cached<V>>(self.value_offset()));
             self.set_pointer(KIND_COLD, Arc::into_raw(store));
             self.cold()

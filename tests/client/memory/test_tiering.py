@@ -268,7 +268,7 @@ def test_failed_writes_lose_nothing_and_are_repeated(servers):
     wait_for_info(client, b"tier_disk_write_status:err")
     verify(client, accepted)
     resource.prlimit(server.pid, resource.RLIMIT_FSIZE, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
-    wait_until(lambda: used(client) < 0.89 * LIMIT, 30, "demotion to resume")
+    wait_until(lambda: used(client) < 0.85 * LIMIT, 30, "demotion to resume")
     store(client, range(KEYS // 3), prefix="more")
     verify(client, accepted)
 
