@@ -137,8 +137,8 @@ def extstore(bench: Bench, keys: int) -> Target:
     port, memory = ports.free_port(), bench.options.memory
     target = bench.peer(Target("extstore", port, 0, "memcache_text"), [
         bench.options.memcached, "-l", "127.0.0.1", "-p", str(port), "-u", os.environ.get("USER", "root"), "-m", str(memory),
-        "-t", str(bench.options.shards), "-o", f"ext_path={bench.scratch}/extstore:{10 * memory}M,ext_threads=8,ext_max_sleep=1000",
-        "-o", "slab_automove_freeratio=0.1"])
+        "-t", str(bench.options.shards), "-o", f"ext_path={bench.scratch}/extstore:{10 * memory}M,ext_threads=8,ext_max_sleep=10000",
+        "-o", "slab_automove_window=3,slab_automove_freeratio=0.2,ext_recache_rate=20"])
     time.sleep(1)
     with socket.create_connection(("127.0.0.1", port)) as connection, connection.makefile("rb") as replies:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -147,7 +147,7 @@ def extstore(bench: Bench, keys: int) -> Target:
             if n % 1000 == 0:  # it has no backpressure, and evicts what it cannot write in time
                 connection.sendall(b"version\r\n")
                 replies.readline()
-                time.sleep(0.02)
+                time.sleep(0.03)
     return target
 
 

@@ -215,6 +215,15 @@ pub fn discard_free_regions() {
     }
 }
 
+/// Makes the calling thread allocate from the first arena. Free space in a slab is only reused by the threads of its arena.
+pub fn use_shared_arena() {
+    thread_local! { static IS_SHARED: Cell<bool> = const { Cell::new(false) }; }
+    if !IS_SHARED.replace(true) {
+        // SAFETY: the control takes an `unsigned`.
+        _ = unsafe { tikv_jemalloc_ctl::raw::write(b"thread.arena\0", 0u32) };
+    }
+}
+
 /// Calls a control that neither takes nor returns a value.
 fn trigger(name: &CStr) {
     // SAFETY: the name is a C string, and no other memory is passed.

@@ -2,7 +2,7 @@
 //!
 //! | Pressure | Sweeps |
 //! |---|---|
-//! | none | compress, with a small share of a busy core's time |
+//! | none | compress, with a small share of a busy core's time unless memory grows quickly |
 //! | the cached copies of compressed values exceed their budget | drop copies, as a background job |
 //! | memory is above the watermark | do everything, as a background job |
 //!
@@ -38,6 +38,9 @@ const MARGIN_DIVISOR: u64 = 64;
 const USELESS_SWEEPS_MAX: u32 = 5;
 /// After this many sweeps above `maxmemory`, readers must be taking back what is freed.
 const SWEEPS_OVER_LIMIT_MAX: u32 = 16;
+/// Once memory has grown by this fraction and this size since the last sweep, compression becomes a background job.
+const GROWTH_DIVISOR: u64 = 8;
+const GROWTH_BYTES_MIN: u64 = 16 << 20;
 /// Without pressure, a core that has requests takes a step this often.
 const PACE_MS: i64 = 4;
 /// The pause between sweeps without pressure: a second, or a millisecond for this many keys.
@@ -69,6 +72,10 @@ pub(crate) struct Tiering {
     useful_bytes: u64,
     /// The size of all cached copies, now and at the end of the last sweep.
     cached_bytes: (u64, u64),
+    /// The memory in use, and the least that was since the end of the last sweep and since all shards last began to try.
+    used: u64,
+    used_after_sweep: u64,
+    used_at_retry: u64,
     useless_sweeps: u32,
     sweeps_over_limit: u32,
     /// The shortage in which this shard counts as exhausted.
@@ -128,6 +135,10 @@ impl Tiering {
         self.pressure > Pressure::None && self.useless_sweeps < USELESS_SWEEPS_MAX
     }
 
+    fn is_growing(&self) -> bool {
+        self.used - self.used_after_sweep > (self.used / GROWTH_DIVISOR).max(GROWTH_BYTES_MIN)
+    }
+
     fn measure(&mut self, cx: &mut Context, used: u64) {
         let (tiers, now_ms) = (&cx.tiers, cx.clock.steady_ms());
         let backlog = self.disk.as_ref().map_or(0, |it| it.backlog() as u64);
@@ -150,7 +161,14 @@ impl Tiering {
             _ if exceeds(cached, budget, Pressure::Cache) => (Pressure::Cache, budget),
             _ => (Pressure::None, u64::MAX),
         };
-        if used.saturating_sub(backlog) <= lowered(watermark(&cx.config)) {
+        (self.used, self.used_after_sweep) = (used, self.used_after_sweep.min(used));
+        let level = used.saturating_sub(backlog).min(cx.config.maxmemory);
+        self.used_at_retry = self.used_at_retry.min(level);
+        if level <= lowered(watermark(&cx.config)) || lowered(level) > self.used_at_retry {
+            self.used_at_retry = level;
+            if pressure == Pressure::Memory {
+                self.useless_sweeps = 0;
+            }
             tiers.end_shortage();
         }
         let has_ended = self
@@ -197,6 +215,7 @@ impl Tiering {
         self.next_step_ms = match self.sweep {
             _ if self.is_urgent() => Some(0),
             _ if self.pressure == Pressure::None && !cx.config.value_compression => None,
+            _ if cx.config.value_compression && self.is_growing() => Some(0),
             Some(_) if cx.counters().processed.get() == self.processed => Some(0),
             Some(_) => Some(self.paced_ms + PACE_MS),
             None if self.pressure > Pressure::None => Some(self.rests_until_ms),
@@ -263,6 +282,7 @@ impl Tiering {
     fn end_sweep(&mut self, cx: &Context, findings: Findings) {
         let now_ms = cx.clock.steady_ms();
         (self.sweep, self.cached_bytes.1) = (None, self.cached_bytes.0);
+        self.used_after_sweep = self.used;
         self.swept_state.take_if(|_| findings.remaining > 0);
         let rest_ms = if self.pressure == Pressure::None {
             REST_MS
@@ -274,10 +294,13 @@ impl Tiering {
         if self.disk.as_ref().is_some_and(|it| it.backlog() > 0) && cx.awaits_demotion {
             return; // the queued writes will free memory
         }
-        self.useless_sweeps = if findings.freed > self.useful_bytes {
-            0
-        } else {
-            self.useless_sweeps.saturating_add(1)
+        self.useless_sweeps = match findings.freed {
+            freed if freed > self.useful_bytes => 0,
+            // The first sweep may have begun before the pressure.
+            freed if freed + findings.remaining <= self.useful_bytes && self.useless_sweeps > 0 => {
+                USELESS_SWEEPS_MAX
+            }
+            _ => self.useless_sweeps.saturating_add(1),
         };
         self.sweeps_over_limit += u32::from(cx.awaits_demotion);
         let is_useless = self.useless_sweeps >= USELESS_SWEEPS_MAX

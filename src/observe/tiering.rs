@@ -22,7 +22,7 @@ pub(super) fn write(lines: &mut Lines, facts: &Facts<'_>) {
     let accesses = stats.accesses().max(loads);
     let share = |count: u64| format!("{:.4}", count as f64 / accesses.max(1) as f64);
     lines.put("tier_accesses", accesses);
-    lines.put("tier_memory_hit_rate", &share(accesses - loads));
+    lines.put("tier_memory_hit_rate", share(accesses - loads));
     for (tier, stem, is_used) in [
         (Tier::Compressed, "tier_compressed", has_compressed),
         (Tier::Disk, "tier_disk", disk.is_some()),
@@ -43,7 +43,7 @@ pub(super) fn write(lines: &mut Lines, facts: &Facts<'_>) {
             stats.sum(tier, Stat::Loads),
             stats.sum(tier, Stat::LoadNanos) as f64 / 1000.0,
         );
-        lines.put_joined(stem, "_hit_rate", &share(loads));
+        lines.put_joined(stem, "_hit_rate", share(loads));
         lines.put_joined(stem, "_load_usec", micros as u64);
         lines.put_joined(
             stem,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::base::clock;
 use crate::command::table;
 use crate::config::{CommandLine, Config};
+use crate::tier::Disk;
 use crate::tls;
 
 use super::boot::{enter_directory, initial_users, read_config};
@@ -26,6 +27,7 @@ pub(super) fn server(line: &CommandLine) -> Result<Vec<String>, String> {
         .extend(writable::check_data_directory(config)?);
     named_files(config, &loaded.users)?;
     cpu_list::parse(&config.server_cpulist)?;
+    Disk::check(config, config.shards.max(1) as usize)?;
     if (config.port, config.tls_port) == (0, 0) && config.unixsocket.is_none() {
         return Err(
             "Configured to not listen anywhere. Set 'port', 'tls-port' or 'unixsocket'.".to_owned(),

@@ -10,6 +10,7 @@ use super::cold_reads::ReadBatch;
 use super::copy_queue::{CopyQueue, Trimmed};
 use super::search::{self, Indexes};
 use super::state::Shard;
+use crate::base::allocator;
 use crate::config::Config;
 use crate::keyspace::cold::{ColdEntry, Format, format_of};
 use crate::keyspace::{Hint, KeyEntry, Keyspace};
@@ -404,6 +405,10 @@ impl Shard {
     /// Lets values become cold, if a tier is configured. That cannot be undone.
     pub fn enable_tiers(&mut self, tiers: &Arc<Tiers>) {
         if self.demoter.is_none() && (self.config.value_compression || tiers.disk.get().is_some()) {
+            if tiers.disk.get().is_some() {
+                // The thread that replaces a demoted value is often not the one that had allocated it.
+                allocator::use_shared_arena();
+            }
             let stats = tiers.stats.of(self.index);
             self.demoter = Some(Box::new(Demoter {
                 tiers: tiers.clone(),

@@ -123,6 +123,11 @@ impl Members {
         Self::default()
     }
 
+    /// See [`Table::grow_to`].
+    pub fn grow_to(&mut self, buckets: u32) {
+        self.table.grow_to(buckets);
+    }
+
     /// Adds an element unless its key is there; true if it was not.
     #[inline]
     pub fn add(&mut self, key: &[u8], value: &[u8]) -> bool {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use super::hints::Hints;
 use super::{lock, submit};
 use crate::base::pool::{Fallback, Pool};
-use crate::base::sys;
+use crate::base::{allocator, sys};
 use crate::config::Config;
 
 /// The unit in which space is allocated and reused.
@@ -69,11 +69,17 @@ struct Space {
 }
 
 impl Disk {
-    /// Creates the file that `config` asks for, if any. The error is for the operator.
-    pub fn configured(config: &Config, shards: usize) -> Result<Option<Arc<Disk>>, String> {
+    /// Checks that the directives of the tier fit together.
+    pub fn check(config: &Config, shards: usize) -> Result<(), String> {
         let Some(directory) = &config.tier_dir else {
-            return Ok(None);
+            return Ok(());
         };
+        if !directory.is_dir() {
+            return Err(format!(
+                "'{}' is not a directory. Check 'tier-dir'.",
+                directory.display()
+            ));
+        }
         let (size, least_mb) = (config.tier_max_size, SEGMENTS_PER_SHARD_MIN * shards as u64);
         if config.maxmemory == 0 && !config.tier_stress {
             return Err(
@@ -85,6 +91,16 @@ impl Disk {
                 "'tier-dir' needs a 'tier-max-size' of at least {least_mb}mb: {SEGMENTS_PER_SHARD_MIN}mb for each shard."
             ));
         }
+        Ok(())
+    }
+
+    /// Creates the file that `config` asks for, if any. The error is for the operator.
+    pub fn configured(config: &Config, shards: usize) -> Result<Option<Arc<Disk>>, String> {
+        let Some(directory) = &config.tier_dir else {
+            return Ok(None);
+        };
+        Disk::check(config, shards)?;
+        let size = config.tier_max_size;
         let disk = Disk::create(directory, size, shards, config.maxmemory).and_then(|disk| {
             sys::preallocate(&disk.file, disk.capacity())?;
             Ok(disk)
@@ -250,7 +266,10 @@ impl Disk {
 
     /// Runs a job that reads the file on another thread.
     pub fn spawn(&self, job: impl FnOnce() + Send + 'static) {
-        submit(&self.readers, job);
+        submit(&self.readers, || {
+            allocator::use_shared_arena();
+            job();
+        });
     }
 
     /// Prepares to read at least these bytes.

@@ -23,6 +23,7 @@ impl Context {
         self.gates.loading = load.is_some() && !self.gates.loading_beside;
         self.update_expiry_mode();
         if !self.gates.loading {
+            self.tiers.end_shortage(); // the sweeps so far have not seen the new data
             self.due_tasks.append(&mut self.tasks_after_loading);
         }
     }

@@ -104,7 +104,8 @@ impl Core {
         if connection.batch.is_none() {
             connection.state.wait_for(Awaited::Values);
             connection.preloaded = items.len() as u8;
-            let requesters = vec![Arc::new((self.cx.index, connection.place)); wanted.len()];
+            let requesters =
+                std::iter::repeat_n(Arc::new((self.cx.index, connection.place)), wanted.len());
             for ((owner, keys), requester) in wanted.into_iter().zip(requesters) {
                 match owner == self.cx.index {
                     true => self.preloads.add(requester, keys),

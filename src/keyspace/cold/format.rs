@@ -115,11 +115,12 @@ impl Format {
             Value::Json(document) => Some(document.root().text()),
             Value::Set(Set::Intset(set)) => Some(set.bytes().into()),
             _ if value.run().is_some() => value.run().map(|listpack| listpack.as_slice().into()),
-            Value::Hash(hash) => write_exactly(hash, HASH, |copy| copy.fields().eq(hash.fields())),
-            Value::Set(set) => write_exactly(set, SET, |copy| copy.iter().eq(set.iter())),
-            Value::List(list) => write_exactly(list, LIST_QUICKLIST_2, |_| true),
-            Value::Zset(zset) => write_exactly(zset, ZSET_2, |_| true),
-            _ => None,
+            _ => {
+                let bytes = write_unpacked(value)?;
+                let copy = self.read_unpacked(&bytes)?;
+                (copy.encoding_name() == value.encoding_name() && write_unpacked(&copy)? == bytes)
+                    .then_some(bytes.into())
+            }
         }
     }
 
@@ -138,25 +139,40 @@ impl Format {
             Format::Intset => Intset::from_bytes(&bytes)
                 .ok()
                 .map(|it| Value::Set(Set::Intset(it))),
-            Format::Hash => read(HASH, &bytes).map(Value::Hash),
-            Format::List => read(LIST_QUICKLIST_2, &bytes).map(Value::List),
-            Format::Set => read(SET, &bytes).map(Value::Set),
-            Format::Zset => read(ZSET_2, &bytes).map(Value::Zset),
+            Format::Hash | Format::List | Format::Set | Format::Zset => self.read_unpacked(&bytes),
         };
         Loaded::Value(value.expect("a cold value was encoded by this process"))
     }
+
+    /// The reverse of [`write_unpacked`].
+    fn read_unpacked(self, bytes: &[u8]) -> Option<Value> {
+        let (rdb, buckets) = bytes.split_last_chunk()?;
+        let mut value = match self {
+            Format::Hash => Value::Hash(read(HASH, rdb)?),
+            Format::List => Value::List(read(LIST_QUICKLIST_2, rdb)?),
+            Format::Set => Value::Set(read(SET, rdb)?),
+            _ => Value::Zset(read(ZSET_2, rdb)?),
+        };
+        match &mut value {
+            Value::Hash(Hash::Table(members)) => members.grow_to(u32::from_le_bytes(*buckets)),
+            Value::Set(Set::Table(members)) => members.grow_to(u32::from_le_bytes(*buckets)),
+            _ => {}
+        }
+        Some(value)
+    }
 }
 
-/// The RDB form of a value, if reading that gives an identical one.
-fn write_exactly<T: ValueType>(
-    value: &T,
-    kind: u8,
-    has_same_order: impl Fn(&T) -> bool,
-) -> Option<Cow<'static, [u8]>> {
-    let bytes = write(value);
-    let copy: T = read(kind, &bytes)?;
-    (copy.encoding() == value.encoding() && has_same_order(&copy) && write(&copy) == bytes)
-        .then_some(bytes.into())
+/// The RDB form of a collection, and the bucket count of its hash table.
+fn write_unpacked(value: &Value) -> Option<Vec<u8>> {
+    let (mut bytes, buckets) = match value {
+        Value::Hash(hash @ Hash::Table(members)) => (write(hash), members.bucket_count()),
+        Value::Set(set @ Set::Table(members)) => (write(set), members.bucket_count()),
+        Value::List(list) => (write(list), 0),
+        Value::Zset(zset) => (write(zset), 0),
+        _ => return None,
+    };
+    bytes.extend(buckets.to_le_bytes());
+    Some(bytes)
 }
 
 fn write(value: &impl Codec) -> Vec<u8> {

@@ -32,6 +32,21 @@ impl<E: Element> Table<E> {
         self.len = 0;
     }
 
+    /// The number of buckets, on which the order of the elements depends.
+    pub fn bucket_count(&self) -> u32 {
+        self.buckets
+    }
+
+    /// Grows to the bucket count of another table with the same elements.
+    pub fn grow_to(&mut self, buckets: u32) {
+        if buckets > 1 && self.is_small() {
+            self.widen();
+        }
+        while self.len > 0 && self.buckets < buckets {
+            self.add_bucket();
+        }
+    }
+
     #[cold]
     pub(super) fn grow(&mut self) {
         let buckets = self.buckets as usize;

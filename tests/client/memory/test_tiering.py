@@ -126,6 +126,7 @@ def test_no_client_can_tell_that_a_value_has_become_cold(servers, options, seed)
                ("SADD", "members", *(f"member:{n}" for n in range(300))), ("ZADD", "ranks", *(n // 2 for n in range(600)))]
     names += [command[1] for command in special]
     must_all(client, [*special, ("HDEL", "table", "long"), *(("PERSIST", name) for name in names)])
+    client.must("SREM", "members", *(f"member:{n}" for n in range(150)))
     client.must("CONFIG", "SET", "hash-max-listpack-entries", 1, "zset-max-listpack-entries", 1, "list-max-listpack-size", 1)
     looks = [("INFO", "keysizes"), ("HKEYS", "table"), ("SMEMBERS", "members")]
     looks += [(*command, name) for command in (["TYPE"], ["OBJECT", "ENCODING"], ["DUMP"], ["DEBUG", "DIGEST-VALUE"]) for name in names]
