@@ -435,7 +435,14 @@ impl Job {
         debug_assert!(shard.index == self.shard && !self.is_done());
         self.slices += 1;
         let covered = self.coverage.map_or(Ok(()), |it| it.check(shard));
-        self.result = covered.and_then(|()| (self.task)(shard, slice)).transpose();
+        shard.keyspace.read_error.take(); // from background work
+        let result = covered.and_then(|()| (self.task)(shard, slice));
+        self.result = shard
+            .keyspace
+            .read_error
+            .take()
+            .map_or(result, Err)
+            .transpose();
     }
 }
 

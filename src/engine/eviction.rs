@@ -21,7 +21,7 @@ use crate::engine::clients::Clients;
 use crate::engine::clients::memory::ClientMemory;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
-use crate::engine::tiering::can_demote;
+use crate::engine::tiering::{can_demote, is_full_of_data};
 
 /// The tolerated excess, for each shard.
 const TOLERANCE_PER_SHARD: u64 = 1 << 20;
@@ -307,6 +307,8 @@ impl Memory {
         if used > limit && can_demote(cx) {
             // Later requests wait for that (`request/preload.rs`).
             (cx.awaits_demotion, used) = (true, limit);
+        } else if used > limit && !is_full_of_data(cx) {
+            used = limit;
         }
         match shard {
             _ if used <= limit => {}
@@ -374,7 +376,7 @@ impl Memory {
                 }
                 let messages = shard.pushes.outbox_bytes().saturating_sub(messages_before);
                 used = used_memory(cx, clients).saturating_sub(messages as u64);
-                if used <= goal {
+                if used <= goal || cx.tiers.disk.get().is_some() && can_demote(cx) {
                     break 'cycle;
                 }
                 if spared == SPARED_MAX {

@@ -172,7 +172,9 @@ impl Simulation {
             return Err(format!("livelock: {:?}", waiting().collect::<Vec<_>>()));
         }
         if let Some(until) = state.idle_until().filter(|_| !has_acted) {
-            if waiting().next().is_none() && !self.server.disk.is_rewriting() {
+            // The requests of a client that has left may still wait for demotion.
+            let demotes = self.server.has_tiers() && until <= state.now_ns + NAP_MAX_NS;
+            if waiting().next().is_none() && !self.server.disk.is_rewriting() && !demotes {
                 return Ok(true);
             }
             let stalled = waiting().find(|op| !op.may_block);

@@ -21,7 +21,7 @@ use crate::net::Awaited;
 use crate::resp::request::Args;
 use crate::shard::demotion::{Findings, Goals, Sweep, watermark};
 use crate::shard::{Shard, Shards};
-use crate::tier::{Disk, Stat, Tier};
+use crate::tier::{Disk, Stat, Tier, Tiers};
 
 use crate::engine::context::Context;
 use crate::engine::core::{Core, TICK_MS};
@@ -30,10 +30,12 @@ use crate::engine::eviction::used_memory;
 /// Cached copies may take this fraction of the uncompressed size of all compressed values, and at least the second size.
 const CACHE_DIVISOR: u64 = 10;
 const CACHE_BYTES_MIN: u64 = 1 << 20;
-/// Copies may also take this fraction of `maxmemory` above the watermark, as long as the same fraction is free.
+/// While this fraction of `maxmemory` is free, indexed documents stay in memory, and so do copies up to the same size.
 const SPARED_DIVISOR: u64 = 16;
 /// Pressure ends this fraction below where it began. A sweep must also free this fraction of its shard's share to count as useful.
 const MARGIN_DIVISOR: u64 = 64;
+/// With a disk tier, `maxmemory-policy` applies only while data take this percentage of `maxmemory`.
+const DATA_PERCENT: u64 = 70;
 /// An unused value is demoted by the third sweep at the latest, and by one more if compressing it fails.
 const USELESS_SWEEPS_MAX: u32 = 5;
 /// After this many sweeps above `maxmemory`, readers must be taking back what is freed.
@@ -76,6 +78,9 @@ pub(crate) struct Tiering {
     used: u64,
     used_after_sweep: u64,
     used_at_retry: u64,
+    /// What the last sweep has found, and this shard's part of `Tiers::data_bytes`.
+    last: Findings,
+    data_bytes: u64,
     useless_sweeps: u32,
     sweeps_over_limit: u32,
     /// The shortage in which this shard counts as exhausted.
@@ -139,75 +144,96 @@ impl Tiering {
         self.used - self.used_after_sweep > (self.used / GROWTH_DIVISOR).max(GROWTH_BYTES_MIN)
     }
 
+    /// Updates the pressure, and whether requests wait.
     fn measure(&mut self, cx: &mut Context, used: u64) {
-        let (tiers, now_ms) = (&cx.tiers, cx.clock.steady_ms());
-        let backlog = self.disk.as_ref().map_or(0, |it| it.backlog() as u64);
-        let cached = tiers.stats.sum(Tier::Compressed, Stat::CachedBytes);
-        let budget = (tiers.stats.sum(Tier::Compressed, Stat::ValueBytes) / CACHE_DIVISOR)
-            .max(CACHE_BYTES_MIN);
-        let lowered = |limit: u64| limit - limit / MARGIN_DIVISOR;
-        let exceeds = |amount, limit, pressure| {
-            amount
-                > if self.pressure == pressure {
-                    lowered(limit)
-                } else {
-                    limit
-                }
+        let (stats, maxmemory) = (&cx.tiers.stats, cx.config.maxmemory);
+        (self.used, self.used_after_sweep) = (used, self.used_after_sweep.min(used));
+        let level = used.saturating_sub(self.disk.as_ref().map_or(0, |it| it.backlog() as u64));
+        let cached = stats.sum(Tier::Compressed, Stat::CachedBytes);
+        let budget =
+            (stats.sum(Tier::Compressed, Stat::ValueBytes) / CACHE_DIVISOR).max(CACHE_BYTES_MIN);
+        let bound = |limit, pressure| {
+            if self.pressure == pressure {
+                lowered(limit)
+            } else {
+                limit
+            }
         };
         let (pressure, limit) = match watermark(&cx.config) {
-            limit if exceeds(used.saturating_sub(backlog), limit, Pressure::Memory) => {
-                (Pressure::Memory, limit)
-            }
-            _ if exceeds(cached, budget, Pressure::Cache) => (Pressure::Cache, budget),
+            limit if level > bound(limit, Pressure::Memory) => (Pressure::Memory, limit),
+            _ if cached > bound(budget, Pressure::Cache) => (Pressure::Cache, budget),
             _ => (Pressure::None, u64::MAX),
         };
-        (self.used, self.used_after_sweep) = (used, self.used_after_sweep.min(used));
-        let level = used.saturating_sub(backlog).min(cx.config.maxmemory);
-        self.used_at_retry = self.used_at_retry.min(level);
-        if level <= lowered(watermark(&cx.config)) || lowered(level) > self.used_at_retry {
-            self.used_at_retry = level;
-            if pressure == Pressure::Memory {
-                self.useless_sweeps = 0;
-            }
-            tiers.end_shortage();
-        }
-        let has_ended = self
-            .exhausted_in
-            .take_if(|it| *it != tiers.shortage())
-            .is_some();
-        self.cached_bytes.0 = cached + tiers.stats.sum(Tier::Disk, Stat::CachedBytes);
-        let has_cached_more =
-            self.cached_bytes.0.saturating_sub(self.cached_bytes.1) > limit / MARGIN_DIVISOR;
-        let spared = cx.config.maxmemory / SPARED_DIVISOR;
+        self.cached_bytes.0 = cached + stats.sum(Tier::Disk, Stat::CachedBytes);
         self.trims_cache = match pressure {
             Pressure::Memory => {
                 cached > budget
-                    || self.cached_bytes.0 > spared
-                    || used + spared > cx.config.maxmemory
+                    || self.cached_bytes.0 > maxmemory / SPARED_DIVISOR
+                    || self.is_near_limit(cx)
             }
             _ => pressure == Pressure::Cache,
         };
-        if let Some(shard) = cx.shard.as_mut().filter(|_| pressure < self.pressure) {
-            shard.end_pressure();
+        if let Some(shard) = &mut cx.shard {
+            if pressure < self.pressure {
+                shard.end_pressure();
+            }
+            self.publish_data_bytes(&cx.tiers, shard);
         }
-        if pressure != self.pressure || has_ended || has_cached_more {
+        let has_cached_more =
+            self.cached_bytes.0.saturating_sub(self.cached_bytes.1) > limit / MARGIN_DIVISOR;
+        if self.renew_shortage(cx, level) || pressure != self.pressure || has_cached_more {
             self.useless_sweeps = 0;
         }
         (self.pressure, self.useful_bytes) = (pressure, limit / MARGIN_DIVISOR / cx.shards as u64);
-        let is_over_limit = cx.config.maxmemory > 0 && used > cx.config.maxmemory;
+        let is_over_limit = maxmemory > 0 && used > maxmemory;
         if !is_over_limit {
             self.sweeps_over_limit = 0;
         }
         cx.awaits_demotion = is_over_limit && can_demote(cx);
-        if let Some(disk) = self
-            .disk
-            .as_ref()
-            .filter(|it| it.is_failing() && now_ms >= self.retried_ms + REST_MS)
+        self.measured_ms = cx.clock.steady_ms();
+        if let Some(disk) = &self.disk
+            && disk.is_failing()
+            && self.measured_ms >= self.retried_ms + REST_MS
         {
-            self.retried_ms = now_ms;
+            self.retried_ms = self.measured_ms;
             disk.retry_writes();
         }
-        self.measured_ms = now_ms;
+    }
+
+    fn is_near_limit(&self, cx: &Context) -> bool {
+        self.used > cx.config.maxmemory - cx.config.maxmemory / SPARED_DIVISOR
+    }
+
+    /// Has all shards try again if memory was sufficient, or has grown. True if this one has to.
+    fn renew_shortage(&mut self, cx: &Context, level: u64) -> bool {
+        let level = if is_full_of_data(cx) {
+            level.min(cx.config.maxmemory)
+        } else {
+            level
+        };
+        self.used_at_retry = self.used_at_retry.min(level);
+        let has_grown = lowered(level) > self.used_at_retry;
+        if has_grown || level <= lowered(watermark(&cx.config)) {
+            (self.used_at_retry, self.sweeps_over_limit) = (level, 0);
+            cx.tiers.end_shortage();
+        }
+        self.exhausted_in
+            .take_if(|it| *it != cx.tiers.shortage())
+            .is_some()
+            || has_grown
+    }
+
+    /// Publishes what the last sweep has measured, less the share of the keys that are gone since.
+    fn publish_data_bytes(&mut self, tiers: &Tiers, shard: &Shard) {
+        let left =
+            shard.keyspace.population(EvictionScope::All) as f64 / self.last.visited.max(1) as f64;
+        let bytes = (self.last.data_bytes as f64 * left.min(1.0)) as u64;
+        if bytes != self.data_bytes {
+            tiers.data_bytes.fetch_add(
+                bytes.wrapping_sub(std::mem::replace(&mut self.data_bytes, bytes)),
+                Relaxed,
+            );
+        }
     }
 
     fn schedule(&mut self, cx: &Context) {
@@ -256,6 +282,7 @@ impl Tiering {
             compresses: self.pressure != Pressure::Cache,
             trims_cache: self.trims_cache,
             spills: self.pressure == Pressure::Memory,
+            spills_indexed: self.is_near_limit(cx),
             ..self.sweep.unwrap_or_default()
         };
         let is_locked = |hash| is_locked(cx, hash);
@@ -275,7 +302,15 @@ impl Tiering {
             }
             Sweep::Running => self.paced_ms = now_ms,
             Sweep::Waiting => self.waits_until_ms = now_ms + 1,
-            Sweep::Complete(findings) => self.end_sweep(cx, findings),
+            Sweep::Complete(findings) => {
+                self.last = findings;
+                self.last.data_bytes += shard
+                    .local_indexes()
+                    .map(|it| shard.index_stats(it).bytes)
+                    .sum::<u64>();
+                self.publish_data_bytes(&cx.tiers, shard);
+                self.end_sweep(cx, findings);
+            }
         }
     }
 
@@ -361,7 +396,19 @@ impl Core {
 
 /// Whether demotion takes the place of eviction.
 pub(super) fn can_demote(cx: &Context) -> bool {
-    (cx.config.value_compression || cx.tiers.disk.get().is_some()) && cx.tiers.can_demote(cx.shards)
+    let has_copies = || cx.tiers.stats.sum(Tier::Compressed, Stat::Copies) > 0;
+    (cx.config.value_compression || cx.tiers.disk.get().is_some() || has_copies())
+        && cx.tiers.can_demote(cx.shards)
+}
+
+/// False if an excess is due to buffers. Evicting a key whose value is on disk frees so little that a burst would cost all keys.
+pub(super) fn is_full_of_data(cx: &Context) -> bool {
+    cx.tiers.disk.get().is_none()
+        || cx.tiers.data_bytes.load(Relaxed) >= cx.config.maxmemory / 100 * DATA_PERCENT
+}
+
+fn lowered(limit: u64) -> u64 {
+    limit - limit / MARGIN_DIVISOR
 }
 
 /// See [`Shard::demotes_at_once`].
@@ -372,9 +419,12 @@ pub(super) fn demote_keys(
     command: &Registered,
     args: &Args<'_>,
 ) {
+    cx.publish_memory();
+    let is_memory_short =
+        cx.config.maxmemory > 0 && cx.observatory.used_memory() > cx.config.maxmemory;
     command.for_each_key(args, |key| {
         if let Some(shard) = shards.get(&key).filter(|_| !is_locked(cx, key.hash)) {
-            shard.demote_key(args.db(), &key);
+            shard.demote_key(args.db(), &key, is_memory_short);
         }
     });
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use crate::base::random::Random;
 use crate::base::slot::{SLOTS, Slot};
+use crate::resp::ErrorReply;
 use crate::resp::request::Key;
 use crate::resp::request::OwnedArgs;
 use crate::search::catalog::Catalog;
@@ -469,6 +470,8 @@ pub struct Keyspace {
     pub deferred: Vec<(Slot, u32, OwnedArgs)>,
     /// The names of keys that may have a copy on the target of a migration (`shard/migrating.rs`). Deleting keys does not change it.
     pub intents: BTreeSet<Box<[u8]>>,
+    /// Set when the running query could not read a document from the disk tier.
+    pub read_error: Cell<Option<ErrorReply>>,
 }
 
 impl Keyspace {
@@ -489,6 +492,7 @@ impl Keyspace {
             catalog: Arc::default(),
             deferred: Vec::new(),
             intents: BTreeSet::new(),
+            read_error: Cell::new(None),
         }
     }
 

@@ -456,6 +456,7 @@ pub(super) const NEWER_FIELDS: &[Field] = &[
 
 /// Fields that the exporter does not have. Their metrics begin with `slotwise_`.
 pub(super) const OWN_FIELDS: &[Field] = &[
+    ("tier_memory_data_bytes", "tier_memory_data_bytes", Gauge),
     ("tier_accesses", "tier_accesses_total", Counter),
     ("tier_compressed_values", "tier_compressed_values", Gauge),
     (

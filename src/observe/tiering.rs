@@ -57,6 +57,10 @@ pub(super) fn write(lines: &mut Lines, facts: &Facts<'_>) {
     let Some(disk) = disk else {
         return;
     };
+    lines.put(
+        "tier_memory_data_bytes",
+        tiers.data_bytes.load(std::sync::atomic::Ordering::Relaxed),
+    );
     lines.put("tier_disk_capacity_bytes", disk.capacity());
     lines.put("tier_disk_used_bytes", disk.used_bytes());
     lines.put("tier_disk_direct_io", u8::from(disk.is_direct()));

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::cold_reads::ReadBatch;
 use super::copy_queue::{CopyQueue, Trimmed};
+use super::key_size::uncached_bytes;
 use super::search::{self, Indexes};
 use super::state::Shard;
 use crate::base::allocator;
@@ -37,7 +38,7 @@ const VISIT_BYTES: u64 = 64;
 const FRUITLESS_BUCKETS: usize = 16;
 /// The most that is demoted for one loaded key.
 const LOADING_STEP_BYTES: u64 = 2 << 20;
-/// Once a script or transaction has loaded this much, its commands no longer cache what they load.
+/// Once a script or transaction has loaded this much, its commands no longer keep what they load.
 const UNSWEPT_BYTES_MAX: usize = 4 << 20;
 
 /// The memory use above which values are demoted.
@@ -57,6 +58,8 @@ pub struct Goals {
     pub trims_cache: bool,
     /// It moves values to disk.
     pub spills: bool,
+    /// That includes indexed documents, for which queries then wait.
+    pub spills_indexed: bool,
     /// It demotes recently used values too.
     pub ignores_age: bool,
     /// It tries rejected values again.
@@ -70,6 +73,8 @@ pub struct Goals {
 pub struct Findings {
     /// Entries.
     pub visited: u64,
+    /// With a disk tier: their memory without cached copies.
+    pub data_bytes: u64,
     /// Bytes of memory that it has freed, and of records that it has compacted.
     pub freed: u64,
     /// The part of that which were cached copies.
@@ -224,7 +229,6 @@ impl Demoter {
             return false;
         }
         let cursor = keyspace.scan_mut(db, table, cursor, |entry| {
-            self.findings.visited += 1;
             if self.appender.is_some()
                 && entry
                     .cold()
@@ -234,6 +238,12 @@ impl Demoter {
             }
             if !entry.needs_load() || rules.goals.spills && !entry.needs_read() {
                 self.visit(db, entry, rules);
+            }
+            if !is_loading {
+                self.findings.visited += 1;
+                if self.appender.is_some() {
+                    self.findings.data_bytes += uncached_bytes(entry) as u64;
+                }
             }
         });
         self.positions[usize::from(is_loading)] = Position {
@@ -252,9 +262,9 @@ impl Demoter {
         rules: &Rules<'_>,
     ) -> Option<(Action, Format, usize)> {
         let (config, goals) = (rules.config, rules.goals);
-        // Queries read documents that no request declares.
         let is_indexed = |format: Format| {
-            db == search::DB
+            !goals.spills_indexed
+                && db == search::DB
                 && format.is_document()
                 && rules.indexes.is_some_and(|it| it.cover(entry.key()))
         };
@@ -282,16 +292,11 @@ impl Demoter {
                 stub.len(),
             ));
         }
-        let leaves_tier = if is_on_disk {
-            is_indexed(format)
-        } else {
-            !config.value_compression
-        };
-        if leaves_tier {
+        if !is_on_disk && !config.value_compression && !goals.spills {
             entry.make_resident();
             return None;
         }
-        let drops = goals.trims_cache && (goals.spills || !is_on_disk);
+        let drops = goals.trims_cache && (!is_on_disk || goals.spills && !is_indexed(format));
         drops.then_some((Action::DropCopy, format, Header::of(stub).length as usize))
     }
 
@@ -396,6 +401,7 @@ const EVERYTHING: Goals = Goals {
     compresses: true,
     trims_cache: true,
     spills: true,
+    spills_indexed: true,
     ignores_age: true,
     retries: false,
     expires_awaited: false,
@@ -576,8 +582,8 @@ impl Shard {
             .is_some_and(|it| it.loaded_bytes > UNSWEPT_BYTES_MAX || self.config.tier_stress)
     }
 
-    /// Drops the cached copy of a value. With `tier-stress`, it demotes the value as far as possible.
-    pub fn demote_key(&mut self, db: usize, key: &Key<'_>) {
+    /// Drops the cached copy of a value. If memory is short, or with `tier-stress`, it demotes the value as far as possible.
+    pub fn demote_key(&mut self, db: usize, key: &Key<'_>, is_memory_short: bool) {
         let (Some(demoter), Some(entry)) = (&mut self.demoter, self.keyspace.find_to_move(db, key))
         else {
             return;
@@ -590,16 +596,16 @@ impl Shard {
             is_locked: None,
             compaction_threshold: 0,
         };
-        if config.tier_stress {
-            demoter.visit(db, entry, &rules);
-            demoter.visit(db, entry, &rules);
-            demoter
-                .appender
-                .iter_mut()
-                .filter(|it| it.disk().backlog() == 0)
-                .for_each(Appender::flush);
-        } else if entry.is_cold() && !entry.needs_load() {
-            demoter.visit(db, entry, &rules);
+        let steps = match is_memory_short || config.tier_stress {
+            true => 2,
+            false => usize::from(entry.is_cold() && !entry.needs_load()),
+        };
+        (0..steps).for_each(|_| demoter.visit(db, entry, &rules));
+        if let Some(appender) = &mut demoter.appender
+            && config.tier_stress
+            && appender.disk().backlog() == 0
+        {
+            appender.flush();
         }
     }
 }

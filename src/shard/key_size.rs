@@ -32,6 +32,15 @@ pub fn key_bytes(entry: &KeyEntry, samples: usize) -> usize {
     entry.allocated_bytes() + value + CELL_BYTES
 }
 
+/// Bytes that a key takes in memory, without a cached copy of its value.
+#[inline]
+pub(super) fn uncached_bytes(entry: &KeyEntry) -> usize {
+    match entry.is_cold() {
+        true => entry.allocated_bytes() - entry.cached_bytes() + CELL_BYTES,
+        false => key_bytes(entry, SAMPLES),
+    }
+}
+
 /// Bytes that a key takes in memory and in the disk tier, for rebalancing.
 pub(super) fn stored_bytes(entry: &KeyEntry) -> usize {
     let on_disk = entry.cold().filter(|(store, _)| store.tier() == Tier::Disk);

@@ -19,8 +19,9 @@ use crate::base::pool::{Fallback, Pool};
 use crate::base::{allocator, sys};
 use crate::config::Config;
 
-/// The unit in which space is allocated and reused.
-pub(super) const SEGMENT_BYTES: usize = 1 << 20;
+/// The unit in which space is allocated and reused. Larger ones waste less behind their last record, but each shard needs many.
+pub(super) const SEGMENT_MB: (u64, u64) = (1, 8);
+const SEGMENTS_PER_SHARD: u64 = 48;
 /// The alignment of writes.
 pub(super) const PAGE: usize = 4096;
 const SECTOR: usize = 512;
@@ -33,6 +34,8 @@ const RESERVE_DIVISOR: usize = 32;
 const COMPACTION_DIVISOR: usize = 10;
 /// A segment is not worth compacting if more than this percentage is in use.
 const COMPACTED_PERCENT_MAX: u64 = 80;
+/// In a full file, segments up to this far above the mean are compacted.
+const FULL_MARGIN_PERCENT: u64 = 15;
 const READERS: usize = 64;
 const WRITERS: usize = 4;
 const THREAD_IDLE: Duration = Duration::from_secs(10);
@@ -46,6 +49,7 @@ pub struct Disk {
     pub(super) file: File,
     /// The alignment of reads: 1 without O_DIRECT.
     alignment: usize,
+    pub(super) segment_bytes: usize,
     segments: usize,
     shards: usize,
     space: Mutex<Space>,
@@ -134,12 +138,16 @@ impl Disk {
             true => 1,
             false => enable_direct_io(&file)?,
         };
+        let segment_bytes = ((size / shards as u64 / SEGMENTS_PER_SHARD) >> 20)
+            .clamp(SEGMENT_MB.0, SEGMENT_MB.1)
+            << 20;
         Ok(Arc::new(Disk {
             hints: Hints::new(maxmemory),
             read_delay_us: 0.into(),
             file,
             alignment,
-            segments: (size / SEGMENT_BYTES as u64).min(u32::MAX.into()) as usize,
+            segment_bytes: segment_bytes as usize,
+            segments: (size / segment_bytes).min(u32::MAX.into()) as usize,
             shards,
             space: Mutex::default(),
             used_segments: 0.into(),
@@ -159,19 +167,19 @@ impl Disk {
 
     /// The size of the file.
     pub fn capacity(&self) -> u64 {
-        (self.segments * SEGMENT_BYTES) as u64
+        (self.segments * self.segment_bytes) as u64
     }
 
     /// The part of that which values can fill even if they are deleted at random.
     pub fn usable_bytes(&self) -> u64 {
-        (self.segments.saturating_sub(self.reserve()) * SEGMENT_BYTES) as u64 / 100
+        (self.segments.saturating_sub(self.reserve()) * self.segment_bytes) as u64 / 100
             * COMPACTED_PERCENT_MAX
     }
 
     /// The size of the segments that are in use, with the deleted records in them.
     #[inline]
     pub fn used_bytes(&self) -> u64 {
-        (self.used_segments.load(Relaxed) * SEGMENT_BYTES) as u64
+        (self.used_segments.load(Relaxed) * self.segment_bytes) as u64
     }
 
     /// The memory that is about to be freed by writes.
@@ -221,15 +229,14 @@ impl Disk {
         self.free_segments() <= self.reserve()
     }
 
-    /// Segments with fewer live bytes should be compacted, given the live bytes of all. It is zero while there is enough room.
+    /// Segments with a lower percentage of live records should be compacted, given the live bytes of all. It is zero while there is room.
     pub fn compaction_threshold(&self, live_bytes: u64) -> u64 {
         if self.free_segments() > self.reserve() + self.segments / COMPACTION_DIVISOR {
             return 0;
         }
-        let most = SEGMENT_BYTES as u64 * COMPACTED_PERCENT_MAX / 100;
-        let mean = live_bytes / self.used_segments.load(Relaxed).max(1) as u64;
+        let mean = 100 * live_bytes / self.used_bytes().max(1);
         match self.is_full() {
-            true => (mean + SEGMENT_BYTES as u64 / 8).min(most),
+            true => (mean + FULL_MARGIN_PERCENT).min(COMPACTED_PERCENT_MAX),
             false => mean * COMPACTED_PERCENT_MAX / 100,
         }
     }
@@ -240,7 +247,7 @@ impl Disk {
             .free_segments()
             .min(self.reserve())
             .saturating_sub(self.shards)
-            * SEGMENT_BYTES;
+            * self.segment_bytes;
         let added = |promised| {
             (promised == 0 || promised + bytes <= room as i64).then_some(promised + bytes)
         };

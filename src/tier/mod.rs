@@ -29,6 +29,9 @@ pub use record::{Header, Record, Store, Tier, read_all};
 pub use segment::{Appender, RECORD_MAX};
 pub use stats::{Stat, Stats};
 
+/// Exhausted shards try again when deletions or evictions have freed this fraction of the file.
+const RETRY_DIVISOR: u64 = 64;
+
 /// What all shards of a server share.
 #[derive(Default)]
 pub struct Tiers {
@@ -38,15 +41,29 @@ pub struct Tiers {
     pub used_memory: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
     /// The counters.
     pub stats: stats::Stripes,
+    /// With a disk tier: the memory of all keys, values and search indexes without cached copies, as of the last sweeps.
+    pub data_bytes: AtomicU64,
     trainer: Arc<compression::Trainer>,
     /// The number of the current memory shortage in the upper half, and in the lower the shards that have nothing left to demote.
     exhausted: AtomicU64,
+    /// The live bytes on disk when the last shard was added there.
+    stored_when_exhausted: AtomicU64,
 }
 
 impl Tiers {
     /// Whether one of this many shards may be able to free memory without evicting keys.
     pub fn can_demote(&self, shards: usize) -> bool {
-        (self.exhausted.load(Relaxed) as u32 as usize) < shards
+        if (self.exhausted.load(Relaxed) as u32 as usize) < shards {
+            return true;
+        }
+        let has_room = self.disk.get().is_some_and(|disk| {
+            self.stats.sum(Tier::Disk, Stat::StoredBytes) + disk.capacity() / RETRY_DIVISOR
+                < self.stored_when_exhausted.load(Relaxed)
+        });
+        if has_room {
+            self.end_shortage();
+        }
+        has_room
     }
 
     /// The number of the current memory shortage.
@@ -56,6 +73,8 @@ impl Tiers {
 
     /// Adds or removes a shard that has nothing left to demote, unless that shortage has ended.
     pub fn count_exhausted(&self, shortage: u32, change: i64) {
+        self.stored_when_exhausted
+            .store(self.stats.sum(Tier::Disk, Stat::StoredBytes), Relaxed);
         let changed =
             |word: u64| ((word >> 32) as u32 == shortage).then(|| word.wrapping_add_signed(change));
         _ = self.exhausted.fetch_update(Relaxed, Relaxed, changed);

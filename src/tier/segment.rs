@@ -12,14 +12,14 @@ use std::sync::{Arc, Mutex};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::disk::{Disk, FileRead, PAGE, SEGMENT_BYTES, aligned};
+use super::disk::{Disk, FileRead, PAGE, SEGMENT_MB, aligned};
 use super::record::Medium;
 use super::{Header, Record, Stat, Stats, Store, Tier, lock, submit};
 use crate::base::seldom::Seldom;
 
 pub(super) const CHECKSUM_BYTES: usize = 8;
 /// The longest value in a record.
-pub const RECORD_MAX: usize = SEGMENT_BYTES - CHECKSUM_BYTES;
+pub const RECORD_MAX: usize = (SEGMENT_MB.0 << 20) as usize - CHECKSUM_BYTES;
 /// The usual size of a write.
 const BUFFER_BYTES: usize = 124 << 10;
 
@@ -29,6 +29,8 @@ pub(super) struct Segment {
     index: u32,
     /// Part of each checksum, so that a record from an earlier use is not accepted.
     serial: u32,
+    /// The size of all its records, and of those that entries refer to.
+    filled_bytes: AtomicI64,
     pub live_bytes: AtomicI64,
     /// The room that was set aside when it was chosen for compaction.
     promised: AtomicI64,
@@ -60,7 +62,7 @@ impl Segment {
     }
 
     fn file_offset(&self, offset: usize) -> u64 {
-        u64::from(self.index) * SEGMENT_BYTES as u64 + offset as u64
+        u64::from(self.index) * self.disk.segment_bytes as u64 + offset as u64
     }
 
     /// Where the record of the value at these offsets is in the file.
@@ -89,12 +91,13 @@ impl Segment {
         }
     }
 
-    /// Whether its records should move, which is decided here if it has fewer live bytes than `threshold`.
+    /// Whether its records should move, which is decided here if fewer than `threshold` percent are live. Unused space does not
+    /// count, because moving the records would leave as much.
     #[inline]
     pub fn should_compact(&self, threshold: u64) -> bool {
         let live = self.live_bytes.load(Relaxed);
         if self.promised.load(Relaxed) == 0
-            && live < threshold as i64
+            && 100 * live < threshold as i64 * self.filled_bytes.load(Relaxed)
             && !self.is_exempt.load(Relaxed)
             && self.disk.promise(live)
         {
@@ -151,6 +154,7 @@ impl Appender {
         }
         let (store, offset) = (self.store.clone()?, self.offset);
         let segment = store.segment()?;
+        segment.filled_bytes.fetch_add(size as i64, Relaxed);
         let checksum = segment.checksum(offset, value);
         let mut unwritten = lock(&segment.unwritten);
         let buffer = unwritten
@@ -174,13 +178,14 @@ impl Appender {
 
     fn open_buffer(&mut self, size: usize, uses_reserve: bool) -> Option<()> {
         self.flush();
-        if self.store.is_none() || self.offset + size > SEGMENT_BYTES {
+        if self.store.is_none() || self.offset + size > self.disk.segment_bytes {
             let (index, serial) = self.disk.allocate(uses_reserve)?;
             self.close();
             let segment = Segment {
                 disk: self.disk.clone(),
                 index,
                 serial,
+                filled_bytes: 0.into(),
                 live_bytes: 0.into(),
                 promised: 0.into(),
                 is_exempt: true.into(),
@@ -195,7 +200,7 @@ impl Appender {
         let length = size
             .next_multiple_of(PAGE)
             .max(BUFFER_BYTES)
-            .min(SEGMENT_BYTES - offset);
+            .min(self.disk.segment_bytes - offset);
         let (bytes, aligned) = aligned(length, PAGE);
         lock(&self.store.as_ref()?.segment()?.unwritten).push(Arc::new(WriteBuffer {
             offset,

@@ -115,6 +115,10 @@ impl Server {
         self.config.appendonly && self.config.appendfsync == AppendFsync::Always
     }
 
+    pub fn has_tiers(&self) -> bool {
+        self.config.tier_stress
+    }
+
     pub fn shards(&self) -> usize {
         self.links.shards()
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::DB;
 use super::local::SlotTotals;
 use crate::base::number::{format_f64, format_i64, parse_f64};
+use crate::keyspace::cold::ColdEntry;
 use crate::keyspace::{Downcast, KeyEntry, Keyspace};
 use crate::resp::ErrorReply;
 use crate::resp::request::Key;
@@ -43,8 +44,11 @@ impl<'a> Documents<'a> {
 
     /// The document at a key of this shard.
     pub fn get(&self, key: &[u8]) -> Option<Document<'a>> {
+        let entry = self.keyspace.find(DB, &Key::new(key))?.loaded();
         Document::of(
-            self.keyspace.find(DB, &Key::new(key))?,
+            entry
+                .map_err(|error| self.keyspace.read_error.set(Some(error)))
+                .ok()?,
             self.definition,
             self.now,
         )

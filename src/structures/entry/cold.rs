@@ -267,7 +267,7 @@ impl<V: Held> Entry<V> {
     }
 
     /// Bytes of the cached copy, without the memory of a `V`.
-    pub(super) fn cached_bytes(&self) -> usize {
+    pub fn cached_bytes(&self) -> usize {
         self.cached().map_or(0, |cached| match &cached.value {
             Loaded::String(bytes) => size_of_val(cached) + super::class_size(bytes.len()),
             Loaded::Value(_) => size_of_val(cached),

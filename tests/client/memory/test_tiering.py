@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import re
 import resource
 import subprocess
 from pathlib import Path
@@ -302,14 +303,55 @@ def test_compaction_keeps_up_with_overwrites_beside_a_reader(servers, seed):
     assert stat(client, "disk_compacted_bytes") > 0
 
 
-def test_indexed_documents_return_to_memory(servers):
-    client = servers.slotwise(*STRESSED).start().client()
-    must_all(client, [("HSET", f"doc:{n}", "text", f"word{n}") for n in range(50)])
-    assert stat(client, "disk_values") == 50
-    client.must("FT.CREATE", "index", "SCHEMA", "text", "TEXT")
-    assert client.must("FT.SEARCH", "index", "word7") == [1, b"doc:7", [b"text", b"word7"]]
-    client.must("CONFIG", "SET", "maxmemory", 1)
-    wait_until(lambda: stat(client, "disk_values") == 0, 30, "the documents to be resident")
+def test_a_file_full_of_large_values_is_neither_compacted_nor_evicted_whole(servers):
+    server = servers.slotwise(*DISK, "--tier-max-size", "24mb").start()
+    client = server.client()
+    assert any(client.call("SET", n, b"x" * 530_000).startswith(b"OOM") for n in range(100))
+    assert stat(client, "disk_compacted_bytes") == 0
+    full = client.must("DBSIZE")
+    client.must("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+    for n in range(100, 150):
+        client.must("SET", n, b"x" * 530_000)
+        assert client.must("DBSIZE") > 0.7 * full
+
+
+def test_client_buffers_do_not_evict_the_keys_on_disk(servers):
+    server = servers.slotwise(*DISK, "--maxmemory-policy", "allkeys-lru").start()
+    client, greedy = server.client(), server.client()
+    store(client, range(KEYS // 2))
+    must_all(greedy, [("MULTI",), *[("ECHO", b"x" * MIB)] * 15])
+    store(client, range(500), prefix="more")
+    assert used(client) > LIMIT and client.must("DBSIZE") == KEYS // 2 + 500
+
+
+def test_values_stay_compressed_after_compression_is_turned_off_if_memory_is_short(servers):
+    client = servers.slotwise(*COMPRESSED, "--maxmemory", str(LIMIT)).start().client()
+    store(client, range(KEYS), lambda n: b"%08d" % n * 500)
+    client.must("CONFIG", "SET", "value-compression", "no")
+    verify(client, range(KEYS), lambda n: b"%08d" % n * 500)
+    wait_until(lambda: used(client) <= LIMIT, 30, "memory to be within maxmemory")
+
+
+def test_a_script_that_changes_all_values_does_not_keep_them_in_memory(servers):
+    client = servers.slotwise(*DISK).start().client()
+    store(client, range(KEYS))
+    script = "for n = 0, ARGV[1] - 1 do redis.call('APPEND', 'k' .. n, 'x') end return redis.call('INFO', 'tiering')"
+    assert int(re.search(rb"tier_disk_values:(\d+)", client.must("EVAL", script, 0, KEYS))[1]) > KEYS // 2
+    verify(client, range(0, KEYS, 10), lambda n: noise(n) + b"x")
+
+
+def test_an_index_covers_more_than_memory_and_reports_unreadable_documents(servers):
+    server = servers.slotwise(*DISK).start()
+    client = server.client()
+    for batch in batches(range(KEYS // 2)):
+        must_all(client, [("HSET", f"k{n}", "n", n, "body", noise(n)) for n in batch])
+    client.must("FT.CREATE", "index", "SCHEMA", "n", "NUMERIC")
+    wait_until(lambda: client.must("FT.SEARCH", "index", "*", "LIMIT", 0, 0) == [KEYS // 2], 60, "the index")
+    wait_until(lambda: used(client) <= LIMIT, 30, "memory to be within maxmemory")
+    query = ("FT.SEARCH", "index", "@n:[7 7]", "RETURN", 1, "body")
+    assert client.must(*query) == [1, b"k7", [b"body", noise(7)]]
+    os.truncate(tier_file(server), 0)
+    assert client.call("FT.SEARCH", "index", "*", "LIMIT", 0, KEYS // 2, "TIMEOUT", 0).startswith(b"IOERR")
 
 
 def test_a_cold_key_of_20_bytes_takes_at_most_72(servers):
