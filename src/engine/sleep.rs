@@ -55,7 +55,8 @@ impl Core {
         // Joining the idle cores takes system calls, which a core that is woken often should not repeat.
         let joins =
             probes.has_idle_set() && self.ticks_slowly() && now_ms - self.idle.joined_ms >= TICK_MS;
-        let is_wanted = joins || probes.are_wanted(now_ms) && link.connections.load(Relaxed) > 0;
+        let is_wanted =
+            joins || probes.is_wanted(index, now_ms) && link.connections.load(Relaxed) > 0;
         let sockets = self
             .clients
             .connections

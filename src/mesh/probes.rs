@@ -27,8 +27,8 @@ pub struct Probes {
     idle: Box<[AtomicU64]>,
     /// Without it, no core counts as idle.
     idle_set: Option<ProbeSet>,
-    /// On the steady clock.
-    wanted_until_ms: AtomicI64,
+    /// By core, on the steady clock.
+    wanted_until_ms: Box<[AtomicI64]>,
 }
 
 impl Probes {
@@ -38,7 +38,7 @@ impl Probes {
             by_core: (0..cores).map(|_| Padded(NO_PROBE.into())).collect(),
             idle: (0..cores.div_ceil(64)).map(|_| 0.into()).collect(),
             idle_set: (cores > FEW).then(ProbeSet::new).and_then(Result::ok),
-            wanted_until_ms: AtomicI64::new(i64::MIN),
+            wanted_until_ms: (0..cores).map(|_| i64::MIN.into()).collect(),
         }
     }
 
@@ -53,10 +53,10 @@ impl Probes {
         self.idle_set.is_some()
     }
 
-    /// Whether there was a search recently.
+    /// Whether a search has recently checked this core.
     #[inline]
-    pub fn are_wanted(&self, now_ms: i64) -> bool {
-        now_ms < self.wanted_until_ms.load(Relaxed)
+    pub fn is_wanted(&self, core: usize, now_ms: i64) -> bool {
+        now_ms < self.wanted_until_ms[core].load(Relaxed)
     }
 
     /// Sets the probe of a core that goes to sleep. It must withdraw it before it takes any input.
@@ -89,15 +89,15 @@ impl Probes {
         is_relevant: impl Fn(usize) -> bool,
         is_asleep: impl Fn(usize) -> bool,
     ) -> SmallVec<[usize; 16]> {
-        if !self.are_wanted(now_ms + WANTED_MS / 2) {
-            self.wanted_until_ms.store(now_ms + WANTED_MS, Relaxed);
-        }
         let probe_of = |core: usize| match is_asleep(core) {
             true => self.by_core[core].0.load(SeqCst),
             false => NO_PROBE,
         };
         let (mut found, mut sleeping) = (SmallVec::new(), SmallVec::<[_; 16]>::new());
         for core in self.candidates().filter(|core| is_relevant(*core)) {
+            if !self.is_wanted(core, now_ms + WANTED_MS / 2) {
+                self.wanted_until_ms[core].store(now_ms + WANTED_MS, Relaxed);
+            }
             match probe_of(core) {
                 NO_PROBE => found.push(core),
                 probe => sleeping.push((core, probe)),

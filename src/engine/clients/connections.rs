@@ -160,6 +160,11 @@ impl Connections {
         self.ready.len()
     }
 
+    /// Those connections.
+    pub fn queued(&self) -> impl Iterator<Item = &Connection> {
+        self.ready.iter().filter_map(|it| self.get(*it as usize))
+    }
+
     /// Queues a connection for the execution of its kept input, unless it waits for something else.
     pub fn queue(&mut self, connection: &mut Connection) {
         if !connection.has_work() && connection.state.is_open() && connection.pending_input() > 0 {

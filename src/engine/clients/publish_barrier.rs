@@ -6,7 +6,7 @@
 //! others: each reads its pending input, announces new subscriptions and answers. A core that sleeps without input is
 //! not asked (`mesh/probes.rs`), so a PUBLISH on a quiet server wakes no core.
 //!
-//! The core also asks itself if it has other input, because the kernel does not always report sockets in arrival order.
+//! The core also asks itself if its other input may subscribe, because the kernel does not always report sockets in arrival order.
 //!
 //! A client may be on its way from one core to another (`migration.rs`). The core that it leaves answers when the client has
 //! settled on the other one, and is asked though it sleeps; the core that asks waits for its own such clients, too. This ends:
@@ -20,6 +20,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
+use crate::ring::Completion;
 
 use crate::engine::clients::Clients;
 use crate::engine::context::Context;
@@ -60,8 +61,14 @@ impl PublishBarrier {
         !self.owed.is_empty()
     }
 
+    /// Whether it is known that no PUBLISH of this turn has to wait.
+    #[inline]
+    pub fn is_clear(&self, cx: &Context) -> bool {
+        self.number == 0 && self.looked_in == cx.counters().turns.get()
+    }
+
     /// Asks the cores that may have pending input. Returns the number of the question, or zero if there is no such core.
-    fn request_drain(&mut self, cx: &mut Context, has_other_input: bool) -> u64 {
+    fn request_drain(&mut self, cx: &mut Context, may_subscribe: bool) -> u64 {
         let own = cx.index;
         let links = &cx.links;
         let departs = |core: usize| links.core(core).departures.load(SeqCst) > 0;
@@ -73,7 +80,7 @@ impl PublishBarrier {
         );
         // Sleeping cores may have sent announcements first, which lie in this core's inbox. A message to itself comes after
         // them.
-        let drains_own = has_other_input || departs(own);
+        let drains_own = may_subscribe || departs(own);
         if cx.link().has_mail() || cx.mail.has_deferred() || drains_own {
             whom.push(own);
         }
@@ -106,17 +113,19 @@ struct Question {
 
 impl Clients {
     /// Whether subscriptions that came before the connection's input may not have run yet. Its next requests, of which one
-    /// publishes, are then deferred. `has_other_input` is about this core's other connections.
+    /// publishes, are then deferred.
     pub fn awaits_subscribers(
         &mut self,
         cx: &mut Context,
         connection: &mut Connection,
-        has_other_input: bool,
+        unhandled: &VecDeque<Completion>,
     ) -> bool {
-        let (barrier, turn) = (&mut self.barrier, cx.counters().turns.get());
-        if std::mem::replace(&mut barrier.looked_in, turn) != turn {
-            barrier.number = barrier.request_drain(cx, has_other_input);
+        let turn = cx.counters().turns.get();
+        if std::mem::replace(&mut self.barrier.looked_in, turn) != turn {
+            let may_subscribe = self.may_subscribe(cx, unhandled);
+            self.barrier.number = self.barrier.request_drain(cx, may_subscribe);
         }
+        let barrier = &mut self.barrier;
         let is_open = barrier.open.iter().any(|it| it.number == barrier.number);
         if is_open && connection.batch.is_none() {
             barrier.fresh.push(connection.place);
@@ -124,6 +133,29 @@ impl Clients {
                 .defer(cx, connection, Awaited::Subscribers(barrier.number));
         }
         is_open
+    }
+
+    /// Whether input of this core that has not run may contain a subscription.
+    fn may_subscribe(&self, cx: &Context, unhandled: &VecDeque<Completion>) -> bool {
+        let may_subscribe = |completion: &Completion| {
+            let connection = self
+                .connections
+                .get(Place::of_token(completion.token).index as usize);
+            completion.received.as_deref().is_some_and(|bytes| {
+                let is_opaque = |it: &Connection| {
+                    it.tls.is_some() || it.pending_input() > 0 || it.client.multi.is_some()
+                };
+                connection.is_some_and(is_opaque)
+                    || !cx.config.renamed_commands.is_empty()
+                    || may_name_subscribe(bytes)
+            })
+        };
+        cx.ring.is_behind()
+            || self
+                .connections
+                .queued()
+                .any(|it| it.pending_input() > it.drained_input)
+            || unhandled.iter().any(may_subscribe)
     }
 
     /// Sends an answer when the input has run that this core has or that lies in the kernel.
@@ -198,4 +230,14 @@ impl Clients {
             self.retry(cx, Awaited::Subscribers(question.number));
         }
     }
+}
+
+/// Whether received bytes contain the word SUBSCRIBE, or may end within it.
+fn may_name_subscribe(bytes: &[u8]) -> bool {
+    let is_word = |at: usize| {
+        bytes[at..]
+            .first_chunk::<7>()
+            .is_some_and(|it| it.eq_ignore_ascii_case(b"bscribe"))
+    };
+    !bytes.ends_with(b"\n") || memchr::memchr2_iter(b'b', b'B', bytes).any(is_word)
 }

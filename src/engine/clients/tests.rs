@@ -63,10 +63,10 @@ fn a_publish_waits_only_for_cores_that_have_clients() {
     let mut connection = connect(&cx, &mut clients, 1);
     let place = connection.place;
     cx.counters().turns.add(1);
-    assert!(!clients.awaits_subscribers(&mut cx, &mut connection, false));
+    assert!(!clients.awaits_subscribers(&mut cx, &mut connection, &[].into()));
     cx.counters().turns.add(1);
     cx.links.core(1).connections.store(1, SeqCst);
-    assert!(clients.awaits_subscribers(&mut cx, &mut connection, false));
+    assert!(clients.awaits_subscribers(&mut cx, &mut connection, &[].into()));
     clients.put_back(&mut cx, connection);
     assert!(
         stored(&mut clients, place)

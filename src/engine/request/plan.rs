@@ -10,7 +10,6 @@ use crate::command::scripting::Lookup;
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
-use crate::mesh::Place;
 use crate::net::Connection;
 use crate::resp::request::Args;
 use crate::script::{Known, Length};
@@ -98,7 +97,7 @@ impl Core {
         if cx.shards == 1 {
             let may_publish = |it: &Item| it.command.is_some_and(|it| !it.has_one_key());
             if items.iter().any(may_publish)
-                && self.has_other_input(connection)
+                && !self.clients.barrier.is_clear(cx)
                 && publishes(cx, &connection.client, all, items)
             {
                 self.await_subscribers(connection, items)?;
@@ -179,6 +178,13 @@ impl Core {
             let alone = Plan::new(items.len(), Order::Alone);
             return open.map_or(Ok(alone), |_| Err(Flow::Hold));
         }
+        if items[0].command.is_some_and(|it| it.publishes())
+            && connection.client.is_plain()
+            && !connection.client.primary
+        {
+            self.await_subscribers(connection, &items[..1])?; // saves planning twice
+        }
+        let cx = &self.cx;
         needs.clear();
         needs.resize_with(items.len(), OnceCell::new);
         let window = Window::new(self, &connection.client, (all, items), needs, conditions);
@@ -221,27 +227,17 @@ impl Core {
         connection: &mut Connection,
         items: &[Item],
     ) -> Result<(), Flow> {
-        if items
+        let is_drained = items
             .last()
-            .is_some_and(|it| it.end as usize > connection.drained_input)
-        {
-            let has_other_input = self.has_other_input(connection);
-            if self
+            .is_none_or(|it| it.end as usize <= connection.drained_input);
+        match !is_drained
+            && self
                 .clients
-                .awaits_subscribers(&mut self.cx, connection, has_other_input)
-            {
-                return Err(Flow::Hold);
-            }
+                .awaits_subscribers(&mut self.cx, connection, &self.completions)
+        {
+            true => Err(Flow::Hold),
+            false => Ok(()),
         }
-        Ok(())
-    }
-
-    /// Whether another connection of this core may have input that has not run.
-    fn has_other_input(&self, connection: &Connection) -> bool {
-        let mut inputs = self.completions.iter().filter(|it| it.received.is_some());
-        self.cx.ring.is_behind()
-            || self.clients.connections.ready() > 0
-            || inputs.any(|it| Place::of_token(it.token) != connection.place)
     }
 }
 
