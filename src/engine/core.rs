@@ -343,7 +343,10 @@ impl Core {
         if fresh.iter().filter(|it| it.received.is_some()).count() > 1 {
             self.reading.prefetch_first_keys(&self.cx, &fresh);
         }
-        self.completions.extend(fresh.drain(..));
+        match self.completions.is_empty() {
+            true => fresh = std::mem::replace(&mut self.completions, fresh.into()).into(),
+            false => self.completions.extend(fresh.drain(..)),
+        }
         self.fresh_completions = fresh;
         let mut postponed = Vec::new();
         // Bounded, because nested calls refill the queue for as long as a client keeps sending scripts.

@@ -38,7 +38,7 @@ const MARGIN_DIVISOR: u64 = 64;
 const DATA_PERCENT: u64 = 70;
 /// An unused value is demoted by the third sweep at the latest, and by one more if compressing it fails.
 const USELESS_SWEEPS_MAX: u32 = 5;
-/// After this many sweeps above `maxmemory`, readers must be taking back what is freed.
+/// After this many sweeps above `maxmemory` that only drop copies, readers must be taking back what is freed.
 const SWEEPS_OVER_LIMIT_MAX: u32 = 16;
 /// Once memory has grown by this fraction and this size since the last sweep, compression becomes a background job.
 const GROWTH_DIVISOR: u64 = 8;
@@ -304,6 +304,13 @@ impl Tiering {
             Sweep::Waiting => self.waits_until_ms = now_ms + 1,
             Sweep::Complete(findings) => {
                 self.last = findings;
+                if self
+                    .disk
+                    .as_ref()
+                    .is_some_and(|it| !it.is_full() && !it.is_failing())
+                {
+                    self.last.data_bytes = findings.data_bytes.saturating_sub(findings.pending);
+                }
                 self.last.data_bytes += shard
                     .local_indexes()
                     .map(|it| shard.index_stats(it).bytes)
@@ -337,7 +344,10 @@ impl Tiering {
             }
             _ => self.useless_sweeps.saturating_add(1),
         };
-        self.sweeps_over_limit += u32::from(cx.awaits_demotion);
+        self.sweeps_over_limit = match findings.freed - findings.dropped > self.useful_bytes {
+            true => 0,
+            false => self.sweeps_over_limit + u32::from(cx.awaits_demotion),
+        };
         let is_useless = self.useless_sweeps >= USELESS_SWEEPS_MAX
             || self.sweeps_over_limit >= SWEEPS_OVER_LIMIT_MAX;
         match (

@@ -75,10 +75,12 @@ pub struct Findings {
     pub visited: u64,
     /// With a disk tier: their memory without cached copies.
     pub data_bytes: u64,
+    /// The part of that which only has to wait for a later sweep.
+    pub pending: u64,
     /// Bytes of memory that it has freed, and of records that it has compacted.
     pub freed: u64,
     /// The part of that which were cached copies.
-    dropped: u64,
+    pub dropped: u64,
     /// Bytes that a later sweep may demote.
     pub remaining: u64,
 }
@@ -317,8 +319,12 @@ impl Demoter {
             _ => true,
         };
         let was_hinted = is_idle && goals.spills && self.remove_hint(db, entry);
+        let waits = !is_idle || was_hinted && !goals.ignores_age;
+        if matches!((&action, waits), (Action::Compress | Action::Spill, true)) {
+            self.findings.pending += bytes as u64;
+        }
         let freed = match action {
-            _ if !is_idle || was_hinted && !goals.ignores_age => None,
+            _ if waits => None,
             Action::DropCopy => {
                 self.findings.dropped += bytes as u64;
                 entry.take_cached().map(|_| bytes)
@@ -338,6 +344,9 @@ impl Demoter {
                 } else {
                     Age::Rejected
                 });
+                if record.is_none() {
+                    self.findings.pending += bytes as u64;
+                }
                 record.map(|record| bytes.saturating_sub(install(entry, record)))
             }
             Action::Spill => self

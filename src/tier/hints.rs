@@ -26,6 +26,12 @@ impl Hints {
         (&self.0[index as usize], hash as u32 | 1)
     }
 
+    /// Prepares a call of [`Hints::contains`].
+    #[inline]
+    pub fn prefetch(&self, db: usize, hash: u64) {
+        crate::structures::table::prefetch(self.locate(db, hash).0.as_ptr().cast());
+    }
+
     /// Whether the key with this hash is known to need no read.
     #[inline]
     pub fn contains(&self, db: usize, hash: u64) -> bool {

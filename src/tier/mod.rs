@@ -41,7 +41,7 @@ pub struct Tiers {
     pub used_memory: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
     /// The counters.
     pub stats: stats::Stripes,
-    /// With a disk tier: the memory of all keys, values and search indexes without cached copies, as of the last sweeps.
+    /// With a disk tier: the size of the keys, values and search indexes that cannot leave memory, as of the last sweeps.
     pub data_bytes: AtomicU64,
     trainer: Arc<compression::Trainer>,
     /// The number of the current memory shortage in the upper half, and in the lower the shards that have nothing left to demote.

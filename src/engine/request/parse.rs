@@ -45,7 +45,7 @@ pub(crate) struct Item {
     /// Index of the argument that `slot` and `hash` belong to; zero for none.
     key: u8,
     pub(super) slot: u16,
-    hash: u64,
+    pub(super) hash: u64,
 }
 
 impl Item {

@@ -129,6 +129,13 @@ impl Core {
             return wanted;
         };
         let mut db = all.db();
+        items.iter().for_each(|it| disk.hints.prefetch(db, it.hash));
+        let is_hot = |it: &Item| {
+            it.command.is_some_and(|it| it.has_one_key()) && disk.hints.contains(db, it.hash)
+        };
+        if items.iter().all(is_hot) {
+            return wanted;
+        }
         let mut add = |command: &'static Registered, args: &Args<'_>, is_skipped: bool| {
             let subcommand = || command.subcommand(args.opt(1)?);
             let command = if command.subcommands.is_empty() {
