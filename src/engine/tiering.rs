@@ -449,7 +449,7 @@ fn state_of(cx: &Context, shard: &Shard) -> [u64; 4] {
     [
         shard.effects.changes(),
         keys,
-        shard.index_epoch,
+        cx.tiers.stats.sum(Tier::Compressed, Stat::Values), // a reload may change nothing else
         cx.tiers.dictionaries(),
     ]
 }
