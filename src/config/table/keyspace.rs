@@ -2,7 +2,7 @@
 
 use super::{BYTES, COUNT, INT_MAX, LONG_COUNT};
 use crate::config::choice::MaxmemoryPolicy;
-use crate::config::directive::Change::{AtRunTime, AtStart};
+use crate::config::directive::Change::{AtRunTime, AtStart, Settled};
 use crate::config::directive::Directive;
 use crate::config::directive::Role::{self, Accepted, Honoured};
 use crate::config::value::Kind;
@@ -31,13 +31,13 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         AtRunTime,
         Honoured,
     ),
-    Directive::new("tier-dir", None, Kind::OPTIONAL_TEXT, "", AtStart, Honoured),
+    Directive::new("tier-dir", None, Kind::OPTIONAL_TEXT, "", Settled, Honoured),
     Directive::new(
         "tier-max-size",
         None,
         Kind::Memory(0, 1 << 50),
         "0",
-        AtStart,
+        Settled,
         Honoured,
     ),
     Directive::new(
@@ -48,7 +48,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         AtRunTime,
         Honoured,
     ),
-    Directive::new("tier-stress", None, Kind::YesNo, "no", AtStart, Honoured).hidden(),
+    Directive::new("tier-stress", None, Kind::YesNo, "no", Settled, Honoured).hidden(),
     Directive::new(
         "tier-read-delay",
         None,
