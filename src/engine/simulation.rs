@@ -215,7 +215,7 @@ impl Simulation {
     fn print(&self) {
         for (id, client) in self.clients.iter().enumerate() {
             for record in &client.records {
-                let (sent, answered, reply) = (record.sent, record.answered, record.replies.last());
+                let (sent, answered, reply) = (record.sent, record.answered, &record.replies);
                 eprintln!(
                     "client {id} from {sent} to {answered:?}: {:?} {reply:?}",
                     record.op

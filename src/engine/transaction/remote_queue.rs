@@ -58,6 +58,7 @@ impl Core {
             ran.extend(outcome.map(|outcome| (next, outcome)));
         }
         self.release_shards(vec![shard]);
+        self.flush_invalidations(&ran);
         for (transaction, outcome) in ran {
             self.aof
                 .submit_outcome(&mut self.cx, transaction, owner, outcome);

@@ -227,6 +227,7 @@ impl Core {
             if !matches!(&transaction.work, Work::Split(split) if split.is_quick(BORROW_MAX))
                 && !ran.is_empty()
             {
+                self.flush_invalidations(&ran);
                 self.aof.submit_fragments(&mut self.cx, &mut ran);
                 self.cx.ring.submit();
             }
@@ -260,6 +261,7 @@ impl Core {
                 .submit_outcome(&mut self.cx, transaction, own, lent);
             self.take_back_lent_shard();
         }
+        self.flush_invalidations(&ran);
         self.aof.submit_fragments(&mut self.cx, &mut ran);
     }
 

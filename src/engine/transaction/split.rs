@@ -53,6 +53,16 @@ impl Core {
         outcomes.len()
     }
 
+    /// Sends the pushes that fragments have caused, before their home cores can ask whether those were delivered.
+    pub(crate) fn flush_invalidations(&mut self, ran: &[(Arc<Transaction>, Outcome)]) {
+        if ran
+            .iter()
+            .any(|(_, it)| matches!(it, Outcome::Fragment(it) if !it.ack_cores.is_empty()))
+        {
+            self.flush_pushes();
+        }
+    }
+
     /// Runs the fragment for a shard whose queue has reached the transaction. `None` if the transaction was given up.
     pub(crate) fn run_split(
         &mut self,
