@@ -299,13 +299,16 @@ fn clients_that_mix_all_features_see_one_legal_history() {
 #[test]
 #[cfg_attr(miri, ignore = "calls Lua")]
 fn histories_stay_legal_if_every_value_is_cold_after_every_request() {
-    check_seeds(45, |seed| {
+    let simulate_cold = |seed: u64| {
         simulate_with(seed, |config| {
             (config.tier_stress, config.value_compression) = (true, seed % 3 != 0);
             config.tier_dir = (seed % 3 != 1).then(std::env::temp_dir);
             config.tier_max_size = u64::from(config.shards) * (8 << 20);
         })
-    });
+    };
+    // In this schedule, a busy script interrupts the WATCH of a cross-shard EXEC.
+    simulate_cold(566).unwrap();
+    check_seeds(45, simulate_cold);
 }
 
 /// In these schedules, an invalidation follows a worker's reply, or competes with a long string.

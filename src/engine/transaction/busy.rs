@@ -15,6 +15,7 @@ use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::request::busy::{busy_error, refuse_fragment};
 use crate::engine::request::suspend::Continuation;
+use crate::engine::transaction::multi::note_watched;
 use crate::engine::transaction::pending::{ShardsTask, Transactions};
 use crate::engine::transaction::split::note_logged;
 
@@ -215,13 +216,10 @@ impl Core {
             }
             // The script may change the keys unnoticed, so the watch counts as broken.
             Some(Continuation::Lent(ShardsTask::Watch(_, args))) => {
+                let args = args.args(Default::default());
+                note_watched(&self.cx, &mut connection.client, &args).set_broken();
                 self.clients
-                    .watch_held(&self.cx, &mut connection, &args, &mut Held::new());
-                connection
-                    .client
-                    .watching
-                    .iter()
-                    .for_each(|it| it.token.set_broken());
+                    .write_reply(&mut connection, |reply| reply.ok());
             }
             _ => {}
         }
