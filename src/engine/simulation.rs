@@ -301,7 +301,7 @@ fn clients_that_mix_all_features_see_one_legal_history() {
 fn histories_stay_legal_if_every_value_is_cold_after_every_request() {
     let simulate_cold = |seed: u64| {
         simulate_with(seed, |config| {
-            (config.tier_stress, config.value_compression) = (true, seed % 3 != 0);
+            (config.tier_stress, config.value_compression) = (true, !seed.is_multiple_of(3));
             config.tier_dir = (seed % 3 != 1).then(std::env::temp_dir);
             config.tier_max_size = u64::from(config.shards) * (8 << 20);
         })
