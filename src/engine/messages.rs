@@ -19,6 +19,7 @@ use crate::engine::replication::full_sync::end_full_sync;
 use crate::engine::request::long_input::resume_reading;
 use crate::engine::request::pause::Pause;
 use crate::engine::request::suspend::Continuation;
+use crate::engine::transaction::busy::register_late_watches;
 
 /// The core that has asked a question, and its ticket.
 pub type Asker = (u16, u64);
@@ -104,6 +105,7 @@ impl Core {
             | CoreMessage::TermChanged
             | CoreMessage::Load(_)
             | CoreMessage::ValueRead(_)
+            | CoreMessage::LateWatch
             | CoreMessage::CloseReplacedLogs
             | CoreMessage::KeepLog(_)
             | CoreMessage::Adopt(_) => self.on_shard_message(message),
@@ -121,6 +123,7 @@ impl Core {
             } => self.clients.on_served(&mut self.cx, place, waiter, reply),
             CoreMessage::Preload(requester, keys) => self.preloads.add(requester, keys),
             CoreMessage::Preloaded(place) => self.on_preloaded(place),
+            CoreMessage::Watched(place) => self.on_watched(place),
             CoreMessage::Unlocked(hash) => self.on_unlocked(hash),
             // The transaction may have been given up since this turn began.
             CoreMessage::Complete => self.take_back_lent_shard(),
@@ -417,6 +420,7 @@ impl Core {
             }
             CoreMessage::TermChanged => self.cx.adopt_term(&mut shard),
             CoreMessage::ValueRead(read) => self.on_value_read(&mut shard, *read),
+            CoreMessage::LateWatch => register_late_watches(&mut self.cx, &mut shard),
             CoreMessage::Load(shipment) => load_keys(&self.cx, &mut shard, shipment),
             CoreMessage::Adopt(keyspace) => {
                 assert_eq!(

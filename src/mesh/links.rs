@@ -15,7 +15,7 @@ use super::flow::Stamps;
 use super::fragment::Envelope;
 use super::inbox::Inbox;
 use super::long_commands::KeyLocks;
-use super::message::CoreMessage;
+use super::message::{CoreMessage, LateWatch};
 use super::parking::ParkingSlot;
 use super::probes::Probes;
 use super::sleep::Sleep;
@@ -60,6 +60,8 @@ pub struct CoreLink<S, T, M = CoreMessage> {
     scheduled: Mutex<VecDeque<(u64, T)>>,
     /// The sequence number of the first one; `u64::MAX` if there is none.
     first_sequence: AtomicU64,
+    /// Keys that the holder of its shard has to register.
+    pub late_watches: Mutex<Vec<LateWatch>>,
     /// Bytes in its inbox that are messages to its clients.
     pub push_backlog: AtomicUsize,
     /// Number of its connections, for the thread that assigns new ones.
@@ -79,6 +81,7 @@ impl<S, T, M> CoreLink<S, T, M> {
             has_mail: AtomicBool::new(false),
             scheduled: Mutex::new(VecDeque::new()),
             first_sequence: AtomicU64::new(u64::MAX),
+            late_watches: Mutex::new(Vec::new()),
             push_backlog: AtomicUsize::new(0),
             connections: AtomicUsize::new(0),
             departures: AtomicUsize::new(0),

@@ -31,6 +31,15 @@ use super::place::Place;
 use crate::cluster::migration::transfer::Order;
 use crate::replication::link::FeedMessage;
 
+/// A key of a WATCH that cannot gather its shards, because a script is over its time limit. The holder of its shard registers it.
+#[allow(missing_docs)]
+pub struct LateWatch {
+    pub requester: Requester,
+    pub token: Arc<WatchToken>,
+    pub key: WantedKey,
+    pub deadline_ms: i64,
+}
+
 /// A rare message to a data core.
 pub enum CoreMessage {
     /// A connection to serve.
@@ -97,6 +106,10 @@ pub enum CoreMessage {
     ValueRead(Box<ValueRead>),
     /// All of them have, for a connection of the receiver.
     Preloaded(Place),
+    /// The receiver's shard has a new [`LateWatch`].
+    LateWatch,
+    /// All such keys of a connection of the receiver are registered.
+    Watched(Place),
     /// Messages to clients of the receiver, in order.
     Push(Vec<Push>, Dependency, Unsynced),
     /// From the receiver itself: the pushes that these connections have caused no longer wait for an fsync.

@@ -73,10 +73,7 @@ impl Core {
         self.finish_splits();
         self.finish_committed();
         self.run_ready();
-        if self.transactions.has_new() {
-            self.transactions
-                .watch_while_busy(&mut self.cx, &mut self.clients, held);
-        }
+        self.serve_late_watches(held);
         self.pass_on();
         if self.aof.has_pending_output(&self.cx) {
             self.gate_output();

@@ -4,52 +4,56 @@
 use std::sync::Arc;
 
 use crate::command::spec::Flags;
-use crate::mesh::Fragment;
-use crate::mesh::message::CoreMessage;
+use crate::mesh::message::{CoreMessage, LateWatch};
+use crate::mesh::sync::lock;
+use crate::mesh::{Fragment, Place};
 use crate::net::{Awaited, Connection};
 use crate::resp::ErrorReply;
+use crate::resp::request::Args;
+use crate::shard::Shard;
 use crate::transaction::{Outcome, Transaction, Work};
 
-use crate::engine::clients::Clients;
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::request::busy::{busy_error, refuse_fragment};
 use crate::engine::request::suspend::Continuation;
 use crate::engine::transaction::multi::note_watched;
-use crate::engine::transaction::pending::{ShardsTask, Transactions};
+use crate::engine::transaction::pending::ShardsTask;
 use crate::engine::transaction::split::note_logged;
 
-impl Transactions {
-    /// Runs the WATCHes that arrive while a script over its time limit holds the shards, which are `held`: a busy server allows
-    /// them, and later changes by the script break them.
-    #[cold]
-    pub fn watch_while_busy(&mut self, cx: &mut Context, clients: &mut Clients, held: &mut Held) {
-        let pending = &clients.suspended.begun;
-        let has = |one: &u16| held.iter().any(|shard| shard.index == usize::from(*one));
-        let watches = |transaction: &mut Arc<Transaction>| {
-            let pending = pending.get(&transaction.place.index);
-            let is_watch = matches!(pending, Some(Continuation::Lent(ShardsTask::Watch(..))));
-            is_watch && transaction.participants.iter().all(has)
-        };
-        let watching: Vec<_> = self.to_schedule.extract_if(.., watches).collect();
-        for transaction in watching {
-            let place = transaction.place;
-            let pending = clients.suspended.begun.remove(&place.index);
-            let connection = clients.connections.take(place);
-            if let (
-                Some(Continuation::Lent(ShardsTask::Watch(command, args))),
-                Some(mut connection),
-            ) = (pending, connection)
-            {
-                connection.state.end_wait(Awaited::Task);
-                let request = args.args(connection.client.caller());
-                if !clients.redirect_on_held(cx, &mut connection, held, command, &request) {
-                    clients.watch_held(cx, &mut connection, &args, held);
-                    clients.resume(cx, &mut connection);
-                }
-                clients.put_back(cx, connection);
-            }
-        }
+/// A [`LateWatch`] counts as broken after this time. Its shard is then lent to a task that waits for the script too.
+const LATE_WATCH_MS: i64 = 1000;
+
+/// Registers the [`LateWatch`] keys of a shard that this core holds.
+#[cold]
+pub fn register_late_watches(cx: &mut Context, shard: &mut Shard) {
+    let watches = std::mem::take(&mut *lock(&cx.links.core(shard.index).late_watches));
+    for watch in watches {
+        shard.begin_watch(&watch.token, watch.key.0, &watch.key.1);
+        end_late_watch(cx, watch);
+    }
+}
+
+fn end_late_watch(cx: &mut Context, watch: LateWatch) {
+    if let Some((home, place)) = Arc::into_inner(watch.requester) {
+        cx.send(home, CoreMessage::Watched(place));
+    }
+}
+
+/// Leaves the keys of a WATCH to the holders of their shards. The connection waits for the last of them.
+fn add_late_watches(cx: &mut Context, connection: &mut Connection, args: &Args<'_>) {
+    connection.state.wait_for(Awaited::Task);
+    let token = note_watched(cx, &mut connection.client, args);
+    let requesters = std::iter::repeat_n(Arc::new((cx.index, connection.place)), args.len() - 1);
+    for (key, requester) in args.iter_from(1).zip(requesters) {
+        let owner = cx.owner_of(key);
+        lock(&cx.links.core(owner).late_watches).push(LateWatch {
+            requester,
+            token: token.clone(),
+            deadline_ms: cx.clock.steady_ms() + LATE_WATCH_MS,
+            key: (connection.client.db as usize, key.into()),
+        });
+        cx.send(owner, CoreMessage::LateWatch);
     }
 }
 
@@ -144,6 +148,41 @@ impl Core {
         commit
     }
 
+    /// Handles the [`LateWatch`] keys that would wait for this core's script, which has the shards `held`.
+    #[cold]
+    pub(crate) fn serve_late_watches(&mut self, held: &mut Held) {
+        if !lock(&self.cx.link().late_watches).is_empty()
+            && let Some(shard) = self.cx.link().parking.take()
+        {
+            self.on_shard_returned(shard);
+        }
+        let (links, cx) = (self.cx.links.clone(), &mut self.cx);
+        let (mut home, now_ms) = (cx.shard.take(), cx.clock.steady_ms());
+        for shard in held.iter_mut().chain(&mut home) {
+            register_late_watches(cx, shard);
+        }
+        cx.shard = home;
+        for core in 0..cx.shards {
+            for watch in
+                lock(&links.core(core).late_watches).extract_if(.., |it| it.deadline_ms <= now_ms)
+            {
+                watch.token.set_broken();
+                end_late_watch(cx, watch);
+            }
+        }
+    }
+
+    /// Answers a WATCH whose [`LateWatch`] keys are all registered.
+    pub(crate) fn on_watched(&mut self, place: Place) {
+        if let Some(mut connection) = self.clients.connections.take(place) {
+            connection.state.end_wait(Awaited::Task);
+            self.clients
+                .write_reply(&mut connection, |reply| reply.ok());
+            self.clients.resume(&mut self.cx, &mut connection);
+            self.clients.put_back(&mut self.cx, connection);
+        }
+    }
+
     /// Refuses all requests of a split transaction that was given up.
     fn refuse_split(&mut self, transaction: &Transaction) {
         let error = ErrorReply::exec_abort(&busy_error(&self.cx));
@@ -214,12 +253,13 @@ impl Core {
                 self.clients
                     .refuse_busy(&mut self.cx, &mut connection, command);
             }
-            // The script may change the keys unnoticed, so the watch counts as broken.
             Some(Continuation::Lent(ShardsTask::Watch(_, args))) => {
-                let args = args.args(Default::default());
-                note_watched(&self.cx, &mut connection.client, &args).set_broken();
-                self.clients
-                    .write_reply(&mut connection, |reply| reply.ok());
+                add_late_watches(
+                    &mut self.cx,
+                    &mut connection,
+                    &args.args(Default::default()),
+                );
+                return self.clients.put_back(&mut self.cx, connection);
             }
             _ => {}
         }

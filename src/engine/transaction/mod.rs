@@ -11,7 +11,7 @@
 //! - `time.rs`: gives a command one time on all its shards
 //! - `busy.rs`: transactions while a script is over its time limit
 
-mod busy;
+pub(super) mod busy;
 mod exclusive;
 pub(crate) mod multi;
 pub(crate) mod pending;

@@ -461,29 +461,23 @@ def refused_meanwhile(running, probe, error):
 
 
 @pytest.mark.parametrize(("written", "expected"), [("other", [b"OK"]), ("k", None)], ids=["other-key", "watched-key"])
-def test_a_watch_that_comes_while_a_script_is_over_its_time_is_kept(written, expected, servers, shards):
-    with servers.slotwise("--busy-reply-threshold", "20") as server:
-        runner, other, watcher = server.client(), server.client(), server.client()
+def test_a_watch_that_comes_while_a_script_is_over_its_time_is_kept(written, expected, servers):
+    with servers.slotwise("--busy-reply-threshold", "20", "--move-clients", "no") as server:
+        runner, other, *watchers = [server.client() for _ in range(6)]
         # Nothing can tell a script to go on, so it is made longer until WATCH arrives while it runs.
         for length in (10_000_000 << doublings for doublings in range(8)):
-            loop = f"for i = 1, {length} do end redis.call('SET', ARGV[1], 'by the script')"
-            runner.send("EVAL", loop, 0, written)
+            runner.send("EVAL", f"for i = 1, {length} do end redis.call('SET', KEYS[1], 'by the script')", 1, written)
             if not refused_meanwhile(runner, other, "BUSY"):
                 runner.read()
                 continue
-            watcher.send("WATCH", "k")
-            if shards == 1:
-                assert watcher.read()[0].value() == b"OK", "while the script runs"
+            for watcher in watchers:
+                watcher.must("WATCH", "k")
+                watcher.must("WATCH", *"abcd")
             is_over = other.call("PING") == b"PONG"
             runner.read()
-            if shards > 1:  # the script may have the shard of k, and then WATCH may wait for its end
-                assert watcher.read()[0].value() == b"OK"
-                found = watcher.transaction([("SET", "k", "1")])
-                assert found in ([b"OK"], expected), f"the script has written {written}, and EXEC gives {found}"
-                break
-            found = watcher.transaction([("SET", "k", "1")])
+            found = [watcher.transaction([("SET", "result", "1")]) for watcher in watchers]
             if not is_over:
-                assert found == expected, f"the script has then written {written}"
+                assert found == [expected] * len(watchers), f"the script has then written {written}"
                 break
         else:
             pytest.fail("WATCH never arrived while the script was over its time")
