@@ -38,6 +38,8 @@ use crate::search::catalog::Catalog;
 
 /// The walk may fill one part in this many of the queue; the rest is for what writes force it to send or keep.
 const WALK_SHARE: usize = 2;
+/// The walks queue at most this many bytes of cold values, because their space in the disk tier cannot be reused meanwhile.
+const COLD_AHEAD: usize = 4 << 20;
 /// Bytes written between two reads of the clock.
 const STEP: usize = 32 * 1024;
 /// If a thread yields its processor and has it back within this time, no other thread wanted it.
@@ -210,6 +212,8 @@ pub struct Feed {
     queue: Mutex<Queue>,
     arrived: Condvar,
     in_flight: AtomicUsize,
+    /// The size of the cold values that the queue refers to.
+    cold_bytes: AtomicUsize,
     /// Bytes that walks keep because of writes, and will send later.
     kept: AtomicUsize,
     limit: usize,
@@ -270,7 +274,10 @@ impl Feed {
 
     /// Whether a walk may send more. If not, its core will be woken when it may.
     pub fn has_room(&self, shard: usize) -> bool {
-        let full = || self.in_flight.load(Ordering::SeqCst) >= self.limit / WALK_SHARE;
+        let full = || {
+            self.in_flight.load(Ordering::SeqCst) >= self.limit / WALK_SHARE
+                || self.cold_bytes.load(Ordering::SeqCst) >= COLD_AHEAD
+        };
         if !full() {
             return true;
         }
@@ -303,6 +310,8 @@ impl Feed {
     pub fn send(&self, chunk: Chunk) {
         let (shard, part) = (chunk.shard, chunk.part);
         self.in_flight.fetch_add(chunk.weight(), Ordering::SeqCst);
+        self.cold_bytes
+            .fetch_add(chunk.cold.value_bytes(), Ordering::SeqCst);
         self.count_memory(0, chunk.allocated());
         let mut queue = self.queue();
         queue.chunks.push_back(chunk);
@@ -487,8 +496,10 @@ impl Feed {
         self.count_memory(chunk.allocated(), 0);
         let weight = chunk.weight();
         let before = self.in_flight.fetch_sub(weight, Ordering::SeqCst);
+        let cold = chunk.cold.value_bytes();
+        let cold_left = self.cold_bytes.fetch_sub(cold, Ordering::SeqCst) - cold;
         // Wake the walks when the queue is half empty: if they were woken for every chunk they would run and pause in turns.
-        if before - weight <= self.limit / WALK_SHARE / 2 {
+        if before - weight <= self.limit / WALK_SHARE / 2 && cold_left <= COLD_AHEAD / 2 {
             self.wake_waiting();
         }
         self.progress.fetch_add(1, Ordering::Relaxed);
@@ -513,6 +524,7 @@ pub fn start(
         queue: Mutex::default(),
         arrived: Condvar::new(),
         in_flight: AtomicUsize::new(0),
+        cold_bytes: AtomicUsize::new(0),
         kept: AtomicUsize::new(0),
         limit: plan.memory_limit,
         buffered: (AtomicUsize::new(0), plan.buffered.clone()),
@@ -606,7 +618,7 @@ impl<'a> Writing<'a> {
     }
 
     /// Yields the processor after some time. If other threads want it, the writer also rests: the save takes longer then, and
-    /// clients keep their pace. It does not rest while writes wait for it, nor when replicas or backups do.
+    /// clients keep their pace. It does not rest while writes, replicas or backups wait for it, or while cold values pile up.
     fn breathe(&mut self) {
         let worked = self.working.elapsed();
         if worked < sys::BACKGROUND_SLICE {
@@ -618,6 +630,7 @@ impl<'a> Writing<'a> {
         if is_wanted
             && matches!(self.plan.bound, Bound::Wait { headroom: 0, .. })
             && !self.feed.is_memory_full()
+            && self.feed.cold_bytes.load(Ordering::Relaxed) < 4 * COLD_AHEAD
         {
             let times = match self.feed.began().elapsed() < REST_LONG_FOR {
                 true => REST_LONG,

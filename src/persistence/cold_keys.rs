@@ -43,6 +43,11 @@ impl ColdKeys {
         self.memory
     }
 
+    /// The size of their values.
+    pub fn value_bytes(&self) -> usize {
+        self.value_bytes
+    }
+
     /// Whether they are enough to be read together.
     pub fn is_full(&self) -> bool {
         self.value_bytes >= READ_BATCH_BYTES

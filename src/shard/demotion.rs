@@ -489,6 +489,7 @@ impl Shard {
         }
         if demoter.tiers.awaits_dictionary() || demoter.disk().is_some_and(|disk| disk.is_behind())
         {
+            demoter.compact(&mut self.keyspace, true); // its batch may pin segments too
             return Sweep::Waiting;
         }
         let mut checked = demoter.findings;

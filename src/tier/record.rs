@@ -13,7 +13,7 @@ use zstd::zstd_safe::DDict;
 use super::compression::decompress;
 use super::segment::{CHECKSUM_BYTES, Segment};
 use super::{FileRead, Stat, Stats, lock};
-use crate::base::clock::{TickScale, ticks};
+use crate::base::clock::{TickScale, steady_ms, ticks};
 use crate::base::seldom::Seldom;
 use crate::base::sort::ColdSort;
 
@@ -111,7 +111,7 @@ impl Store {
             let mut stored = stub.len() as i64;
             if let Some(segment) = self.segment() {
                 stored = length + CHECKSUM_BYTES as i64;
-                segment.live_bytes.fetch_add(entries * stored, Relaxed);
+                segment.add_live_bytes(entries * stored);
             }
             self.stats.add(tier, Stat::Values, entries);
             self.stats.add(tier, Stat::ValueBytes, entries * length);
@@ -244,6 +244,7 @@ pub fn read_all<'a>(records: impl Iterator<Item = &'a Record>) -> Vec<io::Result
     let Some(disk) = disk else {
         return results;
     };
+    disk.batch_read_ms.store(steady_ms(), Relaxed);
     on_disk.cold_sort_by_key(|it| it.0.start);
     let mut runs: Vec<Run> = Vec::new();
     for (extent, index, record) in on_disk.iter().cloned() {

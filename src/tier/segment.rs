@@ -31,7 +31,9 @@ pub(super) struct Segment {
     serial: u32,
     /// The size of all its records, and of those that entries refer to.
     filled_bytes: AtomicI64,
-    pub live_bytes: AtomicI64,
+    live_bytes: AtomicI64,
+    /// It is counted in `Disk::pinned_segments`.
+    is_pinned: AtomicBool,
     /// The room that was set aside when it was chosen for compaction.
     promised: AtomicI64,
     /// It is not compacted, because it is still being filled or has an unreadable record.
@@ -53,6 +55,9 @@ impl Drop for Segment {
             .promised
             .fetch_sub(*self.promised.get_mut(), Relaxed);
         self.disk.release(self.index);
+        self.disk
+            .pinned_segments
+            .fetch_sub((*self.is_pinned.get_mut()).into(), Relaxed);
     }
 }
 
@@ -63,6 +68,16 @@ impl Segment {
 
     fn file_offset(&self, offset: usize) -> u64 {
         u64::from(self.index) * self.disk.segment_bytes as u64 + offset as u64
+    }
+
+    /// Counts records that entries begin or cease to refer to.
+    pub fn add_live_bytes(&self, change: i64) {
+        if self.live_bytes.fetch_add(change, Relaxed) + change == 0
+            && !self.is_exempt.load(Relaxed)
+            && !self.is_pinned.swap(true, Relaxed)
+        {
+            self.disk.pinned_segments.fetch_add(1, Relaxed);
+        }
     }
 
     /// Where the record of the value at these offsets is in the file.
@@ -187,6 +202,7 @@ impl Appender {
                 serial,
                 filled_bytes: 0.into(),
                 live_bytes: 0.into(),
+                is_pinned: false.into(),
                 promised: 0.into(),
                 is_exempt: true.into(),
                 unwritten: Mutex::default(),

@@ -288,11 +288,12 @@ def test_a_full_tier_refuses_writes_or_evicts_as_the_policy_says(servers):
     assert info_number(client, "stats", "evicted_keys") > 0
 
 
-def test_compaction_keeps_up_with_overwrites_beside_a_reader(servers, seed):
-    server = servers.slotwise(*DISK, "--tier-max-size", "48mb").start()
+def test_compaction_keeps_up_with_overwrites_beside_a_reader_and_a_slow_snapshot(servers, seed):
+    server = servers.slotwise(*DISK, "--tier-max-size", "48mb", "--rdb-key-save-delay", "300").start()
     client, reader, generator, count = server.client(), server.client(), random.Random(seed), KEYS // 2
     store(client, range(count))
     versions = [0] * count
+    client.must("BGSAVE")
     with repeating(lambda _, turn: verify(reader, [turn % 1000])):
         for version in range(1, 12):
             changed = generator.sample(range(1000, count), count // 4)
