@@ -14,7 +14,7 @@ use crate::base::module::Module;
 use crate::resp::ErrorReply;
 use crate::resp::request::Key;
 use crate::structures::entry::{ColdStore, Loaded};
-use crate::structures::table::Element;
+use crate::structures::table::{Element, prefetch_all};
 use crate::tier::{Header, Record, Store, Tier, read_all};
 
 pub use format::Format;
@@ -23,6 +23,8 @@ pub use format::Format;
 pub const READ_BATCH_BYTES: usize = 512 << 10;
 /// What each value adds to that besides its bytes.
 pub const READ_OVERHEAD: usize = 128;
+/// Beyond this many bytes of a string, the processor prefetches by itself.
+const PREFETCHED_MAX: usize = 1024;
 
 impl ColdStore<Value> for Store {
     fn is_string(stub: &[u8]) -> bool {
@@ -168,6 +170,19 @@ impl Keyspace {
             db,
             table.find_mut_by(key.hash, |entry| entry.hash() == key.hash)?,
         ))
+    }
+
+    /// Prefetches the cached copies of strings, after [`Keyspace::prefetch`]. They are scattered over the whole heap.
+    #[inline(never)]
+    pub fn prefetch_copies(&self, keys: &[Hint]) {
+        for key in keys {
+            if let Some(table) = self.table(key.db as usize, key.slot)
+                && let Some(entry) = table.find_by(key.hash, |_| true)
+                && let Some(Loaded::String(bytes)) = entry.cached_value()
+            {
+                prefetch_all(&bytes[..bytes.len().min(PREFETCHED_MAX)]);
+            }
+        }
     }
 
     /// Visits all entries of a database, with temporary copies in place of the cold ones. It blocks while they are read.

@@ -595,7 +595,7 @@ impl Keyspace {
     }
 
     #[inline]
-    fn table(&self, db: usize, slot: Slot) -> Option<&Table<KeyEntry>> {
+    pub(super) fn table(&self, db: usize, slot: Slot) -> Option<&Table<KeyEntry>> {
         self.dbs[db].tables.get(self.table_index(slot))
     }
 

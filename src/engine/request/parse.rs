@@ -117,6 +117,9 @@ impl Reading {
     #[inline]
     fn prefetch(&self, shard: &Shard) {
         Keyspace::prefetch(self.hints.iter().map(|hint| (&shard.keyspace, *hint)));
+        if shard.has_tiers() {
+            shard.keyspace.prefetch_copies(&self.hints);
+        }
     }
 
     /// The same for these keys, each with its database. Keys of other shards are skipped.

@@ -179,6 +179,12 @@ impl<V: Held> Entry<V> {
         }
     }
 
+    /// The cached copy, if there is one.
+    #[inline]
+    pub fn cached_value(&self) -> Option<&Loaded<V>> {
+        self.cached().map(|it| &it.value)
+    }
+
     /// A counter that belongs to the cached copy, for the replacement policy.
     #[inline]
     pub fn cached_uses(&mut self) -> Option<&mut u8> {
@@ -208,7 +214,7 @@ impl<V: Held> Entry<V> {
 
     /// Removes the cached copy.
     pub fn take_cached(&mut self) -> Option<Loaded<V>> {
-        if let Loaded::Value(value) = &self.cached()?.value {
+        if let Loaded::Value(value) = self.cached_value()? {
             value.before_change();
         }
         // SAFETY: the pointer came from `Box::into_raw`, and is replaced here. `&mut self` excludes references to the copy.
@@ -257,7 +263,7 @@ impl<V: Held> Entry<V> {
         {
             self.cache(store.load(stub));
         }
-        &self.cached().expect("the entry is cold").value
+        self.cached_value().expect("the entry is cold")
     }
 
     #[cold]
