@@ -30,7 +30,7 @@ use crate::engine::request::pipeline::Flow;
 /// The most bytes that a core reads at a time, where each read counts as at least the second size.
 const IN_FLIGHT_BYTES: usize = 2 << 20;
 const READ_BYTES_MIN: usize = 8 << 10;
-/// Keys that are looked up in one step.
+/// The most key lookups per background step.
 const STEP_KEYS: usize = 256;
 
 /// A core's reads from the disk tier.
