@@ -311,6 +311,15 @@ fn histories_stay_legal_if_every_value_is_cold_after_every_request() {
     check_seeds(45, simulate_cold);
 }
 
+/// In these schedules, a busy script directly follows a script that writes.
+#[test]
+#[cfg_attr(miri, ignore = "calls Lua")]
+fn a_busy_script_sends_no_event_of_a_write_that_is_not_durable() {
+    for seed in [2052, 3955] {
+        simulate(seed).unwrap();
+    }
+}
+
 /// In these schedules, an invalidation follows a worker's reply, or competes with a long string.
 #[test]
 #[cfg_attr(miri, ignore = "calls Lua")]

@@ -252,7 +252,9 @@ impl Execution<'_> {
             // Requests with the same command share a transaction in the logs, which ties them together once.
             let continues =
                 exec.is_none() && index > first && requests[index - 1].command == request.command;
-            if is_exclusive && requests.len() > 1 && !continues {
+            // A script that becomes busy sends earlier pushes, so their writes must be logged without it.
+            let may_send = || self.client.is_some() && core.clients.has_pushes();
+            if is_exclusive && requests.len() > 1 && (!continues || may_send()) {
                 self.end_unit(core, is_in_unit);
                 is_in_unit = begin_unit_on(self.held);
             }

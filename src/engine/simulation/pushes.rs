@@ -158,7 +158,7 @@ pub(super) fn check_events_are_durable(
                 .filter(|it| it[0].eq_ignore_ascii_case(b"APPEND") && it[1] == key);
             if writes.count() < count {
                 return Err(format!(
-                    "a write to {} is lost, although its event has arrived",
+                    "a write to {} is lost at time {time}, although {count} of its events have arrived",
                     key.escape_ascii()
                 ));
             }

@@ -145,6 +145,9 @@ impl Core {
             }
         }
         self.cx.shard = home;
+        // The script's events were collected before it had this dependency.
+        let unsynced = &mut self.clients.outbox.unsynced;
+        unsynced.commit = unsynced.commit.max(commit);
         commit
     }
 
