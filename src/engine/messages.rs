@@ -324,6 +324,9 @@ impl Core {
             }
             CoreAsk::CountClients => answer = CoreAnswer::Classes(self.clients.client_classes()),
             CoreAsk::Configure(config) => {
+                if self.cx.index == 0 && self.cx.config.appendonly && !config.appendonly {
+                    self.cx.observatory.snapshots.log.rewrites.unschedule();
+                }
                 self.cx.config = config;
                 self.configured();
             }

@@ -66,6 +66,11 @@ impl Rewrites {
         self.state.load(Relaxed) == SCHEDULED
     }
 
+    /// Cancels a rewrite that waits for the running snapshot.
+    pub fn unschedule(&self) {
+        self.change(SCHEDULED, IDLE);
+    }
+
     /// A snapshot has ended: a rewrite that waited for it is due.
     pub fn snapshot_is_over(&self) {
         self.change(SCHEDULED, DUE);

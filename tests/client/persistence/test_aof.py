@@ -486,3 +486,13 @@ def test_appendfsync_always_holds_a_reply_while_the_disk_is_full(servers, gets_s
     server.process.wait(30)
     with server.start().client() as client:
         assert client.call("EXISTS", *keys) == (4 if gets_space else 0)
+
+
+@pytest.mark.shards(2)
+def test_turning_the_aof_off_cancels_a_scheduled_rewrite(servers):
+    client = servers.slotwise("--rdb-key-save-delay", "600000000").start().client()
+    client.must("SET", "k", "v")
+    client.must("BGSAVE")
+    for appendonly, scheduled in ("yes", 1), ("no", 0):
+        client.must("CONFIG", "SET", "appendonly", appendonly)
+        assert b"aof_rewrite_scheduled:%d" % scheduled in client.must("INFO", "persistence")
