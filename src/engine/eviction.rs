@@ -21,7 +21,7 @@ use crate::engine::clients::Clients;
 use crate::engine::clients::memory::ClientMemory;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
-use crate::engine::tiering::{can_demote, is_full_of_data};
+use crate::engine::tiering::can_demote;
 
 /// The tolerated excess, for each shard.
 const TOLERANCE_PER_SHARD: u64 = 1 << 20;
@@ -307,7 +307,7 @@ impl Memory {
         if used > limit && can_demote(cx) {
             // Later requests wait for that (`request/preload.rs`).
             (cx.awaits_demotion, used) = (true, limit);
-        } else if used > limit && !is_full_of_data(cx) {
+        } else if used > limit && !cx.tiers.is_full_of_data(limit) {
             used = limit;
         }
         match shard {

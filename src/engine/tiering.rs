@@ -34,8 +34,6 @@ const CACHE_BYTES_MIN: u64 = 1 << 20;
 const SPARED_DIVISOR: u64 = 16;
 /// Pressure ends this fraction below where it began. A sweep must also free this fraction of its shard's share to count as useful.
 const MARGIN_DIVISOR: u64 = 64;
-/// With a disk tier, `maxmemory-policy` applies only while data take this percentage of `maxmemory`.
-const DATA_PERCENT: u64 = 70;
 /// An unused value is demoted by the third sweep at the latest, and by one more if compressing it fails.
 const USELESS_SWEEPS_MAX: u32 = 5;
 /// After this many sweeps above `maxmemory` that only drop copies, readers must be taking back what is freed.
@@ -206,7 +204,7 @@ impl Tiering {
 
     /// Has all shards try again if memory was sufficient, or has grown. True if this one has to.
     fn renew_shortage(&mut self, cx: &Context, level: u64) -> bool {
-        let level = if is_full_of_data(cx) {
+        let level = if cx.tiers.is_full_of_data(cx.config.maxmemory) {
             level.min(cx.config.maxmemory)
         } else {
             level
@@ -409,12 +407,6 @@ pub(super) fn can_demote(cx: &Context) -> bool {
     let has_copies = || cx.tiers.stats.sum(Tier::Compressed, Stat::Copies) > 0;
     (cx.config.value_compression || cx.tiers.disk.get().is_some() || has_copies())
         && cx.tiers.can_demote(cx.shards)
-}
-
-/// False if an excess is due to buffers. Evicting a key whose value is on disk frees so little that a burst would cost all keys.
-pub(super) fn is_full_of_data(cx: &Context) -> bool {
-    cx.tiers.disk.get().is_none()
-        || cx.tiers.data_bytes.load(Relaxed) >= cx.config.maxmemory / 100 * DATA_PERCENT
 }
 
 fn lowered(limit: u64) -> u64 {

@@ -15,6 +15,8 @@
 //! computed while writing. Where the bytes go, and what makes them valid once all are written, is up to a [`Consumer`]:
 //! snapshot files (`parts.rs`), the bases of append-only files, a replica's socket.
 
+mod pinned;
+
 use std::collections::VecDeque;
 use std::fmt;
 use std::io;
@@ -214,6 +216,8 @@ pub struct Feed {
     in_flight: AtomicUsize,
     /// The size of the cold values that the queue refers to.
     cold_bytes: AtomicUsize,
+    /// A thread runs [`Feed::release_segments`].
+    is_releasing: AtomicBool,
     /// Bytes that walks keep because of writes, and will send later.
     kept: AtomicUsize,
     limit: usize,
@@ -525,6 +529,7 @@ pub fn start(
         arrived: Condvar::new(),
         in_flight: AtomicUsize::new(0),
         cold_bytes: AtomicUsize::new(0),
+        is_releasing: AtomicBool::new(false),
         kept: AtomicUsize::new(0),
         limit: plan.memory_limit,
         buffered: (AtomicUsize::new(0), plan.buffered.clone()),
@@ -739,7 +744,7 @@ impl<'a> Writing<'a> {
     fn take(&mut self, mut chunk: Chunk) -> io::Result<()> {
         self.encode(&mut chunk);
         self.encoder.out = chunk.bytes;
-        chunk.cold.write(&mut self.encoder)?;
+        std::mem::take(&mut chunk.cold).write(&mut self.encoder)?;
         chunk.bytes = std::mem::take(&mut self.encoder.out);
         self.count(chunk.keys);
         let number = self.feed.output_of(chunk.shard);

@@ -194,7 +194,7 @@ pub fn load_from(
                 if status.stopping.load(Relaxed) {
                     return Err(LoadError::Stopped);
                 }
-                status.tiers.disk.get().inspect(|disk| disk.await_writes(1)); // so that no core has to
+                status.await_tier();
                 let read = read_some(source, &mut chunk).map_err(failed)?;
                 if read == 0 {
                     reader.end();

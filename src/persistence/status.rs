@@ -320,6 +320,14 @@ pub struct Status {
 }
 
 impl Status {
+    /// Blocks a loading thread while the disk tier is behind, so that no core has to wait for it.
+    pub fn await_tier(&self) {
+        self.tiers
+            .disk
+            .get()
+            .inspect(|disk| disk.await_writes(1, &self.stopping));
+    }
+
     /// The state of the BACKUP command.
     pub fn backup(&self) -> MutexGuard<'_, BackupStatus> {
         self.backup.lock().unwrap_or_else(PoisonError::into_inner)

@@ -203,6 +203,7 @@ impl Executor {
             self.failed(command, &error);
         }
         self.shard.demote_while_loading();
+        self.shard.snapshots.await_tier();
         if self.shard.has_garbage() {
             self.shard.free_some(FREE_BUDGET);
         }

@@ -10,7 +10,7 @@ use crate::keyspace::cold::{ColdEntry, READ_BATCH_BYTES, READ_OVERHEAD, decode};
 use crate::resp::ErrorReply;
 use crate::resp::request::Key;
 use crate::structures::entry::Age;
-use crate::tier::{Disk, Header, Record, Tier, read_all};
+use crate::tier::{Disk, Header, Record, Tier, WeakRecord, read_all};
 
 /// The most uses that a cached copy is credited with.
 const USES_MAX: u8 = 4;
@@ -94,7 +94,7 @@ impl Shard {
 #[derive(Default)]
 pub(super) struct ReadBatch {
     /// With the database and name of each.
-    pub records: Vec<(usize, Box<[u8]>, Record)>,
+    pub records: Vec<(usize, Box<[u8]>, WeakRecord)>,
     bytes: usize,
     /// `None` until the read begins.
     results: Option<Arc<OnceLock<Vec<io::Result<Vec<u8>>>>>>,
@@ -105,8 +105,12 @@ impl ReadBatch {
         assert!(self.results.is_none(), "the read has not begun");
         if let Some(record) = entry.record() {
             self.bytes += record.length() + READ_OVERHEAD;
-            self.records.push((db, entry.key().into(), record));
+            self.records.push((db, entry.key().into(), record.into()));
         }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.bytes == 0
     }
 
     pub fn is_full(&self) -> bool {
@@ -116,7 +120,9 @@ impl ReadBatch {
     /// Begins the read. Its thread calls `on_end`.
     pub fn begin(&mut self, disk: &Disk, on_end: impl FnOnce() + Send + 'static) {
         self.records.cold_sort_by(|a, b| a.1.cmp(&b.1));
-        let records: Vec<_> = self.records.iter().map(|it| it.2.clone()).collect();
+        let mut records = Vec::new();
+        self.records
+            .retain(|it| it.2.upgrade().map(|it| records.push(it)).is_some());
         let results = self.results.insert(Arc::default()).clone();
         disk.spawn(move || {
             let bytes = read_all(records.iter());
@@ -141,9 +147,10 @@ impl ReadBatch {
             .records
             .binary_search_by(|it| (*it.1).cmp(entry.key()))
             .ok()?;
+        let record = self.records[index].2.upgrade()?;
         self.results()?
             .get(index)
-            .filter(|_| entry.has_record(&self.records[index].2))
+            .filter(|_| entry.has_record(&record))
     }
 
     /// The bytes of each record, once the read has ended.

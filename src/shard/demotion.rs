@@ -10,6 +10,7 @@ use super::cold_reads::ReadBatch;
 use super::copy_queue::{CopyQueue, Trimmed};
 use super::key_size::uncached_bytes;
 use super::search::{self, Indexes};
+use super::snapshot_scan::SnapshotScan;
 use super::state::Shard;
 use crate::base::allocator;
 use crate::config::Config;
@@ -38,6 +39,8 @@ const VISIT_BYTES: u64 = 64;
 const FRUITLESS_BUCKETS: usize = 16;
 /// The most that is demoted for one loaded key.
 const LOADING_STEP_BYTES: u64 = 2 << 20;
+/// The reader of a file waits for the disk first. A core does so only at this many times that backlog, and one more for each shard.
+const LOADING_BACKLOGS: usize = 4;
 /// Once a script or transaction has loaded this much, its commands no longer keep what they load.
 const UNSWEPT_BYTES_MAX: usize = 4 << 20;
 
@@ -91,7 +94,7 @@ pub enum Sweep {
     Trimmed,
     /// It continues.
     Running,
-    /// It waits for the disk or for a dictionary.
+    /// It waits for the disk, a snapshot or a dictionary.
     Waiting,
     /// It is complete, and the next step begins another.
     Complete(Findings),
@@ -367,11 +370,7 @@ impl Demoter {
 
     /// Reads the records that compaction has collected, if they are enough or the last ones, and then moves them. False while it waits.
     fn compact(&mut self, keyspace: &mut Keyspace, is_last: bool) -> bool {
-        let Some(appender) = self
-            .appender
-            .as_mut()
-            .filter(|_| !self.moving.records.is_empty())
-        else {
+        let Some(appender) = self.appender.as_mut().filter(|_| !self.moving.is_empty()) else {
             return true;
         };
         if !self.moving.is_running() && self.moving.results().is_none() {
@@ -385,7 +384,7 @@ impl Demoter {
         };
         for ((db, name, old), bytes) in self.moving.records.iter().zip(results) {
             if let Some(entry) = keyspace.find_to_move(*db, &Key::new(name))
-                && entry.has_record(old)
+                && old.upgrade().is_some_and(|it| entry.has_record(&it))
                 && let Ok(bytes) = bytes
                 && let Some(new) = appender.append(Header::of(&old.stub), bytes, true)
             {
@@ -489,7 +488,15 @@ impl Shard {
         }
         if demoter.tiers.awaits_dictionary() || demoter.disk().is_some_and(|disk| disk.is_behind())
         {
-            demoter.compact(&mut self.keyspace, true); // its batch may pin segments too
+            return Sweep::Waiting;
+        }
+        if let Some(disk) = demoter.disk().filter(|disk| disk.is_pinned()) {
+            if let Some((_, feed)) = self.snapshots.saves.under_way() {
+                feed.release_segments(disk);
+            }
+            self.snapshot_scan_mut()
+                .into_iter()
+                .for_each(SnapshotScan::flush_cold);
             return Sweep::Waiting;
         }
         let mut checked = demoter.findings;
@@ -529,7 +536,12 @@ impl Shard {
         };
         let backlog = demoter
             .disk()
-            .inspect(|it| it.await_writes(2))
+            .inspect(|it| {
+                it.await_writes(
+                    LOADING_BACKLOGS + self.keyspace.shards(),
+                    &self.snapshots.stopping,
+                )
+            })
             .map_or(0, |it| it.backlog() as u64);
         let used = demoter
             .tiers

@@ -29,7 +29,7 @@ impl Shard {
         self.cow.as_ref()?.scan.as_deref()
     }
 
-    fn snapshot_scan_mut(&mut self) -> Option<&mut SnapshotScan> {
+    pub(super) fn snapshot_scan_mut(&mut self) -> Option<&mut SnapshotScan> {
         self.cow.as_mut()?.scan.as_deref_mut()
     }
 

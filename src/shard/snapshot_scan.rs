@@ -607,6 +607,13 @@ impl SnapshotScan {
         writer.out
     }
 
+    /// Sends the records in the buffer if some of them are cold.
+    pub(super) fn flush_cold(&mut self) {
+        if self.cold.memory() > 0 {
+            self.flush_if(0);
+        }
+    }
+
     /// Sends the records in the buffer if they have at least `at_least` bytes.
     fn flush_if(&mut self, at_least: usize) {
         let strings: usize = self

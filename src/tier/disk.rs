@@ -9,13 +9,12 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::hints::Hints;
 use super::{lock, submit};
-use crate::base::clock::steady_ms;
 use crate::base::pool::{Fallback, Pool};
 use crate::base::{allocator, sys};
 use crate::config::Config;
@@ -37,8 +36,6 @@ const COMPACTION_DIVISOR: usize = 10;
 const COMPACTED_PERCENT_MAX: u64 = 80;
 /// In a full file, segments up to this far above the mean are compacted.
 const FULL_MARGIN_PERCENT: u64 = 15;
-/// A snapshot that has read nothing for this long is not expected to release its segments soon.
-const STALLED_MS: i64 = 10_000;
 const READERS: usize = 64;
 const WRITERS: usize = 4;
 const THREAD_IDLE: Duration = Duration::from_secs(10);
@@ -57,9 +54,8 @@ pub struct Disk {
     shards: usize,
     space: Mutex<Space>,
     used_segments: AtomicUsize,
-    /// The used segments that only reads still refer to, and when a batch of reads last began, on the steady clock.
+    /// The used segments that only reads still refer to.
     pub(super) pinned_segments: AtomicUsize,
-    pub(super) batch_read_ms: AtomicI64,
     /// The bytes that compaction has undertaken to move.
     pub(super) promised: AtomicI64,
     /// Bytes that are queued for writing.
@@ -158,7 +154,6 @@ impl Disk {
             space: Mutex::default(),
             used_segments: 0.into(),
             pinned_segments: 0.into(),
-            batch_read_ms: 0.into(),
             promised: 0.into(),
             backlog: 0.into(),
             retries: Mutex::default(),
@@ -199,17 +194,19 @@ impl Disk {
         }
     }
 
-    /// Whether demotion has to wait for the disk, or for a snapshot to release segments.
+    /// Whether demotion has to wait for the disk.
     pub fn is_behind(&self) -> bool {
         self.backlog() > BACKLOG_MAX
-            || self.is_full()
-                && self.pinned_segments.load(Relaxed) > 0
-                && steady_ms() < self.batch_read_ms.load(Relaxed) + STALLED_MS
     }
 
-    /// Blocks while the backlog is more than `factor` times its limit. For loading, which has no clients to slow down.
-    pub fn await_writes(&self, factor: usize) {
-        while self.backlog() > factor * BACKLOG_MAX {
+    /// Whether it is full, but gets room when a snapshot has read the values that it refers to.
+    pub fn is_pinned(&self) -> bool {
+        self.is_full() && self.pinned_segments.load(Relaxed) > 0 && !self.is_failing()
+    }
+
+    /// Blocks while the backlog is more than `factor` times its limit, until the server is `stopping`. For loading.
+    pub fn await_writes(&self, factor: usize, stopping: &AtomicBool) {
+        while self.backlog() > factor * BACKLOG_MAX && !stopping.load(Relaxed) {
             std::thread::sleep(Duration::from_micros(200));
         }
     }

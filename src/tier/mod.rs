@@ -25,12 +25,14 @@ use crate::base::pool::Pool;
 
 pub use compression::{COMPRESSED_MAX, Compressor};
 pub use disk::{Disk, FileRead};
-pub use record::{Header, Record, Store, Tier, read_all};
+pub use record::{Header, Record, Store, Tier, WeakRecord, read_all};
 pub use segment::{Appender, RECORD_MAX};
 pub use stats::{Stat, Stats};
 
 /// Exhausted shards try again when deletions or evictions have freed this fraction of the file.
 const RETRY_DIVISOR: u64 = 64;
+/// With a disk tier, `maxmemory-policy` applies only while data take this percentage of `maxmemory`.
+const DATA_PERCENT: u64 = 70;
 
 /// What all shards of a server share.
 #[derive(Default)]
@@ -64,6 +66,11 @@ impl Tiers {
             self.end_shortage();
         }
         has_room
+    }
+
+    /// False if an excess is due to buffers. Evicting a key whose value is on disk frees so little that a burst would cost all keys.
+    pub fn is_full_of_data(&self, maxmemory: u64) -> bool {
+        self.disk.get().is_none() || self.data_bytes.load(Relaxed) >= maxmemory / 100 * DATA_PERCENT
     }
 
     /// The number of the current memory shortage.

@@ -4,8 +4,7 @@
 
 use std::io;
 use std::ops::Range;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Mutex, Weak, mpsc};
 
 use smallvec::SmallVec;
 use zstd::zstd_safe::DDict;
@@ -13,7 +12,7 @@ use zstd::zstd_safe::DDict;
 use super::compression::decompress;
 use super::segment::{CHECKSUM_BYTES, Segment};
 use super::{FileRead, Stat, Stats, lock};
-use crate::base::clock::{TickScale, steady_ms, ticks};
+use crate::base::clock::{TickScale, ticks};
 use crate::base::seldom::Seldom;
 use crate::base::sort::ColdSort;
 
@@ -218,6 +217,28 @@ impl Record {
     }
 }
 
+/// A [`Record`] that does not keep its segment in use.
+#[allow(missing_docs)]
+pub struct WeakRecord {
+    store: Weak<Store>,
+    pub stub: SmallVec<[u8; 16]>,
+}
+
+impl From<Record> for WeakRecord {
+    fn from(Record { store, stub }: Record) -> Self {
+        let store = Arc::downgrade(&store);
+        WeakRecord { store, stub }
+    }
+}
+
+impl WeakRecord {
+    /// The record, unless its segment has been freed.
+    pub fn upgrade(&self) -> Option<Record> {
+        let (store, stub) = (self.store.upgrade()?, self.stub.clone());
+        Some(Record { store, stub })
+    }
+}
+
 /// Records that one read covers, with their indexes.
 struct Run {
     extent: Range<u64>,
@@ -244,7 +265,6 @@ pub fn read_all<'a>(records: impl Iterator<Item = &'a Record>) -> Vec<io::Result
     let Some(disk) = disk else {
         return results;
     };
-    disk.batch_read_ms.store(steady_ms(), Relaxed);
     on_disk.cold_sort_by_key(|it| it.0.start);
     let mut runs: Vec<Run> = Vec::new();
     for (extent, index, record) in on_disk.iter().cloned() {

@@ -256,7 +256,8 @@ impl Server {
             return Err(format!("{count} {what} are left"));
         }
         let (used, limit) = (self.observatory.used_memory(), self.config.maxmemory);
-        match limit > 0 && used > limit && sum(|core| core.evictable.get()) > 0 {
+        let is_full_of_data = self.observatory.snapshots.tiers.is_full_of_data(limit);
+        match limit > 0 && used > limit && is_full_of_data && sum(|core| core.evictable.get()) > 0 {
             true => Err(format!("{used} bytes are used, but keys could be evicted")),
             false => Ok(()),
         }

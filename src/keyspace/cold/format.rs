@@ -125,7 +125,7 @@ impl Format {
     }
 
     /// The reverse of [`Format::encode`].
-    pub(super) fn decode(self, bytes: Vec<u8>) -> Loaded<Value> {
+    pub fn decode(self, bytes: Vec<u8>) -> Loaded<Value> {
         let listpack = || Listpack::from_bytes(&bytes).ok();
         let value = match self {
             Format::String => return Loaded::String(bytes),

@@ -9,6 +9,7 @@ import subprocess
 from pathlib import Path
 
 import migration_kit
+import programs
 import pytest
 import support
 from cluster_kit import DEBUG, kill, log_of
@@ -275,6 +276,24 @@ def test_failed_writes_lose_nothing_and_are_repeated(servers):
     verify(client, accepted)
 
 
+def test_stalled_writes_pause_a_full_sync_but_not_other_clients(servers, scratch):
+    primary, replica = servers.slotwise(*PLAIN).start(), servers.slotwise(*DISK, "--repl-diskless-load", "swapdb").start()
+    store(primary.client(), range(KEYS))
+    clients = [replica.client() for _ in range(4)]
+    stall = ["-f", "-o", scratch / "trace", "-e", "trace=pwrite64", "-e", "inject=pwrite64:delay_enter=600s", "-p", str(replica.pid)]
+    with subprocess.Popen([programs.require("strace"), *stall], stderr=subprocess.PIPE) as tracer:
+        try:
+            assert b"attached" in tracer.stderr.readline()
+            clients[0].must("REPLICAOF", "127.0.0.1", primary.port)
+            wait_until(lambda: stat(clients[0], "disk_stored_bytes") > MIB, 60, "a backlog")
+            for client in clients * 50:
+                assert stat(client, "disk_written_bytes") == 0 and used(client) < 2.5 * LIMIT
+        finally:
+            tracer.kill()
+    wait_for_info(clients[0], b"master_link_status:up")
+    assert clients[0].must("DEBUG", "DIGEST") == primary.client().must("DEBUG", "DIGEST")
+
+
 def test_a_full_tier_refuses_writes_or_evicts_as_the_policy_says(servers):
     client = servers.slotwise(*DISK, "--tier-max-size", "24mb").start().client()
     accepted = store_until_full(client)
@@ -293,6 +312,7 @@ def test_compaction_keeps_up_with_overwrites_beside_a_reader_and_a_slow_snapshot
     client, reader, generator, count = server.client(), server.client(), random.Random(seed), KEYS // 2
     store(client, range(count))
     versions = [0] * count
+    digest = client.must("DEBUG", "DIGEST")
     client.must("BGSAVE")
     with repeating(lambda _, turn: verify(reader, [turn % 1000])):
         for version in range(1, 12):
@@ -302,6 +322,23 @@ def test_compaction_keeps_up_with_overwrites_beside_a_reader_and_a_slow_snapshot
             store(client, changed, lambda n: noise(n, versions[n]))
     verify(client, range(count), lambda n: noise(n, versions[n]))
     assert stat(client, "disk_compacted_bytes") > 0
+    wait_for_info(client, b"rdb_bgsave_in_progress:0")
+    kill(server)
+    assert server.start().client().must("DEBUG", "DIGEST") == digest
+
+
+def test_a_stalled_full_sync_neither_blocks_a_full_cache_nor_empties_it(servers):
+    server = servers.slotwise(*DISK, "--tier-max-size", "48mb", "--maxmemory-policy", "allkeys-lru", "--repl-timeout", "3600").start()
+    client, replica = server.client(), server.client()
+    store(client, range(KEYS))
+    full = client.must("DBSIZE")
+    replica.must("REPLCONF", "capa", "eof")
+    replica.send("PSYNC", "?", -1)
+    wait_for_info(client, b"rdb_bgsave_in_progress:1")
+    for part in range(8):
+        store(client, range(KEYS // 16), prefix=f"more{part}:")
+        assert client.must("DBSIZE") > full / 2
+    assert b"rdb_bgsave_in_progress:1" in client.must("INFO")
 
 
 def test_a_file_full_of_large_values_is_neither_compacted_nor_evicted_whole(servers):
