@@ -159,7 +159,7 @@ pub fn admit_now(command: &Registered, client: &Client, gates: Gates) -> Result<
     {
         return Err(Refusal::Error(misconfigured(trouble)));
     }
-    if gates.lacks_replicas && flags.has(Flags::WRITE) {
+    if gates.lacks_replicas && (flags.has(Flags::WRITE) || queued(Flags::WRITE, true)) {
         return Err(Refusal::Error(ErrorReply::NO_REPLICAS));
     }
     if gates.read_only && (flags.has(Flags::WRITE) || queued(Flags::WRITE, true)) {

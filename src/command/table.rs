@@ -49,6 +49,8 @@ const CPU_INTENSIVE_WEIGHT: u16 = 256;
 
 /// All commands by id and by name.
 pub struct CommandTable {
+    /// The ID of EXEC.
+    exec: u16,
     /// The version of Redis that it follows.
     pub(super) version: CompatVersion,
     by_id: Vec<&'static Registered>,
@@ -181,6 +183,7 @@ impl CommandTable {
     fn build(renamed: &[(Vec<u8>, Vec<u8>)], version: CompatVersion) -> Self {
         let mut table = CommandTable {
             version,
+            exec: 0,
             by_id: Vec::new(),
             places: (0..2048).map(|_| None).collect(),
             top: Vec::new(),
@@ -188,6 +191,9 @@ impl CommandTable {
         for spec in declared() {
             let registered = table.register(super::versions::in_version(spec, version), None);
             table.top.push(registered);
+            if super::transactions::is_exec(registered) {
+                table.exec = registered.id;
+            }
             let new_name = renamed
                 .iter()
                 .find(|(from, _)| from.eq_ignore_ascii_case(spec.name.as_bytes()))
@@ -201,6 +207,11 @@ impl CommandTable {
             }
         }
         table
+    }
+
+    /// EXEC, whatever name `rename-command` has given it.
+    pub fn exec(&self) -> &'static Registered {
+        self.by_id(self.exec)
     }
 
     /// Commands live as long as the process; leaking them gives plain references.

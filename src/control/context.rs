@@ -191,7 +191,8 @@ impl Context {
         let (until_ms, writes_only) = self.pause;
         let failover_ms = self.bus_pause_until_ms;
         match (until_ms > steady_ms(), failover_ms > steady_ms()) {
-            (_, false) => (until_ms, writes_only),
+            (false, false) => (0, false),
+            (true, false) => (until_ms, writes_only),
             (false, true) => (failover_ms, true),
             (true, true) => (until_ms.max(failover_ms), writes_only),
         }

@@ -351,6 +351,7 @@ impl Effects {
         }
         if self.wanted {
             if let Some(tap) = &mut self.tap {
+                tap.asides.push(tap.bytes.len());
                 write_parts(&mut tap.bytes, parts.len(), parts.iter().copied());
             }
             self.append(db as u32, parts.len(), parts.iter().copied());

@@ -10,10 +10,17 @@ pub struct Tap {
     pub bytes: Vec<u8>,
     /// A script was rolled back, so values may have been replaced by equal copies.
     pub has_rollback: bool,
+    /// The offsets in `bytes` of the effects that no command has asked for, ascending.
+    pub(super) asides: Vec<usize>,
     unit_from: usize,
 }
 
 impl Tap {
+    /// Whether the effect at this offset is the server's own, such as the deletion of an expired or evicted key.
+    pub fn is_aside(&self, offset: usize) -> bool {
+        self.asides.binary_search(&offset).is_ok()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.bytes.is_empty() && !self.has_rollback
     }
@@ -24,6 +31,7 @@ impl Tap {
 
     pub(super) fn rollback_unit(&mut self) {
         self.bytes.truncate(self.unit_from);
+        self.asides.retain(|offset| *offset < self.unit_from);
         self.has_rollback = true;
     }
 }

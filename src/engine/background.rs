@@ -263,8 +263,12 @@ impl Core {
         if self.cx.pause.is_on() && self.cx.pause.until_ms() <= self.cx.clock.steady_ms() {
             self.clients.end_pause(&mut self.cx);
         }
+        let holds_writes = self.cx.holds_writes();
         if let Some(shard) = &mut self.cx.shard {
-            shard.blocked.signal_due(self.cx.clock.unix_ms());
+            // A blocked XREADGROUP with CLAIM writes when an entry has become idle, without any request that could be paused.
+            if !holds_writes {
+                shard.blocked.signal_due(self.cx.clock.unix_ms());
+            }
             let bytes = shard.sample_key_size();
             self.cx.counters().key_bytes.set(bytes);
         }

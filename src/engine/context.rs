@@ -53,6 +53,8 @@ pub(crate) struct Context {
     pub awaits_demotion: bool,
     pub config: Arc<Config>,
     pub users: Arc<Users>,
+    /// Counts the changes of the users and the slot map, after which a batch that resumes has to be checked again.
+    pub admission_version: u64,
     pub table: &'static CommandTable,
     /// The server's clients in MONITOR mode: core and client ID.
     pub monitors: Arc<Vec<(u16, u64)>>,
@@ -102,6 +104,7 @@ impl Context {
             ring,
             config: shard.config.clone(),
             users,
+            admission_version: 0,
             table: commands(),
             monitors: Arc::default(),
             monitor_queue: MonitorQueue::default(),

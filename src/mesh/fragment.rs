@@ -4,6 +4,7 @@
 //! next one has to run.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -13,8 +14,8 @@ use crate::keyspace::blocked::Waiter;
 use crate::keyspace::watch::WatchToken;
 use crate::pubsub::Outgoing;
 use crate::replication::commit::Dependency;
-use crate::resp::Lent;
 use crate::resp::request::{APART_FROM, Args, Caller, Key, KeyHash, Span};
+use crate::resp::{ErrorReply, Lent};
 use crate::structures::entry::Text;
 use crate::structures::table::{prefetch, prefetch_spare};
 
@@ -71,8 +72,8 @@ pub struct Fragment {
     pub watches: Vec<(usize, Arc<WatchToken>)>,
     /// Some request may write.
     pub writes: bool,
-    /// It has waited for a long command, and the server is now a read-only replica.
-    pub refuses_writes: bool,
+    /// By index, the errors of requests that are no longer admitted after a wait. That of an EXEC has the index of its first command.
+    pub refusals: BTreeMap<usize, ErrorReply>,
     /// Some request may run long, so the shard's own core should run it.
     pub is_slow: bool,
     /// The work of its scripts, in units of a short one.
@@ -230,7 +231,9 @@ impl Fragment {
         self.lent.clear();
         self.slow.clear();
         self.long.clear();
-        self.refuses_writes = false;
+        if !self.refusals.is_empty() {
+            self.refusals.clear();
+        }
         self.spent = (0, 0);
         self.ack_cores.clear();
         self.earlier_callers.clear();

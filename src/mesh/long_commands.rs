@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, Weak};
 
+use crate::base::slot::Slot;
 use crate::keyspace::pattern_watch::PatternWatch;
 use crate::keyspace::pins::Pin;
 use crate::resp::ErrorReply;
@@ -18,6 +19,11 @@ type Callback = Box<dyn FnOnce() + Send>;
 
 /// The lock of all commands that read keys by pattern. With one lock each, overlapping commands could starve a writer.
 pub const PATTERNS_LOCK: u64 = u64::MAX;
+
+/// In a cluster, the lock that is held while a worker reads keys of a hash slot.
+pub fn slot_lock(slot: Slot) -> u64 {
+    PATTERNS_LOCK - 1 - u64::from(slot)
+}
 
 /// The locks of a server. Each is named by the hash of a key, which stops its writers, by the complement of that hash, which stops its
 /// readers, or by a number that stands for the end of a command.

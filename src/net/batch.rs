@@ -85,6 +85,8 @@ pub struct Batch {
     /// Number of fragments that are not back yet.
     running: usize,
     is_launched: bool,
+    /// The version of the users and the slot map under which its requests were last admitted.
+    pub admission_version: u64,
     /// How its requests run.
     pub order: Order,
     /// Its requests return to a hash slot after they have left its shard.
@@ -375,18 +377,14 @@ impl Batch {
         self.running == 0
     }
 
-    /// Whether all its requests have taken effect, and it only waits for the replies of workers.
-    pub fn has_run(&self) -> bool {
-        self.running == 0
-            && self.returned().all(|it| it.remaining().is_empty())
-            && self.returned().any(|it| !it.long.is_empty())
+    /// Whether its only fragment has come back with requests left.
+    pub fn is_unfinished(&self) -> bool {
+        self.returned().any(|it| !it.remaining().is_empty())
     }
 
-    /// Makes it ready to be launched again if its only fragment has come back with requests left.
-    pub fn reopen_if_unfinished(&mut self) -> bool {
-        let is_unfinished = self.returned().any(|it| !it.remaining().is_empty());
-        self.is_launched = !is_unfinished;
-        is_unfinished
+    /// Makes an unfinished batch ready to be launched again.
+    pub fn reopen(&mut self) {
+        self.is_launched = false;
     }
 
     /// Drops the replies after the last request that its sequential fragment has run. Returns the number of those requests.

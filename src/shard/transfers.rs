@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::export::Export;
 use super::state::Shard;
+use crate::base::slot::key_slot;
 use crate::cluster::migration::transfer::Transfer;
 
 /// A shard's running exports and imports.
@@ -13,6 +14,8 @@ pub struct Transfers {
     /// The exports. While there are any, the shard's effects are tapped.
     pub exports: Vec<Export>,
     imports: Vec<Arc<Transfer>>,
+    /// Exports that have sent their last write. Until they stop, the effects stay tapped to assert that no other follows.
+    sealed: Vec<Arc<Transfer>>,
 }
 
 impl Transfers {
@@ -26,12 +29,20 @@ impl Transfers {
     /// Whether there is no transfer.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.exports.is_empty() && self.imports.is_empty()
+        self.exports.is_empty() && self.imports.is_empty() && self.sealed.is_empty()
+    }
+
+    /// Whether the export of a key's slot has sent its last write, and has not ended yet.
+    pub fn is_sealed(&self, key: &[u8]) -> bool {
+        let mut sealed = self.sealed.iter();
+        sealed.any(|it| !it.is_stopped() && it.slots.contains(key_slot(key)))
     }
 
     /// Whether [`Shard::step_transfers`] would do something.
     pub fn has_work(&self) -> bool {
-        self.iter().any(|transfer| is_ending(transfer)) || self.exports.iter().any(Export::is_ready)
+        self.iter().any(|transfer| is_ending(transfer))
+            || self.exports.iter().any(Export::is_ready)
+            || self.sealed.iter().any(|it| it.is_stopped())
     }
 
     /// Fails the transfers that `is_affected` selects, because their keys are flushed.
@@ -76,6 +87,7 @@ impl Shard {
         for mut export in std::mem::take(&mut self.transfers.exports) {
             if is_ending(export.transfer()) {
                 leave(export.transfer());
+                self.transfers.sealed.push(export.transfer().clone());
                 export.end(self);
                 continue;
             }
@@ -84,6 +96,11 @@ impl Shard {
             }
             self.transfers.exports.push(export);
         }
-        self.effects.set_tapped(!self.transfers.exports.is_empty());
+        let Transfers {
+            exports, sealed, ..
+        } = &mut self.transfers;
+        sealed.retain(|it| !it.is_stopped());
+        self.effects
+            .set_tapped(!(exports.is_empty() && sealed.is_empty()));
     }
 }

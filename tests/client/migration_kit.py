@@ -92,6 +92,20 @@ def start_and_hold(dialect, source, target):
     wait_for_state(dialect, target, "wait-stream-eof", "waiting-for-paused")
 
 
+def cancel(dialect, source, target):
+    if dialect == REDIS:
+        assert ask(target, "CLUSTER", "MIGRATION", "CANCEL", "ALL") == 1
+    else:
+        assert ask(source, "CLUSTER", "CANCELSLOTMIGRATIONS") == b"OK"
+
+
+def hold_at_takeover(dialect, source, target):
+    """Starts a job, and waits until the source has granted the slots, which the target does not take."""
+    ask(target, "DEBUG", "SLOTMIGRATION", "PREVENT-FAILOVER", 1)
+    start(dialect, source, target)
+    wait_for_state(dialect, target, "takeover", "failover-granted")
+
+
 def stored(node):
     """The number of keys in a node's memory, including hidden ones."""
     fields = ask(node, "INFO", "keyspace").decode().replace(",", "=").split("=")

@@ -499,6 +499,7 @@ impl Bus {
             }
             Action::PublishMap(map) => {
                 self.saves.on_published(&map);
+                self.migration.stop_released(&map);
                 let round = cx.ask_all(CoreAsk::TakeSlotMap(map), None);
                 self.map_round = Some(round);
                 self.late.begin(round, steady_ms());

@@ -18,6 +18,7 @@ impl Clients {
     /// are subscribed to a channel which their user may no longer use.
     pub fn set_users(&mut self, cx: &mut Context, users: Arc<Users>, asker: u64) {
         cx.users = users;
+        cx.admission_version += 1;
         let places = self.connections.find(|_| true);
         for place in places {
             let Some(mut connection) = self.connections.take(place) else {
@@ -29,6 +30,8 @@ impl Clients {
                     connection.client.closing = true;
                     connection.state.close_after_replies();
                 } else {
+                    // Requests that wait in its batch must not continue as the default user.
+                    connection.client.authenticated = false;
                     self.shut_down(cx, &mut connection);
                 }
             } else if !Arc::ptr_eq(&before, &connection.client.user) {

@@ -4,10 +4,10 @@
 //! `command/generic/key_copy.rs` copies and deletes the keys; `target_links.rs` has the connections to the other servers.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 
-use crate::base::slot::key_slot;
+use crate::base::slot::{Slot, key_slot};
 use crate::command::client::{Migration, Queued};
 use crate::command::distributed::KeyMove;
 use crate::command::key_copy::{Answer, KeyCopy, Progress};
@@ -77,8 +77,8 @@ pub(crate) struct Migrations {
     copying: Vec<Place>,
     /// Connections whose MIGRATE waits for another MIGRATE, or for the end of a pause.
     waiting: Vec<Place>,
-    /// Shared with each MIGRATE. Those that wait for their shards are not in `under_way`.
-    running: Arc<()>,
+    /// The hash slot of each MIGRATE, until it ends. Those that wait for their shards are not in `under_way`.
+    slots: Vec<Weak<Slot>>,
     /// During a pause, no key is deleted from this time on.
     drain_until_ms: i64,
 }
@@ -101,9 +101,16 @@ impl Migrations {
 
     /// Whether no MIGRATE can delete a key before the end of the pause.
     pub fn is_drained(&self, now_ms: i64) -> bool {
-        Arc::strong_count(&self.running) == 1
+        self.slots.iter().all(|it| it.strong_count() == 0)
             || now_ms >= self.drain_until_ms
                 && !self.under_way.values().any(|it| it.copy.keeps_shards())
+    }
+
+    /// Whether a MIGRATE may still delete keys of a slot that is being handed off. The new owner would keep them.
+    pub fn delays_handoff(&self, cx: &Context) -> bool {
+        let mut slots = self.slots.iter().filter_map(Weak::upgrade);
+        let map = cx.slots.map().map(|map| map.facts());
+        map.is_some_and(|map| map.is_handing_off && slots.any(|it| map.held.contains(*it)))
     }
 
     /// Retries the MIGRATEs that wait.
@@ -168,7 +175,7 @@ impl MigrateGate {
 pub(crate) struct Migrating {
     copy: KeyCopy,
     turn: KeyMove,
-    _running: Arc<()>,
+    _slot: Arc<Slot>,
     command: &'static Registered,
     args: OwnedArgs,
     /// Clock ticks when it began.
@@ -199,10 +206,13 @@ impl Core {
             })
             .map(|(map, _)| map.my_id());
         let is_primary = !self.cx.observatory.replication.is_replica.load(Relaxed);
+        let slot = Arc::new(what.keys.front().map_or(0, |key| key_slot(key)));
+        self.migrations.slots.retain(|it| it.strong_count() > 0);
+        self.migrations.slots.push(Arc::downgrade(&slot));
         let mut migrating = Box::new(Migrating {
             copy: KeyCopy::new(what, exec.is_some(), is_primary, source),
             turn: KeyMove::enqueue(),
-            _running: self.migrations.running.clone(),
+            _slot: slot,
             command,
             args: OwnedArgs::copy_of(args),
             begun: self.cx.clock.last(),

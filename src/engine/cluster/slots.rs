@@ -103,6 +103,7 @@ impl Clients {
     pub fn take_slot_map(&mut self, cx: &mut Context, map: Arc<SlotMap>) {
         let old = cx.slots.map.replace(map.clone());
         cx.slots.map_due = true;
+        cx.admission_version += 1;
         cx.publish_network();
         if let Some(shard) = &mut cx.shard {
             cx.slots.update(shard);

@@ -14,6 +14,8 @@ use crate::command::routing::{Keys, keys_of};
 use crate::command::spec::{Flags, Run};
 use crate::command::table::{Registered, commands};
 use crate::command::transactions::is_exec;
+use crate::mesh::long_commands::slot_lock;
+use crate::mesh::message::CoreMessage;
 use crate::persistence::Trouble;
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::request::{Args, Caller};
@@ -42,6 +44,8 @@ pub(crate) struct TransferWork {
     joining: Vec<Arc<Transfer>>,
     batches: VecDeque<Batch>,
     trims: VecDeque<Trim>,
+    /// The oldest trim waits for a worker that still reads keys of its slot. Deleting them would block the core.
+    awaits_worker: bool,
 }
 
 impl TransferWork {
@@ -60,7 +64,7 @@ impl TransferWork {
                     done,
                 });
             }
-            Order::Wake => {}
+            Order::Wake => self.awaits_worker = false,
         }
     }
 
@@ -74,14 +78,22 @@ impl TransferWork {
         }
     }
 
-    /// Continues the oldest trim, and returns it if it has finished.
-    fn trim_some(&mut self, shard: &mut Shard) -> Option<Trim> {
-        let trim = self.trims.front_mut()?;
+    /// Continues the oldest trim, and returns it if it has finished. `awaits_worker` tells whether it must wait before a slot.
+    fn trim_some(
+        &mut self,
+        shard: &mut Shard,
+        awaits_worker: impl Fn(Slot) -> bool,
+    ) -> Option<Trim> {
+        let trim = self.trims.front_mut().filter(|_| !self.awaits_worker)?;
         if shard.is_replica {
             trim.slots.clear(); // a replica's keys are deleted by its primary
         }
         let mut budget = TRIM_STEP;
         while let Some(&slot) = trim.slots.front() {
+            if awaits_worker(slot) {
+                self.awaits_worker = true;
+                return None;
+            }
             budget = budget.saturating_sub(shard.drop_keys_of_slot(slot, &mut trim.cursor, budget));
             if shard.slot_len(slot) > 0 {
                 return None;
@@ -110,7 +122,8 @@ pub fn has_work(cx: &Context) -> bool {
     let work = &cx.slots.transfers;
     cx.shard.as_ref().is_some_and(|shard| {
         !work.joining.is_empty()
-            || !(work.batches.is_empty() && work.trims.is_empty()) && may_change_data(cx)
+            || !(work.batches.is_empty() && (work.trims.is_empty() || work.awaits_worker))
+                && may_change_data(cx)
             || !shard.transfers.is_empty() && shard.transfers.has_work()
     })
 }
@@ -150,7 +163,13 @@ pub fn step(core: &mut Core) {
             };
             outcome.unwrap_or_else(|reason| batch.transfer.fail(reason));
         }
-        trimmed = core.cx.slots.transfers.trim_some(&mut shard);
+        let mut work = std::mem::take(&mut core.cx.slots.transfers);
+        let locks = &core.cx.links.locks;
+        let wake = || core.cx.callback(CoreMessage::Transfer(Order::Wake));
+        trimmed = work.trim_some(&mut shard, |slot| {
+            locks.has_any() && locks.wait(slot_lock(slot), wake())
+        });
+        core.cx.slots.transfers = work;
     }
     if shard.pushes.has_some() {
         core.clients.outbox.collect_pushes(&core.cx, &mut shard, 0);
@@ -195,24 +214,34 @@ fn each_command<E>(
 }
 
 /// Passes the writes on a shard since the last call to its exports. Called by whichever core holds the shard.
+///
+/// # Panics
+/// If a command has written to a slot whose export is sealed. The target would miss that write, so it must not be acknowledged.
 #[cold]
 pub fn forward(shard: &mut Shard) {
     let Some(tapped) = shard.effects.take_tapped() else {
         return;
     };
-    let (exports, table) = (&mut shard.transfers.exports, commands());
+    let (transfers, table, mut offset) = (&mut shard.transfers, commands(), 0);
     let Ok(()) = each_command::<std::convert::Infallible>(
         &tapped.bytes,
         Caller::default(),
         |args, bytes| {
             let mut keys = Keys::new();
             match admit::find(table, args) {
-                Ok(command) => keys_of(command, args, &mut keys),
+                Ok(command) => {
+                    keys_of(command, args, &mut keys);
+                    let is_lost = keys.first().is_some_and(|key| transfers.is_sealed(key))
+                        && !(shard.is_replica || tapped.is_aside(offset));
+                    assert!(!is_lost, "{} has written to a sealed slot", command.name);
+                }
                 // `rename-command` has hidden it. Nearly every effect begins with its key.
                 Err(_) => keys.extend(args.opt(1)),
             }
+            offset += bytes.len();
             if let Some(slot) = keys.first().map(|key| key_slot(key))
-                && let Some(export) = exports
+                && let Some(export) = transfers
+                    .exports
                     .iter_mut()
                     .find(|it| it.transfer().slots.contains(slot))
             {
@@ -221,7 +250,7 @@ pub fn forward(shard: &mut Shard) {
             Ok(())
         },
     );
-    for export in exports {
+    for export in &mut transfers.exports {
         if tapped.has_rollback {
             export.restart_large();
         }

@@ -26,6 +26,11 @@ impl Context {
             || self.has_monitors()
     }
 
+    /// Whether a pause or a slot migration makes some writes wait.
+    pub fn holds_writes(&self) -> bool {
+        self.pause.is_on() || self.slots.map().is_some_and(|map| map.holds_writes())
+    }
+
     /// Sets whether the running snapshot has reached `snapshot-memory-limit`. Above it, writes that need more copies wait.
     pub fn set_snapshot_memory_full(&mut self, is_full: bool) {
         self.gates.snapshot_memory_full = is_full;

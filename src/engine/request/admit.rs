@@ -4,48 +4,42 @@
 //! CLIENT REPLY, CLIENT PAUSE, memory, MONITOR.
 
 use crate::command::client::{Client, Multi, Queued, ReplyMode};
-use crate::command::permit::Refusal;
 use crate::command::scripting::Lookup;
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::command::{admit, transactions};
 use crate::net::{Awaited, Connection};
-use crate::resp::ErrorReply;
 use crate::resp::request::{Args, OwnedArgs};
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::monitor::feed_monitors;
-use crate::engine::cluster::slots::{Routing, route_by_slot};
-use crate::engine::cluster::transfer;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::eviction::Room;
 use crate::engine::persistence::load::check_loading;
 use crate::engine::persistence::slow_disk::{note_read, note_refusal};
-use crate::engine::persistence::snapshot::waits_for_snapshot;
-use crate::engine::replication::role::is_being_promoted;
+use crate::engine::request::gate::{self, Obstacle};
 use crate::engine::request::parse::{Found, Item};
-use crate::engine::request::pause::{is_paused, may_write};
 use crate::engine::request::pipeline::Flow;
 
 impl Clients {
-    /// Cluster mode: decides whether a request runs here. `None` lets it continue, perhaps to the core that holds its shard and
-    /// decides there.
+    /// Answers or suspends a request that has not passed the gate.
     #[cold]
-    fn redirect_by_slot(
+    fn stop_at(
         &mut self,
         cx: &mut Context,
         connection: &mut Connection,
-        command: &'static Registered,
-        args: &Args<'_>,
-    ) -> Option<Flow> {
-        let error = match route_by_slot(cx, &connection.client, command, args) {
-            Routing::Proceed if transfer::holds_back(cx, command, args, &connection.client) => {
-                return Some(self.suspended.defer(cx, connection, Awaited::Pause));
+        (command, args): (&'static Registered, &Args<'_>),
+        obstacle: Obstacle,
+    ) -> Flow {
+        let error = match obstacle {
+            Obstacle::Paused => return self.suspended.defer(cx, connection, Awaited::Pause),
+            Obstacle::NeedsShard => return Flow::Hold,
+            Obstacle::Refused(refusal) => {
+                note_refusal(cx, connection);
+                return self.reject(cx, connection, command, args, refusal);
             }
-            Routing::Proceed => return None,
-            Routing::Wait => return Some(Flow::Hold),
-            Routing::Refused(error) => error,
+            Obstacle::Redirected(error) => error,
         };
         // ASK and TRYAGAIN reveal that a key is missing.
         if error.as_bytes().starts_with(b"MOVED ") || error.as_bytes().starts_with(b"CLUSTERDOWN ")
@@ -53,10 +47,10 @@ impl Clients {
             note_refusal(cx, connection);
         }
         cx.counters_of(command).rejected.add(1);
-        Some(match transactions::is_exec(command) {
+        match transactions::is_exec(command) {
             true => self.abort_exec(cx, connection, &error),
             false => self.refuse(cx, connection, &error),
-        })
+        }
     }
 }
 
@@ -133,11 +127,11 @@ impl Core {
             && !(command.first_key > 0
                 && matches!(command.spec.run, Run::Shard(_))
                 && map.serves(found.slot))
-            && let Some(flow) =
-                self.clients
-                    .redirect_by_slot(&mut self.cx, connection, command, args)
+            && let Err(obstacle) = gate::check_slot(&self.cx, &connection.client, command, args)
         {
-            return Err(flow);
+            return Err(self
+                .clients
+                .stop_at(&mut self.cx, connection, (command, args), obstacle));
         }
         if self.cx.gates.notes_reads {
             note_read(&self.cx, connection, command, args, found.slot);
@@ -174,19 +168,9 @@ impl Core {
         is_alone: bool,
     ) -> Option<Flow> {
         self.cx.gates.out_of_memory = room == Room::Nothing;
-        if connection.client.redirects
-            && let Some(error) = redirection(&self.cx, connection, command)
-        {
-            return Some(self.clients.reject(
-                &mut self.cx,
-                connection,
-                command,
-                args,
-                Refusal::Error(error),
-            ));
-        }
         // A replica refuses a request only after it is known that the request is for this node.
         if connection.client.is_plain_but_restricted()
+            && !connection.client.redirects
             && !self.cx.has_gates()
             && !self.cx.gates.read_only
             && !self.cx.gates.snapshot_memory_full
@@ -220,66 +204,17 @@ impl Core {
         if self.cx.gates.loading {
             check_loading(&mut self.cx);
         }
-        if self.cx.slots.map().is_some() {
-            // A request for another node is redirected, whatever state this node is in.
-            if let Err(refusal) =
-                admit::admit_client(&self.cx.config, command, &connection.client, args)
-            {
-                return Some(
-                    self.clients
-                        .reject(&mut self.cx, connection, command, args, refusal),
-                );
-            }
-            if let Some(flow) =
-                self.clients
-                    .redirect_by_slot(&mut self.cx, connection, command, args)
-            {
-                return Some(flow);
-            }
-        }
-        if self.cx.gates.read_only
-            && is_being_promoted(&self.cx)
-            && may_write(&self.cx, command, args, &connection.client)
-        {
+        if let Err(obstacle) = gate::check(&self.cx, &connection.client, command, args) {
             return Some(
                 self.clients
-                    .suspended
-                    .defer(&self.cx, connection, Awaited::Pause),
+                    .stop_at(&mut self.cx, connection, (command, args), obstacle),
             );
-        }
-        if let Err(refusal) = admit::admit(
-            &self.cx.config,
-            command,
-            &connection.client,
-            args,
-            self.cx.gates,
-        ) {
-            note_refusal(&self.cx, connection);
-            return Some(
-                self.clients
-                    .reject(&mut self.cx, connection, command, args, refusal),
-            );
-        }
-        if self.cx.gates.busy && !command.spec.flags.has(Flags::ALLOW_BUSY) {
-            return Some(self.clients.refuse_busy(&mut self.cx, connection, command));
         }
         if room == Room::Later {
             return Some(
                 self.clients
                     .suspended
                     .defer(&self.cx, connection, Awaited::Memory),
-            );
-        }
-        if is_paused(&self.cx, command, args, &connection.client)
-            || self.cx.gates.stream_backpressure
-                && may_write(&self.cx, command, args, &connection.client)
-            || self.cx.gates.snapshot_memory_full
-                && waits_for_snapshot(&self.cx, command, args, &connection.client)
-        {
-            return Some(
-                self.clients
-                    .suspended
-                    .defer(&self.cx, connection, Awaited::Pause),
             );
         }
         if let Some(multi) = &mut connection.client.multi
@@ -332,18 +267,6 @@ impl Core {
             }
         }
     }
-}
-
-/// Where the primary is, if this is a replica, and the client has asked for a redirect for such a command.
-fn redirection(cx: &Context, connection: &Connection, command: &Registered) -> Option<ErrorReply> {
-    let client = &connection.client;
-    if !cx.role.is_replica || cx.slots.map().is_some() || !client.authenticated {
-        return None;
-    }
-    let reads = !client.readonly && command.spec.flags.has(Flags::READONLY);
-    let (host, port) = cx.config.replicaof.as_ref()?;
-    let is_for_primary = reads || command.spec.flags.has(Flags::WRITE);
-    is_for_primary.then(|| ErrorReply::primary_is_at(host, *port))
 }
 
 /// Ends the effect of CLIENT CACHING, which applies to the next command or transaction. `previous` is the command that ran

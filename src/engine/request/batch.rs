@@ -20,6 +20,8 @@ use crate::engine::clients::monitor::CommandLog;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::persistence::slow_disk::is_unaffected;
+use crate::engine::request::gate::Paused;
+use crate::engine::request::long_command::end_before_blocking;
 use crate::engine::request::parse::Item;
 use crate::engine::request::plan::Plan;
 use crate::engine::request::window::{declared_need, runs_in_fragment};
@@ -124,7 +126,9 @@ impl Core {
                 _ => self.clients.memory.reply_budget(&self.cx, connection),
             },
         };
-        self.exchange.pool.batch(origin, self.cx.shards)
+        let mut batch = self.exchange.pool.batch(origin, self.cx.shards);
+        batch.admission_version = self.cx.admission_version;
+        batch
     }
 
     /// Adds a request whose keys are all on shard `owner` to the connection's batch.
@@ -365,13 +369,24 @@ impl Core {
             return self.end_round(connection, batch, query);
         }
         if batch.returned().any(|it| !it.awaited.is_empty())
-            && (self.pause_batch(connection.place, &batch)
-                || self.awaits_workers(connection, &mut batch))
+            && self.awaits_workers(connection, &mut batch)
         {
             connection.batch = Some(batch);
             return;
         }
-        if batch.reopen_if_unfinished() {
+        if connection.state.is_closed() {
+            batch
+                .returned_mut()
+                .for_each(|it| end_before_blocking(&self.cx, it));
+        }
+        if batch.is_unfinished() {
+            match self.readmit(connection, &mut batch) {
+                Ok(()) => batch.reopen(),
+                Err(Paused) => self
+                    .clients
+                    .suspended
+                    .pause_batch(&self.cx, connection.place),
+            }
             connection.batch = Some(batch);
             return self.launch_batch(connection);
         }

@@ -391,6 +391,7 @@ impl Execution<'_> {
         let resumed = self.long.pop_if(|it| it.inputs.is_some());
         let is_resumed = resumed.is_some();
         args.caller.waits = may_wait & !is_resumed & (args.caller.borrows | args.caller.primary);
+        let refused = fragment.refusals.get(&self.ends.len());
         // A resumed write had room when it began, and must not fail because of its own result.
         let is_full = core.memory.is_short()
             && flags.has(Flags::DENYOOM)
@@ -403,8 +404,9 @@ impl Execution<'_> {
                 && fragment
                     .key(request)
                     .is_some_and(|key| shard.serves(key.slot));
-        // A share cannot be refused, because the other shards run theirs.
         let refusal = match () {
+            () if refused.is_some() => refused.cloned(),
+            // The other shards run their shares too.
             () if request.is_share() || args.caller.primary => None,
             () if is_full => Some(ErrorReply::OUT_OF_MEMORY),
             () if !is_served => {
@@ -413,8 +415,7 @@ impl Execution<'_> {
             }
             () => None,
         };
-        let is_demoted = fragment.refuses_writes && flags.has(Flags::WRITE);
-        if let Some(error) = refusal.or_else(|| is_demoted.then_some(ErrorReply::READONLY)) {
+        if let Some(error) = refusal {
             core.cx.counters_of(command).rejected.add(1);
             self.refuse(core, &error);
         } else if !(self.is_over_budget && flags.has(Flags::READONLY)) {
@@ -469,17 +470,16 @@ impl Execution<'_> {
             let watch = unit.watch.as_deref();
             let is_broken =
                 watch.is_some_and(|it| end_watch_on(&core.cx, self.held, &it.token, &it.keys));
+            let refused = fragment.refusals.get(&unit.requests.start);
             let refusal = match () {
+                () if refused.is_some() => refused.cloned(),
                 () if fragment.caller.primary || is_broken => None,
                 () if is_full => Some(ErrorReply::exec_abort(&ErrorReply::OUT_OF_MEMORY)),
                 () => {
                     let commands = requests
                         .iter()
                         .map(|it| (table.by_id(it.command), fragment.args(it)));
-                    let is_demoted = fragment.refuses_writes && has(Flags::WRITE);
-                    redirection_on_held(&core.cx, self.held, &fragment.caller, commands).or_else(
-                        || is_demoted.then(|| ErrorReply::exec_abort(&ErrorReply::READONLY)),
-                    )
+                    redirection_on_held(&core.cx, self.held, &fragment.caller, commands)
                 }
             };
             let mut reply = Reply::new(&mut self.out, fragment.caller.resp3);
@@ -530,8 +530,7 @@ impl Execution<'_> {
                 .commit_attempt(&core.cx, self.held, true);
         }
         if requests[0].shard == SEVERAL_SHARDS && !self.needs_all {
-            let exec = table.find(b"exec").expect("EXEC is a command");
-            core.cx.counters_of(exec).cross_shard.add(1);
+            core.cx.counters_of(table.exec()).cross_shard.add(1);
         }
         match &mut self.held[..] {
             _ if !has_begun => {}

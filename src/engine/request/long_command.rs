@@ -21,7 +21,7 @@ use crate::command::transactions::is_exec;
 use crate::command::worker::{Task, keys_of, live_entry, version_of};
 use crate::keyspace::pins::Pin;
 use crate::mesh::Fragment;
-use crate::mesh::long_commands::{Guard, KeyLocks, LongCommand, Outcome, PATTERNS_LOCK};
+use crate::mesh::long_commands::{Guard, KeyLocks, LongCommand, Outcome, PATTERNS_LOCK, slot_lock};
 use crate::mesh::message::CoreMessage;
 use crate::mesh::sync::lock;
 use crate::net::{Awaited, Batch, Connection};
@@ -168,8 +168,14 @@ impl Core {
         );
         let lease = Arc::new((pin, locks.acquire(names)));
         let inputs = writes.then(|| (lease.clone(), entries.map(version_of).collect()));
+        let slot = self
+            .cx
+            .slots
+            .map()
+            .and(keys.first())
+            .map(|key| slot_lock(key.slot));
         let number = locks.next_number();
-        let running = locks.acquire(vec![number]);
+        let running = locks.acquire(slot.into_iter().chain([number]).collect());
         let job = move || {
             lease.0.finish();
             drop(lease);
@@ -262,7 +268,7 @@ impl Core {
             (flags.has(Flags::FAST) || command.quick) && args.len() < offload::LONG_ELEMENTS;
         let (hash, reason) = match written {
             Some(hash) => (hash, Awaited::Key(hash)),
-            None if is_short || cx.pause.is_on() => return None,
+            None if is_short || cx.holds_writes() => return None,
             None if self
                 .long
                 .has_turn(connection.place.index, cx.clock.steady_ms()) =>
@@ -323,10 +329,6 @@ impl Core {
             }
             fragment.awaited.clear();
             self.insert_replies(fragment);
-            fragment.refuses_writes = self.cx.gates.read_only && !fragment.caller.primary;
-            if connection.state.is_closed() {
-                end_before_blocking(&self.cx, fragment);
-            }
         }
         false
     }
@@ -370,7 +372,7 @@ impl Core {
 }
 
 /// Drops the requests of a closed connection from the next one that may block, which would pop an element for nobody.
-fn end_before_blocking(cx: &Context, fragment: &mut Fragment) {
+pub(super) fn end_before_blocking(cx: &Context, fragment: &mut Fragment) {
     // No EXEC follows such a request in a batch.
     let after_execs = fragment.execs.last().map_or(0, |it| it.requests.end);
     let blocking = (fragment.ends.len().max(after_execs)..fragment.requests.len()).find(|at| {

@@ -7,7 +7,7 @@
 //! - `plan.rs`: decides how they run, as `window.rs` describes them
 //! - `dispatch.rs`: runs one request or adds it to a batch; `wide.rs` has those that are not for a single key
 //! - `grouped.rs`: asks other cores once for several requests
-//! - `admit.rs`: admission checks; `pause.rs` holds requests during CLIENT PAUSE
+//! - `admit.rs`: admits new requests; `gate.rs` has the checks, which a resumed batch passes again; `pause.rs` applies pauses
 //! - `batch.rs`: fills a pipeline batch and writes its replies
 //! - `forward.rs`: moves fragments between cores, through the queues in `exchange.rs`
 //! - `fragment.rs`: executes a fragment on its shard
@@ -24,6 +24,7 @@ pub(crate) mod exchange;
 pub(crate) mod execute;
 pub(crate) mod forward;
 pub(crate) mod fragment;
+mod gate;
 mod grouped;
 pub(crate) mod input;
 pub(crate) mod long_command;

@@ -2,8 +2,8 @@
 //! force.
 //!
 //! A core stops commands at once, but earlier ones may still be running on other cores. It reports the pause when these have
-//! run: then no paused command runs anywhere, and the offset of the replication stream is final. A write that waits for a worker thread
-//! has not taken effect yet, so it is paused instead of awaited.
+//! run: then no paused command runs anywhere, and the offset of the replication stream is final. A suspended batch is not awaited,
+//! because it passes the gate again before it continues (`gate.rs`). A slot handoff drains the cores in the same way.
 
 use std::sync::Arc;
 
@@ -12,8 +12,8 @@ use crate::command::scripting::Lookup;
 use crate::command::spec::Flags;
 use crate::command::table::Registered;
 use crate::mesh::Place;
-use crate::mesh::message::{CoreAnswer, CoreMessage};
-use crate::net::{Awaited, Batch};
+use crate::mesh::message::CoreAnswer;
+use crate::net::{Awaited, Connection};
 use crate::resp::request::Args;
 use crate::transaction::Transaction;
 
@@ -51,24 +51,13 @@ impl Pause {
     pub fn until_ms(self) -> i64 {
         self.until_ms
     }
-
-    /// Whether it keeps a batch that has waited for a long command from continuing.
-    fn stops(self, batch: &Batch) -> bool {
-        self.is_on()
-            && batch.returned().any(|it| {
-                it.writes
-                    && !it.caller.primary
-                    && !it.awaited.is_empty()
-                    && !it.remaining().is_empty()
-            })
-    }
 }
 
 /// A request for a pause that is not confirmed yet, and what was running when the pause began.
 pub(crate) struct PauseRequest {
     asker: Asker,
-    /// The connections with a batch, each with the number of its commands so far.
-    batches: Vec<(Place, u64)>,
+    /// The connections with running requests, each with the number of its commands so far.
+    connections: Vec<(Place, u64)>,
     transactions: Vec<Arc<Transaction>>,
 }
 
@@ -77,14 +66,19 @@ impl Clients {
     pub fn end_pause(&mut self, cx: &mut Context) {
         cx.pause = Pause::default();
         cx.update_expiry_mode();
-        self.retry_paused(cx);
+        self.retry(cx, Awaited::Pause);
     }
 
-    fn retry_paused(&mut self, cx: &mut Context) {
-        for place in self.suspended.paused_batches.drain(..) {
-            cx.send(cx.index, CoreMessage::Resume(place));
+    /// Whether a connection has requests that can take effect without passing the gate again.
+    fn has_running_requests(&self, connection: &Connection) -> bool {
+        match self.suspended.begun.get(&connection.place.index) {
+            Some(Continuation::Batch) => connection.client.primary,
+            Some(Continuation::Lent(_)) => true,
+            _ => connection
+                .batch
+                .as_ref()
+                .is_some_and(|it| it.query.is_none()),
         }
-        self.retry(cx, Awaited::Pause);
     }
 }
 
@@ -98,7 +92,7 @@ impl Core {
         tick_at_end_of_pause(&mut self.cx);
         self.cx.update_expiry_mode();
         if !pause.is_on() || pause.writes_only && !old.writes_only {
-            self.clients.retry_paused(&mut self.cx);
+            self.clients.retry(&mut self.cx, Awaited::Pause);
         }
         if !waits {
             return self.reply_to(asker, CoreAnswer::Done);
@@ -107,26 +101,15 @@ impl Core {
             .clients
             .connections
             .iter()
-            .filter(|it| it.batch.is_some());
-        let batches = running.map(|it| (it.place, it.commands)).collect();
+            .filter(|it| self.clients.has_running_requests(it));
+        let connections = running.map(|it| (it.place, it.commands)).collect();
         let transactions = self.transactions.all().cloned().collect();
         self.pause_requests.push(PauseRequest {
             asker,
-            batches,
+            connections,
             transactions,
         });
         self.report_pauses();
-    }
-
-    /// Suspends a batch whose fragments are back until the end of the pause, if that applies to it.
-    #[cold]
-    pub(super) fn pause_batch(&mut self, place: Place, batch: &Batch) -> bool {
-        let (is_paused, suspended) = (self.cx.pause.stops(batch), &mut self.clients.suspended);
-        if is_paused {
-            suspended.begun.insert(place.index, Continuation::Batch);
-            suspended.paused_batches.push(place);
-        }
-        is_paused
     }
 
     /// Confirms the pauses before which all commands have ended. Called at the end of a turn.
@@ -135,25 +118,19 @@ impl Core {
             let is_running =
                 |it: &Arc<Transaction>| self.transactions.all().any(|other| Arc::ptr_eq(it, other));
             request.transactions.retain(is_running);
-            request.batches.retain(|(place, commands)| {
+            request.connections.retain(|(place, commands)| {
                 let connection = self.clients.connections.get(place.index as usize);
-                let is_suspended = matches!(
-                    self.clients.suspended.begun.get(&place.index),
-                    Some(Continuation::Batch)
-                );
                 connection.is_some_and(|it| {
-                    let may_write = it.batch.as_ref().is_some_and(|batch| {
-                        let is_paused = is_suspended && self.cx.pause.stops(batch);
-                        batch.query.is_none() && !batch.has_run() && !is_paused
-                    });
-                    it.place == *place && it.commands == *commands && may_write
+                    (it.place, it.commands) == (*place, *commands)
+                        && self.clients.has_running_requests(it)
                 })
             });
             let is_in_force = request.transactions.is_empty()
                 && !self.cx.scripting.runs()
                 && (!self.cx.pause.is_on()
                     || self.migrations.is_drained(self.cx.clock.steady_ms()))
-                && request.batches.is_empty();
+                && !self.migrations.delays_handoff(&self.cx)
+                && request.connections.is_empty();
             if is_in_force {
                 // A failover takes the replication offset as final, so it must include the earlier writes of this turn.
                 self.aof.flush_home(&mut self.cx);

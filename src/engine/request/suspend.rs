@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use crate::mesh::Place;
 use crate::mesh::control_message::ControlAsk;
-use crate::mesh::message::CoreAnswer;
+use crate::mesh::message::{CoreAnswer, CoreMessage};
 use crate::net::{Awaited, Connection, RunningQuery};
 
 use crate::engine::clients::Clients;
@@ -59,7 +59,7 @@ pub(crate) struct Suspended {
     /// The connections of the others, in order of arrival, for each reason that has any.
     deferred: Vec<(Awaited, Vec<Place>)>,
     /// The connections in `begun` whose batch waits for the end of a pause.
-    pub paused_batches: Vec<Place>,
+    paused_batches: Vec<Place>,
 }
 
 impl Suspended {
@@ -83,6 +83,13 @@ impl Suspended {
         Flow::Hold
     }
 
+    /// Suspends a returned batch that has not passed the gate, until requests that await a pause are retried.
+    pub fn pause_batch(&mut self, cx: &Context, place: Place) {
+        cx.counters().blocked.add(1);
+        self.begun.insert(place.index, Continuation::Batch);
+        self.paused_batches.push(place);
+    }
+
     /// Whether requests are deferred for this reason.
     #[inline]
     pub fn has(&self, reason: Awaited) -> bool {
@@ -93,6 +100,12 @@ impl Suspended {
 impl Clients {
     /// Resumes the requests that were deferred for this reason.
     pub fn retry(&mut self, cx: &mut Context, reason: Awaited) {
+        if reason == Awaited::Pause {
+            for place in self.suspended.paused_batches.drain(..) {
+                cx.counters().blocked.subtract(1);
+                cx.send(cx.index, CoreMessage::Resume(place));
+            }
+        }
         let found = self
             .suspended
             .deferred

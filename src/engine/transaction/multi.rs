@@ -142,7 +142,7 @@ impl Core {
                 .flat_map(|it| &it.queue)
                 .any(|it| it.command.spec.flags.has(flag))
         };
-        // Memory may have run out or replicas disconnected since the commands were queued.
+        // Memory may have run out since the commands were queued.
         let (error, is_rejected) = match &multi {
             None => (Some(ErrorReply::EXEC_WITHOUT_MULTI), false),
             Some(multi) if multi.refused => (Some(ErrorReply::EXEC_ABORT), false),
@@ -155,9 +155,6 @@ impl Core {
                     Some(ErrorReply::exec_abort(&ErrorReply::OUT_OF_MEMORY)),
                     true,
                 )
-            }
-            _ if self.cx.gates.lacks_replicas && has(Flags::WRITE) => {
-                (Some(ErrorReply::exec_abort(&ErrorReply::NO_REPLICAS)), true)
             }
             _ => (None, false),
         };

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from cluster_kit import agree, ask, configure, field, is_ok, kill, node_id
 from migration_kit import (
-    FINAL_STATES, MOVING, OTHER, RANGES, REDIS, STAYING, VALKEY, Writers, assert_serves, fill, finish, form, jobs, key, migrate,
-    prevent_pause, reason, start, start_and_hold, stored, wait_for_state,
+    FINAL_STATES, MOVING, OTHER, RANGES, REDIS, STAYING, VALKEY, Writers, assert_serves, cancel, fill, finish, form,
+    hold_at_takeover, jobs, key, migrate, prevent_pause, reason, start, start_and_hold, stored, wait_for_state,
 )
 from support import ErrorReply, readable, wait_until
 
@@ -30,20 +30,6 @@ def restart(node):
     kill(node)
     node.start()
     wait_until(lambda: is_ok(node), 20, "the restarted node")
-
-
-def cancel(dialect, source, target):
-    if dialect == REDIS:
-        assert ask(target, "CLUSTER", "MIGRATION", "CANCEL", "ALL") == 1
-    else:
-        assert ask(source, "CLUSTER", "CANCELSLOTMIGRATIONS") == b"OK"
-
-
-def hold_at_takeover(dialect, source, target):
-    """Starts a job, and waits until the source has granted the slots, which the target does not take."""
-    ask(target, "DEBUG", "SLOTMIGRATION", "PREVENT-FAILOVER", 1)
-    start(dialect, source, target)
-    wait_for_state(dialect, target, "takeover", "failover-granted")
 
 
 @both_dialects

@@ -9,11 +9,11 @@ use socket2::Socket;
 use super::channel::{Channel, Origin, Surroundings};
 use crate::base::clock::steady_ms;
 use crate::base::sys;
-use crate::cluster::SlotSet;
 use crate::cluster::migration::transfer::{
     Cargo, Countdown, Order, Report, Signals, Transfer, Way,
 };
 use crate::cluster::migration::{ChannelId, Event, Job, Limits, Message, Step, Task, Ticket};
+use crate::cluster::{SlotMap, SlotSet};
 use crate::config::{AppendFsync, Config};
 use crate::control::cluster::Bus;
 use crate::control::context::Context;
@@ -82,6 +82,21 @@ impl Driver {
             transfer.seal();
         }
         true
+    }
+
+    /// Stops the sealed exports whose writers `map` releases, before the cores get it. Their `Step::Stop` comes only after the map.
+    pub(in crate::control::cluster) fn stop_released(&self, map: &SlotMap) {
+        for transfer in self.transfers.values() {
+            let is_sealed = transfer.is_sealing() && matches!(transfer.way, Way::Export { .. });
+            if is_sealed
+                && !transfer
+                    .slots
+                    .iter()
+                    .all(|it| map.facts().held.contains(it))
+            {
+                transfer.stop();
+            }
+        }
     }
 
     fn close(&mut self, id: ChannelId) {

@@ -144,6 +144,8 @@ fn the_target_ends_with_the_data_of_the_source_whatever_is_written_meanwhile() {
         assert_eq!(pair.source.digest(), pair.target.digest());
         assert!(pair.target.shards[0].keyspace.db(0).keys() > 5000);
         assert_eq!(pair.export.progress().backlog, 0);
+        pair.export.stop();
+        pair.step();
         assert!(
             pair.source.shards[0].watched.is_empty() && pair.source.shards[0].transfers.is_empty()
         );
@@ -235,4 +237,20 @@ fn a_forwarded_write_that_the_target_cannot_store_fails_the_export() {
         matches!(events.last(), Some(Event::Failed(reason)) if reason.contains("idempotent")),
         "{events:?}"
     );
+}
+
+#[test]
+#[should_panic(expected = "incr has written to a sealed slot")]
+fn after_the_seal_only_the_server_may_change_an_exported_slot() {
+    let mut pair = Pair::begin(Harness::new(1), false);
+    (0..3).for_each(|_| pair.step());
+    pair.export.seal();
+    pair.step();
+    pair.source.line("SET {other}key 1");
+    pair.source.shards[0]
+        .effects
+        .record_aside(0, &[b"DEL", b"{a}expired"]);
+    pair.step();
+    pair.source.line("INCR {a}counter");
+    pair.step();
 }

@@ -1,0 +1,223 @@
+//! The gate: decides whether a request may take effect now, by its permissions, its slot, the server's role and state, and pauses.
+//!
+//! A request that waits before it has begun stays in its connection's input, and passes admission again (`admit.rs`). One that waits
+//! within a batch returns to its home core, where [`Core::readmit`] asks the same function, [`check`]. So a pause or a slot handoff
+//! has to await only the requests that are running, and never those that are suspended.
+
+use crate::acl;
+use crate::command::admit;
+use crate::command::client::{Client, Multi};
+use crate::command::permit::Refusal;
+use crate::command::scripting::Lookup;
+use crate::command::spec::Flags;
+use crate::command::table::Registered;
+use crate::mesh::Fragment;
+use crate::mesh::fragment::FragmentRequest;
+use crate::net::{Batch, Connection};
+use crate::resp::ErrorReply;
+use crate::resp::request::{Args, Span};
+
+use crate::engine::clients::permissions::{check_again, note_refusal};
+use crate::engine::cluster::slots::{Routing, route_by_slot};
+use crate::engine::cluster::transfer::holds_back;
+use crate::engine::context::Context;
+use crate::engine::core::Core;
+use crate::engine::persistence::load::check_loading;
+use crate::engine::persistence::snapshot::waits_for_snapshot;
+use crate::engine::replication::role::is_being_promoted;
+use crate::engine::request::admit::queue;
+use crate::engine::request::busy::busy_error;
+use crate::engine::request::pause::{is_paused, may_write};
+
+/// Why a request may not take effect now.
+pub(super) enum Obstacle {
+    /// Its client lacks a permission, or the server's role or state forbids it.
+    Refused(Refusal),
+    /// This node does not serve its slot.
+    Redirected(ErrorReply),
+    /// It waits for the end of a pause, a handoff, a promotion or backpressure.
+    Paused,
+    /// Nothing else prevents it, but its redirection depends on the keys of the home shard, which is lent.
+    NeedsShard,
+}
+
+/// Checks a client's request. The order of the checks decides which error it gets, and is that of Redis.
+pub(super) fn check(
+    cx: &Context,
+    client: &Client,
+    command: &'static Registered,
+    args: &Args<'_>,
+) -> Result<(), Obstacle> {
+    let refuse = |error| Err(Obstacle::Refused(Refusal::Error(error)));
+    if let Some(error) = redirection_to_primary(cx, client, command) {
+        return refuse(error);
+    }
+    admit::admit_client(&cx.config, command, client, args).map_err(Obstacle::Refused)?;
+    let slot = check_slot(cx, client, command, args);
+    if matches!(slot, Err(Obstacle::Redirected(_) | Obstacle::Paused)) {
+        return slot;
+    }
+    let writes = || may_write(cx, command, args, client);
+    if cx.gates.read_only && is_being_promoted(cx) && writes() {
+        return Err(Obstacle::Paused);
+    }
+    admit::admit_now(command, client, cx.gates).map_err(Obstacle::Refused)?;
+    if cx.gates.busy && !command.spec.flags.has(Flags::ALLOW_BUSY) {
+        return refuse(busy_error(cx));
+    }
+    if is_paused(cx, command, args, client)
+        || cx.gates.stream_backpressure && writes()
+        || cx.gates.snapshot_memory_full && waits_for_snapshot(cx, command, args, client)
+    {
+        return Err(Obstacle::Paused);
+    }
+    slot
+}
+
+/// The part of [`check`] that concerns hash slots. A request that passes may still be redirected by the holder of its shard.
+#[inline]
+pub(super) fn check_slot(
+    cx: &Context,
+    client: &Client,
+    command: &'static Registered,
+    args: &Args<'_>,
+) -> Result<(), Obstacle> {
+    if cx.slots.map().is_none() {
+        return Ok(());
+    }
+    match route_by_slot(cx, client, command, args) {
+        Routing::Refused(error) => Err(Obstacle::Redirected(error)),
+        _ if holds_back(cx, command, args, client) => Err(Obstacle::Paused),
+        Routing::Wait => Err(Obstacle::NeedsShard),
+        Routing::Proceed => Ok(()),
+    }
+}
+
+/// Where the primary is, if this is a replica, and the client has asked for a redirect for such a command.
+fn redirection_to_primary(
+    cx: &Context,
+    client: &Client,
+    command: &Registered,
+) -> Option<ErrorReply> {
+    if !(client.redirects && cx.role.is_replica && client.authenticated) || cx.slots.map().is_some()
+    {
+        return None;
+    }
+    let reads = !client.readonly && command.spec.flags.has(Flags::READONLY);
+    let (host, port) = cx.config.replicaof.as_ref()?;
+    let is_for_primary = reads || command.spec.flags.has(Flags::WRITE);
+    is_for_primary.then(|| ErrorReply::primary_is_at(host, *port))
+}
+
+/// A batch has a request that must wait ([`Obstacle::Paused`]).
+pub(super) struct Paused;
+
+impl Core {
+    /// Checks the requests of a returned batch that have not run, and marks those that are now refused.
+    pub(super) fn readmit(
+        &mut self,
+        connection: &mut Connection,
+        batch: &mut Batch,
+    ) -> Result<(), Paused> {
+        let cx = &mut self.cx;
+        let is_unchanged = batch.admission_version == cx.admission_version
+            && !cx.has_gates()
+            && !cx.gates.refused.any(Flags::CHANGES);
+        if is_unchanged || connection.client.primary {
+            return Ok(());
+        }
+        if cx.gates.loading {
+            check_loading(cx);
+        }
+        cx.gates.out_of_memory = false; // the holder of the shard checks `maxmemory`
+        // The client's state is that after the batch, which may have selected a database or begun a transaction.
+        let (db, multi) = (connection.client.db, connection.client.multi.take());
+        let outer = cx.dependency.take();
+        let outcome = batch
+            .returned_mut()
+            .try_for_each(|fragment| readmit_fragment(cx, connection, fragment));
+        connection.dependency.merge(cx.dependency.replace(outer));
+        (connection.client.db, connection.client.multi) = (db, multi);
+        outcome.inspect(|()| batch.admission_version = cx.admission_version)
+    }
+}
+
+fn readmit_fragment(
+    cx: &Context,
+    connection: &mut Connection,
+    fragment: &mut Fragment,
+) -> Result<(), Paused> {
+    if let Some(stand_in) = &mut fragment.client {
+        // Scripts check the permissions of their commands while they run.
+        *stand_in = connection.client.stand_in(cx.clock.steady_ms(), &cx.users);
+    }
+    let mut index = fragment.ends.len();
+    while let Some(request) = fragment.requests.get(index) {
+        let execs = &fragment.execs;
+        let exec = execs.binary_search_by_key(&index, |it| it.requests.start);
+        let end = exec.map_or(index + 1, |at| execs[at].requests.end);
+        connection.client.db = fragment.caller_of(request).db;
+        let refusal = match exec {
+            _ if fragment.refusals.contains_key(&index) => None,
+            Ok(_) => refusal_of_exec(cx, connection, fragment, &fragment.requests[index..end])?,
+            Err(_) => {
+                let command = cx.table.by_id(request.command);
+                refusal_of(cx, connection, command, &fragment.args(request))?
+            }
+        };
+        fragment.refusals.extend(refusal.map(|it| (index, it)));
+        index = end;
+    }
+    Ok(())
+}
+
+/// The error for a request that [`check`] no longer admits.
+fn refusal_of(
+    cx: &Context,
+    connection: &Connection,
+    command: &'static Registered,
+    args: &Args<'_>,
+) -> Result<Option<ErrorReply>, Paused> {
+    let client = &connection.client;
+    match check(cx, client, command, args) {
+        Ok(()) | Err(Obstacle::NeedsShard) => Ok(None),
+        Err(Obstacle::Paused) => Err(Paused),
+        // The shard cannot be left to redirect it, because its slot map may be older than this core's.
+        Err(Obstacle::Redirected(error)) => Ok(Some(error)),
+        Err(Obstacle::Refused(refusal)) => {
+            let who = (client, &connection.facts(cx.index));
+            note_refusal(cx, who, acl::Context::TopLevel, command, args, &refusal);
+            let error = refusal.into_reply(&client.user, command);
+            Ok(Some(match client.multi {
+                Some(_) => ErrorReply::exec_abort(&error),
+                None => error,
+            }))
+        }
+    }
+}
+
+/// The error for the EXEC of these `requests`, if one of them is no longer admitted.
+fn refusal_of_exec(
+    cx: &Context,
+    connection: &mut Connection,
+    fragment: &Fragment,
+    requests: &[FragmentRequest],
+) -> Result<Option<ErrorReply>, Paused> {
+    let mut multi = Box::<Multi>::default();
+    for request in requests {
+        let (command, args) = (cx.table.by_id(request.command), fragment.args(request));
+        if let Some(refusal) = check_again(cx, connection, acl::Context::Multi, command, &args) {
+            let error = refusal.into_reply(&connection.client.user, command);
+            return Ok(Some(ErrorReply::exec_abort(&error)));
+        }
+        multi.has_writing_script |= cx.scripting.scripts().is_writing_script(command, &args);
+        queue(&mut multi, command, &args);
+    }
+    let (start, length) = (0, 4);
+    let spans = [Span { start, length }];
+    let args = Args::new(b"EXEC", &spans, connection.client.caller());
+    connection.client.multi = Some(multi);
+    let refusal = refusal_of(cx, connection, cx.table.exec(), &args);
+    connection.client.multi = None;
+    refusal
+}
