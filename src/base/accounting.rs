@@ -4,6 +4,8 @@
 //! it. The global allocator therefore counts for all threads by default: also for those that libraries start, and while a thread
 //! exits. Only the cores opt out ([`count_separately`]). They publish jemalloc's per-thread counters, which needs no atomic
 //! operation per allocation.
+//!
+//! The temporary memory of long commands has an account of its own ([`InFlight`]), which does not count toward `maxmemory`.
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout};
@@ -19,7 +21,9 @@ use super::allocator::Jemalloc;
 struct Counter(AtomicU64);
 
 const COUNTERS_MAX: usize = 64;
-static COUNTERS: [Counter; COUNTERS_MAX] = [const { Counter(AtomicU64::new(0)) }; COUNTERS_MAX];
+/// The index of the counter of in-flight memory, which follows those that are assigned to threads.
+const IN_FLIGHT: usize = COUNTERS_MAX;
+static COUNTERS: [Counter; IN_FLIGHT + 1] = [const { Counter(AtomicU64::new(0)) }; IN_FLIGHT + 1];
 /// Zero until [`begin`].
 static COUNTERS_USED: AtomicUsize = AtomicUsize::new(0);
 static NEXT_COUNTER: AtomicUsize = AtomicUsize::new(0);
@@ -33,6 +37,8 @@ const UNASSIGNED: u8 = u8::MAX - 1;
 thread_local! {
     /// The index of this thread's counter. It has no destructor, so it is usable until the thread has exited.
     static COUNTER: Cell<u8> = const { Cell::new(UNASSIGNED) };
+    /// The sum of what this thread has added to counters, modulo 2^64.
+    static COUNTED: Cell<u64> = const { Cell::new(0) };
 }
 
 /// Starts counting; what was allocated during startup is left out. Up to `threads` threads, such as the loaders of all shards,
@@ -61,7 +67,7 @@ pub fn count_separately() {
     COUNTER.set(SEPARATE);
 }
 
-/// Bytes allocated minus bytes freed by all threads but the cores, modulo 2^64.
+/// Bytes allocated minus bytes freed by all threads but the cores, minus what is in flight, modulo 2^64.
 pub fn background_bytes() -> u64 {
     #[cfg(any(test, debug_assertions))]
     if let Some(bytes) = super::sim_scheduler::with(|world, _| world.background_bytes.load(Relaxed))
@@ -70,6 +76,53 @@ pub fn background_bytes() -> u64 {
     }
     let counters = COUNTERS[..COUNTERS_USED.load(Relaxed)].iter();
     counters.fold(0, |sum, counter| sum.wrapping_add(counter.0.load(Relaxed)))
+}
+
+/// The bytes that are in flight, modulo 2^64.
+pub fn in_flight_bytes() -> u64 {
+    COUNTERS[IN_FLIGHT].0.load(Relaxed)
+}
+
+/// One request's share of the memory in flight. Dropping it returns the bytes to the ordinary account, so a core that has freed them
+/// must publish its allocations first.
+#[derive(Debug, Default)]
+pub struct InFlight(AtomicU64);
+
+impl InFlight {
+    /// Counts all that `work` allocates and frees on this thread as in flight.
+    pub fn measure<T>(&self, work: impl FnOnce() -> T) -> T {
+        // A core publishes nothing while it works, so it can move the bytes afterwards.
+        let counter = COUNTER.get();
+        let is_counted = counter != SEPARATE && COUNTERS_USED.load(Relaxed) > 0;
+        if !is_counted {
+            let before = super::allocator::thread_balance();
+            let result = work();
+            self.adopt(super::allocator::thread_balance().wrapping_sub(before));
+            return result;
+        }
+        COUNTER.set(IN_FLIGHT as u8);
+        let before = COUNTED.get();
+        let result = work();
+        self.0
+            .fetch_add(COUNTED.get().wrapping_sub(before), Relaxed);
+        COUNTER.set(counter);
+        result
+    }
+
+    /// Moves bytes that are already allocated from the ordinary account to this share, modulo 2^64.
+    pub fn adopt(&self, bytes: u64) {
+        if COUNTERS_USED.load(Relaxed) > 0 {
+            self.0.fetch_add(bytes, Relaxed);
+            COUNTERS[0].0.fetch_sub(bytes, Relaxed);
+            COUNTERS[IN_FLIGHT].0.fetch_add(bytes, Relaxed);
+        }
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        self.adopt(self.0.load(Relaxed).wrapping_neg());
+    }
 }
 
 /// The bytes that jemalloc uses for an allocation, or 0 if it is empty or too large.
@@ -134,6 +187,7 @@ fn add(bytes: u64) {
     }
     let counter = &COUNTERS[usize::from(COUNTER.get())];
     counter.0.fetch_add(bytes, Relaxed);
+    COUNTED.set(COUNTED.get().wrapping_add(bytes));
 }
 
 /// The server's global allocator: jemalloc, with counting.

@@ -56,13 +56,8 @@ impl Task {
         }
     }
 
-    /// Runs it with the entries of its keys. Calls `on_piece` with the size of each piece of an incremental reply.
-    pub fn run(
-        mut self,
-        entries: &mut Vec<KeyEntry>,
-        used_memory: u64,
-        mut on_piece: impl FnMut(u64),
-    ) -> Outcome {
+    /// Runs it with the entries of its keys.
+    pub fn run(mut self, entries: &mut Vec<KeyEntry>, used_memory: u64) -> Outcome {
         let Some((mut rest, first)) = self.unfinished.take() else {
             return self.run_handler(entries, used_memory);
         };
@@ -73,7 +68,6 @@ impl Task {
                 let reply = &mut Reply::new(&mut piece, self.caller.resp3);
                 is_complete = rest.write_batch(&value, reply);
             }
-            on_piece(piece.capacity() as u64);
             pieces.push(piece);
         }
         rest.end(&mut pieces);

@@ -84,7 +84,7 @@ pub(crate) struct Context {
     /// The core must not sleep before its next turn.
     pub polls_again: bool,
     pub stopping: bool,
-    allocation: Allocation,
+    pub allocation: Allocation,
     allocated_at_start: u64,
 }
 

@@ -106,7 +106,11 @@ pub struct Core {
 impl Core {
     /// Builds the core on its own thread, which has set up `ring`.
     pub fn new(mut parts: CoreParts, ring: Ring) -> Self {
-        parts.shard.workers = Some(workers(parts.links.locks.clone(), parts.cpus));
+        parts.shard.workers = Some(workers(
+            parts.links.locks.clone(),
+            parts.observatory.clone(),
+            parts.cpus,
+        ));
         let mut cx = Context::new(
             parts.shard,
             ring,

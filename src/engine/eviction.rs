@@ -6,8 +6,10 @@
 //! keys that are among the coldest of the whole server; a core that has none wakes the cores that do.
 //!
 //! Backpressure bounds the excess: beyond a tolerance, commands wait. They are refused only when no key is left to evict.
+//! An excess that removed values may account for evicts nothing and refuses nothing, whichever thread frees them.
 
 use std::ops::DerefMut;
+use std::sync::atomic::Ordering::SeqCst;
 
 use crate::base::allocator::Allocation;
 use crate::base::clock::ticks;
@@ -123,6 +125,8 @@ pub(crate) struct Memory {
     recheck_at: u64,
     /// The last decision. Unless there was enough, every command checks again.
     room: Room,
+    /// At the last decision, values that are being freed may have accounted for the whole excess.
+    awaits_freeing: bool,
     tolerance: Tolerance,
     threshold: Threshold,
     /// The core that had the best candidate at the last search.
@@ -145,6 +149,7 @@ impl Default for Memory {
             is_limited: false,
             recheck_at: 0,
             room: Room::Enough,
+            awaits_freeing: false,
             tolerance: Tolerance::default(),
             threshold: Threshold::default(),
             best_core: None,
@@ -188,6 +193,13 @@ impl Memory {
     #[inline]
     pub fn has_grown(&self) -> bool {
         self.is_limited && self.allocation.balance().wrapping_sub(self.recheck_at) as i64 > 0
+    }
+
+    /// Called when memory has begun to count that this core has not allocated, which [`Memory::has_grown`] cannot notice.
+    pub fn check_before_next_write(&mut self) {
+        if self.is_limited && self.room == Room::Enough {
+            self.room = Room::Later;
+        }
     }
 
     /// Applies the configured limit.
@@ -251,9 +263,10 @@ impl Memory {
             };
             // This ends soon: the excess beyond the tolerance is what the last commands have allocated.
             if self.room == Room::Enough || fruitless == count {
-                // Without eviction, nothing would take back what is written while another shard frees deleted values.
+                // Without eviction, nothing would take back what is written beyond the memory that is being freed.
                 let evicts = cx.config.maxmemory_policy != MaxmemoryPolicy::Noeviction;
-                return self.room == Room::Enough || self.room == Room::Later && evicts;
+                return self.room == Room::Enough
+                    || self.room == Room::Later && (evicts || self.awaits_freeing);
             }
         }
     }
@@ -279,8 +292,10 @@ impl Memory {
             publish_scores(cx, shard);
         }
         let excess = self.enforce(cx, clients, shard.as_deref_mut(), u64::MAX);
-        let can_free =
-            |shard: &Shard| !shard.expiry_paused && (shard.has_garbage() || shard.evictable() > 0);
+        let can_free = |shard: &Shard| {
+            !shard.expiry_paused
+                && (shard.has_garbage() || shard.evictable() > 0 && !self.awaits_freeing)
+        };
         self.is_pressing =
             excess > 0 && !self.has_delegated && shard.as_deref().is_some_and(can_free);
         cx.shard = shard;
@@ -295,10 +310,12 @@ impl Memory {
         &mut self,
         cx: &mut Context,
         clients: &mut Clients,
-        shard: Option<&mut Shard>,
+        mut shard: Option<&mut Shard>,
         emergency: u64,
     ) -> u64 {
         let limit = cx.config.maxmemory;
+        // Reading this before and after the memory covers values whose freeing ends or begins meanwhile.
+        let freeing = freeing_bytes(cx, shard.as_deref());
         let mut used = used_memory(cx, &clients.memory);
         if used > limit && clients.memory.are_limited() {
             clients.limit_clients(cx); // `maxmemory-clients` comes before keys
@@ -310,18 +327,24 @@ impl Memory {
         } else if used > limit && !cx.tiers.is_full_of_data(limit) {
             used = limit;
         }
-        match shard {
+        let freeing = freeing.max(freeing_bytes(cx, shard.as_deref()));
+        match shard.as_deref_mut() {
             _ if used <= limit => {}
+            None if used <= limit.saturating_add(freeing) => {}
             Some(shard) if !has_same_settings(cx, shard) => {}
-            Some(shard) => used = self.evict(cx, &clients.memory, shard, used, emergency),
+            Some(shard) => {
+                used = self.evict(cx, &clients.memory, shard, (used, freeing), emergency)
+            }
             None => {
                 let core = self.better_core(cx, cx.index, 0);
                 self.delegate(cx, core.into_iter());
             }
         }
         let excess = used.saturating_sub(limit);
+        let own = shard.map_or(0, |it| it.garbage_bytes());
+        self.awaits_freeing = excess <= freeing + own;
         self.room = match excess {
-            1.. if !may_have_victims(cx) => Room::Nothing,
+            1.. if !self.awaits_freeing && !may_have_victims(cx) => Room::Nothing,
             _ => self.tolerance.admit(excess),
         };
         let unchecked = limit
@@ -332,12 +355,13 @@ impl Memory {
     }
 
     /// Evicts from `shard` until memory is below the limit, the time is up, or other cores take over. Returns the memory used.
+    /// No key is evicted for the `freeing` bytes that other threads are about to release.
     fn evict(
         &mut self,
         cx: &mut Context,
         clients: &ClientMemory,
         shard: &mut Shard,
-        mut used: u64,
+        (mut used, mut freeing): (u64, u64),
         emergency: u64,
     ) -> u64 {
         let (limit, scale) = (cx.config.maxmemory, cx.observatory.scale);
@@ -347,7 +371,11 @@ impl Memory {
         // Messages about evicted keys are sent at the end of the iteration. Their memory must not cause more evictions.
         let messages_before = shard.pushes.outbox_bytes();
         'cycle: loop {
-            let (excess, mut threshold, mut spared) = (used.saturating_sub(limit), 0, 0);
+            if used <= goal.saturating_add(freeing) && !shard.has_garbage() {
+                break;
+            }
+            let (excess, mut threshold, mut spared) =
+                (used.saturating_sub(limit.saturating_add(freeing)), 0, 0);
             if cx.shards > 1 && excess <= emergency {
                 let best = publish_scores(cx, shard);
                 let is_small =
@@ -367,6 +395,8 @@ impl Memory {
             for _ in 0..BATCH {
                 if shard.has_garbage() {
                     shard.free_some(FREE_ELEMENTS);
+                } else if used <= goal.saturating_add(freeing) {
+                    break 'cycle;
                 } else {
                     match shard.evict_one(threshold) {
                         Eviction::Evicted | Eviction::Missed => {}
@@ -376,6 +406,7 @@ impl Memory {
                 }
                 let messages = shard.pushes.outbox_bytes().saturating_sub(messages_before);
                 used = used_memory(cx, clients).saturating_sub(messages as u64);
+                freeing = freeing.max(freeing_bytes(cx, Some(shard)));
                 if used <= goal || cx.tiers.disk.get().is_some() && can_demote(cx) {
                     break 'cycle;
                 }
@@ -491,14 +522,20 @@ fn time_limit_ns(tenacity: u8) -> u64 {
     }
 }
 
-/// Memory that counts for eviction: without snapshot and AOF buffers, the backlog that only slow replicas need, and clients that are about
-/// to be closed.
+/// An estimate of the memory that workers and the shards other than `held` are about to release.
+fn freeing_bytes(cx: &Context, held: Option<&Shard>) -> u64 {
+    let own = held.map_or(0, |it| cx.observatory.core(it.index).garbage_bytes.get());
+    cx.observatory.freeing_bytes.0.load(SeqCst) - own
+}
+
+/// Memory that counts for eviction: without that of long commands, snapshot and AOF buffers, the backlog that only slow replicas need,
+/// and clients that are about to be closed.
 pub(super) fn used_memory(cx: &Context, clients: &ClientMemory) -> u64 {
     cx.publish_memory();
     // Other threads change both sums meanwhile. Use the larger reading, so that freed buffers are not taken for data.
     let uncounted = || cx.observatory.uncounted_memory() + clients.excess_of_clients(cx);
     let before = uncounted();
-    let used = cx.observatory.used_memory();
+    let used = cx.observatory.settled_memory();
     used.saturating_sub(before.max(uncounted()))
 }
 

@@ -423,7 +423,7 @@ pub(super) fn demote_keys(
 ) {
     cx.publish_memory();
     let is_memory_short =
-        cx.config.maxmemory > 0 && cx.observatory.used_memory() > cx.config.maxmemory;
+        cx.config.maxmemory > 0 && cx.observatory.settled_memory() > cx.config.maxmemory;
     command.for_each_key(args, |key| {
         if let Some(shard) = shards.get(&key).filter(|_| !is_locked(cx, key.hash)) {
             shard.demote_key(args.db(), &key, is_memory_short);

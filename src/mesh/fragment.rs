@@ -95,8 +95,6 @@ pub struct Fragment {
     pub ends: Vec<usize>,
     /// Bytes of large replies that count for no client until the fragment is back.
     pub counted: u64,
-    /// The same for the replies of workers, which stay in it until its batch ends.
-    pub long_bytes: u64,
     /// The replies exceeded the budget and were dropped.
     pub is_over_budget: bool,
     /// The replies may be sent once this transaction is committed ([`Commits`](super::Commits)); zero for none.

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, Weak};
 
+use crate::base::accounting::InFlight;
 use crate::base::slot::Slot;
 use crate::keyspace::pattern_watch::PatternWatch;
 use crate::keyspace::pins::Pin;
@@ -146,6 +147,8 @@ pub struct LongCommand {
     pub args: Arc<OwnedArgs>,
     /// The worker's result, and the clock ticks that it took.
     pub outcome: Arc<Mutex<Option<(Outcome, u64)>>>,
+    /// The memory of its work and its result.
+    pub memory: Arc<InFlight>,
     /// The clock ticks that it took before that.
     pub spent_before: u64,
     /// For a read: where its reply belongs in the fragment's output.
@@ -175,14 +178,4 @@ pub enum Version {
     Shared(Text),
     /// A small value, serialized.
     Copied(Vec<u8>),
-}
-
-impl Outcome {
-    /// The memory of its reply.
-    pub fn reply_bytes(&self) -> u64 {
-        match self {
-            Outcome::Reply(pieces) => pieces.iter().map(|it| it.capacity() as u64).sum(),
-            _ => 0,
-        }
-    }
 }

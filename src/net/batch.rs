@@ -7,6 +7,9 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
+use std::sync::Arc;
+
+use crate::base::accounting::InFlight;
 use crate::command::client::Watching;
 use crate::command::merge::merge_by_key;
 use crate::command::query::Query;
@@ -97,6 +100,8 @@ pub struct Batch {
     pub unwatched: Vec<Watching>,
     /// The requests that are taken back if an earlier one blocks.
     pub rewind: Rewind,
+    /// If it has waited for workers: the memory of their replies, which is in flight until it ends.
+    pub in_flight: Option<Vec<Arc<InFlight>>>,
     /// The query of which it is one round. It then has no other requests.
     pub query: Option<Box<RunningQuery>>,
 }

@@ -1,5 +1,6 @@
 //! Counters with one writer: a plain load and store each, visible to every core.
 
+use crate::mesh::sync::Padded;
 use crate::persistence::Status;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -204,6 +205,8 @@ core_counters! {
     defrag_effort,
     /// Keys of values waiting to be freed (a gauge).
     garbage,
+    /// The shard's part of `Observatory::freeing_bytes` (a gauge).
+    garbage_bytes,
     /// Changes to data.
     changes,
     /// Size of the file that the shard's log appends to.
@@ -339,6 +342,7 @@ impl CoreCounters {
             &self.blocked,
             &self.timed,
             &self.garbage,
+            &self.garbage_bytes,
             &self.defrag_cycle_ms,
             &self.defrag_effort,
             &self.lua_eval_bytes,
@@ -387,6 +391,8 @@ pub struct Observatory {
     pub replies_left: StripedSum,
     /// Bytes of such replies that have reached their client's core, or have been freed.
     pub replies_settled: StripedSum,
+    /// A generous estimate of the bytes that lazy freeing and deferred removals are about to release.
+    pub freeing_bytes: Padded<AtomicU64>,
     /// The allocator's statistics.
     pub allocator: AllocatorSampler,
     /// Turns ticks into time.
@@ -459,6 +465,7 @@ impl Observatory {
             allocated: StripedSum::new(shards + 1),
             client_bytes: StripedSum::new(shards + 1),
             replies_left: StripedSum::new(shards + 1),
+            freeing_bytes: Padded::default(),
             replies_settled: StripedSum::new(shards + 1),
             allocator: AllocatorSampler::default(),
             scale: TickScale::measured(),
@@ -553,7 +560,7 @@ impl Observatory {
         self.denials.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Memory that does not count toward `maxmemory`.
+    /// The buffers of replication and persistence that do not count toward `maxmemory`.
     pub fn uncounted_memory(&self) -> u64 {
         self.replication.uncounted_bytes()
             + self.snapshots.saves.buffered.load(Ordering::Relaxed) as u64
@@ -571,6 +578,16 @@ impl Observatory {
     /// Bytes allocated in all for data and clients, without what the cores had before they served. Cores free each
     /// other's memory, so single counters may be negative.
     pub fn used_memory(&self) -> u64 {
+        self.settled_memory() + self.in_flight_memory()
+    }
+
+    /// The temporary memory of long commands, which does not count toward `maxmemory`.
+    pub fn in_flight_memory(&self) -> u64 {
+        (crate::base::accounting::in_flight_bytes() as i64).max(0) as u64
+    }
+
+    /// The part of `used_memory` that is not in flight.
+    pub fn settled_memory(&self) -> u64 {
         let background = crate::base::accounting::background_bytes();
         let cores = self.allocated.get();
         (cores.wrapping_add(background) as i64).max(0) as u64 + crate::tls::library_bytes()

@@ -453,7 +453,7 @@ fn run(
     let (tiers, measured) = (&observatory.snapshots.tiers, Arc::downgrade(&observatory));
     _ = tiers.used_memory.set(Box::new(move || {
         measured.upgrade().map_or(0, |it| {
-            it.used_memory().saturating_sub(it.uncounted_memory())
+            it.settled_memory().saturating_sub(it.uncounted_memory())
         })
     }));
     if let Some(disk) = Disk::configured(&config, shards)? {

@@ -16,6 +16,7 @@
 //! - `held.rs`: shards that one core holds together
 //! - `ingest.rs`: values from other shards and from files
 //! - `key_size.rs`: the mean size of a key, estimated from a sample
+//! - `lazy_free.rs`: the queue of removed values
 //! - `subkeys.rs`: changes of hash fields and their notifications
 //! - `long_reply.rs`: replies whose length only shows while they are written
 //! - `offload.rs`: passes long work to a worker thread
@@ -46,6 +47,7 @@ mod field_expiry;
 pub mod held;
 mod ingest;
 mod key_size;
+mod lazy_free;
 mod load;
 mod long_reply;
 mod migrating;

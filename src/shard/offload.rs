@@ -11,6 +11,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use super::Shard;
+use super::lazy_free::with_margin;
 use crate::config::Config;
 use crate::keyspace::pattern_watch::PatternWatch;
 use crate::keyspace::{Downcast, EvictionScope, ValueType, pins};
@@ -26,7 +27,7 @@ pub const BYTES_PER_ELEMENT: usize = 512;
 
 /// A temporary copy may take this fraction of the memory that is free below `maxmemory`. Other workers may make copies too.
 const FREE_PER_COPY: u64 = 4;
-/// If keys can be evicted for it, it may also take this fraction of `maxmemory`.
+/// With an `allkeys` policy, under which a full server is normal, it may also take this fraction of `maxmemory`.
 const MEMORY_PER_COPY: u64 = 16;
 /// The number of elements from which a copy's size is estimated.
 const SIZE_SAMPLES: usize = 16;
@@ -34,8 +35,8 @@ const SIZE_SAMPLES: usize = 16;
 /// The result of a computation, of a type that only its handler knows.
 pub type Prepared = Box<dyn Any + Send>;
 
-/// Runs a job on a worker. Requests for the key with the given hash wait for it.
-pub type Workers = Box<dyn Fn(u64, Job) + Send>;
+/// Runs a removal on a worker. It gets the hash of the key, whose requests wait, and the most bytes that the job may free.
+pub type Workers = Box<dyn Fn(u64, u64, Job) + Send>;
 
 thread_local! {
     /// Passes that result out of the handler on the worker, and into it on the core.
@@ -131,11 +132,11 @@ pub fn suspend<T: Send + 'static>(watch: Option<Arc<PatternWatch>>, state: T) ->
     complete(Suspended { watch, state })
 }
 
-/// Lets a worker complete a removal from a key.
+/// Lets a worker complete a removal from a key whose value had about `value_bytes`.
 #[cold]
-pub fn defer(shard: &Shard, key: &Key<'_>, job: Job) {
+pub fn defer(shard: &Shard, key: &Key<'_>, (job, value_bytes): (Job, usize)) {
     match &shard.workers {
-        Some(submit) => submit(key.hash, job),
+        Some(submit) => submit(key.hash, with_margin(value_bytes), job),
         None => job(),
     }
 }
@@ -165,7 +166,7 @@ pub fn has_room_to_copy(shard: &Shard, value: &impl ValueType) -> bool {
     value.allocated(SIZE_SAMPLES) as u64 <= shard.copy_bytes_max
 }
 
-/// The size of the largest such copy while `used` bytes are in use. A larger one could make other writes fail.
+/// The size of the largest such copy while `used` bytes are in use. It bounds how far copies take the process beyond `maxmemory`.
 pub fn copy_bytes_max(config: &Config, used: u64) -> u64 {
     let free = config.maxmemory.saturating_sub(used) / FREE_PER_COPY;
     match super::evict::scope(config.maxmemory_policy) {

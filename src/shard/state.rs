@@ -27,6 +27,7 @@ use super::copy_on_write::CopyOnWrite;
 use super::demotion::Demoter;
 use super::evict::Evictor;
 use super::key_size::MeanKeySize;
+use super::lazy_free::{Garbage, LazyFreeQueue};
 use super::load::{HotKeys, Hottest, LoadMeter, SlotCosts};
 use super::long_reply::IncrementalReply;
 use super::migrating::MigrationFence;
@@ -198,7 +199,7 @@ pub struct Shard {
     /// Active expiry is on (DEBUG SET-ACTIVE-EXPIRE).
     pub expires_actively: bool,
     /// The lazy-free queue.
-    garbage: Vec<Garbage>,
+    garbage: LazyFreeQueue,
     /// Its search indexes, if there are any.
     pub(super) indexes: Option<Box<Indexes>>,
     /// Counts how often they were all replaced, which invalidates running queries.
@@ -221,12 +222,6 @@ pub struct Shard {
     pub(super) aborted_scans: u8,
 }
 
-enum Garbage {
-    Value(LazyFree),
-    Db(Box<Db>),
-    Index(Box<LocalIndex>),
-}
-
 /// A shard without its keyspace, for side effects while a reference into the keyspace is held. With it, a single lookup can either
 /// delete an expired key or use the entry.
 pub(super) struct KeyHooks<'a> {
@@ -241,7 +236,7 @@ pub(super) struct KeyHooks<'a> {
     watched: &'a mut Watched,
     blocked: &'a mut Blocked,
     pushes: &'a mut PendingPushes,
-    garbage: &'a mut Vec<Garbage>,
+    garbage: &'a mut LazyFreeQueue,
     cow: &'a mut Option<Box<CopyOnWrite>>,
 }
 
@@ -421,7 +416,7 @@ impl Shard {
             scan_is_paused: false,
             maintained_ms: 0,
             expires_actively: true,
-            garbage: Vec::new(),
+            garbage: LazyFreeQueue::default(),
             upkeep: Upkeep::default(),
             indexes: None,
             index_epoch: 0,
@@ -741,13 +736,12 @@ impl Shard {
 
     /// How many values and databases wait to be freed (`lazyfree_pending_objects`).
     pub fn garbage_len(&self) -> usize {
-        self.garbage
-            .iter()
-            .map(|garbage| match garbage {
-                Garbage::Value(_) | Garbage::Index(_) => 1,
-                Garbage::Db(db) => db.keys(),
-            })
-            .sum()
+        self.garbage.values()
+    }
+
+    /// A generous estimate of the memory that the lazy-free queue will release.
+    pub fn garbage_bytes(&self) -> u64 {
+        self.garbage.bytes()
     }
 
     /// Does one event-loop iteration's share of lazy freeing. The share grows with the queue, to keep up with the clients.
@@ -770,28 +764,7 @@ impl Shard {
 
     /// Frees up to `budget` queued elements. True if the queue is empty.
     pub fn free_some(&mut self, budget: usize) -> bool {
-        let Some(garbage) = self.garbage.last_mut() else {
-            return true;
-        };
-        let mut big = Vec::new();
-        let (done, freed) = match garbage {
-            Garbage::Value(value) => {
-                let done = value.drain_some(budget);
-                (done, usize::from(done))
-            }
-            Garbage::Index(index) => (index.free_some(budget), 0),
-            Garbage::Db(db) => {
-                let before = db.keys();
-                let done = db.drain_some(budget, LAZY_FREE_ELEMENTS, |job| big.push(job));
-                // Large values are counted later, when they have been freed.
-                (done, (before - db.keys()).saturating_sub(big.len()))
-            }
-        };
-        self.stats.lazy_freed += freed as u64;
-        if done {
-            self.garbage.pop();
-        }
-        self.garbage.extend(big.into_iter().map(Garbage::Value));
+        self.stats.lazy_freed += self.garbage.free_some(budget) as u64;
         self.garbage.is_empty()
     }
 }

@@ -275,20 +275,25 @@ impl Set {
         }
     }
 
-    /// Removes the distinct members at these `spans` of `names`, and leaves the work to the returned job. A small form and a
-    /// set with a walk need no job.
-    pub fn remove_deferred(&mut self, names: Vec<u8>, spans: Vec<Range<usize>>) -> Option<Job> {
+    /// Removes the distinct members at these `spans` of `names`, and leaves the work to the returned job, which comes with the
+    /// set's previous size in bytes. A small form and a set with a walk need no job.
+    pub fn remove_deferred(
+        &mut self,
+        names: Vec<u8>,
+        spans: Vec<Range<usize>>,
+    ) -> Option<(Job, usize)> {
         const SAMPLES: usize = 16;
         let (elements, bytes) = (self.len(), self.allocated(SAMPLES));
         match self {
             Set::Table(table) if !table.is_walking() => {
                 let size = Size { elements, bytes }.without(spans.len());
-                Some(table.defer(size, move |table| {
+                let job = table.defer(size, move |table| {
                     spans
                         .into_iter()
                         .for_each(|it| _ = table.remove(&names[it]));
                     assert_eq!(table.len(), size.elements, "each name was a member");
-                }))
+                });
+                Some((job, bytes))
             }
             _ => {
                 spans.into_iter().for_each(|it| _ = self.remove(&names[it]));

@@ -495,15 +495,17 @@ impl Zset {
         }
     }
 
-    /// Removes a range of ranks, and leaves the work to the returned job. A packed set and one with a walk need no job.
-    pub fn remove_deferred(&mut self, ranks: Range<usize>) -> Option<Job> {
+    /// Removes a range of ranks, and leaves the work to the returned job, which comes with the set's previous size in bytes.
+    /// A packed set and one with a walk need no job.
+    pub fn remove_deferred(&mut self, ranks: Range<usize>) -> Option<(Job, usize)> {
         let (elements, bytes) = (self.len(), self.allocated());
         match &mut self.form {
             Form::Tree(tree) if tree.walk.is_none() => {
                 let size = Size { elements, bytes }.without(ranks.len());
-                Some(tree.defer(size, move |it| {
+                let job = tree.defer(size, move |it| {
                     it.take_ranks(ranks.start, ranks.len(), |_, _| {})
-                }))
+                });
+                Some((job, bytes))
             }
             _ => {
                 self.take_ranks(ranks.start, ranks.len(), |_, _| {});

@@ -374,7 +374,7 @@ pub(super) struct Removal {
     count: usize,
     /// They were all members. These stay in the set, which is freed lazily if it is large.
     empties: bool,
-    job: Option<Job>,
+    job: Option<(Job, usize)>,
 }
 
 impl Removal {

@@ -1,6 +1,6 @@
 //! Publishes a core's counters for INFO, metrics and the other cores.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use crate::base::clock::ticks;
 use crate::command::table::Registered;
@@ -144,8 +144,23 @@ impl Context {
     /// Publishes a shard's counts for INFO and metrics. Called by the core that holds the shard, which is also charged for
     /// the memory that its work on the shard allocated or freed.
     pub fn publish_shard(&self, shard: &Shard) {
-        self.publish_memory();
         let counters = self.observatory.core(shard.index);
+        let (old, new) = (counters.garbage_bytes.get(), shard.garbage_bytes());
+        // Other cores must never see the memory of removed values without the estimate that covers it.
+        if new > old {
+            self.observatory
+                .freeing_bytes
+                .0
+                .fetch_add(new - old, SeqCst);
+        }
+        self.publish_memory();
+        if new < old {
+            self.observatory
+                .freeing_bytes
+                .0
+                .fetch_sub(old - new, SeqCst);
+        }
+        counters.garbage_bytes.set(new);
         counters.changes.set(shard.effects.changes());
         counters.hits.set(shard.stats.hits);
         counters.misses.set(shard.stats.misses);

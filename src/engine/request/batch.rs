@@ -438,14 +438,14 @@ impl Core {
             self.clients
                 .on_blocked_remotely(&mut self.cx, connection, waiter);
         }
-        let long_bytes = batch
-            .returned_mut()
-            .map(|it| std::mem::take(&mut it.long_bytes))
-            .sum();
+        let in_flight = batch.in_flight.take();
         self.exchange.pool.recycle(batch);
-        if long_bytes > 0 {
+        if let Some(replies) = in_flight {
+            // The replies of workers now count for their client, or have been freed.
             self.clients.memory.count_client(&self.cx, connection);
-            self.cx.account_replies(long_bytes);
+            self.cx.publish_memory();
+            drop(replies);
+            self.memory.check_before_next_write();
         }
         self.clients.write_late(&mut self.cx, connection);
         if !has_blocked && !connection.state.is_closed() {

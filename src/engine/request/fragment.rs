@@ -436,7 +436,7 @@ impl Execution<'_> {
             core.cx.counters_of(command).cross_shard.add(1);
         }
         if let Some(rerun) = rerun {
-            rerun.end(self.held);
+            rerun.end(core, self.held);
             self.shown.clear(); // monitors have seen its first run
         }
         if core.long.started.is_some()

@@ -9,9 +9,11 @@
 
 use std::cell::Cell;
 use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use crate::base::accounting::InFlight;
 use crate::base::clock::ticks;
 use crate::base::pool::{Fallback, Pool};
 use crate::base::sys;
@@ -25,6 +27,7 @@ use crate::mesh::long_commands::{Guard, KeyLocks, LongCommand, Outcome, PATTERNS
 use crate::mesh::message::CoreMessage;
 use crate::mesh::sync::lock;
 use crate::net::{Awaited, Batch, Connection};
+use crate::observe::Observatory;
 use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Lent};
 use crate::shard::offload::{Suspended, Workers};
@@ -57,6 +60,8 @@ thread_local! {
 pub(crate) struct LongCommands {
     /// The command that the last handler has passed to a worker.
     pub started: Option<LongCommand>,
+    /// While a command runs again: its memory, and the balance of this core's allocations before that.
+    resumed: Option<(Arc<InFlight>, u64)>,
     /// In the simulator, which has no workers: their jobs.
     pub simulated: VecDeque<Box<dyn FnOnce() + Send>>,
     /// For the hash of a locked key: the indexes of the connections whose reads wait behind writes.
@@ -97,7 +102,7 @@ impl Rerun {
 
     /// Called after the command.
     #[cold]
-    pub fn end(self, held: &mut Held) {
+    pub fn end(self, core: &mut Core, held: &mut Held) {
         offload::PREPARED.take(); // it is left if the request has failed
         match self {
             Rerun::Step(lease) => drop(lease),
@@ -108,6 +113,10 @@ impl Rerun {
                 }
             }
         }
+        // The result counts toward `maxmemory` once other cores can see what it has replaced, and what has been freed.
+        held.iter().for_each(|shard| core.cx.publish_shard(shard));
+        core.long.resumed = None;
+        core.memory.check_before_next_write();
     }
 }
 
@@ -135,10 +144,13 @@ impl Core {
             Arc::new(OwnedArgs::copy_of(args)),
             Arc::new(Mutex::new(None)),
         );
-        // Until `finish_batch`, the reply is counted for no client. That includes its beginning, while the task waits for a worker.
         let first = out.split_off(start);
-        let mut counted = first.capacity() as u64;
-        self.cx.observatory.replies_left.add(self.cx.index, counted);
+        // What this core has allocated for the command is in flight too: the beginning of its reply, or its last step.
+        let (memory, allocated) = match self.long.resumed.take() {
+            Some((memory, before)) => (memory, self.cx.allocation.balance().wrapping_sub(before)),
+            None => (Arc::default(), first.capacity() as u64),
+        };
+        memory.adopt(allocated);
         let task = Task::new(shards.any(), command, (owned.clone(), args.caller), first);
         let (keys, result, locks) = (
             keys_of(command, args),
@@ -151,18 +163,12 @@ impl Core {
             names.insert(0, PATTERNS_LOCK); // its waiters resume first
         }
         let entries = keys.iter().map(|key| live_entry(shards.at(key), args, key));
-        let (observatory, index) = (self.cx.observatory.clone(), self.cx.index);
+        let (observatory, share) = (self.cx.observatory.clone(), memory.clone());
         let pin = Pin::new(
             &entries.clone().flatten().collect::<Vec<_>>(),
             move |entries| {
                 let begun = ticks();
-                let outcome = task.run(entries, observatory.used_memory(), |bytes| {
-                    counted += bytes;
-                    observatory.replies_left.add(index, bytes);
-                });
-                observatory
-                    .replies_left
-                    .add(index, outcome.reply_bytes().wrapping_sub(counted));
+                let outcome = share.measure(|| task.run(entries, observatory.used_memory()));
                 *lock(&result) = Some((outcome, ticks().wrapping_sub(begun)));
             },
         );
@@ -190,6 +196,7 @@ impl Core {
             command: command.id,
             args: owned,
             outcome,
+            memory,
             spent_before: ticks().saturating_sub(self.cx.clock.last()),
             at: 0,
             inputs,
@@ -223,6 +230,7 @@ impl Core {
         long: LongCommand,
         args: &Args<'_>,
     ) -> Rerun {
+        self.long.resumed = Some((long.memory, self.cx.allocation.balance()));
         let (Some((lease, versions)), Some((Outcome::Prepared(result), spent))) =
             (long.inputs, lock(&long.outcome).take())
         else {
@@ -314,26 +322,24 @@ impl Core {
     /// Suspends a batch that is back until its locks are released, and then inserts the workers' replies. True if it has to wait.
     #[cold]
     pub(super) fn awaits_workers(&mut self, connection: &Connection, batch: &mut Batch) -> bool {
+        let (mut in_flight, mut waits) = (batch.in_flight.take().unwrap_or_default(), false);
         for fragment in batch.returned_mut() {
             let resume = || self.cx.callback(CoreMessage::Resume(connection.place));
-            if fragment
-                .awaited
-                .iter()
-                .any(|it| self.cx.links.locks.wait(*it, resume()))
-            {
-                self.clients
-                    .suspended
-                    .begun
-                    .insert(connection.place.index, Continuation::Batch);
-                return true;
+            let mut locks = fragment.awaited.iter();
+            waits = locks.any(|it| self.cx.links.locks.wait(*it, resume()));
+            if waits {
+                let begun = &mut self.clients.suspended.begun;
+                begun.insert(connection.place.index, Continuation::Batch);
+                break;
             }
             fragment.awaited.clear();
-            self.insert_replies(fragment);
+            self.insert_replies(fragment, &mut in_flight);
         }
-        false
+        batch.in_flight = Some(in_flight);
+        waits
     }
 
-    fn insert_replies(&mut self, fragment: &mut Fragment) {
+    fn insert_replies(&mut self, fragment: &mut Fragment, in_flight: &mut Vec<Arc<InFlight>>) {
         let write = fragment.long.last().filter(|it| it.inputs.is_some());
         fragment.spent.0 += write
             .and_then(|it| Some(lock(&it.outcome).as_ref()?.1))
@@ -341,7 +347,7 @@ impl Core {
         for long in fragment.long.extract_if(.., |it| it.inputs.is_none()) {
             let (command, at) = (self.cx.table.by_id(long.command), long.at);
             let (outcome, spent) = lock(&long.outcome).take().expect("the worker has finished");
-            fragment.long_bytes += outcome.reply_bytes();
+            in_flight.push(long.memory);
             let mut pieces = vec![Vec::new()];
             match outcome {
                 Outcome::Reply(reply) => pieces = reply,
@@ -418,11 +424,14 @@ fn reads_by_pattern(command: &Registered, args: &Args<'_>) -> bool {
 }
 
 /// The workers to which a shard passes its long removals.
-pub(crate) fn workers(locks: Arc<KeyLocks>, cpus: usize) -> Workers {
-    Box::new(move |hash, job| {
+pub(crate) fn workers(locks: Arc<KeyLocks>, observatory: Arc<Observatory>, cpus: usize) -> Workers {
+    Box::new(move |hash, bytes, job| {
+        let observatory = observatory.clone();
+        observatory.freeing_bytes.0.fetch_add(bytes, SeqCst);
         let guard = locks.acquire_exclusive(hash);
         submit(cpus, move || {
             job();
+            observatory.freeing_bytes.0.fetch_sub(bytes, SeqCst);
             drop(guard);
         });
     })

@@ -1,0 +1,59 @@
+"""The temporary memory of long commands, and values that wait to be freed, evict no key and make no write fail."""
+
+import pytest
+from cluster_kit import field
+from support import ErrorReply, readable, wait_until
+
+pytestmark = [pytest.mark.shards(1, 4), pytest.mark.jemalloc]
+
+MEMBERS = 150_000
+FILL = {
+    "zset": "redis.call('ZADD', KEYS[1], i, 'member:' .. i)",
+    "set": "redis.call('SADD', KEYS[1], 'member:' .. i)",
+    "list": "redis.call('RPUSH', KEYS[1], string.format('%60d', i))",
+    "stream": "redis.call('XADD', KEYS[1], i, 'field', string.format('%60d', i))",
+}
+
+
+@pytest.fixture(params=["allkeys-lru", "noeviction"])
+def cache(servers, request):
+    with servers.slotwise("--maxmemory-policy", request.param, "--enable-debug-command", "yes") as server:
+        with server.client() as client:
+            client.must("DEBUG", "POPULATE", 10_000, "cached", 500)
+        yield server
+
+
+def fill(server, client, kind, free_bytes):
+    client.must("EVAL", f"for i = 1, {MEMBERS} do {FILL[kind]} end", 1, "large")
+    client.must("CONFIG", "SET", "maxmemory", field(server, "used_memory") + free_bytes)
+
+
+def test_long_commands_take_no_memory_from_other_keys(cache):
+    with cache.client() as client, cache.client() as other:
+        fill(cache, client, "zset", 2_000_000)
+        for command in ["SORT_RO large ALPHA LIMIT 0 10", "SORT large BY weight:* ALPHA LIMIT 0 10 GET #", "ZINTERCARD 2 large large",
+                        "ZUNIONSTORE large 1 large WEIGHTS 0.5", "ZRANGESTORE large large 0 -1"]:
+            client.send(*command.split())
+            while not readable(client) or field(cache, "lazyfree_pending_objects"):
+                assert other.pipeline([("SET", number, 1) for number in range(8)]) == [b"OK"] * 8, command
+            assert not isinstance(client.read()[0].value(), ErrorReply), command
+            assert field(cache, "evicted_keys") == 0, command
+        wait_until(lambda: field(cache, "mem_not_counted_for_evict") == 0, 10, "nothing to be in flight")
+
+
+@pytest.mark.parametrize("kind, removal", [
+    ("zset", "ZREMRANGEBYSCORE large 0 140000"), ("set", "UNLINK large"), ("list", "LTRIM large 0 9"), ("stream", "XTRIM large MAXLEN 9"),
+])
+def test_removed_elements_make_room_at_once(cache, kind, removal):
+    with cache.client() as client:
+        fill(cache, client, kind, 300_000)
+        client.must(*removal.split())
+        written = client.pipeline([("SETRANGE", number, 20_000, "x") for number in range(100)])
+        assert written == [20_001] * 100 and field(cache, "evicted_keys") == 0
+
+
+def test_a_stored_result_counts_toward_maxmemory(cache):
+    with cache.client() as client:
+        fill(cache, client, "zset", 1_000_000)
+        assert client.call("ZUNIONSTORE", "copy", 1, "large") == MEMBERS
+        wait_until(lambda: client.call("SET", "small", 1) != b"OK" or field(cache, "evicted_keys") > 0, 10, "the limit to apply")
