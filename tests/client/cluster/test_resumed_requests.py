@@ -112,8 +112,8 @@ def test_a_handoff_waits_for_a_migrate_of_its_keys(clusters):
             while b"value" not in request:
                 request += peer.recv(1000) or pytest.fail("MIGRATE has disconnected")
             prevent_pause(source, False)
-            wait_for_state(REDIS, source, "handoff", "completed")
-            assert not readable(client, 0.2) and jobs(REDIS, source)[0]["state"] == "handoff"
+            wait_for_state(REDIS, source, "handoff-prep", "completed")
+            assert not readable(client, 0.2) and jobs(REDIS, source)[0]["state"] == "handoff-prep"
             peer.sendall(b"+OK\r\n" * (1 + request.count(b"SELECT")))
             assert replies(client, 1) == [b"OK"]
     finish(REDIS, source, target)
