@@ -1,7 +1,8 @@
 //! Runs handlers with a budget for their reply.
 //!
-//! The reply of a read can be discarded at any point, so every read has the budget. A write that has changed data must deliver
-//! its reply. If that can be much larger than the data, the handler sets the budget itself and checks it before the first change.
+//! Reading a value whole always works, so the budget is for replies that can repeat their data. A read of several keys has it unless
+//! its handler lifts it, and a read of one key only if its handler sets it. A write that has changed data must deliver its reply. If
+//! that can be much larger than the data, the handler sets the budget and checks it before the first change.
 
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
@@ -21,7 +22,9 @@ impl Registered {
         args: &Args<'_>,
         reply: &mut Reply<'_>,
     ) -> Result<(), ErrorReply> {
-        self.set_budget(shard, reply);
+        if !self.has_one_key() {
+            self.set_budget(shard, reply);
+        }
         if shard.has_tiers() {
             self.load_values_on(shard, args)?;
         }

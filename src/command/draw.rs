@@ -1,9 +1,11 @@
 //! Drawing elements at random: what HRANDFIELD, SRANDMEMBER and ZRANDMEMBER have in common.
 
+use crate::base::budget::Budget;
 use crate::base::random::Random;
 use crate::config::Config;
 use crate::resp::request::Caller;
 use crate::resp::{ErrorReply, Reply};
+use crate::shard::Shard;
 use crate::structures::item_map::ItemMap;
 use crate::structures::listpack::Item;
 
@@ -19,7 +21,7 @@ const LIMITED_BYTES_MIN: usize = 128 << 10;
 
 /// Bytes of reply at which the client is closed in any case (`client-output-buffer-limit`), so that the rest need not
 /// be written. `None` when it might not be closed.
-pub(super) fn closing_bytes(config: &Config, caller: &Caller) -> Option<usize> {
+fn closing_bytes(config: &Config, caller: &Caller) -> Option<usize> {
     let limits = &config.client_output_buffer_limit;
     let (normal, pubsub) = (limits[0].hard_bytes, limits[2].hard_bytes);
     // A subscriber that still speaks RESP2 sends no such requests.
@@ -44,13 +46,30 @@ pub(super) fn draws(count: i64, total: usize) -> usize {
     }
 }
 
+/// What limits a reply whose elements can repeat.
+pub(super) struct Limits {
+    budget: Budget,
+    /// See [`closing_bytes`].
+    closing: Option<usize>,
+}
+
+impl Limits {
+    pub fn of(shard: &Shard, caller: &Caller) -> Self {
+        Limits {
+            budget: shard.reply_budget(),
+            closing: closing_bytes(&shard.config, caller),
+        }
+    }
+}
+
 /// Shows `count` elements, each drawn by itself, until the client is closed anyway (`closing_bytes`).
 pub(super) fn repeated(
     count: usize,
-    closing: Option<usize>,
+    Limits { budget, closing }: Limits,
     reply: &mut Reply<'_>,
     mut show: impl FnMut(&mut Reply<'_>),
 ) -> Result<(), ErrorReply> {
+    reply.set_budget(budget);
     let start = reply.buffer().len();
     let bytes_max = closing.unwrap_or(usize::MAX).min(REPEATED_BYTES_MAX);
     if closing.is_none() {

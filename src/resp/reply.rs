@@ -64,6 +64,12 @@ impl<'a> Reply<'a> {
         self.len_limit = self.out.len() + budget.left();
     }
 
+    /// Removes the limit, for a reply that has each stored element at most once.
+    #[inline]
+    pub fn lift_budget(&mut self) {
+        self.set_budget(Budget::UNLIMITED);
+    }
+
     /// What is left of the budget.
     #[inline]
     pub fn budget(&self) -> Budget {

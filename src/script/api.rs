@@ -12,6 +12,7 @@ use crate::base::sha1::sha1_hex;
 use crate::config::CompatVersion;
 use crate::resp::request::OwnedArgs;
 
+use super::budget::ScriptBudget;
 use super::environments::environment_function;
 use super::host::Pulse;
 use super::interpreter::Kind;
@@ -45,6 +46,8 @@ pub(super) struct Exchange {
     pub loading: Option<Loading>,
     /// The size of Lua's heap, which is not part of `used_memory`: garbage must not displace keys.
     pub heap: Uncounted,
+    /// What the running script may allocate.
+    pub budget: ScriptBudget,
 }
 
 /// Memory of each part of an exchange that is kept for the next command.

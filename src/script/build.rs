@@ -211,6 +211,55 @@ static unsigned int hash_of_long (const char *str, size_t l) {
 
 LUA_API int lua_setmetatable",
     },
+    // Lua 5.1 cannot collect when an allocation fails, and its incremental collector lags by many large strings. So a full collection
+    // runs, where a step could, once half of the room below the heap's limit has been used. The minimum distance between two of them
+    // bounds their cost in a heap that is nearly full of live values.
+    Edit {
+        file: "lstate.h",
+        from: "lu_mem GCthreshold;",
+        times: 1,
+        to: "lu_mem GCthreshold, fullthreshold, heaplimit;",
+    },
+    Edit {
+        file: "lstate.c",
+        from: "g->gcdept = 0;",
+        times: 1,
+        to: "g->gcdept = 0;
+  g->fullthreshold = g->heaplimit = MAX_LUMEM;",
+    },
+    Edit {
+        file: "lgc.h",
+        from: "if (G(L)->totalbytes >= G(L)->GCthreshold)",
+        times: 1,
+        to: "if (G(L)->totalbytes >= G(L)->fullthreshold) luaC_reclaim(L); else if (G(L)->totalbytes >= G(L)->GCthreshold)",
+    },
+    Edit {
+        file: "lgc.h",
+        from: "LUAI_FUNC void luaC_step",
+        times: 1,
+        to: "LUAI_FUNC void luaC_reclaim (lua_State *L);
+LUAI_FUNC void luaC_step",
+    },
+    Edit {
+        file: "lgc.c",
+        from: "void luaC_step",
+        times: 1,
+        to: "LUA_API void lua_setheaplimit (lua_State *L, size_t limit) {
+  G(L)->heaplimit = limit;
+  G(L)->fullthreshold = limit / 2;
+}
+
+void luaC_reclaim (lua_State *L) {
+  global_State *g = G(L);
+  lu_mem room, least = g->heaplimit / 16;
+  g->fullthreshold = MAX_LUMEM;  /* finalizers may allocate */
+  luaC_fullgc(L);
+  room = g->heaplimit > g->totalbytes ? g->heaplimit - g->totalbytes : 0;
+  g->fullthreshold = g->totalbytes + (room > least ? room : least) / 2;
+}
+
+void luaC_step",
+    },
 ];
 
 fn main() {

@@ -18,6 +18,7 @@ use crate::resp::{ErrorReply, Reply};
 
 use super::analysis::{CallCheck, Properties};
 use super::api::{self, Answer, Exchange, Question, Shared, ask};
+use super::budget::ScriptBudget;
 use super::heap::Heap;
 use super::host::Host;
 use super::lent::Lent;
@@ -108,6 +109,7 @@ impl Interpreter {
         let lua = Lua::new_with(libraries, options)?;
         let shared: Shared = Rc::new(RefCell::new(Exchange {
             version,
+            budget: ScriptBudget::new(&lua, memory_max),
             ..Exchange::default()
         }));
         let host = shared.borrow().host.clone();
@@ -300,15 +302,11 @@ impl Interpreter {
         let start = reply.buffer().len();
         let lent = self.host.clone();
         let budget = host.budget().min(Budget::new(MEMORY_MAX));
-        frame::BUDGET.set(budget);
-        // Setting the limit fails only for a Lua state with a foreign allocator.
-        let heap_max = 2 * self.live_bytes + GARBAGE_ALLOWANCE + budget.left();
-        let is_lower = heap_max < self.memory_max && self.lua.set_memory_limit(heap_max).is_ok();
+        let reserved = 2 * self.live_bytes + GARBAGE_ALLOWANCE;
+        self.shared.borrow_mut().budget.begin(budget, reserved);
         let settings = self.json_settings.begin_run();
         let outcome = lent.during(host, || self.run_with(call, reply));
-        if is_lower {
-            let _ = self.lua.set_memory_limit(self.memory_max);
-        }
+        self.shared.borrow().budget.end();
         self.json_settings.end_run(settings, || host.is_over());
         random::end_run(|| host.is_over());
         self.after_run();

@@ -7,6 +7,7 @@
 //! - `analysis.rs`: static analysis: which keys a script or function can access, whether it loops, and whether it uses library state
 //! - `api.rs`: the table `redis` of scripts, and the functions that the prelude needs
 //! - `bits.rs`: the library `bit`: operations on 32-bit integers, as LuaJIT's BitOp defines them
+//! - `budget.rs`: the memory budget of the running script
 //! - `build.rs`: the build script, which patches and compiles Lua
 //! - `bytecode.rs`: reads compiled Lua functions
 //! - `convert.rs`: what a script returns as a reply
@@ -33,6 +34,7 @@
 mod analysis;
 mod api;
 mod bits;
+mod budget;
 mod bytecode;
 mod convert;
 mod core_scripts;

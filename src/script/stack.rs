@@ -78,6 +78,12 @@ pub(super) struct Runner {
     left: c_int,
 }
 
+// SAFETY: `build.rs` defines it with this signature.
+unsafe extern "C" {
+    /// Tells the collector at which size of the heap allocations fail. It neither collects nor raises.
+    fn lua_setheaplimit(state: *mut lua_State, bytes: usize);
+}
+
 /// One run.
 struct Job<'a, 'b> {
     call: &'a Call<'a>,
@@ -145,7 +151,10 @@ impl Runner {
             let state = self.state;
             ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, self.start);
             ffi::lua_pushlightuserdata(state, (&raw mut job).cast::<c_void>());
-            if ffi::lua_pcall(state, 1, 0, 0) != ffi::LUA_OK {
+            lua_setheaplimit(state, shared.borrow().budget.heap_limit());
+            let status = ffi::lua_pcall(state, 1, 0, 0);
+            lua_setheaplimit(state, usize::MAX);
+            if status != ffi::LUA_OK {
                 let text = match ffi::lua_type(state, -1) {
                     ffi::LUA_TSTRING => String::from_utf8_lossy(string_at(state, -1)).into_owned(),
                     _ => "error in error handling".to_owned(),
@@ -203,6 +212,7 @@ pub(super) unsafe extern "C-unwind" fn run_job(state: *mut lua_State) -> c_int {
         job.failed = ffi::lua_pcall(state, passed, 1, 1) != ffi::LUA_OK;
         if !job.failed {
             let resp3 = job.exchange.borrow().resp3;
+            job.exchange.borrow().budget.raise_for(job.reply);
             job.written = write_value(state, job.reply, resp3, 0);
         }
         if !job.written {
@@ -329,6 +339,10 @@ unsafe fn ask(
     if raises && exchange.reply.first() == Some(&b'-') {
         let end = memchr::memchr(b'\r', &exchange.reply).unwrap_or(exchange.reply.len());
         return Err((Failure::Counted, &raw const exchange.reply[1..end]));
+    }
+    if exchange.budget.make_room_for(&exchange.reply) {
+        // SAFETY: the state is the one that runs the script.
+        unsafe { lua_setheaplimit(state, exchange.budget.heap_limit()) };
     }
     Ok(&raw const *exchange.reply)
 }

@@ -248,7 +248,7 @@ fn hrandfield(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
     if with_values && count.unsigned_abs() > i64::MAX as u64 / 2 {
         return Err(ErrorReply::OUT_OF_RANGE);
     }
-    let closing = draw::closing_bytes(&shard.config, &args.caller);
+    let limits = draw::Limits::of(shard, &args.caller);
     let Some(hash) = shard.read_as::<Hash>(&args.caller, &key)? else {
         reply.array(0);
         return Ok(());
@@ -286,7 +286,7 @@ fn hrandfield(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
         }
     };
     if count < 0 {
-        return draw::repeated(wanted, closing, reply, |reply| {
+        return draw::repeated(wanted, limits, reply, |reply| {
             let drawn = hash.random_living(now, &mut || random.next_u64());
             let drawn = drawn.or_else(|| hash.living(now).next());
             show(

@@ -208,3 +208,20 @@ pub(super) fn finish<T>(
     }
     updated.result
 }
+
+/// Like [`read`] for the key of a request that returns parts of its document. Paths can repeat those, so the reply gets the request's
+/// budget, in addition to what the whole document takes.
+#[inline]
+pub(super) fn read_for_reply<'a>(
+    shard: &'a mut Shard,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Result<Option<Json<'a>>, ErrorReply> {
+    /// The most bytes of RESP for one byte of compact JSON.
+    const EXPANSION_MAX: usize = 4;
+    let mut budget = shard.reply_budget();
+    let root = read(shard, args, &args.key(1))?;
+    budget.release(root.map_or(0, |it| EXPANSION_MAX * it.text_len()));
+    reply.set_budget(budget);
+    Ok(root)
+}

@@ -139,7 +139,7 @@ fn get(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         style,
         format,
     } = GetOptions::parse(args, reply.is_resp3())?;
-    let Some(root) = access::read(shard, args, &args.key(1))? else {
+    let Some(root) = access::read_for_reply(shard, args, reply)? else {
         reply.null();
         return Ok(());
     };
@@ -263,7 +263,7 @@ fn mget_one(reply: &mut Reply<'_>, path: &Query, root: Json<'_>, budget: &mut Bu
 
 fn resp(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let path = Query::new(if args.len() > 2 { text(args, 2)? } else { "." });
-    let Some(root) = access::read(shard, args, &args.key(1))? else {
+    let Some(root) = access::read_for_reply(shard, args, reply)? else {
         reply.null();
         return Ok(());
     };

@@ -121,7 +121,7 @@ pub(super) const DEBUG: Command = Command {
 /// In RESP3, the reply is wrapped in one more array.
 fn type_of(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let path = PathArgument::lenient(args, 2);
-    let root = access::read(shard, args, &args.key(1))?;
+    let root = access::read_for_reply(shard, args, reply)?;
     if reply.is_resp3() {
         reply.array(1);
     }
@@ -175,7 +175,7 @@ struct Inspection {
 impl Inspection {
     fn run(self, shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         let path = PathArgument::lenient(args, 2);
-        let Some(root) = access::read(shard, args, &args.key(1))? else {
+        let Some(root) = access::read_for_reply(shard, args, reply)? else {
             return path.is_legacy.then(|| reply.null()).ok_or(self.no_key);
         };
         read_or_offload(args, root, |budget| {

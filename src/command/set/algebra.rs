@@ -346,6 +346,7 @@ fn sinter(
 ) -> Result<(), ErrorReply> {
     let sources = Sources::look_up(shards, args, 1, args.len())?;
     offload::read(args, sources.smallest)?;
+    reply.lift_budget();
     match sources.sets_to_intersect(shards).as_deref() {
         None => reply.set(0),
         Some([set]) => reply_all(set, reply),
@@ -479,6 +480,7 @@ fn sunion(
 ) -> Result<(), ErrorReply> {
     let sources = Sources::look_up(shards, args, 1, args.len())?;
     offload::read(args, sources.total)?;
+    reply.lift_budget();
     let sets = sources.present(shards);
     if let [set] = sets[..] {
         reply_all(set, reply);
@@ -555,6 +557,7 @@ fn sdiff(
 ) -> Result<(), ErrorReply> {
     let sources = Sources::look_up(shards, args, 1, args.len())?;
     offload::read(args, sources.first)?;
+    reply.lift_budget();
     let (header, mut count) = (reply.deferred(), 0);
     if let Some((first, mut others)) = sources.sets_to_subtract(shards) {
         difference(first, &mut others, UNLIMITED, |member| {

@@ -65,7 +65,7 @@ fn srandmember(
         return Err(ErrorReply::SYNTAX);
     }
     let count = parse::negatable(args, 2)?;
-    let closing = draw::closing_bytes(&shard.config, &args.caller);
+    let limits = draw::Limits::of(shard, &args.caller);
     let Some(set) = shard.read_as::<Set>(&args.caller, &key)? else {
         reply.array(0);
         return Ok(());
@@ -74,7 +74,7 @@ fn srandmember(
     let wanted = count.unsigned_abs() as usize;
     if count < 0 {
         reply.array(wanted);
-        return draw::repeated(wanted, closing, reply, |reply| {
+        return draw::repeated(wanted, limits, reply, |reply| {
             let drawn = set.random(&mut || random.next_u64());
             reply.bulk_item(drawn.expect("a set without members has no key"));
         });

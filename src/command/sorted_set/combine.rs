@@ -355,6 +355,7 @@ fn combine(
     };
     if target != Target::Key {
         offload::read(args, elements)?;
+        reply.lift_budget();
         let result = compute();
         if target == Target::Count {
             reply.count(count);

@@ -342,7 +342,10 @@ fn xread(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let options = options(shards, args, false)?;
-    reply.set_budget(shards.any().reply_budget()); // also when a blocked client is served
+    match options.keys > 1 && repeated_keys(args, &options).next().is_some() {
+        true => reply.set_budget(shards.any().reply_budget()), // also when a blocked client is served
+        false => reply.lift_budget(),
+    }
 
     let mut after = SmallVec::<[StreamId; 8]>::new();
     for nth in options.key_places() {
@@ -547,6 +550,13 @@ fn prepare_long_read(
     })
 }
 
+/// Each further occurrence of a key that a request has already named.
+fn repeated_keys<'a>(args: &Args<'a>, options: &Options<'_>) -> impl Iterator<Item = &'a [u8]> {
+    let mut seen = HashSet::with_capacity(options.keys);
+    let keys = options.key_places().map(|at| args.get(at));
+    keys.filter(move |key| !seen.insert(*key))
+}
+
 /// A key that is named again can deliver its entries again, so that the reply is not bounded by the data. Charges the most that
 /// these repetitions can add, before anything is delivered.
 fn check_repeated_keys(
@@ -554,13 +564,8 @@ fn check_repeated_keys(
     args: &Args<'_>,
     options: &Options<'_>,
 ) -> Result<(), ErrorReply> {
-    let (mut budget, mut seen) = (shards.any().reply_budget(), HashSet::new());
-    for key in options
-        .key_places()
-        .map(|at| args.get(at))
-        .filter(|key| !seen.insert(*key))
-        .map(Key::new)
-    {
+    let mut budget = shards.any().reply_budget();
+    for key in repeated_keys(args, options).map(Key::new) {
         let entry = shards
             .get(&key)
             .and_then(|shard| shard.peek(args.db(), &key));

@@ -74,6 +74,14 @@ struct RangeReply {
 impl RangeReply {
     /// True after the last row or an error.
     fn write(&mut self, reply: &mut Reply<'_>, work_max: usize) -> bool {
+        if !self
+            .query
+            .aggregation
+            .as_ref()
+            .is_some_and(|it| it.reports_empty)
+        {
+            reply.lift_budget();
+        }
         let (mut work, mut rows) = (0, Rows::default());
         while let Ok(count) = self.count
             && !self.scan.is_done()

@@ -133,7 +133,7 @@ fn vrandmember(
         .map(|it| parse_i64(it).ok_or(ErrorReply::VECTOR_RANDOM_COUNT))
         .transpose()?;
     let random = &mut Random::new(shard.random.next_u64());
-    let closing = draw::closing_bytes(&shard.config, &args.caller);
+    let limits = draw::Limits::of(shard, &args.caller);
     let set = if count == Some(0) {
         None
     } else {
@@ -146,7 +146,7 @@ fn vrandmember(
         (Some(set), Some(count @ ..0)) => {
             let count = count.checked_neg().ok_or(ErrorReply::OUT_OF_RANGE)? as usize;
             reply.array(count);
-            draw::repeated(count, closing, reply, |reply| {
+            draw::repeated(count, limits, reply, |reply| {
                 reply.bulk(set.random(random).name())
             })?;
         }

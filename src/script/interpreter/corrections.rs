@@ -1,6 +1,7 @@
 //! What build.rs corrects in Lua 5.1.5: each test says what the answer is in a case that the stock interpreter fails.
 
-use super::tests::run;
+use super::tests::{Echo, run, run_on};
+use super::{Interpreter, Kind};
 
 #[test]
 fn the_name_of_a_chunk_outlives_collections_while_it_is_parsed() {
@@ -167,4 +168,12 @@ fn modulo_and_unsigned_formats_do_not_depend_on_the_architecture() {
     assert_eq!(run("return tostring(1 % 0.1)"), "$1\r\n0\r\n");
     let hex = run("return string.format('%x', -2)");
     assert_eq!(hex, "$16\r\nfffffffffffffffe\r\n");
+}
+
+#[test]
+fn garbage_does_not_exhaust_a_limited_heap() {
+    let mut lua = Interpreter::new(Kind::Eval, 8 << 20).unwrap();
+    let code =
+        "local text = string.rep('x', 1e6) for i = 1, 100 do local longer = text .. i end return 1";
+    assert_eq!(run_on(&mut lua, &mut Echo::default(), code), ":1\r\n");
 }

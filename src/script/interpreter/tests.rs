@@ -6,7 +6,7 @@ use crate::resp::request::{Caller, OwnedArgs};
 
 /// Answers every command with its arguments, or what it was told to.
 #[derive(Default)]
-struct Echo {
+pub(super) struct Echo {
     reply: Option<&'static [u8]>,
     pulses: usize,
     kill_at: Option<usize>,
@@ -49,7 +49,7 @@ impl Host for Echo {
     fn log(&mut self, _: u8, _: &[u8]) {}
 }
 
-fn run_on(lua: &mut Interpreter, host: &mut Echo, code: &str) -> String {
+pub(super) fn run_on(lua: &mut Interpreter, host: &mut Echo, code: &str) -> String {
     if let Err(text) = lua.define("f", code.as_bytes()) {
         return String::from_utf8(text).unwrap();
     }

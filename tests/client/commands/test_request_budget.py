@@ -77,7 +77,7 @@ def test_requests_that_multiply_their_data_are_refused(cache):
         ("XREAD", "STREAMS", *["x"] * MANY, *[0] * MANY), ("XREADGROUP", "GROUP", "g", "c", "STREAMS", *["x"] * MANY, *[0] * MANY),
         ("XCLAIM", "x", "g", "other", 0, *["1-1"] * MANY), ("ARMGET", "a", *[0] * MANY),
         ("JSON.MGET", *["j"] * MANY, "$"), ("JSON.GET", "j", f"${[0] * 500}"), ("JSON.GET", "zeros", "INDENT", LONG),
-        ("JSON.SET", "zeros", "$[:400]", f'"{LONG}"'),
+        ("JSON.RESP", "j", f"${[0] * 60}"), ("JSON.SET", "zeros", "$[:400]", f'"{LONG}"'),
         ("SETRANGE", "s", 400 * MB, "x"), ("SETBIT", "new", 2**32 - 1, 1), ("BITFIELD", "s", "SET", "u8", 2**31, 1),
         ("VADD", "new", "REDUCE", 4000, "FP32", bytes(16_000), "e"),
         ("ARMSET", "new", *(word for index in range(0, 5_000_000, 120) for word in (index, 1))), ("LCS", "text", "text"),
@@ -90,6 +90,38 @@ def test_requests_that_multiply_their_data_are_refused(cache):
         assert isinstance(reply, ErrorReply) and re.search(rb"memory|too large", reply), str(command)[:80]
         assert counter(cache, "rdb_changes_since_last_save") == changes, str(command)[:80]
     assert cache.must("MGET", *["s"] * 30) == [LONG.encode()] * 30
+
+
+@pytest.mark.parametrize("write, reads", [
+    ("'APPEND', 'k', text", ["GET k", "GETRANGE k 0 -1", "DUMP k"]),
+    ("'HSET', 'k', i .. text, text", ["HGETALL k", "HKEYS k", "HVALS k", "HSCAN k 0 COUNT 99999", "HRANDFIELD k 99999"]),
+    ("'RPUSH', 'k', text", ["LRANGE k 0 -1", "SORT k ALPHA", "SORT_RO k BY nosort"]),
+    ("'SADD', 'k', text", ["SMEMBERS k", "SUNION k", "SINTER k k", "SDIFF k none", "SRANDMEMBER k 99999"]),
+    ("'GEOADD', 'k', 0, i / 1e4, text", ["ZRANGE k 0 -1 WITHSCORES", "ZUNION 1 k", "GEOSEARCH k FROMLONLAT 0 0 BYRADIUS 999 km"]),
+    ("'XADD', 'k', i, 'a', 1, 'b', 2", ["XRANGE k - +", "XREVRANGE k + -", "XREAD STREAMS k none 0 0", "XINFO STREAM k FULL COUNT 0"]),
+    ("'TS.ADD', 'k', i, i", ["TS.RANGE k - +", "TS.REVRANGE k - + AGGREGATION max 1"]),
+    ("'ARSET', 'k', i, text", ["ARGETRANGE k 1 10000", "ARSCAN k 0 99999"]),
+    ("'JSON.MERGE', 'k', '$', cjson.encode({[text] = i})", ["JSON.GET k", "JSON.GET k $.*", "JSON.RESP k", "JSON.OBJKEYS k"]),
+], ids=lambda it: it[0].split()[0] if isinstance(it, list) else "")
+def test_one_value_can_be_read_whole_in_a_transaction_and_in_a_script(client, write, reads):
+    client.must("EVAL", f"for i = 1, 10000 do local text = redis.sha1hex(i) redis.call({write}) end", 1, "k")
+    for read in map(str.split, reads):
+        script = ("EVAL", "return redis.call(unpack(ARGV))", 1, "k", *read)
+        sizes = []
+        for limit in (0, "32kb"):
+            client.must("CONFIG", "SET", "request-memory-limit", limit)
+            replies = [client.call(*read), *client.pipeline([("MULTI",), read, ("EXEC",)])[2], client.call(*script)]
+            sizes.append([len(str(it)) for it in replies])
+        assert sizes[0] == sizes[1] and min(sizes[0]) > 32 << 10, read
+
+
+@pytest.mark.parametrize("step", [
+    "redis.call('APPEND', KEYS[1], 'x') local text = redis.call('GET', KEYS[1])", "local text = ARGV[1] .. i",
+    "local text = cjson.encode({i, ARGV[1]})", "local numbers = {} for n = 1, 60000 do numbers[n] = n end",
+])
+def test_the_garbage_of_a_script_is_not_charged(cache, step):
+    cache.must("SET", "text", LONG * 10)
+    assert cache.call("EVAL", f"for i = 1, 100 do {step} end return 'done'", 1, "text", LONG * 10) == b"done"
 
 
 def test_a_value_larger_than_the_cache_is_refused(cache):

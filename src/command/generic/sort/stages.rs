@@ -263,12 +263,12 @@ impl Sorting {
     ) -> Result<Stage, ErrorReply> {
         let (elements, order, fill) = (&self.elements, &self.order, fill(shards.any()));
         if request.get.is_empty() {
+            reply.lift_budget();
             let sorted = order.iter().map(|index| elements.get(*index));
             match request.store {
                 Some(_) => self.list.push_all(End::Tail, sorted, fill),
                 None => sorted.for_each(|element| reply.bulk(element)),
             }
-            reply.check()?;
             return Ok(Stage::Done);
         }
         let budget = shards.any().budget().min(shards.any().value_budget());
