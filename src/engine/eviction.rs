@@ -9,7 +9,6 @@
 //! An excess that removed values may account for evicts nothing and refuses nothing, whichever thread frees them.
 
 use std::ops::DerefMut;
-use std::sync::atomic::Ordering::SeqCst;
 
 use crate::base::allocator::Allocation;
 use crate::base::clock::ticks;
@@ -254,7 +253,8 @@ impl Memory {
             cx.publish_shard(shard);
             let evicted = shard.stats.evicted;
             let was_paused = std::mem::take(&mut shard.expiry_paused);
-            self.enforce(cx, clients, Some(shard), emergency);
+            let expected = cx.observatory.freeing.get().expected;
+            let excess = self.enforce(cx, clients, Some(shard), emergency);
             shard.expiry_paused = was_paused;
             fruitless = if shard.stats.evicted == evicted {
                 fruitless + 1
@@ -265,8 +265,10 @@ impl Memory {
             if self.room == Room::Enough || fruitless == count {
                 // Without eviction, nothing would take back what is written beyond the memory that is being freed.
                 let evicts = cx.config.maxmemory_policy != MaxmemoryPolicy::Noeviction;
+                let expected = expected.max(cx.observatory.freeing.get().expected);
                 return self.room == Room::Enough
-                    || self.room == Room::Later && (evicts || self.awaits_freeing);
+                    || self.room == Room::Later
+                        && (evicts || excess <= expected + self.tolerance.bytes_min);
             }
         }
     }
@@ -341,7 +343,7 @@ impl Memory {
             }
         }
         let excess = used.saturating_sub(limit);
-        let own = shard.map_or(0, |it| it.garbage_bytes());
+        let own = shard.map_or(0, |it| it.freeing().most);
         self.awaits_freeing = excess <= freeing + own;
         self.room = match excess {
             1.. if !self.awaits_freeing && !may_have_victims(cx) => Room::Nothing,
@@ -524,8 +526,8 @@ fn time_limit_ns(tenacity: u8) -> u64 {
 
 /// An estimate of the memory that workers and the shards other than `held` are about to release.
 fn freeing_bytes(cx: &Context, held: Option<&Shard>) -> u64 {
-    let own = held.map_or(0, |it| cx.observatory.core(it.index).garbage_bytes.get());
-    cx.observatory.freeing_bytes.0.load(SeqCst) - own
+    let own = held.map_or(0, |it| cx.observatory.core(it.index).freeing_most.get());
+    cx.observatory.freeing.get().most - own
 }
 
 /// Memory that counts for eviction: without that of long commands, snapshot and AOF buffers, the backlog that only slow replicas need,

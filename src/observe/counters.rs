@@ -1,6 +1,5 @@
 //! Counters with one writer: a plain load and store each, visible to every core.
 
-use crate::mesh::sync::Padded;
 use crate::persistence::Status;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -14,6 +13,7 @@ use crate::shard::Hottest;
 use super::allocator::AllocatorSampler;
 use super::commands::{CommandTotals, CountersByCommand};
 use super::errors::ErrorKinds;
+use super::freeing::FreeingSum;
 use super::keyspace::Histograms;
 use super::latency::LatencyEvents;
 use super::primary_link::LinkStats;
@@ -205,8 +205,10 @@ core_counters! {
     defrag_effort,
     /// Keys of values waiting to be freed (a gauge).
     garbage,
-    /// The shard's part of `Observatory::freeing_bytes` (a gauge).
-    garbage_bytes,
+    /// The bytes that freeing these values is expected to release (a gauge).
+    freeing_expected,
+    /// The most bytes that it may release (a gauge).
+    freeing_most,
     /// Changes to data.
     changes,
     /// Size of the file that the shard's log appends to.
@@ -342,7 +344,8 @@ impl CoreCounters {
             &self.blocked,
             &self.timed,
             &self.garbage,
-            &self.garbage_bytes,
+            &self.freeing_expected,
+            &self.freeing_most,
             &self.defrag_cycle_ms,
             &self.defrag_effort,
             &self.lua_eval_bytes,
@@ -391,8 +394,8 @@ pub struct Observatory {
     pub replies_left: StripedSum,
     /// Bytes of such replies that have reached their client's core, or have been freed.
     pub replies_settled: StripedSum,
-    /// A generous estimate of the bytes that lazy freeing and deferred removals are about to release.
-    pub freeing_bytes: Padded<AtomicU64>,
+    /// The memory that removed values are about to release.
+    pub freeing: FreeingSum,
     /// The allocator's statistics.
     pub allocator: AllocatorSampler,
     /// Turns ticks into time.
@@ -465,7 +468,7 @@ impl Observatory {
             allocated: StripedSum::new(shards + 1),
             client_bytes: StripedSum::new(shards + 1),
             replies_left: StripedSum::new(shards + 1),
-            freeing_bytes: Padded::default(),
+            freeing: FreeingSum::default(),
             replies_settled: StripedSum::new(shards + 1),
             allocator: AllocatorSampler::default(),
             scale: TickScale::measured(),

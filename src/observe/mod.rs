@@ -25,6 +25,7 @@
 //! - `search.rs`: the state of the search indexes
 //! - `sentinel_metrics.rs`: the metrics that only a Sentinel has
 //! - `slowlog.rs`: the command logs: the last commands that took long, or whose request or reply was large
+//! - `freeing.rs`: the memory that removed values are about to release
 //! - `striped.rs`: a sum that every core both changes and reads
 //! - `tiering.rs`: the section on cold values
 //! - `window.rs`: what the control core publishes for the thread that serves metrics and the dashboard
@@ -38,6 +39,7 @@ mod commands;
 mod counters;
 mod errors;
 mod execution;
+mod freeing;
 mod histogram;
 pub mod info;
 mod keyspace;

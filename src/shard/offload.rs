@@ -11,13 +11,13 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use super::Shard;
-use super::lazy_free::with_margin;
+use super::lazy_free::Freeing;
 use crate::config::Config;
 use crate::keyspace::pattern_watch::PatternWatch;
 use crate::keyspace::{Downcast, EvictionScope, ValueType, pins};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Lent, Reply};
-use crate::structures::deferred::Job;
+use crate::structures::deferred::{Job, Removal};
 use crate::structures::entry::Text;
 
 /// Work on this many elements is long. It takes one to a few milliseconds, and passing it on about 0.1.
@@ -35,8 +35,8 @@ const SIZE_SAMPLES: usize = 16;
 /// The result of a computation, of a type that only its handler knows.
 pub type Prepared = Box<dyn Any + Send>;
 
-/// Runs a removal on a worker. It gets the hash of the key, whose requests wait, and the most bytes that the job may free.
-pub type Workers = Box<dyn Fn(u64, u64, Job) + Send>;
+/// Runs a removal on a worker. It gets the hash of the key, whose requests wait, and the memory that the job frees.
+pub type Workers = Box<dyn Fn(u64, Freeing, Job) + Send>;
 
 thread_local! {
     /// Passes that result out of the handler on the worker, and into it on the core.
@@ -132,12 +132,19 @@ pub fn suspend<T: Send + 'static>(watch: Option<Arc<PatternWatch>>, state: T) ->
     complete(Suspended { watch, state })
 }
 
-/// Lets a worker complete a removal from a key whose value had about `value_bytes`.
+/// Lets a worker complete a removal from a key.
 #[cold]
-pub fn defer(shard: &Shard, key: &Key<'_>, (job, value_bytes): (Job, usize)) {
+pub fn defer(shard: &Shard, key: &Key<'_>, removal: Removal) {
     match &shard.workers {
-        Some(submit) => submit(key.hash, with_margin(value_bytes), job),
-        None => job(),
+        Some(submit) => submit(
+            key.hash,
+            Freeing::of(
+                removal.bytes_before - removal.bytes_after,
+                removal.bytes_before,
+            ),
+            removal.job,
+        ),
+        None => (removal.job)(),
     }
 }
 

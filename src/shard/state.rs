@@ -27,7 +27,7 @@ use super::copy_on_write::CopyOnWrite;
 use super::demotion::Demoter;
 use super::evict::Evictor;
 use super::key_size::MeanKeySize;
-use super::lazy_free::{Garbage, LazyFreeQueue};
+use super::lazy_free::{Freeing, Garbage, LazyFreeQueue};
 use super::load::{HotKeys, Hottest, LoadMeter, SlotCosts};
 use super::long_reply::IncrementalReply;
 use super::migrating::MigrationFence;
@@ -739,9 +739,9 @@ impl Shard {
         self.garbage.values()
     }
 
-    /// A generous estimate of the memory that the lazy-free queue will release.
-    pub fn garbage_bytes(&self) -> u64 {
-        self.garbage.bytes()
+    /// The memory that the lazy-free queue will release.
+    pub fn freeing(&self) -> Freeing {
+        self.garbage.freeing()
     }
 
     /// Does one event-loop iteration's share of lazy freeing. The share grows with the queue, to keep up with the clients.

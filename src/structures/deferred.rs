@@ -12,6 +12,16 @@ use crate::base::relocate::{Cursor, Relocate, Relocator};
 /// Completes an edit. Any thread may run it, or none.
 pub type Job = Box<dyn FnOnce() + Send>;
 
+/// A job that removes elements from a value.
+pub struct Removal {
+    /// The work.
+    pub job: Job,
+    /// An estimate of the value's bytes on the heap before the job.
+    pub bytes_before: usize,
+    /// An estimate of the bytes that remain.
+    pub bytes_after: usize,
+}
+
 /// The size that the content has after its edit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Size {

@@ -21,7 +21,7 @@ use std::fmt;
 use std::ops::Range;
 
 use super::blob::Blob;
-use super::deferred::{DeferredBox, Job, Size};
+use super::deferred::{DeferredBox, Removal, Size};
 use super::draw::{below, choose, distinct};
 use super::intset::{self, Intset};
 use super::listpack::{self, Item, Listpack, Needle, TextBuffer};
@@ -275,13 +275,9 @@ impl Set {
         }
     }
 
-    /// Removes the distinct members at these `spans` of `names`, and leaves the work to the returned job, which comes with the
-    /// set's previous size in bytes. A small form and a set with a walk need no job.
-    pub fn remove_deferred(
-        &mut self,
-        names: Vec<u8>,
-        spans: Vec<Range<usize>>,
-    ) -> Option<(Job, usize)> {
+    /// Removes the distinct members at these `spans` of `names`, and leaves the work to the returned job. A small form and a
+    /// set with a walk need no job.
+    pub fn remove_deferred(&mut self, names: Vec<u8>, spans: Vec<Range<usize>>) -> Option<Removal> {
         const SAMPLES: usize = 16;
         let (elements, bytes) = (self.len(), self.allocated(SAMPLES));
         match self {
@@ -293,7 +289,11 @@ impl Set {
                         .for_each(|it| _ = table.remove(&names[it]));
                     assert_eq!(table.len(), size.elements, "each name was a member");
                 });
-                Some((job, bytes))
+                Some(Removal {
+                    job,
+                    bytes_before: bytes,
+                    bytes_after: size.bytes,
+                })
             }
             _ => {
                 spans.into_iter().for_each(|it| _ = self.remove(&names[it]));

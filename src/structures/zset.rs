@@ -18,7 +18,7 @@ mod packed;
 use std::cmp::Ordering;
 use std::ops::{ControlFlow, Range};
 
-use super::deferred::{DeferredBox, Job, Size};
+use super::deferred::{DeferredBox, Removal, Size};
 use super::listpack::{Item, Listpack, Needle, Pos, TextBuffer};
 use super::member::Member;
 use super::ordered::{self, LexBound, Ordered, ScoreBound};
@@ -495,9 +495,8 @@ impl Zset {
         }
     }
 
-    /// Removes a range of ranks, and leaves the work to the returned job, which comes with the set's previous size in bytes.
-    /// A packed set and one with a walk need no job.
-    pub fn remove_deferred(&mut self, ranks: Range<usize>) -> Option<(Job, usize)> {
+    /// Removes a range of ranks, and leaves the work to the returned job. A packed set and one with a walk need no job.
+    pub fn remove_deferred(&mut self, ranks: Range<usize>) -> Option<Removal> {
         let (elements, bytes) = (self.len(), self.allocated());
         match &mut self.form {
             Form::Tree(tree) if tree.walk.is_none() => {
@@ -505,7 +504,11 @@ impl Zset {
                 let job = tree.defer(size, move |it| {
                     it.take_ranks(ranks.start, ranks.len(), |_, _| {})
                 });
-                Some((job, bytes))
+                Some(Removal {
+                    job,
+                    bytes_before: bytes,
+                    bytes_after: size.bytes,
+                })
             }
             _ => {
                 self.take_ranks(ranks.start, ranks.len(), |_, _| {});

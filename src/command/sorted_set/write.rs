@@ -13,7 +13,7 @@ use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::offload;
 use crate::shard::{Class, Shard};
-use crate::structures::deferred::Job;
+use crate::structures::deferred;
 use crate::structures::member::MEMBER_BYTES_MAX;
 use crate::structures::zset::{AddOptions, Added, Zset};
 
@@ -374,7 +374,7 @@ pub(super) struct Removal {
     count: usize,
     /// They were all members. These stay in the set, which is freed lazily if it is large.
     empties: bool,
-    job: Option<(Job, usize)>,
+    job: Option<deferred::Removal>,
 }
 
 impl Removal {

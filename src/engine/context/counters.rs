@@ -1,6 +1,6 @@
 //! Publishes a core's counters for INFO, metrics and the other cores.
 
-use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::clock::ticks;
 use crate::command::table::Registered;
@@ -9,7 +9,7 @@ use crate::observe::{CommandCounters, CoreCounters};
 use crate::pubsub::Topic;
 use crate::resp::request::Caller;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
+use crate::shard::{Freeing, Shard};
 
 use crate::engine::context::Context;
 
@@ -145,22 +145,22 @@ impl Context {
     /// the memory that its work on the shard allocated or freed.
     pub fn publish_shard(&self, shard: &Shard) {
         let counters = self.observatory.core(shard.index);
-        let (old, new) = (counters.garbage_bytes.get(), shard.garbage_bytes());
+        let (expected, most) = (&counters.freeing_expected, &counters.freeing_most);
+        let old = Freeing {
+            expected: expected.get(),
+            most: most.get(),
+        };
+        let new = shard.freeing();
         // Other cores must never see the memory of removed values without the estimate that covers it.
-        if new > old {
-            self.observatory
-                .freeing_bytes
-                .0
-                .fetch_add(new - old, SeqCst);
+        if new.most > old.most {
+            self.observatory.freeing.replace(old, new);
+            self.publish_memory();
+        } else {
+            self.publish_memory();
+            self.observatory.freeing.replace(old, new);
         }
-        self.publish_memory();
-        if new < old {
-            self.observatory
-                .freeing_bytes
-                .0
-                .fetch_sub(old - new, SeqCst);
-        }
-        counters.garbage_bytes.set(new);
+        expected.set(new.expected);
+        most.set(new.most);
         counters.changes.set(shard.effects.changes());
         counters.hits.set(shard.stats.hits);
         counters.misses.set(shard.stats.misses);

@@ -9,11 +9,10 @@
 
 use std::cell::Cell;
 use std::collections::{HashMap, VecDeque};
-use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use crate::base::accounting::InFlight;
+use crate::base::accounting::{InFlight, count_at_end};
 use crate::base::clock::ticks;
 use crate::base::pool::{Fallback, Pool};
 use crate::base::sys;
@@ -31,7 +30,7 @@ use crate::observe::Observatory;
 use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Lent};
 use crate::shard::offload::{Suspended, Workers};
-use crate::shard::{Class, Shards, offload};
+use crate::shard::{Class, Freeing, Shards, offload};
 use crate::structures::entry::Text;
 use crate::transaction::plan::Order;
 
@@ -425,13 +424,13 @@ fn reads_by_pattern(command: &Registered, args: &Args<'_>) -> bool {
 
 /// The workers to which a shard passes its long removals.
 pub(crate) fn workers(locks: Arc<KeyLocks>, observatory: Arc<Observatory>, cpus: usize) -> Workers {
-    Box::new(move |hash, bytes, job| {
+    Box::new(move |hash, freeing, job| {
         let observatory = observatory.clone();
-        observatory.freeing_bytes.0.fetch_add(bytes, SeqCst);
+        observatory.freeing.replace(Freeing::default(), freeing);
         let guard = locks.acquire_exclusive(hash);
         submit(cpus, move || {
-            job();
-            observatory.freeing_bytes.0.fetch_sub(bytes, SeqCst);
+            count_at_end(job); // until then, the whole estimate still applies
+            observatory.freeing.replace(freeing, Freeing::default());
             drop(guard);
         });
     })

@@ -242,10 +242,7 @@ impl Server {
             ("watched keys", sum(|core| core.watched.get())),
             ("channels", sum(|core| core.pubsub_channels.get())),
             ("trackers", sum(|core| core.tracking_clients.get())),
-            (
-                "bytes to free",
-                self.observatory.freeing_bytes.0.load(Relaxed),
-            ),
+            ("bytes to free", self.observatory.freeing.get().most),
             ("reply bytes", self.observatory.replies_under_way()),
             (
                 "waiters",

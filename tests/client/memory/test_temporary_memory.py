@@ -52,6 +52,14 @@ def test_removed_elements_make_room_at_once(cache, kind, removal):
         assert written == [20_001] * 100 and field(cache, "evicted_keys") == 0
 
 
+@pytest.mark.parametrize("removal", ["ZREMRANGEBYRANK large 0 9000", "UNLINK large"])
+def test_a_removal_admits_no_more_than_it_frees(server, client, shards, removal):
+    fill(server, client, "zset", 300_000)
+    client.pipeline([removal.split(), *(("SETRANGE", number, 200_000, "x") for number in range(300))])
+    limit = field(server, "maxmemory") + (shards + 3) * 2**20  # the tolerance, and a write on each core
+    wait_until(lambda: field(server, "used_memory") < limit, 10, "the members to be freed")
+
+
 def test_a_stored_result_counts_toward_maxmemory(cache):
     with cache.client() as client:
         fill(cache, client, "zset", 1_000_000)
