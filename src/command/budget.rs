@@ -22,9 +22,7 @@ impl Registered {
         args: &Args<'_>,
         reply: &mut Reply<'_>,
     ) -> Result<(), ErrorReply> {
-        if !self.has_one_key() {
-            self.set_budget(shard, reply);
-        }
+        self.set_budget(shard, reply);
         if shard.has_tiers() {
             self.load_values_on(shard, args)?;
         }
@@ -53,6 +51,9 @@ impl Registered {
     fn set_budget(&self, shard: &Shard, reply: &mut Reply<'_>) {
         if self.spec.flags.has(Flags::READONLY) {
             reply.set_budget(shard.reply_budget());
+            if self.has_one_key() {
+                reply.lift_budget();
+            }
         }
     }
 }

@@ -8,7 +8,7 @@
 
 use super::encode;
 use super::error::ErrorReply;
-use crate::base::budget::{Budget, OverBudget};
+use crate::base::budget::{Budget, OverBudget, process_bytes_max};
 use crate::base::number;
 use crate::structures::entry::Text;
 use crate::structures::listpack::Item;
@@ -64,10 +64,15 @@ impl<'a> Reply<'a> {
         self.len_limit = self.out.len() + budget.left();
     }
 
-    /// Removes the limit, for a reply that has each stored element at most once.
+    /// For a reply that has each stored element at most once: raises the limit to what the process can hold beside a copy of it.
     #[inline]
     pub fn lift_budget(&mut self) {
-        self.set_budget(Budget::UNLIMITED);
+        // A reply that has dropped something stays failed.
+        if self.len_limit > 0 {
+            self.len_limit = self
+                .len_limit
+                .max(self.out.len() + process_bytes_max() as usize / 2);
+        }
     }
 
     /// What is left of the budget.

@@ -12,7 +12,7 @@ use crate::resp::Reply;
 /// Shorter replies do not raise the budget.
 const LARGE_REPLY_BYTES: usize = 16 << 10;
 /// The bytes of Lua's heap that one byte of an aggregate reply is allowed to take.
-const TABLE_BYTES_PER_BYTE: usize = 8;
+const TABLE_BYTES_PER_BYTE: usize = 16;
 
 /// See the module documentation.
 #[derive(Default)]

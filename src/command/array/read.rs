@@ -53,7 +53,9 @@ pub(super) const ARMGET: Command = Command {
 };
 
 fn armget(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    reply.set_budget(shard.reply_budget()); // indexes can be repeated
+    if args.len() > 3 {
+        reply.set_budget(shard.reply_budget()); // indexes can be repeated
+    }
     let array = shard.read_as::<Array>(&args.caller, &args.key(1))?;
     offload::read(args, args.len())?;
     let indexes = parse_indexes(args, 1)?;

@@ -222,7 +222,9 @@ pub(super) const HMGET: Command = Command {
 };
 
 fn hmget(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    reply.set_budget(shard.reply_budget()); // fields can be repeated
+    if args.len() > 3 {
+        reply.set_budget(shard.reply_budget()); // fields can be repeated
+    }
     read_fields(shard, args, |hash, now| {
         let fields = args.iter_from(2);
         reply.array(fields.len());

@@ -227,6 +227,9 @@ fn get_expanded(
 /// A missing key, another type, an invalid path and a legacy path without a match all give null.
 fn mget(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let path = Query::new(text(args, args.len() - 1)?);
+    if args.len() == 3 && matches!(args.get(2), b"$" | b".") {
+        reply.lift_budget();
+    }
     let (start, mut budget) = (reply.deferred(), Budget::for_several());
     reply.array(args.len() - 2);
     let (mut attempt, mut written) = (Budget::short(), Ok(()));

@@ -342,9 +342,9 @@ fn xread(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let options = options(shards, args, false)?;
-    match options.keys > 1 && repeated_keys(args, &options).next().is_some() {
-        true => reply.set_budget(shards.any().reply_budget()), // also when a blocked client is served
-        false => reply.lift_budget(),
+    reply.set_budget(shards.any().reply_budget()); // also when a blocked client is served
+    if options.keys == 1 || repeated_keys(args, &options).next().is_none() {
+        reply.lift_budget();
     }
 
     let mut after = SmallVec::<[StreamId; 8]>::new();

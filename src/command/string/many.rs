@@ -123,6 +123,9 @@ fn for_each_key<'a>(
 }
 
 fn mget(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+    if args.len() == 2 {
+        reply.lift_budget();
+    }
     reply.array(args.len() - 1);
     for_each_key(shards, args, 1, |shards, _, key| {
         match shards.of(key).read(&args.caller, key) {

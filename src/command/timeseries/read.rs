@@ -166,6 +166,7 @@ fn write_range(
         .then(|| latest(shards, args, 1))
         .flatten();
     let shard = shards.of(&key);
+    reply.set_budget(shard.reply_budget()); // for empty buckets
     let scan = Scan::new(
         required(shard.read(&args.caller, &key))?,
         latest,

@@ -90,18 +90,22 @@ def test_requests_that_multiply_their_data_are_refused(cache):
         assert isinstance(reply, ErrorReply) and re.search(rb"memory|too large", reply), str(command)[:80]
         assert counter(cache, "rdb_changes_since_last_save") == changes, str(command)[:80]
     assert cache.must("MGET", *["s"] * 30) == [LONG.encode()] * 30
+    cache.must("TS.MADD", "t", 1, 1, "t", 9_000_000, 1)
+    [reply] = cache.pipeline([("MULTI",), ("TS.RANGE", "t", "-", "+", "AGGREGATION", "sum", 1, "EMPTY"), ("EXEC",)])[2]
+    assert reply.startswith(b"OOM")
 
 
 @pytest.mark.parametrize("write, reads", [
-    ("'APPEND', 'k', text", ["GET k", "GETRANGE k 0 -1", "DUMP k"]),
+    ("'APPEND', 'k', text", ["GET k", "MGET k", "GETRANGE k 0 -1", "DUMP k"]),
     ("'HSET', 'k', i .. text, text", ["HGETALL k", "HKEYS k", "HVALS k", "HSCAN k 0 COUNT 99999", "HRANDFIELD k 99999"]),
     ("'RPUSH', 'k', text", ["LRANGE k 0 -1", "SORT k ALPHA", "SORT_RO k BY nosort"]),
     ("'SADD', 'k', text", ["SMEMBERS k", "SUNION k", "SINTER k k", "SDIFF k none", "SRANDMEMBER k 99999"]),
     ("'GEOADD', 'k', 0, i / 1e4, text", ["ZRANGE k 0 -1 WITHSCORES", "ZUNION 1 k", "GEOSEARCH k FROMLONLAT 0 0 BYRADIUS 999 km"]),
     ("'XADD', 'k', i, 'a', 1, 'b', 2", ["XRANGE k - +", "XREVRANGE k + -", "XREAD STREAMS k none 0 0", "XINFO STREAM k FULL COUNT 0"]),
+    ("'HSETNX', 'k', 'f', i == 1 and text:rep(9999) or ''", ["HGET k f", "HMGET k f"]),
     ("'TS.ADD', 'k', i, i", ["TS.RANGE k - +", "TS.REVRANGE k - + AGGREGATION max 1"]),
     ("'ARSET', 'k', i, text", ["ARGETRANGE k 1 10000", "ARSCAN k 0 99999"]),
-    ("'JSON.MERGE', 'k', '$', cjson.encode({[text] = i})", ["JSON.GET k", "JSON.GET k $.*", "JSON.RESP k", "JSON.OBJKEYS k"]),
+    ("'JSON.MERGE', 'k', '$', cjson.encode({[text] = i})", ["JSON.GET k", "JSON.MGET k $", "JSON.RESP k", "JSON.OBJKEYS k"]),
 ], ids=lambda it: it[0].split()[0] if isinstance(it, list) else "")
 def test_one_value_can_be_read_whole_in_a_transaction_and_in_a_script(client, write, reads):
     client.must("EVAL", f"for i = 1, 10000 do local text = redis.sha1hex(i) redis.call({write}) end", 1, "k")
