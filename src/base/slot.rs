@@ -89,14 +89,26 @@ pub fn shard_of(slot: Slot, shards: usize) -> usize {
 /// The part of the key that decides its slot.
 #[inline]
 pub fn hash_tag(key: &[u8]) -> &[u8] {
-    // Most keys have no brace; a plain scan of a short key is quicker than a call.
-    let Some(open) = key.iter().position(|&byte| byte == b'{') else {
+    let Some(open) = opening_brace(key) else {
         return key;
     };
     match memchr::memchr(b'}', &key[open + 1..]) {
         Some(length) if length > 0 => &key[open + 1..open + 1 + length],
         _ => key,
     }
+}
+
+/// The offset of the first `{`. Most keys are short and have none, so testing a word at a time is faster than a call of `memchr`.
+#[inline]
+fn opening_brace(key: &[u8]) -> Option<usize> {
+    const ONES: u64 = u64::from_ne_bytes([1; 8]);
+    let has_brace = |word: &[u8; 8]| {
+        let zeroed = u64::from_ne_bytes(*word) ^ (u64::from(b'{') * ONES);
+        zeroed.wrapping_sub(ONES) & !zeroed & (0x80 * ONES) != 0
+    };
+    let may_have =
+        key.last_chunk().is_none_or(has_brace) || key.as_chunks().0.iter().any(has_brace);
+    may_have.then(|| key.iter().position(|&byte| byte == b'{'))?
 }
 
 #[cfg(test)]
@@ -117,6 +129,21 @@ mod tests {
             }
         }
         assert_eq!(crc16(b"123456789"), 0x31C3); // the check value of the specification
+    }
+
+    #[test]
+    fn a_brace_is_found_at_any_offset_among_any_bytes() {
+        for other in (0..=u8::MAX).filter(|it| *it != b'{') {
+            for length in 0..26 {
+                let mut key = vec![other; length];
+                assert_eq!(opening_brace(&key), None);
+                for at in 0..length {
+                    key[at] = b'{';
+                    assert_eq!(opening_brace(&key), Some(at));
+                    key[at] = other;
+                }
+            }
+        }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use crate::base::simd::vectorized;
 const BLOCK: usize = 4096;
 
 /// The block of `source` that begins at `start`, which is shorter or empty at the end. The CPU's own prefetcher stops at the end of
-/// each page, so a later page is touched in advance. That takes 40 % off counting a string that is not in the L2 cache.
+/// each page, so a later page is touched in advance.
 #[inline(always)]
 fn block_at(source: &[u8], start: usize) -> &[u8] {
     let rest = source.get(start..).unwrap_or_default();
@@ -37,9 +37,14 @@ pub fn count_ones(bytes: &[u8]) -> u64 {
     vectorized(
         #[inline(always)]
         || {
-            let mut ones = 0;
-            for start in (0..bytes.len()).step_by(BLOCK) {
-                ones += count_ones_anywhere(block_at(bytes, start));
+            let (chunks, rest) = bytes.as_chunks::<512>();
+            let mut ones = count_ones_anywhere(rest);
+            for chunk in chunks {
+                // Counting is faster than the CPU's own prefetcher, so every line is requested a page ahead.
+                for line in (0..chunk.len()).step_by(64) {
+                    prefetch(chunk.as_ptr().wrapping_add(BLOCK + line));
+                }
+                ones += count_ones_anywhere(chunk);
             }
             ones
         },
