@@ -1,7 +1,7 @@
 //! Parks the replication stream while the control core sleeps, so that a write costs no wakeup of it (`replication/relay.rs`).
 //!
 //! A data core then does the routine work: it merges, sends, reads acknowledgements, answers WAIT and commits. It leaves everything
-//! else to the control core: a barrier, a full socket, a replica that disconnects or diverges, or more data than one step may take.
+//! else to the control core: a barrier, a socket that has become full, a replica that disconnects or diverges, or more data than one step may take.
 
 use std::any::Any;
 use std::mem::{replace, take};
@@ -20,6 +20,9 @@ use crate::mesh::sync::lock;
 use crate::replication::Status;
 use crate::replication::relay::{Relay, ReplicaSocket};
 
+/// While a replica's socket is full, the control core checks its output limit whenever the stream has grown by this many bytes.
+const UNCHECKED_BYTES_MAX: u64 = 256 * 1024;
+
 struct Parked {
     links: Arc<SharedLinks>,
     status: Arc<Status>,
@@ -28,6 +31,9 @@ struct Parked {
     replicas: Replicas,
     waits: Waits,
     lossless: Lossless,
+    /// When it was parked: the offset, and the number of replicas for whose full sockets the control core waits.
+    offset: u64,
+    full_sockets: usize,
     /// A data core has left work to the control core.
     is_stopped: bool,
 }
@@ -41,7 +47,7 @@ impl Replication {
             && !self.lossless.is_fenced()
             && !cx.is_in_final_save
             && cx.pause_asked_for().0.max(cx.pause_in_force().0) <= steady_ms()
-            && self.replicas.keep_up()
+            && self.replicas.all_follow()
             && self
                 .replicas
                 .have_replicas_reached(self.awaited_offset.min(self.stream.offset_of_changes()))
@@ -56,6 +62,8 @@ impl Replication {
                 links: cx.links.clone(),
                 status: cx.observatory.replication.clone(),
                 backlog_size: cx.config.repl_backlog_size,
+                offset: self.stream.history.offset,
+                full_sockets: self.replicas.full_sockets(),
                 stream: replace(&mut self.stream, empty),
                 replicas: take(&mut self.replicas),
                 waits: take(&mut self.waits),
@@ -75,7 +83,7 @@ impl Replication {
             .expect("this core has parked it");
         (self.stream, self.replicas) = (parked.stream, parked.replicas);
         (self.waits, self.lossless) = (parked.waits, parked.lossless);
-        if parked.is_stopped {
+        if parked.is_stopped || parked.full_sockets > 0 {
             self.merge_stream(cx);
             self.replicas.stream_grew(cx, &mut self.stream);
         }
@@ -84,10 +92,15 @@ impl Replication {
 }
 
 impl Replicas {
-    /// Whether all replicas follow the stream, and their sockets have taken it.
-    fn keep_up(&self) -> bool {
+    /// Whether all replicas follow the stream.
+    fn all_follow(&self) -> bool {
         self.iter()
-            .all(|it| it.stage == Stage::Follows && !it.diverged && !it.sender.is_waiting())
+            .all(|it| it.stage == Stage::Follows && !it.diverged)
+    }
+
+    /// The number of replicas whose sockets have not taken all of the stream.
+    fn full_sockets(&self) -> usize {
+        self.iter().filter(|it| it.sender.is_waiting()).count()
     }
 }
 
@@ -154,6 +167,13 @@ impl Parked {
             self.lossless.commit_acknowledged(links, stream, replicas);
             wake_committed(links);
         }
-        is_merged && replicas.keep_up() && !stream.needs_control() && !links.control().has_mail()
+        let is_within_limits =
+            self.full_sockets == 0 || stream.history.offset < self.offset + UNCHECKED_BYTES_MAX;
+        is_merged
+            && is_within_limits
+            && replicas.all_follow()
+            && replicas.full_sockets() == self.full_sockets
+            && !stream.needs_control()
+            && !links.control().has_mail()
     }
 }
