@@ -297,6 +297,10 @@ impl Core {
         spare.truncate(spare.len() / 4);
         if let Some(keys) = self.popular.publish(self.cx.clock.steady_ms()) {
             self.cx.observatory.hottest.publish(self.cx.index, keys);
+            self.cx
+                .observatory
+                .hot_tags
+                .publish(self.cx.index, self.popular.tags());
         }
     }
 }

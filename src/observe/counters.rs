@@ -416,6 +416,8 @@ pub struct Observatory {
     pub latency: LatencyEvents,
     /// The keys that clients ask for most.
     pub hottest: Arc<Hottest>,
+    /// The most requested hash tags.
+    pub hot_tags: Hottest,
     /// How much happens each second.
     pub rates: Rates,
     /// Cached scripts, function libraries, and which of them run too long.
@@ -480,6 +482,7 @@ impl Observatory {
             large_replies: SlowLog::default(),
             latency: LatencyEvents::default(),
             hottest: Arc::new(Hottest::new(shards)),
+            hot_tags: Hottest::new(shards),
             rates: Rates::default(),
             scripts: Arc::default(),
             replication: Arc::default(),

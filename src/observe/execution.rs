@@ -1,4 +1,5 @@
-//! The INFO section `execution`: requests by execution path, their latency, and the commands and scripts that most often need several shards.
+//! The INFO section `execution`: requests by execution path, the commands and scripts that most often need several shards, and hot
+//! hash tags that share one.
 
 use super::info::{Facts, plain};
 use super::lines::{Fixed, Lines};
@@ -32,6 +33,23 @@ pub(super) fn write(lines: &mut Lines, facts: &Facts<'_>) {
         }
         lines.put_joined("cross_shard_script_", name, value);
     }
+    for (index, (shard, (tag, rate))) in facts.observatory.hot_tags.shared_tags().iter().enumerate()
+    {
+        let mut value = format!("shard={shard},requests_per_sec={rate:.0}");
+        if facts.shows_tags {
+            value += &format!(",tag={{{}}}", escaped(tag));
+        }
+        lines.put(&format!("hot_tag_{index}"), value);
+    }
+}
+
+/// Writes the bytes that could end a line or a value as `\xNN`.
+fn escaped(name: &[u8]) -> String {
+    let escape = |byte: &u8| match byte.is_ascii_graphic() && !b",=:#\\".contains(byte) {
+        true => char::from(*byte).to_string(),
+        false => format!("\\x{byte:02x}"),
+    };
+    name.iter().map(escape).collect()
 }
 
 #[cfg(test)]

@@ -130,6 +130,8 @@ pub struct Facts<'a> {
     pub replication: Option<&'a Report>,
     /// Durations that were added up less than a second ago, if they are at hand.
     pub durations: Option<&'a Durations>,
+    /// The reader may see the names of hot keys, and so those of hash tags.
+    pub shows_tags: bool,
     /// What is counted of each command, added up when a section first asks for it.
     totals: OnceCell<Vec<CommandTotals>>,
     /// The same for the counters of the cores.
@@ -157,6 +159,7 @@ impl<'a> Facts<'a> {
             cpu: [sample.children_cpu, sample.main_thread_cpu],
             replication: None,
             durations: None,
+            shows_tags: false,
             totals: OnceCell::new(),
             sums: OnceCell::new(),
         }

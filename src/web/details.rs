@@ -119,6 +119,12 @@ pub(super) fn keys(keys: &[Hot]) -> Json {
     keys.collect()
 }
 
+/// The hot hash tags that share a shard.
+pub(super) fn tags(tags: &[(usize, Hot)]) -> Json {
+    let row = |(shard, (tag, rate)): &(usize, Hot)| json!({ "shard": shard, "tag": readable(tag), "rate": rate });
+    tags.iter().map(row).collect()
+}
+
 /// Bytes as text, cut if they are long. Control characters and bytes that are no UTF-8 become `\xNN`.
 pub(super) fn readable(bytes: &[u8]) -> String {
     let mut text = String::new();

@@ -56,7 +56,7 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const HANDSHAKE: [u8; 1] = [22];
 /// The command whose permission every route needs, except the probes.
 const INFO: &[&str] = &["INFO", "everything"];
-/// The commands whose permission `/keys`, `/nodes` and `/migrations` need. `/cluster` is treated like `/nodes`.
+/// The commands whose permission `/keys` and `/tags`, `/nodes` and `/migrations` need. `/cluster` is treated like `/nodes`.
 const HOT_KEYS: &[&str] = &["HOTKEYS", "GET"];
 const NODES: &[&str] = &["CLUSTER", "NODES"];
 const MIGRATIONS: &[&str] = &["CLUSTER", "GETSLOTMIGRATIONS"];
@@ -491,11 +491,17 @@ impl Site {
             }
             "/metrics" => self.metrics(needs_open_metrics(&request)),
             "/events" => self.events(who, peer),
-            "/keys" | "/slowlog" | "/nodes" | "/migrations" if shown.sentinel.is_some() => {
+            "/keys" | "/tags" | "/slowlog" | "/nodes" | "/migrations"
+                if shown.sentinel.is_some() =>
+            {
                 plain(StatusCode::NOT_FOUND, "Not available on a Sentinel.\n")
             }
             "/keys" => match self.authorize(&who, HOT_KEYS).await {
                 Ok(()) => json_reply(&details::keys(&self.observatory.hottest.of_all(KEYS_SHOWN))),
+                Err(reply) => reply,
+            },
+            "/tags" => match self.authorize(&who, HOT_KEYS).await {
+                Ok(()) => json_reply(&details::tags(&self.observatory.hot_tags.shared_tags())),
                 Err(reply) => reply,
             },
             "/slowlog" => match self.authorize(&who, &["SLOWLOG", "GET"]).await {

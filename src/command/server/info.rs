@@ -4,13 +4,14 @@
 use std::sync::LazyLock;
 
 use crate::base::clock::unix_us;
-use crate::command::client::{Context, Step};
+use crate::command::client::{Client, Context, Step};
+use crate::command::permit;
 use crate::command::table::commands;
 use crate::mesh::control_message::ControlAsk;
 use crate::mesh::message::{Ask, CoreAnswer, CoreAsk};
 use crate::observe::info::{Facts, Section, every_section, render, sections};
 use crate::replication::report::Report;
-use crate::resp::request::Args;
+use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
 
 use super::Outcome;
@@ -89,6 +90,14 @@ fn write(
     let now = (unix_us(), core.steady_ms);
     let mut facts = Facts::now(core.observatory, core.config, &NAMES, now);
     facts.replication = report;
+    facts.shows_tags = sections.contains(&Section::Execution) && may_see_hot_keys(context.client);
     let text = render(sections, &facts);
     reply.verbatim("txt", text.as_bytes());
+}
+
+fn may_see_hot_keys(client: &Client) -> bool {
+    let request = OwnedArgs::from_iter([&b"HOTKEYS"[..], b"GET"]);
+    let args = request.args(client.caller());
+    let is_permitted = |command| permit::denial(&client.user, command, &args).is_none();
+    client.is_trusted() || commands().resolve(&args).is_some_and(is_permitted)
 }

@@ -1,7 +1,15 @@
-//! The most requested keys, which each core publishes once a second.
+//! The most requested keys or hash tags, which each core publishes once a second.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
+
+use crate::base::slot::{Slot, shard_of};
+
+/// A hash tag is hot with this many requests per second, unless the hottest has over [`TAG_RATIO_MAX`] times as many.
+const TAG_RATE_MIN: f64 = 10.0;
+const TAG_RATIO_MAX: f64 = 20.0;
+/// The most hash tags that are compared.
+const TAGS_MAX: usize = 32;
 
 /// A key and its requests per second.
 pub type Hot = (Vec<u8>, f64);
@@ -51,6 +59,29 @@ impl Hottest {
         keys.sort_by(|a, b| b.1.total_cmp(&a.1));
         keys.truncate(count);
         keys
+    }
+
+    /// For lists of hash tags: the hot ones that share their shard with another, each with that shard, in the order of the shards.
+    pub fn shared_tags(&self) -> Vec<(usize, Hot)> {
+        let (tags, shards) = (self.of_all(TAGS_MAX), self.lists.len());
+        let rate_min = tags
+            .first()
+            .map_or(0.0, |it| it.1 / TAG_RATIO_MAX)
+            .max(TAG_RATE_MIN);
+        let mut by_shard = BTreeMap::<usize, Vec<_>>::new();
+        for (name, rate) in tags.into_iter().filter(|it| it.1 >= rate_min && shards > 1) {
+            let (slot, tag) = name.split_first_chunk().expect("the slot precedes the tag");
+            let shard = shard_of(Slot::from_be_bytes(*slot), shards);
+            by_shard
+                .entry(shard)
+                .or_default()
+                .push((shard, (tag.to_vec(), rate)));
+        }
+        by_shard
+            .into_values()
+            .filter(|it| it.len() > 1)
+            .flatten()
+            .collect()
     }
 }
 

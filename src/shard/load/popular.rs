@@ -1,10 +1,12 @@
-//! Samples which keys the clients of this core ask for most.
+//! Samples which keys and hash tags the clients of this core ask for most.
 //!
 //! One request in `interval` is noted, and counts for that many. On a quiet core the interval is 1; it grows with the load, so
 //! that a core notes about a thousand requests in a second. All others together cost one subtraction for each read from a
 //! connection. A request counts for its first key, whichever shard has that key and whatever the reply is.
 
+use crate::base::hash;
 use crate::base::random::Random;
+use crate::base::slot::{hash_tag, key_slot};
 use crate::structures::top_keys::TopKeys;
 
 /// Sets of 16 keys that have a sum.
@@ -13,6 +15,8 @@ const SETS: usize = 8;
 const PUBLISHED: usize = 16;
 /// Keys with fewer requests per second are not published.
 const RATE_MIN: f64 = 0.01;
+/// Hash tags with a smaller share of the core's requests are not published.
+const TAG_SHARE_MIN: f64 = 0.01;
 /// The interval doubles after this many notes within a second, and halves after a second with less than a quarter of them.
 const NOTES_MAX: u32 = 1024;
 /// The interval grows no further than this.
@@ -29,6 +33,10 @@ pub(crate) struct Popular {
     /// How many were noted since the last second ended.
     notes: u32,
     keys: TopKeys,
+    /// Each name is a slot in two bytes and then the tag, which may be truncated.
+    tags: TopKeys,
+    /// The sum of all keys, including those that were displaced.
+    total: f64,
     /// Varies the interval: clients that repeat the same requests would fall into step with a fixed one.
     random: Random,
     /// When the last second ended, on the steady clock.
@@ -46,6 +54,8 @@ impl Popular {
             interval: 1,
             notes: 0,
             keys: TopKeys::new(SETS),
+            tags: TopKeys::new(SETS),
+            total: 0.0,
             random: Random::new(seed),
             published_ms: 0,
             seconds: 0.0,
@@ -68,6 +78,20 @@ impl Popular {
     fn note(&mut self, hash: u64, key: &[u8]) {
         let weight = u64::from(self.interval) * PARTS;
         self.keys.add(hash, key, weight);
+        self.total += weight as f64;
+        let tag = hash_tag(key);
+        if tag.len() < key.len() {
+            let name = [&key_slot(key).to_be_bytes(), tag].concat();
+            self.tags.add(hash::hash(tag), &name, weight);
+        }
+    }
+
+    /// The hot hash tags with their requests per second, for [`Hottest::shared_tags`](super::Hottest::shared_tags). Called after `publish`.
+    pub fn tags(&self) -> Vec<(Vec<u8>, f64)> {
+        let tags = self.tags.largest(4 * PUBLISHED).into_iter();
+        tags.filter(|(_, sum)| self.has_published && *sum as f64 >= TAG_SHARE_MIN * self.total)
+            .map(|(tag, sum)| (tag.to_vec(), sum as f64 / (PARTS as f64 * self.seconds)))
+            .collect()
     }
 
     /// Draws the request that is noted next.
@@ -106,6 +130,8 @@ impl Popular {
             .collect();
         for _ in 0..passed.min(100) {
             self.keys.fade();
+            self.tags.fade();
+            self.total *= 0.75;
             self.seconds *= 0.75;
         }
         let is_new = self.has_published || !keys.is_empty();

@@ -506,6 +506,21 @@ def test_charts_have_axes_hover_values_and_a_time_range(servers, browser):
             assert browser.value("location.hash") == f"#{name}"
 
 
+def test_hot_tags_that_share_a_shard_are_named(servers, browser):
+    tags = [f"{{<img src=x>queue-{number}-high}}" for number in range(4)]
+    with site(servers, shards=16) as (server, port), server.client() as client:
+        browser.show(port)
+        assert browser.value("document.getElementById('skew').hidden")
+
+        def are_shown():
+            client.pipeline([("GET", f"{tag}:{job}") for job in range(100) for tag in tags])
+            return sorted(browser.texts("#tags td")[::3]) == tags
+
+        wait_until(are_shown, 60, "the hot tags")
+        assert len(set(browser.texts("#tags td")[1::3])) == 1 and browser.texts("img") == []
+        browser.picture("hot-tags")
+
+
 def test_a_dashboard_does_not_poll_what_its_user_may_not_see(servers, browser):
     with site(servers, "--cluster-enabled", "yes") as (server, port), server.client() as client:
         client.must("ACL", "SETUSER", "default", "-hotkeys", "-cluster|nodes")

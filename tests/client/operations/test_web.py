@@ -61,7 +61,7 @@ def test_only_a_user_who_may_run_info_sees_anything(servers):
 
 def test_each_route_needs_the_permission_of_its_command(servers):
     routes = {"/": "info", "/metrics": "info", "/slowlog": "slowlog|get", "/clients": "client|list", "/keys": "hotkeys|get",
-              "/nodes": "cluster|nodes", "/cluster": "cluster|nodes"}
+              "/tags": "hotkeys|get", "/nodes": "cluster|nodes", "/cluster": "cluster|nodes"}
     with Site(servers, "--cluster-enabled", "yes", "--cluster-port", str(support.free_port())) as site, site.server.client() as client:
         for path, command in routes.items():
             client.must("ACL", "SETUSER", "viewer", "reset", "on", ">p", "+info", f"+{command}")
