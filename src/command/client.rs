@@ -1,14 +1,14 @@
 //! What is remembered of a client, and what the handlers of client commands may ask of their core.
 
-use std::cell::Cell;
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use crate::acl::{ChannelNeed, User, Users};
 use crate::base::number::parse_i64;
 use crate::config::Config;
 use crate::keyspace::watch::WatchToken;
 use crate::mesh::message::{Ask, ClientFilter, ClientKind, CoreAnswer};
+use crate::mesh::sync::lock;
 use crate::observe::Observatory;
 use crate::pubsub::{Subscriptions, Topic, Whereabouts};
 use crate::replication::{PeerFacts, SyncRequest};
@@ -298,20 +298,21 @@ pub struct Multi {
     /// Bytes of memory the queue holds.
     pub bytes: usize,
     /// The last result of `selected_db`, and the length of the queue at that time.
-    selected: Cell<(Option<u32>, usize)>,
+    selected: Mutex<(Option<u32>, usize)>,
 }
 
 impl Multi {
     /// The database of the last queued SELECT, if any. Reads each queued command only once.
     pub fn selected_db(&self) -> Option<u32> {
-        let (earlier, searched) = self.selected.get();
+        let mut selected = lock(&self.selected);
+        let (earlier, searched) = *selected;
         let newest_first = self.queue[searched..].iter().rev();
         let db = newest_first
             .filter(|queued| queued.command.name == "select")
             .filter_map(|queued| parse_i64(queued.args.args(Caller::default()).get(1)))
             .find_map(|index| u32::try_from(index).ok())
             .or(earlier);
-        self.selected.set((db, self.queue.len()));
+        *selected = (db, self.queue.len());
         db
     }
 }

@@ -18,7 +18,7 @@ const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 pub const CHUNK_MAX: usize = 14 * 1024;
 /// Shorter byte ranges are copied instead of shared, which would take a reference count, an index entry and an I/O vector.
 pub const SHARED_MIN: usize = 1024;
-/// The initial buffer of a transaction, which spares a short one any reallocation.
+/// The smallest initial buffer of a transaction, which spares a short one any reallocation.
 const TRANSACTION_CAPACITY: usize = 256;
 
 /// Consecutive commands of the stream.
@@ -188,15 +188,15 @@ fn select(db: u32) -> Vec<u8> {
 }
 
 impl TransactionBody {
-    /// Adds a shard's part. Parts touch different keys, so their order does not matter.
-    pub fn add(&mut self, part: TransactionBody) {
+    /// Adds one of `parts` parts. They touch different keys, so their order does not matter.
+    pub fn add(&mut self, part: TransactionBody, parts: usize) {
         for (at, commands) in part.phases.into_iter().enumerate() {
             if at == self.phases.len() {
                 self.phases.push(Segment::default());
                 if at == 0 {
-                    self.phases[0]
-                        .chunks
-                        .push(Vec::with_capacity(TRANSACTION_CAPACITY));
+                    let capacity =
+                        (2 * parts * commands.len).clamp(TRANSACTION_CAPACITY, CHUNK_MAX);
+                    self.phases[0].chunks.push(Vec::with_capacity(capacity));
                     self.phases[0].extend(MULTI);
                 }
             }

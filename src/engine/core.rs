@@ -267,6 +267,11 @@ impl Core {
 
     /// Writes the changes to the log. Replies that depend on the disk are held back from here on.
     fn log_changes(&mut self) {
+        if self.aof.has_unlogged() {
+            self.aof.flush_home(&mut self.cx);
+            self.finish_splits();
+            self.finish_committed();
+        }
         self.flush_pushes();
         self.clients.take_served(&mut self.cx);
         self.aof.flush_home(&mut self.cx);

@@ -96,6 +96,8 @@ struct Simulation {
     clients: Vec<Client>,
     random: Random,
     rewrites_left: u32,
+    /// Clients connect to this many cores. With few, their batches share groups.
+    home_cores: u64,
     /// The last client that has sent SCRIPT KILL.
     killer: Option<usize>,
 }
@@ -108,6 +110,7 @@ impl Simulation {
         let may_rewrite = config.appendonly && config.shards <= 8 && one_in(&mut random, 3);
         Simulation {
             rewrites_left: 2 * u32::from(may_rewrite),
+            home_cores: config.shards.into(),
             server: Server::start(seed, config, quantum, has_replica),
             workload,
             history,
@@ -119,7 +122,7 @@ impl Simulation {
 
     /// Connects a client that sends these pipelines. One that `is_reliable` reads all its replies.
     fn connect(&mut self, pipelines: Vec<Vec<Op>>, is_reliable: bool) {
-        let core = self.random.below(self.server.shards() as u64) as usize;
+        let core = self.random.below(self.home_cores) as usize;
         let id = self.clients.len();
         let client = Client::connect(
             &self.server,
@@ -275,6 +278,9 @@ fn simulate_with(seed: u64, adjust: impl FnOnce(&mut Config)) -> Verdict<u64> {
     );
     let (quantum, has_replica) = (pick(&mut random, &[15, 50, 200]), !one_in(&mut random, 3));
     let mut simulation = Simulation::start(seed, config, quantum, has_replica);
+    simulation.home_cores = simulation
+        .home_cores
+        .min(pick(&mut random, &[1, 2, 64, 64]));
     let outcome = simulation.run();
     if outcome.is_err() && seeds(2).count() == 1 {
         simulation.print();
@@ -294,6 +300,17 @@ fn check_seeds<T>(few: u64, scenario: impl Fn(u64) -> Verdict<T>) {
 #[cfg_attr(miri, ignore = "calls Lua")]
 fn clients_that_mix_all_features_see_one_legal_history() {
     check_seeds(150, simulate);
+}
+
+#[test]
+#[cfg_attr(miri, ignore = "calls Lua")]
+fn histories_stay_legal_with_16_shards() {
+    check_seeds(10, |seed| {
+        simulate_with(seed, |config| {
+            config.maxmemory = config.maxmemory / (1 + u64::from(config.shards)) * 17;
+            config.shards = 16;
+        })
+    });
 }
 
 #[test]

@@ -19,6 +19,9 @@ use crate::engine::persistence::snapshot::can_scan;
 const NAP: Duration = Duration::from_millis(1);
 /// After this long a core that is awake asks for its lent shard, even without work for it.
 const LENT_MAX_NS: u64 = 30_000_000;
+/// The kernel delivers the input of about 20 connections per call. If more has arrived, a core with several peers asks this many
+/// more times, which costs less than another group of batches.
+const EXTRA_POLLS: usize = 2;
 
 impl Core {
     /// Submits operations to the kernel, waits for an event if there is nothing to do, and starts the next turn.
@@ -38,6 +41,11 @@ impl Core {
             self.reclaim_shard();
         } else {
             self.cx.ring.turn(None);
+        }
+        for _ in 0..EXTRA_POLLS {
+            if self.cx.shards > 2 && self.cx.ring.is_behind() {
+                self.cx.ring.turn(None);
+            }
         }
         self.begin_turn();
     }
@@ -99,6 +107,7 @@ impl Core {
             // This core may have been the last to arrive, after it looked for complete transactions.
             || self.transactions.has_complete(&self.cx)
             || self.exchange.has_outgoing()
+            || self.exchange.pool.open.is_some()
             || !self.completions.is_empty()
             || self.cx.mail.has_postponed()
             || self.cx.ring.has_completions()
@@ -131,6 +140,7 @@ impl Core {
         // The clocks were read at the beginning of the turn, which may have been long.
         let limit = limit.saturating_sub(Duration::from_nanos(self.cx.clock.spent_ns()));
         let limit = limit.min(self.saving.next_step_in(&self.cx).unwrap_or(limit));
+        let limit = limit.min(self.transactions.sleep_limit());
         let limit = limit.min(self.tiering.sleep_limit(&self.cx));
         limit.min(self.defrag.sleep_limit(self.cx.observatory.scale))
     }

@@ -210,7 +210,7 @@ impl Flow {
                 participants,
                 body,
             } => self.producer.join(number, participants, |group| {
-                group.body.add(body);
+                group.body.add(body, participants);
                 group.charges.extend(charge);
             }),
         }

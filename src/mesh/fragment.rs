@@ -1,7 +1,7 @@
-//! A fragment: requests of one connection that travel together, and later their replies.
+//! A fragment: requests that travel together, and later their replies.
 //!
-//! Usually they are all for one shard. A *sequential* fragment has all requests of its batch, for any shards, and goes wherever the
-//! next one has to run.
+//! Usually they are all for one shard, and come from any number of connections of one core (`section.rs`). A *sequential* fragment
+//! has all requests of one batch, for any shards, and goes wherever the next one has to run.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -10,17 +10,16 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::keyspace::blocked::Waiter;
 use crate::keyspace::watch::WatchToken;
-use crate::pubsub::Outgoing;
-use crate::replication::commit::Dependency;
+use crate::resp::ErrorReply;
 use crate::resp::request::{APART_FROM, Args, Caller, Key, KeyHash, Span};
-use crate::resp::{ErrorReply, Lent};
 use crate::structures::entry::Text;
 use crate::structures::table::{prefetch, prefetch_spare};
 
-use super::long_commands::LongCommand;
-use super::place::Place;
+use super::section::Section;
+
+/// A copy of a client, for requests that need more than its [`Caller`]. Its type belongs to a higher module.
+pub type StandIn = Arc<dyn Any + Send + Sync>;
 
 /// The fragments that one core sends to another at once.
 #[derive(Default)]
@@ -34,18 +33,20 @@ pub struct Envelope {
 /// See the module documentation.
 #[derive(Default)]
 pub struct Fragment {
-    /// The core of the connection, and its place there.
+    /// The core of its connections.
     pub home: u16,
-    /// See `home`.
-    pub place: Place,
-    /// Its index within the batch.
+    /// The ID of its group there.
+    pub group: u32,
+    /// Its index within the group.
     pub index: u16,
     /// The core to which `home` has sent it, until it is back.
     pub sent_to: Option<u16>,
-    /// The client as of the last request.
-    pub caller: Caller,
-    /// The client as it was before each change within the batch, such as SELECT.
-    earlier_callers: Vec<Caller>,
+    /// One for each of its connections, in the order of their requests.
+    pub sections: Vec<Section>,
+    /// The client of each section, and again after each change such as SELECT.
+    callers: Vec<Caller>,
+    /// The stand-ins of those that need one, by ascending index in `callers`.
+    stand_ins: Vec<(u16, StandIn)>,
     /// If it is sequential: the shards of all its requests, ascending.
     pub shards: SmallVec<[u16; 16]>,
     /// Its requests say which shard they need.
@@ -54,8 +55,6 @@ pub struct Fragment {
     pub needs_several: bool,
     /// It has a function with library state, of which each core has its own copy.
     pub stays_home: bool,
-    /// The client tracks keys, and gets the invalidations itself.
-    pub is_tracked: bool,
     /// Transactions up to this sequence number must run on the shard first ([`Links::barrier`](super::Links::barrier)).
     pub barrier: u64,
     /// The requests in order.
@@ -70,53 +69,31 @@ pub struct Fragment {
     pub execs: Vec<ExecUnit>,
     /// The index of each WATCH, with the client's token.
     pub watches: Vec<(usize, Arc<WatchToken>)>,
-    /// Some request may write.
-    pub writes: bool,
+    /// One of its batches may write both here and on another shard, so the logs must record these fragments atomically.
+    pub is_atomic: bool,
     /// By index, the errors of requests that are no longer admitted after a wait. That of an EXEC has the index of its first command.
     pub refusals: BTreeMap<usize, ErrorReply>,
     /// Some request may run long, so the shard's own core should run it.
     pub is_slow: bool,
     /// The work of its scripts, in units of a short one.
     pub scripts: usize,
-    /// A stand-in for the client, if a request needs one. Its type belongs to a higher module.
-    pub client: Option<Box<dyn Any + Send>>,
     /// The job of a query, which runs instead of the only request. Its type belongs to a higher module.
     pub job: Option<Box<dyn Any + Send>>,
     /// If there are monitors: the client's description for their lines.
     pub shown: Option<String>,
-    /// Replies beyond this many bytes exceed a limit of the client.
-    pub reply_budget: usize,
 
     /// The replies, one after the other.
     pub out: Vec<u8>,
-    /// Long strings that belong into the replies.
-    pub lent: Vec<Lent>,
     /// Where each reply ends in `out`.
     pub ends: Vec<usize>,
-    /// Bytes of large replies that count for no client until the fragment is back.
+    /// Bytes of large replies that count for no client until they are assembled.
     pub counted: u64,
-    /// The replies exceeded the budget and were dropped.
-    pub is_over_budget: bool,
     /// The replies may be sent once this transaction is committed ([`Commits`](super::Commits)); zero for none.
     pub commit: u64,
-    /// What the replies need in lossless mode.
-    pub dependency: Dependency,
-    /// Clock ticks spent on requests that are shares of a larger one, which the home core counts.
-    pub share_ticks: u64,
-    /// Clock ticks spent on all its requests, and when the last one ended.
-    pub spent: (u64, u64),
-    /// Published messages, which are sent when the batch has committed.
-    pub published: Vec<Outgoing>,
+    /// When its last request ended, in clock ticks.
+    pub ended: u64,
     /// Slow commands, for the slow log. The home core writes it, since it knows the client.
     pub slow: Vec<SlowRun>,
-    /// Its requests that have been passed to workers.
-    pub long: Vec<LongCommand>,
-    /// The locks for which it waits at its home core before it continues.
-    pub awaited: Vec<u64>,
-    /// The last request has blocked its client, and has no reply yet.
-    pub blocked: Option<Arc<Waiter>>,
-    /// Cores that have been sent invalidations or messages of these requests, and have to acknowledge them.
-    pub ack_cores: SmallVec<[u16; 4]>,
 }
 
 /// Why a command is logged.
@@ -148,7 +125,7 @@ pub struct SlowRun {
 /// The commands of one EXEC within a fragment.
 #[derive(Clone, Debug, Default)]
 pub struct ExecUnit {
-    /// Identifies the EXEC within its batch.
+    /// Identifies the EXEC within its group.
     pub number: u32,
     /// Indexes of its requests.
     pub requests: Range<usize>,
@@ -188,7 +165,7 @@ pub struct FragmentRequest {
     step: u8,
     /// In a sequential fragment: its shard, [`ANY_SHARD`] or [`SEVERAL_SHARDS`].
     pub shard: u16,
-    /// Index in `earlier_callers`; one beyond them for the last caller.
+    /// Index in `callers`.
     caller: u16,
     keys_from: u32,
     spans_from: u32,
@@ -214,10 +191,14 @@ impl Fragment {
     /// Empties the fragment for reuse, and frees memory above what a usual batch needs.
     pub fn reset(&mut self) {
         const KEEP: usize = 64 * 1024;
+        /// A buffer that was well filled keeps more, since the next group is likely to need it too.
         fn empty<T>(items: &mut Vec<T>) {
+            let kept = (4 * size_of_val(&items[..])).clamp(KEEP, 4 * KEEP);
             items.clear();
-            items.shrink_to(KEEP / size_of::<T>());
+            items.shrink_to(kept / size_of::<T>());
         }
+        empty(&mut self.sections);
+        empty(&mut self.callers);
         empty(&mut self.requests);
         empty(&mut self.spans);
         empty(&mut self.bytes);
@@ -226,36 +207,136 @@ impl Fragment {
         empty(&mut self.out);
         empty(&mut self.ends);
         self.apart.clear();
-        self.lent.clear();
         self.slow.clear();
-        self.long.clear();
         if !self.refusals.is_empty() {
             self.refusals.clear();
         }
-        self.spent = (0, 0);
-        self.ack_cores.clear();
-        self.earlier_callers.clear();
+        self.stand_ins.clear();
         self.shards.clear();
         self.watches.clear();
-        self.published = Vec::new();
-        self.dependency = Dependency::default();
-        (self.client, self.shown, self.blocked, self.job) = (None, None, None, None);
-        (self.writes, self.is_over_budget, self.is_slow) = (false, false, false);
+        (self.shown, self.job) = (None, None);
+        (self.is_atomic, self.is_slow) = (false, false);
         (self.is_sequential, self.needs_several, self.stays_home) = (false, false, false);
-        (self.commit, self.share_ticks, self.scripts) = (0, 0, 0);
+        (self.commit, self.ended, self.scripts) = (0, 0, 0);
     }
 
     /// Sets the client for the requests that are added from now on.
-    pub fn change_caller(&mut self, caller: Caller) {
-        let earlier = std::mem::replace(&mut self.caller, caller);
-        self.earlier_callers.push(earlier);
+    #[inline]
+    pub fn set_caller(&mut self, caller: Caller) {
+        assert!(self.callers.len() < usize::from(u16::MAX));
+        prefetch_spare(&self.callers, 2 * LINE);
+        self.callers.push(caller);
     }
 
     /// The client as of a request.
     #[inline]
     pub fn caller_of(&self, request: &FragmentRequest) -> Caller {
-        let earlier = self.earlier_callers.get(usize::from(request.caller));
-        *earlier.unwrap_or(&self.caller)
+        self.callers[usize::from(request.caller)]
+    }
+
+    /// Whether it belongs to the stream of a primary, which shares no fragment with clients.
+    #[inline]
+    pub fn is_replayed(&self) -> bool {
+        self.callers.first().is_some_and(|it| it.primary)
+    }
+
+    /// Gives the client of the last request a stand-in, unless it has one.
+    pub fn ensure_stand_in(&mut self, stand_in: impl FnOnce() -> StandIn) {
+        let caller = self.callers.len() as u16 - 1;
+        if self.stand_ins.last().is_none_or(|it| it.0 != caller) {
+            self.stand_ins.push((caller, stand_in()));
+        }
+    }
+
+    /// The stand-in for the client of a request, if it has one.
+    pub fn stand_in(&self, request: &FragmentRequest) -> Option<&StandIn> {
+        let found = self
+            .stand_ins
+            .binary_search_by_key(&request.caller, |it| it.0);
+        Some(&self.stand_ins[found.ok()?].1)
+    }
+
+    /// Replaces each stand-in with a new one for its caller.
+    pub fn renew_stand_ins(&mut self, renew: impl Fn(&Caller) -> StandIn) {
+        for (caller, stand_in) in &mut self.stand_ins {
+            *stand_in = renew(&self.callers[usize::from(*caller)]);
+        }
+    }
+
+    /// The section to which requests are added.
+    #[inline]
+    pub fn last_section(&mut self) -> &mut Section {
+        self.sections.last_mut().expect("a fragment has a section")
+    }
+
+    /// The indexes of a section's requests.
+    #[inline]
+    pub fn requests_of(&self, section: usize) -> Range<usize> {
+        let next = self.sections.get(section + 1);
+        self.sections[section].first as usize
+            ..next.map_or(self.requests.len(), |it| it.first as usize)
+    }
+
+    /// Whether its only batch has to wait at home before it continues.
+    #[inline]
+    pub fn is_waiting(&self) -> bool {
+        matches!(&self.sections[..], [only] if only.is_waiting())
+    }
+
+    /// Moves an unfinished section, with its replies so far, into an empty fragment in which it can continue.
+    #[cold]
+    pub fn move_section(&mut self, index: usize, into: &mut Fragment) {
+        let Range { start, end } = self.requests_of(index);
+        for at in start..end {
+            let request = &self.requests[at];
+            if at == start || self.requests[at - 1].caller != request.caller {
+                into.set_caller(self.caller_of(request));
+            }
+            if let Some(stand_in) = self.stand_in(request) {
+                into.ensure_stand_in(|| stand_in.clone());
+            }
+            let (spans_from, keys_from) = (into.spans.len() as u32, into.keys.len() as u32);
+            into.copy_apart(self.args(request).parts(), &self.apart);
+            into.keys
+                .extend(&self.keys[self.keys_before(at)..self.keys_before(at + 1)]);
+            into.requests.push(FragmentRequest {
+                caller: into.callers.len() as u16 - 1,
+                keys_from,
+                spans_from,
+                spans_to: into.spans.len() as u32,
+                ..*request
+            });
+        }
+        for mut unit in self
+            .execs
+            .extract_if(.., |it| (start..end).contains(&it.requests.start))
+        {
+            unit.requests = unit.requests.start - start..unit.requests.end - start;
+            into.execs.push(unit);
+        }
+        let watches = self
+            .watches
+            .extract_if(.., |it| (start..end).contains(&it.0));
+        into.watches
+            .extend(watches.map(|(at, token)| (at - start, token)));
+
+        let mut extras = self.sections[index].extras.take().unwrap_or_default();
+        let ran = start..extras.skipped_from.take().unwrap_or(self.ends.len());
+        let replies = self.replies(ran.clone());
+        into.ends
+            .extend(self.ends[ran].iter().map(|it| it - replies.start));
+        let reserved = extras.long.iter_mut().map(|it| &mut it.at);
+        for at in reserved.chain(extras.lent.iter_mut().map(|it| &mut it.at)) {
+            *at = at.saturating_sub(replies.start);
+        }
+        into.out.extend_from_slice(&self.out[replies]);
+        into.sections.push(Section {
+            first: 0,
+            member: 0,
+            extras: Some(extras),
+            ..self.sections[index]
+        });
+        (into.is_slow, into.scripts, into.commit) = (self.is_slow, self.scripts, self.commit);
     }
 
     /// The requests that have not run.
@@ -268,8 +349,7 @@ impl Fragment {
     pub fn next_shard(&self) -> Option<u16> {
         let mut shards = self.remaining().iter().map(|request| request.shard);
         let first = shards.find(|shard| *shard != ANY_SHARD);
-        let is_single =
-            !self.needs_several && self.awaited.is_empty() && !self.remaining().is_empty();
+        let is_single = !self.needs_several && !self.is_waiting() && !self.remaining().is_empty();
         is_single.then(|| first.unwrap_or(self.home))
     }
 
@@ -311,7 +391,7 @@ impl Fragment {
         self.prefetch_room();
         match args.apart() {
             [] => self.copy(args, 0..args.len()),
-            _ => self.copy_apart(args),
+            _ => self.copy_apart(args.parts(), args.apart()),
         }
         let hashed = args.hashed_key();
         self.keys.extend(hashed.map(|(_, key)| key));
@@ -320,7 +400,7 @@ impl Fragment {
             key: hashed.map_or(0, |(index, _)| index as u8),
             step: 0,
             shard: ANY_SHARD,
-            caller: self.earlier_callers.len() as u16,
+            caller: self.callers.len() as u16 - 1,
             keys_from,
             spans_from,
             spans_to: self.spans.len() as u32,
@@ -342,13 +422,16 @@ impl Fragment {
     #[inline]
     pub fn begin_share(&mut self, command: u16, args: &Args<'_>, step: u8) {
         let spans_from = self.spans.len() as u32;
-        self.copy(args, 0..1);
+        match self.requests.last().filter(|it| it.command == command) {
+            Some(previous) => self.spans.push(self.spans[previous.spans_from as usize]),
+            None => self.copy(args, 0..1),
+        }
         self.requests.push(FragmentRequest {
             command,
             key: 1,
             step,
             shard: ANY_SHARD,
-            caller: self.earlier_callers.len() as u16,
+            caller: self.callers.len() as u16 - 1,
             keys_from: self.keys.len() as u32,
             spans_from,
             spans_to: spans_from + 1,
@@ -369,10 +452,25 @@ impl Fragment {
     /// Takes the lines that the next requests will fill from the cache of the core that ran this fragment last.
     #[inline(always)]
     fn prefetch_room(&self) {
-        prefetch_spare(&self.bytes, 8 * LINE);
-        prefetch_spare(&self.spans, 4 * LINE);
-        prefetch_spare(&self.keys, 3 * LINE);
-        prefetch_spare(&self.requests, 3 * LINE);
+        prefetch_spare(&self.bytes, 3 * LINE);
+        prefetch_spare(&self.bytes, 4 * LINE);
+        prefetch_spare(&self.spans, 2 * LINE);
+        prefetch_spare(&self.keys, 2 * LINE);
+        prefetch_spare(&self.requests, 2 * LINE);
+    }
+
+    /// The same for the first requests.
+    #[inline]
+    pub fn prefetch_empty(&self) {
+        for ahead in [0, LINE] {
+            prefetch_spare(&self.callers, ahead);
+            prefetch_spare(&self.sections, ahead);
+            prefetch_spare(&self.bytes, ahead);
+            prefetch_spare(&self.spans, ahead);
+            prefetch_spare(&self.keys, ahead);
+            prefetch_spare(&self.requests, ahead);
+        }
+        prefetch_spare(&self.bytes, 2 * LINE);
     }
 
     /// Adjacent arguments are contiguous in the input, so one copy takes all of them, with the separators.
@@ -397,7 +495,8 @@ impl Fragment {
 
     /// Appends arguments of which some are stored separately: those are shared, not copied.
     #[cold]
-    fn copy_apart(&mut self, args: &Args<'_>) {
+    fn copy_apart(&mut self, (bytes, spans): (&[u8], &[Span]), apart: &[Text]) {
+        let args = Args::new(bytes, spans, Caller::default()).with_apart(apart);
         for index in 0..args.len() {
             let bytes = args.get(index);
             let start = match args.text(index) {
@@ -455,9 +554,15 @@ impl Fragment {
         self.requests.len().max(self.keys.len()) + 4 * self.scripts
     }
 
-    /// Takes the long arguments that have not become values of keys, once all requests have run.
-    pub fn take_orphans(&mut self) -> impl Iterator<Item = Vec<u8>> {
-        self.apart.drain(..).filter_map(Text::into_inner)
+    /// Passes the long arguments that have not become values of keys to `free`, unless skipped requests may still need them.
+    pub fn free_orphans(&mut self, free: impl FnMut(Vec<u8>)) {
+        let has_skipped = |section: &Section| section.has(|it| it.skipped_from.is_some());
+        if !self.apart.is_empty() && !self.sections.iter().any(has_skipped) {
+            self.apart
+                .drain(..)
+                .filter_map(Text::into_inner)
+                .for_each(free);
+        }
     }
 
     /// Prefetches the fragment itself, which another core has written.
@@ -471,13 +576,17 @@ impl Fragment {
     pub fn prefetch_requests(&self) {
         if self.ends.is_empty() {
             prefetch_start(&self.keys);
+            prefetch_start(&self.sections);
+            prefetch_start(&self.callers);
             prefetch_start(&self.requests);
             prefetch_start(&self.spans);
             prefetch_start(&self.bytes);
         } else {
             prefetch_lines(self.remaining(), 2);
-            prefetch_spare(&self.out, 0);
-            prefetch_spare(&self.ends, 0);
+        }
+        for ahead in [0, LINE] {
+            prefetch_spare(&self.out, ahead);
+            prefetch_spare(&self.ends, ahead);
         }
     }
 
@@ -486,7 +595,9 @@ impl Fragment {
     pub fn prefetch_window(&self, first: usize, keys: usize) {
         let request = &self.requests[first];
         let spans = &self.spans[request.spans_from as usize..];
-        let bytes = self.bytes.get(spans[0].start as usize..);
+        let bytes = self
+            .bytes
+            .get(spans[usize::from(request.key)].start as usize..);
         let lines = keys * self.bytes.len() / self.keys.len().max(1) / LINE;
         prefetch_lines(bytes.unwrap_or_default(), lines.min(2 * keys) + 1);
         prefetch_lines(spans, keys / 2);
@@ -498,8 +609,9 @@ impl Fragment {
     /// Prefetches its first replies.
     #[inline]
     pub fn prefetch_replies(&self) {
+        prefetch_start(&self.sections);
         prefetch_start(&self.ends);
-        prefetch_start(&self.out);
+        prefetch_lines(&self.out, 4);
     }
 
     /// The range in `out` of the replies to these requests.
@@ -513,7 +625,7 @@ impl Fragment {
 /// Bytes of a cache line.
 const LINE: usize = 64;
 /// Lines of each vector that are prefetched.
-const LINES_AHEAD: usize = 8;
+const LINES_AHEAD: usize = 16;
 
 #[inline]
 fn prefetch_start<T>(items: &[T]) {

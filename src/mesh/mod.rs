@@ -4,6 +4,7 @@
 //! - `commits.rs`: which split transactions are in the logs of all their shards
 //! - `control_message.rs`: everything that other cores and threads can send to the control core
 //! - `flow.rs`: the effects of one shard on their way to the control core
+//! - `section.rs`: the requests of one connection within a fragment
 //! - `sequencer.rs`: puts them into one order
 //! - `fragment.rs`: requests of one connection that travel together, and their replies
 //! - `inbox.rs`: a lock-free queue from any number of cores to one
@@ -31,6 +32,7 @@ mod parking;
 mod place;
 pub mod preload;
 mod probes;
+pub mod section;
 mod sequencer;
 mod sleep;
 pub mod sync;

@@ -1,7 +1,8 @@
 //! A pipeline batch: consecutive requests of one connection that run on several shards at once, and their replies in order.
 //!
-//! Each shard gets one fragment, unless the batch is sequential and has only one. When all fragments are back, the replies are assembled in the order of the requests. Until
-//! then the connection's further input waits, so later commands see all effects of the batch.
+//! The requests for each shard are a section in a fragment of the batch's group (`group.rs`); a sequential batch has only one. When
+//! these fragments are back, the replies are assembled in the order of the requests. Until then
+//! the connection's further input waits, so later commands see all effects of the batch.
 
 use std::ops::Range;
 
@@ -13,43 +14,70 @@ use crate::base::accounting::InFlight;
 use crate::command::client::Watching;
 use crate::command::merge::merge_by_key;
 use crate::command::query::Query;
-use crate::command::spec::{Flags, Merge};
-use crate::command::table::Registered;
-use crate::mesh::fragment::{ExecUnit, large_bytes};
+use crate::command::spec::{Flags, Run};
+use crate::command::table::{Registered, commands};
+use crate::mesh::fragment::{ExecUnit, StandIn, large_bytes};
+use crate::mesh::section::Section;
 use crate::mesh::{Fragment, Place};
+use crate::replication::commit::Dependency;
 use crate::resp::request::{Args, Caller, OwnedArgs};
-use crate::resp::{ErrorReply, Lent, Reply};
+use crate::resp::{Lent, Reply};
+use crate::structures::table::{prefetch, prefetch_all, prefetch_spare};
 use crate::transaction::plan::Order;
 
+use super::group::{Group, Pool};
 use super::rewind::Rewind;
 
 /// Where the next replies come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Source {
-    /// The home core wrote them at once; they end at this offset of `Batch::inline`.
-    Inline(usize),
-    /// This many requests of the fragment with this index.
-    Fragment(u16, u32),
-    /// The next request of `Batch::shared`, which has this many keys.
-    Shares(Merge, u32),
+    /// The home core wrote them at once; they are the next bytes of `Batch::inline`, this many.
+    Inline(u32),
+    /// This many requests of the part with this index.
+    Part(u16, u32),
+    /// The next request of `Batch::divided`, which has this many keys.
+    Shares(u32),
     /// The array header of an EXEC that spans shards, with its length.
-    ExecBegin(usize),
+    ExecBegin(u32),
     ExecEnd,
 }
 
-/// What all fragments of a batch have in common.
+/// The position of one of the batch's sections within its group.
+#[derive(Clone, Copy, Default)]
+struct Part {
+    fragment: u16,
+    section: u16,
+    /// One more than the index in `Group::divided` of the last request in which it has a share.
+    last_share: u32,
+    writes: bool,
+}
+
+/// What all sections of a batch have in common.
 #[derive(Clone, Debug, Default)]
 pub struct Origin {
-    /// The core of the connection.
-    pub home: u16,
-    /// Its place there.
+    /// The place of the connection.
     pub place: Place,
-    /// See [`Fragment::is_tracked`].
+    /// See [`Section::is_tracked`].
     pub is_tracked: bool,
     /// Its client.
     pub caller: Caller,
-    /// See [`Fragment::reply_budget`].
+    /// See [`Section::reply_budget`].
     pub reply_budget: usize,
+}
+
+/// The results of a batch's sections, combined.
+#[derive(Default)]
+pub struct Summary {
+    /// The transaction that must be committed before the replies are sent; zero for none.
+    pub commit: u64,
+    /// What they need in lossless mode.
+    pub dependency: Dependency,
+    /// The clock ticks of the slowest section.
+    pub spent: u64,
+    /// When the last fragment ended, in clock ticks.
+    pub ended: u64,
+    /// Some section has [`Section::extras`].
+    pub has_extras: bool,
 }
 
 /// A query whose jobs are in the fragments of a batch.
@@ -68,25 +96,21 @@ pub struct RunningQuery {
 #[derive(Default)]
 pub struct Batch {
     origin: Origin,
-    sources: Vec<Source>,
+    sources: SmallVec<[Source; 16]>,
     inline: Vec<u8>,
-    /// The fragments with their shards, in the order of first use. `None` while a fragment is running.
-    fragments: Vec<(u16, Option<Box<Fragment>>)>,
-    /// For each shard: one more than the index of its fragment, or zero.
-    indexes: Vec<u16>,
-    /// For each fragment: one more than the index in `shared` of the last request in which it has a share.
-    last_shares: Vec<usize>,
-    /// The requests that were divided into shares, whole, for statistics and the slow log.
-    shared: Fragment,
-    /// The fragment of each of their keys.
-    share_keys: Vec<u16>,
+    /// Its group, while it adds requests or reads replies. Otherwise the [`Pool`] has that.
+    group: Option<Box<Group>>,
+    group_id: u32,
+    /// In the order of first use.
+    parts: SmallVec<[Part; 12]>,
+    /// The stand-in for the current caller, which all fragments share.
+    stand_in: Option<StandIn>,
+    /// The indexes of its requests in `Group::divided`.
+    divided: Range<usize>,
+    /// The part of each of their keys.
+    share_keys: SmallVec<[u16; 16]>,
     /// The number of the EXEC that is being added.
     exec: Option<u32>,
-    execs: u32,
-    /// The reply to every EXEC that spans shards, if the batch was refused as a whole.
-    exec_refusal: Option<ErrorReply>,
-    /// Number of fragments that are not back yet.
-    running: usize,
     is_launched: bool,
     /// The version of the users and the slot map under which its requests were last admitted.
     pub admission_version: u64,
@@ -96,90 +120,95 @@ pub struct Batch {
     pub revisits: bool,
     /// The number of requests that have been added. They are counted for their path when it is known.
     pub requests: u64,
+    /// The bytes of input that they took.
+    pub bytes: usize,
     /// Watches that the client has ended. They are removed when the batch, which may begin them, has run.
     pub unwatched: Vec<Watching>,
     /// The requests that are taken back if an earlier one blocks.
     pub rewind: Rewind,
     /// If it has waited for workers: the memory of their replies, which is in flight until it ends.
     pub in_flight: Option<Vec<Arc<InFlight>>>,
+    /// When it last stopped waiting for workers, in clock ticks.
+    pub resumed: u64,
     /// The query of which it is one round. It then has no other requests.
     pub query: Option<Box<RunningQuery>>,
 }
 
-/// Fragments and batches that are kept for reuse.
-#[derive(Default)]
-pub struct Pool {
-    fragments: Vec<Box<Fragment>>,
-    batches: Vec<Box<Batch>>,
-}
+const HAS_GROUP: &str = "the batch has taken its group";
 
-impl Pool {
-    const SIZE_MAX: usize = 256;
-
-    /// An empty batch for a server with this many shards.
-    pub fn batch(&mut self, origin: Origin, shards: usize) -> Box<Batch> {
-        let mut batch = self.batches.pop().unwrap_or_default();
-        batch.origin = origin;
-        batch.indexes.resize(shards, 0);
+impl Batch {
+    /// An empty batch. It joins the open group if it `may_share`.
+    #[inline]
+    pub fn new(origin: Origin, may_share: bool, pool: &mut Pool) -> Box<Batch> {
+        let (mut batch, group) = (pool.batches.take(), pool.join(origin.place, may_share));
+        pool.batches.peek(0).inspect(|it| it.prefetch());
+        (batch.origin, batch.group_id, batch.group) = (origin, group.id, Some(group));
         batch
     }
 
-    /// Frees most of what is unused, so that a burst of clients leaves nothing behind.
-    pub fn trim(&mut self) {
-        self.fragments.truncate(self.fragments.len() / 4);
-        self.batches.truncate(self.batches.len() / 4);
-    }
-
-    /// Takes back a batch with its fragments.
-    pub fn recycle(&mut self, mut batch: Box<Batch>) {
-        for (shard, fragment) in batch.fragments.drain(..) {
-            batch.indexes[usize::from(shard)] = 0;
-            if let Some(mut fragment) = fragment.filter(|_| self.fragments.len() < Self::SIZE_MAX) {
-                fragment.reset();
-                self.fragments.push(fragment);
-            }
-        }
-        if self.batches.len() < Self::SIZE_MAX {
-            batch.reset();
-            self.batches.push(batch);
-        }
-    }
-}
-
-impl Batch {
-    fn reset(&mut self) {
+    /// Empties the batch for reuse, and returns its group.
+    pub(super) fn reset(&mut self) -> Box<Group> {
         if large_bytes(&self.inline) > 0 {
             self.inline = Vec::new();
         }
-        if !self.shared.requests.is_empty() {
-            self.shared.reset();
-            self.share_keys.clear();
-            self.share_keys.shrink_to(16 * 1024);
+        if self.sources.capacity() > 2048 || self.share_keys.capacity() > 16 * 1024 {
+            (self.sources, self.share_keys) = Default::default();
         }
         self.sources.clear();
-        self.sources.shrink_to(2048);
+        self.share_keys.clear();
+        self.divided = 0..0;
         self.inline.clear();
-        self.last_shares.clear();
-        (self.running, self.execs) = (0, 0);
-        (self.exec_refusal, self.rewind) = Default::default();
+        self.parts.clear();
+        (self.stand_in, self.rewind) = Default::default();
         (self.is_launched, self.revisits) = (false, false);
-        (self.order, self.requests) = (Order::Split, 0);
+        (self.order, self.requests, self.bytes) = (Order::Split, 0, 0);
+        self.group.take().expect(HAS_GROUP)
     }
 
-    /// Memory of its large replies so far, in bytes. Small ones are in buffers of the core.
+    #[inline]
+    fn group(&mut self) -> &mut Group {
+        self.group.as_deref_mut().expect(HAS_GROUP)
+    }
+
+    /// Prefetches the batch itself.
+    #[inline]
+    pub fn prefetch(&self) {
+        prefetch_all(std::slice::from_ref(self));
+    }
+
+    /// The number of requests in its fragments that have not been launched.
+    pub fn unlaunched_requests(&mut self) -> usize {
+        self.own_fragments().map(|it| it.requests.len()).sum()
+    }
+
+    /// Memory of the large replies that its home core has written, in bytes. Those of shards are [`Fragment::counted`].
     pub fn memory(&self) -> usize {
-        let fragments = self.returned().map(Fragment::large_reply);
-        (large_bytes(&self.inline) + fragments.sum::<u64>()) as usize
+        large_bytes(&self.inline) as usize
     }
 
-    /// Whether it has to run as a split transaction.
+    /// Whether it has to run within a split transaction.
     pub fn is_split(&self) -> bool {
-        self.fragments.len() > 1
+        self.parts.len() > 1
     }
 
-    /// The shard of its first fragment, which also gets the requests without keys.
+    /// Whether some request may write.
+    pub fn writes(&self) -> bool {
+        self.parts.iter().any(|it| it.writes)
+    }
+
+    /// Whether some request was divided into shares.
+    pub fn has_shares(&self) -> bool {
+        !self.share_keys.is_empty()
+    }
+
+    /// The shard of its first section, which also gets the requests without keys.
     pub fn first_shard(&self) -> Option<usize> {
-        self.fragments.first().map(|(shard, _)| usize::from(*shard))
+        let index = usize::from(self.parts.first()?.fragment);
+        Some(
+            self.group.as_ref().expect(HAS_GROUP).fragments[index]
+                .0
+                .into(),
+        )
     }
 
     /// Notes the state of the client for the next requests, which an earlier one may have changed.
@@ -189,69 +218,80 @@ impl Batch {
         if state(&caller) != state(&self.origin.caller) {
             let borrows = self.origin.caller.borrows;
             self.origin.caller = Caller { borrows, ..caller };
-            for fragment in self.fragments.iter_mut().flat_map(|(_, it)| it) {
-                fragment.change_caller(self.origin.caller);
-            }
+            self.stand_in = None;
+            self.group().callers += 1;
         }
     }
 
     /// Adds a reply that the home core writes at once.
     #[inline]
     pub fn reply_inline(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+        let start = self.inline.len();
         write(&mut self.inline);
+        let bytes =
+            u32::try_from(self.inline.len() - start).expect("a reply repeats one argument at most");
         match self.sources.last_mut() {
-            Some(Source::Inline(end)) => *end = self.inline.len(),
-            _ => self.sources.push(Source::Inline(self.inline.len())),
+            Some(Source::Inline(earlier)) if earlier.checked_add(bytes).is_some() => {
+                *earlier += bytes
+            }
+            _ => self.sources.push(Source::Inline(bytes)),
         }
     }
 
-    /// The transaction that must be committed before the replies are sent; zero for none.
-    pub fn commit(&self) -> u64 {
-        let fragments = self.returned().map(|fragment| fragment.commit);
-        fragments.max().unwrap_or(0)
-    }
-
-    /// None of the fragments runs: sets the reply to each EXEC that spans shards.
-    pub fn refuse_execs(&mut self, error: ErrorReply) {
-        self.exec_refusal = Some(error);
-    }
-
-    /// The index of the fragment for a shard, which is created if there is none.
-    #[inline]
+    /// The index of its part for a shard, ready for requests of the current caller.
+    #[inline(always)]
     fn index_of(&mut self, shard: usize, pool: &mut Pool) -> usize {
-        if self.indexes[shard] == 0 {
-            self.add_fragment(shard, pool);
+        let group = self.group.as_deref_mut().expect(HAS_GROUP);
+        if group.routes[shard].caller == group.callers {
+            return group.routes[shard].part.into();
         }
-        usize::from(self.indexes[shard]) - 1
+        if group.routes[shard].fragment == 0 {
+            group.add_fragment(shard, pool).is_sequential = self.order >= Order::Sequential;
+        }
+        let (index, member) = (
+            group.routes[shard].fragment - 1,
+            group.members.len() as u16 - 1,
+        );
+        let known = self.parts.get(usize::from(group.routes[shard].part));
+        let fragment = group.fragment(index);
+        fragment.set_caller(self.origin.caller);
+        if known.is_none_or(|it| it.fragment != index) {
+            self.parts.push(Part {
+                fragment: index,
+                section: fragment.sections.len() as u16,
+                ..Part::default()
+            });
+            prefetch_spare(&fragment.sections, 2 * size_of::<Section>());
+            fragment.sections.push(Section {
+                first: fragment.requests.len() as u32,
+                member,
+                place: self.origin.place,
+                reply_budget: self.origin.reply_budget,
+                is_tracked: self.origin.is_tracked,
+                ..Section::default()
+            });
+            group.routes[shard].part = self.parts.len() as u16 - 1;
+        }
+        group.routes[shard].caller = group.callers;
+        group.routes[shard].part.into()
     }
 
-    #[inline(never)]
-    fn add_fragment(&mut self, shard: usize, pool: &mut Pool) {
-        let mut fragment = pool.fragments.pop().unwrap_or_default();
-        (fragment.place, fragment.caller) = (self.origin.place, self.origin.caller);
-        (fragment.home, fragment.index) = (self.origin.home, self.fragments.len() as u16);
-        fragment.reply_budget = self.origin.reply_budget;
-        fragment.is_tracked = self.origin.is_tracked;
-        fragment.is_sequential = self.order >= Order::Sequential;
-        self.fragments.push((shard as u16, Some(fragment)));
-        self.last_shares.push(0);
-        self.indexes[shard] = self.fragments.len() as u16;
-    }
-
+    /// The fragment of the part with this index.
     #[inline]
     fn fragment(&mut self, index: usize) -> &mut Fragment {
-        let fragment = self.fragments[index].1.as_deref_mut();
-        fragment.expect("the fragment is at home")
+        let fragment = self.parts[index].fragment;
+        self.group().fragment(fragment)
     }
 
-    /// Records what a fragment has to know about the request that is added next.
-    #[inline]
+    /// Records what a part has to know about the request that is added next.
+    #[inline(always)]
     fn prepare(&mut self, index: usize, command: &Registered) -> &mut Fragment {
         let exec = self.exec;
+        self.parts[index].writes |= command.spec.flags.any(Flags::CHANGES);
         let fragment = self.fragment(index);
-        fragment.writes |= command.spec.flags.any(Flags::CHANGES);
         if let Some(number) = exec {
             let at = fragment.requests.len();
+            prefetch_spare(&fragment.execs, size_of::<ExecUnit>());
             match fragment.execs.last_mut() {
                 Some(unit) if unit.number == number => unit.requests.end += 1,
                 _ => fragment.execs.push(ExecUnit {
@@ -275,12 +315,24 @@ impl Batch {
     ) -> &mut Fragment {
         let index = self.index_of(shard, pool);
         match self.sources.last_mut() {
-            Some(Source::Fragment(last, count)) if usize::from(*last) == index => *count += 1,
-            _ => self.sources.push(Source::Fragment(index as u16, 1)),
+            Some(Source::Part(last, count)) if usize::from(*last) == index => *count += 1,
+            _ => self.sources.push(Source::Part(index as u16, 1)),
         }
         let fragment = self.prepare(index, command);
         fragment.push(command.id, args);
         fragment
+    }
+
+    /// Keeps a request that is divided into shares. Returns the number of shards.
+    fn keep_whole(&mut self, command: u16, args: &Args<'_>) -> usize {
+        let all = &mut self.group.as_deref_mut().expect(HAS_GROUP).divided;
+        if self.divided.is_empty() {
+            all.set_caller(self.origin.caller);
+            self.divided.start = all.requests.len();
+        }
+        all.push(command, args);
+        self.divided.end = all.requests.len();
+        self.group().routes.len()
     }
 
     /// Adds a request that treats each key by itself: every shard gets the share with its own keys, which are `step` arguments
@@ -289,15 +341,15 @@ impl Batch {
         &mut self,
         command: &Registered,
         args: &Args<'_>,
-        (step, merge): (u8, Merge),
+        step: u8,
         pool: &mut Pool,
     ) {
-        self.shared.push(command.id, args);
-        let (number, first) = (self.shared.requests.len(), self.share_keys.len());
+        let shards = self.keep_whole(command.id, args);
+        let (number, first) = (self.divided.end as u32, self.share_keys.len());
         for at in (1..args.len()).step_by(step.into()) {
             let key = args.key(at);
-            let index = self.index_of(key.shard(self.indexes.len()), pool);
-            if std::mem::replace(&mut self.last_shares[index], number) != number {
+            let index = self.index_of(key.shard(shards), pool);
+            if std::mem::replace(&mut self.parts[index].last_share, number) != number {
                 let fragment = self.prepare(index, command);
                 fragment.begin_share(command.id, args, step);
             }
@@ -306,25 +358,19 @@ impl Batch {
             self.share_keys.push(index as u16);
         }
         let keys = self.share_keys.len() - first;
-        self.sources.push(Source::Shares(merge, keys as u32));
+        self.sources.push(Source::Shares(keys as u32));
     }
 
     /// Adds a request without keys that every shard answers for itself.
-    pub fn push_to_all(
-        &mut self,
-        command: &Registered,
-        args: &Args<'_>,
-        merge: Merge,
-        pool: &mut Pool,
-    ) {
-        self.shared.push(command.id, args);
-        for shard in 0..self.indexes.len() {
+    pub fn push_to_all(&mut self, command: &Registered, args: &Args<'_>, pool: &mut Pool) {
+        let shards = self.keep_whole(command.id, args);
+        for shard in 0..shards {
             let index = self.index_of(shard, pool);
             self.fragment(index).push_part(command.id, args);
             self.fragment(index).is_slow |= !command.spec.flags.has(Flags::FAST);
             self.share_keys.push(index as u16);
         }
-        let shares = Source::Shares(merge, self.indexes.len() as u32);
+        let shares = Source::Shares(shards as u32);
         self.sources.push(shares);
     }
 
@@ -344,9 +390,10 @@ impl Batch {
     /// The requests that are added until `end_exec` are the commands of one EXEC.
     /// If it spans shards, no fragment writes the header of its reply, and `header` has the length.
     pub fn begin_exec(&mut self, header: Option<usize>) {
-        self.sources.extend(header.map(Source::ExecBegin));
-        self.execs += 1;
-        self.exec = Some(self.execs);
+        self.sources
+            .extend(header.map(|it| Source::ExecBegin(it as u32)));
+        self.group().execs += 1;
+        self.exec = Some(self.group().execs);
     }
 
     /// Ends the commands of an EXEC.
@@ -357,39 +404,119 @@ impl Batch {
 
     /// The fragment for a shard that has one.
     pub fn fragment_for(&mut self, shard: usize) -> &mut Fragment {
-        self.fragment(usize::from(self.indexes[shard]) - 1)
+        let group = self.group();
+        group.fragment(group.routes[shard].fragment - 1)
     }
 
-    /// Whether its fragments have been sent.
+    /// Gives the last request for a shard a stand-in for its client.
+    pub fn add_stand_in(&mut self, shard: usize, create: impl FnOnce() -> StandIn) {
+        let stand_in = self.stand_in.take().unwrap_or_else(create);
+        self.fragment_for(shard)
+            .ensure_stand_in(|| stand_in.clone());
+        self.stand_in = Some(stand_in);
+    }
+
+    /// Whether it takes no further requests.
     pub fn is_launched(&self) -> bool {
         self.is_launched
     }
 
-    /// Takes out the fragments with their shards, to send them.
-    pub fn launch(&mut self) -> impl Iterator<Item = (u16, Box<Fragment>)> {
+    /// Marks the new fragments in which it writes, if there are several.
+    fn link_writes(&mut self) {
+        let group = self.group.as_deref_mut().expect(HAS_GROUP);
+        let launched = group.launched;
+        let writing = self
+            .parts
+            .iter()
+            .filter(|it| it.writes && usize::from(it.fragment) >= launched);
+        if writing.clone().nth(1).is_some() {
+            writing.for_each(|it| group.fragment(it.fragment).is_atomic = true);
+        }
+    }
+
+    /// Ends its requests, and returns its group to be launched.
+    pub fn launch(&mut self) -> Box<Group> {
         self.is_launched = true;
-        self.running = self.fragments.len();
-        let fragments = self.fragments.iter_mut();
-        fragments.filter_map(|(shard, fragment)| Some((*shard, fragment.take()?)))
+        match self.is_split() {
+            true => self.link_writes(),
+            false => self.fragment(0).last_section().is_whole = true,
+        }
+        let mut group = self.group.take().expect(HAS_GROUP);
+        group.is_split |= self.is_split();
+        group.requests += (std::mem::take(&mut self.requests) as usize).max(self.share_keys.len());
+        group.bytes += self.bytes;
+        group.members.last_mut().expect("it is a member").running = self.parts.len();
+        group
     }
 
-    /// Takes a fragment that is back; true if it was the last one.
-    pub fn take_back(&mut self, fragment: Box<Fragment>) -> bool {
-        let (_, place) = &mut self.fragments[usize::from(fragment.index)];
-        assert!(place.is_none(), "each fragment comes back once");
-        *place = Some(fragment);
-        self.running -= 1;
-        self.running == 0
+    /// Takes out its fragments so far, which must run as a split transaction, and stays open for more requests.
+    ///
+    /// The next transaction writes on the same shards, if only nothing. So no crash can preserve it without this one.
+    pub fn launch_early(&mut self, pool: &mut Pool) -> Vec<(u16, Box<Fragment>)> {
+        assert!(!self.group().is_open, "no other batch shares its fragments");
+        self.link_writes();
+        let fragments: Vec<_> = self.group().launch().collect();
+        for (shard, _) in &fragments {
+            let index = self.index_of(usize::from(*shard), pool);
+            self.parts[index].writes = true;
+        }
+        fragments
     }
 
-    /// Whether its only fragment has come back with requests left.
-    pub fn is_unfinished(&self) -> bool {
-        self.returned().any(|it| !it.remaining().is_empty())
+    /// Takes its group from the pool, when all its fragments are back.
+    #[inline]
+    pub fn take_group(&mut self, pool: &mut Pool) -> Summary {
+        let (mut group, mut summary) = (pool.take(self.group_id), Summary::default());
+        for part in &self.parts {
+            let fragment = group.fragment(part.fragment);
+            let section = &fragment.sections[usize::from(part.section)];
+            summary.commit = summary.commit.max(fragment.commit);
+            summary.ended = summary.ended.max(fragment.ended);
+            summary.spent = summary.spent.max(section.spent);
+            summary.dependency.merge(section.dependency);
+            summary.has_extras |= section.extras.is_some();
+        }
+        self.group = Some(group);
+        if self.is_unfinished() && self.group().is_shared() {
+            self.leave_shared_group(pool);
+        }
+        summary
+    }
+
+    /// Moves its only section into a group of its own.
+    #[cold]
+    fn leave_shared_group(&mut self, pool: &mut Pool) {
+        let mut own = pool.join(self.origin.place, false);
+        let (shard, part) = (self.first_shard().expect("it has a section"), self.parts[0]);
+        self.fragment(0)
+            .move_section(part.section.into(), own.add_fragment(shard, pool));
+        (self.parts[0].fragment, self.parts[0].section, self.group_id) = (0, 0, own.id);
+        let shared = self.group.replace(own).expect(HAS_GROUP);
+        for request in &shared.divided.requests[std::mem::take(&mut self.divided)] {
+            self.keep_whole(request.command, &shared.divided.args(request));
+        }
+        pool.leave(shared);
+    }
+
+    /// Returns its group to the pool, while it waits for something else.
+    pub fn return_group(&mut self, pool: &mut Pool) {
+        pool.put(self.group.take().expect(HAS_GROUP));
+    }
+
+    /// Whether its only section has come back with requests left.
+    #[inline]
+    pub fn is_unfinished(&mut self) -> bool {
+        let [only] = self.parts[..] else {
+            return false;
+        };
+        let fragment = self.fragment(0);
+        !fragment.remaining().is_empty()
+            || fragment.sections[usize::from(only.section)].has(|it| it.skipped_from.is_some())
     }
 
     /// Makes an unfinished batch ready to be launched again.
     pub fn reopen(&mut self) {
-        self.is_launched = false;
+        (self.is_launched, self.group().launched) = (false, 0);
     }
 
     /// Drops the replies after the last request that its sequential fragment has run. Returns the number of those requests.
@@ -398,7 +525,7 @@ impl Batch {
         let mut left = ran as u32;
         self.sources.retain_mut(|source| {
             let is_kept = left > 0;
-            if let Source::Fragment(_, count) = source {
+            if let Source::Part(_, count) = source {
                 *count = left.min(*count);
                 left -= *count;
             }
@@ -407,77 +534,88 @@ impl Batch {
         ran
     }
 
-    /// Takes the messages that its requests have published.
-    pub fn take_published(&mut self) -> impl Iterator<Item = crate::pubsub::Outgoing> {
-        let fragments = self.fragments.iter_mut().flat_map(|(_, it)| it);
-        fragments.flat_map(|it| std::mem::take(&mut it.published))
+    /// Visits its sections.
+    pub fn for_each_section(&mut self, mut visit: impl FnMut(&mut Section)) {
+        let group = self.group.as_deref_mut().expect(HAS_GROUP);
+        for part in &self.parts {
+            visit(&mut group.fragment(part.fragment).sections[usize::from(part.section)]);
+        }
     }
 
-    /// The fragments that are at home.
-    pub fn returned(&self) -> impl Iterator<Item = &Fragment> {
-        let fragments = self.fragments.iter();
-        fragments.filter_map(|(_, fragment)| fragment.as_deref())
-    }
-
-    /// The same, to take their results.
-    pub fn returned_mut(&mut self) -> impl Iterator<Item = &mut Fragment> {
-        self.fragments
+    /// The fragments of a batch that is alone in its group.
+    pub fn own_fragments(&mut self) -> impl Iterator<Item = &mut Fragment> {
+        assert!(
+            !self.group().is_shared(),
+            "no other batch shares its fragments"
+        );
+        self.group()
+            .fragments
             .iter_mut()
-            .filter_map(|(_, fragment)| fragment.as_deref_mut())
+            .filter_map(|(_, it)| it.as_deref_mut())
     }
 
-    /// Writes the replies in order. Returns the long strings that belong into them. Calls `count` for each request that was
-    /// divided into shares, with its command, arguments, clock ticks and reply bytes.
+    /// Writes the replies in order. `strings` has the long strings of each section, or is empty; they are returned with their new
+    /// offsets. Calls `count` for each request that was divided into shares,
+    /// with its command, arguments, clock ticks and reply bytes.
     pub fn assemble(
-        &mut self,
+        &self,
         out: &mut Vec<u8>,
+        strings: &mut [Vec<Lent>],
         mut count: impl FnMut(u16, &Args<'_>, u64, usize),
     ) -> Vec<Lent> {
-        let mut lent = Vec::new();
-        let mut strings: SmallVec<[Vec<Lent>; 4]> = (0..self.fragments.len())
-            .map(|index| std::mem::take(&mut self.fragment(index).lent))
-            .collect();
-        self.shared.caller = self.origin.caller;
-        let fragments = self.fragments.iter().filter_map(|(_, it)| it.as_deref());
-        // Each fragment with the index of its next reply.
-        let mut fragments: SmallVec<[(&Fragment, usize); 8]> =
-            fragments.map(|it| (it, 0)).collect();
-        let bytes: usize = fragments.iter().map(|(it, _)| it.out.len()).sum();
-        out.reserve(self.inline.len() + bytes);
-        let share_ticks: u64 = fragments.iter().map(|(it, _)| it.share_ticks).sum();
-        let key_ticks = share_ticks / self.share_keys.len().max(1) as u64;
-        let mut shares: SmallVec<[Option<&[u8]>; 8]> = SmallVec::from_elem(None, fragments.len());
+        let (group, mut lent) = (self.group.as_deref().expect(HAS_GROUP), Vec::new());
+        let (mut bytes, mut share_ticks) = (self.inline.len(), 0);
+        // The fragment of each part, with the index of its next reply.
+        let mut fragments = SmallVec::<[(&Fragment, usize); 16]>::new();
+        for part in &self.parts {
+            let fragment = group.fragments[usize::from(part.fragment)].1.as_deref();
+            let fragment = fragment.expect("the fragment is at home");
+            let requests = fragment.requests_of(part.section.into());
+            let replies = fragment.replies(requests.clone());
+            // For the next batches of the group.
+            prefetch(fragment.out.as_ptr().wrapping_add(replies.end + 64));
+            prefetch(fragment.out.as_ptr().wrapping_add(replies.end + 128));
+            bytes += replies.len();
+            share_ticks += fragment.sections[usize::from(part.section)].share_ticks;
+            fragments.push((fragment, requests.start));
+        }
+        out.reserve(bytes);
+        let key_ticks = share_ticks
+            .checked_div(self.share_keys.len() as u64)
+            .unwrap_or(0);
+        let mut shares = SmallVec::<[Option<&[u8]>; 16]>::new();
+        if self.has_shares() {
+            shares.resize(fragments.len(), None);
+        }
+        let fragments = &mut fragments[..];
         let (mut inline_at, mut share_keys) = (0, &self.share_keys[..]);
-        let (mut shared, mut exec_start) = (self.shared.requests.iter(), 0);
+        let (mut shared, mut exec_start) = (group.divided.requests[self.divided.clone()].iter(), 0);
         for &source in &self.sources {
             match source {
-                Source::Inline(end) => {
-                    let range = std::mem::replace(&mut inline_at, end)..end;
-                    out.extend_from_slice(&self.inline[range]);
+                Source::Inline(bytes) => {
+                    out.extend_from_slice(&self.inline[inline_at..][..bytes as usize]);
+                    inline_at += bytes as usize;
                 }
-                Source::Fragment(index, requests) => {
+                Source::Part(index, requests) => {
                     let (fragment, next) = &mut fragments[usize::from(index)];
                     let range = fragment.replies(*next..*next + requests as usize);
                     *next += requests as usize;
-                    move_lent(
-                        &mut strings[usize::from(index)],
-                        &range,
-                        out.len(),
-                        &mut lent,
-                    );
+                    if let Some(strings) = strings.get_mut(usize::from(index)) {
+                        move_lent(strings, &range, out.len(), &mut lent);
+                    }
                     out.extend_from_slice(&fragment.out[range]);
                 }
                 Source::ExecBegin(length) => {
                     exec_start = out.len();
-                    Reply::new(out, self.origin.caller.resp3).array(length);
+                    Reply::new(out, self.origin.caller.resp3).array(length as usize);
                 }
                 Source::ExecEnd => {
-                    if let Some(error) = &self.exec_refusal {
+                    if let Some(error) = &group.exec_refusal {
                         out.truncate(exec_start);
                         Reply::new(out, false).error(error);
                     }
                 }
-                Source::Shares(merge, keys) => {
+                Source::Shares(keys) => {
                     let owners;
                     (owners, share_keys) = share_keys.split_at(keys as usize);
                     let next_reply = |index: usize| {
@@ -489,7 +627,14 @@ impl Batch {
                     let start = out.len();
                     let mut reply = Reply::new(out, self.origin.caller.resp3);
                     let request = shared.next().expect("each divided request is kept");
-                    let args = self.shared.args(request);
+                    let (args, command) = (
+                        group.divided.args(request),
+                        commands().by_id(request.command),
+                    );
+                    let (Run::Keys { merge, .. } | Run::Every { merge, .. }) = command.spec.run
+                    else {
+                        unreachable!("{} has no shares", command.name);
+                    };
                     merge_by_key(merge, &args, owners, &mut shares, next_reply, &mut reply);
                     let ticks = key_ticks * u64::from(keys);
                     count(request.command, &args, ticks, out.len() - start);
@@ -516,7 +661,6 @@ fn move_lent(from: &mut Vec<Lent>, range: &Range<usize>, to: usize, into: &mut V
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::table::commands;
 
     /// With two shards, a and c are on shard 1 and b is on shard 0.
     fn add(batch: &mut Batch, pool: &mut Pool, line: &str) {
@@ -524,8 +668,8 @@ mod tests {
         let args = owned.args(Caller::default());
         let command = commands().find(args.get(0)).unwrap();
         match command.spec.run {
-            crate::command::spec::Run::Keys { step, merge, .. } => {
-                batch.push_shares(command, &args, (step, merge), pool);
+            Run::Keys { step, .. } => {
+                batch.push_shares(command, &args, step, pool);
             }
             _ => _ = batch.push(args.key(1).shard(2), command, &args, pool),
         }
@@ -540,45 +684,119 @@ mod tests {
         fragment.requests.iter().map(line).collect()
     }
 
+    fn answer(fragment: &mut Fragment, replies: &[&str]) {
+        for reply in replies {
+            fragment.out.extend_from_slice(reply.as_bytes());
+            fragment.ends.push(fragment.out.len());
+        }
+    }
+
+    /// A batch of the connection with this index, in the open group.
+    fn open(index: u32, pool: &mut Pool) -> Box<Batch> {
+        let mut origin = Origin::default();
+        (origin.place.index, origin.caller.db) = (index, index);
+        Batch::new(origin, true, pool)
+    }
+
+    /// Launches the open group, and returns its fragments.
+    fn launch(pool: &mut Pool) -> Vec<Box<Fragment>> {
+        let mut group = pool.open.take().unwrap();
+        let fragments = group.launch().map(|it| it.1).collect();
+        pool.put(group);
+        fragments
+    }
+
+    /// Returns the connections whose batches are complete with this fragment.
+    fn take_back(fragment: Box<Fragment>, pool: &mut Pool) -> Vec<u32> {
+        let mut complete = Vec::new();
+        pool.get(fragment.group)
+            .take_back(fragment, |it| complete.push(it.index));
+        complete
+    }
+
+    fn replies(mut batch: Box<Batch>, pool: &mut Pool) -> (String, Vec<usize>) {
+        let (mut out, mut counted) = (Vec::new(), Vec::new());
+        batch.take_group(pool);
+        batch.assemble(&mut out, &mut [], |_, args, _, _| counted.push(args.len()));
+        pool.recycle(batch);
+        (String::from_utf8(out).unwrap(), counted)
+    }
+
     #[test]
     fn each_shard_gets_its_requests_and_the_replies_are_assembled_in_order() {
-        let mut pool = Pool::default();
+        let pool = &mut Pool::new(0, 2);
         for _ in 0..2 {
-            let mut batch = pool.batch(Origin::default(), 2);
-            add(&mut batch, &mut pool, "MSET a 1 b 2 c 3");
+            let mut batch = open(0, pool);
+            add(&mut batch, pool, "MSET a 1 b 2 c 3");
             batch.reply_inline(|out| out.extend_from_slice(b"+QUEUED\r\n"));
             batch.begin_exec(Some(2));
-            add(&mut batch, &mut pool, "MGET c b a");
-            add(&mut batch, &mut pool, "INCR a");
+            add(&mut batch, pool, "MGET c b a");
+            add(&mut batch, pool, "INCR a");
             batch.end_exec(true);
-            add(&mut batch, &mut pool, "DEL b c");
-            let sent: Vec<_> = batch.launch().collect();
+            add(&mut batch, pool, "DEL b c");
+            pool.open = Some(batch.launch());
+            let mut sent = launch(pool);
             assert_eq!(
-                lines(&sent[0].1),
+                lines(&sent[0]),
                 ["MSET a 1 c 3", "MGET c a", "INCR a", "DEL c"]
             );
-            assert_eq!(lines(&sent[1].1), ["MSET b 2", "MGET b", "DEL b"]);
-            assert_eq!(sent[0].1.execs[0].requests, 1..3);
-            assert_eq!(sent[1].1.execs[0].requests, 1..2);
-            let replies: [&[&str]; 2] = [
-                &["+OK\r\n", "*1\r\n$1\r\n2\r\n", ":1\r\n"],
+            assert_eq!(lines(&sent[1]), ["MSET b 2", "MGET b", "DEL b"]);
+            assert_eq!(sent[0].execs[0].requests, 1..3);
+            assert_eq!(sent[1].execs[0].requests, 1..2);
+            assert!(sent.iter().all(|it| it.is_atomic));
+            answer(
+                &mut sent[0],
                 &["+OK\r\n", "*2\r\n$1\r\n3\r\n$-1\r\n", ":2\r\n", ":1\r\n"],
-            ];
-            for (shard, mut fragment) in sent {
-                for reply in replies[usize::from(shard)] {
-                    fragment.out.extend_from_slice(reply.as_bytes());
-                    fragment.ends.push(fragment.out.len());
-                }
-                assert_eq!(batch.take_back(fragment), shard == 0);
-            }
-            let (mut out, mut counted) = (Vec::new(), Vec::new());
-            batch.assemble(&mut out, |_, args, _, _| counted.push(args.len()));
+            );
+            answer(&mut sent[1], &["+OK\r\n", "*1\r\n$1\r\n2\r\n", ":1\r\n"]);
+            assert!(take_back(sent.remove(0), pool).is_empty());
+            assert_eq!(take_back(sent.remove(0), pool), [0]);
+            let (out, counted) = replies(batch, pool);
             assert_eq!(
-                String::from_utf8(out).unwrap(),
+                out,
                 "+OK\r\n+QUEUED\r\n*2\r\n*3\r\n$1\r\n3\r\n$1\r\n2\r\n$-1\r\n:2\r\n:2\r\n"
             );
             assert_eq!(counted, [7, 4, 3]);
-            pool.recycle(batch);
         }
+    }
+
+    #[test]
+    fn batches_share_fragments_and_end_independently() {
+        let pool = &mut Pool::new(0, 2);
+        let pipelines = [
+            (0, ["GET a", "INCR b"]),
+            (1, ["GET c", "INCR c"]),
+            (2, ["GET a", "GET c"]),
+        ];
+        let [spanning, mut waiting, last] = pipelines.map(|(index, lines)| {
+            let mut batch = open(index, pool);
+            lines.iter().for_each(|line| add(&mut batch, pool, line));
+            pool.open = Some(batch.launch());
+            batch
+        });
+        let mut sent = launch(pool);
+        let dbs = sent[0].requests.iter().map(|it| sent[0].caller_of(it).db);
+        assert!(dbs.eq([0, 1, 1, 2, 2]));
+        assert!(
+            !sent.iter().any(|it| it.is_atomic),
+            "no batch writes on both shards"
+        );
+        answer(&mut sent[0], &["a", "b", "", "c", "d"]);
+        sent[0].sections[1].extras().skipped_from = Some(2);
+        assert_eq!(take_back(sent.remove(0), pool), [1, 2]);
+        assert_eq!(replies(last, pool).0, "cd");
+
+        waiting.take_group(pool);
+        waiting.reopen();
+        pool.open = Some(waiting.launch());
+        let mut again = launch(pool).remove(0);
+        assert_eq!(lines(&again), ["GET c", "INCR c"]);
+        assert_eq!(again.caller_of(&again.remaining()[0]).db, 1);
+        answer(&mut sent[0], &["e"]);
+        assert_eq!(take_back(sent.remove(0), pool), [0]);
+        assert_eq!(replies(spanning, pool).0, "ae");
+        answer(&mut again, &["f"]);
+        assert_eq!(take_back(again, pool), [1]);
+        assert_eq!(replies(waiting, pool).0, "bf");
     }
 }

@@ -28,6 +28,8 @@ use super::state::{Awaited, State};
 const INPUT_EXACT: usize = 32 * 1024;
 /// The same for a pipeline of short requests.
 const INPUT_PIPELINE: usize = 256 * 1024;
+/// The same for the stream of a primary, which is read far ahead.
+const INPUT_STREAM: usize = 4 * 1024 * 1024;
 /// From this size on it gets room for the whole request at once.
 const INPUT_EARNEST: usize = 16 * 1024 * 1024;
 /// Unused input memory that an idle connection may keep.
@@ -547,7 +549,10 @@ impl Connection {
             self.input_at = 0;
         }
         let length = self.input.len() + bytes.len();
-        let is_long = self.needs > INPUT_EXACT || length > INPUT_PIPELINE;
+        let is_long = match self.client.primary {
+            true => length > INPUT_STREAM,
+            false => self.needs > INPUT_EXACT || length > INPUT_PIPELINE,
+        };
         if is_long && length > INPUT_EXACT && length > self.input.capacity() {
             // A long request is arriving. Double its room as needed, but never beyond the length of the request. Once a good
             // part has arrived, it gets room for all of it, which uses only address space at first: copying hundreds of
@@ -590,7 +595,12 @@ impl Connection {
         self.drained_input = self.drained_input.saturating_sub(bytes);
         if self.input_at == self.input.len() {
             self.input_at = 0;
-            if self.input.capacity() > 64 * 1024 {
+            let kept = if self.client.primary {
+                INPUT_STREAM
+            } else {
+                64 * 1024
+            };
+            if self.input.capacity() > kept {
                 let input = std::mem::take(&mut self.input);
                 return (input.len() > LAZY_FREE_STRING_BYTES).then_some(input);
             }

@@ -2,20 +2,25 @@
 //!
 //! - `batch.rs`: requests of one connection that run on several shards at once, and their replies in order
 //! - `connection.rs`: a connection as its core keeps it
+//! - `group.rs`: the batches of several connections that travel together
 //! - `long_input.rs`: long arguments of the request at the head of a connection's input
 //! - `output.rs`: replies on their way to a client: filled at one end, sent from the other, in blocks
 //! - `rewind.rs`: takes back the requests that follow one that has blocked
+//! - `spares.rs`: objects that are kept for reuse
 //! - `state.rs`: the state machine of a connection
 
 mod batch;
 mod connection;
+mod group;
 mod long_input;
 mod output;
 mod rewind;
+mod spares;
 mod state;
 
-pub use batch::{Batch, Origin, Pool, RunningQuery};
+pub use batch::{Batch, Origin, RunningQuery, Summary};
 pub use connection::{Awaiting, Blocking, Connection, Counted, Held, Leaving, Sent, Written};
+pub use group::{Group, Pool};
 pub use long_input::LongInput;
 pub use output::Output;
 pub use state::Awaited;

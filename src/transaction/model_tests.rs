@@ -289,13 +289,14 @@ fn a_split_transaction_fixes_the_time_of_earlier_transactions_but_not_of_later_o
     let exclusive = || Transaction::new(0, Place::NOWHERE, vec![0, 1], Work::Lend);
     let fragment = |shard| {
         let mut fragment = Box::<crate::mesh::Fragment>::default();
+        fragment.sections.push(Default::default());
         fragment.execs.push(crate::mesh::fragment::ExecUnit {
             requests: 0..1,
             ..Default::default()
         });
         (shard, fragment)
     };
-    let split = Transaction::split(0, vec![fragment(0), fragment(1)], || 1);
+    let split = Transaction::split(0, 1, vec![fragment(0), fragment(1)], || 1);
     let all = [exclusive(), exclusive(), split, exclusive()].map(Arc::new);
     let times = || {
         all.each_ref()

@@ -20,20 +20,22 @@ pub enum Work {
         /// Only the home core may run it.
         stays_home: bool,
     },
-    /// Runs its fragment of a batch.
+    /// Runs its fragment of a group of batches.
     Split(Split),
 }
 
-/// What the fragments of a batch share.
+/// What the fragments of a group share.
 #[derive(Debug, Default)]
 pub struct Split {
     /// Whether a fragment has begun, or none ever will: the first core to say so decides.
     begun: OnceLock<bool>,
-    /// The shards whose fragments may write, if there are several. Their logs record the fragments atomically.
+    /// The shards of the batches that may write on several. Their logs record the fragments atomically.
     writers: Vec<u16>,
     /// The number of that transaction.
     number: u64,
     commit: Commit,
+    /// The number of batches in the group.
+    pub batches: usize,
     /// The number of key accesses in the largest fragment.
     weight: usize,
     /// Some fragment may run long.
@@ -57,6 +59,11 @@ impl Split {
     pub fn step_on(&self, shard: usize) -> Option<Step<'_>> {
         let writes = self.writers.binary_search(&(shard as u16)).is_ok();
         writes.then(|| Step::of(self.number, &self.writers))
+    }
+
+    /// The number of shards in whose logs it is a transaction.
+    pub fn writers(&self) -> usize {
+        self.writers.len()
     }
 
     /// Its commit number; zero unless it writes on several shards.
@@ -100,7 +107,7 @@ const GIVEN_UP: usize = 1 << (usize::BITS - 1);
 pub struct Transaction {
     /// The core that began it.
     pub home: usize,
-    /// The connection there that waits for it.
+    /// A connection there that waits for it.
     pub place: Place,
     /// Shards that take part, ascending.
     pub participants: Vec<u16>,
@@ -166,15 +173,19 @@ impl Transaction {
         }
     }
 
-    /// A split transaction of these fragments. `number` draws the number of a transaction for the logs.
+    /// A split transaction with the fragments of this many batches. `number` draws the number of a transaction for the logs.
     pub fn split(
         home: usize,
+        batches: usize,
         mut fragments: Vec<(u16, Box<Fragment>)>,
         number: impl FnOnce() -> u64,
     ) -> Self {
         fragments.sort_unstable_by_key(|(shard, _)| *shard);
-        let mut split = Split::default();
-        let writers = fragments.iter().filter(|(_, fragment)| fragment.writes);
+        let mut split = Split {
+            batches,
+            ..Split::default()
+        };
+        let writers = fragments.iter().filter(|(_, fragment)| fragment.is_atomic);
         if writers.clone().count() > 1 {
             split.writers = writers.map(|(shard, _)| *shard).collect();
             split.number = number();
@@ -186,7 +197,7 @@ impl Transaction {
             .iter()
             .any(|(_, fragment)| fragment.shared_time_requests() > 0);
         let participants = fragments.iter().map(|(shard, _)| *shard).collect();
-        let place = fragments[0].1.place;
+        let place = fragments[0].1.sections[0].place;
         let mut transaction = Transaction::new(home, place, participants, Work::Split(split));
         for (outcome, (_, fragment)) in transaction.outcomes.iter_mut().zip(fragments) {
             *outcome = Mutex::new(Some(Outcome::Fragment(fragment)));
@@ -198,7 +209,7 @@ impl Transaction {
     pub fn batch(fragment: Box<Fragment>) -> Self {
         let (home, place, shards) = (
             fragment.home.into(),
-            fragment.place,
+            fragment.sections[0].place,
             fragment.shards.to_vec(),
         );
         let (stays_home, fragment) = (fragment.stays_home, Mutex::new(Some(fragment)));
@@ -255,6 +266,20 @@ impl Transaction {
             Some(Outcome::Fragment(fragment)) => fragment,
             _ => unreachable!("each participant has one fragment"),
         }
+    }
+
+    /// Takes the fragments that have run and are logged. Unless it is complete, none of its fragments may be empty.
+    pub fn take_finished(&self) -> impl Iterator<Item = Box<Fragment>> {
+        let is_complete = self.is_complete();
+        let has_run = move |it: &mut Outcome| {
+            is_complete || matches!(it, Outcome::Fragment(it) if it.remaining().is_empty())
+        };
+        self.outcomes
+            .iter()
+            .filter_map(move |it| match lock(it).take_if(has_run)? {
+                Outcome::Fragment(fragment) => Some(fragment),
+                _ => unreachable!("the transaction is split"),
+            })
     }
 
     /// Prefetches the entry that holds a participant's fragment.

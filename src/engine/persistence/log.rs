@@ -66,6 +66,8 @@ pub(crate) struct Aof {
     /// On a replica: the positions of earlier turns that may not be reached yet.
     applied: Vec<LogPosition>,
 
+    /// Outcomes of fragments that have run on the home shard, until its next append.
+    unlogged: Vec<(Arc<Transaction>, Outcome)>,
     /// Outcomes of transaction parts that have run, to be handed in at the end of the turn.
     arrivals: Vec<Arrival>,
     /// Answers for clients of other cores, to be sent at the end of the turn.
@@ -134,13 +136,22 @@ impl Aof {
             self.append(cx, shard);
             self.depend_on(cx, shard);
         }
+        if self.has_unlogged() && shard.index == cx.index {
+            self.submit_logged(cx);
+        }
     }
 
     /// The same for the shards of a transaction, before any of them is returned.
     pub fn flush_all(&mut self, cx: &mut Context, held: &mut Held) {
-        if held.iter().all(|shard| !shard.effects.needs_flush()) {
-            return;
+        if held.iter().any(|shard| shard.effects.needs_flush()) {
+            self.append_all(cx, held);
         }
+        if self.has_unlogged() && held.iter().any(|shard| shard.index == cx.index) {
+            self.submit_logged(cx);
+        }
+    }
+
+    fn append_all(&mut self, cx: &mut Context, held: &mut Held) {
         // Earlier writes of the same connection can only be on this core's own shard.
         if let Some(own) = held.iter_mut().find(|shard| shard.index == cx.index) {
             replicate(cx, own);

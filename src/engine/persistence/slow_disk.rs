@@ -275,7 +275,7 @@ pub fn take_unaffected(connection: &mut Connection, own: Option<&Shard>) -> bool
 /// The same for the requests of a fragment.
 pub fn are_unaffected(fragment: &Fragment, own: Option<&Shard>, table: &CommandTable) -> bool {
     fragment.execs.is_empty()
-        && fragment.blocked.is_none()
+        && !fragment.sections[0].has(|it| it.blocked.is_some())
         && fragment.shards.len() < 2
         && fragment.requests.iter().all(|request| {
             let spec = table.by_id(request.command).spec;

@@ -139,7 +139,7 @@ impl Core {
         Ok(muted)
     }
 
-    /// Whether all these requests, which have one key each, pass admission without any effect.
+    /// Whether all these requests, which have one key at most, pass admission without any effect.
     #[inline]
     pub(super) fn admits_all(&self, client: &Client, items: &[Item]) -> bool {
         let (cx, map) = (&self.cx, self.cx.slots.map());

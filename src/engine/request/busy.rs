@@ -21,7 +21,7 @@ impl Exchange {
     #[cold]
     pub fn refuse_inbound(&mut self, cx: &mut Context) {
         for mut fragment in std::mem::take(self.inbound()) {
-            if fragment.caller.primary {
+            if fragment.is_replayed() {
                 self.inbound().push_back(fragment);
             } else {
                 refuse_fragment(cx, &mut fragment);
@@ -52,6 +52,7 @@ impl Core {
         self.cx.clock.read();
         self.cx.counters().turns.add(1);
         self.cx.gates.busy = self.cx.scripting.is_busy();
+        self.aof.flush_fragments(&mut self.cx);
         // Earlier replies and the script's own one depend on what they have read; refusals do not.
         let commit = self.cx.round.commit();
         if self.clients.connections.dirty() > 0 && !self.cx.links.commits.includes(commit) {
@@ -90,7 +91,7 @@ impl Core {
     #[cold]
     pub(crate) fn refuse_outgoing(&mut self, to: usize) {
         for mut fragment in self.exchange.take_requests(to) {
-            if fragment.caller.primary {
+            if fragment.is_replayed() {
                 self.exchange.pass_to(to, fragment);
             } else {
                 refuse_fragment(&mut self.cx, &mut fragment);
@@ -138,6 +139,7 @@ pub fn refuse_fragment(cx: &mut Context, fragment: &mut Fragment) {
         cx.count_error(error);
         fragment.ends.resize(end, fragment.out.len());
     }
+    fragment.execs = execs; // a section that was skipped earlier may still run
 }
 
 /// The error for all clients while a script is over its time limit, or the server loads its data.

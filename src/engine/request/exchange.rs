@@ -12,8 +12,10 @@ use crate::net::Pool;
 
 use crate::engine::context::Context;
 
-/// The longest time between two exchanges, apart from the input of one connection.
-const EXCHANGE_NS: u64 = 40_000;
+/// The longest time between two exchanges, apart from the input of one connection. An exchange costs a fragment for each other
+/// core, so the time grows with their number. A turn that ends earlier exchanges then.
+const EXCHANGE_NS_PER_PEER: u64 = 40_000;
+const EXCHANGE_NS_MAX: u64 = 600_000;
 /// The same for replies to clients. Each send wakes a client, so they are better sent together.
 const REPLY_NS: u64 = 1_000_000;
 /// After this time a turn limits the work that it takes from other cores. Otherwise their clients could refill the queues between
@@ -51,7 +53,7 @@ pub(crate) struct Exchange {
     uncommitted: BinaryHeap<Reverse<(u64, u64)>>,
     spare_envelopes: Vec<Box<Node<Envelope>>>,
     spare_lists: Vec<Fragments>,
-    /// Empty batches and fragments.
+    /// The groups of this core's batches.
     pub pool: Pool,
     /// Clock ticks at the last exchange with the other cores, and at the last sending of replies.
     exchanged: u64,
@@ -73,7 +75,7 @@ impl Exchange {
             passing: Vec::new(),
             uncommitted: BinaryHeap::new(),
             spare_lists: Vec::new(),
-            pool: Pool::default(),
+            pool: Pool::new(own, cores),
             exchanged: 0,
             replied: 0,
             credit: 0,
@@ -90,7 +92,8 @@ impl Exchange {
     #[inline]
     pub(super) fn is_due(&self, cx: &Context) -> bool {
         let last = self.exchanged.max(cx.clock.begun());
-        ticks().wrapping_sub(last) > cx.observatory.scale.ticks(EXCHANGE_NS)
+        let interval_ns = EXCHANGE_NS_MAX.min(EXCHANGE_NS_PER_PEER * (cx.shards as u64 - 1).max(1));
+        ticks().wrapping_sub(last) > cx.observatory.scale.ticks(interval_ns)
     }
 
     /// Whether this exchange also sends the finished replies to clients.
@@ -301,7 +304,8 @@ impl Exchange {
 
     /// Frees all that is kept for reuse.
     pub fn release_memory(&mut self) {
-        (self.pool, self.spare_envelopes, self.spare_lists) = Default::default();
+        self.pool.release_memory();
+        (self.spare_envelopes, self.spare_lists) = Default::default();
         self.inbound.shrink_to_fit();
         self.received.shrink_to_fit();
     }

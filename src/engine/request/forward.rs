@@ -26,6 +26,10 @@ use crate::engine::request::parse::{Found, Reading};
 /// cores together as much as about a hundred quick commands; above that, the sleeping core should share the work.
 pub(crate) const BORROW_MAX: usize = 128;
 
+/// With the AOF, each borrowed shard costs an append. If several connections write to more shards than this, the server is under
+/// load, and the cores of these shards can cover the writes of many cores with one append.
+pub(crate) const BORROWED_APPENDS_MAX: usize = 4;
+
 /// The largest request, and the largest value, with which a command that is `QUICK_IF_SMALL` runs on a borrowed shard.
 const SMALL_BYTES_MAX: usize = 8 * 1024;
 const SMALL_ELEMENTS_MAX: usize = 8;
@@ -41,7 +45,8 @@ pub(super) const FEW_KEYS: usize = 3;
 
 impl Exchange {
     /// Whether the requests for a core are better run here: it sleeps, has nothing else to do, and they are few and quick.
-    fn may_borrow_for(&self, cx: &Context, to: usize) -> bool {
+    /// Unless they `may_write`, they must only read.
+    fn may_borrow_for(&self, cx: &Context, to: usize, may_write: bool) -> bool {
         let requests = self.requests(to);
         let (home, sent_to) = (cx.index as u16, Some(to as u16));
         let is_counted = |it: &Fragment| it.home == home && it.sent_to == sent_to;
@@ -52,7 +57,9 @@ impl Exchange {
             && !self.has_replies_for(to)
             && requests.iter().map(|it| it.weight()).sum::<usize>() <= BORROW_MAX
             && cx.links.core(to).parking.is_filled()
-            && requests.iter().all(|it| is_quick(cx, it, to))
+            && requests
+                .iter()
+                .all(|it| is_quick(cx, it, to) && (may_write || !writes(cx, it)))
     }
 }
 
@@ -73,7 +80,11 @@ impl Reading {
             } else {
                 &[]
             };
-            keys.iter().map(|key| (it.caller.db, *key))
+            let db = it
+                .remaining()
+                .first()
+                .map_or(0, |next| it.caller_of(next).db);
+            keys.iter().map(move |key| (db, *key))
         };
         self.prefetch_keys(shard, first.clone().flat_map(|it| next_keys(it)));
         first.count()
@@ -134,6 +145,9 @@ impl Core {
                 self.queries.waiting.push_back(fragment);
                 continue;
             }
+            if fragment.is_slow {
+                self.aof.flush_fragments(&mut self.cx);
+            }
             let may_run = self.cx.link().has_passed(fragment.barrier)
                 && !self.clients.outbox.is_choked()
                 && self.exchange.take_credit(self.cx.turn_ns());
@@ -176,7 +190,9 @@ impl Core {
 
     /// Sends everything that waits for other cores.
     pub(crate) fn flush_outgoing(&mut self) {
-        for to in self.exchange.take_pending() {
+        let pending = self.exchange.take_pending();
+        let may_write = !self.cx.config.appendonly || pending.len() <= BORROWED_APPENDS_MAX;
+        for to in pending {
             if to == self.cx.index {
                 if let Some(replies) = self.exchange.take_own_replies() {
                     self.on_replies(replies);
@@ -185,7 +201,7 @@ impl Core {
             }
             if self.cx.scripting.runs() {
                 self.refuse_outgoing(to);
-            } else if self.exchange.may_borrow_for(&self.cx, to) {
+            } else if self.exchange.may_borrow_for(&self.cx, to, may_write) {
                 self.run_borrowed(to);
             }
             if self.exchange.send(to, self.cx.links.core(to).envelopes()) {
@@ -229,6 +245,7 @@ impl Core {
         let applies = cx.config.borrow
             && owner != cx.index
             && self.exchange.outstanding(owner) == 0
+            && self.exchange.pool.open.is_none()
             && !(cx.round.is_gating() || cx.has_gates() || cx.scripting.runs() || self.transactions.has_new())
             // The log of the home shard has to get the connection's earlier writes first.
             && connection.unlogged.round != cx.round.number()
@@ -327,10 +344,17 @@ fn has_large_value(cx: &Context, shard: &Shard, fragment: &Fragment) -> bool {
     })
 }
 
+/// Whether a fragment may have something to log.
+fn writes(cx: &Context, fragment: &Fragment) -> bool {
+    let mut requests = fragment.remaining().iter();
+    requests.any(|it| cx.table.by_id(it.command).spec.flags.any(Flags::CHANGES))
+}
+
 /// Whether a fragment cannot hold up this core's clients for long.
 fn is_quick(cx: &Context, fragment: &Fragment, owner: usize) -> bool {
     let is_quick = |it: &FragmentRequest| is_quick_command(cx, cx.table.by_id(it.command), owner);
-    !fragment.is_slow && (!fragment.execs.is_empty() || fragment.remaining().iter().all(is_quick))
+    let is_one_exec = !fragment.execs.is_empty() && fragment.sections.len() == 1;
+    !fragment.is_slow && (is_one_exec || fragment.remaining().iter().all(is_quick))
 }
 
 #[inline]

@@ -1,7 +1,5 @@
 //! Executes a fragment with the shards that this core holds. All paths but the local one end here.
 
-use std::sync::Arc;
-
 use crate::base::clock::{ticks, unix_us};
 use crate::base::slot::shard_of;
 use crate::command::client::{Client, Context as Invocation};
@@ -9,13 +7,11 @@ use crate::command::prefetch::{Reads, prefetch_elements};
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::command::trace;
-use crate::keyspace::blocked::Waiter;
 use crate::mesh::Fragment;
 use crate::mesh::fragment::{ExecUnit, FragmentRequest, SEVERAL_SHARDS};
-use crate::mesh::long_commands::LongCommand;
-use crate::pubsub::Outgoing;
+use crate::mesh::section::Section;
 use crate::resp::request::{Args, KeyHash};
-use crate::resp::{ErrorReply, Lent, Reply};
+use crate::resp::{ErrorReply, Reply};
 use crate::structures::table::prefetch_spare;
 use crate::transaction::plan::merge;
 
@@ -54,17 +50,27 @@ struct Execution<'a> {
     is_split: bool,
     out: Vec<u8>,
     ends: Vec<usize>,
-    lent: Vec<Lent>,
+    /// The section of the current request, and the index of the first request behind that.
+    section: &'a mut Section,
+    section_end: usize,
+    /// When that section began, in clock ticks.
+    begun: u64,
+    /// The offset of its replies in `out`, and the bytes of the long strings that belong into them.
+    replies_from: usize,
     lent_bytes: usize,
-    is_over_budget: bool,
-    share_ticks: u64,
+    /// The index of the first request for another shard.
+    end: usize,
+    /// The index of the first key that has not been prefetched.
+    prefetched: usize,
+    /// The EXECs that have not run.
+    execs: &'a [ExecUnit],
+    /// The transaction on whose commit the replies to blocked clients depend.
+    commit: u64,
+    /// In an exclusive batch: the command whose requests share the current transaction in the logs, and whether that is open.
+    unit: (Option<u16>, bool),
+    follows_slow_script: bool,
     /// A script has been rolled back, because it needs all shards.
     needs_all: bool,
-    blocked: Option<Arc<Waiter>>,
-    client: Option<Box<Client>>,
-    published: Vec<Outgoing>,
-    long: Vec<LongCommand>,
-    awaited: Vec<u64>,
     /// Lines for monitors.
     shown: Vec<u8>,
 }
@@ -81,58 +87,58 @@ impl Core {
             run_job(&mut self.cx, &mut held[0], fragment);
             return Progress::Done;
         }
-        if !fragment.awaited.is_empty() {
+        if fragment.is_waiting() {
             return Progress::Done; // its request has begun on the home shard
         }
         let slow_before = self.command_log.slow_runs();
         for shard in held.iter_mut() {
-            shard.replaying = fragment.caller.primary;
+            shard.replaying = fragment.is_replayed();
         }
+        let (first, mut sections) = (fragment.ends.len(), std::mem::take(&mut fragment.sections));
+        let is_shared = is_split || sections.len() > 1;
+        let current = sections.partition_point(|it| it.first as usize <= first) - 1;
+        let (section, later) = sections[current..].split_first_mut().expect("it was found");
+        let outer = self.cx.dependency.take();
+        self.cx.clock.restart(ticks());
         let mut run = Execution {
+            end: match &held[..] {
+                [shard] => fragment.end_of_run_from(first, shard.index),
+                _ => fragment.requests.len(),
+            },
             held,
             at: 0,
             is_split,
             out: std::mem::take(&mut fragment.out),
             ends: std::mem::take(&mut fragment.ends),
-            lent: std::mem::take(&mut fragment.lent),
-            client: fragment.client.take().and_then(|it| it.downcast().ok()),
-            published: std::mem::take(&mut fragment.published),
-            long: std::mem::take(&mut fragment.long),
-            awaited: Vec::new(),
             fragment,
+            section,
+            section_end: 0,
+            begun: 0,
+            replies_from: 0,
             lent_bytes: 0,
-            is_over_budget: fragment.is_over_budget,
-            share_ticks: fragment.share_ticks,
+            prefetched: fragment.keys_before(first),
+            execs: &fragment.execs,
+            // The replies wait for a commit at their home core, so the other replies of this core need not.
+            commit: self.cx.round.take_commit(),
+            unit: (None, false),
+            follows_slow_script: false,
             needs_all: false,
-            blocked: None,
             shown: Vec::new(),
         };
-        let (outer, begun) = (self.cx.dependency.take(), ticks());
-        self.cx.clock.restart(begun);
-        run.run(self);
+        run.run(self, later, is_shared);
         let Execution {
             out,
             ends,
-            lent,
-            client,
-            published,
-            is_over_budget,
-            share_ticks,
             needs_all,
-            blocked,
-            long,
-            awaited,
+            commit,
             ..
         } = run;
-        (fragment.out, fragment.ends, fragment.lent) = (out, ends, lent);
-        (fragment.is_over_budget, fragment.share_ticks) = (is_over_budget, share_ticks);
-        (fragment.published, fragment.blocked) = (published, blocked);
-        (fragment.long, fragment.awaited) = (long, awaited);
-        let ended = self.cx.clock.last();
-        fragment.spent = (fragment.spent.0 + ended.saturating_sub(begun), ended);
-        fragment.client = client.map(|it| it as _);
-        fragment.dependency.merge(self.cx.dependency.replace(outer));
-        if fragment.blocked.is_some() {
+        (fragment.out, fragment.ends, fragment.sections) = (out, ends, sections);
+        fragment.ended = self.cx.clock.last();
+        self.cx.dependency.set(outer);
+        self.cx.round.take_commit();
+        self.cx.round.depend_on_commit(commit);
+        if fragment.sections[0].has(|it| it.blocked.is_some()) {
             fragment.requests.truncate(fragment.ends.len());
         }
         if needs_all {
@@ -144,17 +150,11 @@ impl Core {
         for shard in held.iter_mut() {
             shard.replaying = false;
             // A split transaction that writes cannot have committed yet, which saves reading global state.
-            let commit = match is_split && fragment.writes {
+            let commit = match fragment.is_atomic {
                 true => shard.uncommitted,
                 false => self.cx.uncommitted(shard),
             };
             fragment.commit = fragment.commit.max(commit);
-        }
-        if self.clients.outbox.acks.is_noted() {
-            let told = self.clients.outbox.acks.take(fragment.caller.client);
-            fragment.ack_cores.extend(told);
-            fragment.ack_cores.sort_unstable();
-            fragment.ack_cores.dedup();
         }
         if self.command_log.slow_runs() > slow_before {
             let slow = self.command_log.take_slow_runs(slow_before);
@@ -162,7 +162,7 @@ impl Core {
         }
         let shard = &mut *held[0];
         if !fragment.remaining().is_empty() {
-            if !fragment.awaited.is_empty() {
+            if fragment.is_waiting() {
                 return Progress::Done;
             }
             let stays =
@@ -172,10 +172,8 @@ impl Core {
                 false => Progress::Elsewhere,
             };
         }
-        fragment
-            .take_orphans()
-            .for_each(|text| shard.discard_string(text));
-        // Until they arrive, large replies are counted for no client.
+        fragment.free_orphans(|text| shard.discard_string(text));
+        // Until they are assembled, large replies are counted for no client.
         fragment.counted = fragment.large_reply();
         self.cx
             .observatory
@@ -185,132 +183,220 @@ impl Core {
     }
 }
 
-impl Execution<'_> {
-    fn run(&mut self, core: &mut Core) {
-        let (fragment, first) = (self.fragment, self.ends.len());
-        let (requests, keys) = (&fragment.requests, fragment.keys());
-        let is_exclusive = self.held.len() > 1;
-        let end = match is_exclusive {
-            true => requests.len(),
-            false => fragment.end_of_run_from(first, self.held[0].index),
-        };
-        let mut execs = fragment.execs.iter();
-        let mut next_exec = execs.find(|unit| unit.requests.start >= first);
-        let (mut prefetched, keys_end) = (fragment.keys_before(first), fragment.keys_before(end));
-        if keys_end - prefetched <= FEW_KEYS {
-            prefetched = keys_end; // together with those of other fragments
+impl<'a> Execution<'a> {
+    /// Runs the current section and the `later` ones. If the fragment `is_shared`, other batches may depend on its end.
+    fn run(&mut self, core: &mut Core, later: &'a mut [Section], is_shared: bool) {
+        let (fragment, mut later) = (self.fragment, later.iter_mut());
+        let keys_end = fragment.keys_before(self.end);
+        if keys_end - self.prefetched <= FEW_KEYS {
+            self.prefetched = keys_end; // together with those of other fragments
         }
-        // The replies wait for a commit at their home core, so the other replies of this core need not.
-        let mut commit = core.cx.round.take_commit();
         let limit = core.cx.clock.limit.filter(|_| self.is_split);
         let limited = limit.map_or(usize::MAX, |_| fragment.shared_time_requests());
-        let (mut follows_slow_script, mut is_in_unit) = (false, false);
-        if fragment.is_tracked {
-            core.clients.outbox.begin_fragment(fragment.home);
-        }
         core.cx.scripting.was_slow(); // discards the result of another client's script
-        while let Some(request) = requests[..end].get(self.ends.len()) {
-            let index = self.ends.len();
-            prefetch_spare(&self.out, 256);
-            prefetch_spare(&self.ends, 128);
-            if fragment.keys_before(index + 1) > prefetched {
-                prefetched = prefetched.max(fragment.keys_before(index));
-                let ahead = &keys[prefetched..keys_end.min(prefetched + LOOKAHEAD)];
-                prefetched += ahead.len();
-                fragment.prefetch_window(index, LOOKAHEAD);
-                core.reading
-                    .prefetch_held(self.held, fragment.caller_of(request).db, ahead);
-                if !is_exclusive {
-                    let covered =
-                        (index..end).take_while(|at| fragment.keys_before(*at) < prefetched);
-                    self.prefetch_elements(core, &requests[index..index + covered.count()]);
+        loop {
+            self.begin_section(core, later.as_slice().first());
+            let mut continues = true;
+            while continues && self.ends.len() < self.section_end {
+                if self.ends.len() >= limited {
+                    core.cx.clock.limit = None;
                 }
+                continues = self.run_next(core) || is_shared && self.skip_section(core);
             }
-            if index == limited {
-                core.cx.clock.limit = None;
-            }
-            let now = core.cx.clock.refresh(core.cx.observatory.scale);
-            if is_exclusive {
-                core.cx.advance_clocks(self.held, now);
-                let found = self
-                    .held
-                    .binary_search_by_key(&request.shard, |it| it.index as u16);
-                self.at = found.unwrap_or(0);
-            } else {
-                core.cx.advance_clock(&mut self.held[0]);
-            }
-            // A transaction that arrived during the script has stopped the clock. It runs first.
-            if follows_slow_script && self.held[0].time() < now {
-                break;
-            }
-            let exec = next_exec.filter(|unit| unit.requests.start == index);
-            if core.cx.links.locks.has_any()
-                && self.awaits_key(core, exec.map_or(index + 1, |it| it.requests.end))
-            {
-                break;
-            }
-            // Requests with the same command share a transaction in the logs, which ties them together once.
-            let continues =
-                exec.is_none() && index > first && requests[index - 1].command == request.command;
-            // A script that becomes busy sends earlier pushes, so their writes must be logged without it.
-            let may_send = || self.client.is_some() && core.clients.has_pushes();
-            if is_exclusive && requests.len() > 1 && (!continues || may_send()) {
-                self.end_unit(core, is_in_unit);
-                is_in_unit = begin_unit_on(self.held);
-            }
-            match exec {
-                Some(unit) => {
-                    self.run_exec(core, unit);
-                    next_exec = execs.next();
-                }
-                None => self.run_alone(core, request),
-            }
-            if !self.shown.is_empty() {
-                send_to_monitors(&mut core.cx, std::mem::take(&mut self.shown));
-            }
-            let shard = &mut *self.held[self.at];
-            if self.ends.len() == index || core.cx.stopping || self.needs_all {
-                break;
-            }
-            if !shard.shared_strings.is_empty() {
-                self.lent_bytes += shard
-                    .shared_strings
-                    .iter()
-                    .map(|it| it.text.len())
-                    .sum::<usize>();
-                self.lent.append(&mut shard.shared_strings);
-            }
-            if fragment.is_tracked {
-                self.append_invalidations(core, request);
-            }
-            if self.is_over_budget || self.out.len() + self.lent_bytes > fragment.reply_budget {
-                // The client will be closed. Its writes still run, because those on other shards may have.
-                (self.is_over_budget, self.out, self.lent) = (true, Vec::new(), Vec::new());
-            }
-            follows_slow_script =
-                fragment.is_sequential && self.client.is_some() && core.cx.scripting.was_slow();
-            if self.held.iter().any(|shard| shard.blocked.has_ready()) {
-                let is_served = core.unblock_held(self.held);
-                commit = commit.max(self.held[0].uncommitted);
-                if !is_served && !self.is_split {
-                    break;
-                }
-            }
-            if self.blocked.is_some() {
-                break;
+            self.end_section(core);
+            match later.next().filter(|_| continues) {
+                Some(next) => self.section = next,
+                None => break,
             }
         }
-        if is_exclusive {
-            self.end_unit(core, is_in_unit);
+        if self.held.len() > 1 {
+            self.end_unit(core);
         }
-        core.cx.round.take_commit();
-        core.cx.round.depend_on_commit(commit);
     }
 
-    /// Whether the next requests, up to index `end`, have to wait for long commands. A fragment of a split transaction cannot.
+    #[inline(always)]
+    fn begin_section(&mut self, core: &mut Core, next: Option<&Section>) {
+        self.section_end = next.map_or(self.end, |it| it.first as usize);
+        let previous = (self.section.first as usize).checked_sub(1);
+        self.replies_from = previous.map_or(0, |it| self.ends[it]);
+        (self.begun, self.lent_bytes) = (core.cx.clock.last(), 0);
+        if self.section.is_tracked {
+            core.clients.outbox.begin_fragment(self.fragment.home);
+        }
+    }
+
+    #[inline(always)]
+    fn end_section(&mut self, core: &mut Core) {
+        self.section.spent += core.cx.clock.last().saturating_sub(self.begun);
+        self.section.dependency.merge(core.cx.dependency.take());
+        if core.clients.outbox.acks.is_noted()
+            && let Some(request) = self.fragment.requests.get(self.section.first as usize)
+        {
+            let cores = &mut self.section.extras().ack_cores;
+            cores.extend(
+                core.clients
+                    .outbox
+                    .acks
+                    .take(self.fragment.caller_of(request).client),
+            );
+            cores.sort_unstable();
+            cores.dedup();
+        }
+    }
+
+    /// Whether the current section may stop, and continue after other clients' requests.
+    #[inline]
+    fn may_stop(&self) -> bool {
+        !self.is_split || self.section.is_whole
+    }
+
+    /// Leaves the rest of a section that has stopped to its home core. False if the whole fragment has to stop.
+    #[cold]
+    fn skip_section(&mut self, core: &Core) -> bool {
+        if core.cx.stopping || self.needs_all {
+            return false;
+        }
+        if self.ends.len() < self.section_end && (self.is_split || self.section.is_waiting()) {
+            assert!(
+                self.section.is_whole,
+                "a batch that spans shards runs atomically"
+            );
+            self.section.extras().skipped_from = Some(self.ends.len());
+            self.ends.resize(self.section_end, self.out.len());
+        }
+        self.is_split || !self.held[0].blocked.has_ready()
+    }
+
+    /// Runs the next request or EXEC. False if the section has to stop.
+    #[inline(always)]
+    fn run_next(&mut self, core: &mut Core) -> bool {
+        let (fragment, index, is_exclusive) = (self.fragment, self.ends.len(), self.held.len() > 1);
+        let request = &fragment.requests[index];
+        self.prefetch(core);
+        let now = core.cx.clock.refresh(core.cx.observatory.scale);
+        if is_exclusive {
+            core.cx.advance_clocks(self.held, now);
+            let found = self
+                .held
+                .binary_search_by_key(&request.shard, |it| it.index as u16);
+            self.at = found.unwrap_or(0);
+        } else {
+            core.cx.advance_clock(&mut self.held[0]);
+        }
+        // A transaction that arrived during the script has stopped the clock. It runs first, and so does serving blocked clients.
+        if self.follows_slow_script && self.held[0].time() < now
+            || self.is_split && self.section.is_whole && self.held[0].blocked.has_ready()
+        {
+            return false;
+        }
+        while let [first, later @ ..] = self.execs
+            && first.requests.start < index
+        {
+            self.execs = later;
+        }
+        let exec = self
+            .execs
+            .first()
+            .filter(|unit| unit.requests.start == index);
+        if core.cx.links.locks.has_any()
+            && self.awaits_key(core, exec.map_or(index + 1, |it| it.requests.end))
+        {
+            return false;
+        }
+        if is_exclusive && fragment.requests.len() > 1 {
+            // Requests with the same command share a transaction in the logs, which ties them together once.
+            let continues = exec.is_none() && self.unit.0 == Some(request.command);
+            // A script that becomes busy sends earlier pushes, so their writes must be logged without it.
+            if !continues || fragment.scripts > 0 && core.clients.has_pushes() {
+                self.end_unit(core);
+                self.unit = (Some(request.command), begin_unit_on(self.held));
+            }
+        }
+        match exec {
+            Some(unit) => self.run_exec(core, unit),
+            None => self.run_alone(core, request),
+        }
+        if !self.shown.is_empty() {
+            send_to_monitors(&mut core.cx, std::mem::take(&mut self.shown));
+        }
+        if self.ends.len() == index || core.cx.stopping || self.needs_all {
+            return false;
+        }
+        let strings = &mut self.held[self.at].shared_strings;
+        if !strings.is_empty() {
+            self.lent_bytes += strings.iter().map(|it| it.text.len()).sum::<usize>();
+            self.section.extras().lent.append(strings);
+        }
+        if self.section.is_tracked {
+            self.append_invalidations(core, request);
+        }
+        if self.out.len() - self.replies_from + self.lent_bytes > self.section.reply_budget
+            || self.section.has(|it| it.is_over_budget)
+        {
+            self.drop_replies();
+        }
+        self.follows_slow_script =
+            fragment.is_sequential && fragment.scripts > 0 && core.cx.scripting.was_slow();
+        if self.held.iter().any(|shard| shard.blocked.has_ready()) {
+            let is_served = core.unblock_held(self.held);
+            self.commit = self.commit.max(self.held[0].uncommitted);
+            if !is_served && !self.is_split {
+                return false;
+            }
+        }
+        !self.section.has(|it| it.blocked.is_some())
+    }
+
+    /// Drops the replies of a client that will be closed. Its writes still run, because those on other shards may have.
+    #[cold]
+    fn drop_replies(&mut self) {
+        let (extras, start) = (self.section.extras(), self.replies_from);
+        (extras.is_over_budget, extras.lent) = (true, Vec::new());
+        self.out.truncate(start);
+        self.out.shrink_to(2 * start);
+        let dropped = self.ends.iter_mut().rev().take_while(|end| **end > start);
+        dropped.for_each(|end| *end = start);
+    }
+
+    /// Prefetches what the next requests need, unless that was done for earlier ones.
+    #[inline(always)]
+    fn prefetch(&mut self, core: &mut Core) {
+        prefetch_spare(&self.out, 256);
+        prefetch_spare(&self.ends, 128);
+        if self.fragment.keys_before(self.ends.len() + 1) > self.prefetched {
+            self.prefetch_keys(core);
+        }
+    }
+
+    fn prefetch_keys(&mut self, core: &mut Core) {
+        let (fragment, index) = (self.fragment, self.ends.len());
+        let first = self.prefetched.max(fragment.keys_before(index));
+        self.prefetched = fragment.keys_before(self.end).min(first + LOOKAHEAD);
+        fragment.prefetch_window(index, LOOKAHEAD);
+        let db = fragment.caller_of(&fragment.requests[index]).db;
+        core.reading
+            .prefetch_held(self.held, db, &fragment.keys()[first..self.prefetched]);
+        if self.held.len() == 1 {
+            let covered =
+                (index..self.end).take_while(|at| fragment.keys_before(*at) < self.prefetched);
+            self.prefetch_elements(core, &fragment.requests[index..index + covered.count()]);
+        }
+    }
+
+    /// The number of the section's requests that workers are running.
+    #[inline]
+    fn long_commands(&self) -> usize {
+        self.section.extras.as_ref().map_or(0, |it| it.long.len())
+    }
+
+    /// Whether the next requests, up to index `end`, have to wait for long commands. A batch that spans shards cannot.
     #[cold]
     fn awaits_key(&mut self, core: &Core, end: usize) -> bool {
-        if self.is_split || self.long.last().is_some_and(|it| it.inputs.is_some()) {
+        if !self.may_stop()
+            || self
+                .section
+                .has(|it| it.long.last().is_some_and(|it| it.inputs.is_some()))
+        {
             return false;
         }
         let mut requests = self.fragment.requests[self.ends.len()..end].iter();
@@ -321,15 +407,17 @@ impl Execution<'_> {
                 &self.fragment.args(it),
             )
         });
-        self.awaited.extend(locked);
+        if let Some(lock) = locked {
+            self.section.extras().awaited.push(lock);
+        }
         // Until its batch has ended, a blocked client could not be unblocked or disconnected.
         let next = core
             .cx
             .table
             .by_id(self.fragment.requests[self.ends.len()].command);
         locked.is_some()
-            || self.long.len() >= READS_MAX
-            || !self.long.is_empty() && next.spec.flags.has(Flags::BLOCKING)
+            || self.long_commands() >= READS_MAX
+            || self.long_commands() > 0 && next.spec.flags.has(Flags::BLOCKING)
     }
 
     /// Prefetches what requests will read within collections, after their keys have been prefetched.
@@ -347,9 +435,9 @@ impl Execution<'_> {
         }
     }
 
-    /// Ends the unit on the held shards if it `is_open`, and forwards their writes to replicas ahead of later ones.
-    fn end_unit(&mut self, core: &mut Core, is_open: bool) {
-        if is_open {
+    /// Ends the unit on the held shards if it is open, and forwards their writes to replicas ahead of later ones.
+    fn end_unit(&mut self, core: &mut Core) {
+        if self.unit.1 {
             end_unit_on(&core.cx, self.held);
         }
         self.held
@@ -364,7 +452,7 @@ impl Execution<'_> {
         let is_part = |unit: &ExecUnit| !unit.is_whole && unit.requests.contains(&last);
         if !request.is_share() && !fragment.execs.iter().any(is_part) {
             let outbox = &mut core.clients.outbox;
-            outbox.move_invalidations(fragment.place, &mut self.out);
+            outbox.move_invalidations(self.section.place, &mut self.out);
             self.ends[last] = self.out.len();
         }
     }
@@ -385,10 +473,11 @@ impl Execution<'_> {
         let flags = command.spec.flags;
         let mut args = fragment.args(request);
         let may_wait = match flags.has(Flags::READONLY) {
-            true => self.long.len() < READS_MAX,
-            false => !self.is_split && fragment.shown.is_none(),
+            true => self.long_commands() < READS_MAX,
+            false => self.may_stop() && fragment.shown.is_none(),
         };
-        let resumed = self.long.pop_if(|it| it.inputs.is_some());
+        let extras = self.section.extras.as_mut();
+        let resumed = extras.and_then(|it| it.long.pop_if(|it| it.inputs.is_some()));
         let is_resumed = resumed.is_some();
         args.caller.waits = may_wait & !is_resumed & (args.caller.borrows | args.caller.primary);
         let refused = fragment.refusals.get(&self.ends.len());
@@ -418,7 +507,7 @@ impl Execution<'_> {
         if let Some(error) = refusal {
             core.cx.counters_of(command).rejected.add(1);
             self.refuse(core, &error);
-        } else if !(self.is_over_budget && flags.has(Flags::READONLY)) {
+        } else if !(self.section.has(|it| it.is_over_budget) && flags.has(Flags::READONLY)) {
             match command.spec.run {
                 Run::Shard(handler) if fragment.shown.is_none() && !command.follows_links => {
                     core.execute(
@@ -442,8 +531,10 @@ impl Execution<'_> {
         if core.long.started.is_some()
             && let Some(long) = core.long.started.take()
         {
-            self.awaited.push(long.number);
-            self.long
+            let extras = self.section.extras();
+            extras.awaited.push(long.number);
+            extras
+                .long
                 .push(reserve_reply(long, &mut self.out, &mut self.ends));
         } else if !self.needs_all {
             self.ends.push(self.out.len());
@@ -467,22 +558,22 @@ impl Execution<'_> {
         };
         let is_full = core.memory.is_short() && has(Flags::DENYOOM) && self.is_full(core);
         if unit.is_whole {
-            let watch = unit.watch.as_deref();
+            let (watch, caller) = (unit.watch.as_deref(), fragment.caller_of(&requests[0]));
             let is_broken =
                 watch.is_some_and(|it| end_watch_on(&core.cx, self.held, &it.token, &it.keys));
             let refused = fragment.refusals.get(&unit.requests.start);
             let refusal = match () {
                 () if refused.is_some() => refused.cloned(),
-                () if fragment.caller.primary || is_broken => None,
+                () if caller.primary || is_broken => None,
                 () if is_full => Some(ErrorReply::exec_abort(&ErrorReply::OUT_OF_MEMORY)),
                 () => {
                     let commands = requests
                         .iter()
                         .map(|it| (table.by_id(it.command), fragment.args(it)));
-                    redirection_on_held(&core.cx, self.held, &fragment.caller, commands)
+                    redirection_on_held(&core.cx, self.held, &caller, commands)
                 }
             };
-            let mut reply = Reply::new(&mut self.out, fragment.caller.resp3);
+            let mut reply = Reply::new(&mut self.out, caller.resp3);
             match &refusal {
                 Some(error) => self.refuse(core, error),
                 None if is_broken => reply.null_array(),
@@ -509,6 +600,7 @@ impl Execution<'_> {
             if self.needs_all {
                 break;
             }
+            self.prefetch(core);
             let mut args = fragment.args(request);
             (args.caller.deny_blocking, args.caller.borrows) = (true, false);
             self.execute(core, table.by_id(request.command), request, args);
@@ -574,17 +666,12 @@ impl Execution<'_> {
                     _ => unreachable!("{} has no shares", command.name),
                 }
                 let now = ticks();
-                self.share_ticks += now.wrapping_sub(core.cx.clock.last());
+                self.section.share_ticks += now.wrapping_sub(core.cx.clock.last());
                 return core.cx.clock.restart(now);
             }
             Run::Script { .. } => {
                 args.caller.borrows = false;
-                let client = self
-                    .client
-                    .as_mut()
-                    .expect("a script comes with its client");
-                client.db = args.caller.db;
-
+                let client = client_of(fragment, request);
                 self.needs_all = !match fragment.is_sequential {
                     true => core.run_script(client, self.held, command, &args, out),
                     false => core.run_confined_script(client, self.held, command, &args, out),
@@ -595,7 +682,8 @@ impl Execution<'_> {
                 };
             }
             Run::Client(handler) if command.spec.name != "WATCH" => {
-                let client = self.client.as_mut().expect("it comes with its client");
+                let client = &mut client_of(fragment, request)
+                    .stand_in(core.cx.clock.steady_ms(), &core.cx.users);
                 let (start, view) = (out.len(), &core.cx.view(core.cx.clock.unix_ms()));
                 let mut context = Invocation { client, core: view };
                 if let Err(error) =
@@ -621,7 +709,10 @@ impl Execution<'_> {
                 let outer = core.clients.outbox.buffer_script(Some(Vec::new()));
                 core.execute(shard, command, handler, &args, out);
                 let messages = core.clients.outbox.buffer_script(outer).unwrap_or_default();
-                return self.published.extend(messages.into_iter().map(|it| it.0));
+                for (message, _) in messages {
+                    self.section.extras().published.push(message);
+                }
+                return;
             }
             _ if command.publishes() => {
                 core.clients.outbox.is_publishing = true;
@@ -643,8 +734,14 @@ impl Execution<'_> {
             }
         };
         if let Some(wait) = wait {
-            let home = (fragment.home.into(), fragment.place);
-            self.blocked = Some(register(self.held, home, command, &args, wait));
+            let home = (fragment.home.into(), self.section.place);
+            self.section.extras().blocked = Some(register(self.held, home, command, &args, wait));
         }
     }
+}
+
+/// The client of a script or a client command.
+fn client_of<'a>(fragment: &'a Fragment, request: &FragmentRequest) -> &'a Client {
+    let client = fragment.stand_in(request).and_then(|it| it.downcast_ref());
+    client.expect("the request comes with its client")
 }

@@ -26,6 +26,7 @@ use crate::engine::persistence::load::check_loading;
 use crate::engine::persistence::snapshot::waits_for_snapshot;
 use crate::engine::replication::role::is_being_promoted;
 use crate::engine::request::admit::queue;
+use crate::engine::request::batch::stand_in;
 use crate::engine::request::busy::busy_error;
 use crate::engine::request::pause::{is_paused, may_write};
 
@@ -134,7 +135,7 @@ impl Core {
         let (db, multi) = (connection.client.db, connection.client.multi.take());
         let outer = cx.dependency.take();
         let outcome = batch
-            .returned_mut()
+            .own_fragments()
             .try_for_each(|fragment| readmit_fragment(cx, connection, fragment));
         connection.dependency.merge(cx.dependency.replace(outer));
         (connection.client.db, connection.client.multi) = (db, multi);
@@ -147,10 +148,8 @@ fn readmit_fragment(
     connection: &mut Connection,
     fragment: &mut Fragment,
 ) -> Result<(), Paused> {
-    if let Some(stand_in) = &mut fragment.client {
-        // Scripts check the permissions of their commands while they run.
-        *stand_in = connection.client.stand_in(cx.clock.steady_ms(), &cx.users);
-    }
+    // Scripts check the permissions of their commands while they run.
+    fragment.renew_stand_ins(|caller| stand_in(cx, &connection.client, caller.db));
     let mut index = fragment.ends.len();
     while let Some(request) = fragment.requests.get(index) {
         let execs = &fragment.execs;

@@ -24,20 +24,19 @@ use crate::keyspace::pins::Pin;
 use crate::mesh::Fragment;
 use crate::mesh::long_commands::{Guard, KeyLocks, LongCommand, Outcome, PATTERNS_LOCK, slot_lock};
 use crate::mesh::message::CoreMessage;
+use crate::mesh::section::Section;
 use crate::mesh::sync::lock;
 use crate::net::{Awaited, Batch, Connection};
 use crate::observe::Observatory;
-use crate::resp::request::{Args, OwnedArgs};
+use crate::resp::request::{Args, Caller, OwnedArgs};
 use crate::resp::{ErrorReply, Lent};
 use crate::shard::offload::{Suspended, Workers};
 use crate::shard::{Class, Freeing, Shards, offload};
 use crate::structures::entry::Text;
-use crate::transaction::plan::Order;
 
 use crate::engine::context::{Context, Held, shard_for};
 use crate::engine::core::Core;
 use crate::engine::request::pipeline::Flow;
-use crate::engine::request::plan::Plan;
 use crate::engine::request::suspend::Continuation;
 
 /// The most long reads of a fragment at a time. The client's output limit is checked between such groups.
@@ -213,12 +212,13 @@ impl Core {
         args: &Args<'_>,
     ) {
         let long = self.long.started.take().expect("the command is long");
-        let (batch, pool) = self.open_batch(connection, &Plan::new(1, Order::Split));
-        let fragment = batch.push(shard, command, args, pool);
-        fragment.awaited.push(long.number);
-        fragment
-            .long
-            .push(reserve_reply(long, &mut fragment.out, &mut fragment.ends));
+        let mut batch = self.new_batch(connection, false);
+        let fragment = batch.push(shard, command, args, &mut self.exchange.pool);
+        let long = reserve_reply(long, &mut fragment.out, &mut fragment.ends);
+        let extras = fragment.last_section().extras();
+        extras.awaited.push(long.number);
+        extras.long.push(long);
+        connection.batch = Some(batch);
     }
 
     /// Before a write runs again: gives its handler the worker's result, unless a key has changed in spite of its lock.
@@ -321,29 +321,46 @@ impl Core {
     /// Suspends a batch that is back until its locks are released, and then inserts the workers' replies. True if it has to wait.
     #[cold]
     pub(super) fn awaits_workers(&mut self, connection: &Connection, batch: &mut Batch) -> bool {
-        let (mut in_flight, mut waits) = (batch.in_flight.take().unwrap_or_default(), false);
-        for fragment in batch.returned_mut() {
+        let (mut in_flight, mut waits, mut resumed) =
+            (batch.in_flight.take(), false, batch.resumed);
+        batch.for_each_section(|section| {
+            if waits || !section.is_waiting() {
+                return;
+            }
             let resume = || self.cx.callback(CoreMessage::Resume(connection.place));
-            let mut locks = fragment.awaited.iter();
-            waits = locks.any(|it| self.cx.links.locks.wait(*it, resume()));
+            let locks = &mut section.extras().awaited;
+            waits = locks
+                .iter()
+                .any(|it| self.cx.links.locks.wait(*it, resume()));
             if waits {
                 let begun = &mut self.clients.suspended.begun;
                 begun.insert(connection.place.index, Continuation::Batch);
-                break;
+                return;
             }
-            fragment.awaited.clear();
-            self.insert_replies(fragment, &mut in_flight);
-        }
-        batch.in_flight = Some(in_flight);
+            locks.clear();
+            resumed = self.cx.clock.last();
+            self.insert_replies(
+                section,
+                connection.client.caller(),
+                in_flight.get_or_insert_default(),
+            );
+        });
+        (batch.in_flight, batch.resumed) = (in_flight, resumed);
         waits
     }
 
-    fn insert_replies(&mut self, fragment: &mut Fragment, in_flight: &mut Vec<Arc<InFlight>>) {
-        let write = fragment.long.last().filter(|it| it.inputs.is_some());
-        fragment.spent.0 += write
+    fn insert_replies(
+        &mut self,
+        section: &mut Section,
+        caller: Caller,
+        in_flight: &mut Vec<Arc<InFlight>>,
+    ) {
+        let extras = section.extras.get_or_insert_default();
+        let write = extras.long.last().filter(|it| it.inputs.is_some());
+        section.spent += write
             .and_then(|it| Some(lock(&it.outcome).as_ref()?.1))
             .unwrap_or(0);
-        for long in fragment.long.extract_if(.., |it| it.inputs.is_none()) {
+        for long in extras.long.extract_if(.., |it| it.inputs.is_none()) {
             let (command, at) = (self.cx.table.by_id(long.command), long.at);
             let (outcome, spent) = lock(&long.outcome).take().expect("the worker has finished");
             in_flight.push(long.memory);
@@ -353,26 +370,21 @@ impl Core {
                 Outcome::Failed(error) => self.cx.failed(command, &error, &mut pieces[0], 0),
                 Outcome::Prepared(_) => unreachable!("{} only reads", command.name),
             }
-            fragment.spent = (fragment.spent.0 + spent, self.cx.clock.last());
+            section.spent += spent;
             let bytes = pieces.iter().map(Vec::len).sum();
-            self.command_log.count_run(
-                &self.cx,
-                command,
-                &long.args.args(fragment.caller),
-                spent,
-                bytes,
-            );
+            self.command_log
+                .count_run(&self.cx, command, &long.args.args(caller), spent, bytes);
             pieces.retain(|piece| !piece.is_empty());
             pieces.last_mut().and_then(Vec::pop); // `reserve_reply` has written the last byte
-            let index = fragment.lent.partition_point(|it| it.at <= at);
+            let index = extras.lent.partition_point(|it| it.at <= at);
             let pieces = pieces.into_iter().map(|piece| Lent {
                 at,
                 text: Text::new(piece),
             });
-            fragment.lent.splice(index..index, pieces);
+            extras.lent.splice(index..index, pieces);
         }
-        fragment.is_over_budget |=
-            fragment.lent.iter().map(|it| it.text.len()).sum::<usize>() > fragment.reply_budget;
+        extras.is_over_budget |=
+            extras.lent.iter().map(|it| it.text.len()).sum::<usize>() > section.reply_budget;
     }
 }
 

@@ -8,7 +8,8 @@
 //! - `dispatch.rs`: runs one request or adds it to a batch; `wide.rs` has those that are not for a single key
 //! - `grouped.rs`: asks other cores once for several requests
 //! - `admit.rs`: admits new requests; `gate.rs` has the checks, which a resumed batch passes again; `pause.rs` applies pauses
-//! - `batch.rs`: fills a pipeline batch and writes its replies
+//! - `batch.rs`: fills a pipeline batch; `stream.rs` does so with the transactions of a primary
+//! - `launch.rs`: sends a group of batches on its path; `finish.rs` takes it back and writes the replies
 //! - `forward.rs`: moves fragments between cores, through the queues in `exchange.rs`
 //! - `fragment.rs`: executes a fragment on its shard
 //! - `execute.rs`: runs a handler and counts it; `long_command.rs` passes long work to a worker thread
@@ -22,11 +23,13 @@ pub(crate) mod busy;
 mod dispatch;
 pub(crate) mod exchange;
 pub(crate) mod execute;
+mod finish;
 pub(crate) mod forward;
 pub(crate) mod fragment;
 mod gate;
 mod grouped;
 pub(crate) mod input;
+mod launch;
 pub(crate) mod long_command;
 pub(crate) mod long_input;
 pub(crate) mod parse;
@@ -36,6 +39,7 @@ pub(crate) mod plan;
 pub(crate) mod preload;
 pub(crate) mod query;
 mod refuse;
+mod stream;
 pub(crate) mod suspend;
 mod wide;
 pub(crate) mod window;

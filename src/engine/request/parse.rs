@@ -18,10 +18,12 @@ use crate::resp::request::{Args, Key, KeyHash, Span};
 use crate::ring::Completion;
 use crate::shard::Shard;
 use crate::structures::entry::Text;
+use crate::structures::table::prefetch;
 
 use crate::engine::cluster::restore::HEAVY;
 use crate::engine::context::Context;
 use crate::engine::request::pipeline::Requests;
+use crate::engine::request::stream::TRANSACTION_REQUESTS_MAX;
 
 /// Requests that are parsed together.
 pub(crate) const LOOKAHEAD: usize = 32;
@@ -43,7 +45,7 @@ pub(crate) struct Item {
     /// Offset of its end.
     pub end: u32,
     /// Index of the argument that `slot` and `hash` belong to; zero for none.
-    key: u8,
+    pub(super) key: u8,
     pub(super) slot: u16,
     pub(super) hash: u64,
 }
@@ -76,7 +78,7 @@ impl Item {
 
     /// Its first key with its hash, unless that is a long argument; `spans` are those of all requests.
     pub(super) fn key<'a>(&self, bytes: &'a [u8], spans: &[Span]) -> Option<(u64, &'a [u8])> {
-        let place = usize::from(self.command?.first_key);
+        let place = usize::from(self.key);
         let spans = &spans[self.spans_from as usize..self.spans_to as usize];
         let span = spans.get(place).filter(|_| place > 0)?;
         let key = bytes
@@ -168,7 +170,7 @@ impl Reading {
         }
     }
 
-    /// Parses some more requests in `bytes`.
+    /// Parses some more requests in `bytes`. With several shards, each transaction of a primary is parsed by itself, and whole.
     pub fn parse(
         cx: &Context,
         connection: &mut Connection,
@@ -189,9 +191,18 @@ impl Reading {
             connection.client.heavy = false;
             connection.client.refresh();
         }
-        let most = items.len() + LOOKAHEAD;
+        let mut most = items.len() + LOOKAHEAD;
+        let (caller, is_stream) = (
+            connection.client.caller(),
+            connection.client.primary && cx.shards > 1,
+        );
         while items.len() < most {
             let known = spans.len();
+            if is_stream {
+                // It was received too long ago to be in the cache.
+                prefetch(bytes.as_ptr().wrapping_add(at + 1024));
+                prefetch(bytes.as_ptr().wrapping_add(at + 1024 + 64));
+            }
             if bytes.get(at).is_some_and(|&byte| byte != b'*') {
                 if connection.client.primary && !matches!(bytes[at], b'\r' | b'\n') {
                     return Stop::Failed(b"what a primary sends begins with '*'".to_vec());
@@ -220,8 +231,7 @@ impl Reading {
                     if spans.len() == known {
                         continue; // an empty line
                     }
-                    let args = Args::new(bytes, &spans[known..], connection.client.caller())
-                        .with_apart(apart);
+                    let args = Args::new(bytes, &spans[known..], caller).with_apart(apart);
                     let command = cx.table.find(args.get(0));
                     let (mut slot, mut hash) = (0, 0);
                     let key = command.map_or(0, |command| routing_key(command, &args));
@@ -229,6 +239,13 @@ impl Reading {
                         let key = args.get(key);
                         let key = Key::new(key);
                         (slot, hash) = (key.slot, key.hash);
+                    } else if is_stream {
+                        match command.map(|it| it.spec.name) {
+                            Some("MULTI") if items.is_empty() => most = TRANSACTION_REQUESTS_MAX,
+                            Some("MULTI") => return Stop::More(at - length),
+                            Some("EXEC") => most = 0,
+                            _ => {}
+                        }
                     }
                     items.push(Item {
                         command,

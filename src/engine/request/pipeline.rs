@@ -6,7 +6,7 @@
 //! | preload | `Core::preload`, only with cold values | their values are in memory |
 //! | plan | `Core::plan` | a [`Plan`] for the first of them |
 //! | run | `Core::dispatch`, for each request | a [`Flow`]; the request has run on the home shard, or has joined the batch |
-//! | | `Core::launch_batch` | the batch takes the forward, split or exclusive path |
+//! | | `Core::launch_batch` | the batch joins a group, which takes the forward, split or exclusive path |
 //! | commit | `Core::log_changes`, `Core::finish_batch` | its writes are in the logs of all its shards |
 //! | reply | `Core::send_replies` | one send for each connection |
 //!
@@ -55,12 +55,12 @@ pub(super) struct Requests {
 }
 
 /// The progress through one connection's input.
-struct Cursor {
+pub(super) struct Cursor {
     /// The bytes and the number of the requests that have begun.
-    bytes: usize,
-    requests: usize,
+    pub bytes: usize,
+    pub requests: usize,
     /// How many more may begin in this event-loop iteration.
-    budget: u32,
+    pub budget: u32,
     /// The long arguments of the first request, until it has begun.
     long: Option<Box<LongInput>>,
 }
@@ -72,7 +72,7 @@ impl Cursor {
     }
 
     #[inline]
-    fn advance(&mut self, item: &Item) {
+    pub fn advance(&mut self, item: &Item) {
         let weight = item.command.map_or(1, |it| it.weight.into());
         (self.bytes, self.requests) = (item.end as usize, self.requests + 1);
         self.budget = self.budget.saturating_sub(weight);
@@ -112,6 +112,7 @@ impl Core {
         self.count_unbatched(connection, cursor.requests);
         if let Some(batch) = &mut connection.batch {
             batch.rewind.keep(&bytes[..cursor.bytes]);
+            batch.bytes = cursor.bytes;
         }
         self.launch_batch(connection);
         let spare = self.clients.connections.spare_buffers();
@@ -133,6 +134,12 @@ impl Core {
         items.clear();
         let (cx, long) = (&self.cx, cursor.long_arguments());
         let mut stop = Reading::parse(cx, connection, bytes, long, cursor.bytes, (spans, items));
+        if connection.client.primary
+            && let Some(flow) =
+                self.batch_stream(connection, bytes, (spans, items, &mut stop), cursor)
+        {
+            return flow;
+        }
         let mut grouped = 0;
         if items.len() > 1 && items[0].names_subcommand() && cursor.long.is_none() {
             let most = cursor.budget as usize;

@@ -32,7 +32,7 @@ pub(crate) struct Plan {
     pub revisits: bool,
     /// It is a single request, and no other has been parsed behind it.
     pub is_lone: bool,
-    /// They have one key each, join a batch, and have passed admission together.
+    /// They have one key each or are PUBLISH, join a batch, and have passed admission together.
     pub is_admitted: bool,
     /// It would be the only request in its batch, and no other input waits. Running it inline on a borrowed shard saves the batch.
     pub may_borrow: bool,
@@ -111,12 +111,15 @@ impl Core {
             observed: observed_flags(self),
         };
         match self.plan_single_keys(connection, (all, items), conditions) {
+            Some(plan) if items.iter().any(is_publish) && !connection.client.primary => {
+                self.await_subscribers(connection, items).map(|()| plan)
+            }
             Some(plan) => Ok(plan),
             None => self.plan_in_full(connection, (all, items), needs, conditions),
         }
     }
 
-    /// A shortcut for the most frequent input: commands with one key each, whose order no other client can observe.
+    /// A shortcut for the most frequent input: commands with one key each and pipelined PUBLISH, whose order no other client can observe.
     #[inline]
     fn plan_single_keys(
         &self,
@@ -129,7 +132,7 @@ impl Core {
         let observed = conditions.observed?;
         let fits = |item: &Item| {
             item.command.is_some_and(|command| {
-                command.has_one_key()
+                (command.has_one_key() || items.len() > 1 && is_publish(item))
                     && !command.spec.flags.any(observed)
                     && !cx.crosses_link(command, || item.hashed_args(all))
             })
@@ -143,7 +146,10 @@ impl Core {
         if !applies {
             return None;
         }
-        let is_local = |item: &Item| Some(shard_of(item.slot, cx.shards) as u16) == home;
+        let is_local = |item: &Item| {
+            Some(shard_of(item.slot, cx.shards) as u16) == home
+                || is_publish(item) && home.is_some()
+        };
         let plan = match open.is_none() && items.iter().all(is_local) {
             true => Plan::new(items.len(), Order::Alone),
             false => Plan {
@@ -189,7 +195,14 @@ impl Core {
         needs.resize_with(items.len(), OnceCell::new);
         let window = Window::new(self, &connection.client, (all, items), needs, conditions);
         let need = |index| window.need(index);
-        let (count, order) = plan::plan(&window.orders, open, home, need).ok_or(Flow::Hold)?;
+        // A first key on another shard saves finding the shards of all others.
+        let is_remote = items[0].key > 0
+            && shard_of(items[0].slot, cx.shards) != cx.index
+            && window
+                .running(0)
+                .is_some_and(|it| matches!(it.spec.run, Run::Keys { .. }));
+        let (count, order) = plan::plan(&window.orders, open, home.filter(|_| !is_remote), need)
+            .ok_or(Flow::Hold)?;
         // The home shard's log keeps the order of its own writes.
         let stays_in_one_log = || {
             let mut owners = (0..count).flat_map(|index| &need(index).owners);
@@ -239,6 +252,15 @@ impl Core {
             false => Ok(()),
         }
     }
+}
+
+/// Whether a request publishes, and needs no particular shard for that.
+#[inline]
+fn is_publish(item: &Item) -> bool {
+    item.key == 0
+        && item
+            .command
+            .is_some_and(|it| it.publishes() && it.spec.keys.is_empty())
 }
 
 /// Whether one of these requests may publish. With several shards, [`Window`] finds that out.

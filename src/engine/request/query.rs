@@ -144,7 +144,7 @@ impl Core {
                 .suspend(connection, Continuation::Query(running));
             return signal.subscribe(self.cx.callback(CoreMessage::Resume(place)));
         }
-        let mut batch = self.new_batch(connection);
+        let mut batch = self.new_batch(connection, false);
         let RunningQuery {
             query,
             command,
@@ -166,9 +166,11 @@ impl Core {
         batch.query = Some(running);
         if !is_split {
             connection.state.wait_for(Awaited::Batch);
-            for (shard, fragment) in batch.launch() {
+            let mut group = batch.launch();
+            for (shard, fragment) in group.launch() {
                 self.exchange.pass_to(shard.into(), fragment);
             }
+            self.exchange.pool.put(group);
         }
         connection.batch = Some(batch);
     }
@@ -183,9 +185,8 @@ impl Core {
         let query = &mut running.query;
         let recent = self.queries.recent_ticks(query);
         *recent -= *recent / 4;
-        connection.timing.execution += batch.returned().map(|it| it.spent.0).max().unwrap_or(0);
-        for fragment in batch.returned_mut() {
-            *recent = fragment.share_ticks.max(*recent);
+        for fragment in batch.own_fragments() {
+            *recent = fragment.last_section().share_ticks.max(*recent);
             query
                 .jobs
                 .extend(fragment.job.take().and_then(|job| job.downcast().ok()));
@@ -296,15 +297,15 @@ pub(crate) fn run_job(cx: &mut Context, shard: &mut Shard, fragment: &mut Fragme
     job.run(shard);
     cx.note_index_backlog(shard);
     cx.clock.restart(ticks());
-    fragment.share_ticks = cx
-        .clock
-        .last()
-        .saturating_sub(begun)
-        .max(fragment.share_ticks);
-    fragment.spent = (fragment.spent.0 + cx.clock.last().saturating_sub(begun), 0);
+    let (section, spent) = (
+        &mut fragment.sections[0],
+        cx.clock.last().saturating_sub(begun),
+    );
+    section.share_ticks = section.share_ticks.max(spent);
+    section.spent += spent;
+    section.dependency.merge(cx.read_dependency(shard, None));
     fragment.commit = fragment.commit.max(cx.uncommitted(shard));
-    fragment.dependency.merge(cx.read_dependency(shard, None));
     fragment.ends.resize(1, 0);
-    let is_slow = cx.observatory.scale.ns(fragment.share_ticks) > SLOW_SLICE_NS;
+    let is_slow = cx.observatory.scale.ns(section.share_ticks) > SLOW_SLICE_NS;
     job.is_done() || is_slow || job.slices.is_multiple_of(SLICES_PER_ROUND)
 }

@@ -62,6 +62,7 @@ impl Core {
     /// Most are refused.
     #[cold]
     pub(crate) fn abandon_stalled(&mut self) {
+        self.exchange.launch_open(&self.cx, &mut self.transactions);
         let running = self.cx.scripting.scripts().scripts.busy_ones();
         let is_busy = |shard: &u16| running.iter().any(|one| one.shards.contains(shard));
         let runs_here = self.cx.scripting.runs(); // so that nothing else runs here until it ends
@@ -189,15 +190,9 @@ impl Core {
     /// Refuses all requests of a split transaction that was given up.
     fn refuse_split(&mut self, transaction: &Transaction) {
         let error = ErrorReply::exec_abort(&busy_error(&self.cx));
-        let connection = self
-            .clients
-            .connections
-            .get_mut(transaction.place.index as usize);
-        if let Some(batch) = connection.and_then(|it| it.batch.as_mut()) {
-            batch.refuse_execs(error);
-        }
         for &shard in &transaction.participants {
             let mut fragment = transaction.take_fragment(shard.into());
+            self.exchange.pool.get(fragment.group).exec_refusal = Some(error.clone());
             refuse_fragment(&mut self.cx, &mut fragment);
             self.on_fragment(fragment);
         }
@@ -274,7 +269,7 @@ impl Core {
 /// Whether refusing this fragment alone keeps every request atomic: it has no part of a write or EXEC that spans shards.
 fn may_fail_alone(cx: &Context, fragment: &Fragment) -> bool {
     let mut shares = fragment.requests.iter().filter(|it| it.is_share());
-    !fragment.caller.primary
+    !fragment.is_replayed()
         && fragment.execs.iter().all(|exec| exec.is_whole)
         && !shares.any(|it| cx.table.by_id(it.command).spec.flags.any(Flags::CHANGES))
 }

@@ -1,10 +1,12 @@
 //! The transactions that this core has begun.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::base::clock::ticks;
 use crate::command::client::{PlanFn, Reload};
 use crate::command::table::Registered;
+use crate::mesh::Fragment;
 use crate::persistence::rdb::Restoring;
 use crate::resp::request::OwnedArgs;
 use crate::transaction::Transaction;
@@ -13,6 +15,12 @@ use crate::engine::cluster::migrate::Migrating;
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::transaction::multi::Exec;
+
+/// Only the last fragment of a split transaction wakes its home core. If several connections share the transaction, that core also
+/// collects finished fragments at this interval, so that a slow shard does not hold up the batches that do not need it.
+const COLLECT_NS: u64 = 2_000_000;
+/// The same while nothing else wakes the core. The timer nearly always expires in vain, so it is longer.
+const COLLECT_SLEEP: Duration = Duration::from_millis(8);
 
 /// What to do with lent shards for a connection.
 pub(crate) enum ShardsTask {
@@ -38,6 +46,10 @@ pub(crate) type AllShardsTask = Box<dyn FnOnce(&mut Core, &mut Held)>;
 pub(crate) struct Transactions {
     /// Begun, but not in the participants' queues yet.
     pub(super) to_schedule: Vec<Arc<Transaction>>,
+    /// A connection of those has written to the home shard in this round, which has to be logged first.
+    pub follows_writes: bool,
+    /// The split transactions of several connections, each with the clock ticks of its start or its last collection.
+    shared: Vec<(Arc<Transaction>, u64)>,
     /// In the queues, or gathering their shards.
     pub(super) under_way: Vec<Arc<Transaction>>,
     /// The transaction to which this core's shard was lent last, until it is back.
@@ -56,6 +68,52 @@ impl Transactions {
     /// Adds a transaction, which is scheduled at the end of the turn.
     pub fn add(&mut self, transaction: Transaction) {
         self.to_schedule.push(Arc::new(transaction));
+    }
+
+    /// Adds a split transaction with the fragments of this many batches.
+    pub fn add_split(
+        &mut self,
+        cx: &Context,
+        batches: usize,
+        fragments: Vec<(u16, Box<Fragment>)>,
+    ) {
+        let number = || cx.observatory.snapshots.log.number();
+        let split = Arc::new(Transaction::split(cx.index, batches, fragments, number));
+        cx.counters().transactions.add(1);
+        self.shared
+            .extend((batches > 1).then(|| (split.clone(), ticks())));
+        self.to_schedule.push(split);
+    }
+
+    /// Takes the fragments of complete split transactions, and the finished ones of those that are shared and late.
+    pub(super) fn take_fragments(&mut self, cx: &Context, into: &mut impl Extend<Box<Fragment>>) {
+        self.under_way.retain(|it| !it.is_taken());
+        for split in self
+            .under_way
+            .extract_if(.., |it| it.is_split() && it.is_complete())
+        {
+            into.extend(split.take_finished());
+        }
+        self.shared
+            .retain(|(it, _)| !it.is_complete() && !it.is_given_up());
+        if self.shared.is_empty() {
+            return;
+        }
+        let (now, interval) = (ticks(), cx.observatory.scale.ticks(COLLECT_NS));
+        for (split, since) in &mut self.shared {
+            if now.saturating_sub(*since) >= interval {
+                *since = now;
+                into.extend(split.take_finished());
+            }
+        }
+    }
+
+    /// How long the core may sleep before it has to collect fragments.
+    pub fn sleep_limit(&self) -> Duration {
+        match self.shared.is_empty() {
+            true => Duration::MAX,
+            false => COLLECT_SLEEP,
+        }
     }
 
     /// All transactions that have not ended.

@@ -12,14 +12,22 @@ use crate::transaction::{Outcome, Transaction, Work};
 
 use crate::engine::context::Context;
 use crate::engine::core::Core;
-use crate::engine::request::forward::BORROW_MAX;
+use crate::engine::request::forward::{BORROW_MAX, BORROWED_APPENDS_MAX};
 
 impl Core {
     /// Serves the queues of sleeping participants of a transaction that has just been scheduled.
     pub(crate) fn fetch_shards(&mut self, transaction: &Arc<Transaction>) {
         let is_worth_it = match &transaction.work {
             Work::Lend | Work::Batch { .. } => true,
-            Work::Split(split) => split.is_quick(BORROW_MAX / 8),
+            Work::Split(split) => {
+                let appends = if self.cx.config.appendonly {
+                    split.writers()
+                } else {
+                    0
+                };
+                split.is_quick(BORROW_MAX.min(split.batches * BORROW_MAX / 8))
+                    && (split.batches == 1 || appends <= BORROWED_APPENDS_MAX)
+            }
         };
         if !self.cx.config.borrow || !is_worth_it {
             return;

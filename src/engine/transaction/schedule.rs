@@ -16,25 +16,11 @@ use crate::transaction::{Outcome, Transaction, Work};
 use crate::engine::clients::monitor::feed_monitors;
 use crate::engine::context::{Context, Held, shard_refs};
 use crate::engine::core::Core;
-use crate::engine::persistence::log::Aof;
 use crate::engine::persistence::slow_disk::note_read_of;
 use crate::engine::replication::apply::replay_held;
 use crate::engine::request::forward::{BORROW_MAX, FRAGMENTS_AHEAD};
 use crate::engine::request::suspend::Continuation;
 use crate::engine::transaction::pending::{AllShardsTask, ShardsTask};
-
-impl Aof {
-    /// Hands in the outcomes of fragments that have run, once what they have recorded is written.
-    fn submit_fragments(&mut self, cx: &mut Context, ran: &mut Vec<(Arc<Transaction>, Outcome)>) {
-        if !ran.is_empty() {
-            self.flush_home(cx);
-            let own = cx.index;
-            for (transaction, outcome) in ran.drain(..) {
-                self.submit_outcome(cx, transaction, own, outcome);
-            }
-        }
-    }
-}
 
 impl Core {
     /// Runs a task with these shards: at once if they are parked, otherwise as a transaction that the connection waits for.
@@ -109,12 +95,14 @@ impl Core {
     /// Takes all participants' shards without waiting, or none. Requests that were sent to them from here, or are queued for
     /// them, must run first.
     pub(crate) fn borrow_all(&mut self, participants: &[u16]) -> Option<Held> {
+        self.aof.flush_fragments(&mut self.cx); // the caller may keep the home shard for long
         let only_home = participants
             .iter()
             .all(|&one| usize::from(one) == self.cx.index);
         if only_home && self.cx.shards > 1 && self.cx.link().has_passed(self.cx.links.barrier()) {
             return self.cx.shard.take().map(|shard| vec![shard]); // like any local command
         }
+        self.exchange.launch_open(&self.cx, &mut self.transactions);
         if (!self.cx.config.borrow && !only_home) || self.transactions.has_new() {
             return None; // an earlier transaction of this core must not be passed
         }
@@ -153,18 +141,30 @@ impl Core {
         Some(held)
     }
 
-    /// Puts this core's new transactions into their participants' queues.
+    /// Launches the open group, schedules this core's new transactions, and runs its own part of them.
     pub(crate) fn schedule(&mut self) {
-        if self.transactions.to_schedule.is_empty() {
-            return;
+        self.exchange.launch_open(&self.cx, &mut self.transactions);
+        if self.transactions.has_new() {
+            self.enqueue_new(true);
+            self.serve_queue(true);
+            // This core may have been the last participant, and no other core will wake it.
+            self.take_complete();
         }
+    }
+
+    /// Puts this core's new transactions into their participants' queues. Unless it `may_borrow`, nothing runs on this core.
+    pub(crate) fn enqueue_new(&mut self, may_borrow: bool) {
         // The connections' earlier writes, and the pushes that they have caused.
-        self.aof.flush_home(&mut self.cx);
+        if std::mem::take(&mut self.transactions.follows_writes)
+            || !self.transactions.to_schedule.iter().all(|it| it.is_split())
+        {
+            self.aof.flush_home(&mut self.cx);
+        }
         self.flush_pushes();
         let new = std::mem::take(&mut self.transactions.to_schedule);
         self.transactions.under_way.extend(new.iter().cloned());
         let scheduled = self.cx.links.schedule(new.clone());
-        for transaction in &new {
+        for transaction in new.iter().filter(|_| may_borrow) {
             self.fetch_shards(transaction);
         }
         for participant in scheduled {
@@ -180,9 +180,6 @@ impl Core {
         if new.iter().any(is_large) {
             self.cx.ring.submit(); // the wake-ups, before this core runs its own fragments
         }
-        self.serve_queue(true);
-        // This core may have been the last participant, and no other core will wake it.
-        self.take_complete();
     }
 
     /// The same for a server with a single shard. The shard was lent when these transactions began, to a thread that reads
@@ -229,6 +226,7 @@ impl Core {
             {
                 self.flush_invalidations(&ran);
                 self.aof.submit_fragments(&mut self.cx, &mut ran);
+                self.aof.flush_fragments(&mut self.cx);
                 self.cx.ring.submit();
             }
             self.cx.link().unschedule();
@@ -291,18 +289,11 @@ impl Core {
         }
     }
 
-    /// Finishes the split transactions of this core whose fragments have all run.
+    /// Takes back the fragments of this core's split transactions that have run.
     pub(crate) fn finish_splits(&mut self) {
-        self.transactions.under_way.retain(|it| !it.is_taken());
-        let is_done = |it: &mut Arc<Transaction>| it.is_split() && it.is_complete();
         let mut fragments = SmallVec::<[_; 2 * FRAGMENTS_AHEAD]>::new();
-        for transaction in self.transactions.under_way.extract_if(.., is_done) {
-            for &shard in &transaction.participants {
-                let fragment = transaction.take_fragment(shard.into());
-                fragment.prefetch();
-                fragments.push(fragment);
-            }
-        }
+        self.transactions.take_fragments(&self.cx, &mut fragments);
+        fragments.iter().for_each(|it| it.prefetch());
         fragments.iter().for_each(|it| it.prefetch_replies());
         for fragment in fragments.drain(..) {
             self.on_fragment(fragment);

@@ -149,6 +149,9 @@ impl Core {
             }
         };
         let known = found.known;
+        if known.length == Length::Long {
+            self.aof.flush_fragments(&mut self.cx);
+        }
         let is_wide = known.is_wide || connection.client.primary;
         let mut owners = need_of(&self.cx, command, args, is_wide).owners;
         let is_local = owners.iter().all(|it| usize::from(*it) == self.cx.index);

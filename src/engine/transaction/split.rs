@@ -1,6 +1,6 @@
-//! The split path: the fragments of an ordered batch run in parallel, each on its shard, and no shard waits for another.
+//! The split path: the fragments of a group of batches run in parallel, each on its shard, and no shard waits for another.
 //!
-//! The batch is one transaction in the global order. It counts as having happened when it is in all its queues, because every
+//! The group is one transaction in the global order. It counts as having happened when it is in all its queues, because every
 //! later request lets it run first (`Links::barrier`). So it is atomic although nothing is locked. The logs record its fragments
 //! atomically, and replies wait until that is complete (`mesh/commits.rs`).
 
@@ -9,6 +9,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use crate::mesh::message::CoreMessage;
+use crate::mesh::section::Section;
 use crate::shard::Shard;
 use crate::structures::table::prefetch_all;
 use crate::transaction::{Outcome, Split, Transaction, Work};
@@ -55,9 +56,11 @@ impl Core {
 
     /// Sends the pushes that fragments have caused, before their home cores can ask whether those were delivered.
     pub(crate) fn flush_invalidations(&mut self, ran: &[(Arc<Transaction>, Outcome)]) {
-        if ran
-            .iter()
-            .any(|(_, it)| matches!(it, Outcome::Fragment(it) if !it.ack_cores.is_empty()))
+        let needs_acks = |section: &Section| section.has(|it| !it.ack_cores.is_empty());
+        if self.clients.has_pushes()
+            && ran.iter().any(
+                |(_, it)| matches!(it, Outcome::Fragment(it) if it.sections.iter().any(needs_acks)),
+            )
         {
             self.flush_pushes();
         }

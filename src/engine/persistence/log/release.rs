@@ -51,6 +51,46 @@ impl Aof {
         self.slow |= cx.round.end(&cx.links.commits);
     }
 
+    /// Hands in the outcomes of fragments that have run on the home shard. If it has something to log, they wait for the end of the
+    /// round, so that one append covers them all.
+    pub fn submit_fragments(
+        &mut self,
+        cx: &mut Context,
+        ran: &mut Vec<(Arc<Transaction>, Outcome)>,
+    ) {
+        if ran.is_empty() {
+            return;
+        }
+        self.unlogged.append(ran);
+        match cx.shard.as_ref().or(cx.reserved_shard.as_ref()) {
+            Some(shard) if shard.effects.needs_flush() => {}
+            _ => self.submit_logged(cx),
+        }
+    }
+
+    /// Whether such outcomes wait for the next append.
+    #[inline]
+    pub fn has_unlogged(&self) -> bool {
+        !self.unlogged.is_empty()
+    }
+
+    /// Logs and hands in such outcomes now, before work that may take long.
+    #[inline]
+    pub fn flush_fragments(&mut self, cx: &mut Context) {
+        if self.has_unlogged() {
+            self.flush_home(cx);
+        }
+    }
+
+    /// Called after the home shard's append.
+    pub(super) fn submit_logged(&mut self, cx: &mut Context) {
+        let mut logged = std::mem::take(&mut self.unlogged);
+        for (transaction, outcome) in logged.drain(..) {
+            self.submit_outcome(cx, transaction, cx.index, outcome);
+        }
+        self.unlogged = logged;
+    }
+
     /// Hands in the outcome of a transaction on one shard, as soon as what it has written there is logged.
     pub fn submit_outcome(
         &mut self,

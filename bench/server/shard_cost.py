@@ -1,0 +1,95 @@
+"""What it costs that a request's keys are on other cores: the CPU per request of a saturated server, on any host.
+
+The server is suspended while 400 clients send, so that the load generator is not the limit. With more shards than CPUs, context switches
+add to every request. The reference is therefore the same server when each client uses only the keys of its own core.
+"""
+
+import argparse
+import binascii
+import contextlib
+import random
+import socket
+import statistics
+import time
+from collections.abc import Callable
+from typing import NamedTuple
+
+import support
+from process_kit import cpu_seconds, read_exactly
+
+CLIENTS, VALUE = 400, "v" * 64
+KEYS = [b"key:%09d" % number for number in range(160_000)]
+
+
+class Workload(NamedTuple):
+    name: str
+    request: Callable[[list[bytes]], bytes]
+    depth: int = 1
+    appendonly: str = "no"
+
+
+def get(keys: list[bytes]) -> bytes:
+    return bytes(support.encode("GET", random.choice(keys)))
+
+
+def put(keys: list[bytes]) -> bytes:
+    return bytes(support.encode("SET", random.choice(keys), VALUE))
+
+
+WORKLOADS = [
+    Workload("GET", get),
+    Workload("GET, pipeline 16", get, 16),
+    Workload("MGET of 10", lambda keys: support.encode("MGET", *random.choices(keys, k=10))),
+    Workload("SET with the AOF, pipeline 16", put, 16, "yes"),
+]
+
+
+def sample(server: support.Server, inputs: dict[socket.socket, list[bytes]], replies: bytes) -> float:
+    """Microseconds of CPU per pipeline, over one second."""
+    count, cpu, end = 0, cpu_seconds(server.pid), time.monotonic() + 1
+    while time.monotonic() < end:
+        with server.suspended():
+            for connection, pipelines in inputs.items():
+                connection.sendall(random.choice(pipelines))
+        for connection in reversed(inputs):
+            assert read_exactly(connection, len(replies)) == replies
+        count += len(inputs)
+    return float(cpu_seconds(server.pid) - cpu) / count * 1e6
+
+
+def measure(program: str, shards: int, workload: Workload, rounds: int) -> list[float]:
+    """Microseconds of CPU per request with local keys, and with any keys."""
+    def pipelines(keys: list[bytes]) -> list[bytes]:
+        return [b"".join(workload.request(keys) for _ in range(workload.depth)) for _ in range(160 // workload.depth)]
+
+    by_shard: list[list[bytes]] = [[] for _ in range(shards)]
+    for key in KEYS:
+        by_shard[binascii.crc_hqx(key, 0) % 16384 % shards].append(key)
+    options = ["--move-clients", "no", "--save", "", "--appendonly", workload.appendonly, "--auto-aof-rewrite-percentage", "0"]
+    with support.slotwise(program, shards, options) as server, contextlib.ExitStack() as stack:
+        local, spread = {}, {}
+        for number in range(CLIENTS):
+            client = stack.enter_context(server.client())
+            client.must("MSET", *(word for key in KEYS[number::CLIENTS] for word in (key, VALUE)))
+            core = int(client.must("CLIENT", "INFO").partition(b"io-thread=")[2].split()[0])
+            local[client.socket], spread[client.socket] = pipelines(by_shard[core]), pipelines(KEYS)
+        client.send_raw(workload.request(KEYS))
+        replies = client.read()[1] * workload.depth
+        samples = [[sample(server, inputs, replies) for inputs in (local, spread)] for _ in range(rounds)]
+    return [statistics.median(column) / workload.depth for column in zip(*samples, strict=True)]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--slotwise", default=support.default_slotwise())
+    parser.add_argument("--shards", type=int, default=16)
+    parser.add_argument("--rounds", type=int, default=5)
+    options = parser.parse_args()
+    print(f"| µs per request, {options.shards} shards | Local keys | Any keys | Ratio |\n|---|--:|--:|--:|")
+    for workload in WORKLOADS:
+        local, spread = measure(options.slotwise, options.shards, workload, options.rounds)
+        print(f"| {workload.name} | {local:.2f} | {spread:.2f} | {spread / local:.2f} |", flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,229 @@
+//! Takes back fragments, and answers each connection whose batch is complete.
+
+use smallvec::SmallVec;
+
+use crate::base::clock::ticks;
+use crate::command::client::ReplyMode;
+use crate::mesh::{Fragment, Place};
+use crate::net::{Awaited, Batch, Connection, Summary};
+use crate::resp::Lent;
+use crate::structures::table::prefetch_all;
+use crate::transaction::plan::Order;
+
+use crate::engine::clients::monitor::CommandLog;
+use crate::engine::context::Context;
+use crate::engine::core::Core;
+use crate::engine::persistence::slow_disk::is_unaffected;
+use crate::engine::request::gate::Paused;
+use crate::engine::request::long_command::end_before_blocking;
+use crate::engine::transaction::multi::forget_watch;
+
+impl CommandLog {
+    fn write_replies(
+        &mut self,
+        cx: &mut Context,
+        connection: &mut Connection,
+        batch: &Batch,
+        strings: &mut [Vec<Lent>],
+    ) {
+        if cx.gates.notes_reads {
+            is_unaffected(cx, connection); // the replies have passed the gates of other cores
+        }
+        let out = connection.output.buffer();
+        let start = out.len();
+        let mut lent = batch.assemble(out, strings, |command, args, spent, bytes| {
+            self.count_run(cx, cx.table.by_id(command), args, spent, bytes);
+        });
+        cx.clock.restart(ticks());
+        if !lent.is_empty() {
+            connection.output.insert(&mut lent);
+        }
+        connection.end_reply(start);
+    }
+}
+
+impl Core {
+    /// Handles a fragment that is back with its replies.
+    pub(crate) fn on_fragment(&mut self, mut fragment: Box<Fragment>) {
+        self.exchange.count_returned(&mut fragment);
+        self.command_log.add_slow_runs(&mut fragment.slow);
+        let mut complete = SmallVec::<[Place; 32]>::new();
+        let group = self.exchange.pool.get(fragment.group);
+        group.take_back(fragment, |place| complete.push(place));
+        for (index, &place) in complete.iter().enumerate() {
+            // The connections have left the cache since they were read.
+            let later = |distance: usize| {
+                self.clients
+                    .connections
+                    .get(complete.get(index + distance)?.index as usize)
+            };
+            later(2).inspect(|it| prefetch_all(std::slice::from_ref(*it)));
+            later(1)
+                .and_then(|it| it.batch.as_deref())
+                .inspect(|it| it.prefetch());
+            self.continue_batch(place);
+        }
+    }
+
+    /// Finishes the batches whose replies have waited for a commit.
+    pub(crate) fn finish_committed(&mut self) {
+        while let Some(place) = self.exchange.take_committed(&self.cx.links.commits) {
+            self.continue_batch(place);
+        }
+    }
+
+    /// Continues a batch whose fragments are all back: it waits for something else, runs its remaining requests, or ends.
+    pub(super) fn continue_batch(&mut self, place: Place) {
+        let connection = self.clients.connections.take(place);
+        let mut connection = connection.expect("a connection keeps its place while it waits");
+        let mut batch = connection
+            .batch
+            .take()
+            .expect("a connection waits for its batch");
+        let summary = batch.take_group(&mut self.exchange.pool);
+        connection.dependency.merge(summary.dependency);
+        if summary.has_extras {
+            batch.for_each_section(|section| {
+                if section.has(|it| !it.ack_cores.is_empty()) {
+                    let cores = std::mem::take(&mut section.extras().ack_cores);
+                    self.clients
+                        .outbox
+                        .await_acks(&self.cx, &mut connection, &cores);
+                }
+            });
+        }
+        if self.has_to_wait(&mut connection, &mut batch, &summary) {
+            batch.return_group(&mut self.exchange.pool);
+            connection.batch = Some(batch);
+        } else if let Some(query) = batch.query.take() {
+            connection.timing.execution += summary.spent;
+            self.end_round(&mut connection, batch, query);
+        } else if batch.is_unfinished() {
+            batch.reopen();
+            connection.batch = Some(batch);
+            self.launch_batch(&mut connection);
+        } else {
+            self.finish_batch(&mut connection, batch, summary);
+        }
+        self.clients.put_back(&mut self.cx, connection);
+        let freed = std::mem::take(&mut self.exchange.pool.freed_replies);
+        if freed > 0 {
+            self.cx.account_replies(freed);
+        }
+    }
+
+    /// Suspends a batch if it needs a commit, a worker, a key or the end of a pause.
+    #[inline]
+    fn has_to_wait(
+        &mut self,
+        connection: &mut Connection,
+        batch: &mut Batch,
+        summary: &Summary,
+    ) -> bool {
+        if !self.cx.links.commits.includes(summary.commit) {
+            self.exchange.await_commit(summary.commit, connection.place);
+            return true;
+        }
+        if summary.has_extras && self.awaits_workers(connection, batch) {
+            return true;
+        }
+        if !batch.is_unfinished() {
+            return false;
+        }
+        if connection.state.is_closed() {
+            batch
+                .own_fragments()
+                .for_each(|it| end_before_blocking(&self.cx, it));
+        }
+        let admitted = self.readmit(connection, batch);
+        if let Err(Paused) = admitted {
+            self.clients
+                .suspended
+                .pause_batch(&self.cx, connection.place);
+        }
+        admitted.is_err()
+    }
+
+    /// Writes the replies of a batch that has run, and resumes the connection.
+    fn finish_batch(
+        &mut self,
+        connection: &mut Connection,
+        mut batch: Box<Batch>,
+        mut summary: Summary,
+    ) {
+        connection.state.end_wait(Awaited::Batch);
+        for watching in batch.unwatched.drain(..) {
+            forget_watch(&mut self.cx, watching.token, watching.keys);
+        }
+        let (mut strings, mut blocked, mut is_over_budget) = (Vec::new(), None, false);
+        if summary.has_extras {
+            let client = connection.client.caller().client;
+            batch.for_each_section(|section| {
+                let extras = section.extras.take().map(|it| *it).unwrap_or_default();
+                for message in extras.published {
+                    self.clients
+                        .outbox
+                        .publish(&self.cx, message, client, connection.dependency);
+                }
+                summary.spent = summary.spent.max(section.spent); // it now includes the time of workers
+                strings.push(extras.lent);
+                blocked = blocked.take().or(extras.blocked);
+                is_over_budget |= extras.is_over_budget;
+            });
+        }
+        connection.timing.execution += summary.spent;
+        if (self.aof.is_always() || self.cx.gates.notes_reads) && summary.ended > 0 {
+            connection.timing.disk += ticks().saturating_sub(summary.ended.max(batch.resumed)); // behind the gates of other cores
+        }
+        connection
+            .output
+            .lend(self.clients.connections.spare_buffers());
+        if is_over_budget {
+            self.clients.close_over_budget(&mut self.cx, connection);
+        }
+        if let Some(waiter) = blocked
+            .as_ref()
+            .filter(|_| batch.rewind.is_possible() && !connection.state.is_closed())
+        {
+            let ran = batch.truncate();
+            batch.rewind.restore(connection, ran);
+            connection.client.last_command = Some(self.cx.table.by_id(waiter.command));
+        }
+        let has_replies = match connection.client.primary {
+            // Its replies are dropped, but assembling them also counts the requests that were divided.
+            true => batch.has_shares(),
+            // A blocked request has no reply yet, and CLIENT REPLY SKIP is for that reply.
+            false => blocked.is_none() || connection.client.reply_mode != ReplyMode::Skip,
+        };
+        if has_replies && !connection.state.is_closed() {
+            self.command_log
+                .write_replies(&mut self.cx, connection, &batch, &mut strings);
+        }
+        drop(strings);
+        if batch.order >= Order::Last && batch.writes() {
+            self.clients.await_own_pushes(&self.cx, connection);
+        }
+        let has_blocked = blocked.is_some();
+        if let Some(waiter) = blocked {
+            self.clients
+                .on_blocked_remotely(&mut self.cx, connection, waiter);
+        }
+        let in_flight = batch.in_flight.take();
+        self.exchange.pool.recycle(batch);
+        if let Some(replies) = in_flight {
+            // The replies of workers now count for their client, or have been freed.
+            self.clients.memory.count_client(&self.cx, connection);
+            self.cx.publish_memory();
+            drop(replies);
+            self.memory.check_before_next_write();
+        }
+        self.clients.write_late(&mut self.cx, connection);
+        if !has_blocked && !connection.state.is_closed() {
+            self.run_final_wait(connection);
+            self.clients.resume(&mut self.cx, connection);
+            if !self.clients.outbox.acks.is_noted() {
+                self.clients.moving.leave_if_due(&mut self.cx, connection);
+            }
+        }
+    }
+}

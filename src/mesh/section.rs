@@ -1,0 +1,81 @@
+//! A section: the consecutive requests of one connection within a fragment, with the limits and results that are its client's alone.
+
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+
+use crate::keyspace::blocked::Waiter;
+use crate::pubsub::Outgoing;
+use crate::replication::commit::Dependency;
+use crate::resp::Lent;
+
+use super::long_commands::LongCommand;
+use super::place::Place;
+
+/// See the module documentation. With many shards there is nearly one per request, so it fits into a cache line.
+#[derive(Default)]
+pub struct Section {
+    /// The index of its first request. It ends where the next section begins.
+    pub first: u32,
+    /// The index of its batch among those of its group.
+    pub member: u16,
+    /// The connection, on the fragment's home core.
+    pub place: Place,
+    /// Replies beyond this many bytes exceed a limit of the client.
+    pub reply_budget: usize,
+    /// The client tracks keys, and gets the invalidations itself.
+    pub is_tracked: bool,
+    /// Its batch has no other section, so it can stop before any request and continue later.
+    pub is_whole: bool,
+    /// What the replies need in lossless mode.
+    pub dependency: Dependency,
+    /// Clock ticks spent on its requests.
+    pub spent: u64,
+    /// The part of that for shares of larger requests, which the home core counts.
+    pub share_ticks: u64,
+    /// `None` while it would be empty.
+    pub extras: Option<Box<Extras>>,
+}
+
+const _: () = assert!(size_of::<Section>() <= 64);
+
+/// The results that few sections have.
+#[derive(Default)]
+pub struct Extras {
+    /// Long strings that belong into the replies, with their offsets in the fragment's output.
+    pub lent: Vec<Lent>,
+    /// The replies exceeded the budget and were dropped.
+    pub is_over_budget: bool,
+    /// Published messages, which are sent when the batch has committed.
+    pub published: Vec<Outgoing>,
+    /// The requests that have been passed to workers.
+    pub long: Vec<LongCommand>,
+    /// The locks for which the batch waits at its home core.
+    pub awaited: Vec<u64>,
+    /// The requests from this index on were skipped, so that other sections need not wait with them.
+    pub skipped_from: Option<usize>,
+    /// The last request has blocked its client, and has no reply yet.
+    pub blocked: Option<Arc<Waiter>>,
+    /// Cores that have been sent invalidations or messages of these requests, and have to acknowledge them.
+    pub ack_cores: SmallVec<[u16; 4]>,
+}
+
+impl Section {
+    /// Its rare results, to add one.
+    #[inline]
+    pub fn extras(&mut self) -> &mut Extras {
+        self.extras.get_or_insert_default()
+    }
+
+    /// Whether it has rare results that satisfy `test`.
+    #[inline]
+    pub fn has(&self, test: impl FnOnce(&Extras) -> bool) -> bool {
+        self.extras.as_deref().is_some_and(test)
+    }
+
+    /// Whether its batch has to wait for a worker or a locked key.
+    #[inline]
+    pub fn is_waiting(&self) -> bool {
+        self.has(|it| !it.awaited.is_empty())
+    }
+}

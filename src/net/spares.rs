@@ -1,0 +1,61 @@
+//! Objects that are kept for reuse, with their buffers.
+
+/// The most that are kept.
+const SPARES_MAX: usize = 256;
+
+/// A stack of unused objects.
+#[derive(Default)]
+pub(super) struct Spares<T> {
+    items: Vec<Box<T>>,
+    /// This many have not been needed since the last `trim`.
+    idle: usize,
+}
+
+impl<T: Default> Spares<T> {
+    /// The object that was used last, or a new one.
+    #[inline]
+    pub fn take(&mut self) -> Box<T> {
+        let item = self.items.pop().unwrap_or_default();
+        self.idle = self.idle.min(self.items.len());
+        item
+    }
+
+    /// The object that `take` returns after `skipped` others.
+    #[inline]
+    pub fn peek(&self, skipped: usize) -> Option<&T> {
+        self.items.iter().nth_back(skipped).map(Box::as_ref)
+    }
+
+    /// Keeps an object that has been emptied.
+    #[inline]
+    pub fn put(&mut self, item: Box<T>) {
+        if self.items.len() < SPARES_MAX {
+            self.items.push(item);
+        }
+    }
+
+    /// Frees most of those that have not been needed since the last call. A steady load keeps all that it uses.
+    pub fn trim(&mut self) {
+        self.items.drain(..self.idle - self.idle / 4);
+        self.idle = self.items.len();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_burst_leaves_only_what_the_steady_load_needs() {
+        let mut spares = Spares::<usize>::default();
+        (1..=100).for_each(|it| spares.put(Box::new(it)));
+        for _ in 0..6 {
+            let [first, second] = [spares.take(), spares.take()];
+            assert_eq!((*first, *second), (100, 99));
+            spares.put(second);
+            spares.put(first);
+            spares.trim();
+        }
+        assert_eq!(spares.peek(2), None);
+    }
+}
