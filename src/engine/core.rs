@@ -318,6 +318,8 @@ impl Core {
 
     /// Sends the replies.
     fn send_replies(&mut self) {
+        self.exchange.pool.free_sent_replies();
+        self.exchange.account_freed(&self.cx);
         if self.clients.outbox.acks.is_busy() {
             self.clients.exchange_acks(&mut self.cx);
         }

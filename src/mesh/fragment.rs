@@ -321,14 +321,11 @@ impl Fragment {
             .extend(watches.map(|(at, token)| (at - start, token)));
 
         let mut extras = self.sections[index].extras.take().unwrap_or_default();
-        let ran = start..extras.skipped_from.take().unwrap_or(self.ends.len());
+        let ran = start.min(self.ends.len())..extras.skipped_from.take().unwrap_or(self.ends.len());
         let replies = self.replies(ran.clone());
         into.ends
             .extend(self.ends[ran].iter().map(|it| it - replies.start));
-        let reserved = extras.long.iter_mut().map(|it| &mut it.at);
-        for at in reserved.chain(extras.lent.iter_mut().map(|it| &mut it.at)) {
-            *at = at.saturating_sub(replies.start);
-        }
+        extras.shift_back(replies.start);
         into.out.extend_from_slice(&self.out[replies]);
         into.sections.push(Section {
             first: 0,
@@ -337,6 +334,51 @@ impl Fragment {
             ..self.sections[index]
         });
         (into.is_slow, into.scripts, into.commit) = (self.is_slow, self.scripts, self.commit);
+        self.sections[index].has_moved = true;
+    }
+
+    /// Whether the request with this index has moved to another fragment.
+    pub fn has_moved(&self, index: usize) -> bool {
+        self.sections[self
+            .sections
+            .partition_point(|it| it.first as usize <= index)
+            - 1]
+        .has_moved
+    }
+
+    /// Keeps only the replies of the sections for which `is_needed` is true, if that frees most of a large buffer. Returns by how
+    /// much `counted` has decreased.
+    #[cold]
+    pub fn compact_replies(&mut self, is_needed: impl Fn(&Section) -> bool) -> u64 {
+        if self.counted == 0 {
+            return 0;
+        }
+        let needed = (0..self.sections.len()).filter(|it| is_needed(&self.sections[*it]));
+        let bytes = needed
+            .map(|it| self.replies(self.requests_of(it)).len())
+            .sum();
+        if bytes > self.out.len() / 2 {
+            return 0;
+        }
+        let (mut kept, mut from) = (Vec::with_capacity(bytes), 0);
+        for index in 0..self.sections.len() {
+            let (requests, shift) = (self.requests_of(index), from - kept.len());
+            let section = &mut self.sections[index];
+            section
+                .extras
+                .iter_mut()
+                .for_each(|it| it.shift_back(shift));
+            for end in &mut self.ends[requests] {
+                if is_needed(section) {
+                    kept.extend_from_slice(&self.out[from..*end]);
+                }
+                from = std::mem::replace(end, kept.len());
+            }
+        }
+        self.out = kept;
+        let freed = self.counted - self.large_reply();
+        self.counted -= freed;
+        freed
     }
 
     /// The requests that have not run.

@@ -27,6 +27,8 @@ pub struct Section {
     pub is_tracked: bool,
     /// Its batch has no other section, so it can stop before any request and continue later.
     pub is_whole: bool,
+    /// Its requests have moved to another fragment, and must not run in this one.
+    pub has_moved: bool,
     /// What the replies need in lossless mode.
     pub dependency: Dependency,
     /// Clock ticks spent on its requests.
@@ -58,6 +60,16 @@ pub struct Extras {
     pub blocked: Option<Arc<Waiter>>,
     /// Cores that have been sent invalidations or messages of these requests, and have to acknowledge them.
     pub ack_cores: SmallVec<[u16; 4]>,
+}
+
+impl Extras {
+    /// Follows replies that have moved this many bytes towards the start of the output. Dropped replies have no valid offsets.
+    pub(super) fn shift_back(&mut self, bytes: usize) {
+        let reserved = self.long.iter_mut().map(|it| &mut it.at);
+        for at in reserved.chain(self.lent.iter_mut().map(|it| &mut it.at)) {
+            *at = at.saturating_sub(bytes);
+        }
+    }
 }
 
 impl Section {

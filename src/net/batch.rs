@@ -101,6 +101,8 @@ pub struct Batch {
     /// Its group, while it adds requests or reads replies. Otherwise the [`Pool`] has that.
     group: Option<Box<Group>>,
     group_id: u32,
+    /// Its index among the members of that.
+    pub(super) member: u16,
     /// In the order of first use.
     parts: SmallVec<[Part; 12]>,
     /// The stand-in for the current caller, which all fragments share.
@@ -142,6 +144,7 @@ impl Batch {
     pub fn new(origin: Origin, may_share: bool, pool: &mut Pool) -> Box<Batch> {
         let (mut batch, group) = (pool.batches.take(), pool.join(origin.place, may_share));
         pool.batches.peek(0).inspect(|it| it.prefetch());
+        batch.member = group.members.len() as u16 - 1;
         (batch.origin, batch.group_id, batch.group) = (origin, group.id, Some(group));
         batch
     }
@@ -248,10 +251,7 @@ impl Batch {
         if group.routes[shard].fragment == 0 {
             group.add_fragment(shard, pool).is_sequential = self.order >= Order::Sequential;
         }
-        let (index, member) = (
-            group.routes[shard].fragment - 1,
-            group.members.len() as u16 - 1,
-        );
+        let (index, member) = (group.routes[shard].fragment - 1, self.member);
         let known = self.parts.get(usize::from(group.routes[shard].part));
         let fragment = group.fragment(index);
         fragment.set_caller(self.origin.caller);
@@ -478,24 +478,32 @@ impl Batch {
         }
         self.group = Some(group);
         if self.is_unfinished() && self.group().is_shared() {
-            self.leave_shared_group(pool);
+            self.leave_shared_group(None, pool);
         }
         summary
     }
 
-    /// Moves its only section into a group of its own.
+    /// Takes its only section out of a fragment that is still queued. The batch can then continue as if that had come back.
     #[cold]
-    fn leave_shared_group(&mut self, pool: &mut Pool) {
+    pub fn withdraw(&mut self, queued: &mut Fragment, pool: &mut Pool) {
+        self.group = Some(pool.take(self.group_id));
+        self.leave_shared_group(Some(queued), pool);
+        self.return_group(pool);
+    }
+
+    /// Moves its only section into a group of its own. Its fragment is at home, unless it is `queued`.
+    #[cold]
+    fn leave_shared_group(&mut self, queued: Option<&mut Fragment>, pool: &mut Pool) {
         let mut own = pool.join(self.origin.place, false);
         let (shard, part) = (self.first_shard().expect("it has a section"), self.parts[0]);
-        self.fragment(0)
-            .move_section(part.section.into(), own.add_fragment(shard, pool));
+        let fragment = queued.unwrap_or_else(|| self.fragment(0));
+        fragment.move_section(part.section.into(), own.add_fragment(shard, pool));
         (self.parts[0].fragment, self.parts[0].section, self.group_id) = (0, 0, own.id);
         let shared = self.group.replace(own).expect(HAS_GROUP);
         for request in &shared.divided.requests[std::mem::take(&mut self.divided)] {
             self.keep_whole(request.command, &shared.divided.args(request));
         }
-        pool.leave(shared);
+        pool.leave(shared, std::mem::take(&mut self.member));
     }
 
     /// Returns its group to the pool, while it waits for something else.
@@ -709,8 +717,7 @@ mod tests {
     /// Returns the connections whose batches are complete with this fragment.
     fn take_back(fragment: Box<Fragment>, pool: &mut Pool) -> Vec<u32> {
         let mut complete = Vec::new();
-        pool.get(fragment.group)
-            .take_back(fragment, |it| complete.push(it.index));
+        pool.take_back(fragment, |it| complete.push(it.index));
         complete
     }
 

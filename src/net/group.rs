@@ -32,6 +32,8 @@ pub(super) struct Member {
     pub place: Place,
     /// The number of its fragments that are not back.
     pub running: usize,
+    /// It has ended, or continues in another group.
+    has_left: bool,
 }
 
 /// See the module documentation.
@@ -48,8 +50,10 @@ pub struct Group {
     pub(super) members: Vec<Member>,
     /// The requests that were divided into shares, whole, for merging their replies, statistics and the slow log.
     pub(super) divided: Fragment,
-    /// The number of members that have ended.
+    /// The number of members that have left, and whose fragments are back.
     ended: usize,
+    /// Some fragment has come back with large replies.
+    has_large_replies: bool,
     /// Counts the changes of the client whose requests are being added.
     pub(super) callers: u32,
     /// The number of its EXECs.
@@ -108,20 +112,6 @@ impl Group {
             (*shard, fragment.take().expect("the fragment is at home"))
         })
     }
-
-    /// Takes a fragment that is back. Calls `complete` for each connection that has waited for no other.
-    pub fn take_back(&mut self, fragment: Box<Fragment>, mut complete: impl FnMut(Place)) {
-        for section in &fragment.sections {
-            let member = &mut self.members[usize::from(section.member)];
-            member.running -= 1;
-            if member.running == 0 {
-                complete(member.place);
-            }
-        }
-        let (_, place) = &mut self.fragments[usize::from(fragment.index)];
-        assert!(place.is_none(), "each fragment comes back once");
-        *place = Some(fragment);
-    }
 }
 
 /// The groups of a core, and what it keeps for reuse. A batch takes its group out while it adds requests or reads replies.
@@ -134,7 +124,9 @@ pub struct Pool {
     /// By ID.
     running: Vec<Option<Box<Group>>>,
     free_ids: Vec<u32>,
-    /// The sum of [`Fragment::counted`] of the groups that have ended.
+    /// The groups with large replies that some members have left since `free_sent_replies`.
+    partly_ended: Vec<u32>,
+    /// The bytes of [`Fragment::counted`] that have been freed.
     pub freed_replies: u64,
     groups: Spares<Group>,
     fragments: Spares<Fragment>,
@@ -167,7 +159,11 @@ impl Pool {
             group.routes.resize(self.shards, Route::default());
             group
         });
-        group.members.push(Member { place, running: 0 });
+        group.members.push(Member {
+            place,
+            running: 0,
+            has_left: false,
+        });
         group.callers += 1;
         group
     }
@@ -189,9 +185,56 @@ impl Pool {
         group.expect("no batch is using the group")
     }
 
-    /// Takes back a group from a member that has ended. The last one frees it.
-    pub(super) fn leave(&mut self, mut group: Box<Group>) {
-        group.ended += 1;
+    /// Takes a fragment that is back. Calls `complete` for each connection that has waited for no other.
+    pub fn take_back(&mut self, fragment: Box<Fragment>, mut complete: impl FnMut(Place)) {
+        let mut group = self.take(fragment.group);
+        for section in &fragment.sections {
+            let member = &mut group.members[usize::from(section.member)];
+            member.running -= 1;
+            match member.running {
+                0 if member.has_left => group.ended += 1,
+                0 => complete(member.place),
+                _ => {}
+            }
+        }
+        group.has_large_replies |= fragment.counted > 0;
+        let (_, place) = &mut group.fragments[usize::from(fragment.index)];
+        assert!(
+            place.replace(fragment).is_none(),
+            "each fragment comes back once"
+        );
+        self.put_or_free(group);
+    }
+
+    /// Takes back a group from a member that no longer needs it.
+    pub(super) fn leave(&mut self, mut group: Box<Group>, member: u16) {
+        let member = &mut group.members[usize::from(member)];
+        member.has_left = true;
+        group.ended += usize::from(member.running == 0);
+        if group.has_large_replies
+            && group.ended < group.members.len()
+            && self.partly_ended.last() != Some(&group.id)
+        {
+            self.partly_ended.push(group.id);
+        }
+        self.put_or_free(group);
+    }
+
+    /// Frees the large replies of batches that have ended, where others of their groups still wait.
+    #[inline]
+    pub fn free_sent_replies(&mut self) {
+        while let Some(id) = self.partly_ended.pop() {
+            let Some(Some(group)) = self.running.get_mut(id as usize) else {
+                continue;
+            };
+            for fragment in group.fragments.iter_mut().flat_map(|(_, it)| it) {
+                self.freed_replies +=
+                    fragment.compact_replies(|it| !group.members[usize::from(it.member)].has_left);
+            }
+        }
+    }
+
+    fn put_or_free(&mut self, mut group: Box<Group>) {
         if group.ended < group.members.len() {
             return self.put(group);
         }
@@ -207,6 +250,7 @@ impl Pool {
             group.divided.reset();
         }
         group.members.clear();
+        group.has_large_replies = false;
         (group.launched, group.ended, group.requests, group.bytes) = (0, 0, 0, 0);
         (
             group.callers,
@@ -219,7 +263,7 @@ impl Pool {
 
     /// Takes back a batch that has ended.
     pub fn recycle(&mut self, mut batch: Box<Batch>) {
-        self.leave(batch.reset());
+        self.leave(batch.reset(), batch.member);
         self.batches.put(batch);
     }
 

@@ -1,6 +1,6 @@
 //! The state that the participants of a transaction share.
 
-use std::ops::Deref;
+use std::ops::DerefMut;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use crate::effect::Step;
@@ -288,7 +288,7 @@ impl Transaction {
     }
 
     /// Locks the entry that holds a participant's fragment. Only the core that holds the shard may keep several such locks.
-    pub fn outcome(&self, shard: usize) -> impl Deref<Target = Option<Outcome>> {
+    pub fn outcome(&self, shard: usize) -> impl DerefMut<Target = Option<Outcome>> {
         lock(self.outcome_of(shard))
     }
 

@@ -111,6 +111,10 @@ pub fn refuse_fragment(cx: &mut Context, fragment: &mut Fragment) {
     let mut execs = std::mem::take(&mut fragment.execs);
     while let Some(request) = fragment.requests.get(fragment.ends.len()) {
         let index = fragment.ends.len();
+        if fragment.has_moved(index) {
+            fragment.ends.push(fragment.out.len());
+            continue;
+        }
         let mut reply = Reply::new(&mut fragment.out, false);
         let mut units = execs.iter_mut();
         let watch = fragment.watches.iter().find(|(at, _)| *at == index);

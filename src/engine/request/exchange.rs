@@ -58,8 +58,8 @@ pub(crate) struct Exchange {
     /// Clock ticks at the last exchange with the other cores, and at the last sending of replies.
     exchanged: u64,
     replied: u64,
-    /// The limits of a long turn: the forwarded fragments that may still run, and the last split transaction.
-    credit: usize,
+    /// The limits of a long turn: the forwarded batches that may still run, and the last split transaction.
+    credit: isize,
     horizon: u64,
 }
 
@@ -110,15 +110,17 @@ impl Exchange {
         self.add_credit();
     }
 
-    /// Adds the credit for the input of one connection: two fragments for each core.
+    /// Adds the credit for the input of one connection: two batches for each core.
     pub(super) fn add_credit(&mut self) {
-        self.credit += 2 * self.peers.len();
+        self.credit += 2 * self.peers.len() as isize;
     }
 
-    /// Whether another forwarded fragment may run in a turn that has lasted `turn_ns`.
-    pub(super) fn take_credit(&mut self, turn_ns: u64) -> bool {
+    /// Whether another forwarded fragment, with this many batches, may run in a turn that has lasted `turn_ns`.
+    pub(super) fn take_credit(&mut self, batches: usize, turn_ns: u64) -> bool {
         let may_run = self.credit > 0 || turn_ns < LONG_TURN_NS;
-        self.credit = self.credit.saturating_sub(1);
+        if self.credit > 0 {
+            self.credit -= batches as isize;
+        }
         may_run
     }
 
@@ -294,6 +296,14 @@ impl Exchange {
         Some(Place::of_token(token))
     }
 
+    /// Stops counting the large replies that have left their fragments.
+    #[inline]
+    pub fn account_freed(&mut self, cx: &Context) {
+        if self.pool.freed_replies > 0 {
+            cx.account_replies(std::mem::take(&mut self.pool.freed_replies));
+        }
+    }
+
     /// Frees most of what is kept for reuse.
     pub fn trim(&mut self) {
         self.pool.trim();
@@ -343,10 +353,17 @@ mod tests {
         let mut runs = |inputs, turn_ns| {
             zero.begin_turn();
             (0..inputs).for_each(|_| zero.add_credit());
-            (0..100).filter(|_| zero.take_credit(turn_ns)).count()
+            (0..100).filter(|_| zero.take_credit(1, turn_ns)).count()
         };
         assert_eq!(runs(0, LONG_TURN_NS - 1), 100);
         assert_eq!((runs(0, LONG_TURN_NS), runs(5, LONG_TURN_NS)), (4, 24));
+        zero.begin_turn();
+        assert!(zero.take_credit(10, LONG_TURN_NS));
+        zero.add_credit();
+        assert!(
+            !zero.take_credit(1, LONG_TURN_NS),
+            "a large fragment leaves a debt"
+        );
     }
 
     #[test]

@@ -48,8 +48,9 @@ impl Core {
         self.exchange.count_returned(&mut fragment);
         self.command_log.add_slow_runs(&mut fragment.slow);
         let mut complete = SmallVec::<[Place; 32]>::new();
-        let group = self.exchange.pool.get(fragment.group);
-        group.take_back(fragment, |place| complete.push(place));
+        self.exchange
+            .pool
+            .take_back(fragment, |place| complete.push(place));
         for (index, &place) in complete.iter().enumerate() {
             // The connections have left the cache since they were read.
             let later = |distance: usize| {
@@ -73,7 +74,7 @@ impl Core {
     }
 
     /// Continues a batch whose fragments are all back: it waits for something else, runs its remaining requests, or ends.
-    pub(super) fn continue_batch(&mut self, place: Place) {
+    pub(crate) fn continue_batch(&mut self, place: Place) {
         let connection = self.clients.connections.take(place);
         let mut connection = connection.expect("a connection keeps its place while it waits");
         let mut batch = connection
@@ -106,10 +107,7 @@ impl Core {
             self.finish_batch(&mut connection, batch, summary);
         }
         self.clients.put_back(&mut self.cx, connection);
-        let freed = std::mem::take(&mut self.exchange.pool.freed_replies);
-        if freed > 0 {
-            self.cx.account_replies(freed);
-        }
+        self.exchange.account_freed(&self.cx);
     }
 
     /// Suspends a batch if it needs a commit, a worker, a key or the end of a pause.

@@ -150,7 +150,9 @@ impl Core {
             }
             let may_run = self.cx.link().has_passed(fragment.barrier)
                 && !self.clients.outbox.is_choked()
-                && self.exchange.take_credit(self.cx.turn_ns());
+                && self
+                    .exchange
+                    .take_credit(fragment.sections.len(), self.cx.turn_ns());
             let Some(shard) = self.cx.shard.take_if(|_| may_run && !self.cx.stopping) else {
                 self.exchange.inbound().push_front(fragment);
                 break;
@@ -352,9 +354,18 @@ fn writes(cx: &Context, fragment: &Fragment) -> bool {
 
 /// Whether a fragment cannot hold up this core's clients for long.
 fn is_quick(cx: &Context, fragment: &Fragment, owner: usize) -> bool {
-    let is_quick = |it: &FragmentRequest| is_quick_command(cx, cx.table.by_id(it.command), owner);
     let is_one_exec = !fragment.execs.is_empty() && fragment.sections.len() == 1;
-    !fragment.is_slow && (is_one_exec || fragment.remaining().iter().all(is_quick))
+    !fragment.is_slow && (is_one_exec || has_quick_commands(cx, fragment, owner))
+}
+
+/// Whether each request of a fragment is known to be quick on this shard.
+pub(crate) fn is_quick_on(cx: &Context, shard: &Shard, fragment: &Fragment) -> bool {
+    has_quick_commands(cx, fragment, shard.index) && !has_large_value(cx, shard, fragment)
+}
+
+fn has_quick_commands(cx: &Context, fragment: &Fragment, owner: usize) -> bool {
+    let mut requests = fragment.remaining().iter();
+    requests.all(|it| is_quick_command(cx, cx.table.by_id(it.command), owner))
 }
 
 #[inline]

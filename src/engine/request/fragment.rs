@@ -220,7 +220,9 @@ impl<'a> Execution<'a> {
         let previous = (self.section.first as usize).checked_sub(1);
         self.replies_from = previous.map_or(0, |it| self.ends[it]);
         (self.begun, self.lent_bytes) = (core.cx.clock.last(), 0);
-        if self.section.is_tracked {
+        if self.section.has_moved {
+            self.ends.resize(self.section_end, self.out.len());
+        } else if self.section.is_tracked {
             core.clients.outbox.begin_fragment(self.fragment.home);
         }
     }

@@ -81,6 +81,10 @@ impl Core {
         let waiting: Vec<_> = transactions.all().filter(waits).cloned().collect();
         for transaction in waiting {
             self.abandon(&transaction);
+            if matches!(&transaction.work, Work::Split(split) if split.batches > 1 && split.has_begun())
+            {
+                self.withdraw_batches(&transaction);
+            }
         }
         let refused: Vec<_> = self
             .cx
@@ -90,6 +94,31 @@ impl Core {
         for transaction in refused {
             self.release_shards(transaction.take_shards());
         }
+    }
+
+    /// Takes the batches that need one shard, and have not run, out of a split transaction that can no longer be given up.
+    fn withdraw_batches(&mut self, transaction: &Transaction) {
+        let mut places = Vec::new();
+        for &shard in &transaction.participants {
+            if let Some(Outcome::Fragment(fragment)) = &mut *transaction.outcome(shard.into())
+                && fragment.ends.is_empty()
+            {
+                let (first, sections) = (places.len(), fragment.sections.iter());
+                places.extend(
+                    sections
+                        .filter(|it| it.is_whole && !it.has_moved)
+                        .map(|it| it.place),
+                );
+                for place in &places[first..] {
+                    let connection = self.clients.connections.get_mut(place.index as usize);
+                    let batch = connection.and_then(|it| it.batch.as_mut());
+                    batch
+                        .expect("a connection waits for its batch")
+                        .withdraw(fragment, &mut self.exchange.pool);
+                }
+            }
+        }
+        places.into_iter().for_each(|it| self.continue_batch(it));
     }
 
     /// Refuses the fragments that wait for the shards of this core's busy script, although others of their transactions have run.

@@ -12,7 +12,7 @@ use crate::transaction::{Outcome, Transaction, Work};
 
 use crate::engine::context::Context;
 use crate::engine::core::Core;
-use crate::engine::request::forward::{BORROW_MAX, BORROWED_APPENDS_MAX};
+use crate::engine::request::forward::{BORROW_MAX, BORROWED_APPENDS_MAX, is_quick_on};
 
 impl Core {
     /// Serves the queues of sleeping participants of a transaction that has just been scheduled.
@@ -54,6 +54,8 @@ impl Core {
             && let Work::Split(split) = &next.work
             && split.is_quick(budget)
             && !shard.blocked.has_ready()
+            && (split.batches == 1
+                || matches!(&*next.outcome(owner), Some(Outcome::Fragment(it)) if is_quick_on(&self.cx, &shard, it)))
         {
             self.cx.links.core(owner).unschedule();
             budget -= split.weight();

@@ -135,3 +135,35 @@ def test_a_busy_shard_holds_up_only_the_clients_that_need_it(servers):
             return is_waiting
 
         wait_until(are_answered_first, 60, "replies during the script")
+
+
+def test_replies_that_have_been_sent_are_freed_while_another_client_waits(servers):
+    source, large = KEYS[1] + "source", KEYS[1] + "large"
+    with one_core(servers, 2) as (server, (slow, reader)):
+        slow.pipeline([("SADD", source, *range(50_000)), ("HSET", large, "field", "v" * 1_000_000)])
+        before = info_number(reader, "memory", "used_memory")
+
+        def are_freed_first():
+            count = ("SCARD", source)
+            send_together(server, {reader: [("HGET", large, "field")] * 25, slow: [count, ("SINTERCARD", 200, *[source] * 200), count]})
+            assert replies(reader, 25) == [b"v" * 1_000_000] * 25
+            wait_until(lambda: info_number(reader, "memory", "used_memory") < before + 10_000_000, 60, "the replies to be freed")
+            is_waiting = not readable(slow, 0.02)
+            assert replies(slow, 3) == [50_000] * 3
+            return is_waiting
+
+        wait_until(are_freed_first, 60, "free memory during the long read")
+
+
+@pytest.mark.parametrize("appendonly", ["no", "yes"])
+def test_a_request_gets_busy_although_a_write_in_its_group_has_to_wait(servers, appendonly):
+    options = ("--busy-reply-threshold", "1500", "--appendonly", appendonly, "--appendfsync", "no")
+    with one_core(servers, 4, *options) as (server, (runner, spanning, single, killer)):
+        runner.send("EVAL", "while true do end", 1, KEYS[1])
+        assert not readable(runner, 0.5)
+        send_together(server, {spanning: [("MSET", KEYS[1], "a", KEYS[2], "a")], single: [("INCR", KEYS[1] + "count")]})
+        assert replies(single)[0].startswith(b"BUSY")
+        killer.must("SCRIPT", "KILL")
+        assert isinstance(replies(runner)[0], ErrorReply)
+        written = b"a" if replies(spanning) == [b"OK"] else None
+        assert single.must("MGET", KEYS[1], KEYS[2], KEYS[1] + "count") == [written, written, None]
