@@ -429,24 +429,42 @@ impl Fragment {
     /// Appends a request, copying its arguments and keeping the hash of its key.
     #[inline(always)]
     pub fn push(&mut self, command: u16, args: &Args<'_>) {
-        let (spans_from, keys_from) = (self.spans.len() as u32, self.keys.len() as u32);
-        self.prefetch_room();
+        self.push_all(args, [(command, args.len(), args.hashed_key())]);
+    }
+
+    /// Appends requests that are adjacent in the input, with one copy. `args` has the arguments of all, and `requests` the command,
+    /// the number of arguments and the hashed key of each.
+    #[inline(always)]
+    pub fn push_all(
+        &mut self,
+        args: &Args<'_>,
+        requests: impl IntoIterator<Item = (u16, usize, Option<(usize, KeyHash)>)>,
+    ) {
+        let (mut spans_to, bytes_from) = (self.spans.len() as u32, self.bytes.len());
         match args.apart() {
             [] => self.copy(args, 0..args.len()),
             _ => self.copy_apart(args.parts(), args.apart()),
         }
-        let hashed = args.hashed_key();
-        self.keys.extend(hashed.map(|(_, key)| key));
-        self.requests.push(FragmentRequest {
-            command,
-            key: hashed.map_or(0, |(index, _)| index as u8),
-            step: 0,
-            shard: ANY_SHARD,
-            caller: self.callers.len() as u16 - 1,
-            keys_from,
-            spans_from,
-            spans_to: self.spans.len() as u32,
-        });
+        // The next copy is likely to be as long.
+        for line in 1..((self.bytes.len() - bytes_from) / LINE).min(LINES_AHEAD) {
+            prefetch_spare(&self.bytes, line * LINE);
+        }
+        for (command, arguments, hashed) in requests {
+            self.prefetch_room();
+            let (spans_from, keys_from) = (spans_to, self.keys.len() as u32);
+            spans_to += arguments as u32;
+            self.keys.extend(hashed.map(|(_, key)| key));
+            self.requests.push(FragmentRequest {
+                command,
+                key: hashed.map_or(0, |(index, _)| index as u8),
+                step: 0,
+                shard: ANY_SHARD,
+                caller: self.callers.len() as u16 - 1,
+                keys_from,
+                spans_from,
+                spans_to,
+            });
+        }
     }
 
     /// Adds another key of the last request, only so that it is prefetched.

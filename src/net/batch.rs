@@ -124,6 +124,8 @@ pub struct Batch {
     pub requests: u64,
     /// The bytes of input that they took.
     pub bytes: usize,
+    /// The sum of their weights, which are 1 for all but expensive commands.
+    pub weight: usize,
     /// Watches that the client has ended. They are removed when the batch, which may begin them, has run.
     pub unwatched: Vec<Watching>,
     /// The requests that are taken back if an earlier one blocks.
@@ -283,20 +285,20 @@ impl Batch {
         self.group().fragment(fragment)
     }
 
-    /// Records what a part has to know about the request that is added next.
+    /// Records what a part has to know about the next `count` requests, which have these flags between them.
     #[inline(always)]
-    fn prepare(&mut self, index: usize, command: &Registered) -> &mut Fragment {
+    fn prepare(&mut self, index: usize, count: usize, flags: Flags) -> &mut Fragment {
         let exec = self.exec;
-        self.parts[index].writes |= command.spec.flags.any(Flags::CHANGES);
+        self.parts[index].writes |= flags.any(Flags::CHANGES);
         let fragment = self.fragment(index);
         if let Some(number) = exec {
             let at = fragment.requests.len();
             prefetch_spare(&fragment.execs, size_of::<ExecUnit>());
             match fragment.execs.last_mut() {
-                Some(unit) if unit.number == number => unit.requests.end += 1,
+                Some(unit) if unit.number == number => unit.requests.end += count,
                 _ => fragment.execs.push(ExecUnit {
                     number,
-                    requests: at..at + 1,
+                    requests: at..at + count,
                     ..ExecUnit::default()
                 }),
             }
@@ -313,14 +315,28 @@ impl Batch {
         args: &Args<'_>,
         pool: &mut Pool,
     ) -> &mut Fragment {
-        let index = self.index_of(shard, pool);
-        match self.sources.last_mut() {
-            Some(Source::Part(last, count)) if usize::from(*last) == index => *count += 1,
-            _ => self.sources.push(Source::Part(index as u16, 1)),
-        }
-        let fragment = self.prepare(index, command);
+        let fragment = self.reserve(shard, 1, command.spec.flags, pool);
         fragment.push(command.id, args);
         fragment
+    }
+
+    /// Returns the fragment for `shard`, to which the caller must add `count` requests that have these flags between them.
+    #[inline(always)]
+    pub fn reserve(
+        &mut self,
+        shard: usize,
+        count: usize,
+        flags: Flags,
+        pool: &mut Pool,
+    ) -> &mut Fragment {
+        let index = self.index_of(shard, pool);
+        match self.sources.last_mut() {
+            Some(Source::Part(last, earlier)) if usize::from(*last) == index => {
+                *earlier += count as u32
+            }
+            _ => self.sources.push(Source::Part(index as u16, count as u32)),
+        }
+        self.prepare(index, count, flags)
     }
 
     /// Keeps a request that is divided into shares. Returns the number of shards.
@@ -350,7 +366,7 @@ impl Batch {
             let key = args.key(at);
             let index = self.index_of(key.shard(shards), pool);
             if std::mem::replace(&mut self.parts[index].last_share, number) != number {
-                let fragment = self.prepare(index, command);
+                let fragment = self.prepare(index, 1, command.spec.flags);
                 fragment.begin_share(command.id, args, step);
             }
             let fragment = self.fragment(index);
@@ -443,7 +459,8 @@ impl Batch {
         }
         let mut group = self.group.take().expect(HAS_GROUP);
         group.is_split |= self.is_split();
-        group.requests += (std::mem::take(&mut self.requests) as usize).max(self.share_keys.len());
+        self.requests = 0;
+        group.weight += self.weight.max(self.share_keys.len());
         group.bytes += self.bytes;
         group.members.last_mut().expect("it is a member").running = self.parts.len();
         group

@@ -64,7 +64,8 @@ pub struct Group {
     pub is_open: bool,
     /// Some batch spans shards, so the group has to run as a split transaction.
     pub is_split: bool,
-    pub(super) requests: usize,
+    /// The sums of [`Batch::weight`] and [`Batch::bytes`].
+    pub(super) weight: usize,
     pub(super) bytes: usize,
 }
 
@@ -82,7 +83,7 @@ impl Group {
     /// Whether it should be launched without waiting for the next exchange.
     pub fn is_full(&self) -> bool {
         let shards = self.routes.len().min(SHARDS_MAX);
-        self.requests >= shards * REQUESTS_PER_SHARD || self.bytes >= shards * BYTES_PER_SHARD
+        self.weight >= shards * REQUESTS_PER_SHARD || self.bytes >= shards * BYTES_PER_SHARD
     }
 
     /// Gives a shard an empty fragment.
@@ -251,7 +252,7 @@ impl Pool {
         }
         group.members.clear();
         group.has_large_replies = false;
-        (group.launched, group.ended, group.requests, group.bytes) = (0, 0, 0, 0);
+        (group.launched, group.ended, group.weight, group.bytes) = (0, 0, 0, 0);
         (
             group.callers,
             group.execs,

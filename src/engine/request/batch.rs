@@ -98,13 +98,26 @@ impl Core {
     ) {
         let (shards, home) = (self.cx.shards, self.cx.index);
         let (batch, pool) = self.open_batch(connection, plan);
-        for item in items {
-            let command = item.command.expect("it was admitted");
-            let shard = match item.key {
-                0 if command.publishes() => batch.first_shard().unwrap_or(home),
-                _ => shard_of(item.slot, shards),
-            };
-            batch.push(shard, command, &item.hashed_args(all), pool);
+        let command = |item: &Item| item.command.expect("it was admitted");
+        let shard = |item: &Item| {
+            (item.key > 0 || !command(item).publishes()).then(|| shard_of(item.slot, shards))
+        };
+        // The transactions of a primary with as many shards, and pipelines with hash tags, have long runs for one shard.
+        let mut rest = items;
+        while let [first, later @ ..] = rest {
+            let (owner, mut flags, mut count) = (shard(first), command(first).spec.flags, 1);
+            for item in later.iter().take_while(|it| shard(it) == owner) {
+                (flags, count) = (flags.and(command(item).spec.flags), count + 1);
+            }
+            let run;
+            (run, rest) = rest.split_at(count);
+            let owner = owner.or_else(|| batch.first_shard()).unwrap_or(home);
+            let requests = run
+                .iter()
+                .map(|it| (command(it).id, it.len(), it.hashed_key()));
+            batch
+                .reserve(owner, count, flags, pool)
+                .push_all(&first.args_through(&run[count - 1], all), requests);
         }
         batch.requests += items.len() as u64;
         let writes = batch.writes();

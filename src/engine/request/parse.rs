@@ -66,10 +66,25 @@ impl Item {
     /// Its arguments among those of all requests that were parsed together.
     #[inline(always)]
     pub(super) fn args<'a>(&self, all: &Args<'a>) -> Args<'a> {
-        all.part(self.spans_from as usize..self.spans_to as usize)
+        self.args_through(self, all)
     }
 
-    /// The same with the hash of its first key.
+    /// The arguments of the requests from this one to `last`.
+    #[inline(always)]
+    pub(super) fn args_through<'a>(&self, last: &Item, all: &Args<'a>) -> Args<'a> {
+        all.part(self.spans_from as usize..last.spans_to as usize)
+    }
+
+    /// The argument index and the hash of its first key.
+    #[inline(always)]
+    pub(super) fn hashed_key(&self) -> Option<(usize, KeyHash)> {
+        let Item {
+            key, hash, slot, ..
+        } = *self;
+        (key > 0).then_some((key.into(), KeyHash { hash, slot }))
+    }
+
+    /// Its arguments with the hash of its first key.
     #[inline(always)]
     pub(super) fn hashed_args<'a>(&self, all: &Args<'a>) -> Args<'a> {
         self.args(all)

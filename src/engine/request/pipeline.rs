@@ -57,8 +57,10 @@ pub(super) struct Requests {
 /// The progress through one connection's input.
 pub(super) struct Cursor {
     /// The bytes and the number of the requests that have begun.
-    pub bytes: usize,
-    pub requests: usize,
+    bytes: usize,
+    requests: usize,
+    /// The sum of their weights.
+    pub weight: usize,
     /// How many more may begin in this event-loop iteration.
     pub budget: u32,
     /// The long arguments of the first request, until it has begun.
@@ -76,6 +78,7 @@ impl Cursor {
         let weight = item.command.map_or(1, |it| it.weight.into());
         (self.bytes, self.requests) = (item.end as usize, self.requests + 1);
         self.budget = self.budget.saturating_sub(weight);
+        self.weight += weight as usize;
     }
 }
 
@@ -85,6 +88,7 @@ impl Core {
         let mut cursor = Cursor {
             bytes: 0,
             requests: 0,
+            weight: 0,
             budget: self.cx.request_budget(connection),
             long: connection.long.take_if(|long| !long.is_coming()),
         };
@@ -112,7 +116,7 @@ impl Core {
         self.count_unbatched(connection, cursor.requests);
         if let Some(batch) = &mut connection.batch {
             batch.rewind.keep(&bytes[..cursor.bytes]);
-            batch.bytes = cursor.bytes;
+            (batch.bytes, batch.weight) = (cursor.bytes, cursor.weight);
         }
         self.launch_batch(connection);
         let spare = self.clients.connections.spare_buffers();

@@ -20,10 +20,13 @@ use crate::engine::request::window::{Window, observed_flags};
 
 /// A transaction with more requests is queued, which is incremental.
 pub(super) const TRANSACTION_REQUESTS_MAX: usize = 8192;
-/// After this many requests, the stream waits for its batch and lets other connections run.
-const REQUESTS_MAX: usize = 4 * COMMANDS_MAX as usize - 4 * LOOKAHEAD;
 /// This many requests are worth waking the core of a shard.
-const EARLY_REQUESTS_PER_SHARD: usize = 100;
+const EARLY_REQUESTS_PER_SHARD: usize = 240;
+
+/// The number of requests with which a batch starts early. After twice as many, the stream waits for it, and other connections run.
+fn early_requests(core: &Core) -> usize {
+    EARLY_REQUESTS_PER_SHARD * core.cx.shards.clamp(4, 16)
+}
 
 impl Core {
     /// Handles parsed requests of the stream if they are a transaction. `None` leaves them, or the first of them, to the planner.
@@ -46,7 +49,7 @@ impl Core {
             return Some(Flow::Hold);
         }
         if (cursor.budget as usize) < LOOKAHEAD
-            && cursor.requests < REQUESTS_MAX
+            && cursor.weight < 2 * early_requests(self)
             && launch_early(self, connection)
         {
             cursor.budget = COMMANDS_MAX;
@@ -66,7 +69,7 @@ impl Core {
             }
             connection.client.last_command = last.command;
             items.iter().for_each(|item| cursor.advance(item));
-            return Some(if cursor.requests < REQUESTS_MAX {
+            return Some(if cursor.weight < 2 * early_requests(self) {
                 Flow::Next
             } else {
                 Flow::Yield
@@ -86,7 +89,7 @@ fn launch_early(core: &mut Core, connection: &mut Connection) -> bool {
     let Some(batch) = connection.batch.as_mut().filter(|it| it.is_split()) else {
         return false;
     };
-    if batch.unlaunched_requests() < EARLY_REQUESTS_PER_SHARD * core.cx.shards.min(16) {
+    if batch.unlaunched_requests() < early_requests(core) {
         return true;
     }
     let fragments = batch.launch_early(&mut core.exchange.pool);
