@@ -33,8 +33,8 @@ pub(crate) struct Popular {
     /// How many were noted since the last second ended.
     notes: u32,
     keys: TopKeys,
-    /// Each name is a slot in two bytes and then the tag, which may be truncated.
-    tags: TopKeys,
+    /// Each name is a slot in two bytes and then the tag, which may be truncated. `None` while the core has no use for it.
+    tags: Option<TopKeys>,
     /// The sum of all keys, including those that were displaced.
     total: f64,
     /// Varies the interval: clients that repeat the same requests would fall into step with a fixed one.
@@ -54,7 +54,7 @@ impl Popular {
             interval: 1,
             notes: 0,
             keys: TopKeys::new(SETS),
-            tags: TopKeys::new(SETS),
+            tags: None,
             total: 0.0,
             random: Random::new(seed),
             published_ms: 0,
@@ -82,14 +82,16 @@ impl Popular {
         let tag = hash_tag(key);
         if tag.len() < key.len() {
             let name = [&key_slot(key).to_be_bytes(), tag].concat();
-            self.tags.add(hash::hash(tag), &name, weight);
+            self.tags
+                .get_or_insert_with(|| TopKeys::new(SETS))
+                .add(hash::hash(tag), &name, weight);
         }
     }
 
     /// The hot hash tags with their requests per second, for [`Hottest::shared_tags`](super::Hottest::shared_tags). Called after `publish`.
     pub fn tags(&self) -> Vec<(Vec<u8>, f64)> {
-        let tags = self.tags.largest(4 * PUBLISHED).into_iter();
-        tags.filter(|(_, sum)| self.has_published && *sum as f64 >= TAG_SHARE_MIN * self.total)
+        let tags = self.tags.iter().flat_map(|it| it.largest(4 * PUBLISHED));
+        tags.filter(|(_, sum)| *sum as f64 >= TAG_SHARE_MIN * self.total)
             .map(|(tag, sum)| (tag.to_vec(), sum as f64 / (PARTS as f64 * self.seconds)))
             .collect()
     }
@@ -123,14 +125,17 @@ impl Popular {
         self.notes = 0;
         self.seconds += 1.0;
         let scale = PARTS as f64 * self.seconds;
-        let keys = self.keys.largest(PUBLISHED).into_iter();
+        // Idle cores run this too. A growing vector would refill their allocator caches with several size classes.
+        let mut keys = self.keys.largest(PUBLISHED);
+        keys.retain(|(_, sum)| *sum as f64 / scale >= RATE_MIN);
         let keys: Vec<(Vec<u8>, f64)> = keys
-            .map(|(key, sum)| (key.to_vec(), sum as f64 / scale))
-            .filter(|(_, rate)| *rate >= RATE_MIN)
+            .iter()
+            .map(|(key, sum)| (key.to_vec(), *sum as f64 / scale))
             .collect();
+        self.tags.take_if(|_| keys.is_empty());
         for _ in 0..passed.min(100) {
             self.keys.fade();
-            self.tags.fade();
+            self.tags.iter_mut().for_each(TopKeys::fade);
             self.total *= 0.75;
             self.seconds *= 0.75;
         }

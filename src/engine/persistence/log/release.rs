@@ -61,7 +61,10 @@ impl Aof {
         if ran.is_empty() {
             return;
         }
-        self.unlogged.append(ran);
+        match self.has_unlogged() {
+            true => self.unlogged.append(ran),
+            false => self.unlogged = std::mem::take(ran),
+        }
         match cx.shard.as_ref().or(cx.reserved_shard.as_ref()) {
             Some(shard) if shard.effects.needs_flush() => {}
             _ => self.submit_logged(cx),
@@ -84,11 +87,9 @@ impl Aof {
 
     /// Called after the home shard's append.
     pub(super) fn submit_logged(&mut self, cx: &mut Context) {
-        let mut logged = std::mem::take(&mut self.unlogged);
-        for (transaction, outcome) in logged.drain(..) {
+        for (transaction, outcome) in std::mem::take(&mut self.unlogged) {
             self.submit_outcome(cx, transaction, cx.index, outcome);
         }
-        self.unlogged = logged;
     }
 
     /// Hands in the outcome of a transaction on one shard, as soon as what it has written there is logged.
