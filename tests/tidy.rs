@@ -128,7 +128,7 @@ const LINES_MAX: usize = 1000;
 const LONG: &[(&str, &str)] = &[];
 
 struct Source {
-    /// Below `src/`.
+    /// Below `src/`, or below `src/foundation/` for the modules of that crate.
     path: String,
     text: String,
     /// Without comments and unit tests, line by line.
@@ -174,6 +174,10 @@ fn sources() -> Vec<Source> {
         .collect();
     for source in &mut read {
         source.is_test = for_tests.contains(&base.join(&source.path));
+        let in_foundation = source.path.strip_prefix("foundation/");
+        if let Some(path) = in_foundation.filter(|path| path.contains('/')) {
+            source.path = path.to_owned();
+        }
     }
     read
 }

@@ -6,8 +6,8 @@ use std::collections::HashSet;
 use super::*;
 use crate::config::set::SetError;
 
-const REFERENCE: &str = include_str!("../../config/slotwise.conf");
-const CONFIGURATION: &str = include_str!("../../docs/configuration.md");
+const REFERENCE: &str = include_str!("../../../config/slotwise.conf");
+const CONFIGURATION: &str = include_str!("../../../docs/configuration.md");
 
 /// Files by name, and the commands GET, SET and CONFIG.
 #[derive(Default)]
