@@ -119,11 +119,11 @@ choices! {
     /// Whether a node takes part in automatic rebalancing (`cluster-rebalance`).
     RebalanceMode {
         /// It neither gives nor receives slots.
-        Off = "off",
+        Off = "off" | "no",
         /// It is measured, and plans are only logged.
         DryRun = "dry-run",
         /// Slots move.
-        On = "on",
+        On = "on" | "yes",
     }
 
     /// Who watches over the process (`supervised`).
