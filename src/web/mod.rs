@@ -6,6 +6,7 @@
 //!
 //! - `reading.rs`: the counters of one moment, and what has happened since another one
 //! - `history.rs`: the last hour
+//! - `timeline.rs`: recent events
 //! - `door.rs`: who may look, and commands asked as a client
 //! - `details.rs`: replies of such commands for the dashboard
 //! - `cluster.rs`: the cluster view
@@ -23,5 +24,6 @@ mod problems;
 mod reading;
 mod runbook;
 mod serve;
+mod timeline;
 
 pub use serve::{descriptors, start};

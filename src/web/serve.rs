@@ -42,6 +42,7 @@ use super::history::History;
 use super::problems;
 use super::reading::Reading;
 use super::runbook;
+use super::timeline::Timeline;
 
 const PAGE: &str = include_str!("page.html");
 /// Connections at the same time; more are closed at once.
@@ -126,6 +127,7 @@ type Origin = (SocketAddr, bool);
 #[derive(Default)]
 struct Watched {
     history: History,
+    timeline: Timeline,
     last: Option<Reading>,
     /// The reading before `last`.
     previous: Option<Reading>,
@@ -377,6 +379,8 @@ impl Site {
             });
         }
         let watched = &mut *watched;
+        let now_s = Moment::now().unix_ms / 1000;
+        watched.timeline.update(&self.observatory, now_s);
         watched.previous = watched.last.replace(reading);
         let (Some(reading), Some(previous)) = (&watched.last, &watched.previous) else {
             return;
@@ -444,6 +448,7 @@ impl Site {
         let fields = fields.map(|(name, value)| (name.to_owned(), Json::from(value)));
         json!({
             "work": work,
+            "timeline": watched.timeline.json(shows_addresses),
             "info": fields.collect::<Map<_, _>>(),
             "problems": problems::find(&self.observatory, &shown, &memory, shows_addresses),
             "lossless": shown.cluster_info.as_deref().map(details::lossless),
