@@ -50,6 +50,7 @@ Usage: slotwise [/path/to/slotwise.conf] [options] [-]
        slotwise -v or --version
        slotwise -h or --help
        slotwise --print-config (write the documented configuration file to standard output)
+       slotwise --print-directives (list all directives and their defaults, tab-separated)
        slotwise --check-config [/path/to/slotwise.conf] [options] (validate the configuration and exit)
 
 Examples:
@@ -57,6 +58,9 @@ Examples:
        slotwise /etc/slotwise/6379.conf
        slotwise --port 7777
        slotwise --port 7777 --shards 4
+       slotwise --http-port 9121 (serve the dashboard and metrics at http://127.0.0.1:9121/)
+       slotwise --cluster-enabled yes --cluster-lossless yes (a cluster node with lossless failover)
+       slotwise --maxmemory 1gb --tier-dir /mnt/nvme --tier-max-size 10gb (keep cold values on an SSD)
        slotwise /etc/slotwise/sentinel.conf --sentinel
        slotwise /etc/slotwise.conf --loglevel verbose -
 ";
@@ -89,6 +93,10 @@ pub fn main() -> ExitCode {
         }
         Invocation::PrintConfig => {
             print!("{DOCUMENTED_CONFIG}");
+            ExitCode::SUCCESS
+        }
+        Invocation::PrintDirectives => {
+            println!("{}", crate::config::listing());
             ExitCode::SUCCESS
         }
         Invocation::Run(line) => match run_as(mode, &line, !checks.is_empty()) {

@@ -18,6 +18,8 @@ pub enum Invocation {
     Help,
     /// Print the documented configuration file and end.
     PrintConfig,
+    /// Print the directive table and end.
+    PrintDirectives,
     /// Start the server.
     Run(CommandLine),
 }
@@ -40,6 +42,7 @@ impl Invocation {
             Some(b"-v" | b"--version") => Invocation::Version,
             Some(b"-h" | b"--help") => Invocation::Help,
             Some(b"--print-config") => Invocation::PrintConfig,
+            Some(b"--print-directives") => Invocation::PrintDirectives,
             _ => Invocation::Run(CommandLine::parse(arguments)),
         }
     }

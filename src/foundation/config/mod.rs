@@ -8,6 +8,7 @@
 //! - `choice.rs`: directives whose value is one word of a list
 //! - `directive.rs`: what a configuration directive is, and how one is found by name
 //! - `fields.rs`: [`Config`]: the configuration in force, with a typed field for each directive that code reads
+//! - `listing.rs`: the table as text
 //! - `modules.rs`: the directives that the arguments of `loadmodule` stand for
 //! - `scorer.rs`: the scoring functions of search
 //! - `title.rs`: `proc-title-template`: what `ps` shows of the server
@@ -18,6 +19,7 @@ mod command_line;
 mod directive;
 mod fields;
 mod file;
+mod listing;
 mod modules;
 mod rewrite;
 mod scorer;
@@ -42,6 +44,7 @@ pub use directive::{
 };
 pub use fields::{ClientMemory, Config, RenamedCommand, ShutdownWay, SlotMetrics};
 pub use file::{LoadError, Loaded, Origin, Source, Surroundings, check_directive, load};
+pub use listing::listing;
 pub use modules::{is_retired_library, module_directives};
 pub use rewrite::rewrite;
 pub use scorer::Scorer;

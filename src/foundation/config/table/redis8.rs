@@ -154,7 +154,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::YesNo,
         "no",
         AtRunTime,
-        Accepted("vector set commands always run on their shard"),
+        Accepted("only a long VSIM leaves its shard, and it stays atomic"),
     )
     .hidden(),
     Directive::new(
