@@ -1,5 +1,5 @@
 #!/bin/sh
-# Cross-builds for arm64 on an x86-64 Debian host, and runs tests under qemu-user. See docs/testing.md.
+# Cross-builds for arm64 on an x86-64 Debian host, and runs tests under qemu-user. See docs/internals/testing.md.
 #
 #   tools/arm64.sh install              installs the compilers, the emulator and OpenSSL for arm64
 #   tools/arm64.sh cargo ARGUMENT...    cargo for arm64: build --bins, test --lib

@@ -50,7 +50,7 @@ tools/man.sh "$programs" "$version" "$work/man/man1"
 install -Dm644 -t "$tree/usr/share/man/man1" "$work"/man/man1/*
 gzip -9n "$tree"/usr/share/man/man1/*
 install -Dm644 deploy/debian/logrotate "$tree/etc/logrotate.d/slotwise"
-install -m644 README.md docs/changelog.md "$tree/usr/share/doc/slotwise/"
+install -m644 README.md docs/reference/changelog.md "$tree/usr/share/doc/slotwise/"
 tools/notices.sh >"$tree/usr/share/doc/slotwise/THIRD-PARTY-NOTICES"
 # The manual, with the files that it links to.
 cp -RL docs config deploy LICENSE "$tree/usr/share/doc/slotwise/"

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Builds and runs the whole-server simulation. See docs/design/simulation.md.
+# Builds and runs the whole-server simulation. See docs/internals/design/simulation.md.
 #
 #   tools/simulate.sh SERVER SEED|FROM-TO [OPTION]...     without arguments, lists the options
 set -eu

@@ -1,5 +1,5 @@
 #!/bin/sh
-# The long tests, with fresh seeds: for a night or a release. See docs/testing.md.
+# The long tests, with fresh seeds: for a night or a release. See docs/internals/testing.md.
 #
 #   tools/soak.sh              all stages
 #   tools/soak.sh STAGE...     some of them: client, kills, hogs, outside, image, simulations, servers, fuzz, asan, arm64

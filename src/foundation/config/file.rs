@@ -425,7 +425,7 @@ impl Loader<'_> {
         }
         if !without_effect.is_empty() {
             self.warnings.push(format!(
-                "Set, but without effect in this build of Slotwise (docs/configuration.md says why): {}",
+                "Set, but without effect in this build of Slotwise (docs/reference/directives.md says why): {}",
                 without_effect.join(", ")
             ));
         }

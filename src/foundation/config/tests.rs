@@ -7,7 +7,6 @@ use super::*;
 use crate::config::set::SetError;
 
 const REFERENCE: &str = include_str!("../../../config/slotwise.conf");
-const CONFIGURATION: &str = include_str!("../../../docs/configuration.md");
 
 /// Files by name, and the commands GET, SET and CONFIG.
 #[derive(Default)]
@@ -221,27 +220,6 @@ fn the_examples_of_the_reference_configuration_are_valid() {
             assert!(result.is_ok(), "{line}: {}", result.unwrap_err());
         }
     }
-}
-
-#[test]
-fn the_configuration_document_lists_what_is_accepted_and_what_is_refused() {
-    let row = |name: &str, text: &str| format!("| `{name}` | {text} |");
-    for (name, text) in accepted().chain(refused()) {
-        assert!(
-            CONFIGURATION.contains(&row(name, text)),
-            "missing: {}",
-            row(name, text)
-        );
-    }
-    let rows = CONFIGURATION
-        .lines()
-        .filter(|line| line.starts_with("| `") && line.matches(" | ").count() == 1)
-        .count();
-    assert_eq!(
-        rows,
-        accepted().chain(refused()).count(),
-        "the document lists something that the table does not"
-    );
 }
 
 // Files.

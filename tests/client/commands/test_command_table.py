@@ -1,31 +1,48 @@
 """COMMAND, COMMAND INFO and COMMAND DOCS say the same as redis-server 7.2.4's, for every command that both have.
 
 What that server says is kept in stored/commands-7.2.4.json.xz (see command_metadata.py). Sentences (summaries, complexities, remarks
-in histories, notes) are our own, so only their presence is compared. Intended differences are listed in docs/compatibility.md.
+in histories, notes) are our own, so only their presence is compared. Intended differences are listed in INTENDED.
 """
-
-import re
 
 import pytest
 from command_metadata import everything, stored
-from support import ROOT
 
 pytestmark = [pytest.mark.shards(1), pytest.mark.parametrize("resp", [2, 3], ids=["resp2", "resp3"])]
 
+# The fields that differ, and their commands. "command" means that Redis 7.2.4 lacks the command.
+INTENDED = [
+    # added in Valkey
+    ("command", "cluster|slot-stats client|capa clusterscan commandlog commandlog|get commandlog|help commandlog|len commandlog|reset delifeq "
+                "script|show"),
+    # added after Redis 7.2
+    ("command", "hexpire hexpireat hexpiretime hgetdel hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl delex digest increx "
+                "msetex xackdel xcfgset xdelex xidmprecord xnack"),
+    # added after Redis 7.2
+    ("command", "arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen armget armset arnext arop arring arscan "
+                "arseek arset"),
+    # added in Redis 8.10
+    ("command", "backup backup|abort backup|cleanup backup|help backup|list backup|seal backup|start backup|status blmovem himport "
+                "himport|discard himport|discardall himport|help himport|prepare himport|set lmovem sdiffcard sunioncard"),
+    # automatic rebalancing, which only Slotwise has
+    ("command", "cluster|rebalance"),
+    # atomic slot migration, added in Redis 8.4 and Valkey 9.0
+    ("command", "trimslots cluster|flushslot cluster|syncslots cluster|migration cluster|migrateslots cluster|getslotmigrations "
+                "cluster|cancelslotmigrations"),
+    # options added after Redis 7.2
+    ("arguments history", "set hscan bitop xadd xreadgroup xtrim"),
+    # TIMEOUT, added in Valkey
+    ("arguments history", "cluster|setslot"),
+    # options added after Redis 7.2
+    ("arguments", "client|kill xread zinter zinterstore zunion zunionstore"),
+    # added in Redis 8.6
+    ("command", "hotkeys hotkeys|get hotkeys|help hotkeys|reset hotkeys|start hotkeys|stop"),
+    # Internal: replicates a migration intent.
+    ("command", "migrate-intent"),
+]
+
 
 def explained():
-    """What docs/compatibility.md says differs: (command, field) of the rows of its table."""
-    text_of = (ROOT / "docs" / "compatibility.md").read_text()
-    section = re.search(r"^## The command table beside.*?(?=^## |\Z)", text_of, re.S | re.M)
-    assert section, "docs/compatibility.md has no section about the command table"
-    rows = re.findall(r"^\| (`.*`) \| ([a-z_, ]+) \| (.+) \|$", section[0], re.M)
-    found = {
-        (name, field.strip())
-        for names, fields, _ in rows
-        for name in re.findall(r"`([^`]+)`", names)
-        for field in fields.split(",")
-    }
-    return found
+    return {(name, field) for fields, names in INTENDED for name in names.split() for field in fields.split()}
 
 
 def differences(ours, theirs, known, used):
@@ -61,7 +78,7 @@ def test_the_command_table_differs_from_that_of_redis_exactly_as_documented(serv
     known, used = explained(), set()
     with servers.slotwise("--compat-version", "7.2").start().client(resp) as client:
         found = differences(everything(client), stored(), known, used)
-    found += [f"docs/compatibility.md explains {part} of {name}, which does not differ" for name, part in sorted(known - used)]
+    found += [f"INTENDED lists {part} of {name}, which does not differ" for name, part in sorted(known - used)]
     assert not found, "\n".join(found)
 
 

@@ -33,7 +33,7 @@ def test_the_load_and_the_failure_of_another_groups_replica_are_reported(cluster
     ask(site.server, "ACL", "SETUSER", "viewer", "on", ">p", "+info")
     [restricted] = site.problems("viewer:p")
     assert "has failed" in restricted and "127.0.0.1" not in restricted, "addresses need the permission for CLUSTER NODES"
-    assert "## Automatic failover" in site.get("/runbook")[2]
+    assert ">## Cluster in the default mode" in site.get("/runbook")[2]
     assert row(site, alive[1])["lacks_replica"] and row(site, replica)["resources"] is None
     replica.start()
     site.wait_for_no_problems()

@@ -233,6 +233,7 @@ def test_a_dashboard_under_load_names_what_is_busy(servers, browser):
             time.sleep(8)  # for the curves
         browser.value("document.getElementById('slow').click(); document.getElementById('who').click()")
         browser.wait_for("worker-1")
+        assert browser.texts("svg[aria-label=Memory] .limit") == ["maxmemory"] and browser.texts("svg[aria-label=Memory] .y text")[-1] == "64 MB"
         browser.picture("load")
         assert browser.value("document.querySelectorAll('#cores > div').length") == servers.shards
         for name, size, dark in (("load-dark", WIDE, True), ("load-phone", PHONE, False)):
@@ -423,6 +424,8 @@ def test_a_lossless_failover_gives_one_banner_and_keeps_the_colors(clusters, bro
         browser.wait_for(f"Node {failed} has failed.")
         wait_until(lambda: red_nodes(browser) == [failed], 20, "only the failed node to be red")
         assert node_colors(browser).items() >= colors.items()
+        wait_until(lambda: f"{successor} took over from {failed}." in browser.texts("#timeline td"), 20, "the failover among the events")
+        assert re.search(r"\d:\d\d:\d\d", browser.texts("#timeline td")[0])
         [banner] = browser.texts("#banner > div")
         assert f"single copy of their data: 1 of 3 (on {successor})" in banner and "Restart" in banner
         browser.picture(name)
@@ -434,6 +437,7 @@ def test_a_lossless_failover_gives_one_banner_and_keeps_the_colors(clusters, bro
     browser.picture("lossless-down")
     browser.ask("Page.navigate", url=browser.value("document.querySelector('#banner a').href"))
     wait_until(lambda: "TAKEOVER" in "".join(browser.texts("code")), 20, "the runbook")
+    assert browser.texts("h2")[0] == "Lossless cluster" and "Cluster in the default mode" not in browser.texts("h2")
     browser.picture("runbook")
 
 

@@ -1,4 +1,4 @@
-"""Every shell example of the guides runs, unless NOT_RUN gives the reason.
+"""Every shell example of the guides and the reference runs, unless NOT_RUN gives the reason.
 
 A new section runs against a standalone server. One that needs more gets a test here that names it with `example`.
 """
@@ -16,25 +16,27 @@ import support
 import tls_kit
 from cluster_kit import ask, configure, is_ok, is_primary, kill, know_each_other, node_id, ready
 from dataset_kit import contents
+from lossless_kit import PATIENT
 from manual_kit import FENCE, HEADING, commands, prose
 from support import ROOT, wait_until
 
 NOT_RUN = {
-    ("backup", "Scheduled backups"): "needs Docker or Kubernetes",
+    ("persistence", "Scheduled backups"): "needs Docker or Kubernetes",
     ("install", "Container"): "needs Docker; test_image.py runs the image",
     ("install", "Kubernetes"): "needs Kubernetes",
     ("install", "Scale the cluster"): "needs Kubernetes; test_deploy.py runs the script",
     ("install", "Debian package and tarball"): "changes the machine; test_package.py installs the package in a chroot",
     ("install", "From source"): "needs a release build",
+    ("performance", None): "takes minutes; test_benchmarks.py runs a part",
 }
 # The sections that test_manual.py runs. None is the text below the title.
 IN_TEST_MANUAL = {
-    *((page, None) for page in ("arrays", "cluster", "failover", "json", "notifications", "probabilistic", "rebalance", "search",
-                                "search-aggregation", "search-queries", "time-series", "vector-sets")),
-    *(("backup", heading) for heading in ("Creating a backup", "Compression", "Pipes", "Restoring a backup", "Point-in-time restore")),
+    ("cluster", None), ("cluster", "Rebalance automatically"), ("failover", None), ("reference/backup", "Compression"), ("reference/backup", "Pipes"),
+    *((f"reference/{page}", None) for page in ("arrays", "json", "notifications", "probabilistic", "search", "search-aggregation", "search-queries",
+                                               "time-series", "vector-sets")),
+    *(("persistence", heading) for heading in ("Creating a backup", "Restoring a backup", "Point-in-time restore")),
     *(("from-redis", heading) for heading in ("Offline migration", "Online migration", "With Sentinel", "Cluster migration", "Back to Redis")),
 }
-DEVELOPER_PAGES = ("contributing", "performance", "testing")
 
 
 def example(page, heading):
@@ -44,12 +46,12 @@ def example(page, heading):
 def other_sections():
     """The sections with shell examples that no test names."""
     found, this_file = {}, Path(__file__).read_text()
-    for page in sorted((ROOT / "docs").glob("*.md")):
-        text = prose(page)
+    for page in sorted([*ROOT.glob("docs/*.md"), *ROOT.glob("docs/reference/*.md")]):
+        name, text = str(page.relative_to(ROOT / "docs").with_suffix("")), prose(page)
         for block in FENCE.finditer(page.read_text()):
             heading = [None, *HEADING.findall(text[:block.start()])[1:]][-1]
-            if block[1] == "sh" and page.stem not in DEVELOPER_PAGES and f'example("{page.stem}", "{heading}")' not in this_file:
-                found[page.stem, heading] = None
+            if block[1] == "sh" and f'example("{name}", "{heading}")' not in this_file:
+                found[name, heading] = None
     return [section for section in found if section not in NOT_RUN and section not in IN_TEST_MANUAL]
 
 
@@ -67,7 +69,7 @@ def test_the_repair_of_an_aof_keeps_the_complete_commands(machine):
     machine.configure("slotwise", "yes", "shards 1\n")  # with more, a repair also drops the later writes of the others
     expected = machine.fill()
     machine.run_line("redis-cli SHUTDOWN NOSAVE")
-    check, fix = example("backup", "Repairing an AOF")
+    check, fix = example("runbook", "Repairing an AOF")
     with next(machine.root.glob("var/lib/slotwise/appendonlydir/*.incr.aof")).open("ab") as log:
         log.write(b"garbage\r\n")
     with pytest.raises(AssertionError, match="--fix"):
@@ -108,7 +110,7 @@ def test_the_replication_guide(machine):
         machine.call("SET", "later", "write")
         assert "waiting-for-sync" in machine.run(example("replication", "Manual failover"))[1]
     wait_until(lambda: machine.call("DBSIZE", port=6380) == 2, 20, "the writes")
-    assert machine.run([*example("replication", "Diverged replicas"), promote]) == ["1", "OK"]
+    assert machine.run([*example("runbook", "Resync a diverged replica"), promote]) == ["1", "OK"]
     assert machine.call("ROLE", port=6380)[0] == b"master"
 
 
@@ -116,11 +118,11 @@ def test_the_sentinel_guide(machine):
     start_pair(machine)
     machine.run_line("mkdir -p /var/lib/slotwise")
     (machine.root / "var/lib/slotwise/sentinel.conf").write_text(f"sentinel monitor mymaster 127.0.0.1 {machine.ports[6379]} 1\n")
-    assert machine.run(example("sentinel", "Set up Sentinels"))[-1].split() == ["127.0.0.1", str(machine.ports[6379])]
+    assert machine.run(example("replication", "Set up Sentinels"))[-1].split() == ["127.0.0.1", str(machine.ports[6379])]
     kill(machine.servers[machine.ports[26379]])
-    machine.run(example("sentinel", "Metrics and dashboard"))
+    machine.run(example("replication", "Metrics and dashboard"))
     wait_until(lambda: any({b"ok", b"slave"} <= set(fields) for fields in machine.call("SENTINEL", "REPLICAS", "mymaster", port=26379)), 30, "the replica")
-    machine.run(example("sentinel", "Manual failover"))
+    machine.run(example("replication", "Fail over with Sentinel"))
     wait_until(lambda: machine.call("ROLE", port=6380)[0] == b"master", 30, "the failover")
 
 
@@ -128,13 +130,13 @@ def test_the_tls_guide(machine):
     authority = tls_kit.Authority(machine.root)
     for name in ("server", "client", "new"):
         authority.sign(name)
-    start, ping, renew = (re.sub(r"\w+\.(crt|key)", r"/\g<0>", line) for line in example("tls", "Enable TLS") + example("tls", "Renew certificates"))
+    start, ping, renew = (re.sub(r"\w+\.(crt|key)", r"/\g<0>", line) for line in example("security", "Enable TLS") + example("security", "Renew certificates"))
     # The test keeps a plaintext port for its own commands.
     assert machine.run([start.replace("--port 0", "--port 6380"), ping, renew.replace("redis-cli", "redis-cli -p 6380"), ping])[1:] == ["PONG", "OK", "PONG"]
 
 
 def test_the_announced_addresses_are_valid_options(machine):
-    for line in example("cluster", "NAT, containers and hostnames"):
+    for line in example("reference/cluster", "NAT, containers and hostnames"):
         machine.run_line(line.replace("203.0.113.7", "127.0.0.1").replace("slotwise ", "slotwise --check-config ", 1))
 
 
@@ -192,8 +194,9 @@ def test_the_cluster_guide(machine, request):
     for line in example("cluster", "Move slots atomically") + shortened(example("cluster", "Move slots key by key")):
         settle()
         hosts.run([line], nodes[0], new_primary)
+    assert "cpu-usec" in hosts.run(example("reference/cluster", "Slot statistics"))[1]
     assert "cluster_size:4" in hosts.run(example("cluster", "Monitor a cluster"))[0]
-    assert hosts.run(example("cluster", "Scan all keys"))[0] == "0-{06S}-0"
+    assert hosts.run(example("reference/cluster", "Scan all keys"))[0] == "0-{06S}-0"
 
     shutdown, link, *failover = example("cluster", "Rolling upgrade")
     hosts.run([shutdown])
@@ -206,7 +209,7 @@ def test_the_cluster_guide(machine, request):
     wait_until(lambda: is_primary(nodes[3]), 30, "the failover")
 
     settle()
-    drain, remove, forget = shortened(example("cluster", "Remove a node"))
+    drain, remove, forget = shortened(example("cluster", "Remove a node") + example("runbook", "Replace a lost node"))
     hosts.run([drain], new_primary)
     settle()
     hosts.run([remove], new_replica)
@@ -215,8 +218,17 @@ def test_the_cluster_guide(machine, request):
     assert hosts.run([command.replace("$host", host) for host in addresses.split()], nodes[5]) == ["OK"] * 3
 
 
+def test_the_setup_of_a_lossless_cluster(machine):
+    hosts = Hosts(machine)
+    start, login, *join = example("failover", "Set up a lossless cluster")
+    machine.run_line(login)
+    for number in range(1, 7):
+        hosts.start(f"{start} {' '.join(PATIENT)} --cluster-ping-interval 200", number)
+    assert {"cluster_lossless_state:on", "cluster_lossless_groups:3"} <= set(hosts.run(join)[-1].split())
+
+
 def test_a_cluster_is_restored_from_its_backup_and_made_lossless(machine):
-    backup, check, restore, meet = (line.replace("192.0.2.2 7000", "127.0.0.1 6380").replace("7000", "6379") for line in example("backup", "Clusters"))
+    backup, check, restore, meet = (line.replace("192.0.2.2 7000", "127.0.0.1 6380").replace("7000", "6379") for line in example("persistence", "Clusters"))
     machine.configure("slotwise", "no", "cluster-enabled yes\n")
     machine.call("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
     wait = "until redis-cli CLUSTER INFO | grep cluster_state:ok; do sleep 0.1; done"

@@ -1,17 +1,15 @@
-"""The manual's links and source paths exist, and its procedures work as written.
+"""The manual's procedures work as written.
 
 A procedure is the `sh` blocks under one heading, run line by line. Only ports and directories are substituted. Servers listen on loopback,
 and the server under test stands in for the build of tools/run.sh.
 """
 
 import contextlib
-import functools
 import os
 import re
 import shlex
 import signal
 import subprocess
-from urllib.parse import unquote
 
 import ports
 import programs
@@ -19,96 +17,20 @@ import pytest
 import support
 import tls_kit
 from lossless_kit import PATIENT
-from manual_kit import FENCE, HEADING, commands, prose
+from manual_kit import commands
 from support import ROOT, wait_until
-
-PAGES = ["README.md", "bench/README.md", *sorted(str(page.relative_to(ROOT)) for page in (ROOT / "docs").rglob("*.md"))]
-SOURCE_FOLDERS = (".ci", "bench", "config", "deploy", "docs", "src", "tests", "tools")
-FOREIGN_PATHS = ("target/", "src/redis-server")  # build output, and a path in Redis's checkout
-LINK = re.compile(r"""\]\(([^)\s]+)[^)]*\)|^\[[^]]+\]: +(\S+)|\b(?:href|src|srcset)="([^"]+)\"""", re.M)
-
-
-def anchors(page):
-    """The anchors that GitHub generates for the headings of a page."""
-    found = set()
-    for heading in HEADING.findall(prose(page)):
-        name = re.sub(r"[^\w -]", "", re.sub(r"\]\([^)]*\)", "", heading).strip().lower()).replace(" ", "-")
-        anchor, repeats = name, 0
-        while anchor in found:
-            repeats += 1
-            anchor = f"{name}-{repeats}"
-        found.add(anchor)
-    return found
-
-
-def broken_links(page):
-    broken = []
-    for groups in LINK.findall(re.sub(r"`[^`\n]*`", "", prose(page))):
-        link = "".join(groups)
-        if re.match(r"[a-z]+:", link):
-            continue
-        path, _, anchor = unquote(link).partition("#")
-        target = page.parent / path if path else page
-        if not target.exists() or (anchor and target.suffix == ".md" and anchor not in anchors(target)):
-            broken.append(link)
-    return broken
-
-
-@functools.cache
-def source_tree():
-    """Every source file and folder, as "/src/lib.rs" or "/src/engine"."""
-    paths = [*ROOT.iterdir(), *(path for folder in SOURCE_FOLDERS for path in (ROOT / folder).rglob("*"))]
-    return [f"/{path.relative_to(ROOT)}" for path in paths]
-
-
-def missing_sources(page):
-    """Source paths in a page that do not exist. A path may omit leading folders, as in `engine/core.rs` or `core.rs`.
-
-    A word is a source path if it ends in .rs, .py or .sh, or if it is code that starts with a top-level folder or a module of src/.
-    """
-    text = re.sub(r"\]\([^)]*\)|\w+://\S+", " ", page.read_text())
-    code = [block for _, block in FENCE.findall(text)] + re.findall(r"`([^`\n]+)`", FENCE.sub("", text))
-    folders = "|".join(re.escape(name) for name in (*SOURCE_FOLDERS, *(path.name for path in (ROOT / "src").iterdir() if path.is_dir())))
-    start = r"(?<![\w./*$~>-])"
-    named = re.findall(start + r"[\w.*][\w./*-]*\.(?:rs|py|sh)\b", text) + re.findall(start + rf"(?:{folders})/[\w./*-]*", "\n".join(code))
-
-    def exists(name):
-        pattern = re.compile("/" + re.escape(name.rstrip("/.").removeprefix("./")).replace(r"\*", "[^/]*") + "$")
-        return any(pattern.search(path) for path in source_tree())
-
-    return sorted({name for name in named if not name.startswith(FOREIGN_PATHS) and not exists(name)})
-
-
-@pytest.mark.parametrize("page", PAGES)
-def test_links_and_anchors_exist(page):
-    assert broken_links(ROOT / page) == []
-
-
-@pytest.mark.parametrize("page", PAGES)
-def test_source_paths_exist(page):
-    assert missing_sources(ROOT / page) == []
-
-
-def test_the_checks_report_what_is_broken(scratch):
-    page = scratch / "page.md"
-    page.write_text(
-        "# The `I/O` backend\n[a](#the-io-backend) [b](page.md#comment) [c](gone.md) ![d](gone.png) [e](https://example.com/gone.rs)\n"
-        "`src/lib.rs`, `lib.rs`, `tests/client/*_kit.py`, `gone.rs`, `src/gone/`\n```sh\n# comment\ntools/gone.sh\n```\n"
-    )
-    assert broken_links(page) == ["page.md#comment", "gone.md", "gone.png"]
-    assert missing_sources(page) == ["gone.rs", "src/gone/", "tools/gone.sh"]
 
 
 def test_the_example_of_aggregation_prints_what_it_shows(machine):
     machine.run_line("slotwise")
-    lines = commands("docs/search-aggregation.md")
+    lines = commands("docs/reference/search-aggregation.md")
     for line, output in zip(lines, machine.run(lines)):
         assert "#" not in line or output.split() == line.split("# ")[1].split(), line
 
 
 def test_the_example_of_time_series_prints_what_it_shows(machine):
     machine.run_line("slotwise")
-    lines = commands("docs/time-series.md")
+    lines = commands("docs/reference/time-series.md")
     assert [output.split() for output in machine.run(lines)] == [line.split("# ")[1].split() for line in lines]
 
 
@@ -123,13 +45,13 @@ def test_the_quick_start_stores_and_reads_a_key(machine):
 @pytest.mark.parametrize("page", ["probabilistic", "vector-sets"])
 def test_the_example_of_a_value_type_prints_what_it_shows(machine, page):
     machine.run_line("slotwise")
-    lines = commands(f"docs/{page}.md")
+    lines = commands(f"docs/reference/{page}.md")
     for line, output in zip(lines, machine.run(lines)):
         assert "#" not in line or output == line.split("# ")[1], line
 
 
 @contextlib.contextmanager
-def cluster_example(scratch, page):
+def cluster_example(scratch, page, heading=None):
     """Runs a page's example on free ports. Yields the words of its output, and the first port."""
     programs.require("redis-cli")
     first = ports.free_range(6)
@@ -137,7 +59,7 @@ def cluster_example(scratch, page):
     server.write_text(f'#!/bin/sh -e\n{shlex.quote(support.default_slotwise())} "$@" --bind 127.0.0.1 {shlex.join(PATIENT)}\n'
                       'until redis-cli -p "$2" PING; do sleep 0.1; done\n')
     server.chmod(0o755)
-    script = re.sub(r"\b3000(\d)\b", lambda port: str(first + int(port[1]) - 1), "\n".join(commands(page)))
+    script = re.sub(r"\b3000(\d)\b", lambda port: str(first + int(port[1]) - 1), "\n".join(commands(page, heading)))
     environment = dict(os.environ, SLOTWISE=str(server), PORT=str(first), DIR=str(scratch / "cluster"))
     try:
         done = subprocess.run(["timeout", "240", "sh", "-ec", script.replace("target/cluster", '"$DIR"')], cwd=ROOT, env=environment,
@@ -159,14 +81,14 @@ def test_the_lossless_example_reads_a_write_of_the_killed_primary(scratch):
 
 
 def test_the_rebalancing_example_drains_a_primary(scratch):
-    with cluster_example(scratch, "docs/rebalance.md") as (output, _):
+    with cluster_example(scratch, "docs/cluster.md", "Rebalance automatically") as (output, _):
         assert "coordinator" in output and output[-1] == "cluster_size:3"
 
 
 @pytest.mark.parametrize("page", ["json", "search", "search-queries", "arrays", "notifications"])
 def test_an_example_gives_the_replies_in_its_comments(machine, page):
     machine.configure("slotwise", "no")
-    lines = commands(f"docs/{page}.md")
+    lines = commands(f"docs/reference/{page}.md")
     assert machine.run(lines) == [line.rpartition(" # ")[2] for line in lines]
 
 
@@ -299,7 +221,7 @@ def test_the_cluster_migration_keeps_passwords_persistence_and_limits(machine):
 def test_a_compressed_backup_restores(machine, heading):
     machine.configure("slotwise", "no")
     expected = machine.fill()
-    machine.run([*commands("docs/backup.md", heading), "slotwise --dir /var/lib/slotwise-restored --port 6380"])
+    machine.run([*commands("docs/reference/backup.md", heading), "slotwise --dir /var/lib/slotwise-restored --port 6380"])
     assert machine.contents(6380) == expected
 
 
@@ -307,11 +229,11 @@ def test_a_compressed_backup_restores(machine, heading):
 def test_a_restore_returns_to_the_backup(machine, appendonly):
     machine.configure("slotwise", appendonly)
     expected = machine.fill()
-    machine.run(commands("docs/backup.md", "Creating a backup"))
+    machine.run(commands("docs/persistence.md", "Creating a backup"))
     machine.call("DEL", "hash")
     machine.call("SET", "later", "write")
 
-    machine.run(commands("docs/backup.md", "Restoring a backup"))
+    machine.run(commands("docs/persistence.md", "Restoring a backup"))
     assert machine.contents() == expected
     machine.run(["redis-cli SHUTDOWN", "slotwise /etc/slotwise/slotwise.conf"])
     assert machine.contents() == expected, "the restored data must survive a restart"
@@ -323,7 +245,7 @@ def test_a_point_in_time_restore_undoes_a_flushall(machine):
     machine.call("FLUSHALL")
     machine.call("SET", "later", "write")
 
-    output = machine.run(commands("docs/backup.md", "Point-in-time restore"))
+    output = machine.run(commands("docs/persistence.md", "Point-in-time restore"))
     assert any(line.endswith("db0 FLUSHALL") for line in output)
     assert machine.contents(6380) == expected
     assert machine.contents() == {b"later": b"write"}

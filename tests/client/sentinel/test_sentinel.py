@@ -191,7 +191,7 @@ def test_passwords_of_servers_and_of_sentinels(deployment):
 
 def test_users_with_no_more_rights_than_the_page_gives_them(deployment):
     """Sentinels log in at servers as one user and at each other as another, and replicas at their primary as a third."""
-    page = (support.ROOT / "docs" / "sentinel.md").read_text()
+    page = (support.ROOT / "docs" / "replication.md").read_text()
     rights = re.search(r"ACL SETUSER sentinel (.+)", page)[1].split()
     users = ["--user", "watcher", *rights, "--user", "follower", "on", ">copy", "+psync", "+replconf", "+ping"]
     with Watched(deployment, "--requirepass", "open", "--masteruser", "follower", "--masterauth", "copy", *users, login=("open",),
