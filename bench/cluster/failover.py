@@ -77,10 +77,10 @@ def failovers(nodes: str, kind: str, rounds: int) -> list[float]:
     return seconds
 
 
-def cluster_failover(kind: str, options: tuple[str, ...], fault: signal.Signals) -> float:
+def cluster_failover(kind: str, options: tuple[str, ...], fault: signal.Signals, servers: programs.Servers = SERVERS) -> float:
     """The seconds from the fault of a primary until its replica accepts a write."""
     try:
-        nodes = [cluster_kit.Clusters(SERVERS).node(kind, ("--cluster-node-timeout", "2000", *options)) for _ in range(6)]
+        nodes = [cluster_kit.Clusters(servers).node(kind, ("--cluster-node-timeout", "2000", *options)) for _ in range(6)]
         lossless_kit.join(nodes, 3)
         cluster_kit.ready(nodes, 3)
         support.wait_until(lambda: all(map(cluster_kit.is_ok, nodes)), 20, "a cluster that works")

@@ -23,9 +23,9 @@ LOADS = {"1 client": (1, 1), "50 clients": (50, 1), "50 clients, pipeline 16": (
 WARM_UP_SECONDS = 0.3
 
 
-def start_group(stack: ExitStack, kind: str, arguments: tuple[str, ...] = ()) -> support.Server:
+def start_group(stack: ExitStack, kind: str, arguments: tuple[str, ...] = (), shards: int = 1) -> support.Server:
     """Returns the primary."""
-    clusters = cluster_kit.Clusters(programs.Servers(shards=1))
+    clusters = cluster_kit.Clusters(programs.Servers(shards))
     nodes = [clusters.node(kind, arguments) for _ in range(2)]
     for node in nodes:
         stack.callback(node.stop)

@@ -44,9 +44,9 @@ WORKLOADS = [
 ]
 
 
-def sample(server: support.Server, inputs: dict[socket.socket, list[bytes]], replies: bytes) -> float:
-    """Microseconds of CPU per pipeline, over one second."""
-    count, cpu, end = 0, cpu_seconds(server.pid), time.monotonic() + 1
+def sample(server: support.Server, inputs: dict[socket.socket, list[bytes]], replies: bytes, seconds: float) -> float:
+    """Microseconds of CPU per pipeline."""
+    count, cpu, end = 0, cpu_seconds(server.pid), time.monotonic() + seconds
     while time.monotonic() < end:
         with server.suspended():
             for connection, pipelines in inputs.items():
@@ -57,7 +57,7 @@ def sample(server: support.Server, inputs: dict[socket.socket, list[bytes]], rep
     return float(cpu_seconds(server.pid) - cpu) / count * 1e6
 
 
-def measure(program: str, shards: int, workload: Workload, rounds: int) -> list[float]:
+def measure(program: str, shards: int, workload: Workload, rounds: int, seconds: float = 1) -> list[float]:
     """Microseconds of CPU per request with local keys, and with any keys."""
     def pipelines(keys: list[bytes]) -> list[bytes]:
         return [b"".join(workload.request(keys) for _ in range(workload.depth)) for _ in range(160 // workload.depth)]
@@ -75,7 +75,7 @@ def measure(program: str, shards: int, workload: Workload, rounds: int) -> list[
             local[client.socket], spread[client.socket] = pipelines(by_shard[core]), pipelines(KEYS)
         client.send_raw(workload.request(KEYS))
         replies = client.read()[1] * workload.depth
-        samples = [[sample(server, inputs, replies) for inputs in (local, spread)] for _ in range(rounds)]
+        samples = [[sample(server, inputs, replies, seconds) for inputs in (local, spread)] for _ in range(rounds)]
     return [statistics.median(column) / workload.depth for column in zip(*samples, strict=True)]
 
 

@@ -24,6 +24,12 @@ COMMANDS = [
 END = b"end of the reply\r\n"
 
 
+def fill(server: Server, elements: int) -> None:
+    with server.client() as client:
+        for first in range(0, elements, 10_000):
+            client.must("EVAL", FILL, 0, first, min(first + 10_000, elements) - 1)
+
+
 def measure(server: Server, command: str) -> tuple[float, float]:
     """The longest wait of the other clients, and the time of the command."""
     with ExitStack() as stack:
@@ -51,9 +57,7 @@ def main() -> None:
     options = parser.parse_args()
     with slotwise(shards=len(os.sched_getaffinity(0))) as ours, redis(options.redis) as theirs:
         for server in (ours, theirs):
-            with server.client() as client:
-                for first in range(0, options.elements, 10_000):
-                    client.must("EVAL", FILL, 0, first, min(first + 10_000, options.elements) - 1)
+            fill(server, options.elements)
         print("| Milliseconds | Slotwise: others wait | takes | Redis: others wait | takes |\n|---|--:|--:|--:|--:|")
         for command in COMMANDS:
             rounds = [(*measure(ours, command), *measure(theirs, command)) for _ in range(options.rounds)]

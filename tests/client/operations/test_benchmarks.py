@@ -1,4 +1,4 @@
-"""The index of bench/, and the scaling benchmark: its plans for described hosts, and a short run."""
+"""The index of bench/, the scaling benchmark and the report: plans for described hosts, short runs, and their output."""
 
 import importlib
 import os
@@ -7,6 +7,7 @@ import subprocess
 import sys
 from xml.etree import ElementTree
 
+import programs
 import pytest
 import support
 
@@ -77,3 +78,31 @@ def test_one_command_prints_the_curve_and_writes_the_chart(scratch):
     assert [int(row[1]) for row in rows] == list(range(1, shards + 1))
     assert all(row[-1].startswith(("yes", "no: ")) for row in rows)
     assert len(ElementTree.parse(chart).findall("{*}g/{*}circle")) == 2 * shards
+
+
+def test_the_report_compares_three_servers(scratch):
+    command = [sys.executable, BENCH / "run.py", "report", "--quick", "--only", "writes", "stalls", "--out", scratch]
+    environment = dict(os.environ, SLOTWISE=support.default_slotwise(), SLOTWISE_OPTIONS="", REDIS8=programs.peer("r8"), VALKEY9=programs.peer("v"))
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=300)
+    assert done.returncode == 0, done.stderr
+    report = (scratch / "performance.md").read_text()
+    assert re.search(r"\| Slotwise \S+ \| Redis 8\S+ \| Valkey 9", report)
+    assert re.search(r"^\| SET/s with a replica, pipeline 16( \| [*\d,.]+){3} \|$", report, re.M)
+
+
+def test_the_report_marks_losses_and_replaces_only_the_readmes_figures(monkeypatch):
+    monkeypatch.syspath_prepend(support.ROOT)
+    page, old = importlib.import_module("bench.report.page"), (support.ROOT / "README.md").read_text()
+    rows = [page.Row("slower", [12345, 9000, 20000], True, True), page.Row("later", [2.5, 3, 1], False, True),
+            page.Row("tie", [1.001, 1, 2], False, True), page.Row("no headline", [1, 2, 3])]
+    new = page.with_headlines(old, "a host", ["A", "B", "C"], {"Title": page.Section("", rows)})
+    assert "| slower | **12,300** | 9,000 | 20,000 |\n| later | **2.5** | 3 | 1 |\n| tie | 1 | 1 | 2 |\n\n" in new
+    assert new.startswith(old.split(page.BEGIN)[0] + page.BEGIN) and new.endswith(page.END + old.split(page.END)[1])
+    assert len(ElementTree.fromstring(page.cost_chart({"GET": {1: [1, 1], 4: [1.2, 2]}})).findall("{*}g/{*}circle")) == 4
+
+
+def test_the_report_has_the_sections_that_the_manual_links_to(monkeypatch):
+    monkeypatch.syspath_prepend(support.ROOT)
+    anchors = {heading.lower().replace(" ", "-") for heading, _ in importlib.import_module("bench.report.sections").SECTIONS.values()}
+    manual = "".join(page.read_text() for page in [support.ROOT / "README.md", *support.ROOT.glob("docs/**/*.md")])
+    assert set(re.findall(r"performance\.md#([\w-]+)", manual)) <= anchors
