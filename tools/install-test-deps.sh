@@ -66,6 +66,7 @@ install_missing chromium:chromium # separately: not every distribution has this 
 [ -n "${REDIS8:-}" ] || conda_program redis-server 8.8.0
 [ -n "${VALKEY9:-}" ] || conda_program valkey-server 9.1.0
 conda_program cargo-deny 0.19.0 target/cargo-deny
+conda_program actionlint 1.7.12 target/actionlint
 node_packages
 monitoring_agents
 { cargo fmt --version && cargo clippy --version; } >/dev/null 2>&1 || rustup component add rustfmt clippy

@@ -1,7 +1,8 @@
 #!/bin/sh
-# Installs what the tests need and runs them. See docs/testing.md.
+# Installs what the tests need and runs them. See docs/internals/testing.md.
 #
 #   tools/test.sh                  linters, Rust tests, loom, the simulation and all black-box tests
+#   tools/test.sh --quick [ARG...] after an edit: formatting, an unoptimized build, and the basic tests or these; installs nothing
 #   tools/test.sh ARGUMENT...      builds the server and runs only pytest, with these arguments: -k acl, tests/client/cluster -n 6
 #
 # With CI=true a skip fails the run. Each step's output is in target/test-logs.
@@ -9,12 +10,40 @@ set -u
 cd "$(dirname "$0")/.." || exit 1
 . tools/setup.sh
 . tools/steps.sh
-need_build_tools
 PATH="$PWD/target/venv/bin:$PATH"
 case ${CI:-} in "" | 0 | false) strict="" ;; *) strict=--fail-on-skip ;; esac
 unset CI # with it, pytest would diff whole multi-megabyte replies
 unset PYTHONDONTWRITEBYTECODE # with it, each worker would compile every test module
 
+quick() {
+    if ! command -v cargo >/dev/null 2>&1 || ! command -v pytest >/dev/null 2>&1 || ! command -v ruff >/dev/null 2>&1; then
+        echo "--quick installs nothing. Run this once: tools/test.sh -k every_command" >&2
+        exit 1
+    fi
+    [ $# -gt 0 ] || set -- tests/client/commands/test_every_command.py tests/client/operations/test_manual_pages.py
+    # A directory of its own, so that the unoptimized server does not replace that of a full run.
+    export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}/edit" CARGO_INCREMENTAL=1
+    mkdir -p "$CARGO_TARGET_DIR"
+    start_steps target/test-logs
+    {
+        step rustfmt cargo fmt --check
+        step ruff ruff check --no-cache bench tests tools
+        # Without Cargo, whose lock the build holds.
+        step tidy-build env CARGO_MANIFEST_DIR="$PWD" rustc --edition 2024 -O --test tests/tidy.rs -o "$CARGO_TARGET_DIR/tidy" &&
+            step tidy "$CARGO_TARGET_DIR/tidy"
+    } &
+    step build cargo build --locked --bins --config profile.dev.package.slotwise.opt-level=0 --config profile.dev.package.slotwise-search.opt-level=0 &&
+        step pytest env SLOTWISE="$CARGO_TARGET_DIR/debug/slotwise" pytest ${strict:+"$strict"} -q -n "$(nproc)" "$@"
+    wait
+    summary
+}
+
+if [ "${1:-}" = --quick ]; then
+    shift
+    quick "$@"
+fi
+
+need_build_tools
 if [ $# -gt 0 ]; then
     cmp -s tests/requirements.txt target/venv/requirements.txt || tools/install-test-deps.sh || exit 1
     [ -n "${SLOTWISE:-}" ] || cargo build --locked --bins || exit 1
@@ -26,6 +55,11 @@ linters() {
         step shellcheck shellcheck .ci/run tools/*.sh deploy/docker/*.sh deploy/kubernetes/*/*.sh deploy/debian/p*
     else
         record shellcheck "skipped: shellcheck is not installed"
+    fi
+    if [ -x target/actionlint/bin/actionlint ] || [ -n "$strict" ]; then
+        step actionlint target/actionlint/bin/actionlint .github/workflows/*.yml
+    else
+        record actionlint "skipped: actionlint is not installed"
     fi
     step ruff ruff check --no-cache bench tests tools
     step mypy mypy --config-file tools/mypy.ini
