@@ -2,6 +2,7 @@
 
 import re
 import time
+from pathlib import Path
 
 import large_host_kit
 import pytest
@@ -39,8 +40,10 @@ def test_an_empty_server_is_small_after_traffic_between_all_cores_and_info_expla
     def field(name):
         return info_number(clients[0], "memory", name)
 
-    # Mapped files are left out, because the size of the program depends on the build.
-    wait_until(lambda: resident_bytes(server.pid) - field("mem_mapped_files") < 50 * MEGABYTE, 10, "memory to be returned")
+    # Mapped files and their relocated pages are left out, because the size of the program depends on the build.
+    of_files = re.findall(r"^\w+-\w+ .* /.*\n(?:.*\n)*?Anonymous: +(\d+)", Path(f"/proc/{server.pid}/smaps").read_text(), re.M)
+    relocated = 1024 * sum(map(int, of_files))
+    wait_until(lambda: resident_bytes(server.pid) - field("mem_mapped_files") - relocated < 50 * MEGABYTE, 10, "memory to be returned")
     clients[0].must("MEMORY", "PURGE")
     parts = ("used_memory", "used_memory_vm_total", "mem_startup", "mem_receive_buffers", "allocator_thread_caches")
     assert abs(field("allocator_allocated") - sum(map(field, parts))) < 2 * MEGABYTE
