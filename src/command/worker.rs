@@ -57,9 +57,9 @@ impl Task {
     }
 
     /// Runs it with the entries of its keys.
-    pub fn run(mut self, entries: &mut Vec<KeyEntry>, used_memory: u64) -> Outcome {
+    pub fn run(mut self, entries: &mut Vec<KeyEntry>) -> Outcome {
         let Some((mut rest, first)) = self.unfinished.take() else {
-            return self.run_handler(entries, used_memory);
+            return self.run_handler(entries);
         };
         let (value, mut pieces, mut is_complete) = (entries[0].payload(), vec![first], false);
         while !is_complete {
@@ -76,11 +76,10 @@ impl Task {
         })
     }
 
-    fn run_handler(self, entries: &mut Vec<KeyEntry>, used_memory: u64) -> Outcome {
+    fn run_handler(self, entries: &mut Vec<KeyEntry>) -> Outcome {
         let (args, command, mut out) = (self.args.args(self.caller), self.command, Vec::new());
         let mut shard = Shard::new(0, 1, self.config, self.seed);
         shard.set_clock(self.time);
-        shard.copy_bytes_max = offload::copy_bytes_max(&shard.config, used_memory);
         (shard.expiry_paused, shard.replaying) = (true, self.caller.primary);
         for entry in entries.extract_if(.., |it| it.boxed().is_none_or(is_readable)) {
             let name = entry.key().to_vec();

@@ -101,7 +101,7 @@ pub(super) struct Cron {
     pub from: usize,
     /// When connections were last checked. The input that had arrived by then has been read since.
     pub checked_ms: i64,
-    /// That check found a client that the next one closes as idle, unless its input was only unread.
+    /// That check found a client that is about to count as idle or stalled, so the next one must follow soon.
     pub has_idle_client: bool,
     /// Clock ticks when background work last had the shard.
     pub maintained: u64,
@@ -291,10 +291,10 @@ impl Core {
             .links_tick(&self.cx, &mut self.clients.connections);
         self.migrations.tick();
         self.clients.check_connections(&mut self.cx);
+        self.exchange.pool.set_allowance(self.cx.allowance.limit);
         self.exchange.trim();
         self.clients.outbox.unsynced.add(&[]); // a position keeps its file open
-        let spare = self.clients.connections.spare_buffers();
-        spare.truncate(spare.len() / 4);
+        self.clients.connections.spare_buffers().trim();
         if let Some(keys) = self.popular.publish(self.cx.clock.steady_ms()) {
             self.cx.observatory.hottest.publish(self.cx.index, keys);
             self.cx

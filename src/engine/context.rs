@@ -2,6 +2,7 @@
 //!
 //! The parts (`Clients`, `Aof`, `Transactions` and so on) own their state and get the context as an argument. Nothing here calls them.
 
+mod allowance;
 mod counters;
 mod gates;
 mod round;
@@ -84,6 +85,7 @@ pub(crate) struct Context {
     /// The core must not sleep before its next turn.
     pub polls_again: bool,
     pub stopping: bool,
+    pub allowance: allowance::AllowanceView,
     pub allocation: Allocation,
     allocated_at_start: u64,
 }
@@ -126,6 +128,7 @@ impl Context {
             tasks_after_loading: Vec::new(),
             polls_again: false,
             stopping: false,
+            allowance: Default::default(),
             allocation: Allocation::of_this_thread(),
             allocated_at_start: 0,
             links,
@@ -133,6 +136,7 @@ impl Context {
             awaits_demotion: false,
             observatory,
         };
+        context.allowance.configure(&context.config, context.shards);
         context.role.is_replica = context.observatory.replication.is_replica.load(Relaxed);
         context.gates.loading = context.observatory.snapshots.loading.blocks_data();
         context
@@ -256,6 +260,7 @@ impl Context {
             if let Some(shard) = &mut self.shard {
                 shard.discard_string(text);
             }
+            self.publish(); // other cores must not take it for data
         }
     }
 

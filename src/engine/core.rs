@@ -49,8 +49,6 @@ pub(super) const COMMANDS_MAX: u32 = 1024;
 pub(super) const TICK_MS: i64 = 100;
 /// Completions for the connection of a running script beyond which it is no longer read.
 const POSTPONED_MAX: usize = 16;
-/// Spare buffers kept for reuse.
-pub(super) const SPARE_MAX: usize = 256;
 
 /// What a core is built from.
 pub struct CoreParts {
@@ -172,6 +170,11 @@ impl Core {
             // Commands on borrowed shards ran after the eviction job. Their excess is evicted before the next request is read.
             self.run_due();
             self.end_turn();
+        }
+        if self.cx.has_backpressure() {
+            self.exchange.pool.release_memory();
+            self.clients.connections.spare_buffers().trim();
+            self.cx.grant_allowance();
         }
         self.count_turn();
     }
@@ -319,7 +322,6 @@ impl Core {
     /// Sends the replies.
     fn send_replies(&mut self) {
         self.exchange.pool.free_sent_replies();
-        self.exchange.account_freed(&self.cx);
         if self.clients.outbox.acks.is_busy() {
             self.clients.exchange_acks(&mut self.cx);
         }

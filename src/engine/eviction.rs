@@ -12,6 +12,7 @@ use std::ops::DerefMut;
 
 use crate::base::allocator::Allocation;
 use crate::base::clock::ticks;
+use crate::base::in_flight::Buffered;
 use crate::config::MaxmemoryPolicy;
 use crate::mesh::message::CoreMessage;
 use crate::net::Awaited;
@@ -22,7 +23,7 @@ use crate::engine::clients::Clients;
 use crate::engine::clients::memory::ClientMemory;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
-use crate::engine::tiering::can_demote;
+use crate::engine::tiering::{can_demote, data_memory, shard_with_coldest_resident};
 
 /// The tolerated excess, for each shard.
 const TOLERANCE_PER_SHARD: u64 = 1 << 20;
@@ -191,7 +192,12 @@ impl Memory {
     /// Whether this core has allocated so much since the last check that the limit may be exceeded.
     #[inline]
     pub fn has_grown(&self) -> bool {
-        self.is_limited && self.allocation.balance().wrapping_sub(self.recheck_at) as i64 > 0
+        let stored = || {
+            self.allocation
+                .balance()
+                .wrapping_sub(Buffered::of_this_thread())
+        };
+        self.is_limited && stored().wrapping_sub(self.recheck_at) as i64 > 0
     }
 
     /// Called when memory has begun to count that this core has not allocated, which [`Memory::has_grown`] cannot notice.
@@ -207,6 +213,7 @@ impl Memory {
         let is_exempt = cx.role.is_replica
             && (cx.config.replica_ignore_maxmemory || cx.observatory.replication.is_lossless());
         self.is_limited = cx.config.maxmemory > 0 && !is_exempt;
+        cx.allowance.configure(&cx.config, cx.shards);
         self.tolerance = Tolerance::new(cx.shards);
         self.threshold = Threshold::default();
         (self.recheck_at, self.resample_at_ms) = (0, 0);
@@ -323,12 +330,13 @@ impl Memory {
             clients.limit_clients(cx); // `maxmemory-clients` comes before keys
             used = used_memory(cx, &clients.memory);
         }
-        if used > limit && can_demote(cx) {
-            // Later requests wait for that (`request/preload.rs`).
-            (cx.awaits_demotion, used) = (true, limit);
-        } else if used > limit && !cx.tiers.is_full_of_data(limit) {
-            used = limit;
-        }
+        let data = data_memory(cx, used);
+        used = if used.max(data) > limit && can_demote(cx) {
+            cx.awaits_demotion = true; // later requests wait for that (`request/preload.rs`)
+            limit
+        } else {
+            data
+        };
         let freeing = freeing.max(freeing_bytes(cx, shard.as_deref()));
         match shard.as_deref_mut() {
             _ if used <= limit => {}
@@ -352,7 +360,7 @@ impl Memory {
         let unchecked = limit
             .checked_sub(used)
             .map_or(RECHECK_BYTES.1, |free| free.min(RECHECK_BYTES.0));
-        self.recheck_at = self.allocation.balance().wrapping_add(unchecked);
+        self.recheck_at = cx.stored_balance().wrapping_add(unchecked);
         excess
     }
 
@@ -378,7 +386,10 @@ impl Memory {
             }
             let (excess, mut threshold, mut spared) =
                 (used.saturating_sub(limit.saturating_add(freeing)), 0, 0);
-            if cx.shards > 1 && excess <= emergency {
+            if cx.shards > 1
+                && excess <= emergency
+                && shard_with_coldest_resident(cx, shard.index).is_none()
+            {
                 let best = publish_scores(cx, shard);
                 let is_small =
                     best == 0 || excess <= self.tolerance.bytes_min / SMALL_EXCESS_DIVISOR;
@@ -399,6 +410,16 @@ impl Memory {
                     shard.free_some(FREE_ELEMENTS);
                 } else if used <= goal.saturating_add(freeing) {
                     break 'cycle;
+                } else if let Some(core) = shard_with_coldest_resident(cx, shard.index) {
+                    if core != shard.index || shard.expiry_paused {
+                        self.delegate(cx, [core].into_iter());
+                        break 'cycle;
+                    }
+                    shard.evict_resident();
+                    if shard.coldest_resident_score() == 0 {
+                        cx.tiers.end_shortage(); // the sweeps look for further such values
+                    }
+                    cx.publish_shard(shard);
                 } else {
                     match shard.evict_one(threshold) {
                         Eviction::Evicted | Eviction::Missed => {}
@@ -407,7 +428,7 @@ impl Memory {
                     }
                 }
                 let messages = shard.pushes.outbox_bytes().saturating_sub(messages_before);
-                used = used_memory(cx, clients).saturating_sub(messages as u64);
+                used = data_memory(cx, used_memory(cx, clients)).saturating_sub(messages as u64);
                 freeing = freeing.max(freeing_bytes(cx, Some(shard)));
                 if used <= goal || cx.tiers.disk.get().is_some() && can_demote(cx) {
                     break 'cycle;
@@ -530,7 +551,7 @@ fn freeing_bytes(cx: &Context, held: Option<&Shard>) -> u64 {
     cx.observatory.freeing.get().most - own
 }
 
-/// Memory that counts for eviction: without that of long commands, snapshot and AOF buffers, the backlog that only slow replicas need,
+/// Memory that counts for eviction: without what is in flight, snapshot and AOF buffers, the backlog that only slow replicas need,
 /// and clients that are about to be closed.
 pub(super) fn used_memory(cx: &Context, clients: &ClientMemory) -> u64 {
     cx.publish_memory();

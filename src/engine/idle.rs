@@ -118,7 +118,7 @@ impl Core {
     /// Frees buffers and caches. False if receive buffers are in use, so that it must be repeated.
     fn release_memory(&mut self) -> bool {
         self.exchange.release_memory();
-        *self.clients.connections.spare_buffers() = Vec::new();
+        *self.clients.connections.spare_buffers() = Default::default();
         let is_complete = self.cx.ring.release_buffers();
         allocator::flush_thread_caches();
         if self.idle.activity.abs_diff(self.idle.discarded_at) >= DISCARD_ACTIVITY {

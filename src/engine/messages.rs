@@ -180,6 +180,7 @@ impl Core {
             }
 
             CoreMessage::Resume(place) => self.resume(place),
+            CoreMessage::Granted(place, grant) => self.on_granted(place, grant),
             CoreMessage::LoadingChanged => self.on_loading_changed(),
             CoreMessage::Feed(message) => self.on_feed(message),
             CoreMessage::BeginCopy {

@@ -315,6 +315,16 @@ fn histories_stay_legal_with_16_shards() {
 
 #[test]
 #[cfg_attr(miri, ignore = "calls Lua")]
+fn histories_stay_legal_under_backpressure() {
+    check_seeds(45, |seed| {
+        simulate_with(seed, |config| {
+            config.in_flight_memory_limit = [256, 4096, 100_000][seed as usize % 3]
+        })
+    });
+}
+
+#[test]
+#[cfg_attr(miri, ignore = "calls Lua")]
 fn histories_stay_legal_if_every_value_is_cold_after_every_request() {
     let simulate_cold = |seed: u64| {
         simulate_with(seed, |config| {

@@ -17,6 +17,8 @@ use crate::engine::persistence::snapshot::can_scan;
 
 /// How long a core sleeps while its clients wait for another core to free memory or read its messages, or have corked output.
 const NAP: Duration = Duration::from_millis(1);
+/// The same while requests wait for the allowance. Normally the core that frees memory resumes them.
+const ALLOWANCE_NAP: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 20 });
 /// After this long a core that is awake asks for its lent shard, even without work for it.
 const LENT_MAX_NS: u64 = 30_000_000;
 /// The kernel delivers the input of about 20 connections per call. If more has arrived, a core with several peers asks this many
@@ -135,6 +137,7 @@ impl Core {
             || self.clients.outbox.is_choked();
         let limit = match naps {
             true => limit.min(NAP),
+            false if self.cx.links.allowance.has_waiters() => limit.min(ALLOWANCE_NAP),
             false => limit,
         };
         // The clocks were read at the beginning of the turn, which may have been long.

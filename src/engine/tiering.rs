@@ -15,13 +15,14 @@ use std::time::Duration;
 
 use crate::command::query::Slice;
 use crate::command::table::Registered;
+use crate::config::MaxmemoryPolicy;
 use crate::keyspace::EvictionScope;
 use crate::mesh::message::CoreMessage;
 use crate::net::Awaited;
 use crate::resp::request::Args;
 use crate::shard::demotion::{Findings, Goals, Sweep, watermark};
 use crate::shard::{Shard, Shards};
-use crate::tier::{Disk, Stat, Tier, Tiers};
+use crate::tier::{Disk, Stat, Tier, Tiers, unreadable};
 
 use crate::engine::context::Context;
 use crate::engine::core::{Core, TICK_MS};
@@ -32,6 +33,8 @@ const CACHE_DIVISOR: u64 = 10;
 const CACHE_BYTES_MIN: u64 = 1 << 20;
 /// While this fraction of `maxmemory` is free, indexed documents stay in memory, and so do copies up to the same size.
 const SPARED_DIVISOR: u64 = 16;
+/// Keys whose values are small or on disk are not evicted for large values while they take less than this fraction of `maxmemory`.
+const SMALL_DIVISOR: u64 = 4;
 /// Pressure ends this fraction below where it began. A sweep must also free this fraction of its shard's share to count as useful.
 const MARGIN_DIVISOR: u64 = 64;
 /// An unused value is demoted by the third sweep at the latest, and by one more if compressing it fails.
@@ -76,9 +79,9 @@ pub(crate) struct Tiering {
     used: u64,
     used_after_sweep: u64,
     used_at_retry: u64,
-    /// What the last sweep has found, and this shard's part of `Tiers::data_bytes`.
+    /// What the last sweep has found, and this shard's part of `Tiers::small_bytes`.
     last: Findings,
-    data_bytes: u64,
+    small_bytes: u64,
     useless_sweeps: u32,
     sweeps_over_limit: u32,
     /// The shortage in which this shard counts as exhausted.
@@ -106,6 +109,7 @@ impl Tiering {
     /// Applies the configuration.
     pub fn configure(&mut self, cx: &mut Context) {
         self.disk = cx.tiers.disk.get().cloned();
+        unreadable::hide_names(cx.config.hide_user_data_from_log);
         self.is_on |= cx.config.value_compression || self.disk.is_some();
         self.disk.iter().for_each(|it| {
             it.read_delay_us
@@ -167,7 +171,7 @@ impl Tiering {
             Pressure::Memory => {
                 cached > budget
                     || self.cached_bytes.0 > maxmemory / SPARED_DIVISOR
-                    || self.is_near_limit(cx)
+                    || self.is_near_limit(cx) && !is_full_cache(cx)
             }
             _ => pressure == Pressure::Cache,
         };
@@ -175,7 +179,7 @@ impl Tiering {
             if pressure < self.pressure {
                 shard.end_pressure();
             }
-            self.publish_data_bytes(&cx.tiers, shard);
+            self.publish_small_bytes(&cx.tiers, shard);
         }
         let has_cached_more =
             self.cached_bytes.0.saturating_sub(self.cached_bytes.1) > limit / MARGIN_DIVISOR;
@@ -183,7 +187,7 @@ impl Tiering {
             self.useless_sweeps = 0;
         }
         (self.pressure, self.useful_bytes) = (pressure, limit / MARGIN_DIVISOR / cx.shards as u64);
-        let is_over_limit = maxmemory > 0 && used > maxmemory;
+        let is_over_limit = maxmemory > 0 && used.max(data_memory(cx, used)) > maxmemory;
         if !is_over_limit {
             self.sweeps_over_limit = 0;
         }
@@ -204,11 +208,7 @@ impl Tiering {
 
     /// Has all shards try again if memory was sufficient, or has grown. True if this one has to.
     fn renew_shortage(&mut self, cx: &Context, level: u64) -> bool {
-        let level = if cx.tiers.is_full_of_data(cx.config.maxmemory) {
-            level.min(cx.config.maxmemory)
-        } else {
-            level
-        };
+        let level = level.min(cx.config.maxmemory);
         self.used_at_retry = self.used_at_retry.min(level);
         let has_grown = lowered(level) > self.used_at_retry;
         if has_grown || level <= lowered(watermark(&cx.config)) {
@@ -222,13 +222,13 @@ impl Tiering {
     }
 
     /// Publishes what the last sweep has measured, less the share of the keys that are gone since.
-    fn publish_data_bytes(&mut self, tiers: &Tiers, shard: &Shard) {
+    fn publish_small_bytes(&mut self, tiers: &Tiers, shard: &Shard) {
         let left =
             shard.keyspace.population(EvictionScope::All) as f64 / self.last.visited.max(1) as f64;
-        let bytes = (self.last.data_bytes as f64 * left.min(1.0)) as u64;
-        if bytes != self.data_bytes {
-            tiers.data_bytes.fetch_add(
-                bytes.wrapping_sub(std::mem::replace(&mut self.data_bytes, bytes)),
+        let bytes = (self.last.small_bytes as f64 * left.min(1.0)) as u64;
+        if bytes != self.small_bytes {
+            tiers.small_bytes.fetch_add(
+                bytes.wrapping_sub(std::mem::replace(&mut self.small_bytes, bytes)),
                 Relaxed,
             );
         }
@@ -281,6 +281,7 @@ impl Tiering {
             trims_cache: self.trims_cache,
             spills: self.pressure == Pressure::Memory,
             spills_indexed: self.is_near_limit(cx),
+            promotes: is_full_cache(cx),
             ..self.sweep.unwrap_or_default()
         };
         let is_locked = |hash| is_locked(cx, hash);
@@ -302,18 +303,8 @@ impl Tiering {
             Sweep::Waiting => self.waits_until_ms = now_ms + 1,
             Sweep::Complete(findings) => {
                 self.last = findings;
-                if self
-                    .disk
-                    .as_ref()
-                    .is_some_and(|it| !it.is_full() && !it.is_failing())
-                {
-                    self.last.data_bytes = findings.data_bytes.saturating_sub(findings.pending);
-                }
-                self.last.data_bytes += shard
-                    .local_indexes()
-                    .map(|it| shard.index_stats(it).bytes)
-                    .sum::<u64>();
-                self.publish_data_bytes(&cx.tiers, shard);
+                cx.publish_shard(shard);
+                self.publish_small_bytes(&cx.tiers, shard);
                 self.end_sweep(cx, findings);
             }
         }
@@ -407,6 +398,42 @@ pub(super) fn can_demote(cx: &Context) -> bool {
     let has_copies = || cx.tiers.stats.sum(Tier::Compressed, Stat::Copies) > 0;
     (cx.config.value_compression || cx.tiers.disk.get().is_some() || has_copies())
         && cx.tiers.can_demote(cx.shards)
+}
+
+/// Whether the file is full, and the policy keeps making room in it.
+fn is_full_cache(cx: &Context) -> bool {
+    cx.tiers.is_file_full()
+        && cx.observatory.sum(|core| core.evictable.get()) > 0
+        && cx.config.maxmemory_policy != MaxmemoryPolicy::Noeviction
+}
+
+/// The part of the `used` memory for which keys are evicted.
+///
+/// Evicting a key whose value is on disk frees so little that a burst of reads, or one stalled client, would cost all keys. So
+/// neither counts with a disk tier. A full cache sets a fixed share aside for copies instead.
+pub(super) fn data_memory(cx: &Context, used: u64) -> u64 {
+    let Some(disk) = cx.tiers.disk.get() else {
+        return used;
+    };
+    let for_copies = if is_full_cache(cx) {
+        cx.config.maxmemory / SPARED_DIVISOR
+    } else {
+        0
+    };
+    used.saturating_sub(
+        cx.tiers.cached_bytes() + cx.observatory.stalled_bytes.get() + disk.backlog() as u64,
+    ) + for_copies
+}
+
+/// If memory is short because of values that cannot move to disk: the shard with the coldest of them. `own` wins a tie.
+pub(super) fn shard_with_coldest_resident(cx: &Context, own: usize) -> Option<usize> {
+    let disk = cx.tiers.disk.get()?;
+    if disk.is_full() || cx.tiers.small_bytes.load(Relaxed) > cx.config.maxmemory / SMALL_DIVISOR {
+        return None;
+    }
+    let scores =
+        (0..cx.shards).map(|it| (cx.observatory.core(it).resident_score.get(), it == own, it));
+    scores.max().filter(|it| it.0 > 0).map(|it| it.2)
 }
 
 fn lowered(limit: u64) -> u64 {

@@ -15,7 +15,7 @@ use crate::resp::ErrorReply;
 use crate::resp::request::Key;
 use crate::structures::entry::{ColdStore, Loaded};
 use crate::structures::table::{Element, prefetch_all};
-use crate::tier::{Header, Record, Store, Tier, read_all};
+use crate::tier::{Header, Record, Store, Tier, read_all, unreadable::report};
 
 pub use format::Format;
 
@@ -56,8 +56,15 @@ pub fn decode(stub: &[u8], bytes: Vec<u8>) -> Loaded<Value> {
     format_of(stub).decode(bytes)
 }
 
+/// Reads the value of a key on this thread.
+fn load(key: &[u8], store: &Store, stub: &[u8]) -> Result<Loaded<Value>, ErrorReply> {
+    let bytes = store.load_now(stub).inspect_err(|_| report(key));
+    Ok(decode(stub, bytes.map_err(ErrorReply::unreadable_value)?))
+}
+
 /// Explains a read error that has ended a scan.
-pub fn unreadable(error: io::Error) -> io::Error {
+pub fn unreadable(key: &[u8], error: io::Error) -> io::Error {
+    report(key);
     io::Error::other(format!(
         "a value can't be read from the disk tier ({error})"
     ))
@@ -76,6 +83,9 @@ pub trait ColdEntry {
 
     /// The entry with its value in memory.
     fn loaded(&self) -> Result<&Self, ErrorReply>;
+
+    /// A temporary entry with its value, unless that is in memory. For work that reads more values than may fit there.
+    fn loaded_copy(&self) -> Result<Option<KeyEntry>, ErrorReply>;
 
     /// A reference to its cold value.
     fn record(&self) -> Option<Record>;
@@ -115,12 +125,16 @@ impl ColdEntry for KeyEntry {
         if self.needs_load()
             && let Some((store, stub)) = self.cold()
         {
-            self.cache(decode(
-                stub,
-                store.load_now(stub).map_err(ErrorReply::unreadable_value)?,
-            ));
+            self.cache(load(self.key(), store, stub)?);
         }
         Ok(self)
+    }
+
+    #[inline]
+    fn loaded_copy(&self) -> Result<Option<KeyEntry>, ErrorReply> {
+        let cold = self.cold().filter(|_| self.needs_load());
+        cold.map(|(store, stub)| Ok(self.with_loaded(load(self.key(), store, stub)?)))
+            .transpose()
     }
 
     fn record(&self) -> Option<Record> {
@@ -202,7 +216,10 @@ impl Keyspace {
                 }
             }
             for ((entry, record), bytes) in cold.iter().zip(read_all(cold.iter().map(|it| &it.1))) {
-                visit(&entry.with_loaded(decode(&record.stub, bytes.map_err(unreadable)?)));
+                visit(&entry.with_loaded(decode(
+                    &record.stub,
+                    bytes.map_err(|it| unreadable(entry.key(), it))?,
+                )));
             }
         }
         Ok(())

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use crate::base::in_flight::{Buffered, allocated};
 use crate::keyspace::watch::WatchToken;
 use crate::resp::ErrorReply;
 use crate::resp::request::{APART_FROM, Args, Caller, Key, KeyHash, Span};
@@ -79,6 +80,8 @@ pub struct Fragment {
     pub scripts: usize,
     /// The job of a query, which runs instead of the only request. Its type belongs to a higher module.
     pub job: Option<Box<dyn Any + Send>>,
+    /// What that job has allocated in this round.
+    pub job_memory: Buffered,
     /// If there are monitors: the client's description for their lines.
     pub shown: Option<String>,
 
@@ -86,8 +89,8 @@ pub struct Fragment {
     pub out: Vec<u8>,
     /// Where each reply ends in `out`.
     pub ends: Vec<usize>,
-    /// Bytes of large replies that count for no client until they are assembled.
-    pub counted: u64,
+    /// The memory of its buffers, as of the last [`Fragment::measure`].
+    pub memory: Buffered,
     /// The replies may be sent once this transaction is committed ([`Commits`](super::Commits)); zero for none.
     pub commit: u64,
     /// When its last request ended, in clock ticks.
@@ -218,6 +221,26 @@ impl Fragment {
         (self.is_atomic, self.is_slow) = (false, false);
         (self.is_sequential, self.needs_several, self.stays_home) = (false, false, false);
         (self.commit, self.ended, self.scripts) = (0, 0, 0);
+        self.measure();
+    }
+
+    /// Counts its buffers as in flight.
+    #[inline]
+    pub fn measure(&mut self) {
+        let long_arguments: usize = self.apart.iter().map(|it| allocated(it)).sum();
+        let tables = self.sections.capacity() * size_of::<Section>()
+            + self.callers.capacity() * size_of::<Caller>()
+            + self.requests.capacity() * size_of::<FragmentRequest>()
+            + self.spans.capacity() * size_of::<Span>()
+            + self.keys.capacity() * size_of::<KeyHash>()
+            + self.ends.capacity() * size_of::<usize>();
+        self.memory.set(
+            size_of::<Self>()
+                + tables
+                + long_arguments
+                + allocated(&self.bytes)
+                + allocated(&self.out),
+        );
     }
 
     /// Sets the client for the requests that are added from now on.
@@ -346,19 +369,18 @@ impl Fragment {
         .has_moved
     }
 
-    /// Keeps only the replies of the sections for which `is_needed` is true, if that frees most of a large buffer. Returns by how
-    /// much `counted` has decreased.
+    /// Keeps only the replies of the sections for which `is_needed` is true, if that frees most of a large buffer.
     #[cold]
-    pub fn compact_replies(&mut self, is_needed: impl Fn(&Section) -> bool) -> u64 {
-        if self.counted == 0 {
-            return 0;
+    pub fn compact_replies(&mut self, is_needed: impl Fn(&Section) -> bool) {
+        if self.large_reply() == 0 || !self.remaining().is_empty() {
+            return;
         }
         let needed = (0..self.sections.len()).filter(|it| is_needed(&self.sections[*it]));
         let bytes = needed
             .map(|it| self.replies(self.requests_of(it)).len())
             .sum();
         if bytes > self.out.len() / 2 {
-            return 0;
+            return;
         }
         let (mut kept, mut from) = (Vec::with_capacity(bytes), 0);
         for index in 0..self.sections.len() {
@@ -376,9 +398,7 @@ impl Fragment {
             }
         }
         self.out = kept;
-        let freed = self.counted - self.large_reply();
-        self.counted -= freed;
-        freed
+        self.measure();
     }
 
     /// The requests that have not run.

@@ -9,6 +9,7 @@ use crate::replication::commit::CommitState;
 use crate::replication::relay::Relay;
 use crate::ring::WakeHandle;
 
+use super::allowance::Allowance;
 use super::commits::Commits;
 use super::control_message::ControlMessage;
 use super::flow::Stamps;
@@ -233,6 +234,8 @@ pub struct Links<S, T> {
     pub waiters: CrossShardWaiters,
     /// The keys of long commands.
     pub locks: Arc<KeyLocks>,
+    /// The allowance for memory in flight.
+    pub allowance: Allowance,
     /// Which cores may have unread input.
     pub probes: Probes,
     /// Held while a message to subscribers is put into several inboxes, so that all inboxes have the same order.
@@ -260,6 +263,7 @@ impl<S, T: Sequenced> Links<S, T> {
             relay: Mutex::new(None),
             waiters: CrossShardWaiters::default(),
             locks: Arc::default(),
+            allowance: Allowance::default(),
             probes: Probes::new(shards),
             messages: Mutex::new(()),
             open_questions: Mutex::new(0),

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, Weak};
 
 use crate::base::accounting::InFlight;
+use crate::base::in_flight::Reserved;
 use crate::base::slot::Slot;
 use crate::keyspace::pattern_watch::PatternWatch;
 use crate::keyspace::pins::Pin;
@@ -149,6 +150,8 @@ pub struct LongCommand {
     pub outcome: Arc<Mutex<Option<(Outcome, u64)>>>,
     /// The memory of its work and its result.
     pub memory: Arc<InFlight>,
+    /// Its share of the allowance.
+    pub reserved: Reserved,
     /// The clock ticks that it took before that.
     pub spent_before: u64,
     /// For a read: where its reply belongs in the fragment's output.

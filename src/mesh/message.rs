@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use super::preload::{Requester, ValueRead, WantedKey};
 use crate::acl::Users;
+use crate::base::in_flight::{Buffered, Reserved};
 use crate::base::slot::Slot;
 use crate::cluster::rebalance::message::Loads;
 use crate::cluster::{SlotMap, SlotSet};
@@ -92,7 +93,7 @@ pub enum CoreMessage {
         /// The waiter of the command that was blocked.
         waiter: Arc<Waiter>,
         /// The reply, and what it needs in lossless mode.
-        reply: (Vec<u8>, Dependency),
+        reply: (Arc<SharedReply>, Dependency),
     },
     /// A long command has released the key with this hash.
     Unlocked(u64),
@@ -207,6 +208,8 @@ pub enum CoreMessage {
     },
     /// The work outside the event loop for which this connection's request is suspended has ended.
     Resume(Place),
+    /// A connection that has waited for the allowance may proceed.
+    Granted(Place, Reserved),
     /// From the control core: how many replicas have the client's writes.
     ReplicasHave {
         /// Its connection.
@@ -514,4 +517,13 @@ pub enum CoreAnswer {
     Failed(Vec<u8>),
     /// An answer to each of several questions, in their order.
     Each(Vec<CoreAnswer>),
+}
+
+/// A reply that several blocked clients may get, such as the readers of one stream.
+#[derive(Debug)]
+pub struct SharedReply {
+    /// The reply.
+    pub bytes: Vec<u8>,
+    /// Its memory.
+    pub memory: Buffered,
 }

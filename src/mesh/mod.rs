@@ -1,5 +1,6 @@
 //! The messages between cores, and how they travel: queues, parking slots for shards, and wake-ups.
 //!
+//! - `allowance.rs`: the allowance for memory in flight, and the requests that wait for it
 //! - `parking.rs`: where a shard is kept while no core works on it
 //! - `commits.rs`: which split transactions are in the logs of all their shards
 //! - `control_message.rs`: everything that other cores and threads can send to the control core
@@ -20,6 +21,7 @@
 //! - `waiters.rs`: the hash slots of clients that are blocked across shards
 //! - `watermark.rs`: the number up to which work is complete, when threads complete it in any order
 
+pub mod allowance;
 mod commits;
 pub mod control_message;
 pub mod flow;

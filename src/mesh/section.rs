@@ -27,6 +27,8 @@ pub struct Section {
     pub is_tracked: bool,
     /// Its batch has no other section, so it can stop before any request and continue later.
     pub is_whole: bool,
+    /// Its first request has waited for the allowance already.
+    pub is_granted: bool,
     /// Its requests have moved to another fragment, and must not run in this one.
     pub has_moved: bool,
     /// What the replies need in lossless mode.
@@ -54,6 +56,8 @@ pub struct Extras {
     pub long: Vec<LongCommand>,
     /// The locks for which the batch waits at its home core.
     pub awaited: Vec<u64>,
+    /// It has not begun, and waits at its home core for this many bytes of the allowance.
+    pub wanted_bytes: Option<usize>,
     /// The requests from this index on were skipped, so that other sections need not wait with them.
     pub skipped_from: Option<usize>,
     /// The last request has blocked its client, and has no reply yet.
@@ -85,9 +89,9 @@ impl Section {
         self.extras.as_deref().is_some_and(test)
     }
 
-    /// Whether its batch has to wait for a worker or a locked key.
+    /// Whether its batch has to wait for a worker, a locked key or the allowance.
     #[inline]
     pub fn is_waiting(&self) -> bool {
-        self.has(|it| !it.awaited.is_empty())
+        self.has(|it| !it.awaited.is_empty() || it.wanted_bytes.is_some())
     }
 }

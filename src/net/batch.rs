@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 use std::sync::Arc;
 
 use crate::base::accounting::InFlight;
+use crate::base::in_flight::{Buffered, Reserved};
 use crate::command::client::Watching;
 use crate::command::merge::merge_by_key;
 use crate::command::query::Query;
@@ -59,6 +60,8 @@ pub struct Origin {
     pub place: Place,
     /// See [`Section::is_tracked`].
     pub is_tracked: bool,
+    /// See [`Section::is_granted`].
+    pub is_granted: bool,
     /// Its client.
     pub caller: Caller,
     /// See [`Section::reply_budget`].
@@ -90,6 +93,8 @@ pub struct RunningQuery {
     pub args: OwnedArgs,
     /// Clock ticks at its start.
     pub begun: u64,
+    /// The memory of its results so far.
+    pub memory: Buffered,
 }
 
 /// A batch that is being filled, or is running.
@@ -131,7 +136,7 @@ pub struct Batch {
     /// The requests that are taken back if an earlier one blocks.
     pub rewind: Rewind,
     /// If it has waited for workers: the memory of their replies, which is in flight until it ends.
-    pub in_flight: Option<Vec<Arc<InFlight>>>,
+    pub in_flight: Option<Vec<(Arc<InFlight>, Reserved)>>,
     /// When it last stopped waiting for workers, in clock ticks.
     pub resumed: u64,
     /// The query of which it is one round. It then has no other requests.
@@ -186,9 +191,14 @@ impl Batch {
         self.own_fragments().map(|it| it.requests.len()).sum()
     }
 
-    /// Memory of the large replies that its home core has written, in bytes. Those of shards are [`Fragment::counted`].
+    /// Memory of the large replies that its home core has written, in bytes.
     pub fn memory(&self) -> usize {
         large_bytes(&self.inline) as usize
+    }
+
+    /// Counts the requests that have been added as in flight.
+    pub fn measure(&mut self) {
+        self.group.iter_mut().for_each(|it| it.measure());
     }
 
     /// Whether it has to run within a split transaction.
@@ -270,6 +280,7 @@ impl Batch {
                 place: self.origin.place,
                 reply_budget: self.origin.reply_budget,
                 is_tracked: self.origin.is_tracked,
+                is_granted: self.origin.is_granted,
                 ..Section::default()
             });
             group.routes[shard].part = self.parts.len() as u16 - 1;
@@ -557,6 +568,21 @@ impl Batch {
             is_kept
         });
         ran
+    }
+
+    /// The bytes of the allowance for which it has come back without running, if it has. It will not do so again.
+    pub fn take_wanted_bytes(&mut self) -> Option<usize> {
+        let mut wanted = None;
+        self.for_each_section(|section| {
+            if let Some(bytes) = section
+                .extras
+                .as_mut()
+                .and_then(|it| it.wanted_bytes.take())
+            {
+                (wanted, section.is_granted) = (Some(bytes), true);
+            }
+        });
+        wanted
     }
 
     /// Visits its sections.

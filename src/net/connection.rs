@@ -4,6 +4,7 @@ use std::io;
 use std::os::fd::RawFd;
 use std::sync::Arc;
 
+use crate::base::in_flight::allocated;
 use crate::command::client::{Await, Client, ReplyMode};
 use crate::command::connection::ConnectionFacts;
 use crate::command::table::Registered;
@@ -22,6 +23,7 @@ use crate::tls::Channel;
 use super::batch::Batch;
 use super::long_input::{LONG_MIN, LongInput};
 use super::output::Output;
+use super::pacing::Pacing;
 use super::state::{Awaited, State};
 
 /// Kept input up to this size grows as vectors do; above it, only as far as the current request needs.
@@ -32,8 +34,6 @@ const INPUT_PIPELINE: usize = 256 * 1024;
 const INPUT_STREAM: usize = 4 * 1024 * 1024;
 /// From this size on it gets room for the whole request at once.
 const INPUT_EARNEST: usize = 16 * 1024 * 1024;
-/// Unused input memory that an idle connection may keep.
-const INPUT_SPARE: usize = 32 * 1024;
 
 /// A client's connection. An idle one holds no buffer.
 pub struct Connection {
@@ -65,6 +65,8 @@ pub struct Connection {
     pub barrier: u64,
     /// Its next request waits for the home shard.
     pub needs_shard: bool,
+    /// Its request waits for the end of a pause, and is dropped if the client disconnects.
+    pub is_paused: bool,
     /// Its last writes that did not go through a batch.
     pub unlogged: Unlogged,
     /// Reasons why the connection's replies are held back. It runs no commands until they are sent.
@@ -135,6 +137,8 @@ pub struct Connection {
     pub written: Written,
     /// The memory that its core has counted for it, and the size class.
     pub counted: Counted,
+    /// Its memory in flight.
+    pub pacing: Pacing,
 }
 
 /// Writes that a connection has made directly. They reach the log at the end of their round.
@@ -246,8 +250,6 @@ pub struct Counted {
     pub bytes: u64,
     /// Its size class, if it may be closed for its size.
     pub class: Option<u8>,
-    /// Bytes that the kernel was still sending when it was closed.
-    pub left: u64,
 }
 
 /// A blocked client, as seen by its home core.
@@ -332,6 +334,7 @@ impl Connection {
             batch: None,
             barrier: 0,
             needs_shard: false,
+            is_paused: false,
             unlogged: Unlogged::default(),
             held: Held::default(),
             held_to: 0,
@@ -366,6 +369,7 @@ impl Connection {
             has_written: false,
             written: Written::default(),
             counted: Counted::default(),
+            pacing: Pacing::default(),
         }
     }
 
@@ -571,9 +575,26 @@ impl Connection {
 
     /// Frees input memory that is no longer needed.
     pub fn trim_input(&mut self) {
-        if self.input.capacity() > self.input.len() + INPUT_SPARE {
-            self.input.shrink_to_fit();
-        }
+        self.input.shrink_to_fit();
+        self.late.shrink_to_fit();
+    }
+
+    /// The memory of its input and of its postponed messages.
+    #[inline]
+    pub fn input_memory(&self) -> usize {
+        allocated(&self.input)
+            + allocated(&self.late)
+            + self.parser.held_bytes()
+            + self.long.as_ref().map_or(0, |long| long.allocated())
+    }
+
+    /// The memory of the commands that MULTI has queued.
+    #[inline]
+    pub fn queued_memory(&self) -> usize {
+        self.client
+            .multi
+            .as_ref()
+            .map_or(0, |it| it.bytes + allocated(&it.queue))
     }
 
     /// Its memory in bytes.

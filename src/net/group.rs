@@ -15,6 +15,8 @@ const REQUESTS_PER_SHARD: usize = 128;
 const BYTES_PER_SHARD: usize = 16 * 1024;
 /// These limits grow up to this many shards.
 const SHARDS_MAX: usize = 32;
+/// One spare fragment for each pair of cores may take this fraction of the allowance for memory in flight.
+const SPARE_DIVISOR: usize = 8;
 
 /// Where the requests for a shard go.
 #[derive(Clone, Copy, Default)]
@@ -104,9 +106,19 @@ impl Group {
         fragment.expect("the fragment is at home")
     }
 
+    /// Counts the fragments that have not been launched as in flight.
+    pub fn measure(&mut self) {
+        let fragments = self.fragments[self.launched..].iter_mut();
+        fragments.flat_map(|(_, it)| it).for_each(|it| it.measure());
+        if !self.divided.requests.is_empty() {
+            self.divided.measure();
+        }
+    }
+
     /// Takes out the new fragments with their shards, to send them.
     pub fn launch(&mut self) -> impl Iterator<Item = (u16, Box<Fragment>)> {
         self.is_open = false;
+        self.measure();
         let first = std::mem::replace(&mut self.launched, self.fragments.len());
         self.fragments[first..].iter_mut().map(|(shard, fragment)| {
             self.routes[usize::from(*shard)] = Route::default();
@@ -127,8 +139,8 @@ pub struct Pool {
     free_ids: Vec<u32>,
     /// The groups with large replies that some members have left since `free_sent_replies`.
     partly_ended: Vec<u32>,
-    /// The bytes of [`Fragment::counted`] that have been freed.
-    pub freed_replies: u64,
+    /// A fragment with more memory is not kept for reuse.
+    spare_bytes_max: usize,
     groups: Spares<Group>,
     fragments: Spares<Fragment>,
     pub(super) batches: Spares<Batch>,
@@ -140,8 +152,14 @@ impl Pool {
         Pool {
             home: home as u16,
             shards,
+            spare_bytes_max: usize::MAX,
             ..Pool::default()
         }
+    }
+
+    /// Keeps the spare fragments of all pairs of cores within a part of this allowance, because they count as in flight.
+    pub fn set_allowance(&mut self, bytes: usize) {
+        self.spare_bytes_max = (bytes / SPARE_DIVISOR / self.shards.pow(2)).max(BYTES_PER_SHARD);
     }
 
     /// Adds a member to the open group if it `may_share`, and otherwise to a new one. Returns that group.
@@ -198,7 +216,7 @@ impl Pool {
                 _ => {}
             }
         }
-        group.has_large_replies |= fragment.counted > 0;
+        group.has_large_replies |= fragment.large_reply() > 0;
         let (_, place) = &mut group.fragments[usize::from(fragment.index)];
         assert!(
             place.replace(fragment).is_none(),
@@ -229,8 +247,7 @@ impl Pool {
                 continue;
             };
             for fragment in group.fragments.iter_mut().flat_map(|(_, it)| it) {
-                self.freed_replies +=
-                    fragment.compact_replies(|it| !group.members[usize::from(it.member)].has_left);
+                fragment.compact_replies(|it| !group.members[usize::from(it.member)].has_left);
             }
         }
     }
@@ -242,9 +259,10 @@ impl Pool {
         for (shard, fragment) in group.fragments.drain(..) {
             let mut fragment = fragment.expect("a batch ends after its fragments");
             group.routes[usize::from(shard)] = Route::default();
-            self.freed_replies += std::mem::take(&mut fragment.counted);
             fragment.reset();
-            self.fragments.put(fragment);
+            if fragment.memory.get() <= self.spare_bytes_max {
+                self.fragments.put(fragment);
+            }
         }
         self.free_ids.push(group.id);
         if !group.divided.requests.is_empty() {

@@ -9,6 +9,7 @@ use std::io;
 use std::os::fd::RawFd;
 
 use crate::base::allocator::Uncounted;
+use crate::base::in_flight::allocated;
 use crate::base::sys;
 use crate::resp::request::APART_MAX;
 use crate::structures::entry::Text;
@@ -116,6 +117,19 @@ impl LongInput {
     pub fn bytes(&self) -> usize {
         let coming = self.coming.as_ref().map_or(0, |coming| coming.bytes.len());
         self.argument_bytes() + coming
+    }
+
+    /// The announced bytes that have not arrived.
+    pub fn missing(&self) -> usize {
+        self.coming
+            .as_ref()
+            .map_or(0, |it| it.length - it.bytes.len())
+    }
+
+    /// Its part of `used_memory`.
+    pub fn allocated(&self) -> usize {
+        let coming = self.coming.as_ref().map_or(0, |it| allocated(&it.bytes));
+        self.arguments.iter().map(|it| allocated(it)).sum::<usize>() + coming - self.missing()
     }
 
     /// Number of bytes of the complete arguments.

@@ -5,7 +5,9 @@
 //! - `group.rs`: the batches of several connections that travel together
 //! - `long_input.rs`: long arguments of the request at the head of a connection's input
 //! - `output.rs`: replies on their way to a client: filled at one end, sent from the other, in blocks
+//! - `pacing.rs`: what backpressure keeps for each connection
 //! - `rewind.rs`: takes back the requests that follow one that has blocked
+//! - `shared.rs`: bytes that are sent without a copy for each client
 //! - `spares.rs`: objects that are kept for reuse
 //! - `state.rs`: the state machine of a connection
 
@@ -14,7 +16,9 @@ mod connection;
 mod group;
 mod long_input;
 mod output;
+mod pacing;
 mod rewind;
+mod shared;
 mod spares;
 mod state;
 
@@ -23,4 +27,6 @@ pub use connection::{Awaiting, Blocking, Connection, Counted, Held, Leaving, Sen
 pub use group::{Group, Pool};
 pub use long_input::LongInput;
 pub use output::Output;
+pub use shared::Shared;
+pub use spares::SpareBuffers;
 pub use state::Awaited;

@@ -8,17 +8,23 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::sync::Arc;
 
+use crate::base::in_flight::{Buffered, allocated};
 use crate::resp::Lent;
 use crate::structures::entry::Text;
+
+use super::shared::Shared;
+use super::spares::SpareBuffers;
 
 /// A block is closed at the end of the reply that fills it to this size.
 const BLOCK_BYTES: usize = 64 * 1024;
 /// Unused room that a full block may keep: it may wait for long, and only its length is counted.
 const SLACK_MAX: usize = 128 * 1024;
 /// Capacity of an empty block that is kept for the next replies.
-const KEEP_BYTES: usize = 16 * 1024;
+pub(super) const KEEP_BYTES: usize = 16 * 1024;
 /// Bytes of a long string that are sent at once: they are copied for that, and stay in the core's own cache.
 const PIECE_BYTES: usize = 256 * 1024;
+/// The size of such a piece if memory is short, or if it only waits for room in the socket.
+const SHORT_PIECE_BYTES: usize = 16 * 1024;
 
 /// Most bytes of long strings that are offered to the socket in one call.
 const DIRECT_BYTES: usize = 1 << 20;
@@ -44,10 +50,24 @@ enum Block {
     Lent {
         /// Bytes that precede the string.
         before: Vec<u8>,
-        text: Text,
+        text: Shared,
         /// Number of its bytes that have been sent.
         at: usize,
     },
+}
+
+impl Block {
+    /// The memory that only this block holds.
+    fn allocated(&self) -> usize {
+        match self {
+            Block::Lent {
+                before,
+                text: Shared::Owned(text),
+                ..
+            } => allocated(before) + allocated(text),
+            Block::Written(bytes) | Block::Lent { before: bytes, .. } => allocated(bytes),
+        }
+    }
 }
 
 /// The unsent output of a client.
@@ -58,6 +78,17 @@ pub struct Output {
     /// Full blocks that are sent before `current`.
     full: VecDeque<Block>,
     full_bytes: usize,
+    /// The memory of the full blocks, and of the block that is being sent.
+    full_memory: usize,
+    sending_memory: usize,
+    /// All its memory, unless it `is_unread`.
+    buffered: Buffered,
+    /// The client has stopped reading, so the output counts toward `maxmemory`.
+    is_unread: bool,
+    /// The bytes that have left `current`, or were inserted without being shared.
+    closed_bytes: usize,
+    /// The number of blocks, counted like `taken`, that `adopt_strings` has checked.
+    checked: u64,
     /// Lent strings that no key holds any more and that have to be freed.
     orphans: Vec<Vec<u8>>,
     /// Bytes passed to the ring and not sent yet.
@@ -95,36 +126,138 @@ impl Output {
             block.shrink_to_fit();
         }
         self.full_bytes += block.len();
-        self.full.push_back(Block::Written(block));
+        self.closed_bytes += block.len();
+        self.push(Block::Written(block));
+    }
+
+    fn push(&mut self, block: Block) {
+        self.full_memory += block.allocated();
+        self.full.push_back(block);
+        self.measure();
+    }
+
+    #[inline]
+    fn pop(&mut self) -> Option<Block> {
+        self.full
+            .pop_front()
+            .inspect(|it| self.full_memory -= it.allocated())
+    }
+
+    /// The memory that only this output holds.
+    #[inline]
+    pub fn allocated(&self) -> usize {
+        allocated(&self.current) + self.full_memory + self.sending_memory
+    }
+
+    /// Counts that memory as in flight, if the client reads.
+    #[inline]
+    pub fn measure(&mut self) {
+        self.buffered
+            .set(if self.is_unread { 0 } else { self.allocated() });
+    }
+
+    /// Takes over the strings of new blocks whose keys have been deleted or overwritten since.
+    pub fn adopt_strings(&mut self) {
+        let checked = std::mem::replace(&mut self.checked, self.taken + self.full.len() as u64);
+        for block in self
+            .full
+            .iter_mut()
+            .skip(checked.saturating_sub(self.taken) as usize)
+        {
+            if let Block::Lent { text: shared, .. } = block
+                && let Shared::Value(text) = shared
+                && Arc::strong_count(text) == 1
+            {
+                self.full_memory += allocated(text);
+                *shared = Shared::Owned(text.clone());
+            }
+        }
+    }
+
+    /// Sets whether the client has stopped reading.
+    pub fn set_unread(&mut self, is_unread: bool) {
+        if !std::mem::replace(&mut self.is_unread, is_unread) && is_unread {
+            for block in &self.full {
+                if let Block::Lent { text, .. } = block {
+                    text.count_as_stored();
+                }
+            }
+        }
+    }
+
+    /// The bytes that have been written since the connection began, without shared ones.
+    #[inline]
+    pub fn written(&self) -> usize {
+        self.closed_bytes + self.current.len()
+    }
+
+    /// Appends a reply. A large one is not copied.
+    pub fn append(&mut self, mut reply: Vec<u8>) {
+        if reply.len() < PIECE_BYTES {
+            return self.current.append(&mut reply);
+        }
+        let at = self.current.len();
+        self.current.extend(reply.pop()); // the last byte has to go through the ring
+        self.insert(&mut vec![Lent {
+            at,
+            text: Text::new(reply),
+        }]);
+    }
+
+    /// Appends bytes without copying them. A line end must follow.
+    pub fn append_shared(&mut self, text: Shared) {
+        if self.is_unread {
+            text.count_as_stored();
+        }
+        let before = std::mem::take(&mut self.current);
+        self.full_bytes += before.len() + text.len();
+        self.closed_bytes += before.len();
+        self.push(Block::Lent {
+            before,
+            text,
+            at: 0,
+        });
     }
 
     /// Inserts long strings into what was written to the buffer since the last block was closed.
     #[cold]
     pub fn insert(&mut self, lent: &mut Vec<Lent>) {
-        let written = self.current.len();
+        let Some(first) = lent.first() else {
+            return;
+        };
+        let (start, mut from) = (first.at, 0);
+        let rest = self.current.split_off(start);
         for Lent { at, text } in lent.drain(..) {
-            let at = self.current.len() - (written - at);
-            if text.len() < KEEP_BYTES && Arc::strong_count(&text) == 1 {
+            self.current
+                .extend_from_slice(&rest[std::mem::replace(&mut from, at - start)..from]);
+            let is_owned = Arc::strong_count(&text) == 1;
+            if is_owned && text.len() < KEEP_BYTES {
                 // A worker's short reply leaves in one send with what follows it, such as an invalidation.
-                self.current.splice(at..at, text.iter().copied());
+                self.current.extend_from_slice(&text);
                 continue;
             }
-            let rest = self.current.split_off(at);
-            let before = std::mem::replace(&mut self.current, rest);
+            let before = std::mem::take(&mut self.current);
             self.full_bytes += before.len() + text.len();
-            if text.len() < 2 * PIECE_BYTES && Arc::strong_count(&text) == 1 {
-                // Nobody else has it: a piece of a long reply.
+            self.closed_bytes += before.len() + if is_owned { text.len() } else { 0 };
+            if is_owned && text.len() < 2 * PIECE_BYTES {
+                // It is a piece of a long reply.
                 let blocks = [Some(before), Arc::into_inner(text)];
                 let blocks = blocks.into_iter().flatten().filter(|it| !it.is_empty());
-                self.full.extend(blocks.map(Block::Written));
+                blocks.for_each(|it| self.push(Block::Written(it)));
                 continue;
             }
-            self.full.push_back(Block::Lent {
+            let text = if is_owned {
+                Shared::Owned(text)
+            } else {
+                Shared::Value(text)
+            };
+            self.push(Block::Lent {
                 before,
                 text,
                 at: 0,
             });
         }
+        self.current.extend_from_slice(&rest[from..]);
     }
 
     /// Whether a block can be passed to the ring now.
@@ -199,6 +332,11 @@ impl Output {
         self.commit_gated
     }
 
+    /// Whether some of it waits behind a commit gate.
+    pub fn awaits_commit(&self) -> bool {
+        self.committed.is_some()
+    }
+
     /// Opens the oldest commit gate.
     pub fn open_commit_gate(&mut self, blocks: u64) {
         self.committed = (blocks < self.commit_gated).then_some(blocks);
@@ -266,10 +404,23 @@ impl Output {
         self.current.capacity()
     }
 
-    /// Takes the next block for the ring. If that is the current one, `spare` replaces it.
+    /// Takes the next block for the ring. If it `saves_memory`, it copies only a little of a long string.
     #[inline]
-    pub fn take(&mut self, spare: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
-        let block = match self.full.pop_front() {
+    pub fn take(&mut self, saves_memory: bool) -> Vec<u8> {
+        let written = self.written();
+        let block = self.take_block(if saves_memory {
+            SHORT_PIECE_BYTES
+        } else {
+            PIECE_BYTES
+        });
+        self.closed_bytes = written - self.current.len();
+        (self.in_flight, self.sending_memory) = (block.len(), allocated(&block));
+        block
+    }
+
+    #[inline]
+    fn take_block(&mut self, piece_bytes: usize) -> Vec<u8> {
+        let block = match self.pop() {
             Some(Block::Written(mut block)) => {
                 self.full_bytes -= block.len();
                 // What was written behind a commit gate, such as the reply to WAIT, needs no send of its own.
@@ -281,10 +432,11 @@ impl Output {
                 }
                 block
             }
-            Some(Block::Lent { before, text, at }) => return self.take_piece(before, text, at),
-            None => std::mem::replace(&mut self.current, spare()),
+            Some(Block::Lent { before, text, at }) => {
+                return self.take_piece(before, text, at, piece_bytes);
+            }
+            None => std::mem::take(&mut self.current),
         };
-        self.in_flight = block.len();
         self.taken += 1;
         block
     }
@@ -319,8 +471,8 @@ impl Output {
             if *at < text.len() {
                 break;
             }
-            if let Some(Block::Lent { text, .. }) = self.full.pop_front() {
-                self.orphans.extend(Arc::into_inner(text));
+            if let Some(Block::Lent { text, .. }) = self.pop() {
+                self.orphans.extend(text.into_orphan());
                 self.taken += 1;
             }
         }
@@ -330,27 +482,34 @@ impl Output {
 
     /// Takes the next bytes of a long string for the ring.
     #[cold]
-    fn take_piece(&mut self, before: Vec<u8>, text: Text, at: usize) -> Vec<u8> {
-        let end = text.len().min(at + PIECE_BYTES);
+    fn take_piece(&mut self, before: Vec<u8>, text: Shared, at: usize, bytes: usize) -> Vec<u8> {
+        let end = text.len().min(at + bytes);
         let mut piece = before;
         piece.reserve_exact(end - at + 2); // for the line end that follows
         piece.extend_from_slice(&text[at..end]);
         self.full_bytes -= piece.len();
         if end < text.len() {
-            self.full.push_front(Block::Lent {
+            let rest = Block::Lent {
                 before: Vec::new(),
                 text,
                 at: end,
-            });
+            };
+            self.full_memory += rest.allocated();
+            self.full.push_front(rest);
         } else {
             self.taken += 1;
-            self.orphans.extend(Arc::into_inner(text));
+            self.orphans.extend(text.into_orphan());
             if self.full.is_empty() && self.cleared.or(self.committed).is_none() {
                 piece.append(&mut self.current); // saves a send for that line end
             }
         }
-        self.in_flight = piece.len();
         piece
+    }
+
+    /// Whether [`Output::take_orphans`] has any.
+    #[inline]
+    pub fn has_orphans(&self) -> bool {
+        !self.orphans.is_empty()
     }
 
     /// Takes long strings that were sent or dropped, and whose memory has to be freed incrementally.
@@ -362,6 +521,9 @@ impl Output {
     #[inline]
     pub fn sent(&mut self, rest: usize) {
         self.in_flight = rest;
+        if rest == 0 {
+            self.sending_memory = 0;
+        }
     }
 
     /// Drops everything that has not been passed to the ring.
@@ -369,17 +531,17 @@ impl Output {
         self.current = Vec::new();
         for block in self.full.drain(..) {
             if let Block::Lent { text, .. } = block {
-                self.orphans.extend(Arc::into_inner(text));
+                self.orphans.extend(text.into_orphan());
             }
         }
-        self.full_bytes = 0;
+        (self.full_bytes, self.full_memory) = (0, 0);
     }
 
     /// Takes a spare buffer for the next replies, if there is none yet.
     #[inline]
-    pub fn lend(&mut self, spare: &mut Vec<Vec<u8>>) {
+    pub fn lend(&mut self, spare: &mut SpareBuffers) {
         if self.current.capacity() == 0
-            && let Some(buffer) = spare.pop()
+            && let Some(buffer) = spare.take()
         {
             self.current = buffer;
         }
@@ -387,10 +549,10 @@ impl Output {
 
     /// Returns the current block if it is empty: an idle connection holds no buffer.
     #[inline]
-    pub fn release(&mut self) -> Option<Vec<u8>> {
-        (self.current.is_empty() && self.current.capacity() > 0)
-            .then(|| std::mem::take(&mut self.current))
-            .filter(|block| block.capacity() <= KEEP_BYTES)
+    pub fn release(&mut self, spare: &mut SpareBuffers) {
+        if self.current.is_empty() && self.current.capacity() > 0 {
+            spare.put(std::mem::take(&mut self.current));
+        }
     }
 }
 
@@ -407,7 +569,7 @@ mod tests {
             text: Text::new(text.to_vec()),
         };
         output.insert(&mut vec![reply(5, b":1\r"), reply(6, b":22\r")]);
-        assert_eq!(output.take(Vec::new), b"+OK\r\n:1\r\n:22\r\n");
+        assert_eq!(output.take(false), b"+OK\r\n:1\r\n:22\r\n");
     }
 
     #[test]
@@ -415,19 +577,19 @@ mod tests {
         let mut output = Output::default();
         output.buffer().extend_from_slice(b"before");
         output.begin_gate();
-        assert_eq!(output.take(Vec::new), b"before");
+        assert_eq!(output.take(false), b"before");
         output.sent(0);
         output.buffer().extend_from_slice(b"first");
         let first = output.close();
         output.buffer().extend_from_slice(b"second");
         assert!(!output.can_send() && output.has_uncleared(0));
         output.clear_to(first);
-        assert_eq!(output.take(Vec::new), b"first");
+        assert_eq!(output.take(false), b"first");
         output.sent(0);
         assert!(!output.can_send() && !output.is_done());
         output.end_gate();
         assert!(!output.has_uncleared(0));
-        assert_eq!(output.take(Vec::new), b"second");
+        assert_eq!(output.take(false), b"second");
     }
 
     #[test]
@@ -451,7 +613,7 @@ mod tests {
         drop(texts);
         let (mut sent, mut pieces) = (Vec::new(), 0);
         while output.can_send() {
-            let block = output.take(Vec::new);
+            let block = output.take(false);
             assert!(block.len() <= PIECE_BYTES + 100);
             sent.extend(block);
             output.sent(0);
@@ -480,7 +642,7 @@ mod tests {
         output.clear_to(all);
         let mut sent = 0;
         while output.can_send() {
-            sent += output.take(Vec::new).len();
+            sent += output.take(false).len();
             output.sent(0);
         }
         assert_eq!(sent, 600_000 + 11);
@@ -499,7 +661,7 @@ mod tests {
         assert_eq!(output.owed(), 300_000);
         let mut sent = Vec::new();
         while output.can_send() {
-            let block = output.take(Vec::new);
+            let block = output.take(false);
             assert!(output.is_sending() && !output.can_send());
             sent.extend(block);
             output.sent(0);
@@ -532,7 +694,7 @@ mod tests {
                         continue;
                     }
                 }
-                received.extend(output.take(Vec::new));
+                received.extend(output.take(false));
                 output.sent(0);
                 assert_eq!(output.owed(), expected.len() - received.len());
             }

@@ -1,5 +1,9 @@
 //! Objects that are kept for reuse, with their buffers.
 
+use crate::base::in_flight::{Buffered, allocated};
+
+use super::output::KEEP_BYTES;
+
 /// The most that are kept.
 const SPARES_MAX: usize = 256;
 
@@ -38,6 +42,38 @@ impl<T: Default> Spares<T> {
     pub fn trim(&mut self) {
         self.items.drain(..self.idle - self.idle / 4);
         self.idle = self.items.len();
+    }
+}
+
+/// Empty buffers for replies.
+#[derive(Default)]
+pub struct SpareBuffers {
+    buffers: Vec<Vec<u8>>,
+    memory: Buffered,
+}
+
+impl SpareBuffers {
+    /// The buffer that was used last.
+    #[inline]
+    pub(super) fn take(&mut self) -> Option<Vec<u8>> {
+        self.buffers
+            .pop()
+            .inspect(|it| self.memory.set(self.memory.get() - allocated(it)))
+    }
+
+    /// Keeps a buffer, or frees it if it is large or there are enough.
+    #[inline]
+    pub fn put(&mut self, mut buffer: Vec<u8>) {
+        if self.buffers.len() < SPARES_MAX && buffer.capacity() <= KEEP_BYTES {
+            buffer.clear();
+            self.memory.add(allocated(&buffer));
+            self.buffers.push(buffer);
+        }
+    }
+
+    /// Frees most of them.
+    pub fn trim(&mut self) {
+        (self.buffers.len() / 4..self.buffers.len()).for_each(|_| drop(self.take()));
     }
 }
 

@@ -29,6 +29,10 @@ pub enum Awaited {
     Trim(u32),
     /// Eviction.
     Memory,
+    /// Its turn in the allowance for memory in flight.
+    Allowance,
+    /// Its client to read earlier replies, because that allowance is used up.
+    Output,
     /// Cold values to leave memory.
     Demotion,
     /// Values from the disk tier.

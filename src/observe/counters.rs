@@ -209,6 +209,12 @@ core_counters! {
     freeing_expected,
     /// The most bytes that it may release (a gauge).
     freeing_most,
+    /// The eviction score of the coldest large value on its shard that cannot move to disk; zero for none (a gauge).
+    resident_score,
+    /// What its thread has added to the memory in flight, modulo 2^64 (a gauge).
+    buffered,
+    /// Times that a request has waited because the allowance for memory in flight was used up.
+    in_flight_waits,
     /// Changes to data.
     changes,
     /// Size of the file that the shard's log appends to.
@@ -346,6 +352,8 @@ impl CoreCounters {
             &self.garbage,
             &self.freeing_expected,
             &self.freeing_most,
+            &self.resident_score,
+            &self.buffered,
             &self.defrag_cycle_ms,
             &self.defrag_effort,
             &self.lua_eval_bytes,
@@ -389,11 +397,8 @@ pub struct Observatory {
     allocated: StripedSum,
     /// Bytes of memory for connections: input, output and the state of clients.
     pub client_bytes: StripedSum,
-    /// Bytes of large replies that have ceased to count for a client: they were written for a client of another core, or the
-    /// kernel still held them when their client was closed.
-    pub replies_left: StripedSum,
-    /// Bytes of such replies that have reached their client's core, or have been freed.
-    pub replies_settled: StripedSum,
+    /// The part of that which counts toward `maxmemory` because its clients have stalled.
+    pub stalled_bytes: StripedSum,
     /// The memory that removed values are about to release.
     pub freeing: FreeingSum,
     /// The allocator's statistics.
@@ -469,9 +474,8 @@ impl Observatory {
                 .collect(),
             allocated: StripedSum::new(shards + 1),
             client_bytes: StripedSum::new(shards + 1),
-            replies_left: StripedSum::new(shards + 1),
+            stalled_bytes: StripedSum::new(shards + 1),
             freeing: FreeingSum::default(),
-            replies_settled: StripedSum::new(shards + 1),
             allocator: AllocatorSampler::default(),
             scale: TickScale::measured(),
             started_ms: now,
@@ -587,9 +591,10 @@ impl Observatory {
         self.settled_memory() + self.in_flight_memory()
     }
 
-    /// The temporary memory of long commands, which does not count toward `maxmemory`.
+    /// The memory that requests hold only for a moment, which does not count toward `maxmemory`.
     pub fn in_flight_memory(&self) -> u64 {
-        (crate::base::accounting::in_flight_bytes() as i64).max(0) as u64
+        let workers = crate::base::accounting::in_flight_bytes();
+        (self.sum(|core| core.buffered.get()).wrapping_add(workers) as i64).max(0) as u64
     }
 
     /// The part of `used_memory` that is not in flight.
@@ -597,13 +602,6 @@ impl Observatory {
         let background = crate::base::accounting::background_bytes();
         let cores = self.allocated.get();
         (cores.wrapping_add(background) as i64).max(0) as u64 + crate::tls::library_bytes()
-    }
-
-    /// Bytes of large replies that are not counted for a client: they are on their way to one, or about to be freed.
-    pub fn replies_under_way(&self) -> u64 {
-        let settled = self.replies_settled.get();
-        let left = self.replies_left.get();
-        (left.wrapping_sub(settled) as i64).max(0) as u64
     }
 
     /// The highest memory use that was noticed.

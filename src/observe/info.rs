@@ -412,6 +412,11 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
         "mem_replication_unmerged",
         links.unmerged_bytes.load(Relaxed),
     );
+    let in_flight = facts.observatory.in_flight_memory().min(memory.used);
+    lines.put("mem_stored", memory.used - in_flight);
+    lines.put("mem_in_flight", in_flight);
+    lines.put("mem_in_flight_limit", facts.config.in_flight_allowance());
+    lines.put("mem_in_flight_waits", facts.sums().in_flight_waits);
     for (name, bytes) in memory.outside_used_memory(facts.sums()) {
         lines.put(name, bytes);
     }

@@ -78,6 +78,10 @@ pub(super) const FIELDS: &[Field] = &[
         "mem_not_counted_for_eviction_bytes",
         Gauge,
     ),
+    ("mem_stored", "mem_stored_bytes", Gauge),
+    ("mem_in_flight", "mem_in_flight_bytes", Gauge),
+    ("mem_in_flight_limit", "mem_in_flight_limit_bytes", Gauge),
+    ("mem_in_flight_waits", "mem_in_flight_waits_total", Counter),
     ("mem_clients_slaves", "mem_clients_slaves", Gauge),
     ("mem_clients_normal", "mem_clients_normal", Gauge),
     (

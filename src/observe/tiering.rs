@@ -59,7 +59,11 @@ pub(super) fn write(lines: &mut Lines, facts: &Facts<'_>) {
     };
     lines.put(
         "tier_memory_data_bytes",
-        tiers.data_bytes.load(std::sync::atomic::Ordering::Relaxed),
+        tiers
+            .used_memory
+            .get()
+            .map_or(0, |used| used())
+            .saturating_sub(tiers.cached_bytes()),
     );
     lines.put("tier_disk_capacity_bytes", disk.capacity());
     lines.put("tier_disk_used_bytes", disk.used_bytes());

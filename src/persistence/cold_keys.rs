@@ -76,7 +76,9 @@ impl ColdKeys {
         }
         let mut selected = None;
         for (key, bytes) in self.keys.iter().zip(self.values) {
-            let value = key.format.decode(bytes.map_err(unreadable)?);
+            let value = key
+                .format
+                .decode(bytes.map_err(|it| unreadable(&key.name, it))?);
             if selected.replace(key.db) != Some(key.db) {
                 writer.database(key.db);
             }

@@ -4,6 +4,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::AtomicUsize;
 
 use super::subscriptions::Topic;
+use crate::base::in_flight::{Buffered, Reserved, size_class};
 use crate::resp::Reply;
 
 /// Words of a message in both protocols: an array, or a push message.
@@ -18,6 +19,9 @@ pub struct Message {
     words: [(usize, usize); WORDS_MAX],
     count: usize,
 }
+
+/// A payload of this size is sent from one buffer to all its receivers.
+const SHARED_MIN: usize = 16 * 1024;
 
 /// Words of a message at most: those of a message to a pattern.
 const WORDS_MAX: usize = 4;
@@ -75,6 +79,10 @@ pub struct Publication {
     message: Message,
     /// The number of deliveries so far.
     pub receivers: AtomicUsize,
+    /// Its own memory.
+    pub memory: Buffered,
+    /// The memory of the copies that its receivers will get.
+    copies: Reserved,
 }
 
 impl Publication {
@@ -88,7 +96,46 @@ impl Publication {
             topic,
             message: Message::new(&[word, channel, payload]),
             receivers: AtomicUsize::new(0),
+            memory: Buffered::default(),
+            copies: Reserved::default(),
         }
+    }
+
+    /// Counts it as in flight to this many receivers.
+    #[must_use]
+    pub fn in_flight_to(mut self, receivers: usize) -> Self {
+        let bytes = self.message.resp2.len();
+        self.memory.set(size_of::<Self>() + size_class(bytes));
+        if !self.is_shared() {
+            self.copies.set(receivers * bytes);
+        }
+        self
+    }
+
+    /// The memory that its delivery takes.
+    pub fn delivery_bytes(&self) -> usize {
+        self.memory.get() + self.copies.get()
+    }
+
+    /// Whether its receivers share the payload instead of copying it.
+    pub fn is_shared(&self) -> bool {
+        self.payload().len() >= SHARED_MIN
+    }
+
+    /// What was published.
+    pub fn payload(&self) -> &[u8] {
+        self.message.word(2)
+    }
+
+    /// Writes what precedes the payload, for a subscriber to the channel or to a `pattern`.
+    pub fn write_header(&self, pattern: Option<&[u8]>, reply: &mut Reply<'_>) {
+        reply.push(3 + usize::from(pattern.is_some()));
+        reply.bulk(pattern.map_or(self.message.word(0), |_| b"pmessage"));
+        pattern.into_iter().for_each(|it| reply.bulk(it));
+        reply.bulk(self.channel());
+        reply
+            .buffer()
+            .extend(format!("${}\r\n", self.payload().len()).bytes());
     }
 
     /// The channel.

@@ -111,9 +111,10 @@ impl PendingPushes {
         if cores.is_empty() {
             return 0;
         }
-        let publication = Arc::new(Publication::new(topic, channel, payload));
-        self.say(Outgoing::Publication(cores, publication));
-        self.audience.receivers(topic, channel)
+        let receivers = self.audience.receivers(topic, channel);
+        let publication = Publication::new(topic, channel, payload).in_flight_to(receivers);
+        self.say(Outgoing::Publication(cores, Arc::new(publication)));
+        receivers
     }
 
     /// Leaves a message for the other nodes of the cluster.
@@ -167,6 +168,15 @@ impl PendingPushes {
     /// Numbers the messages of a step over several shards from here on; `None` when the step is over.
     pub fn number_by(&mut self, numbers: Option<Arc<AtomicU64>>) {
         self.numbers = numbers;
+    }
+
+    /// The memory that the delivery of the waiting publications will take.
+    pub fn delivery_bytes(&self) -> usize {
+        let bytes = |(_, outgoing): &(_, Outgoing)| match outgoing {
+            Outgoing::Publication(_, publication) => publication.delivery_bytes(),
+            _ => 0,
+        };
+        self.outbox.iter().map(bytes).sum()
     }
 
     /// Whether something waits to be delivered.

@@ -7,7 +7,7 @@
 use std::alloc::{Layout, alloc, handle_alloc_error};
 use std::ptr::NonNull;
 
-use crate::base::allocator::discard_pages;
+use crate::base::allocator::{Uncounted, discard_pages};
 
 use super::completion::Received;
 
@@ -34,6 +34,8 @@ pub struct Arena {
     current: u16,
     /// Other empty ones.
     empty: Vec<u16>,
+    /// The chunks after the first. Like that one they must not displace keys.
+    added: Uncounted,
 }
 
 // SAFETY: the pointers are to memory that this value owns alone.
@@ -46,6 +48,7 @@ impl Arena {
             chunks: vec![Chunk::new()],
             current: 0,
             empty: Vec::new(),
+            added: Uncounted::default(),
         }
     }
 
@@ -66,6 +69,7 @@ impl Arena {
     #[cold]
     fn next_chunk(&mut self) {
         self.current = self.empty.pop().unwrap_or_else(|| {
+            self.added.set(self.chunks.len() * CHUNK_BYTES);
             self.chunks.push(Chunk::new());
             u16::try_from(self.chunks.len() - 1).expect("a turn receives less than gigabytes")
         });
@@ -96,6 +100,7 @@ impl Arena {
             return false;
         }
         self.chunks.truncate(1);
+        self.added.set(0);
         (self.current, self.empty) = (0, Vec::new());
         // SAFETY: the chunk has this size, and nothing refers to its content.
         unsafe { discard_pages(self.chunks[0].memory, CHUNK_BYTES) };

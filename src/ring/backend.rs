@@ -89,6 +89,14 @@ impl Ring {
         either!(self, ring => ring.receive(fd, token));
     }
 
+    /// Like `receive`, but takes one buffer per turn at most, and may end after that.
+    pub fn receive_slowly(&mut self, fd: RawFd, token: u64) {
+        match self {
+            Ring::Uring(ring) => ring.receive_once(fd, token),
+            _ => self.receive(fd, token),
+        }
+    }
+
     /// Sends `bytes[from..]`; the ring keeps them until the completion hands them back by `take_sent`. One send for each
     /// place (the low half of `token`) at a time.
     ///

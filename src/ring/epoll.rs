@@ -26,6 +26,8 @@ use super::wake::{self, WakeHandle};
 
 /// Sockets that one wait tells of at most; the kernel keeps the others for the next one.
 const EVENTS_MAX: usize = 256;
+/// After this much input in one turn, the rest stays in the sockets.
+const TURN_BYTES: usize = 512 * 1024;
 /// Connections accepted in one turn at most.
 const ACCEPTS_MAX: usize = 64;
 /// Bytes sent with one call, and for one completion, at most: both are counted in 32 bits.
@@ -362,13 +364,20 @@ impl Ring {
         self.is_behind = found as usize == EVENTS_MAX;
         // SAFETY: the kernel has written so many.
         unsafe { self.events.set_len(found as usize) };
+        let earlier = self.ready.len();
         for event in &self.events {
             match event.u64 {
                 WOKEN => {
                     self.is_pressing = true;
                     self.done.push(Completion::of(Operation::Wake, 0, 0));
                 }
-                fd => self.ready.push((fd as RawFd, event.events)),
+                fd => match self.ready[..earlier]
+                    .iter_mut()
+                    .find(|it| it.0 == fd as RawFd)
+                {
+                    Some((_, events)) => *events |= event.events,
+                    None => self.ready.push((fd as RawFd, event.events)),
+                },
             }
         }
     }
@@ -408,9 +417,19 @@ impl Ring {
         into.append(&mut self.done);
         self.is_pressing = false;
         let mut ready = std::mem::take(&mut self.ready);
-        for (fd, events) in ready.drain(..) {
+        let (mut handled, mut bytes) = (0, 0);
+        while let Some(&(fd, events)) = ready.get(handled).filter(|_| bytes < TURN_BYTES) {
+            let before = into.len();
             self.on_event(fd, events, into);
+            bytes += into[before..]
+                .iter()
+                .filter_map(|it| it.received.as_deref())
+                .map(<[u8]>::len)
+                .sum::<usize>();
+            handled += 1;
         }
+        ready.drain(..handled);
+        self.is_behind |= !ready.is_empty();
         // What is left of them comes first in the next turn.
         ready.append(&mut self.ready);
         self.ready = ready;

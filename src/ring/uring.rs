@@ -143,6 +143,18 @@ impl Ring {
         );
     }
 
+    /// Receives one buffer from `fd`.
+    pub fn receive_once(&mut self, fd: RawFd, token: u64) {
+        self.probe.add(fd);
+        let receive = opcode::Recv::new(types::Fd(fd), std::ptr::null_mut(), 0).buf_group(GROUP);
+        self.push(
+            receive
+                .build()
+                .flags(squeue::Flags::BUFFER_SELECT)
+                .user_data(TAG_RECEIVE << TAG_SHIFT | token),
+        );
+    }
+
     /// Sends `bytes[from..]`; the ring keeps them until the completion hands them back by `take_sent`. One send for each
     /// place (the low half of `token`) at a time.
     ///

@@ -11,6 +11,7 @@ use crate::tier::Disk;
 use crate::tls;
 
 use super::boot::{enter_directory, initial_users, read_config};
+use super::placement::{Host, Placement};
 use super::{cpu_list, sentinel, writable};
 
 /// The option, which may stand anywhere on the command line.
@@ -27,7 +28,8 @@ pub(super) fn server(line: &CommandLine) -> Result<Vec<String>, String> {
         .extend(writable::check_data_directory(config)?);
     named_files(config, &loaded.users)?;
     cpu_list::parse(&config.server_cpulist)?;
-    Disk::check(config, config.shards.max(1) as usize)?;
+    let shards = Placement::new(config, &Host::detect())?.shards;
+    loaded.warnings.extend(Disk::check(config, shards)?);
     if (config.port, config.tls_port) == (0, 0) && config.unixsocket.is_none() {
         return Err(
             "Configured to not listen anywhere. Set 'port', 'tls-port' or 'unixsocket'.".to_owned(),

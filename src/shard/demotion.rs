@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::cold_reads::ReadBatch;
 use super::copy_queue::{CopyQueue, Trimmed};
 use super::key_size::uncached_bytes;
+use super::residents::{LARGE_BYTES, Residents};
 use super::search::{self, Indexes};
 use super::snapshot_scan::SnapshotScan;
 use super::state::Shard;
@@ -63,6 +64,8 @@ pub struct Goals {
     pub spills: bool,
     /// That includes indexed documents, for which queries then wait.
     pub spills_indexed: bool,
+    /// It makes frequently read values resident, so that idle ones can take their place in a full file.
+    pub promotes: bool,
     /// It demotes recently used values too.
     pub ignores_age: bool,
     /// It tries rejected values again.
@@ -76,10 +79,8 @@ pub struct Goals {
 pub struct Findings {
     /// Entries.
     pub visited: u64,
-    /// With a disk tier: their memory without cached copies.
-    pub data_bytes: u64,
-    /// The part of that which only has to wait for a later sweep.
-    pub pending: u64,
+    /// With a disk tier: the memory of those whose values are small or on disk.
+    pub small_bytes: u64,
     /// Bytes of memory that it has freed, and of records that it has compacted.
     pub freed: u64,
     /// The part of that which were cached copies.
@@ -116,6 +117,9 @@ pub(super) struct Demoter {
     /// In the live keyspace, and in the one that is being loaded.
     positions: [Position; 2],
     findings: Findings,
+    /// The large values that cannot move to disk, as the last sweep and the running one have found them.
+    pub residents: Residents,
+    next_residents: Residents,
     /// The last sweep has mostly dropped copies.
     finds_only_copies: bool,
     /// By tier.
@@ -133,6 +137,8 @@ pub(super) struct Demoter {
 struct Rules<'a> {
     goals: Goals,
     config: &'a Config,
+    /// The shard's time, in Unix milliseconds.
+    now: i64,
     indexes: Option<&'a Indexes>,
     /// Whether a long command uses the key with this hash; `None` if there are no such keys.
     is_locked: Option<&'a dyn Fn(u64) -> bool>,
@@ -247,7 +253,15 @@ impl Demoter {
             if !is_loading {
                 self.findings.visited += 1;
                 if self.appender.is_some() {
-                    self.findings.data_bytes += uncached_bytes(entry) as u64;
+                    match uncached_bytes(entry) {
+                        bytes @ ..LARGE_BYTES => self.findings.small_bytes += bytes as u64,
+                        _ if !rules.goals.spills || entry.is_cold() => {}
+                        _ if rules.is_locked(entry) || self.choose(db, entry, rules).is_none() => {
+                            self.next_residents
+                                .offer(rules.config, rules.now, db, entry)
+                        }
+                        _ => {}
+                    }
                 }
             }
         });
@@ -267,6 +281,7 @@ impl Demoter {
         rules: &Rules<'_>,
     ) -> Option<(Action, Format, usize)> {
         let (config, goals) = (rules.config, rules.goals);
+        let is_hot = entry.cached_uses().is_some_and(|it| *it > 1);
         let is_indexed = |format: Format| {
             !goals.spills_indexed
                 && db == search::DB
@@ -297,7 +312,8 @@ impl Demoter {
                 stub.len(),
             ));
         }
-        if !is_on_disk && !config.value_compression && !goals.spills {
+        let is_promoted = goals.promotes && is_on_disk && is_hot;
+        if is_promoted || !is_on_disk && !config.value_compression && !goals.spills {
             entry.make_resident();
             return None;
         }
@@ -323,9 +339,6 @@ impl Demoter {
         };
         let was_hinted = is_idle && goals.spills && self.remove_hint(db, entry);
         let waits = !is_idle || was_hinted && !goals.ignores_age;
-        if matches!((&action, waits), (Action::Compress | Action::Spill, true)) {
-            self.findings.pending += bytes as u64;
-        }
         let freed = match action {
             _ if waits => None,
             Action::DropCopy => {
@@ -347,9 +360,6 @@ impl Demoter {
                 } else {
                     Age::Rejected
                 });
-                if record.is_none() {
-                    self.findings.pending += bytes as u64;
-                }
                 record.map(|record| bytes.saturating_sub(install(entry, record)))
             }
             Action::Spill => self
@@ -410,6 +420,7 @@ const EVERYTHING: Goals = Goals {
     trims_cache: true,
     spills: true,
     spills_indexed: true,
+    promotes: false,
     ignores_age: true,
     retries: false,
     expires_awaited: false,
@@ -434,6 +445,8 @@ impl Shard {
                 stats,
                 positions: Default::default(),
                 findings: Findings::default(),
+                residents: Residents::default(),
+                next_residents: Residents::default(),
                 finds_only_copies: false,
                 copies: Default::default(),
                 moving: ReadBatch::default(),
@@ -475,6 +488,7 @@ impl Shard {
 
         let compaction_threshold = demoter.compaction_threshold();
         let rules = Rules {
+            now: self.now,
             goals,
             config: &self.config,
             indexes: self.indexes.as_deref(),
@@ -506,6 +520,7 @@ impl Shard {
                     break;
                 }
                 demoter.positions[0] = Position::default();
+                demoter.residents = std::mem::take(&mut demoter.next_residents);
                 demoter.finds_only_copies =
                     4 * demoter.findings.dropped >= 3 * demoter.findings.freed;
                 return Sweep::Complete(std::mem::take(&mut demoter.findings));
@@ -563,6 +578,7 @@ impl Shard {
             return;
         }
         let rules = Rules {
+            now: self.now,
             goals: Goals {
                 spills: used > watermark,
                 ..EVERYTHING
@@ -612,6 +628,7 @@ impl Shard {
         };
         let (config, indexes) = (&*self.config, self.indexes.as_deref());
         let rules = Rules {
+            now: self.now,
             goals: EVERYTHING,
             config,
             indexes,

@@ -92,7 +92,7 @@ fn is_random(policy: MaxmemoryPolicy) -> bool {
 }
 
 /// The score of an entry: a higher one is evicted sooner, zero never. Random policies use `random_score`.
-fn score(config: &Config, now: i64, entry: &KeyEntry, random_score: u64) -> u64 {
+pub(super) fn score(config: &Config, now: i64, entry: &KeyEntry, random_score: u64) -> u64 {
     use MaxmemoryPolicy::*;
     let policy = config.maxmemory_policy;
     if scope(policy)
@@ -207,7 +207,13 @@ impl Shard {
             return Eviction::Missed;
         };
         self.evictor.random_score = 0;
-        let (db, key) = (candidate.db as usize, Key::new(&candidate.key));
+        self.evict_key(candidate.db as usize, &candidate.key);
+        self.evictor.pool.recycle(candidate);
+        Eviction::Evicted
+    }
+
+    pub(super) fn evict_key(&mut self, db: usize, name: &[u8]) {
+        let key = Key::new(name);
         let (keyspace, mut hooks) = self.split();
         if let Some(entry) = keyspace.remove(db, &key) {
             if is_due(&entry, hooks.now) {
@@ -217,8 +223,6 @@ impl Shard {
             }
         }
         self.index_one_change(); // its index entries count toward the freed memory
-        self.evictor.pool.recycle(candidate);
-        Eviction::Evicted
     }
 
     /// Takes a sample (`maxmemory-samples`) into the pool. False if no key may be evicted.

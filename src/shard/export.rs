@@ -309,7 +309,7 @@ impl Export {
             Ok(bytes) => out.put(&entry.with_loaded(decode(stub, bytes))),
             Err(error) => self
                 .transfer
-                .fail(format!("On the source, {}", unreadable(error))),
+                .fail(format!("On the source, {}", unreadable(entry.key(), error))),
         }
     }
 

@@ -41,8 +41,8 @@ pub(super) fn uncached_bytes(entry: &KeyEntry) -> usize {
     }
 }
 
-/// Bytes that a key takes in memory and in the disk tier, for rebalancing.
-pub(super) fn stored_bytes(entry: &KeyEntry) -> usize {
+/// Bytes that a key takes in memory and in the disk tier.
+pub fn stored_bytes(entry: &KeyEntry) -> usize {
     let on_disk = entry.cold().filter(|(store, _)| store.tier() == Tier::Disk);
     key_bytes(entry, SAMPLES) + on_disk.map_or(0, |(_, stub)| Header::of(stub).length as usize)
 }

@@ -1,11 +1,15 @@
-//! The queue of removed values that a shard frees incrementally, with an estimate of the memory that this will release.
+//! The queue of removed values that a shard frees incrementally, with the memory that this will release.
 
 use super::search::LocalIndex;
 use super::state::LAZY_FREE_ELEMENTS;
 use crate::base::allocator::Allocation;
 use crate::keyspace::{Db, LazyFree};
 
-/// A value's size is estimated from one of this many elements, and from at most `SAMPLES_MAX`.
+/// A value with up to this many elements is measured when it is queued.
+const MEASURED_MAX: usize = 1024;
+/// Stands for any amount of memory. Millions of them can still be added up.
+const UNBOUNDED: u64 = 1 << 38;
+/// A larger value's size is estimated from one of this many elements, and from at most `SAMPLES_MAX`.
 const ELEMENTS_PER_SAMPLE: usize = 32;
 const SAMPLES_MAX: usize = 64;
 /// The default size limit of a list's node.
@@ -16,21 +20,29 @@ thread_local! {
     static ALLOCATION: Allocation = Allocation::of_this_thread();
 }
 
-/// The bytes that removed values are about to release, as estimated from samples (`engine/eviction.rs`).
+/// The bytes that removed values are about to release (`engine/eviction.rs`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Freeing {
     /// The best estimate. Writes that cannot wait may use this memory in advance.
     pub expected: u64,
-    /// An estimate with a margin. No key is evicted for this memory, so too high a number only delays eviction.
+    /// An upper bound. No key is evicted for this memory, so too high a number only delays eviction.
     pub most: u64,
 }
 
 impl Freeing {
-    /// For the removal of `expected` bytes from a value of `whole` bytes. The removed elements may be its largest ones.
-    pub(super) fn of(expected: usize, whole: usize) -> Self {
+    fn measured(bytes: usize) -> Self {
+        // Some types report their size without the rounding to size classes.
         Freeing {
-            expected: expected as u64,
-            most: (expected + whole) as u64,
+            expected: bytes as u64,
+            most: (bytes + bytes / 4) as u64,
+        }
+    }
+
+    /// For memory that only freeing it will measure. Until then no key is evicted.
+    pub(super) fn estimated(bytes: usize) -> Self {
+        Freeing {
+            expected: bytes as u64,
+            most: UNBOUNDED,
         }
     }
 }
@@ -43,16 +55,20 @@ pub(super) enum Garbage {
 }
 
 impl Garbage {
-    fn estimated_bytes(&self) -> usize {
+    fn freeing(&self) -> Freeing {
         match self {
-            Garbage::Value(LazyFree::String(text)) => text.capacity(),
-            Garbage::Value(LazyFree::Nodes(nodes)) => nodes.nodes() * NODE_BYTES,
-            Garbage::Value(LazyFree::Value(value)) => {
-                let samples = (value.elements() / ELEMENTS_PER_SAMPLE).clamp(1, SAMPLES_MAX);
-                value.allocated(samples)
+            Garbage::Value(LazyFree::String(text)) => Freeing::measured(text.capacity()),
+            Garbage::Value(LazyFree::Nodes(nodes)) => {
+                Freeing::estimated(nodes.nodes() * NODE_BYTES)
             }
+            Garbage::Value(LazyFree::Value(value)) => match value.elements() {
+                ..=MEASURED_MAX => Freeing::measured(value.allocated(0)),
+                elements => Freeing::estimated(
+                    value.allocated((elements / ELEMENTS_PER_SAMPLE).min(SAMPLES_MAX)),
+                ),
+            },
             // All shards get their parts of these at once, and each frees its part before it evicts.
-            Garbage::Db(_) | Garbage::Index(_) => 0,
+            Garbage::Db(_) | Garbage::Index(_) => Freeing::default(),
         }
     }
 }
@@ -62,13 +78,25 @@ impl Garbage {
 pub(super) struct LazyFreeQueue {
     items: Vec<(Garbage, Freeing)>,
     total: Freeing,
+    /// There is no `maxmemory`, so values are not worth measuring.
+    pub is_unlimited: bool,
 }
 
 impl LazyFreeQueue {
+    pub fn new(is_unlimited: bool) -> Self {
+        LazyFreeQueue {
+            is_unlimited,
+            ..Self::default()
+        }
+    }
+
     #[inline(never)]
     pub fn push(&mut self, garbage: Garbage) {
-        let bytes = garbage.estimated_bytes();
-        let freeing = Freeing::of(bytes, bytes);
+        let freeing = if self.is_unlimited {
+            Freeing::estimated(0)
+        } else {
+            garbage.freeing()
+        };
         self.total.expected += freeing.expected;
         self.total.most += freeing.most;
         self.items.push((garbage, freeing));

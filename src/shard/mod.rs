@@ -21,6 +21,7 @@
 //! - `long_reply.rs`: replies whose length only shows while they are written
 //! - `offload.rs`: passes long work to a worker thread
 //! - `migrating.rs`: keys that MIGRATE may have copied to another node
+//! - `residents.rs`: the large values that cannot move to the disk tier, for eviction
 //! - `saving.rs`: snapshots of all shards
 //! - `search/`: its search indexes
 //! - `shards.rs`: access to several shards at once, for commands with keys on more than one
@@ -52,6 +53,7 @@ mod load;
 mod long_reply;
 mod migrating;
 pub mod offload;
+mod residents;
 pub mod saving;
 pub mod search;
 mod shards;
@@ -67,7 +69,7 @@ mod upkeep;
 pub use access::{ExpiryChange, Ttl, usage};
 pub use evict::{Eviction, QUANTILES, threshold};
 pub use field_expiry::FieldAccess;
-pub use key_size::key_bytes;
+pub use key_size::{key_bytes, stored_bytes};
 pub use lazy_free::Freeing;
 pub(crate) use load::Popular;
 pub use load::{Cost, Hot, HotKeys, HotKeysOptions, Hottest};

@@ -12,9 +12,8 @@ use std::sync::Arc;
 
 use super::Shard;
 use super::lazy_free::Freeing;
-use crate::config::Config;
 use crate::keyspace::pattern_watch::PatternWatch;
-use crate::keyspace::{Downcast, EvictionScope, ValueType, pins};
+use crate::keyspace::{Downcast, ValueType, pins};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Lent, Reply};
 use crate::structures::deferred::{Job, Removal};
@@ -25,10 +24,6 @@ pub const LONG_ELEMENTS: usize = 8192;
 /// Copying or scanning this many bytes of a string takes about as long as the work on one element.
 pub const BYTES_PER_ELEMENT: usize = 512;
 
-/// A temporary copy may take this fraction of the memory that is free below `maxmemory`. Other workers may make copies too.
-const FREE_PER_COPY: u64 = 4;
-/// With an `allkeys` policy, under which a full server is normal, it may also take this fraction of `maxmemory`.
-const MEMORY_PER_COPY: u64 = 16;
 /// The number of elements from which a copy's size is estimated.
 const SIZE_SAMPLES: usize = 16;
 
@@ -138,10 +133,7 @@ pub fn defer(shard: &Shard, key: &Key<'_>, removal: Removal) {
     match &shard.workers {
         Some(submit) => submit(
             key.hash,
-            Freeing::of(
-                removal.bytes_before - removal.bytes_after,
-                removal.bytes_before,
-            ),
+            Freeing::estimated(removal.bytes_before - removal.bytes_after),
             removal.job,
         ),
         None => (removal.job)(),
@@ -165,22 +157,12 @@ pub fn source<'a, T: Downcast>(
 
 /// Whether a worker may build a changed copy of a value, for [`Shard::put_changed_copy`]. One that a snapshot is scanning is changed in place.
 pub fn may_replace(shard: &Shard, value: &impl ValueType) -> bool {
-    !value.is_walking() && has_room_to_copy(shard, value)
+    !value.is_walking() && fits_allowance(shard, value)
 }
 
-/// On a worker: whether there is memory for a temporary copy of a value.
-pub fn has_room_to_copy(shard: &Shard, value: &impl ValueType) -> bool {
-    value.allocated(SIZE_SAMPLES) as u64 <= shard.copy_bytes_max
-}
-
-/// The size of the largest such copy while `used` bytes are in use. It bounds how far copies take the process beyond `maxmemory`.
-pub fn copy_bytes_max(config: &Config, used: u64) -> u64 {
-    let free = config.maxmemory.saturating_sub(used) / FREE_PER_COPY;
-    match super::evict::scope(config.maxmemory_policy) {
-        _ if config.maxmemory == 0 => u64::MAX,
-        Some(EvictionScope::All) => free.max(config.maxmemory / MEMORY_PER_COPY),
-        _ => free,
-    }
+/// Whether a temporary copy of a value fits the allowance for memory in flight. Waiting would not help a larger one.
+pub fn fits_allowance(shard: &Shard, value: &impl ValueType) -> bool {
+    value.allocated(SIZE_SAMPLES) <= shard.config.in_flight_allowance()
 }
 
 /// The end of a write's reply, written by the worker.

@@ -139,8 +139,6 @@ pub struct Shard {
     pub pushes: PendingPushes,
     /// Long strings that the running command's reply refers to instead of copying them.
     pub shared_strings: Vec<Lent>,
-    /// On a worker's shard: see `offload::copy_bytes_max`.
-    pub copy_bytes_max: u64,
     /// The rest of that reply, if it is written incrementally.
     pub unfinished_reply: Option<Box<dyn IncrementalReply>>,
     /// Completes its long removals. Without it, they run at once.
@@ -387,13 +385,13 @@ impl Shard {
             uncommitted: 0,
             pushes: PendingPushes::default(),
             shared_strings: Vec::new(),
-            copy_bytes_max: 0,
             unfinished_reply: None,
             workers: None,
             now: 0,
             steady_ms: 0,
             random: Random::new(seed ^ (index as u64) << 32),
             reply_budget: config.reply_budget(),
+            garbage: LazyFreeQueue::new(config.maxmemory == 0),
             config,
             stats: ShardStats::default(),
             snapshots: Arc::default(),
@@ -416,7 +414,6 @@ impl Shard {
             scan_is_paused: false,
             maintained_ms: 0,
             expires_actively: true,
-            garbage: LazyFreeQueue::default(),
             upkeep: Upkeep::default(),
             indexes: None,
             index_epoch: 0,
@@ -450,6 +447,7 @@ impl Shard {
         if !Arc::ptr_eq(&self.config, config) {
             self.config = config.clone();
             self.reply_budget = config.reply_budget();
+            self.garbage.is_unlimited = config.maxmemory == 0;
             self.count_costs();
             self.pushes.set_events(config.notify_keyspace_events);
             self.limit_tracking(TRACKING_EVICTION_BATCH);

@@ -16,6 +16,7 @@ use std::time::Duration;
 use super::hints::Hints;
 use super::{lock, submit};
 use crate::base::pool::{Fallback, Pool};
+use crate::base::sys::FileSystem;
 use crate::base::{allocator, sys};
 use crate::config::Config;
 
@@ -49,6 +50,8 @@ pub struct Disk {
     pub(super) file: File,
     /// The alignment of reads: 1 without O_DIRECT.
     alignment: usize,
+    /// Otherwise an overwrite needs new space, whatever was reserved.
+    overwrites_in_place: bool,
     pub(super) segment_bytes: usize,
     segments: usize,
     shards: usize,
@@ -75,10 +78,11 @@ struct Space {
 }
 
 impl Disk {
-    /// Checks that the directives of the tier fit together.
-    pub fn check(config: &Config, shards: usize) -> Result<(), String> {
+    /// Checks that the directives of the tier fit together. Returns a warning if they are unlikely to be meant that way.
+    pub fn check(config: &Config, shards: usize) -> Result<Option<String>, String> {
         let Some(directory) = &config.tier_dir else {
-            return Ok(());
+            return Ok((config.tier_max_size > 0)
+                .then(|| "'tier-max-size' has no effect without 'tier-dir'.".to_owned()));
         };
         if !directory.is_dir() {
             return Err(format!(
@@ -97,18 +101,28 @@ impl Disk {
                 "'tier-dir' needs a 'tier-max-size' of at least {least_mb}mb: {SEGMENTS_PER_SHARD_MIN}mb for each shard."
             ));
         }
-        Ok(())
+        let path = directory.display();
+        let file = create_unnamed(directory).map_err(|error| {
+            format!("Can't create a file in '{path}': {error}. Give the server's user write access, or change 'tier-dir'.")
+        })?;
+        Ok((sys::file_system(&file) == FileSystem::Memory).then(|| {
+            format!("'{path}' is a file system in memory, so the tier takes all of 'tier-max-size' from RAM. Set 'tier-dir' to a directory on an SSD.")
+        }))
     }
 
     /// Creates the file that `config` asks for, if any. The error is for the operator.
     pub fn configured(config: &Config, shards: usize) -> Result<Option<Arc<Disk>>, String> {
+        if let Some(warning) = Disk::check(config, shards)? {
+            log::warn!("{warning}");
+        }
         let Some(directory) = &config.tier_dir else {
             return Ok(None);
         };
-        Disk::check(config, shards)?;
         let size = config.tier_max_size;
         let disk = Disk::create(directory, size, shards, config.maxmemory).and_then(|disk| {
-            sys::preallocate(&disk.file, disk.capacity())?;
+            if !(sys::preallocate(&disk.file, disk.capacity())? && disk.overwrites_in_place) {
+                log::warn!("The file system of 'tier-dir' cannot reserve space. Keep 'tier-max-size' free on it, or writes to the tier will fail.");
+            }
             Ok(disk)
         });
         let (path, megabytes) = (directory.display(), size >> 20);
@@ -131,14 +145,14 @@ impl Disk {
         shards: usize,
         maxmemory: u64,
     ) -> io::Result<Arc<Disk>> {
-        let path = directory.join(format!("slotwise-tier-{:016x}", sys::entropy()));
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).mode(0o600);
-        let file = options.create_new(true).open(&path)?;
-        std::fs::remove_file(&path)?;
+        let file = create_unnamed(directory)?;
+        let (overwrites_in_place, alignment_min) = match sys::file_system(&file) {
+            FileSystem::Btrfs(block) => (sys::disable_copy_on_write(&file), block),
+            other => (other != FileSystem::Zfs, SECTOR),
+        };
         let alignment = match cfg!(test) {
             true => 1,
-            false => enable_direct_io(&file)?,
+            false => enable_direct_io(&file, alignment_min)?,
         };
         let segment_bytes = ((size / shards as u64 / SEGMENTS_PER_SHARD) >> 20)
             .clamp(SEGMENT_MB.0, SEGMENT_MB.1)
@@ -148,6 +162,7 @@ impl Disk {
             read_delay_us: 0.into(),
             file,
             alignment,
+            overwrites_in_place,
             segment_bytes: segment_bytes as usize,
             segments: (size / segment_bytes).min(u32::MAX.into()) as usize,
             shards,
@@ -328,15 +343,24 @@ pub(super) fn aligned(length: usize, alignment: usize) -> (Vec<u8>, Range<usize>
     (buffer, start..start + length)
 }
 
+/// Creates a file and unlinks it. Unlike with O_TMPFILE, `lsof` can still say what it is.
+fn create_unnamed(directory: &Path) -> io::Result<File> {
+    let path = directory.join(format!("slotwise-tier-{:016x}", sys::entropy()));
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).mode(0o600);
+    let file = options.create_new(true).open(&path)?;
+    std::fs::remove_file(&path).map(|()| file)
+}
+
 /// Switches to O_DIRECT if the file system supports it, and returns the alignment of reads.
-fn enable_direct_io(file: &File) -> io::Result<usize> {
+fn enable_direct_io(file: &File, alignment_min: usize) -> io::Result<usize> {
     let (mut buffer, range) = aligned(2 * PAGE, PAGE);
     let pages = &mut buffer[range];
     if sys::set_direct_io(file, true).is_err() {
         return Ok(1);
     }
     if file.write_all_at(pages, 0).is_ok() {
-        for size in [SECTOR, PAGE] {
+        for size in [SECTOR, PAGE].into_iter().filter(|it| *it >= alignment_min) {
             if file
                 .read_exact_at(&mut pages[size..2 * size], size as u64)
                 .is_ok()

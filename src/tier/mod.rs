@@ -8,6 +8,7 @@
 //! - `record.rs`: stubs, and reading what they stand for
 //! - `segment.rs`: appends records to a part of the file
 //! - `stats.rs`: the counters for INFO
+//! - `unreadable.rs`: logs the keys whose values cannot be read
 
 mod compression;
 mod disk;
@@ -17,6 +18,7 @@ mod segment;
 mod stats;
 #[cfg(test)]
 mod tests;
+pub mod unreadable;
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -31,8 +33,6 @@ pub use stats::{Stat, Stats};
 
 /// Exhausted shards try again when deletions or evictions have freed this fraction of the file.
 const RETRY_DIVISOR: u64 = 64;
-/// With a disk tier, `maxmemory-policy` applies only while data take this percentage of `maxmemory`.
-const DATA_PERCENT: u64 = 70;
 
 /// What all shards of a server share.
 #[derive(Default)]
@@ -43,8 +43,8 @@ pub struct Tiers {
     pub used_memory: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
     /// The counters.
     pub stats: stats::Stripes,
-    /// With a disk tier: the size of the keys, values and search indexes that cannot leave memory, as of the last sweeps.
-    pub data_bytes: AtomicU64,
+    /// With a disk tier: the memory of the keys whose values are small or on disk, as of the last sweeps.
+    pub small_bytes: AtomicU64,
     trainer: Arc<compression::Trainer>,
     /// The number of the current memory shortage in the upper half, and in the lower the shards that have nothing left to demote.
     exhausted: AtomicU64,
@@ -68,9 +68,19 @@ impl Tiers {
         has_room
     }
 
-    /// False if an excess is due to buffers. Evicting a key whose value is on disk frees so little that a burst would cost all keys.
-    pub fn is_full_of_data(&self, maxmemory: u64) -> bool {
-        self.disk.get().is_none() || self.data_bytes.load(Relaxed) >= maxmemory / 100 * DATA_PERCENT
+    /// The size of all cached copies of cold values.
+    pub fn cached_bytes(&self) -> u64 {
+        [Tier::Compressed, Tier::Disk]
+            .map(|tier| self.stats.sum(tier, Stat::CachedBytes))
+            .iter()
+            .sum()
+    }
+
+    /// Whether values have filled the file, apart from the room that eviction and compaction keep making.
+    pub fn is_file_full(&self) -> bool {
+        self.disk.get().is_some_and(|disk| {
+            self.stats.sum(Tier::Disk, Stat::StoredBytes) >= disk.usable_bytes() / 8 * 7
+        })
     }
 
     /// The number of the current memory shortage.

@@ -57,6 +57,8 @@ pub(super) struct Second {
     pub hit_rate: Option<f64>,
     /// Bytes in use.
     pub memory: u64,
+    /// The part of that which is in flight.
+    pub in_flight: u64,
     /// Connected clients.
     pub clients: u64,
     /// Durations below which half, 99 and 99.9 percent of the commands stayed, microseconds.
@@ -138,6 +140,7 @@ impl Reading {
             requests: rate(requests(self), requests(before)),
             hit_rate: (hits + misses > 0).then(|| hits as f64 / (hits + misses) as f64),
             memory: observatory.used_memory(),
+            in_flight: observatory.in_flight_memory(),
             clients: observatory.sum(|core| core.connected.get()),
             latency_us: [latency(50.0), latency(99.0), latency(99.9)],
             stages_us: std::array::from_fn(|it| {
@@ -286,6 +289,8 @@ impl Second {
             self.stages_us[2],
             self.stages_us[3],
             self.stages_us[4],
+            self.memory.saturating_sub(self.in_flight),
+            self.in_flight,
         ])
     }
 }

@@ -48,7 +48,7 @@ pub(super) fn update_or_offload<T: Send + 'static>(
     let updated: Updated<Result<T, ErrorReply>> = if pins::is_reading() {
         let document = peek(shard, args, key)?.expect("the document is pinned");
         let mut copy = document.copy();
-        if !offload::has_room_to_copy(shard, &copy) {
+        if !offload::fits_allowance(shard, &copy) {
             return Err(offload::complete(())); // the shard changes it in place
         }
         let mut updated = copy.update(limits, operation);

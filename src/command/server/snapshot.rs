@@ -291,12 +291,18 @@ pub fn reload_snapshot(
             return Err(ErrorReply::DEBUG_RELOAD_FAILED);
         }
     };
-    let mut keys = 0;
+    // No core frees or demotes anything while this thread holds the shards.
+    for shard in shards.iter_mut() {
+        while !shard.free_some(1 << 16) {}
+    }
+    let (mut keys, mut turn) = (0, 0);
     let mut take = |loaded: Box<Loaded>| {
         if status.stopping.load(Relaxed) {
             return Err(LoadError::Stopped);
         }
         load::delay(config.key_load_delay_us, &mut keys);
+        turn = (turn + 1) % shards.held();
+        shards.all()[turn].demote_while_loading();
         let shard = shards.of(&Key::new(&loaded.key));
         shard.load(*loaded, merges)
     };

@@ -89,7 +89,7 @@ fn run_with_worker(world: &mut World, line: &str) -> (Vec<u8>, usize) {
             .collect();
         let (sender, outcome) = mpsc::channel();
         let pin = Pin::new(&entries, move |entries| {
-            drop(sender.send(task.run(entries, 0)))
+            drop(sender.send(task.run(entries)))
         });
         world.step(0, 1);
         pin.finish();

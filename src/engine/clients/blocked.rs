@@ -5,16 +5,20 @@
 
 use std::collections::BTreeSet;
 use std::ops::DerefMut;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use smallvec::SmallVec;
 
 use crate::acl;
+use crate::base::in_flight::{Buffered, allocated};
 use crate::base::slot::key_slot;
+use crate::command::client::ReplyMode;
 use crate::command::table::Registered;
 use crate::keyspace::blocked::{Wait, Waiter};
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
+use crate::mesh::message::SharedReply;
+use crate::net::Shared;
 use crate::net::{Awaited, Blocking, Connection};
 use crate::replication::commit::Dependency;
 use crate::resp::request::{Args, OwnedArgs};
@@ -29,18 +33,35 @@ use crate::engine::context::{Context, find_shard, shard_for};
 use crate::engine::request::long_input::resume_reading;
 
 /// The reply to a blocked client, and what it needs in lossless mode.
-type ServedReply = (Vec<u8>, Dependency);
+type ServedReply = (Arc<SharedReply>, Dependency);
 
 /// Blocked clients of this core, and replies to those that have been served.
 #[derive(Default)]
 pub(crate) struct BlockedClients {
     /// Clients that were served in this turn.
     served: Vec<(Place, Arc<Waiter>, ServedReply)>,
+    /// The last reply that this core has computed for any blocked client.
+    last_reply: Weak<SharedReply>,
     /// When blocked clients time out: milliseconds on the steady clock, index of the connection.
     deadlines: BTreeSet<(i64, u32)>,
 }
 
 impl BlockedClients {
+    /// Wraps the reply to a blocked client, which shares it with the previous one if they are equal.
+    pub fn share(&mut self, bytes: Vec<u8>) -> Arc<SharedReply> {
+        self.last_reply
+            .upgrade()
+            .filter(|it| it.bytes == bytes)
+            .unwrap_or_else(|| {
+                let reply = Arc::new(SharedReply {
+                    memory: Buffered::new(allocated(&bytes)),
+                    bytes,
+                });
+                self.last_reply = Arc::downgrade(&reply);
+                reply
+            })
+    }
+
     /// When the first blocked client times out, in milliseconds on the steady clock.
     pub fn first_deadline(&self) -> Option<i64> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
@@ -265,12 +286,19 @@ impl Clients {
             .is_some_and(|it| Arc::ptr_eq(&it, &waiter))
         {
             self.blocked.unblock(cx, &mut connection);
-            self.finish_with(cx, &mut connection, &reply);
+            let mut rest = &reply.bytes[..];
+            if rest.len() >= cx.allowance.large && connection.client.reply_mode == ReplyMode::On {
+                connection
+                    .output
+                    .append_shared(Shared::Reply(reply.clone()));
+                rest = b"\r\n";
+            }
+            self.finish_with(cx, &mut connection, rest);
             self.write_late(cx, &mut connection);
             self.moving.leave_if_due(cx, &mut connection); // a worker is blocked at nearly all other times
         } else if connection.batch.is_some() {
             // The part that reports the blocking is still on its way.
-            connection.served = Some((waiter, reply));
+            connection.served = Some((waiter, reply.bytes.clone()));
         }
         self.put_back(cx, connection);
     }

@@ -9,16 +9,18 @@ use std::sync::Arc;
 use crate::base::clock::ticks;
 use crate::base::sys;
 use crate::mesh::Place;
-use crate::net::{Connection, Output, Sent};
+use crate::net::{Awaited, Connection, Output, Sent, SpareBuffers};
 use crate::replication::relay::ReplicaSocket;
 use crate::resp::{ErrorReply, Reply};
 use crate::ring::Completion;
 
 use crate::engine::clients::Clients;
+use crate::engine::clients::in_flight::measure;
 use crate::engine::clients::monitor::monitor_ended;
 use crate::engine::clients::tls::send_close_notify;
 use crate::engine::context::Context;
-use crate::engine::core::{Core, SPARE_MAX};
+use crate::engine::core::Core;
+use crate::engine::request::backpressure::note_replies;
 use crate::engine::request::long_input::{free_orphans, resume_reading};
 use crate::engine::transaction::multi::forget_watches;
 
@@ -35,7 +37,7 @@ pub(crate) struct Connections {
     /// Connections with kept input to execute.
     ready: VecDeque<u32>,
 
-    spare_buffers: Vec<Vec<u8>>,
+    spare_buffers: SpareBuffers,
     /// The sockets of replicas that this core watches, each with a place for its token.
     pub replicas: Vec<(Place, Arc<ReplicaSocket>)>,
 }
@@ -174,7 +176,7 @@ impl Connections {
     }
 
     /// Empty buffers for reuse.
-    pub fn spare_buffers(&mut self) -> &mut Vec<Vec<u8>> {
+    pub fn spare_buffers(&mut self) -> &mut SpareBuffers {
         &mut self.spare_buffers
     }
 
@@ -241,11 +243,13 @@ impl Connections {
                 connection.corked_until_ms = None;
                 connection.client.active_ms = cx.clock.steady_ms();
             }
+            let mut is_socket_full = false;
             if sends && connection.output.starts_with_lent() && connection.tls.is_none() {
                 let fd = connection.fd;
                 let (sent, took_all) = connection.output.send_direct(|it| sys::send_slices(fd, it));
                 cx.counters().bytes_out.add(sent as u64);
                 connection.bytes_out += sent as u64;
+                is_socket_full = !took_all;
                 if took_all && connection.output.starts_with_lent() {
                     (sends, connection.dirty) = (false, true);
                     self.dirty.push(place);
@@ -253,8 +257,9 @@ impl Connections {
                 }
             }
             if sends {
-                let spare = &mut self.spare_buffers;
-                let mut block = connection.output.take(|| spare.pop().unwrap_or_default());
+                let mut block = connection
+                    .output
+                    .take(is_socket_full || cx.has_backpressure());
                 if let Some(channel) = &mut connection.tls {
                     channel.seal(&mut block);
                     connection.output.sent(block.len());
@@ -268,13 +273,16 @@ impl Connections {
                 cx.ring
                     .send(connection.fd, connection.place.token(), block, 0, false);
                 let is_ending = !connection.state.is_open() || connection.state.is_half_closed();
-                cx.poll_again(is_ending || connection.output.has_more());
-                if let Some(empty) = connection.output.release()
-                    && self.spare_buffers.len() < SPARE_MAX
-                {
-                    self.spare_buffers.push(empty);
-                }
+                let awaits_send = is_ending
+                    || connection.state.waits_for(Awaited::Output)
+                    || connection.output.in_flight() >= cx.allowance.step;
+                cx.poll_again(awaits_send || connection.output.has_more());
+                connection.output.release(&mut self.spare_buffers);
             }
+            if connection.output.has_orphans() {
+                free_orphans(cx, &mut connection);
+            }
+            connection.output.measure();
             self.put(connection);
         }
         dirty.clear();
@@ -293,6 +301,7 @@ impl Clients {
             self.outbox.await_acks(cx, &mut connection, &cores);
         }
         if connection.leaving.is_some() {
+            measure(cx, &mut connection);
             match self.hand_over(cx, connection) {
                 Some(staying) => connection = staying,
                 None => return,
@@ -300,9 +309,11 @@ impl Clients {
         }
         if connection.output.blocks() > 0 {
             self.limit_output(cx, &mut connection);
+            connection.output.adopt_strings();
         }
-        if connection.state.is_half_closed() && connection.blocked.is_some() {
-            self.shut_down(cx, &mut connection); // the client cannot be served any more
+        self.pace(cx, &mut connection);
+        if connection.state.is_half_closed() || connection.state.is_closed() {
+            self.abandon(cx, &mut connection);
         }
         if connection.state.is_half_closed() && !connection.has_work() {
             connection.state.close_after_replies(); // everything before the end of the input has been executed
@@ -354,7 +365,7 @@ impl Clients {
     /// Handles the completion of a send. Returns its bytes if it was not for a connection.
     pub fn on_sent(&mut self, cx: &mut Context, completion: &Completion) -> Option<Vec<u8>> {
         let place = Place::of_token(completion.token);
-        let mut block = cx.ring.take_sent(completion.token);
+        let block = cx.ring.take_sent(completion.token);
         let Some(mut connection) = self.connections.take(place) else {
             return Some(block);
         };
@@ -383,12 +394,7 @@ impl Clients {
         } else {
             connection.output.sent(0);
         }
-        if self.connections.spare_buffers.len() < SPARE_MAX && block.capacity() <= 16 * 1024 {
-            block.clear();
-            self.connections.spare_buffers.push(block);
-        } else {
-            drop(block); // before its memory is reported as free
-        }
+        self.connections.spare_buffers.put(block);
         self.put_back(cx, connection);
         None
     }
@@ -403,12 +409,7 @@ impl Clients {
         connection.input = Vec::new();
         connection.input_at = 0;
         free_orphans(cx, connection);
-        // The kernel keeps the block being sent until it handles the shutdown. Tell the other cores first what is still in use
-        // and what was freed: they would evict keys for memory that counts for no client.
-        connection.counted.left = connection.output.in_flight() as u64;
-        cx.observatory
-            .replies_left
-            .add(cx.index, connection.counted.left);
+        measure(cx, connection);
         cx.publish_memory();
         self.deregister_client(cx, connection);
         sys::shutdown_socket(connection.fd);
@@ -439,11 +440,6 @@ impl Clients {
         self.connections.free_place(connection.place);
         if connection.client.monitor {
             monitor_ended(cx, connection.client.id);
-        }
-        let left = connection.counted.left;
-        drop(connection); // with what was being sent: only then the sums are right
-        if left > 0 {
-            cx.account_replies(left);
         }
     }
 
@@ -481,6 +477,7 @@ impl Clients {
             return;
         }
         connection.client.active_ms = cx.clock.steady_ms();
+        note_replies(cx, connection, 1);
         if connection.pending_input() > 0 {
             self.make_ready(cx, connection);
         } else {
@@ -505,6 +502,8 @@ impl Core {
                 self.cx.counters().bytes_in.add(bytes.len() as u64);
                 self.cx.counters().reads.add(1);
                 connection.count_read(bytes.len());
+                let mean = &mut self.cx.allowance.read_bytes;
+                *mean = (7 * *mean + bytes.len()) / 8;
                 if self.cx.config.latency_tracking && !connection.awaits_server() {
                     connection.timing = self.cx.clock.timing(self.cx.clock.begun());
                 }

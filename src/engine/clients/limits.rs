@@ -5,6 +5,7 @@ use crate::mesh::message::ClientKind;
 use crate::net::Connection;
 
 use crate::engine::clients::Clients;
+use crate::engine::clients::in_flight::check_progress;
 use crate::engine::context::Context;
 use crate::engine::core::TICK_MS;
 use crate::engine::request::long_input::free_orphans;
@@ -13,6 +14,8 @@ use crate::engine::request::long_input::free_orphans;
 const INPUT_IDLE_MS: i64 = 2000;
 /// Time without progress after which a client is closed that has ended its side and does not read its replies.
 const FAREWELL_MS: i64 = 10_000;
+/// The time for which such a client waits for a majority in lossless mode. Clients that have given up must not fill `maxclients`.
+const ABANDONED_COMMIT_MS: i64 = 1000;
 /// Connections checked in one tick.
 const CRON_CONNECTIONS: usize = 256;
 /// The same after a longer interval. A core with more connections keeps the short one.
@@ -50,13 +53,14 @@ impl Clients {
                 }
             }
             if connection.state.is_half_closed()
-                && idle > FAREWELL_MS
-                && connection.output.is_sending()
+                && (idle > FAREWELL_MS && connection.output.is_sending()
+                    || idle > ABANDONED_COMMIT_MS && connection.output.awaits_commit())
             {
                 self.shut_down(cx, &mut connection);
             }
             self.limit_output(cx, &mut connection);
             free_orphans(cx, &mut connection);
+            check_progress(cx, &mut connection);
             if idle > INPUT_IDLE_MS {
                 connection.trim_input();
             }

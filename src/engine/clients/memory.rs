@@ -105,21 +105,15 @@ impl ClientMemory {
     }
 
     /// Bytes that must not cause the eviction of keys: what clients take above their limit, since clients are closed first,
-    /// though the core that has to close them may be a busy one; and large replies that are not counted for a client yet, or no
-    /// longer. Zero without a limit.
+    /// though the core that has to close them may be a busy one. Zero without a limit.
     pub fn excess_of_clients(&self, cx: &Context) -> u64 {
         if !self.are_limited() {
             return 0;
         }
-        let under_way = cx.observatory.replies_under_way();
         let may_close = || cx.observatory.sum(|core| core.largest_client.get()) > 0;
         let bytes = cx.observatory.client_bytes.get();
         let beyond = bytes.saturating_sub(self.limit);
-        if beyond > 0 && may_close() {
-            under_way + beyond
-        } else {
-            under_way
-        }
+        if beyond > 0 && may_close() { beyond } else { 0 }
     }
 
     /// Calls the core that has the largest client. It checks the limit after every turn's work.

@@ -6,6 +6,7 @@
 //! - `connections.rs`: the connection table, socket I/O and closing; `tls.rs` decrypts and encrypts
 //! - `blocked.rs`: blocked clients; `wait.rs` has WAIT and WAITAOF
 //! - `limits.rs`: `timeout` and `client-output-buffer-limit`; `memory.rs` has `maxmemory-clients`
+//! - `in_flight.rs`: counts the buffers of connections, and finds the clients that have stalled
 //! - `migration.rs`: connection migration between cores
 //! - `subscriptions.rs`: subscriptions and tracking; `outbox.rs` sends messages, keyspace events and invalidations
 //! - `publish_barrier.rs`: orders a PUBLISH after subscriptions on other cores
@@ -16,6 +17,7 @@
 
 pub(crate) mod blocked;
 pub(crate) mod connections;
+pub(crate) mod in_flight;
 pub(crate) mod limits;
 pub(crate) mod memory;
 pub(crate) mod migration;

@@ -8,6 +8,7 @@
 //! Messages for several cores are put into all their inboxes under one latch, the sender's own inbox included, so that all
 //! subscribers see them in the same order.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,7 +19,7 @@ use crate::config::AppendFsync;
 use crate::mesh::Place;
 use crate::mesh::control_message::ControlMessage;
 use crate::mesh::message::{BusMessage, CoreMessage, Push, Unsynced};
-use crate::net::Connection;
+use crate::net::{Connection, Shared};
 use crate::pubsub::{Form, Group, Invalidation, Message, Outgoing, Publication, Topic, Tracker};
 use crate::replication::commit::Dependency;
 use crate::resp::Reply;
@@ -516,7 +517,7 @@ impl Clients {
     fn deliver_publication(
         &mut self,
         cx: &mut Context,
-        publication: &Publication,
+        publication: &Arc<Publication>,
         current: &mut Option<&mut Connection>,
     ) {
         let (topic, channel) = (publication.topic, publication.channel());
@@ -528,19 +529,56 @@ impl Clients {
             Topic::Shard | Topic::Pattern => Vec::new(),
         };
         let mut count = 0;
-        for place in receivers.drain(..) {
-            count += usize::from(self.append(cx, place, publication.message(), current));
-        }
-        for pattern in &patterns {
-            let message = publication.message_for(pattern);
-            let registry = self.subscribers.registry();
-            registry.subscribers(Topic::Pattern, pattern, &mut receivers);
+        for pattern in [None]
+            .into_iter()
+            .chain(patterns.iter().map(|it| Some(&it[..])))
+        {
+            if let Some(pattern) = pattern {
+                self.subscribers
+                    .registry()
+                    .subscribers(Topic::Pattern, pattern, &mut receivers);
+            }
+            let for_pattern = OnceCell::new();
+            let message = || {
+                pattern.map_or(publication.message(), |it| {
+                    for_pattern.get_or_init(|| publication.message_for(it))
+                })
+            };
             for place in receivers.drain(..) {
-                count += usize::from(self.append(cx, place, &message, current));
+                count += usize::from(
+                    self.share(cx, place, publication, pattern)
+                        || self.append(cx, place, message(), current),
+                );
             }
         }
         self.outbox.receivers = receivers;
         publication.receivers.fetch_add(count, Ordering::Relaxed);
+    }
+
+    /// Writes a large message without copying its payload. False if it is small, or the client cannot take it at once.
+    #[inline]
+    fn share(
+        &mut self,
+        cx: &mut Context,
+        place: Place,
+        publication: &Arc<Publication>,
+        pattern: Option<&[u8]>,
+    ) -> bool {
+        let is_ready = |it: &Connection| !it.has_reply_in_transit() && it.blocked.is_none();
+        publication.is_shared()
+            && self
+                .connections
+                .get(place.index as usize)
+                .is_some_and(is_ready)
+            && self.append_with(cx, place, &mut None, |connection| {
+                let output = &mut connection.output;
+                publication.write_header(
+                    pattern,
+                    &mut Reply::new(output.buffer(), connection.client.resp3),
+                );
+                output.append_shared(Shared::Message(publication.clone()));
+                Some(b"\r\n")
+            })
     }
 
     /// Writes a message to a client of this core; false if it has disconnected.

@@ -3,6 +3,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::clock::ticks;
+use crate::base::in_flight::Buffered;
+use crate::base::sys::page_bytes;
 use crate::command::table::Registered;
 use crate::config::PropagationErrors;
 use crate::observe::{CommandCounters, CoreCounters};
@@ -107,7 +109,15 @@ impl Context {
     }
 
     /// Provides more receive buffers if they are needed. Like the first ones they are never freed, and must not displace keys.
+    ///
+    /// A short request touches one page of its buffer. If most requests fill theirs, the buffers stay within a share of the allowance.
     pub fn grow_buffers(&mut self) {
+        let share = (self.allowance.limit / self.shards / 2) as u64;
+        if self.allowance.read_bytes > page_bytes()
+            && self.counters().receive_buffer_bytes.get() >= share
+        {
+            return;
+        }
         let before = self.allocation.balance();
         self.ring.grow_buffers();
         let grown = self.allocation.balance().wrapping_sub(before);
@@ -115,21 +125,27 @@ impl Context {
         self.counters().receive_buffer_bytes.add(grown);
     }
 
-    /// Publishes how much memory this thread has allocated for data and clients.
+    /// What this thread has allocated that is not in flight, modulo 2^64.
     #[inline]
-    pub fn publish_memory(&self) {
-        let held = self
-            .allocation
+    pub fn stored_balance(&self) -> u64 {
+        self.allocation
             .balance()
-            .wrapping_sub(self.allocated_at_start);
-        self.observatory.set_allocated(self.index, held);
+            .wrapping_sub(Buffered::of_this_thread())
     }
 
-    /// `bytes` bytes of large replies are now counted for their clients, or have been freed.
-    #[cold]
-    pub fn account_replies(&self, bytes: u64) {
-        self.publish_memory(); // first, or other cores would evict keys for memory that was just freed
-        self.observatory.replies_settled.add(self.index, bytes);
+    /// Adds what `work` allocates to `memory`, and subtracts what it frees.
+    pub fn count_in<T>(&self, memory: &mut Buffered, work: impl FnOnce() -> T) -> T {
+        let (before, result) = (self.stored_balance(), work());
+        memory.add(self.stored_balance().wrapping_sub(before) as usize);
+        result
+    }
+
+    /// Publishes how much memory this thread has allocated, in both accounts.
+    #[inline]
+    pub fn publish_memory(&self) {
+        let stored = self.stored_balance().wrapping_sub(self.allocated_at_start);
+        self.observatory.set_allocated(self.index, stored);
+        self.counters().buffered.set(Buffered::of_this_thread());
     }
 
     /// Publishes what other cores read: key counts, memory.
@@ -197,6 +213,7 @@ impl Context {
             .evictable
             .set((shard.evictable() + freed_later) as u64);
         let policy = shard.config.maxmemory_policy;
+        counters.resident_score.set(shard.coldest_resident_score());
         counters.evictable_policy.set(policy as u64);
         counters.publish_keyspace(&shard.keyspace);
         if shard.wake_for_deadline_before.is_some() {

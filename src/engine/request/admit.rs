@@ -9,15 +9,18 @@ use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::command::{admit, transactions};
 use crate::net::{Awaited, Connection};
+use crate::resp::ErrorReply;
 use crate::resp::request::{Args, OwnedArgs};
 
 use crate::engine::clients::Clients;
+use crate::engine::clients::in_flight::measure_results;
 use crate::engine::clients::monitor::feed_monitors;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::eviction::Room;
 use crate::engine::persistence::load::check_loading;
 use crate::engine::persistence::slow_disk::{note_read, note_refusal};
+use crate::engine::request::backpressure;
 use crate::engine::request::gate::{self, Obstacle};
 use crate::engine::request::parse::{Found, Item};
 use crate::engine::request::pipeline::Flow;
@@ -33,7 +36,11 @@ impl Clients {
         obstacle: Obstacle,
     ) -> Flow {
         let error = match obstacle {
-            Obstacle::Paused => return self.suspended.defer(cx, connection, Awaited::Pause),
+            Obstacle::Paused | Obstacle::Throttled => {
+                connection.is_paused =
+                    matches!(obstacle, Obstacle::Paused) && connection.batch.is_none();
+                return self.suspended.defer(cx, connection, Awaited::Pause);
+            }
             Obstacle::NeedsShard => return Flow::Hold,
             Obstacle::Refused(refusal) => {
                 note_refusal(cx, connection);
@@ -72,6 +79,26 @@ impl Core {
             && let Some(flow) = self.await_keys(connection, command, args)
         {
             return Err(flow);
+        }
+        if self.cx.has_backpressure()
+            && let Some(flow) = backpressure::hold(&self.cx, connection, found, args)
+        {
+            return Err(flow);
+        }
+        if connection.output.blocks() > 0
+            && self.cx.is_output_too_large(connection.output.allocated())
+            && command.spec.flags.has(Flags::READONLY)
+        {
+            return Err(self.clients.refuse_command(
+                &mut self.cx,
+                connection,
+                command,
+                &ErrorReply::REPLIES_OVER_BUDGET,
+            ));
+        }
+        if self.memory.is_short() {
+            measure_results(&self.cx, connection);
+            connection.batch.iter_mut().for_each(|it| it.measure());
         }
         let room = if self.memory.is_short()
             && connection.client.authenticated
@@ -154,6 +181,7 @@ impl Core {
         };
         (client.is_plain() || client.primary)
             && !(cx.has_gates() || self.memory.is_short() || cx.links.locks.has_any())
+            && (client.primary || !cx.has_backpressure())
             && items.iter().all(is_admitted)
     }
 

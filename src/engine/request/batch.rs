@@ -54,6 +54,7 @@ impl Core {
         let origin = Origin {
             place: connection.place,
             is_tracked: connection.tracks && client.resp3 && caller.borrows,
+            is_granted: connection.pacing.is_granted(),
             caller,
             reply_budget: match client.reply_mode {
                 ReplyMode::Off | ReplyMode::Skip => usize::MAX, // its replies are dropped

@@ -296,14 +296,6 @@ impl Exchange {
         Some(Place::of_token(token))
     }
 
-    /// Stops counting the large replies that have left their fragments.
-    #[inline]
-    pub fn account_freed(&mut self, cx: &Context) {
-        if self.pool.freed_replies > 0 {
-            cx.account_replies(std::mem::take(&mut self.pool.freed_replies));
-        }
-    }
-
     /// Frees most of what is kept for reuse.
     pub fn trim(&mut self) {
         self.pool.trim();

@@ -6,6 +6,7 @@ use crate::base::clock::ticks;
 use crate::command::client::ReplyMode;
 use crate::mesh::{Fragment, Place};
 use crate::net::{Awaited, Batch, Connection, Summary};
+use crate::pubsub::Outgoing;
 use crate::resp::Lent;
 use crate::structures::table::prefetch_all;
 use crate::transaction::plan::Order;
@@ -14,8 +15,10 @@ use crate::engine::clients::monitor::CommandLog;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::persistence::slow_disk::is_unaffected;
+use crate::engine::request::backpressure::note_replies;
 use crate::engine::request::gate::Paused;
 use crate::engine::request::long_command::end_before_blocking;
+use crate::engine::request::suspend::Continuation;
 use crate::engine::transaction::multi::forget_watch;
 
 impl CommandLog {
@@ -107,10 +110,9 @@ impl Core {
             self.finish_batch(&mut connection, batch, summary);
         }
         self.clients.put_back(&mut self.cx, connection);
-        self.exchange.account_freed(&self.cx);
     }
 
-    /// Suspends a batch if it needs a commit, a worker, a key or the end of a pause.
+    /// Suspends a batch if it needs a commit, memory, a worker, a key or the end of a pause.
     #[inline]
     fn has_to_wait(
         &mut self,
@@ -122,10 +124,27 @@ impl Core {
             self.exchange.await_commit(summary.commit, connection.place);
             return true;
         }
+        if summary.has_extras
+            && let Some(bytes) = batch.take_wanted_bytes()
+        {
+            connection.pacing.reserved.set(0);
+            self.clients
+                .suspended
+                .begun
+                .insert(connection.place.index, Continuation::Batch);
+            self.cx.await_allowance(connection, bytes);
+            return true;
+        }
         if summary.has_extras && self.awaits_workers(connection, batch) {
             return true;
         }
         if !batch.is_unfinished() {
+            return false;
+        }
+        if std::mem::take(&mut connection.is_paused) && connection.state.is_closed() {
+            batch
+                .own_fragments()
+                .for_each(|it| it.requests.truncate(it.ends.len()));
             return false;
         }
         if connection.state.is_closed() {
@@ -134,7 +153,8 @@ impl Core {
                 .for_each(|it| end_before_blocking(&self.cx, it));
         }
         let admitted = self.readmit(connection, batch);
-        if let Err(Paused) = admitted {
+        if let Err(Paused { is_throttled }) = admitted {
+            connection.is_paused = !is_throttled;
             self.clients
                 .suspended
                 .pause_batch(&self.cx, connection.place);
@@ -154,11 +174,15 @@ impl Core {
             forget_watch(&mut self.cx, watching.token, watching.keys);
         }
         let (mut strings, mut blocked, mut is_over_budget) = (Vec::new(), None, false);
+        let mut published_bytes = 0;
         if summary.has_extras {
             let client = connection.client.caller().client;
             batch.for_each_section(|section| {
                 let extras = section.extras.take().map(|it| *it).unwrap_or_default();
                 for message in extras.published {
+                    if let Outgoing::Publication(_, publication) = &message {
+                        published_bytes += publication.delivery_bytes();
+                    }
                     self.clients
                         .outbox
                         .publish(&self.cx, message, client, connection.dependency);
@@ -198,6 +222,11 @@ impl Core {
                 .write_replies(&mut self.cx, connection, &batch, &mut strings);
         }
         drop(strings);
+        let bytes = published_bytes + note_replies(&self.cx, connection, batch.weight);
+        connection
+            .pacing
+            .estimate
+            .end(bytes, self.cx.clock.steady_ms());
         if batch.order >= Order::Last && batch.writes() {
             self.clients.await_own_pushes(&self.cx, connection);
         }

@@ -254,6 +254,7 @@ impl Core {
             && !(connection.batch.is_some() || connection.tracks || connection.client.subscribed)
             && !(command.follows_links || command.spec.flags.has(Flags::QUICK_IF_SMALL))
             && args.len() <= BORROW_MAX
+            && !cx.has_backpressure()
             && is_quick_command(cx, command, owner);
         let mut shard = applies.then(|| self.borrow_free(owner))??;
         if self.cx.links.locks.has_any()

@@ -1,6 +1,7 @@
 //! Executes a fragment with the shards that this core holds. All paths but the local one end here.
 
 use crate::base::clock::{ticks, unix_us};
+use crate::base::in_flight::{Buffered, allocated, size_class};
 use crate::base::slot::shard_of;
 use crate::command::client::{Client, Context as Invocation};
 use crate::command::prefetch::{Reads, prefetch_elements};
@@ -21,6 +22,7 @@ use crate::engine::cluster::slots::redirection_on_held;
 use crate::engine::context::{Held, begin_unit_on, shard_for};
 use crate::engine::core::Core;
 use crate::engine::persistence::log::{end_unit_on, replicate};
+use crate::engine::request::backpressure::expected_if_large;
 use crate::engine::request::forward::FEW_KEYS;
 use crate::engine::request::long_command::{READS_MAX, locked_key, reserve_reply};
 use crate::engine::request::parse::LOOKAHEAD;
@@ -50,6 +52,9 @@ struct Execution<'a> {
     is_split: bool,
     out: Vec<u8>,
     ends: Vec<usize>,
+    /// The capacity of `out` at its last measurement, and its growth during this execution.
+    capacity: usize,
+    growth: Buffered,
     /// The section of the current request, and the index of the first request behind that.
     section: &'a mut Section,
     section_end: usize,
@@ -108,6 +113,8 @@ impl Core {
             held,
             at: 0,
             is_split,
+            capacity: fragment.out.capacity(),
+            growth: Buffered::default(),
             out: std::mem::take(&mut fragment.out),
             ends: std::mem::take(&mut fragment.ends),
             fragment,
@@ -131,9 +138,15 @@ impl Core {
             ends,
             needs_all,
             commit,
+            growth,
             ..
         } = run;
         (fragment.out, fragment.ends, fragment.sections) = (out, ends, sections);
+        drop(growth);
+        if fragment.remaining().is_empty() {
+            fragment.free_orphans(|text| held[0].discard_string(text));
+        }
+        fragment.measure();
         fragment.ended = self.cx.clock.last();
         self.cx.dependency.set(outer);
         self.cx.round.take_commit();
@@ -160,7 +173,7 @@ impl Core {
             let slow = self.command_log.take_slow_runs(slow_before);
             fragment.slow.extend(slow);
         }
-        let shard = &mut *held[0];
+        let shard = &*held[0];
         if !fragment.remaining().is_empty() {
             if fragment.is_waiting() {
                 return Progress::Done;
@@ -172,13 +185,6 @@ impl Core {
                 false => Progress::Elsewhere,
             };
         }
-        fragment.free_orphans(|text| shard.discard_string(text));
-        // Until they are assembled, large replies are counted for no client.
-        fragment.counted = fragment.large_reply();
-        self.cx
-            .observatory
-            .replies_left
-            .add(self.cx.index, fragment.counted);
         Progress::Done
     }
 }
@@ -305,6 +311,14 @@ impl<'a> Execution<'a> {
         {
             return false;
         }
+        let command = exec.map_or(request.command, |_| core.cx.table.exec().id);
+        if self.may_stop()
+            && index == self.section.first as usize
+            && core.cx.has_backpressure()
+            && self.awaits_allowance(core, command)
+        {
+            return false;
+        }
         if is_exclusive && fragment.requests.len() > 1 {
             // Requests with the same command share a transaction in the logs, which ties them together once.
             let continues = exec.is_none() && self.unit.0 == Some(request.command);
@@ -314,10 +328,14 @@ impl<'a> Execution<'a> {
                 self.unit = (Some(request.command), begin_unit_on(self.held));
             }
         }
+        let start = self.out.len();
         match exec {
             Some(unit) => self.run_exec(core, unit),
             None => self.run_alone(core, request),
         }
+        self.measure();
+        core.cx
+            .note_request_size(command, self.out.len().saturating_sub(start));
         if !self.shown.is_empty() {
             send_to_monitors(&mut core.cx, std::mem::take(&mut self.shown));
         }
@@ -347,6 +365,34 @@ impl<'a> Execution<'a> {
             }
         }
         !self.section.has(|it| it.blocked.is_some())
+    }
+
+    /// Counts the growth of the replies as in flight.
+    #[inline(always)]
+    fn measure(&mut self) {
+        if self.out.capacity() != self.capacity {
+            let before = size_class(std::mem::replace(&mut self.capacity, self.out.capacity()));
+            self.growth
+                .set((self.growth.get() + allocated(&self.out)).saturating_sub(before));
+        }
+    }
+
+    /// Under backpressure: whether a section that has not begun returns home, because its first request is large.
+    #[cold]
+    fn awaits_allowance(&mut self, core: &Core, command: u16) -> bool {
+        let args = self.fragment.args(&self.fragment.requests[self.ends.len()]);
+        if self.section.is_granted || args.caller.primary || self.long_commands() > 0 {
+            return false;
+        }
+        let bytes = expected_if_large(
+            &core.cx,
+            Some(&self.held[self.at]),
+            core.cx.table.by_id(command),
+            &args,
+        );
+        bytes
+            .inspect(|_| self.section.extras().wanted_bytes = bytes)
+            .is_some()
     }
 
     /// Drops the replies of a client that will be closed. Its writes still run, because those on other shards may have.
@@ -497,6 +543,14 @@ impl<'a> Execution<'a> {
                     .is_some_and(|key| shard.serves(key.slot));
         let refusal = match () {
             () if refused.is_some() => refused.cloned(),
+            () if flags.has(Flags::READONLY)
+                && core.cx.is_reply_too_large(
+                    self.out.len() - self.replies_from,
+                    !self.section.is_whole,
+                ) =>
+            {
+                Some(ErrorReply::REPLIES_OVER_BUDGET)
+            }
             // The other shards run their shares too.
             () if request.is_share() || args.caller.primary => None,
             () if is_full => Some(ErrorReply::OUT_OF_MEMORY),
@@ -605,7 +659,16 @@ impl<'a> Execution<'a> {
             self.prefetch(core);
             let mut args = fragment.args(request);
             (args.caller.deny_blocking, args.caller.borrows) = (true, false);
-            self.execute(core, table.by_id(request.command), request, args);
+            let command = table.by_id(request.command);
+            match command.spec.flags.has(Flags::READONLY)
+                && core
+                    .cx
+                    .is_reply_too_large(self.out.len() - start, !unit.is_whole)
+            {
+                true => self.refuse(core, &ErrorReply::REPLIES_OVER_BUDGET),
+                false => self.execute(core, command, request, args),
+            }
+            self.measure();
             self.ends.push(self.out.len());
         }
         self.shown.extend_from_slice(&unit.shown);

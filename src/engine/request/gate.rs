@@ -36,8 +36,10 @@ pub(super) enum Obstacle {
     Refused(Refusal),
     /// This node does not serve its slot.
     Redirected(ErrorReply),
-    /// It waits for the end of a pause, a handoff, a promotion or backpressure.
+    /// It waits for the end of a pause, a handoff or a promotion.
     Paused,
+    /// It waits for replication or a snapshot to catch up. Redis would have run it, so it runs even if its client disconnects.
+    Throttled,
     /// Nothing else prevents it, but its redirection depends on the keys of the home shard, which is lent.
     NeedsShard,
 }
@@ -66,11 +68,13 @@ pub(super) fn check(
     if cx.gates.busy && !command.spec.flags.has(Flags::ALLOW_BUSY) {
         return refuse(busy_error(cx));
     }
-    if is_paused(cx, command, args, client)
-        || cx.gates.stream_backpressure && writes()
+    if is_paused(cx, command, args, client) {
+        return Err(Obstacle::Paused);
+    }
+    if cx.gates.stream_backpressure && writes()
         || cx.gates.snapshot_memory_full && waits_for_snapshot(cx, command, args, client)
     {
-        return Err(Obstacle::Paused);
+        return Err(Obstacle::Throttled);
     }
     slot
 }
@@ -110,8 +114,10 @@ fn redirection_to_primary(
     is_for_primary.then(|| ErrorReply::primary_is_at(host, *port))
 }
 
-/// A batch has a request that must wait ([`Obstacle::Paused`]).
-pub(super) struct Paused;
+/// A batch has a request that must wait ([`Obstacle::Paused`] or [`Obstacle::Throttled`]).
+pub(super) struct Paused {
+    pub is_throttled: bool,
+}
 
 impl Core {
     /// Checks the requests of a returned batch that have not run, and marks those that are now refused.
@@ -180,7 +186,10 @@ fn refusal_of(
     let client = &connection.client;
     match check(cx, client, command, args) {
         Ok(()) | Err(Obstacle::NeedsShard) => Ok(None),
-        Err(Obstacle::Paused) => Err(Paused),
+        Err(Obstacle::Paused) => Err(Paused {
+            is_throttled: false,
+        }),
+        Err(Obstacle::Throttled) => Err(Paused { is_throttled: true }),
         // The shard cannot be left to redirect it, because its slot map may be older than this core's.
         Err(Obstacle::Redirected(error)) => Ok(Some(error)),
         Err(Obstacle::Refused(refusal)) => {

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use crate::base::accounting::{InFlight, count_at_end};
 use crate::base::clock::ticks;
+use crate::base::in_flight::Reserved;
 use crate::base::pool::{Fallback, Pool};
 use crate::base::sys;
 use crate::command::spec::{Flags, Scope};
@@ -31,7 +32,7 @@ use crate::observe::Observatory;
 use crate::resp::request::{Args, Caller, OwnedArgs};
 use crate::resp::{ErrorReply, Lent};
 use crate::shard::offload::{Suspended, Workers};
-use crate::shard::{Class, Freeing, Shards, offload};
+use crate::shard::{Class, Freeing, Shards, offload, stored_bytes};
 use crate::structures::entry::Text;
 
 use crate::engine::context::{Context, Held, shard_for};
@@ -145,7 +146,7 @@ impl Core {
         let first = out.split_off(start);
         // What this core has allocated for the command is in flight too: the beginning of its reply, or its last step.
         let (memory, allocated) = match self.long.resumed.take() {
-            Some((memory, before)) => (memory, self.cx.allocation.balance().wrapping_sub(before)),
+            Some((memory, before)) => (memory, self.cx.stored_balance().wrapping_sub(before)),
             None => (Arc::default(), first.capacity() as u64),
         };
         memory.adopt(allocated);
@@ -161,12 +162,15 @@ impl Core {
             names.insert(0, PATTERNS_LOCK); // its waiters resume first
         }
         let entries = keys.iter().map(|key| live_entry(shards.at(key), args, key));
-        let (observatory, share) = (self.cx.observatory.clone(), memory.clone());
+        let input_bytes: usize = entries.clone().flatten().map(stored_bytes).sum();
+        let reserved = Reserved::new((2 * input_bytes).min(self.cx.allowance.limit / 2));
+        self.cx.note_request_size(command.id, reserved.get());
+        let share = memory.clone();
         let pin = Pin::new(
             &entries.clone().flatten().collect::<Vec<_>>(),
             move |entries| {
                 let begun = ticks();
-                let outcome = share.measure(|| task.run(entries, observatory.used_memory()));
+                let outcome = share.measure(|| task.run(entries));
                 *lock(&result) = Some((outcome, ticks().wrapping_sub(begun)));
             },
         );
@@ -195,6 +199,7 @@ impl Core {
             args: owned,
             outcome,
             memory,
+            reserved,
             spent_before: ticks().saturating_sub(self.cx.clock.last()),
             at: 0,
             inputs,
@@ -229,7 +234,7 @@ impl Core {
         long: LongCommand,
         args: &Args<'_>,
     ) -> Rerun {
-        self.long.resumed = Some((long.memory, self.cx.allocation.balance()));
+        self.long.resumed = Some((long.memory, self.cx.stored_balance()));
         let (Some((lease, versions)), Some((Outcome::Prepared(result), spent))) =
             (long.inputs, lock(&long.outcome).take())
         else {
@@ -353,7 +358,7 @@ impl Core {
         &mut self,
         section: &mut Section,
         caller: Caller,
-        in_flight: &mut Vec<Arc<InFlight>>,
+        in_flight: &mut Vec<(Arc<InFlight>, Reserved)>,
     ) {
         let extras = section.extras.get_or_insert_default();
         let write = extras.long.last().filter(|it| it.inputs.is_some());
@@ -363,7 +368,7 @@ impl Core {
         for long in extras.long.extract_if(.., |it| it.inputs.is_none()) {
             let (command, at) = (self.cx.table.by_id(long.command), long.at);
             let (outcome, spent) = lock(&long.outcome).take().expect("the worker has finished");
-            in_flight.push(long.memory);
+            in_flight.push((long.memory, long.reserved));
             let mut pieces = vec![Vec::new()];
             match outcome {
                 Outcome::Reply(reply) => pieces = reply,

@@ -8,6 +8,7 @@ use crate::ring::Completion;
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::connections::stop_reading;
+use crate::engine::clients::in_flight::{has_enough_input, needs_grant_to_read};
 use crate::engine::context::Context;
 use crate::engine::request::input::is_held_back;
 
@@ -18,7 +19,9 @@ impl Clients {
             return;
         };
         connection.receiving = false;
-        if connection.state.is_open() && connection.receives_apart() {
+        let waits = cx.has_backpressure()
+            && (needs_grant_to_read(cx, &connection) || has_enough_input(cx, &connection));
+        if connection.state.is_open() && connection.receives_apart() && !waits {
             match connection.receive_long() {
                 Ok((0, _)) => connection.state.half_close(),
                 Ok((received, is_whole)) => {
@@ -56,9 +59,17 @@ pub fn begin_long(cx: &mut Context, connection: &mut Connection) {
 pub fn resume_reading(cx: &mut Context, connection: &mut Connection) {
     let over = !connection.state.is_open() || connection.state.is_half_closed();
     if !connection.receiving && !over && connection.leaving.is_none() && !is_held_back(connection) {
+        if cx.has_backpressure() && has_enough_input(cx, connection) {
+            return;
+        }
         if connection.receives_apart() {
             cx.ring
                 .await_readable(connection.fd, connection.place.token());
+        } else if cx.clock.steady_ms() < cx.allowance.reads_slowly_until_ms
+            && !connection.client.primary
+        {
+            cx.ring
+                .receive_slowly(connection.fd, connection.place.token());
         } else {
             cx.ring.receive(connection.fd, connection.place.token());
         }

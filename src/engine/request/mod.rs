@@ -8,6 +8,7 @@
 //! - `dispatch.rs`: runs one request or adds it to a batch; `wide.rs` has those that are not for a single key
 //! - `grouped.rs`: asks other cores once for several requests
 //! - `admit.rs`: admits new requests; `gate.rs` has the checks, which a resumed batch passes again; `pause.rs` applies pauses
+//! - `backpressure.rs`: makes requests wait while too much memory is in flight
 //! - `batch.rs`: fills a pipeline batch; `stream.rs` does so with the transactions of a primary
 //! - `launch.rs`: sends a group of batches on its path; `finish.rs` takes it back and writes the replies
 //! - `forward.rs`: moves fragments between cores, through the queues in `exchange.rs`
@@ -18,6 +19,7 @@
 //! - `refuse.rs`: answers requests that do not run; `busy.rs` those that arrive while a script is over its time limit
 
 pub(crate) mod admit;
+pub(crate) mod backpressure;
 pub(crate) mod batch;
 pub(crate) mod busy;
 mod dispatch;

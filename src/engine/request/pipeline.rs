@@ -24,6 +24,7 @@ use crate::structures::entry::Text;
 use crate::transaction::plan::{Need, Order};
 
 use crate::engine::core::Core;
+use crate::engine::request::backpressure::reserve_replies;
 use crate::engine::request::parse::{Item, Reading, Stop};
 use crate::engine::request::plan::Plan;
 
@@ -119,8 +120,10 @@ impl Core {
             (batch.bytes, batch.weight) = (cursor.bytes, cursor.weight);
         }
         self.launch_batch(connection);
-        let spare = self.clients.connections.spare_buffers();
-        spare.extend(connection.output.release());
+        connection
+            .output
+            .release(self.clients.connections.spare_buffers());
+        connection.pacing.written = connection.output.written();
         (cursor.bytes, flow)
     }
 
@@ -201,8 +204,18 @@ impl Core {
         while flow == Flow::Next && begun < requests.items.len() {
             let items = &requests.items[begun..];
             let all = Args::new(bytes, &requests.spans, connection.client.caller());
-            let all = all.with_apart(cursor.long_arguments());
-            flow = match self.plan(connection, (&all, items), &mut requests.needs) {
+            let all = all.with_apart(cursor.long.as_ref().map_or(&[], |long| long.arguments()));
+            let plan = self.plan(connection, (&all, items), &mut requests.needs);
+            let plan = plan.and_then(|plan| {
+                if plan.order != Order::Alone && !connection.client.primary {
+                    let count = reserve_replies(&self.cx, connection, &items[..plan.count])?;
+                    if count < plan.count {
+                        cursor.budget = cursor.budget.min(count as u32);
+                    }
+                }
+                Ok(plan)
+            });
+            flow = match plan {
                 Ok(mut plan)
                     if (plan.count, plan.order, cursor.requests) == (1, Order::Split, 0)
                         && self.completions.iter().all(|it| it.received.is_none()) =>
@@ -213,6 +226,8 @@ impl Core {
                 Ok(plan)
                     if plan.is_admitted
                         && cursor.long.is_none()
+                        && !connection.pacing.is_granted()
+                        && connection.output.blocks() == 0
                         && items.len() <= cursor.budget as usize =>
                 {
                     self.add_admitted(connection, &plan, &all, items);
@@ -255,12 +270,27 @@ impl Core {
             self.cx.refresh_clock();
             let all = Args::new(bytes, &requests.spans, connection.client.caller());
             let args = item.args(&all.with_apart(cursor.long_arguments()));
+            let written = connection.output.written();
             let flow = self.dispatch(connection, (plan, requests.needs.get(index)), args, item);
             if matches!(flow, Flow::Hold | Flow::Yield) {
                 connection.needs_shard = self.cx.shard.is_none();
                 return flow;
             }
             cursor.advance(item);
+            if let Some(command) = item.command {
+                self.cx.note_request_size(
+                    command.id,
+                    connection.output.written().saturating_sub(written),
+                );
+            }
+            // The grant for a transaction lasts until its EXEC.
+            if let Some(grant) = connection
+                .pacing
+                .grant
+                .take_if(|_| connection.client.multi.is_none())
+            {
+                connection.pacing.reserved.add(grant.get());
+            }
             if let Some(long) = cursor.long.take() {
                 self.cx.free_texts(long.into_orphans()); // before the next command changes the values that it has brought
             }

@@ -9,6 +9,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use hashbrown::HashMap;
 
+use crate::base::clock::ticks;
+use crate::base::in_flight::Reserved;
 use crate::base::number::parse_i64;
 use crate::command::admit;
 use crate::command::spec::{Flags, Run};
@@ -21,9 +23,10 @@ use crate::net::{Awaited, Connection};
 use crate::resp::request::{Args, Key};
 use crate::ring::Completion;
 use crate::shard::Shard;
-use crate::tier::{Disk, FileRead};
+use crate::tier::{Disk, FileRead, Stat, Tier};
 
 use crate::engine::core::Core;
+use crate::engine::request::backpressure::{await_turn, hold_for_output};
 use crate::engine::request::parse::Item;
 use crate::engine::request::pipeline::Flow;
 
@@ -102,6 +105,20 @@ impl Core {
             return None;
         }
         if connection.batch.is_none() {
+            let (cx, keys) = (&self.cx, wanted.iter().map(|it| it.1.len()).sum::<usize>());
+            let on_disk = |stat| cx.tiers.stats.sum(Tier::Disk, stat) as usize;
+            let bytes = keys * (on_disk(Stat::ValueBytes) / on_disk(Stat::Values).max(1));
+            if bytes >= cx.allowance.large
+                && !connection.client.primary
+                && !connection.pacing.is_granted()
+            {
+                if cx.has_backpressure() {
+                    return hold_for_output(cx, connection)
+                        .or_else(|| Some(await_turn(cx, connection, bytes)));
+                }
+                connection.pacing.grant = Some(Reserved::new(bytes.min(cx.allowance.limit)));
+            }
+            connection.timing.waits_since = ticks();
             connection.state.wait_for(Awaited::Values);
             connection.preloaded = items.len() as u8;
             let requesters =
@@ -335,6 +352,7 @@ impl Core {
     pub(crate) fn on_preloaded(&mut self, place: Place) {
         if let Some(mut connection) = self.clients.connections.take(place) {
             connection.state.end_wait(Awaited::Values);
+            connection.timing.disk += connection.timing.end_wait(ticks());
             self.clients.resume(&mut self.cx, &mut connection);
             self.clients.put_back(&mut self.cx, connection);
         }

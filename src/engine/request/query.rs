@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use crate::base::clock::ticks;
+use crate::base::in_flight::Buffered;
 use crate::command::client::{Client, ReplyMode};
 use crate::command::query::{BeginFn, Job, Query, Reader, Slice};
 use crate::command::search::guarded;
@@ -22,6 +23,7 @@ use crate::structures::entry::Text;
 use crate::engine::clients::monitor::feed_monitors;
 use crate::engine::context::{Context, Held, shard_refs};
 use crate::engine::core::Core;
+use crate::engine::request::backpressure::expected_if_large;
 use crate::engine::request::suspend::Continuation;
 
 /// A job returns home after this many slices, where it ends if its client has gone or another job has failed.
@@ -110,10 +112,14 @@ impl Core {
             self.cx.clock.last(),
             Slice::unlimited(self.cx.observatory.scale).renewed(),
         );
-        let mut query = Query::begin(begin, &mut shard, reader, args, slice);
+        let mut memory = Buffered::default();
+        let mut query = self.cx.count_in(&mut memory, || {
+            Query::begin(begin, &mut shard, reader, args, slice)
+        });
         // A long turn has had its share, or a pipeline of queries would occupy the core.
         if self.cx.shards == 1 && self.cx.turn_ns() < INLINE_TURN_NS_MAX {
-            query.run_on(&mut [&mut *shard], &slice);
+            self.cx
+                .count_in(&mut memory, || query.run_on(&mut [&mut *shard], &slice));
         }
         if query.is_done() || self.cx.shards == 1 {
             self.cx.depend_on_shard(&shard);
@@ -121,6 +127,12 @@ impl Core {
         self.restore_home(shard);
         if query.is_done() {
             return self.answer_query(connection, query, command, args, begun);
+        }
+        if !connection.pacing.is_granted() {
+            connection
+                .pacing
+                .reserved
+                .set(expected_if_large(&self.cx, None, command, args).unwrap_or(0));
         }
         let args = OwnedArgs::copy_of(args);
         self.begin_round(
@@ -130,6 +142,7 @@ impl Core {
                 command,
                 args,
                 begun,
+                memory,
             }),
         );
         self.cx.clock.restart(ticks());
@@ -186,6 +199,9 @@ impl Core {
         let recent = self.queries.recent_ticks(query);
         *recent -= *recent / 4;
         for fragment in batch.own_fragments() {
+            running
+                .memory
+                .add(std::mem::take(&mut fragment.job_memory).get());
             *recent = fragment.last_section().share_ticks.max(*recent);
             query
                 .jobs
@@ -215,7 +231,11 @@ impl Core {
             self.clients.close_over_budget(&mut self.cx, connection);
         }
         if !connection.state.is_closed() {
-            query.merge();
+            self.cx.count_in(&mut running.memory, || query.merge());
+            self.cx.note_request_size(
+                running.command.id,
+                (running.memory.get() as isize).max(0) as usize,
+            );
             if connection.state.is_half_closed() {
                 query.cancel_if_abandoned();
             }
@@ -294,7 +314,7 @@ pub(crate) fn run_job(cx: &mut Context, shard: &mut Shard, fragment: &mut Fragme
     cx.clock.restart(begun);
     cx.clock.refresh(cx.observatory.scale);
     cx.advance_clock(shard);
-    job.run(shard);
+    cx.count_in(&mut fragment.job_memory, || job.run(shard));
     cx.note_index_backlog(shard);
     cx.clock.restart(ticks());
     let (section, spent) = (

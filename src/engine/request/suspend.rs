@@ -98,6 +98,37 @@ impl Suspended {
 }
 
 impl Clients {
+    /// Ends the wait of a client that has disconnected, or has shut down its sending side, unless its requests still have to run.
+    #[cold]
+    pub fn abandon(&mut self, cx: &mut Context, connection: &mut Connection) {
+        let place = connection.place;
+        let remove =
+            |places: &mut Vec<Place>| places.extract_if(.., |it| *it == place).next().is_some();
+        if connection.blocked.is_some() {
+            self.shut_down(cx, connection);
+        } else if connection.is_paused && connection.batch.is_some() {
+            self.shut_down(cx, connection);
+            if remove(&mut self.suspended.paused_batches) {
+                cx.counters().blocked.subtract(1);
+                cx.send(cx.index, CoreMessage::Resume(place));
+            }
+        } else if connection.is_paused || connection.state.is_closed() {
+            connection.state.close_after_replies();
+            for (reason, places) in &mut self.suspended.deferred {
+                // A trim is known by the index of its connection, which must not be reused before it ends.
+                if connection.state.waits_for(*reason)
+                    && !matches!(reason, Awaited::Trim(_))
+                    && remove(places)
+                {
+                    cx.counters()
+                        .blocked
+                        .subtract((*reason == Awaited::Pause).into());
+                    connection.state.end_wait(*reason);
+                }
+            }
+        }
+    }
+
     /// Resumes the requests that were deferred for this reason.
     pub fn retry(&mut self, cx: &mut Context, reason: Awaited) {
         if reason == Awaited::Pause {
@@ -117,6 +148,7 @@ impl Clients {
                 .subtract((reason == Awaited::Pause).into());
             if let Some(mut connection) = self.connections.take(place) {
                 connection.state.end_wait(reason);
+                connection.is_paused = false;
                 self.resume(cx, &mut connection);
                 self.put_back(cx, connection);
             }

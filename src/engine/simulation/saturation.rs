@@ -35,6 +35,8 @@ enum Load {
     Moves,
     /// Scripts of 1 ms with one key.
     SlowScripts,
+    /// Reads and overwrites of `CACHED_KEYS` keys, whose requests and replies are larger than the data.
+    Burst,
     /// The remaining loads create keys of `VALUE_BYTES`.
     NewKeys,
     NewKeysInExec,
@@ -43,6 +45,7 @@ enum Load {
 }
 
 const VALUE_BYTES: u64 = 4000;
+const CACHED_KEYS: u64 = 16;
 /// Keys that one transaction or script of a load creates.
 const KEYS_AT_ONCE: u64 = 8;
 
@@ -74,6 +77,15 @@ impl Load {
                 "for i=1,10000 do end return redis.call('incr',KEYS[1])",
                 &format!("1 n{one}"),
             ),
+            Load::Burst => match new % 3 {
+                0 => Op::line(&format!("SET c{one} {}", "v".repeat(VALUE_BYTES as usize))),
+                1 => Op::line(&format!("MGET c{one} c{other} c0 c1 c2 c3")),
+                _ => Op::exec(
+                    (0..CACHED_KEYS)
+                        .map(|it| Op::line(&format!("GET c{it}")))
+                        .collect(),
+                ),
+            },
             Load::NewKeys => create(0),
             Load::NewKeysInExec => Op::exec((0..KEYS_AT_ONCE).map(create).collect()),
             Load::NewKeysInTaggedScripts => {
@@ -399,7 +411,7 @@ fn check_memory(seed: u64) -> Verdict {
         scenario.load = Some(load);
         while scenario.pipelines * 100 * keys_per_op * VALUE_BYTES < 3 * bound / 2 {
             scenario.step()?;
-            peak = peak.max(scenario.simulation.server.observatory.used_memory());
+            peak = peak.max(scenario.simulation.server.observatory.settled_memory());
         }
         let evicted = scenario
             .simulation
@@ -424,6 +436,35 @@ fn check_memory(seed: u64) -> Verdict {
 #[cfg_attr(miri, ignore = "calls Lua")]
 fn maxmemory_holds_under_saturation() {
     check_seeds(10, check_memory);
+}
+
+/// The memory in flight takes the server beyond `maxmemory`, which must evict nothing.
+fn check_burst(seed: u64) -> Verdict {
+    const MAXMEMORY: u64 = 2 * MIB;
+    let configure = |config: &mut Config, random: &mut Random| {
+        config.shards = pick(random, &[1, 2, 4]);
+        (config.maxmemory, config.maxmemory_policy) = (MAXMEMORY, MaxmemoryPolicy::AllkeysLru);
+    };
+    run(seed, "a burst".to_owned(), configure, |scenario| {
+        let (observatory, mut peak) = (scenario.simulation.server.observatory.clone(), 0);
+        scenario.load = Some(Load::Burst);
+        while scenario.pipelines < LOAD_CLIENTS as u64 {
+            scenario.step()?;
+            peak = peak.max(observatory.used_memory());
+        }
+        let evicted = observatory.sum(|core| core.evicted.get());
+        let measured = format!("peak {} KiB, {evicted} keys evicted", peak >> 10);
+        match peak > MAXMEMORY && evicted == 0 {
+            true => Ok(measured),
+            false => Err(measured),
+        }
+    })
+}
+
+#[test]
+#[cfg_attr(miri, ignore = "calls Lua")]
+fn only_stored_memory_evicts_keys() {
+    check_seeds(4, check_burst);
 }
 
 /// One pipeline for each kind of request.

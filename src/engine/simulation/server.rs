@@ -243,7 +243,11 @@ impl Server {
             ("channels", sum(|core| core.pubsub_channels.get())),
             ("trackers", sum(|core| core.tracking_clients.get())),
             ("bytes to free", self.observatory.freeing.get().most),
-            ("reply bytes", self.observatory.replies_under_way()),
+            ("stalled bytes", self.observatory.stalled_bytes.get()),
+            (
+                "waiters for memory",
+                self.links.allowance.has_waiters().into(),
+            ),
             (
                 "waiters",
                 (waiters.moving.load(Relaxed) + waiters.selecting.load(Relaxed)) as u64,
@@ -256,9 +260,12 @@ impl Server {
         if let Some((what, count)) = left.into_iter().find(|(_, count)| *count > 0) {
             return Err(format!("{count} {what} are left"));
         }
-        let (used, limit) = (self.observatory.used_memory(), self.config.maxmemory);
-        let is_full_of_data = self.observatory.snapshots.tiers.is_full_of_data(limit);
-        match limit > 0 && used > limit && is_full_of_data && sum(|core| core.evictable.get()) > 0 {
+        let (cached, limit) = (
+            self.observatory.snapshots.tiers.cached_bytes(),
+            self.config.maxmemory,
+        );
+        let used = self.observatory.settled_memory().saturating_sub(cached);
+        match limit > 0 && used > limit && sum(|core| core.evictable.get()) > 0 {
             true => Err(format!("{used} bytes are used, but keys could be evicted")),
             false => Ok(()),
         }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::acl;
+use crate::base::in_flight::{Buffered, allocated};
 use crate::command::client::{Client, Queued, ReplyMode, Watching};
 use crate::command::scripting::Lookup;
 use crate::command::spec::{Flags, Run};
@@ -45,6 +46,9 @@ pub(crate) struct Exec {
     pub watching: Option<Box<Watching>>,
     pub held: Held,
     pub out: Vec<u8>,
+    /// The memory of the commands that have not run, and that of the replies.
+    queue_memory: Buffered,
+    reply_memory: Buffered,
     /// Messages to the client itself, which are sent after the reply.
     pub messages: Vec<u8>,
     pub started: bool,
@@ -79,6 +83,7 @@ impl Exec {
         if self.muted {
             self.out.truncate(start);
         }
+        self.reply_memory.set(allocated(&self.out));
     }
 }
 
@@ -87,7 +92,7 @@ impl Clients {
     pub fn answer_exec(&mut self, cx: &mut Context, connection: &mut Connection, exec: Exec) {
         connection.state.end_wait(Awaited::Task);
         // Replies that CLIENT REPLY suppresses have been removed.
-        connection.output.buffer().extend_from_slice(&exec.out);
+        connection.output.append(exec.out);
         if connection.client.reply_mode == ReplyMode::Skip {
             connection.client.reply_mode = ReplyMode::On;
         }
@@ -225,6 +230,8 @@ impl Core {
             return;
         }
         let mut exec = Box::new(Exec {
+            queue_memory: std::mem::take(&mut connection.pacing.queued),
+            reply_memory: Buffered::default(),
             queue: multi.queue.into_iter(),
             watching,
             held: Held::new(),
@@ -303,19 +310,22 @@ impl Core {
             caller.deny_blocking = true;
             let args = queued.args(caller);
             let start = exec.out.len();
-            if let Some(refusal) = check_again(
+            exec.queue_memory
+                .set(exec.queue_memory.get().saturating_sub(queued.args.size()));
+            let refusal = check_again(
                 &self.cx,
                 connection,
                 acl::Context::Multi,
                 queued.command,
                 &args,
-            ) {
-                self.cx.failed(
-                    queued.command,
-                    &refusal.into_exec_reply(),
-                    &mut exec.out,
-                    start,
-                );
+            );
+            let is_too_large = queued.command.spec.flags.has(Flags::READONLY)
+                && self.cx.is_reply_too_large(start, false);
+            let refusal = refusal
+                .map(|it| it.into_exec_reply())
+                .or(is_too_large.then_some(ErrorReply::REPLIES_OVER_BUDGET));
+            if let Some(error) = refusal {
+                self.cx.failed(queued.command, &error, &mut exec.out, start);
                 exec.mute(connection.client.reply_mode, start);
                 continue;
             }

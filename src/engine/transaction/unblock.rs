@@ -264,7 +264,7 @@ impl Core {
         let (place, waiter, reply) = (
             Place::of_token(waiter.connection),
             waiter.clone(),
-            (out, dependency),
+            (self.clients.blocked.share(out), dependency),
         );
         match usize::from(waiter.home) {
             home if home == self.cx.index => self.clients.blocked.add_served(place, waiter, reply),

@@ -17,6 +17,7 @@
 //! - `grisu.rs`: doubles as text with exactly the digits of Redis
 //! - `hash.rs`: the one hash function of keys and members
 //! - `huge_pages.rs`: transparent huge pages (`disable-thp`)
+//! - `in_flight.rs`: counts the memory that requests hold only for a moment
 //! - `key_link.rs`: the process-wide table of links between keys
 //! - `long_double.rs`: the 80-bit floating-point number of x86, in software
 //! - `lzf.rs`: LZF, the compression of strings in snapshots and of the inner nodes of lists
@@ -59,6 +60,7 @@ pub mod glob;
 pub mod grisu;
 pub mod hash;
 pub mod huge_pages;
+pub mod in_flight;
 pub mod key_link;
 pub mod long_double;
 pub mod lzf;

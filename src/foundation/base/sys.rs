@@ -512,7 +512,8 @@ pub fn set_direct_io(file: &impl AsRawFd, is_direct: bool) -> io::Result<()> {
 }
 
 /// Reserves the disk space for the first `bytes` of a file, if its file system can do that.
-pub fn preallocate(file: &impl AsRawFd, bytes: u64) -> io::Result<()> {
+/// False if the file system cannot reserve space.
+pub fn preallocate(file: &impl AsRawFd, bytes: u64) -> io::Result<bool> {
     let mut system = MaybeUninit::<libc::statvfs>::zeroed();
     // SAFETY: the pointer is valid for the call, and zeros are a valid `statvfs`.
     let system = unsafe {
@@ -528,5 +529,52 @@ pub fn preallocate(file: &impl AsRawFd, bytes: u64) -> io::Result<()> {
     let error = has_failed.then(io::Error::last_os_error);
     error
         .filter(|it| it.raw_os_error() != Some(libc::EOPNOTSUPP))
-        .map_or(Ok(()), Err)
+        .map_or(Ok(!has_failed), Err)
+}
+
+/// The bytes in a socket that have not been read, and those that its peer has not taken. Zero where that is unknown.
+pub fn queued_bytes(socket: RawFd) -> [usize; 2] {
+    [libc::FIONREAD, libc::TIOCOUTQ].map(|request| {
+        let mut bytes: libc::c_int = 0;
+        // SAFETY: both requests write one `int`.
+        unsafe { libc::ioctl(socket, request, &raw mut bytes) };
+        bytes.max(0) as usize
+    })
+}
+
+/// The file systems on which a scratch file behaves differently.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileSystem {
+    /// tmpfs or ramfs.
+    Memory,
+    /// It reads through the page cache below its block size, which is given, and overwrites in place only on request.
+    Btrfs(usize),
+    /// It never overwrites in place, so space cannot be reserved.
+    Zfs,
+    /// Any other.
+    Other,
+}
+
+/// The file system of a file or directory.
+pub fn file_system(file: &impl AsRawFd) -> FileSystem {
+    let mut system = MaybeUninit::<libc::statfs>::zeroed();
+    // SAFETY: the pointer is valid for the call, and zeros are a valid `statfs`.
+    let system = unsafe {
+        libc::fstatfs(file.as_raw_fd(), system.as_mut_ptr());
+        system.assume_init()
+    };
+    match system.f_type as u32 {
+        0x0102_1994 | 0x8584_58f6 => FileSystem::Memory,
+        0x9123_683e => FileSystem::Btrfs(system.f_bsize as usize),
+        0x2fc1_2fc1 => FileSystem::Zfs,
+        _ => FileSystem::Other,
+    }
+}
+
+/// Has an empty file overwritten in place (`chattr +C`). False if the file system refuses.
+pub fn disable_copy_on_write(file: &impl AsRawFd) -> bool {
+    const FS_NOCOW_FL: libc::c_int = 0x0080_0000;
+    let flags = FS_NOCOW_FL;
+    // SAFETY: the request reads one `int`.
+    unsafe { libc::ioctl(file.as_raw_fd(), libc::FS_IOC_SETFLAGS, &raw const flags) == 0 }
 }

@@ -11,6 +11,9 @@ const REQUEST_BYTES_MIN: u64 = 64 << 20;
 const VALUE_BYTES_MIN: u64 = 1 << 20;
 /// A request may use this fraction of the process's memory.
 const PROCESS_DIVISOR: u64 = 4;
+/// By default this fraction of the server's memory may be in flight, and at least the second size.
+const IN_FLIGHT_DIVISOR: u64 = 10;
+const IN_FLIGHT_BYTES_MIN: u64 = 16 << 20;
 
 /// A limit for which the configuration uses zero to mean none.
 #[inline]
@@ -37,7 +40,7 @@ impl Config {
         Budget::new(bytes.max(VALUE_BYTES_MIN) as usize)
     }
 
-    /// The longest argument. Merely receiving one that exceeds `maxmemory` would evict all keys.
+    /// The longest argument. Storing one that exceeds `maxmemory` would evict all keys.
     #[inline]
     pub fn argument_bytes_max(&self) -> u64 {
         match self.maxmemory_policy {
@@ -46,6 +49,15 @@ impl Config {
                 .max(REQUEST_BYTES_MIN)
                 .min(self.proto_max_bulk_len),
         }
+    }
+
+    /// The memory that all requests together may have in flight before they get backpressure.
+    pub fn in_flight_allowance(&self) -> usize {
+        let server_bytes = or_unlimited(self.maxmemory).min(process_bytes_max());
+        (match self.in_flight_memory_limit {
+            0 => (server_bytes / IN_FLIGHT_DIVISOR).max(IN_FLIGHT_BYTES_MIN),
+            bytes => bytes,
+        }) as usize
     }
 
     /// `maxmemory-clients` in bytes; zero for no limit.

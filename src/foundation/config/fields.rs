@@ -273,6 +273,8 @@ fields! {
     proto_max_bulk_len: u64 = "proto-max-bulk-len";
     /// Bytes of a request's reply or temporary results at most; 0 derives it from the other limits.
     request_memory_limit: u64 = "request-memory-limit";
+    /// The memory in flight from which requests get backpressure; 0 derives it from the other limits.
+    in_flight_memory_limit: u64 = "in-flight-memory-limit";
     /// Memory for all clients together.
     maxmemory_clients: ClientMemory = "maxmemory-clients";
 

@@ -353,7 +353,11 @@ fn each_bad_line_is_refused_with_its_reason() {
             "argument must be between 1 and 4294967295 inclusive",
         ),
         ("daemonize maybe", "argument must be 'yes' or 'no'"),
-        ("maxmemory 1tb", "argument must be a memory value"),
+        ("maxmemory 1pb", "argument must be a memory value"),
+        (
+            "maxmemory 1.5gb",
+            "argument must be a memory value: a whole number with kb, mb, gb or tb",
+        ),
         (
             "loglevel loud",
             "argument(s) must be one of the following: debug, verbose, notice, warning, nothing",

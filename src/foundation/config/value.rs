@@ -139,7 +139,12 @@ impl Value {
             },
             Kind::Octal(high) => parse_octal(word, *high),
             Kind::Memory(low, high) => {
-                let bytes = memory(word).ok_or("argument must be a memory value")?;
+                let bytes = memory(word).ok_or(match word.first() {
+                    Some(b'0'..=b'9') if word.contains(&b'.') => {
+                        "argument must be a memory value: a whole number with kb, mb, gb or tb"
+                    }
+                    _ => "argument must be a memory value",
+                })?;
                 if (*low..=*high).contains(&bytes) {
                     Ok(Value::Memory(bytes))
                 } else {
@@ -221,7 +226,7 @@ pub(super) fn loose_number(word: &[u8], radix: u32) -> Option<i64> {
     Some(number)
 }
 
-/// A number of bytes with its unit: `k` and `kb`, `m` and `mb`, `g` and `gb`, `b`, whatever the case. The unit alone
+/// A number of bytes with its unit: `k` and `kb`, `m` and `mb`, `g` and `gb`, `t` and `tb`, `b`, whatever the case. The unit alone
 /// and the empty word are 0, as in Redis. `None` also when the number does not fit.
 pub fn memory(word: &[u8]) -> Option<u64> {
     let digits = word.iter().take_while(|byte| byte.is_ascii_digit()).count();
@@ -234,6 +239,8 @@ pub fn memory(word: &[u8]) -> Option<u64> {
         b"mb" => 1 << 20,
         b"g" => 1_000_000_000,
         b"gb" => 1 << 30,
+        b"t" => 1_000_000_000_000,
+        b"tb" => 1 << 40,
         _ => return None,
     };
     if digits.is_empty() {
@@ -315,6 +322,7 @@ mod tests {
             ("2Mb", 2 << 20),
             ("3g", 3_000_000_000),
             ("3gB", 3 << 30),
+            ("2tb", 2 << 40),
             ("", 0),
             ("kb", 0),
             ("18446744073709551615", u64::MAX),
@@ -325,7 +333,7 @@ mod tests {
             "-1",
             "1x",
             "1 kb",
-            "1tb",
+            "1pb",
             " 1",
             "1.5gb",
             "18446744073709551616",

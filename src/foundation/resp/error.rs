@@ -95,6 +95,8 @@ texts! {
     STRING_TOO_LONG = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
     /// A reply or a temporary result does not fit the request's budget.
     OVER_BUDGET = "OOM the request needs more memory than 'request-memory-limit' allows. Ask for less data, or raise the limit.";
+    /// The replies of a whole transaction or pipeline would endanger the process.
+    REPLIES_OVER_BUDGET = "OOM the replies to this transaction or pipeline would not fit into the available memory. Ask for less data at once.";
     /// A write would expand a value beyond its budget.
     VALUE_OVER_BUDGET = "OOM the value would be too large for 'maxmemory' or the available memory. Store less in this key, or raise the limit.";
     /// SETRANGE with a negative offset, and others.

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use super::reply::Reply;
 use crate::base::hash::hash;
+use crate::base::in_flight::allocated;
 use crate::base::slot::{Slot, key_slot, shard_of};
 use crate::structures::entry::Text;
 
@@ -374,8 +375,8 @@ impl OwnedArgs {
 
     /// Bytes held.
     pub fn size(&self) -> usize {
-        let apart: usize = self.apart.iter().map(|text| text.len()).sum();
-        self.bytes.capacity() + self.spans.capacity() * size_of::<Span>() + apart
+        let apart: usize = self.apart.iter().map(|text| allocated(text)).sum();
+        allocated(&self.bytes) + allocated(&self.spans) + apart
     }
 }
 

@@ -253,6 +253,7 @@ def test_an_unreadable_value_is_an_error_until_its_key_is_overwritten(servers, f
         reply = client.call(*command)
         assert isinstance(reply, ErrorReply) and reply.startswith(b"IOERR"), command
     assert client.pipeline([("EXISTS", key), ("EXISTS", "new")]) == [1, 0]
+    wait_until(lambda: re.search(r'The value of the key "k\d+" can.t be read', log_of(server)), 10, "the log to name a key")
     client.must("FT.CREATE", "index", "SCHEMA", "text", "TEXT")
     wait_until(lambda: "IOERR" in str(client.must("FT.INFO", "index")), 30, "an indexing failure")
     assert isinstance(client.call("SAVE"), ErrorReply)

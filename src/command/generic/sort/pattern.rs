@@ -179,11 +179,11 @@ impl Lookups {
         let Some(entry) = shard.read(&args.caller, &key) else {
             return use_value(None);
         };
-        if let Err(error) = entry.loaded() {
-            self.error = Some(error);
-            return use_value(None);
-        }
         *valid_until = entry.expire_at().unwrap_or(NEVER).min(*valid_until);
+        let Ok(copy) = entry.loaded_copy().map_err(|it| self.error = Some(it)) else {
+            return use_value(None);
+        };
+        let entry = copy.as_ref().unwrap_or(entry);
         let Some(field) = field else {
             if !entry.is_string() {
                 return use_value(None);

@@ -211,6 +211,14 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Honoured,
     ),
     Directive::new(
+        "in-flight-memory-limit",
+        None,
+        Kind::Memory(0, LONG_MAX),
+        "0",
+        AtRunTime,
+        Honoured,
+    ),
+    Directive::new(
         "maxmemory-clients",
         None,
         Kind::MemoryOrPercent,

@@ -1,0 +1,113 @@
+//! What backpressure keeps for each connection: its share of the allowance, the usual size of its replies, and its progress.
+
+use crate::base::in_flight::{Buffered, Reserved};
+
+/// The expected reply to a command that the connection has not sent lately, and what each further argument adds to that.
+const UNKNOWN_BYTES: usize = 256 << 10;
+const UNKNOWN_BYTES_PER_UNIT: usize = 16 << 10;
+/// The least that is expected for each key.
+const UNIT_BYTES_MIN: usize = 64;
+/// After a pause of this length, earlier replies say nothing about the next ones.
+const FORGET_MS: i64 = 1000;
+
+/// See the module documentation.
+#[derive(Default)]
+pub struct Pacing {
+    /// The memory of its input and of its postponed messages.
+    pub input: Buffered,
+    /// The memory of the commands that MULTI has queued.
+    pub queued: Buffered,
+    /// The expected replies to its running requests.
+    pub reserved: Reserved,
+    /// Its next request has waited for the allowance, and has got this share.
+    pub grant: Option<Reserved>,
+    /// Predicts the replies of its batches.
+    pub estimate: ReplyEstimate,
+    /// [`Output::written`](super::Output::written) when its running requests began.
+    pub written: usize,
+    /// A number that changes whenever the client does what the server waits for, and when that last happened on the steady clock.
+    pub progress: (u64, i64),
+    /// While its client neither reads its replies nor completes its request: the bytes that therefore count toward `maxmemory`.
+    pub stalled_bytes: Option<usize>,
+    /// Its requests no longer wait for earlier replies to be read.
+    pub ignores_output: bool,
+}
+
+impl Pacing {
+    /// Whether its next request may proceed although the allowance is used up.
+    #[inline]
+    pub fn is_granted(&self) -> bool {
+        self.grant.is_some()
+    }
+}
+
+/// Predicts the size of replies from the connection's last batches. A *unit* is a key, or an argument of a command with several.
+#[derive(Default)]
+pub struct ReplyEstimate {
+    unit_bytes: usize,
+    /// One bit for each command whose replies have been measured, and for each command of the running batch. Commands share bits.
+    known: u128,
+    running: u128,
+    running_units: usize,
+    measured_ms: i64,
+}
+
+impl ReplyEstimate {
+    /// Begins a batch.
+    #[inline]
+    pub fn begin(&mut self, now_ms: i64) {
+        (self.running, self.running_units) = (0, 0);
+        if now_ms - self.measured_ms > FORGET_MS {
+            (self.known, self.unit_bytes) = (0, 0);
+        }
+    }
+
+    /// The expected bytes of one reply.
+    #[inline]
+    pub fn bytes(&self, command: u16, units: usize) -> usize {
+        match self.known & bit(command) {
+            0 => UNKNOWN_BYTES + (units - 1) * UNKNOWN_BYTES_PER_UNIT,
+            _ => units * self.unit_bytes,
+        }
+    }
+
+    /// Adds requests to the batch.
+    #[inline]
+    pub fn add(&mut self, command: u16, units: usize) {
+        self.running |= bit(command);
+        self.running_units += units;
+    }
+
+    /// Ends the batch, whose replies had this many bytes.
+    #[inline]
+    pub fn end(&mut self, bytes: usize, now_ms: i64) {
+        if let Some(mean) = bytes.checked_div(std::mem::take(&mut self.running_units)) {
+            self.unit_bytes = mean.max(self.unit_bytes / 2).max(UNIT_BYTES_MIN);
+            (self.known, self.measured_ms) = (self.known | self.running, now_ms);
+        }
+    }
+}
+
+#[inline]
+fn bit(command: u16) -> u128 {
+    1 << (u32::from(command) % u128::BITS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_recently_measured_commands_are_expected_to_be_small() {
+        let mut estimate = ReplyEstimate::default();
+        estimate.add(7, 10);
+        estimate.end(1000, 5);
+        estimate.begin(6);
+        assert_eq!(
+            (estimate.bytes(7, 2), estimate.bytes(8, 1)),
+            (200, UNKNOWN_BYTES)
+        );
+        estimate.begin(6 + FORGET_MS);
+        assert_eq!(estimate.bytes(7, 1), UNKNOWN_BYTES);
+    }
+}

@@ -1,0 +1,51 @@
+//! Long strings, messages and replies that are sent without a copy for each client.
+
+use std::sync::Arc;
+
+use crate::mesh::message::SharedReply;
+use crate::pubsub::Publication;
+use crate::structures::entry::Text;
+
+/// See the module documentation.
+#[derive(Debug)]
+pub enum Shared {
+    /// A string that a key holds too.
+    Value(Text),
+    /// A string that only one output holds.
+    Owned(Text),
+    /// The payload of a message.
+    Message(Arc<Publication>),
+    /// A reply without its last line end.
+    Reply(Arc<SharedReply>),
+}
+
+impl std::ops::Deref for Shared {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Shared::Value(text) | Shared::Owned(text) => text,
+            Shared::Message(publication) => publication.payload(),
+            Shared::Reply(reply) => &reply.bytes[..reply.bytes.len() - 2],
+        }
+    }
+}
+
+impl Shared {
+    /// The string, if this was its last user.
+    pub(super) fn into_orphan(self) -> Option<Vec<u8>> {
+        match self {
+            Shared::Value(text) | Shared::Owned(text) => Arc::into_inner(text),
+            Shared::Message(_) | Shared::Reply(_) => None,
+        }
+    }
+
+    /// Makes it count toward `maxmemory`, because one of its receivers has stopped reading.
+    pub(super) fn count_as_stored(&self) {
+        match self {
+            Shared::Message(publication) => publication.memory.release(),
+            Shared::Reply(reply) => reply.memory.release(),
+            Shared::Value(_) | Shared::Owned(_) => {}
+        }
+    }
+}

@@ -1,0 +1,111 @@
+"""Bursts get backpressure: they evict no key, make no request fail, and take a bounded amount of memory."""
+
+import functools
+import os
+import random
+import resource
+
+import burst_kit
+import pytest
+from burst_kit import BURSTS, FAN_OUTS, LIMIT, MIB
+from cluster_kit import DEBUG, field
+from support import ErrorReply, encode, readable, wait_until
+
+pytestmark = pytest.mark.jemalloc
+
+CACHE = (*DEBUG, "--save", "", "--maxmemory", str(LIMIT), "--maxmemory-policy", "allkeys-lru")
+TIER = ("--tier-dir", ".", "--tier-max-size", "400mb")
+FORMS = ("alone", "pipelined", "in MULTI", "in a script")
+SEED = os.environ.get("SLOTWISE_BURST_SEED", "0")
+
+
+@pytest.fixture
+def cache(servers):
+    with servers.slotwise(*CACHE) as server:
+        burst_kit.fill(server)
+        yield server
+
+
+@pytest.mark.shards(1, 16)
+@pytest.mark.parametrize("tier", [(), TIER], ids=["memory", "tier"])
+def test_random_bursts_cost_no_keys(servers, shards, tier):
+    draw = random.Random(f"{SEED} {shards} {tier}")
+    with servers.slotwise(*CACHE, *tier) as server, server.client() as client:
+        burst_kit.fill(server)
+        reads = burst_kit.large_reads(server)
+        assert len(reads) >= 20
+        bursts = {name: functools.partial(burst_kit.burst, server, BURSTS[name]) for name in draw.sample(sorted(BURSTS), 2)}
+        for name in draw.sample(sorted(reads), 2):
+            form = draw.choice(FORMS)
+            request = burst_kit.wrapped(form, reads[name])
+            bursts[f"{name} {form}"] = functools.partial(burst_kit.burst, server, lambda _, request=request: request)
+        client.must("CONFIG", "RESETSTAT")
+        for name, burst in bursts.items():
+            assert burst() < 1.25 * LIMIT + 32 * MIB, name
+            assert (field(server, "evicted_keys"), field(server, "total_error_replies")) == (0, 0), name
+        wait_until(lambda: field(server, "mem_in_flight") < MIB // 8, 20, "the buffers to be freed")
+
+
+@pytest.mark.shards(1, 4)
+def test_messages_to_many_clients_cost_no_keys(cache):
+    for name, (listen, requests) in FAN_OUTS.items():
+        assert burst_kit.fan_out(cache, listen, requests) < 1.25 * LIMIT + 32 * MIB, name
+        assert field(cache, "evicted_keys") == 0, name
+
+
+@pytest.mark.shards(2)
+@pytest.mark.parametrize("resp", [2, 3])
+def test_shared_messages_arrive_whole_and_in_order(server, client, resp):
+    payloads = [random.Random(size).randbytes(size) for size in (20_000, 5, 3 * MIB, 16_384, 16_383)]
+    with server.client(resp=resp) as subscriber:
+        for words in (("SUBSCRIBE", "news"), ("PSUBSCRIBE", "n*")):
+            subscriber.send(*words)
+            subscriber.read()
+        assert client.pipeline([("PUBLISH", "news", payload) for payload in payloads]) == [2] * len(payloads)
+        for payload in payloads:
+            for words in (("message", "news", payload), ("pmessage", "n*", "news", payload)):
+                assert subscriber.read()[1] == (b"*" if resp == 2 else b">") + encode(*words)[1:]
+
+
+@pytest.mark.shards(1, 4)
+def test_a_client_that_does_not_read_stops_no_other_and_counts_as_in_redis(cache):
+    with cache.client() as slow, cache.client() as other:
+        slow.send_raw(encode("LRANGE", "list", 0, -1) * 60)
+        wait_until(lambda: field(cache, "mem_in_flight_waits") > 0, 20, "backpressure")
+        assert len(other.call("LRANGE", "list", 0, -1)) == burst_kit.ELEMENTS
+        wait_until(lambda: field(cache, "evicted_keys") > 0 and field(cache, "mem_in_flight") < MIB, 60, "its output to count")
+
+
+@pytest.mark.shards(1, 4)
+def test_a_client_that_reads_only_after_its_whole_pipeline_is_served(servers):
+    with servers.slotwise("--in-flight-memory-limit", "1mb") as server, server.client(timeout=120) as client:
+        value = bytes(20_000)
+        client.send_raw(b"".join(encode("SET", n % 9, value) + encode("GET", n % 9) for n in range(1500)))
+        assert [client.read()[0].value() for _ in range(3000)] == [b"OK", value] * 1500
+
+
+@pytest.mark.shards(2)
+def test_abandoned_uploads_stop_no_other(servers):
+    with servers.slotwise("--in-flight-memory-limit", "256kb") as server, server.client(timeout=120) as client:
+        request, uploads = encode("SET", "key", bytes(100_000)), [server.client() for _ in range(8)]
+        for upload in uploads:
+            upload.send_raw(request[:-10])
+        assert client.call("SET", "other", bytes(MIB)) == b"OK"
+        for upload in uploads:
+            assert not readable(upload)
+            upload.send_raw(request[-10:])
+            assert upload.read()[0].value() == b"OK"
+
+
+@pytest.mark.shards(1, 2)
+@pytest.mark.parametrize("ends", [(encode("MULTI"), encode("EXEC")), (b"", b"")], ids=["transaction", "pipeline"])
+def test_replies_that_would_exhaust_the_address_space_are_refused(servers, ends):
+    server = servers.slotwise("--save", "")
+    server.command = ["prlimit", f"--as={2 << 30}", *server.command]
+    with server, server.client(timeout=120) as client, server.client() as greedy:
+        assert resource.prlimit(server.pid, resource.RLIMIT_AS)[0] == 2 << 30
+        client.pipeline([("HSET", key, "field", bytes(8 * MIB)) for key in "ab"])
+        greedy.send_raw(ends[0] + (encode("HGET", "a", "field") + encode("HGET", "b", "field")) * 200 + ends[1] + encode("SET", "done", 1))
+        wait_until(lambda: client.call("GET", "done") == b"1", 90, "the requests to run")
+        assert b"errorstat_OOM" in client.must("INFO", "errorstats")
+        assert not isinstance(client.call("HGET", "a", "field"), ErrorReply)
