@@ -263,3 +263,12 @@ groups:
         annotations:
           summary: "{{ $labels.job }} has a slot that is larger than any node's share"
           description: "CLUSTER REBALANCE STATUS names it. Spread its data over more keys or hash tags."
+
+      - alert: SlotwiseTierErrors
+        expr: |
+          increase(slotwise_tier_disk_read_errors_total{job=~".*slotwise.*"}[10m]) > 0
+          or increase(slotwise_tier_disk_write_errors_total{job=~".*slotwise.*"}[10m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "The disk tier of {{ $labels.instance }} has I/O errors"
+          description: "Check the disk of tier-dir. The log names the keys that cannot be read."

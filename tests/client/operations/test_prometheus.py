@@ -61,6 +61,7 @@ FAULTS = {
     "SlotwiseRebalanceJobsFailing": {"slotwise_rebalance_failed_jobs_total": "0+1"},
     "SlotwiseRebalanceHotSlot": {"slotwise_rebalance_has_hot_slot": "1"},
     "SlotwiseRebalanceLargeSlot": {"slotwise_rebalance_has_large_slot": "1"},
+    "SlotwiseTierErrors": {"slotwise_tier_disk_read_errors_total": "0+1"},
 }
 
 
@@ -85,7 +86,8 @@ def is_protected(samples):
 def healthy(servers, clusters):
     """Series as "START+STEP". Counters keep growing as they did between the two scrapes."""
     ports = {name: support.free_port() for name in ("primary", "replica", "node")}
-    primary = servers.slotwise("--http-port", str(ports["primary"]), "--appendonly", "yes", "--maxmemory", "1gb", "--repl-diskless-sync-delay", "0").start()
+    primary = servers.slotwise("--http-port", str(ports["primary"]), "--appendonly", "yes", "--maxmemory", "1gb", "--repl-diskless-sync-delay", "0",
+                               "--tier-dir", ".", "--tier-max-size", "64mb").start()
     servers.slotwise("--http-port", str(ports["replica"]), "--replicaof", f"127.0.0.1 {primary.port}").start()
     hosts = {"127.0.0.2": ("--http-port", str(ports["node"])), "127.0.0.3": (), "127.0.0.4": ()}
     nodes = [clusters.node(extra=(*LOSSLESS, *PATIENT, "--bind", "127.0.0.1", ip, "--cluster-announce-ip", ip, "--availability-zone", ip, *extra))
