@@ -64,6 +64,9 @@ impl Core {
         self.abandon_stalled();
         self.cx.ring.turn(None);
         self.take_completions();
+        if self.cx.has_backpressure() {
+            self.cx.grant_allowance();
+        }
         if has_mail(&self.cx) {
             self.take_mail();
         }
