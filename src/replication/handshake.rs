@@ -25,8 +25,31 @@ pub struct Settings {
     pub failover: bool,
     /// In lossless mode: the token that the primary must accept.
     pub token: Option<LinkToken>,
+    /// In a cluster: the node that has to answer. A token already names it.
+    pub node: Option<ExpectedNode>,
     /// The previous attempt failed a moment ago, so the steps of this one are not logged.
     pub is_quiet: bool,
+}
+
+/// The primary of a cluster replica. Another server may have taken its address, and a sync from that would destroy the replica's data.
+#[derive(Clone, Copy, Debug)]
+pub struct ExpectedNode {
+    /// Its ID.
+    pub id: NodeId,
+    /// It answers on the cluster bus. That is the only evidence if the server refuses to tell its ID.
+    pub is_on_bus: bool,
+}
+
+/// The capability by which a replica asks for its primary's node ID. Unlike CLUSTER MYID, it needs no further permission.
+pub const NODE_ID: &[u8] = b"node-id";
+const NODE_STATUS: &str = "OK node ";
+
+/// The status with which Slotwise replies to [`NODE_ID`].
+pub fn node_status(id: Option<NodeId>) -> String {
+    match id {
+        Some(id) => format!("{NODE_STATUS}{id}"),
+        None => format!("{NODE_STATUS}none"),
+    }
 }
 
 /// The REPLCONF option that carries a token, as `replica:lineage:primary:epoch`.
@@ -126,6 +149,10 @@ enum Await {
     Auth,
     /// A REPLCONF, by the name of its option; a refusal is not critical.
     Option(&'static str),
+    /// The capability [`NODE_ID`].
+    NodeId,
+    /// CLUSTER MYID, for servers that ignore that capability.
+    MyId,
     Psync,
 }
 
@@ -216,12 +243,38 @@ impl Handshake {
             }
             Await::Option("capa") => self.is_slotwise = &line[1..] == IDENTITY.as_bytes(),
             Await::Auth | Await::Option(_) => {}
+            Await::NodeId => match line[1..].strip_prefix(NODE_STATUS.as_bytes()) {
+                Some(id) => self.check_node(id)?,
+                None => {
+                    self.awaits.push(Await::MyId);
+                    return Ok(Next::send(command(&[b"CLUSTER", b"MYID"])));
+                }
+            },
+            Await::MyId if line[0] == b'$' => self.awaits.push(Await::MyId),
+            Await::MyId => self.check_node(line)?,
             Await::Psync => return self.on_psync_reply(line),
         }
         if self.awaits.is_empty() {
             return Ok(Next::send(self.psync()));
         }
         Ok(Next::WAIT)
+    }
+
+    /// Fails unless `reply`, which is a node ID or an error, comes from the expected node.
+    fn check_node(&self, reply: &[u8]) -> Result<(), Refused> {
+        let node = self.settings.node.expect("only a cluster replica asks");
+        let is_withheld = reply.starts_with(b"-NOPERM") || reply.starts_with(b"-ERR unknown");
+        if reply == node.id.as_bytes() || is_withheld && node.is_on_bus {
+            return Ok(());
+        }
+        Err(Refused {
+            text: format!(
+                "Refusing to sync: the server at the primary's address does not identify as node {} (reply: {}). This replica keeps its data.",
+                node.id,
+                String::from_utf8_lossy(reply)
+            ),
+            is_passing: reply.starts_with(b"-LOADING"),
+        })
     }
 
     /// Everything between PING and PSYNC, sent in one piece.
@@ -262,6 +315,9 @@ impl Handshake {
                 format_token(token).as_bytes(),
             ]));
             awaits.push(Await::Option(TOKEN_OPTION));
+        } else if settings.node.is_some() {
+            send.extend(command(&[b"REPLCONF", b"capa", NODE_ID]));
+            awaits.push(Await::NodeId);
         }
         awaits.reverse();
         self.awaits = awaits;
@@ -459,6 +515,29 @@ mod tests {
             (&next.send[..], next.begins),
             (&b"SYNC\r\n"[..], Some(Beginning::Legacy))
         );
+    }
+
+    #[test]
+    fn a_cluster_replica_syncs_only_from_its_primary() {
+        let [own, other] = ["a", "b"].map(|it| it.repeat(40));
+        let syncs = |is_on_bus, lines: &[&str]| {
+            let id = NodeId::parse(own.as_bytes()).unwrap();
+            let node = Some(ExpectedNode { id, is_on_bus });
+            let (mut handshake, _) = Handshake::begin(Settings { node, ..settings() });
+            let mut lines = ["+PONG", "+OK", "+OK", "+OK"].iter().chain(lines);
+            lines.all(|line| handshake.on_line(line.as_bytes()).is_ok())
+                && handshake.is_at_the_end()
+        };
+        assert!(syncs(false, &[&format!("+OK node {own}")]));
+        assert!(syncs(false, &["+OK", "$40", &own]));
+        assert!(syncs(true, &["+OK", "-NOPERM"]));
+        assert!(!syncs(false, &["+OK", "-NOPERM"]));
+        assert!(!syncs(true, &[&format!("+OK node {other}")]));
+        assert!(!syncs(true, &["+OK", "$40", &other]));
+        assert!(!syncs(
+            true,
+            &["+OK", "-ERR This instance has cluster support disabled"]
+        ));
     }
 
     #[test]

@@ -245,6 +245,8 @@ pub struct Attempt {
     pub position: Option<(Replid, u64)>,
     /// Replication ID of the data.
     pub history: Replid,
+    /// In a cluster: the node that has to answer.
+    pub node: Option<super::handshake::ExpectedNode>,
     /// Ask the other server to become the primary of this one (FAILOVER).
     pub failover: bool,
 }

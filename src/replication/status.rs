@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use super::report::Report;
+use crate::cluster::NodeId;
 use crate::config::Config;
 
 /// See the head of the file.
@@ -13,6 +14,8 @@ use crate::config::Config;
 pub struct Status {
     /// `repl-timeout` in seconds, for threads that wait for the other end.
     timeout_s: AtomicU32,
+    /// This server's ID in its cluster.
+    node_id: Mutex<NodeId>,
     /// Links of the cluster's bus.
     pub cluster_links: AtomicU32,
     /// Bytes that the links of the cluster's bus take: `mem_cluster_links`.
@@ -60,6 +63,17 @@ pub struct Status {
 }
 
 impl Status {
+    /// This server's ID in its cluster, if it is a cluster node.
+    pub fn node_id(&self) -> Option<NodeId> {
+        let id = self.node_id.lock().unwrap_or_else(PoisonError::into_inner);
+        Some(*id).filter(NodeId::is_valid)
+    }
+
+    /// Sets that ID.
+    pub fn set_node_id(&self, id: NodeId) {
+        *self.node_id.lock().unwrap_or_else(PoisonError::into_inner) = id;
+    }
+
     /// Whether lossless mode is on for this node.
     pub fn is_lossless(&self) -> bool {
         self.is_lossless.load(Relaxed)

@@ -31,6 +31,7 @@ impl Cluster {
         self.poll_replicas();
         if self.me().is_replica() {
             self.members.replicate_if_idle(&mut self.env);
+            self.fail_displaced_primary();
             self.manual_step();
             self.election_step();
             self.migrate_if_needed();

@@ -36,6 +36,29 @@ impl Cluster {
         self.announce_failure(about);
     }
 
+    /// Declares this replica's primary failed if a stranger has taken its address, and no node has reported a new one for two node
+    /// timeouts. Redis and earlier releases never suspect such a node, so with their votes no majority would agree.
+    pub(super) fn fail_displaced_primary(&mut self) {
+        let Some(key) = self.me().primary.filter(|_| !self.is_lossless()) else {
+            return;
+        };
+        let node = &self.members.nodes[key];
+        // A replica in a minority would not have heard of a new address.
+        let since_ms = node.displaced_ms.max(self.health.minority_ms.unwrap_or(0));
+        if node.flags.has(NodeFlags::NO_ADDRESS)
+            && node.flags.has(NodeFlags::PFAIL)
+            && self.env.now_ms - since_ms > 2 * self.env.settings.timeout_ms()
+        {
+            let text = format!(
+                "Marking node {} as failing (another node has its address).",
+                node.name_for_log()
+            );
+            self.env.note(log::Level::Info, text);
+            self.members.mark_failed(&mut self.env, key);
+            self.announce_failure(key);
+        }
+    }
+
     fn is_failure_agreed(&mut self, about: NodeKey) -> bool {
         self.members.report_count(&self.env, about) + usize::from(self.me().is_primary())
             >= self.health.quorum()

@@ -63,6 +63,8 @@ pub struct Node {
     pub data_received_ms: i64,
     /// When it was found to have failed.
     pub fail_ms: i64,
+    /// With the flag NO_ADDRESS: since when.
+    pub displaced_ms: i64,
     /// When it last turned from a replica of this node into a primary.
     pub promoted_ms: Option<i64>,
     /// Which of its replicas last got this node's vote, and when.
@@ -108,6 +110,7 @@ impl Node {
             pong_received_ms: 0,
             data_received_ms: 0,
             fail_ms: 0,
+            displaced_ms: now_ms,
             promoted_ms: None,
             last_vote: None,
             orphaned_ms: None,

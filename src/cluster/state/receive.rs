@@ -76,7 +76,9 @@ impl Cluster {
     }
 
     fn on_full(&mut self, link: LinkId, header: &Header, body: Body<'_>) {
-        if self.with_lossless(|it, cx| it.refuses_node(cx, link, header)) {
+        if self.with_lossless(|it, cx| it.refuses_node(cx, link, header))
+            || self.members.rejects_stranger(&mut self.env, link, header)
+        {
             return;
         }
         let sender = self.members.sender(&mut self.env, link, header);
@@ -194,15 +196,11 @@ impl Cluster {
         let opened = self.members.links.get(&link).filter(|of| !of.is_inbound);
         if let Some(key) = opened.and_then(|of| of.node) {
             let is_in_handshake = self.members.nodes[key].is_in_handshake();
-            if is_in_handshake {
-                if !self
+            if is_in_handshake
+                && !self
                     .members
                     .on_handshake(&mut self.env, link, key, sender, header)
-                {
-                    return;
-                }
-            } else if self.members.nodes[key].id != header.sender {
-                self.members.on_stranger(&mut self.env, link, key);
+            {
                 return;
             }
             if kind == Kind::Pong {

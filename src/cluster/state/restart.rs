@@ -204,7 +204,7 @@ impl Cluster {
         let told = restart.told_ms.get(&node.id).copied();
         let is_due = told.is_none_or(|(_, last_ms)| now_ms - last_ms >= REPEAT_MS);
         let is_idle = node.ping_sent_ms == 0;
-        let is_linked = (node.outbound).is_some_and(|link| self.members.links[&link].has_spoken);
+        let is_linked = self.members.has_answered(key);
         let is_confirmed =
             told.is_some_and(|(first_ms, _)| is_idle || node.answered_ping_ms > first_ms);
         if is_due && is_idle && is_linked {

@@ -50,7 +50,7 @@ fn replconf(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
         return Ok(Step::Whole(check_key_count));
     }
     let facts = context.client.peer_facts.get_or_insert_default();
-    let mut status = "OK";
+    let mut status = "OK".to_owned();
     for at in (1..args.len()).step_by(2) {
         let value = args.get(at + 1);
         if args.is(at, "listening-port") {
@@ -67,7 +67,9 @@ fn replconf(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
             facts.knows_two_histories |= value.eq_ignore_ascii_case(b"psync2");
             facts.is_redis_8 |= value.eq_ignore_ascii_case(b"rdb-channel-repl");
             if value == handshake::IDENTIFY {
-                status = handshake::IDENTITY;
+                status = handshake::IDENTITY.to_owned();
+            } else if value == handshake::NODE_ID {
+                status = handshake::node_status(context.core.observatory.replication.node_id());
             }
             facts.is_slotwise |= value.starts_with(handshake::FLOWS);
         } else if args.is(at, "ack") || args.is(at, "getack") {
@@ -92,7 +94,7 @@ fn replconf(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
             return Err(ErrorReply::unrecognized_replconf(args.get(at)));
         }
     }
-    reply.simple(status);
+    reply.simple(&status);
     Ok(Step::Done)
 }
 

@@ -56,6 +56,7 @@ use crate::control::replication::Replication;
 use crate::mesh::message::{BusMessage, CoreAsk, CoreMessage};
 use crate::observe::ClusterView;
 use crate::persistence::aof::set::boot_id;
+use crate::replication::handshake::ExpectedNode;
 
 use super::listen::{Listener, listen_bus};
 use asks::{Counting, Holding, LateReplies};
@@ -414,6 +415,7 @@ impl Bus {
             self.observe_transfers(replication);
             self.drive_lossless(cx, replication, now);
             let turn = self.cluster.end_turn(now);
+            self.share_node_ids(cx, replication);
             // After yielding, the role changes only once nodes.conf is saved.
             let is_demoting = self.cluster.me().is_replica() && !replication.upstream.is_replica();
             cx.may_be_stale = self.cluster.may_be_stale() || cx.may_be_stale && is_demoting;
@@ -437,6 +439,17 @@ impl Bus {
             } else if self.broken.is_empty() {
                 break;
             }
+        }
+    }
+
+    /// Gives replication the IDs by which a replica recognizes its primary.
+    fn share_node_ids(&self, cx: &Context, replication: &mut Replication) {
+        cx.observatory.replication.set_node_id(self.cluster.my_id());
+        if let Some(key) = self.cluster.me().primary {
+            replication.upstream.node = Some(ExpectedNode {
+                id: self.cluster.nodes()[key].id,
+                is_on_bus: self.cluster.members().has_answered(key),
+            });
         }
     }
 

@@ -23,6 +23,7 @@ use crate::control::replication::upstream::link::Thread;
 use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage, Role};
 use crate::persistence::loading::Load;
 use crate::persistence::snapshot::StreamPlace;
+use crate::replication::handshake::ExpectedNode;
 use crate::replication::link::{Attempt, FeedMessage, LinkEvent, PrimaryLink};
 use crate::replication::report::{LinkReport, LinkState, TransferReport};
 use crate::replication::{Backlog, ChunkQueue, Replid, Standing, Streaming, SyncRequest};
@@ -33,6 +34,8 @@ use crate::resp::ErrorReply;
 pub(in crate::control) struct Upstream {
     /// Host and port of the primary; none for a primary.
     primary: Option<(Vec<u8>, u16)>,
+    /// In a cluster: the node that has to answer at that address.
+    pub node: Option<ExpectedNode>,
     /// The primary before the last role change.
     previous: Option<(Vec<u8>, u16)>,
     /// The link to the primary, once begun.
@@ -343,6 +346,7 @@ impl Upstream {
             config: cx.config.clone(),
             position,
             history: history.id,
+            node: self.node,
             failover: self.failover,
         });
     }

@@ -172,7 +172,8 @@ impl Membership {
             if node.is_myself() || node.flags.has(NodeFlags::PFAIL) || receiver == Some(key) {
                 continue;
             }
-            let unknown = node.flags.has(NodeFlags::HANDSHAKE | NodeFlags::NO_ADDRESS);
+            let unknown = node.is_in_handshake()
+                || node.flags.has(NodeFlags::NO_ADDRESS) && !node.has_failed();
             if unknown || node.outbound.is_none() && node.slot_count == 0 {
                 hoped -= 1;
                 continue;
@@ -186,10 +187,8 @@ impl Membership {
         }
         let room = ENTRIES_MAX - entries.len();
         let suspects = self.suspects.iter().filter_map(|key| self.nodes.get(*key));
-        let unreachable = suspects.filter(|node| {
-            node.flags.has(NodeFlags::PFAIL)
-                && !node.flags.has(NodeFlags::HANDSHAKE | NodeFlags::NO_ADDRESS)
-        });
+        let unreachable =
+            suspects.filter(|node| node.flags.has(NodeFlags::PFAIL) && !node.is_in_handshake());
         let unreachable: Vec<GossipEntry> = unreachable
             .take(room)
             .map(|node| self.entry(env, node))

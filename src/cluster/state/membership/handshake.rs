@@ -146,19 +146,30 @@ impl Membership {
         }
     }
 
-    /// Another node answers at the address of `key`.
-    pub fn on_stranger(&mut self, env: &mut Env, link: LinkId, key: NodeKey) {
+    /// If another node answers at the address of a known one, forgets that address and returns true. The known node then fails like
+    /// any that is silent.
+    pub fn rejects_stranger(&mut self, env: &mut Env, link: LinkId, header: &Header) -> bool {
+        let opened = self.links.get(&link).filter(|of| !of.is_inbound);
+        let is_other = |key: &NodeKey| {
+            let node = &self.nodes[*key];
+            !node.is_in_handshake() && node.id != header.sender
+        };
+        let Some(key) = opened.and_then(|of| of.node).filter(is_other) else {
+            return false;
+        };
         let node = &mut self.nodes[key];
+        node.displaced_ms = env.now_ms;
         node.flags.put(NodeFlags::NO_ADDRESS, true);
         node.address = Address::NONE;
         let text = format!(
             "A different node replied at the address of node {}",
             node.id
         );
-        env.note(log::Level::Debug, text);
+        env.note(log::Level::Info, text);
         self.close_link(env, link);
         env.save_soon();
         env.todo.map = true;
+        true
     }
 
     /// Takes over the address from which `key` has sent a PING.

@@ -4,7 +4,7 @@ use super::Membership;
 use crate::cluster::address::IpText;
 use crate::cluster::state::NodeKey;
 use crate::cluster::state::env::Env;
-use crate::cluster::{Action, LinkId, NodeId};
+use crate::cluster::{Action, LinkId, NodeFlags, NodeId};
 
 /// Whether the receiver has associated an outbound link with this node. A PONG does not prove it: unknown nodes get one too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl Membership {
         let now_ms = env.now_ms;
         let node = &mut self.nodes[key];
         let (ip, port) = (node.address.ip, node.address.bus_port);
-        if ip.is_empty() || port == 0 {
+        if ip.is_empty() || port == 0 || node.flags.has(NodeFlags::NO_ADDRESS) {
             if node.ping_sent_ms == 0 {
                 node.ping_sent_ms = now_ms;
             }
@@ -102,6 +102,11 @@ impl Membership {
             assert!(of.is_inbound && of.node.is_none());
             of.node = Some(key);
         }
+    }
+
+    /// Whether a node has answered on the link that this node has open to it.
+    pub fn has_answered(&self, key: NodeKey) -> bool {
+        (self.nodes[key].outbound).is_some_and(|link| self.links[&link].has_spoken)
     }
 
     pub fn has_link_from(&self, node: NodeId) -> bool {

@@ -34,8 +34,7 @@ impl Membership {
             let Some(node) = self.nodes.get(key) else {
                 continue; // a handshake that took too long
             };
-            let unknown = NodeFlags::MYSELF | NodeFlags::NO_ADDRESS | NodeFlags::HANDSHAKE;
-            if !node.flags.has(unknown) {
+            if !node.flags.has(NodeFlags::MYSELF | NodeFlags::HANDSHAKE) {
                 self.check_node(env, key, urgent);
                 self.introduce_again(env, key);
                 self.skip_if_idle(env, key, urgent);
@@ -47,7 +46,7 @@ impl Membership {
     /// Opens a link that is missing, ends a handshake that takes too long.
     fn keep_link(&mut self, env: &mut Env, key: NodeKey) {
         let node = &self.nodes[key];
-        if node.flags.has(NodeFlags::MYSELF | NodeFlags::NO_ADDRESS) {
+        if node.is_myself() {
             return;
         }
         let age_ms = env.now_ms - node.created_ms;

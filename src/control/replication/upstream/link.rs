@@ -355,6 +355,7 @@ impl Thread {
             position: attempt.position,
             failover: attempt.failover,
             token: self.link.token,
+            node: attempt.node,
             is_quiet,
         };
         let (mut handshake, first) = Handshake::begin(settings);
