@@ -44,6 +44,8 @@ pub struct NodesConf {
     pub rebalance_weight: Option<u16>,
     /// This primary has been replaced, and has to move its remaining slots to its successor. Other servers skip this variable too.
     pub is_replaced: bool,
+    /// The nodes that this one has met, and that may not know it yet. Other servers skip this variable too.
+    pub introductions: Vec<NodeId>,
 }
 
 /// Fields and variables that were ignored, for the log.
@@ -208,7 +210,7 @@ impl NodesConf {
         }
         let _ = writeln!(
             text,
-            "vars currentEpoch {} lastVoteEpoch {}{}{}{}",
+            "vars currentEpoch {} lastVoteEpoch {}{}{}{}{}",
             self.current_epoch,
             self.last_vote_epoch,
             match self.migrated_slots.is_empty() {
@@ -218,7 +220,11 @@ impl NodesConf {
             self.rebalance_weight
                 .map(|it| format!(" rebalanceWeight {it}"))
                 .unwrap_or_default(),
-            if self.is_replaced { " replaced 1" } else { "" }
+            if self.is_replaced { " replaced 1" } else { "" },
+            self.introductions
+                .iter()
+                .map(|id| format!(" meet {id}"))
+                .collect::<String>()
         );
         text
     }
@@ -306,6 +312,8 @@ impl Reading {
             } else if name.eq_ignore_ascii_case("migratedSlots") {
                 let slots = parse_ranges_text(value, ',');
                 conf.migrated_slots = slots.ok_or_else(|| format!("invalid slots \"{value}\""))?;
+            } else if name.eq_ignore_ascii_case("meet") {
+                conf.introductions.extend(NodeId::parse(value.as_bytes()));
             } else if name.eq_ignore_ascii_case("replaced") {
                 conf.is_replaced = *value == "1";
             } else if name.eq_ignore_ascii_case("rebalanceWeight") {

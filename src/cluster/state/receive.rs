@@ -208,7 +208,7 @@ impl Cluster {
                     .reached(&mut self.env, key, self.lossless.is_on());
             }
             if is_in_handshake {
-                self.members.introduce(&self.env, key);
+                self.members.introduce(&mut self.env, key);
             }
         }
         let Some(sender) = sender.filter(|key| *key != self.members.myself) else {

@@ -53,6 +53,11 @@ impl Cluster {
             cluster.members.relate(&mut cluster.env, line);
         }
         cluster.members.current_epoch = conf.current_epoch.max(cluster.members.highest_epoch());
+        for id in &conf.introductions {
+            if let Some(key) = cluster.members.nodes.find(id) {
+                cluster.members.introduce(&mut cluster.env, key);
+            }
+        }
         cluster.restart = Some(Restart::new(now_ms));
         cluster.last_vote_epoch = conf.last_vote_epoch;
         cluster.with_jobs(cluster.env.now_ms, |jobs, cx| {
@@ -92,7 +97,13 @@ impl Cluster {
     pub fn conf(&self) -> NodesConf {
         let nodes = self.members.nodes.iter();
         let nodes = nodes.filter(|(_, node)| !node.is_in_handshake());
+        let met = self
+            .members
+            .nodes
+            .iter()
+            .filter(|(_, node)| node.introduction.is_some());
         NodesConf {
+            introductions: met.map(|(_, node)| node.id).collect(),
             nodes: nodes.map(|(key, _)| self.members.line(key)).collect(),
             current_epoch: self.members.current_epoch,
             last_vote_epoch: self.last_vote_epoch,

@@ -958,3 +958,27 @@ fn a_replaced_primary_moves_its_last_slots_to_its_successor_after_a_restart() {
         assert_eq!(begun.collect::<Vec<_>>(), jobs);
     }
 }
+
+#[test]
+fn a_meet_that_a_restart_interrupts_is_repeated() {
+    let answer = |cluster: &mut Cluster, now_ms| {
+        let (link, _) = cluster.links().next().unwrap();
+        let pong = packet::gossip(Kind::Pong, &header(B, 2, half()), &[], &[]);
+        cluster.packet(now_ms, link, &pong);
+        cluster.end_turn(now_ms)
+    };
+    let mut cluster = Cluster::fresh(Settings::default(), 7, NOW);
+    cluster
+        .meet(NOW, b"10.0.0.2", b"6379", 6379, 16379)
+        .unwrap();
+    connect(&mut cluster, NOW);
+    let mut cluster = restored(&answer(&mut cluster, NOW).save.unwrap().text);
+    connect(&mut cluster, NOW);
+    assert!((NOW..NOW + 30_000).step_by(500).any(|now_ms| {
+        answer(&mut cluster, now_ms);
+        cluster.tick(now_ms);
+        sent(&cluster.end_turn(now_ms))
+            .iter()
+            .any(|it| it.1 == Kind::Meet)
+    }));
+}

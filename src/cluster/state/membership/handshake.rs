@@ -80,7 +80,8 @@ impl Membership {
     /// Begins to watch whether `key`, which this node has met, knows this node too. Each has a handshake of its own with the
     /// other, and one of the two may end without an answer: on a busy machine, or when a link breaks. In Redis 7.2 the cluster
     /// then stays in two parts, of which one does not know the nodes of the other.
-    pub fn introduce(&mut self, env: &Env, key: NodeKey) {
+    pub fn introduce(&mut self, env: &mut Env, key: NodeKey) {
+        env.save_soon();
         self.nodes[key].introduction = Some(Introduction {
             last_ms: env.now_ms,
             left: INTRODUCTIONS,
@@ -90,7 +91,7 @@ impl Membership {
 
     /// `key` has sent a second packet on its link, which it does only if it knows this node. So that it soon learns the same of
     /// this node, it is pinged.
-    fn is_known_to(&mut self, env: &Env, key: NodeKey) {
+    fn is_known_to(&mut self, env: &mut Env, key: NodeKey) {
         if let Some(link) = self.nodes[key].outbound
             && let Some(link) = self.links.get_mut(&link)
             && link.binding == Binding::Unknown
@@ -99,6 +100,7 @@ impl Membership {
         }
         if self.nodes[key].introduction.is_some() {
             self.nodes[key].introduction = None;
+            env.save_soon();
             self.ping_at_once(env, key);
         }
     }
@@ -131,6 +133,7 @@ impl Membership {
         }
         if introduction.left == 0 {
             node.introduction = None;
+            env.save_soon();
             return;
         }
         let link = node.outbound.filter(|link| self.links[link].is_connected);
