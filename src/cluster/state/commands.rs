@@ -84,6 +84,9 @@ impl Cluster {
             self.with_lossless(|it, cx| it.record_deleted_slots(cx, slots));
             return Ok(());
         }
+        if let Some(slot) = slots.iter().find(|slot| self.jobs.is_granted(*slot)) {
+            return Err(ErrorReply::slot_is_granted(slot));
+        }
         for slot in slots.iter() {
             self.members.importing.remove(&slot);
             self.members.unbind(&mut self.env, slot);

@@ -143,6 +143,12 @@ impl Jobs {
         jobs.any(|job| job.is_handing_off() && job.stage == Stage::Granted)
     }
 
+    /// The same for one slot.
+    pub(in crate::cluster) fn is_granted(&self, slot: Slot) -> bool {
+        let mut jobs = self.active.iter().filter(|job| job.slots.contains(slot));
+        jobs.any(|job| job.is_handing_off() && job.stage == Stage::Granted)
+    }
+
     /// The slots whose writers wait.
     pub(in crate::cluster) fn held(&self) -> SlotSet {
         let holding = self
@@ -564,7 +570,19 @@ impl Jobs {
         // The slots of a completed import are this node's, even if the node table does not show that yet.
         let slots = match (task.direction, outcome) {
             (Direction::Import, Outcome::Completed) => SlotSet::default(),
-            _ => task.slots.clone(),
+            (Direction::Import, _) => task.slots.clone(),
+            (Direction::Export, _) => {
+                // After CLUSTER DELSLOTS no node has taken the slot, so its keys exist only here.
+                let mut slots = task.slots.clone();
+                for slot in task.slots.iter().filter(|slot| cx.owner(*slot).is_none()) {
+                    slots.remove(slot);
+                    self.copies.remove(slot);
+                }
+                if slots != task.slots {
+                    cx.save_durably();
+                }
+                slots
+            }
         };
         self.trim_unowned(cx, &slots, attempt.is_announced.then_some(task));
     }

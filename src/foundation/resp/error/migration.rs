@@ -5,6 +5,11 @@ use super::{ErrorReply, printed};
 macro_rules! fixed_texts {
     ($($(#[$doc:meta])* $name:ident = $text:literal;)*) => {
         impl ErrorReply {
+    /// CLUSTER DELSLOTS for a slot that another node may already have taken.
+    pub fn slot_is_granted(slot: u16) -> Self {
+        Self::text(format!("ERR Slot {slot} is being handed off. Repeat the command when its migration has ended."))
+    }
+
             $($(#[$doc])* pub const $name: ErrorReply = ErrorReply::fixed($text);)*
         }
     };
