@@ -29,6 +29,8 @@ pub enum StartupData {
     Loading,
     /// It had no data files.
     Nothing,
+    /// An AOF from which a repair has dropped acknowledged writes.
+    Repaired,
     /// Files that may lack the last writes, with their replication offset, or 0 if they have none.
     UpTo(u64),
     /// An AOF with every acknowledged write.

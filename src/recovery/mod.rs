@@ -15,10 +15,12 @@
 //! - `history/`: lists logged commands, and loads the data set as it was at an earlier point
 //! - `skipped.rs`: reports the files that startup does not load
 //! - `tool.rs`: the settings for loads by `slotwise-dump`
+//! - `checkpoints.rs`: estimates how new the data in a shortened AOF is
 //! - `watermark.rs`: detects that the AOF of a lossless node has become shorter
 //! - `power_disk.rs`: a simulated disk that knows what a power loss would leave
 
 pub mod check;
+pub mod checkpoints;
 pub mod choice;
 mod damage;
 mod examiner;

@@ -23,14 +23,14 @@ const HEADER: &[u8] = b"slotwise-watermark 1\n";
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize,
 )]
-struct Extent {
-    generation: u64,
-    bytes: u64,
+pub(super) struct Extent {
+    pub generation: u64,
+    pub bytes: u64,
 }
 
 impl Extent {
     /// Measures the AOF. With `syncs`, the result also holds after a power loss.
-    fn measure(config: &Config, syncs: bool) -> io::Result<Self> {
+    pub fn measure(config: &Config, syncs: bool) -> io::Result<Self> {
         let places = Places::of(config);
         let manifest = own_manifest(&places.manifest()).map_err(io::Error::other)?;
         let generations = manifest.unwrap_or_default().generations;

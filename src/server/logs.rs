@@ -119,8 +119,10 @@ pub(super) fn start(
         return Ok(()); // told to stop meanwhile
     };
     let was_repaired = std::fs::remove_file(repair_marker(&Places::of(config).manifest())).is_ok();
-    // An empty AOF may have been created by a previous start that had lost the data.
-    if data == StartupData::Complete && (recovered.keys == 0 || was_repaired) {
+    if was_repaired {
+        data = StartupData::Repaired;
+    } else if data == StartupData::Complete && recovered.keys == 0 {
+        // An empty AOF may have been created by a previous start that had lost the data.
         data = StartupData::UpTo(0);
     }
     observatory.snapshots.set_startup_data(data);

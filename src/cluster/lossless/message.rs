@@ -73,6 +73,19 @@ pub(in crate::cluster) struct Status {
     pub consent: Consent,
 }
 
+/// How new a node's data is. Of two copies, the greater one is better.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize,
+)]
+pub(in crate::cluster) struct DataCopy {
+    /// It has all acknowledged writes.
+    pub is_in_sync: bool,
+    /// This may be an estimate. A snapshot has an offset, but no epoch.
+    pub position: DataPosition,
+    /// The number of keys, if the position is unknown.
+    pub keys: u64,
+}
+
 /// A primary asks a replica for a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(in crate::cluster) struct Heartbeat {
@@ -140,4 +153,6 @@ pub(in crate::cluster) enum Message {
     HandOver {
         epoch: u64,
     },
+    /// To the rest of a group, from a node that has no serving primary.
+    Copy(DataCopy),
 }

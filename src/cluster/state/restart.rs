@@ -108,7 +108,7 @@ impl Cluster {
         match self.env.observed.startup {
             StartupData::Loading => return true,
             StartupData::Complete => return false,
-            StartupData::Nothing | StartupData::UpTo(_) => {}
+            StartupData::Nothing | StartupData::Repaired | StartupData::UpTo(_) => {}
         }
         let replicas = || self.me().replicas.iter().copied();
         let (barred, successors): (Vec<_>, Vec<_>) = replicas()
@@ -149,17 +149,20 @@ impl Cluster {
     /// Whether a replica may still turn out to have newer data.
     fn awaits_report(&self, restart: &Restart, key: NodeKey) -> bool {
         let node = &self.members.nodes[key];
-        let is_empty = self.env.observed.startup == StartupData::Nothing;
+        let lacks_data = matches!(
+            self.env.observed.startup,
+            StartupData::Nothing | StartupData::Repaired
+        );
         let is_reachable = !node.flags.has(NodeFlags::PFAIL | NodeFlags::FAIL);
         if let Some((_, flags)) = restart.reports.get(&node.id) {
-            return is_empty && is_reachable && flags.has(MessageFlags::LOADING);
+            return lacks_data && is_reachable && flags.has(MessageFlags::LOADING);
         }
         // A replica that is not running does not delay a primary that has data.
         let is_running = (node.outbound).is_some_and(|link| self.members.links[&link].is_connected);
         let waited_ms = self.env.now_ms - restart.started_ms;
         waited_ms < WRITABLE_MS
             || is_reachable
-                && (is_empty || is_running)
+                && (lacks_data || is_running)
                 && waited_ms < self.env.settings.timeout_ms()
     }
 
@@ -188,7 +191,7 @@ impl Cluster {
         }
         // With everything at stake there is time for a second election, which Redis begins after two election timeouts.
         let elections = match self.env.observed.startup {
-            StartupData::Nothing => 3,
+            StartupData::Nothing | StartupData::Repaired => 3,
             _ => 1,
         };
         let wait_ms = (elections * self.env.settings.election_ms()).max(YIELD_MS_MIN);

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::Bus;
 use super::asks::{Asker, is_word};
 use super::file::LockedFile;
+use super::progress::last_write;
 use super::raft_file::{self, FinalState};
 use super::writer::FileWriter;
 use crate::base::clock::{boot_ms, steady_ms};
@@ -345,6 +346,7 @@ impl Bus {
             config: cx.config.clone(),
             has_snapshot,
             position: self.progress.finish(replication),
+            checkpoint: last_write(replication, &self.cluster),
         })
     }
 }

@@ -45,6 +45,7 @@ use crate::base::clock::steady_ms;
 use crate::base::sys;
 use crate::cluster::address::{ClientAddress, IpText};
 use crate::cluster::lossless::file::DurableState;
+use crate::cluster::lossless::policy::DataPosition;
 use crate::cluster::nodes_conf::NodesConf;
 use crate::cluster::slot_map::Endpoint;
 use crate::cluster::{Action, Cluster, LinkId, NodeFlags, Observed, Settings, SlotSet};
@@ -82,6 +83,8 @@ pub struct ClusterBoot {
     file: LockedFile,
     conf: Option<NodesConf>,
     lossless: Option<DurableState>,
+    /// The estimated position of the AOF.
+    position: DataPosition,
     boot_id: String,
     listeners: Vec<Listener>,
 }
@@ -118,10 +121,12 @@ impl ClusterBoot {
         let listeners = listen_bus(config, port).map_err(|error| {
             format!("{error} Failed listening on port {port} (cluster bus), aborting.")
         })?;
+        let lossless = raft_file::load(config)?;
         Ok(ClusterBoot {
             file,
             conf,
-            lossless: raft_file::load(config)?,
+            position: raft_file::estimate_position(config, lossless.as_ref()),
+            lossless,
             boot_id: boot_id(),
             listeners,
         })
@@ -273,6 +278,8 @@ impl Bus {
         let primary = cluster.me().primary.filter(|_| cluster.me().is_replica());
         let primary = primary.map(|key| cluster.nodes()[key].address);
         cluster.with_lossless(|it, cx| it.start(cx, boot.lossless));
+        let progress = progress::Progress::new(&cx.config, &boot.boot_id);
+        cluster.with_lossless(|it, _| it.restore_position(boot.position.max(progress.loaded())));
         let seen = cluster.observed();
         let waker = cx.waker.clone();
         let writer = FileWriter::start("nodes-conf", boot.file, move || waker.wake());
@@ -299,7 +306,7 @@ impl Bus {
             silence: None,
             disk: health::DiskMonitor::default(),
             migration: migration::Driver::default(),
-            progress: progress::Progress::new(&cx.config, &boot.boot_id),
+            progress,
             lossless: lossless::Driver::new(boot.boot_id),
             meter: measure::Meter::new(cx),
         };

@@ -16,6 +16,7 @@ use crate::persistence::aof::set::boot_id;
 use crate::persistence::file::RealDisk;
 use crate::persistence::parts;
 use crate::recovery::check::repair_marker;
+use crate::recovery::checkpoints;
 use crate::recovery::choice::Places;
 use crate::recovery::watermark::Watermark;
 
@@ -68,6 +69,15 @@ pub(super) fn load(config: &Config) -> Result<Option<DurableState>, String> {
     Ok(Some(state))
 }
 
+/// Estimates the position of the AOF. Without the state of a lossless node, it has changed unobserved.
+pub(super) fn estimate_position(config: &Config, state: Option<&DurableState>) -> DataPosition {
+    if state.is_some_and(DurableState::is_on) {
+        return checkpoints::estimate(config);
+    }
+    checkpoints::discard(config);
+    DataPosition::default()
+}
+
 /// Identifies the snapshot that a start would load.
 fn snapshot_proof(config: &Config) -> Option<Proof> {
     let files = parts::find(&RealDisk, &config.dir.join(&config.dbfilename)).ok()?;
@@ -85,6 +95,8 @@ pub struct FinalState {
     /// The shutdown has saved a snapshot.
     pub(super) has_snapshot: bool,
     pub(super) position: DataPosition,
+    /// The position of the last write, which may be an estimate.
+    pub(super) checkpoint: DataPosition,
 }
 
 impl FinalState {
@@ -97,6 +109,11 @@ impl FinalState {
         if let Some(proof) = proof {
             if let Err(error) = Watermark::advance(&self.config, &boot_id(), self.position, true) {
                 log::warn!("Can't update the watermark: {error}");
+            }
+            if self.config.appendonly
+                && let Err(error) = checkpoints::record(&self.config, self.checkpoint)
+            {
+                log::warn!("Can't record the position of the AOF: {error}");
             }
             self.state.proof = proof;
             write(&self.config, &self.state).unwrap_or_else(|error| log::warn!("{error}"));

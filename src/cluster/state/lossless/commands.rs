@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Lossless;
 use super::context::{Context, Request};
+use super::switch::describe;
 use crate::base::slot::Slot;
 use crate::cluster::lossless::Ticket;
 use crate::cluster::lossless::change::{Change, Outcome, SlotChange};
@@ -19,6 +20,8 @@ use crate::resp::ErrorReply;
 const TIMEOUT_MS: i64 = 5000;
 /// How long TAKEOVER tries to reach a majority of the keepers before it starts a new generation.
 const TAKEOVER_MS: i64 = 2000;
+/// How long TAKEOVER waits for the other nodes of its group to describe their copies.
+const COMPARISON_MS: i64 = 1500;
 /// For this long, a TAKEOVER is repeated if its generation loses against that of a concurrent TAKEOVER in another group.
 const CONCURRENT_MS: i64 = 30_000;
 /// A new generation skips this many epochs, which the unreachable keepers may have used.
@@ -33,6 +36,8 @@ enum Goal {
     Commit,
     /// FORGET: that the node is no keeper. Its vote may be needed for that, so it is removed from the node table afterwards.
     Retirement(NodeId),
+    /// TAKEOVER on a node that is not in sync: that no node of this group has a better copy.
+    Comparison(u64),
     /// TAKEOVER: that this node leads the group.
     Leadership(u64),
 }
@@ -77,14 +82,18 @@ impl Lossless {
         std::mem::take(&mut self.commands.outcomes)
     }
 
-    fn begin_command(&mut self, goal: Goal, change: Change) {
-        let by = self.identity();
+    fn issue_ticket(&mut self, goal: Goal) -> Ticket {
         self.commands.last_ticket += 1;
         let ticket = Ticket(self.commands.last_ticket);
         self.commands.issued = Some(ticket);
         self.commands
             .waiting
             .insert(ticket, (goal, self.clock.now_ms));
+        ticket
+    }
+
+    fn begin_command(&mut self, goal: Goal, change: Change) {
+        let (by, ticket) = (self.identity(), self.issue_ticket(goal));
         self.proposals.push(
             by,
             change,
@@ -270,13 +279,23 @@ impl Lossless {
         else {
             return false;
         };
+        let ticket = self.issue_ticket(Goal::Comparison(group));
+        if self.own_copy(cx.env).is_in_sync && !self.comparison.must_wait() {
+            self.begin_takeover(cx, ticket, group);
+        }
+        true
+    }
+
+    fn begin_takeover(&mut self, cx: &mut Context<'_>, ticket: Ticket, group: u64) {
         cx.env.note(
             log::Level::Warn,
             "Taking over the group (user request). Writes that this node lacks are lost."
                 .to_owned(),
         );
-        self.begin_command(Goal::Leadership(group), Change::TakeOver { group });
-        true
+        self.commands
+            .waiting
+            .insert(ticket, (Goal::Leadership(group), self.clock.now_ms));
+        self.propose(Change::TakeOver { group });
     }
 
     /// Starts a generation in which this node is the only keeper, and the primary of `group`.
@@ -350,6 +369,18 @@ impl Lossless {
             let waited_ms = self.clock.now_ms - since_ms;
             let is_late = waited_ms >= TIMEOUT_MS;
             let outcome = match goal {
+                Goal::Comparison(_)
+                    if waited_ms < COMPARISON_MS && !self.copies.is_complete(cx.members) =>
+                {
+                    continue;
+                }
+                Goal::Comparison(group) => match self.better_copy(cx.members, cx.env) {
+                    Some(node) => Err(ErrorReply::lossless_better_copy(describe(node))),
+                    None => {
+                        self.begin_takeover(cx, ticket, group);
+                        continue;
+                    }
+                },
                 Goal::Retirement(node) if is_late || !record.is_keeper(node) => {
                     cx.request(Request::Forget(node));
                     Ok(())

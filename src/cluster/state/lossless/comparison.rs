@@ -34,6 +34,11 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
+    /// Whether another member has reported more data.
+    pub fn is_behind(&self) -> bool {
+        self.is_from_files && self.is_behind
+    }
+
     /// Whether another member has more data, or may be about to say so.
     pub fn must_wait(&self) -> bool {
         self.is_from_files && (self.awaits_report || self.is_behind)

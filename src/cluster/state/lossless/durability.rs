@@ -110,6 +110,7 @@ impl Lossless {
     pub(in crate::cluster::state) fn leave_group(&mut self, env: &mut Env) {
         if self.is_on() {
             self.end_tenure(env, false);
+            self.copies = Default::default();
             self.storage.incarnation.lineage = env.random.next_u64();
             self.save_now(env);
         }
@@ -119,6 +120,7 @@ impl Lossless {
     pub fn discard_incarnation(&mut self) {
         assert!(!self.has_proof(), "a crash would restore the incarnation");
         self.storage.incarnation.flushes += 1;
+        self.copies = Default::default();
         self.is_dirty = true;
     }
 

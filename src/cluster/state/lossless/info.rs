@@ -84,6 +84,11 @@ impl Lossless {
             false => !self.awaits_confirmation(members),
         };
         put("in_sync", &u8::from(is_in_sync));
+        put("data_epoch", &self.copy_position().epoch);
+        put("data_offset", &self.copy_position().offset);
+        if let Some(node) = self.copies.best() {
+            put("best_copy", &node);
+        }
         let mut groups: Vec<_> = record
             .groups
             .iter()

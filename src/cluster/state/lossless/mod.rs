@@ -5,6 +5,7 @@
 //! - `comparison.rs`: a restarted member lets one with more data go first
 //! - `consensus.rs`: running the keeper, proposing changes, and learning new records
 //! - `context.rs`: what this part receives from the cluster, and what it can request
+//! - `copies.rs`: the best copy of a group that needs a takeover
 //! - `durability.rs`: saving and restoring the state, and this node's incarnation
 //! - `failover.rs`: heartbeats, promotions, and the resulting replication policy
 //! - `handover.rs`: this node's health, and giving way to a replica
@@ -18,6 +19,7 @@ mod commands;
 mod comparison;
 mod consensus;
 mod context;
+mod copies;
 mod durability;
 mod failover;
 mod handover;
@@ -75,6 +77,7 @@ pub struct Lossless {
     clock: Clock,
     storage: durability::Storage,
     comparison: comparison::Comparison,
+    copies: copies::Copies,
     role: failover::Role,
     handover: handover::Handover,
     switch: switch::Switch,

@@ -44,7 +44,7 @@ impl Switch {
 }
 
 /// A node for an operator. CLUSTER INFO cannot contain colons, since clients split its lines there.
-fn describe(node: &Node) -> String {
+pub(super) fn describe(node: &Node) -> String {
     let port = if node.address.port == 0 {
         node.address.tls_port
     } else {

@@ -191,6 +191,7 @@ impl Lossless {
                 position,
                 is_from_files,
             } => self.on_position(cx, member, position, is_from_files),
+            Message::Copy(copy) => self.copies.on_report(sender, copy, self.clock.now_ms),
             Message::Ping => self.tell(cx, sender, Message::Pong),
             Message::Propose { proposal, relay } => self.on_proposal(cx, proposal, relay),
             Message::Heartbeat(heartbeat) => self.on_heartbeat(cx, sender, heartbeat),

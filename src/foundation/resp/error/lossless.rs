@@ -28,6 +28,13 @@ texts! {
 }
 
 impl ErrorReply {
+    /// CLUSTER FAILOVER TAKEOVER would overwrite a better copy.
+    pub fn lossless_better_copy(node: impl std::fmt::Display) -> Self {
+        Self::text(format!(
+            "ERR This node has less data than {node}. Run CLUSTER FAILOVER TAKEOVER there, or stop that node to discard its data"
+        ))
+    }
+
     /// The cluster is down because this primary has not been replaced.
     pub fn lossless_no_successor(primary: impl std::fmt::Display) -> Self {
         Self::text(format!(
