@@ -337,6 +337,13 @@ impl Problems {
             ),
             _ => {}
         }
+        if let Some(node) = info.text("best_copy").filter(|_| reason.is_some()) {
+            self.symptom(
+                Critical,
+                format!("The best reachable copy of this group's data is on {node}."),
+                "Start all nodes of the group. If its slots stay down, run CLUSTER FAILOVER TAKEOVER on the node that is named then.",
+            );
+        }
         if let Some(health @ ("disk-error" | "disk-stalled")) = info.text("health") {
             self.symptom(
                 Critical,
