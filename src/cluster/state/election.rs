@@ -124,7 +124,7 @@ impl Cluster {
         };
         let is_due = is_manual
             || self.members.nodes[primary].has_failed() && !self.env.settings.replica_no_failover;
-        if !is_due || self.members.nodes[primary].slot_count == 0 {
+        if !is_due || self.env.is_exiting || self.members.nodes[primary].slot_count == 0 {
             return self.drop_election();
         }
         // As in Redis, a node that is loading does not stand for election.

@@ -24,6 +24,8 @@ pub struct Env {
     pub now_ms: i64,
     pub settings: Settings,
     pub observed: Observed,
+    /// This replica is saving its final snapshot. It serves no reads, and must not be promoted.
+    pub is_exiting: bool,
     pub random: Random,
     pub counters: Counters,
     pub todo: Todo,
@@ -49,6 +51,7 @@ impl Env {
                 startup: StartupData::Complete,
                 primary_seen_ms: None,
             },
+            is_exiting: false,
             random,
             counters: Counters::default(),
             todo: Todo::default(),

@@ -204,6 +204,14 @@ impl Cluster {
         }
     }
 
+    /// Reports whether the final snapshot of a shutdown is being saved.
+    pub fn observe_final_save(&mut self, is_saving: bool) {
+        let is_exiting = is_saving && self.me().is_replica();
+        if std::mem::replace(&mut self.env.is_exiting, is_exiting) != is_exiting {
+            (self.env.todo.map, self.env.todo.pong) = (true, true);
+        }
+    }
+
     /// Ends a turn and returns all that is to be done, in the order in which it has to be done.
     pub fn end_turn(&mut self, now_ms: i64) -> Turn {
         self.env.now_ms = now_ms;

@@ -23,6 +23,10 @@ impl Cluster {
             message.0 |= MessageFlags::PAUSED;
         }
         message.0 |= MessageFlags::LOSSLESS;
+        let mut flags = me.flags & NodeFlags::ON_THE_WIRE;
+        if self.env.is_exiting {
+            flags |= NodeFlags::NO_FAILOVER;
+        }
         Header {
             sender: me.id,
             current_epoch: self.members.current_epoch,
@@ -35,7 +39,7 @@ impl Cluster {
             other_port,
             bus_port: me.address.bus_port,
             // Valkey 8 leaves out 2 KB of header in each published message for nodes that set this flag.
-            flags: me.flags & NodeFlags::ON_THE_WIRE | NodeFlags::LIGHT_PUBLISH,
+            flags: flags | NodeFlags::LIGHT_PUBLISH,
             is_down: self.health.is_down,
             message,
         }

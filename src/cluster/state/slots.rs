@@ -22,7 +22,11 @@ impl Cluster {
             }) as u16
         };
         let myself = place(self.members.myself, &mut keys);
-        let primary = self.me().primary.map(|key| place(key, &mut keys));
+        let primary = self
+            .me()
+            .primary
+            .filter(|_| !self.env.is_exiting)
+            .map(|key| place(key, &mut keys));
         let mut open: Vec<OpenSlot> = Vec::new();
         let mut under_way: Vec<Slot> = self.members.migrating.keys().copied().collect();
         under_way.extend(self.members.importing.keys());

@@ -376,6 +376,7 @@ impl Bus {
                 .primary_seen_ms()
                 .filter(|_| !self.saves.holds_role_change()),
         };
+        self.cluster.observe_final_save(cx.is_in_final_save);
         if observed != self.seen {
             self.seen = observed;
             self.cache.clear_live();

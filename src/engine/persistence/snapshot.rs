@@ -9,8 +9,11 @@
 //! nothing at all, the save is aborted.
 
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::mpsc;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
+use crate::base::affinity::Helper;
 use crate::base::clock::ticks;
 use crate::command::client::Client;
 use crate::command::keys::key_places;
@@ -18,7 +21,7 @@ use crate::command::server::save_here;
 use crate::command::spec::Group;
 use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
-use crate::mesh::message::CoreAnswer;
+use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
 use crate::persistence::snapshot::StreamPlace;
 use crate::persistence::status::Purpose;
 use crate::resp::ErrorReply;
@@ -62,6 +65,8 @@ pub(crate) struct Saving {
     last_request: u64,
     /// Clock ticks when the current pause began.
     pub paused_at: Option<u64>,
+    /// The thread that writes the final snapshot of a cluster replica. It returns the shards, and whether it has succeeded.
+    final_save: Option<JoinHandle<(Held, bool)>>,
 }
 
 impl Saving {
@@ -206,7 +211,9 @@ fn save_at_position(
         let position = core.following.snapshot_position(cx, connections, followed);
         cx.observatory.snapshots.set_followed(position);
         save(core, Some(held));
-        core.cx.observatory.snapshots.set_followed(None);
+        if core.saving.final_save.is_none() {
+            core.cx.observatory.snapshots.set_followed(None);
+        }
     });
 }
 
@@ -234,30 +241,79 @@ pub fn save_between(
     });
 }
 
-/// Writes the last snapshot before the server stops. If that succeeds the shards are never returned, so no command can run
-/// after it.
-pub fn save_finally(
-    cx: &mut Context,
-    following: &mut Following,
-    asker: Asker,
-    force: bool,
-    followed: Option<StreamPlace>,
-) {
-    save_at_position(cx, following, followed, move |core, held| {
-        let Some(held) = held else {
-            return core.reply_to(asker, CoreAnswer::Done); // a shutdown during a load saves nothing
-        };
-        if core
-            .cx
-            .observatory
-            .snapshots
-            .saves
-            .cancel(Purpose::Snapshot)
-        {
-            log::warn!("There is a child saving an .rdb. Killing it!");
+impl Core {
+    /// Writes the last snapshot before the server stops. If that succeeds the shards are never returned, so no command can run
+    /// after it.
+    ///
+    /// A cluster replica saves on a thread, so that this core can redirect clients. The thread repeats the request when it is done.
+    pub(crate) fn save_finally(
+        &mut self,
+        asker: Asker,
+        force: bool,
+        followed: Option<StreamPlace>,
+    ) {
+        if let Some(thread) = self.saving.final_save.take() {
+            let (mut held, saved) = thread.join().expect("a panic ends the process");
+            self.cx.observatory.snapshots.set_followed(None);
+            self.end_final_save(&mut held, asker, saved, force);
+            return self.release_shards(held);
         }
-        log::info!("Saving the final RDB snapshot before exiting.");
-        let saved = saving::save_now(&mut Shards::new(&mut shard_refs(held), core.cx.shards));
+        save_at_position(
+            &mut self.cx,
+            &mut self.following,
+            followed,
+            move |core, held| {
+                let Some(held) = held else {
+                    return core.reply_to(asker, CoreAnswer::Done); // a shutdown during a load saves nothing
+                };
+                if core
+                    .cx
+                    .observatory
+                    .snapshots
+                    .saves
+                    .cancel(Purpose::Snapshot)
+                {
+                    log::warn!("There is a child saving an .rdb. Killing it!");
+                }
+                log::info!("Saving the final RDB snapshot before exiting.");
+                if core.cx.role.is_replica && core.cx.slots.map().is_some() {
+                    core.saving.final_save = core.spawn_final_save(held, asker, force);
+                }
+                if core.saving.final_save.is_none() {
+                    let saved = save_held(held);
+                    core.end_final_save(held, asker, saved, force);
+                }
+            },
+        );
+    }
+
+    /// Passes the shards to a thread that saves them, unless none can be started.
+    fn spawn_final_save(
+        &mut self,
+        held: &mut Held,
+        (from, ticket): Asker,
+        force: bool,
+    ) -> Option<JoinHandle<(Held, bool)>> {
+        let ask = CoreAsk::FinalSave {
+            force,
+            followed: None,
+        };
+        let report = self.cx.callback(CoreMessage::Ask { from, ticket, ask });
+        let (give, take) = mpsc::channel();
+        let save = move || {
+            let mut held = take.recv().expect("the core sends the shards");
+            let saved = save_held(&mut held);
+            report();
+            (held, saved)
+        };
+        let thread = Helper::named("final-save").spawn(save).ok()?;
+        self.aof.flush_all(&mut self.cx, held);
+        let given = give.send(std::mem::take(held));
+        assert!(given.is_ok(), "the thread waits for the shards");
+        Some(thread)
+    }
+
+    fn end_final_save(&mut self, held: &mut Held, asker: Asker, saved: bool, force: bool) {
         match (saved, force) {
             (true, _) => {}
             (false, true) => log::warn!("Error trying to save the DB. Exit anyway."),
@@ -265,9 +321,9 @@ pub fn save_finally(
         }
         let answer = if saved || force {
             // The replies of this iteration are still sent, and no core will have these shards again to log their writes.
-            core.aof.flush_all(&mut core.cx, held);
+            self.aof.flush_all(&mut self.cx, held);
             for shard in held.iter_mut() {
-                core.aof.sync_log(&mut core.cx, shard);
+                self.aof.sync_log(&mut self.cx, shard);
             }
             // The process ends, so the time to free them would be wasted.
             held.drain(..).for_each(std::mem::forget);
@@ -275,6 +331,11 @@ pub fn save_finally(
         } else {
             CoreAnswer::Failed(Vec::new())
         };
-        core.reply_to(asker, answer);
-    });
+        self.reply_to(asker, answer);
+    }
+}
+
+fn save_held(held: &mut Held) -> bool {
+    let count = held.len();
+    saving::save_now(&mut Shards::new(&mut shard_refs(held), count))
 }
