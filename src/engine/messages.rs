@@ -14,7 +14,7 @@ use crate::engine::cluster::slots::{on_drop_all_keys, on_drop_shared_catalog};
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::persistence::load::load_keys;
-use crate::engine::persistence::snapshot::{save_between, save_finally};
+use crate::engine::persistence::snapshot::save_between;
 use crate::engine::replication::full_sync::end_full_sync;
 use crate::engine::request::long_input::resume_reading;
 use crate::engine::request::pause::Pause;
@@ -249,7 +249,7 @@ impl Core {
         let mut answer = CoreAnswer::Done;
         match ask {
             CoreAsk::FinalSave { force, followed } => {
-                return save_finally(&mut self.cx, &mut self.following, asker, force, followed);
+                return self.save_finally(asker, force, followed);
             }
             CoreAsk::Save {
                 background,
