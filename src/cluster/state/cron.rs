@@ -21,6 +21,7 @@ impl Cluster {
             }
         }
         self.send_queued_gossip();
+        self.probe_disk();
         self.check_manual_timeout();
         self.with_jobs(self.env.now_ms, |jobs, cx| jobs.tick(cx));
         self.with_rebalancer(self.env.now_ms, |it, cx, jobs| it.tick(cx, jobs));

@@ -26,6 +26,8 @@ pub struct Env {
     pub observed: Observed,
     /// This replica is saving its final snapshot. It serves no reads, and must not be promoted.
     pub is_exiting: bool,
+    /// Until this time the node keeps its suspicions to itself (`Cluster::observe_stall`).
+    pub reports_after_ms: i64,
     pub random: Random,
     pub counters: Counters,
     pub todo: Todo,
@@ -52,6 +54,7 @@ impl Env {
                 primary_seen_ms: None,
             },
             is_exiting: false,
+            reports_after_ms: 0,
             random,
             counters: Counters::default(),
             todo: Todo::default(),
@@ -59,6 +62,10 @@ impl Env {
             actions: Vec::new(),
             strangers: Seldom::new(),
         }
+    }
+
+    pub fn withholds_reports(&self) -> bool {
+        self.now_ms < self.reports_after_ms
     }
 
     pub fn act(&mut self, action: Action) {

@@ -6,7 +6,34 @@ use super::super::packet::{self, Kind};
 use super::Cluster;
 use super::table::NodeKey;
 
+/// After a stall of this node, the others get this long to recover from the same one, but at most the node timeout.
+const RECOVERY_MS: i64 = 3000;
+
 impl Cluster {
+    /// This node is off the bus, or its disk is stalled, so it cannot vote. The silence of others may have the same cause, and is
+    /// therefore not reported. They stay suspected, which keeps this node from serving in a minority.
+    pub fn observe_stall(&mut self, now_ms: i64) {
+        self.env.reports_after_ms = now_ms + RECOVERY_MS.min(self.env.settings.timeout_ms());
+    }
+
+    /// Saves nodes.conf when another voter falls silent. An idle node would not notice otherwise that its own disk is stalled too.
+    pub(super) fn probe_disk(&mut self) {
+        if !self.me().is_voter() || self.is_lossless() {
+            return;
+        }
+        let voters = self
+            .members
+            .nodes
+            .iter()
+            .filter(|(_, node)| node.is_voter());
+        let overdue = voters
+            .filter(|(key, _)| self.members.is_overdue(&self.env, *key))
+            .count();
+        if std::mem::replace(&mut self.health.overdue, overdue) < overdue {
+            self.env.save_soon();
+        }
+    }
+
     /// Whether this node is a primary whose failure the others could answer with an election.
     pub fn is_replaceable(&self) -> bool {
         self.me().is_voter()
@@ -21,7 +48,7 @@ impl Cluster {
     /// If this node and a majority cannot reach `about`, marks it as failed and tells all nodes.
     pub(super) fn fail_if_agreed(&mut self, about: NodeKey) {
         let node = &self.members.nodes[about];
-        if !node.flags.has(NodeFlags::PFAIL) || node.has_failed() {
+        if !node.flags.has(NodeFlags::PFAIL) || node.has_failed() || self.env.withholds_reports() {
             return;
         }
         if !self.is_failure_agreed(about) {

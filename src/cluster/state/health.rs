@@ -18,6 +18,8 @@ pub(in crate::cluster) struct Health {
     pub(in crate::cluster) is_down: bool,
     /// How many nodes vote.
     pub(in crate::cluster) size: usize,
+    /// How many of them were overdue at the last tick.
+    pub(super) overdue: usize,
     /// When the health was first checked.
     first_ms: Option<i64>,
     /// When this node last reached only a minority.
@@ -31,6 +33,7 @@ impl Default for Health {
         Health {
             is_down: true,
             size: 1,
+            overdue: 0,
             first_ms: None,
             minority_ms: None,
             indirect: Vec::new(),

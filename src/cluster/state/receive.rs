@@ -223,6 +223,10 @@ impl Cluster {
             self.probe_outbound_link(sender);
         }
         if header.primary.is_none() || self.lossless.is_recorded_primary(&self.members, sender) {
+            // A replica that announces its promotion has not failed. As a primary it would keep the flag for two node timeouts.
+            if self.members.nodes[sender].is_replica() {
+                self.members.nodes[sender].flags.put(NodeFlags::FAIL, false);
+            }
             self.members.set_as_primary(&mut self.env, sender);
         } else {
             self.members.set_as_replica(&mut self.env, sender, header);

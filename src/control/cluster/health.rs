@@ -5,6 +5,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Bus;
+use crate::base::clock::steady_ms;
 use crate::cluster::lossless::report::NodeHealth;
 use crate::config::AppendFsync;
 use crate::control::context::Context;
@@ -12,6 +13,8 @@ use crate::control::core::CRON;
 
 /// A disk is slow after this many times `cluster-lossless-timeout` without progress.
 const SLOW_LEASES: i64 = 4;
+/// A save of nodes.conf counts as stalled after a third of the node timeout, and at least this long.
+const SAVE_STALL_MS_MIN: i64 = 1000;
 
 /// Measures how long one kind of disk work has made no progress. It counts ticks, so a pause of the process adds nothing.
 #[derive(Default)]
@@ -40,6 +43,7 @@ pub(super) struct DiskMonitor {
     aof_writes: Stall,
     aof_syncs: Stall,
     raft_file: Stall,
+    nodes_conf: Stall,
 }
 
 impl DiskMonitor {
@@ -110,6 +114,11 @@ impl Bus {
             (stays_silent || holds_replies && self.cluster.is_replaceable())
                 .then_some("the disk accepts no data")
         });
+        let saving_ms = self.disk.nodes_conf.tick(self.saves.progress());
+        let cannot_save = saving_ms >= SAVE_STALL_MS_MIN.max(cx.config.cluster_node_timeout_ms / 3);
+        if self.silence.is_some() || cannot_save {
+            self.cluster.observe_stall(steady_ms());
+        }
     }
 }
 

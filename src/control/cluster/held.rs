@@ -94,6 +94,11 @@ impl Saves {
         stalled_ms
     }
 
+    /// The number of completed saves, if another is running.
+    pub fn progress(&self) -> Option<u64> {
+        Some(self.writer.completed()).filter(|done| *done < self.writer.submitted())
+    }
+
     /// Whether the last check has found a stall.
     pub fn is_stalled(&self) -> bool {
         self.stall.ms > 0

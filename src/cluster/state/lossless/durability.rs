@@ -36,6 +36,12 @@ pub(super) struct Storage {
     retired_ms: Option<i64>,
 }
 
+impl Storage {
+    pub fn is_saving(&self) -> bool {
+        self.saving.is_some()
+    }
+}
+
 impl Lossless {
     /// Draws this node's random numbers on first use.
     pub(super) fn begin_using(&mut self, env: &mut Env) {

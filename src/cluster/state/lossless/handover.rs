@@ -112,6 +112,11 @@ impl Lossless {
                 .for_each(|node| self.tell(cx, *node, Message::Ping));
         }
         replicas.retain(|node| self.is_successor(*node));
+        // After a stall of all disks, this node's gets as long to recover as a new fault has to last.
+        if replicas.is_empty() {
+            self.handover.due_ms = None;
+            return;
+        }
         replicas.cold_sort_by_key(|node| {
             let link = replication
                 .replicas
@@ -125,9 +130,31 @@ impl Lossless {
         }
     }
 
+    /// Takes note of another node's report. If the disk of this node's primary stalls, a save shows whether its own still works.
+    pub(super) fn on_report(&mut self, cx: &mut Context<'_>, sender: NodeId, report: Report) {
+        if !self.reports.update(sender, report) {
+            return;
+        }
+        if matches!(
+            report.health,
+            NodeHealth::DiskSlow | NodeHealth::DiskStalled
+        ) && self
+            .own_group(cx.members)
+            .is_some_and(|group| group.primary_node() == sender)
+        {
+            self.save_again(cx.env);
+        }
+        self.tick_soon(cx.env);
+    }
+
     pub(super) fn on_hand_over(&mut self, env: &mut Env, sender: NodeId, epoch: u64) {
         let is_current = |group: &Group| (group.primary_node(), group.epoch) == (sender, epoch);
-        if self.report(env).can_lead && self.promotable_group(env).is_some_and(is_current) {
+        let may_share_stall =
+            self.reports.of(sender).health == NodeHealth::DiskStalled && self.storage.is_saving();
+        if !may_share_stall
+            && self.report(env).can_lead
+            && self.promotable_group(env).is_some_and(is_current)
+        {
             let health = self.reports.of(sender).health.word();
             self.seek_promotion(env, &format!("the primary hands over ({health})"));
         }

@@ -179,11 +179,7 @@ impl Lossless {
                 // Not sent with pongs: an older release closes a link on which it gets an unknown message during the handshake.
                 self.tell(cx, sender, Message::Report(self.report(cx.env)));
             }
-            Message::Report(report) => {
-                if self.reports.update(sender, report) {
-                    self.tick_soon(cx.env);
-                }
-            }
+            Message::Report(report) => self.on_report(cx, sender, report),
             Message::HandOver { epoch } => self.on_hand_over(cx.env, sender, epoch),
             Message::Status(_) | Message::Record(_) | Message::Raft(_) | Message::Pong => {}
             Message::Position {

@@ -185,6 +185,9 @@ impl Membership {
             self.nodes.aside(key).gossiped_in = round;
             hoped -= 1;
         }
+        if env.withholds_reports() {
+            return entries;
+        }
         let room = ENTRIES_MAX - entries.len();
         let suspects = self.suspects.iter().filter_map(|key| self.nodes.get(*key));
         let unreachable =
