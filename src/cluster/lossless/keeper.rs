@@ -29,6 +29,8 @@ const APPEND_BYTES_MAX: u64 = 1 << 20;
 struct Unsaved {
     ready: u64,
     messages: Vec<RaftMessage>,
+    /// Votes for this candidate. They must not make it the leader before its own vote is durable.
+    votes: Vec<eraftpb::Message>,
 }
 
 /// This keeper has acknowledged entries that it does not have: its file was replaced by an older one.
@@ -43,6 +45,9 @@ pub struct Keeper {
     unsaved: Option<Unsaved>,
     outbox: Vec<RaftMessage>,
     election_ticks: usize,
+    /// The ticks since this keeper last voted or campaigned, and the most that saving a vote has taken since it last knew a leader.
+    term_ticks: usize,
+    vote_ticks: usize,
     /// For how long the other keepers have committed entries that the running save of this leader has yet to store.
     outpaced_ticks: usize,
     /// The last term in which a leader was known.
@@ -74,6 +79,8 @@ impl Keeper {
             unsaved: None,
             outbox: Vec::new(),
             election_ticks: ELECTION_TICKS.start,
+            term_ticks: 0,
+            vote_ticks: 0,
             outpaced_ticks: 0,
             appended: Vec::new(),
         }
@@ -131,13 +138,14 @@ impl Keeper {
                 self.node.raft.become_follower(term, raft::INVALID_ID);
             }
         }
-        // A candidate's requests are sent only after the save, so its timeout must not run meanwhile.
+        self.term_ticks += 1;
+        // Votes count only after their save, so the timeout must not run meanwhile.
         if !self.is_leader() && (self.saving.is_some() || self.unsaved.is_some()) {
             return;
         }
         let raft = &mut self.node.raft;
         if raft.leader_id != 0 {
-            self.led_term = raft.term;
+            (self.led_term, self.vote_ticks) = (raft.term, 0);
         }
         if raft.election_elapsed == 0 {
             let backoff = (raft.term - self.led_term)
@@ -146,8 +154,10 @@ impl Keeper {
             let ticks = ELECTION_TICKS.start + random.below(ELECTION_TICKS.len() as u64) as usize;
             self.election_ticks = ticks << backoff;
         }
+        // Another keeper may have to finish a save before that of its vote.
+        let ticks = self.election_ticks + self.vote_ticks * 3 / 2;
         // This replaces the library's own draw, which is not seeded.
-        raft.set_randomized_election_timeout(self.election_ticks);
+        raft.set_randomized_election_timeout(ticks.min((ELECTION_TICKS.end << BACKOFF_MAX) - 1));
         self.node.tick();
     }
 
@@ -161,8 +171,22 @@ impl Keeper {
         if is_heartbeat && message.commit > raft.raft_log.last_index() {
             return Err(StateLost);
         }
+        if message.msg_type == MessageType::MsgRequestVoteResponse {
+            self.measure_vote();
+            if let Some(waiting) = self.unsaved.as_mut().or(self.saving.as_mut()) {
+                waiting.votes.push(message);
+                return Ok(());
+            }
+        }
         let _ = self.node.step(message); // responses of removed keepers are refused
         Ok(())
+    }
+
+    /// Called when a keeper has saved its vote.
+    fn measure_vote(&mut self) {
+        if self.node.raft.term > self.led_term && self.leader() == 0 {
+            self.vote_ticks = self.vote_ticks.max(self.term_ticks);
+        }
     }
 
     /// Commits the entries that `record`, which came from another node, shows to be committed. A leader that has removed itself
@@ -217,13 +241,19 @@ impl Keeper {
             log.append(ready.entries());
             if let Some(state) = ready.hs() {
                 log.set_hard_state(state);
+                self.term_ticks = 0;
             }
             if ready.must_sync() {
                 self.unsaved.get_or_insert_default();
             }
-            // These promise nothing, and a slow disk must not make this keeper look dead.
-            let is_immediate =
-                |message: &eraftpb::Message| message.msg_type == MessageType::MsgHeartbeatResponse;
+            // These promise nothing. A slow disk must neither make this keeper look dead, nor hide its candidacy until the others
+            // have voted for themselves.
+            let is_immediate = |message: &eraftpb::Message| {
+                matches!(
+                    message.msg_type,
+                    MessageType::MsgHeartbeatResponse | MessageType::MsgRequestVote
+                )
+            };
             let (mut now, later): (Vec<_>, Vec<_>) = ready
                 .take_persisted_messages()
                 .into_iter()
@@ -300,6 +330,10 @@ impl Keeper {
         if let Some(saved) = self.saving.take() {
             self.node.on_persist_ready(saved.ready);
             self.outbox.extend(saved.messages);
+            self.measure_vote();
+            for vote in saved.votes {
+                let _ = self.node.step(vote); // as in `receive`
+            }
         }
     }
 }
