@@ -46,6 +46,8 @@ pub struct Disk {
     pub hints: Hints,
     /// `tier-read-delay`.
     pub read_delay_us: AtomicU64,
+    /// The reads that requests wait for.
+    pub awaited_reads: AtomicUsize,
     pub(super) file: File,
     /// The alignment of reads: 1 without O_DIRECT.
     alignment: usize,
@@ -146,6 +148,7 @@ impl Disk {
         Ok(Arc::new(Disk {
             hints: Hints::new(maxmemory),
             read_delay_us: 0.into(),
+            awaited_reads: 0.into(),
             file,
             alignment,
             segment_bytes: segment_bytes as usize,
