@@ -216,6 +216,7 @@ impl Core {
             && let Some(record) = shard.begin_preload(disk, key.0, &Key::new(&key.1))
         {
             preload.bytes += record.length();
+            disk.awaited_reads.fetch_add(1, Relaxed);
             self.preloads.in_flight_bytes += record.length().max(READ_BYTES_MIN);
             let (requester, begun) = (preload.requester.clone(), self.cx.clock.last());
             self.begin_read(
@@ -313,6 +314,8 @@ impl Core {
     /// Caches a value that has been read. After a failure the request runs anyway, tries again, and reports the error.
     pub(crate) fn on_value_read(&mut self, shard: &mut Shard, read: ValueRead) {
         self.preloads.in_flight_bytes -= read.record.length().max(READ_BYTES_MIN);
+        let disk = self.cx.tiers.disk.get().expect("the value is on disk");
+        disk.awaited_reads.fetch_sub(1, Relaxed);
         if let Some(bytes) = read.bytes {
             let (db, key) = (read.key.0, Key::new(&read.key.1));
             read.record.store.count_load(read.begun);
