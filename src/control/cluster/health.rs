@@ -7,9 +7,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::Bus;
 use crate::base::clock::steady_ms;
 use crate::cluster::lossless::report::NodeHealth;
-use crate::config::AppendFsync;
+use crate::config::{AppendFsync, Config};
 use crate::control::context::Context;
 use crate::control::core::CRON;
+use crate::tier::{Stat, Tier};
 
 /// A disk is slow after this many times `cluster-lossless-timeout` without progress.
 const SLOW_LEASES: i64 = 4;
@@ -44,6 +45,7 @@ pub(super) struct DiskMonitor {
     aof_syncs: Stall,
     raft_file: Stall,
     nodes_conf: Stall,
+    tier: TierMonitor,
 }
 
 impl DiskMonitor {
@@ -64,19 +66,59 @@ impl DiskMonitor {
                 self.aof_syncs
                     .tick(awaits_sync.then(|| log.completed_syncs.load(Relaxed))),
             );
-        let slow_ms = SLOW_LEASES * config.cluster_lossless_timeout_ms;
         let lacks_snapshot = status.saves.has_failed()
             && config.stop_writes_on_bgsave_error
             && !config.save.is_empty();
-        if stalled_ms >= slow_ms.max(config.cluster_node_timeout_ms / 2) {
-            NodeHealth::DiskStalled
-        } else if log.trouble().is_some() || lacks_snapshot {
-            NodeHealth::DiskError
-        } else if stalled_ms >= slow_ms {
-            NodeHealth::DiskSlow
-        } else {
-            NodeHealth::Ok
+        verdict(
+            config,
+            stalled_ms,
+            log.trouble().is_some() || lacks_snapshot,
+        )
+    }
+}
+
+/// The work of the disk tier, which may have a device of its own.
+#[derive(Default)]
+struct TierMonitor {
+    reads: Stall,
+    writes: Stall,
+    read_errors: u64,
+    /// A failed read counts until this time: one node timeout.
+    failing_until_ms: i64,
+}
+
+impl TierMonitor {
+    fn tick(&mut self, cx: &Context) -> NodeHealth {
+        let tiers = &cx.observatory.snapshots.tiers;
+        let Some(disk) = tiers.disk.get() else {
+            return NodeHealth::Ok;
+        };
+        let (count, now_ms) = (|stat| tiers.stats.sum(Tier::Disk, stat), steady_ms());
+        let errors = count(Stat::ReadErrors);
+        if std::mem::replace(&mut self.read_errors, errors) < errors {
+            self.failing_until_ms = now_ms + cx.config.cluster_node_timeout_ms;
         }
+        let reads = (disk.awaited_reads.load(Relaxed) > 0).then(|| count(Stat::Loads) + errors);
+        let writes = (disk.backlog() > 0).then(|| count(Stat::WrittenBytes));
+        let stalled_ms = self.reads.tick(reads).max(self.writes.tick(writes));
+        verdict(
+            &cx.config,
+            stalled_ms,
+            disk.is_failing() || now_ms < self.failing_until_ms,
+        )
+    }
+}
+
+fn verdict(config: &Config, stalled_ms: i64, has_failed: bool) -> NodeHealth {
+    let slow_ms = SLOW_LEASES * config.cluster_lossless_timeout_ms;
+    if stalled_ms >= slow_ms.max(config.cluster_node_timeout_ms / 2) {
+        NodeHealth::DiskStalled
+    } else if has_failed {
+        NodeHealth::DiskError
+    } else if stalled_ms >= slow_ms {
+        NodeHealth::DiskSlow
+    } else {
+        NodeHealth::Ok
     }
 }
 
@@ -85,7 +127,8 @@ impl Bus {
     pub fn check_health(&mut self, cx: &mut Context, hangs: bool, is_stopping: bool) {
         let is_lossless = self.cluster.is_lossless();
         let held_ms = self.saves.check_stall(cx, self.cluster.nodes().len() > 1);
-        let disk = self.disk.tick(cx, self.lossless.running_save(), held_ms);
+        let files = self.disk.tick(cx, self.lossless.running_save(), held_ms);
+        let disk = files.max(self.disk.tier.tick(cx));
         self.cluster.with_lossless(|it, cx| {
             it.observe_health(
                 cx,
@@ -98,7 +141,7 @@ impl Bus {
 
         let log = &cx.observatory.snapshots.log;
         log.is_stalled
-            .store(disk == NodeHealth::DiskStalled, Relaxed);
+            .store(files == NodeHealth::DiskStalled, Relaxed);
         let cannot_log = log.write_error.load(Relaxed) != 0;
         // Without a handover, the only way to be replaced is to appear failed. A stall of nodes.conf has that effect by itself.
         let holds_replies = disk == NodeHealth::DiskStalled && held_ms == 0

@@ -10,9 +10,9 @@ use crate::cluster::lossless::message::Message;
 use crate::cluster::lossless::placement::{self, Candidate, Location};
 use crate::cluster::lossless::record::{Generation, Phase, Record, Voter};
 use crate::cluster::lossless::report::NodeHealth;
-use crate::cluster::state::Node;
 use crate::cluster::state::env::Env;
 use crate::cluster::state::membership::Membership;
+use crate::cluster::state::{Node, NodeKey};
 use crate::cluster::{NodeFlags, NodeId};
 
 /// An unreachable keeper is replaced after this long, which leaves time for a restart.
@@ -226,7 +226,7 @@ impl Lossless {
         current: &[Voter],
         retired: &[u64],
     ) -> Vec<(NodeId, u64)> {
-        let candidates = members.nodes.iter().filter_map(|(_, node)| {
+        let candidates = members.nodes.iter().filter_map(|(key, node)| {
             let voter = current.iter().rfind(|voter| voter.node == node.id);
             let disk = self
                 .status_of(node.id)
@@ -235,7 +235,8 @@ impl Lossless {
             let is_keeper = voter.is_some_and(|voter| voter.disk == disk);
             let is_unreachable = node
                 .flags
-                .has(NodeFlags::PFAIL | NodeFlags::FAIL | NodeFlags::NO_ADDRESS);
+                .has(NodeFlags::PFAIL | NodeFlags::FAIL | NodeFlags::NO_ADDRESS)
+                || self.has_left(members, key);
             let health = self.reports.of(node.id).health;
             let is_eligible = is_keeper || !is_unreachable && health.can_take_role();
             (!retired.contains(&disk) && is_eligible).then_some(Candidate {
@@ -249,6 +250,14 @@ impl Lossless {
             })
         });
         placement::choose(candidates.collect())
+    }
+
+    /// Whether a node answers pings but no longer knows this one, as after CLUSTER RESET.
+    pub(super) fn has_left(&self, members: &Membership, key: NodeKey) -> bool {
+        let node = &members.nodes[key];
+        members.has_answered(key)
+            && node.inbound.is_none()
+            && !self.was_heard(node.id, self.timing.removal_ms())
     }
 
     pub(super) fn location(&self, node: &Node) -> Location {

@@ -18,7 +18,8 @@ impl Lossless {
     ) -> Vec<Location> {
         let keys = nodes
             .filter(|node| members.is_reachable(*node))
-            .filter_map(|node| members.nodes.find(&node));
+            .filter_map(|node| members.nodes.find(&node))
+            .filter(|key| !self.has_left(members, *key));
         keys.map(|key| self.location(&members.nodes[key])).collect()
     }
 
