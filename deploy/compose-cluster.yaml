@@ -4,14 +4,14 @@
 #   docker compose -f deploy/compose-cluster.yaml logs -f create
 #
 # Clients run in the same network, since nodes tell their addresses in it. These are fixed, so that a cluster that was stopped finds
-# itself again.
+# itself again. A primary that is stopped hands over first. To lose no write in a crash either, see compose-cluster-lossless.yaml.
 
 x-node: &node
   image: slotwise:latest
   restart: unless-stopped
   stop_grace_period: 60s
   # Without --shards, a server starts a thread for each CPU of the host.
-  command: ["--shards", "2", "--cluster-enabled", "yes", "--appendonly", "yes"]
+  command: ["--shards", "2", "--cluster-enabled", "yes", "--appendonly", "yes", "--shutdown-on-sigterm", "failover"]
   healthcheck:
     test: ["CMD-SHELL", "redis-cli ping | grep -q PONG"]
     interval: 10s

@@ -30,6 +30,7 @@ spec:
   serviceName: slotwise
   replicas: 6 # run scale.sh before you change this
   podManagementPolicy: Parallel
+  minReadySeconds: 10 # a restarted replica must have caught up before its primary stops
   selector:
     matchLabels: { app: slotwise }
   template:
@@ -59,7 +60,9 @@ spec:
             - "2"
             - --cluster-enabled
             - "yes"
-            - --cluster-rebalance
+            - --shutdown-on-sigterm # a primary hands over before it stops
+            - failover
+            - --cluster-rebalance # a failover during a slot handoff can lose writes, except with ../cluster-lossless
             - "on"
             - --cluster-allow-replica-migration # scale.sh adds and removes the two pods of a group together
             - "no"

@@ -55,6 +55,7 @@ impl Lossless {
     /// Called once at startup, with the content of the file. The caller has removed a proof that does not hold.
     pub fn start(&mut self, cx: &mut Context<'_>, state: Option<DurableState>) {
         self.switch.refuses_clients = self.is_enabled;
+        self.switch.was_member = cx.members.slots.iter().all(Option::is_some);
         if let Some(state) = state.filter(|state| state.member.node == self.node) {
             self.begin_using(cx.env);
             let storage = &mut self.storage;

@@ -27,6 +27,8 @@ const LOG_AFTER_MS: i64 = 1000;
 pub(super) struct Switch {
     /// The node was started with the setting, so it must not acknowledge writes before the mode is on.
     pub refuses_clients: bool,
+    /// It was started as a member of a cluster that had all slots assigned.
+    pub was_member: bool,
     /// Why the mode is not on yet.
     pub obstacle: String,
     /// When to log that.
@@ -91,6 +93,20 @@ impl Lossless {
         }
         self.switch.refuses_clients &= self.is_enabled;
         self.update_consent(cx);
+    }
+
+    /// Called when a node with the same record lacks the setting. A member that has restarted with it is then part of a rolling update,
+    /// and serves like a node that was switched at run time. Otherwise the update would stop at the first unready node.
+    pub(super) fn on_disabled_peer(&mut self, cx: &mut Context<'_>) {
+        if self.switch.refuses_clients
+            && self.switch.was_member
+            && !self.is_turning_on()
+            && cx.members.check_lossless_support().is_ok()
+        {
+            self.switch.refuses_clients = false;
+            let text = "This cluster runs without lossless failover. Serving without its guarantee until all nodes have 'cluster-lossless yes'.";
+            cx.env.note(log::Level::Warn, text.to_owned());
+        }
     }
 
     /// Whether the mode is about to be turned on, so that commands that change slots or roles must wait.

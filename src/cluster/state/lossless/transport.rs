@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::Lossless;
 use super::context::Context;
-use crate::cluster::lossless::message::{Envelope, Message, Status};
+use crate::cluster::lossless::message::{Consent, Envelope, Message, Status};
 use crate::cluster::lossless::record::Version;
 use crate::cluster::packet::Kind;
 use crate::cluster::state::NodeKey;
@@ -105,6 +105,11 @@ impl Lossless {
         self.is_dirty = true;
         self.peers.entry(sender).or_default().heard_ms = self.clock.now_ms;
         let is_same_generation = theirs.1.generation == self.record_position().1.generation;
+        if matches!(message, Message::Status(it) if it.consent == Consent::Disabled)
+            && theirs == self.record_position()
+        {
+            self.on_disabled_peer(cx);
+        }
         let agrees = match message {
             Message::Record(record) => return self.learn(cx, record),
             Message::Raft(message) => is_same_generation && self.on_raft_message(cx.env, message),

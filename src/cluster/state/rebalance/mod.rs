@@ -41,6 +41,8 @@ pub struct Rebalancer {
     coordinator: Option<Box<coordinator::Coordinator>>,
     /// `Status::run` of the last coordinator.
     inherited_run: Option<bool>,
+    /// It may move slots without lossless mode, and has logged that.
+    is_unprotected: bool,
 }
 
 impl Rebalancer {
@@ -113,6 +115,13 @@ impl Rebalancer {
         self.enabled_ms = cx
             .takes_part()
             .then(|| self.enabled_ms.unwrap_or(cx.now_ms));
+        let is_unprotected = cx.settings.rebalance == RebalanceMode::On
+            && !cx.settings.lossless
+            && !cx.is_lossless();
+        if !std::mem::replace(&mut self.is_unprotected, is_unprotected) && is_unprotected {
+            let text = "The rebalancer runs without lossless mode: a failover during a slot handoff can lose writes. Set 'cluster-lossless yes' to prevent that.";
+            cx.note(log::Level::Warn, text.to_owned());
+        }
         self.supervise_jobs(cx, jobs);
         self.poll_summaries(cx, jobs);
         self.update_coordinator(cx, jobs);
