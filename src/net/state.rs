@@ -63,6 +63,8 @@ impl State {
     /// Suspends the connection. A request may continue to wait for the same thing, but never for two.
     #[inline]
     pub fn wait_for(&mut self, wait: Awaited) {
+        #[cfg(debug_assertions)]
+        trace(wait);
         self.expect(wait);
         self.wait = Some(wait);
     }
@@ -123,6 +125,17 @@ impl State {
     #[inline]
     pub fn is_closed(&self) -> bool {
         self.lifecycle == Lifecycle::Closed
+    }
+}
+
+/// Logs a wait for the whole-server simulation, which checks that it exercises every kind.
+#[cfg(debug_assertions)]
+fn trace(wait: Awaited) {
+    use std::sync::LazyLock;
+    static IS_ON: LazyLock<bool> =
+        LazyLock::new(|| std::env::var_os("SLOTWISE_TRACE_WAITS").is_some());
+    if *IS_ON {
+        log::info!("A request waits: {wait:?}");
     }
 }
 
