@@ -73,6 +73,8 @@ pub struct MapFacts {
     pub held: SlotSet,
     /// Some of these are being handed off, so that no write may reach them by any way.
     pub is_handing_off: bool,
+    /// This replica is saving its final snapshot, and redirects all requests for keys.
+    pub is_exiting: bool,
     /// The held slots whose readers wait too, because the membership record may already have another owner.
     pub frozen: SlotSet,
     /// The reply for this node's slots, while lossless failover keeps it from serving them.

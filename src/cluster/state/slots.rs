@@ -90,6 +90,7 @@ impl Cluster {
                 .lossless
                 .missing_primary(&self.members, self.health.is_down),
             is_handing_off: self.jobs.is_handing_off(),
+            is_exiting: self.env.is_exiting,
             hidden: self
                 .jobs
                 .hidden_slots(&self.members.nodes[self.members.primary_of(self.members.myself)]),

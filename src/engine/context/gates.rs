@@ -9,7 +9,8 @@ impl Context {
     /// Whether the server refuses most requests, whatever shard they need.
     #[inline]
     pub fn refuses_most(&self) -> bool {
-        self.gates.busy || self.gates.loading
+        let is_exiting = || self.slots.map().is_some_and(|map| map.facts().is_exiting);
+        self.gates.busy || self.gates.loading || self.shard.is_none() && is_exiting()
     }
 
     /// Whether any gate of the server is closed, or commands need further checks.
