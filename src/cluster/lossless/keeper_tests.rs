@@ -188,3 +188,43 @@ fn keepers_agree_on_every_version_and_recover() {
         assert!(recovers, "no progress after index {}", world.last_index());
     }
 }
+
+#[test]
+fn keepers_whose_saves_outlast_the_election_timeout_need_one_term() {
+    const SAVE_TICKS: u32 = 40;
+    for seed in seeds(20) {
+        let (_seed, mut random) = (Seed(seed), Random::new(seed));
+        let voters: Vec<_> = (0..5).map(|disk| (id(disk as u8), disk)).collect();
+        let record = Arc::new(Record::new(1, Generation::default(), &voters));
+        let running = record.keepers[1..].iter();
+        let mut keepers: Vec<_> = running
+            .map(|it| (Keeper::new(RaftLog::new(it.id, record.clone())), None))
+            .collect();
+        for tick in 0..4 * SAVE_TICKS {
+            for at in 0..keepers.len() {
+                let (keeper, saved_at) = &mut keepers[at];
+                if saved_at.take_if(|end| *end <= tick).is_some() {
+                    keeper.end_save();
+                } else if saved_at.is_none() && keeper.needs_save() {
+                    keeper.begin_save();
+                    *saved_at = Some(tick + SAVE_TICKS);
+                }
+                keeper.tick(&mut random);
+                let mut network = keeper.advance();
+                while let Some(message) = network.pop() {
+                    if let Some((receiver, _)) =
+                        keepers.iter_mut().find(|it| it.0.id() == message.to)
+                    {
+                        assert!(receiver.receive(message).is_ok());
+                        network.extend(receiver.advance());
+                    }
+                }
+            }
+        }
+        assert!(
+            keepers
+                .iter()
+                .all(|it| it.0.record().term == record.term + 1)
+        );
+    }
+}

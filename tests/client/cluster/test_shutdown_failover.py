@@ -1,7 +1,10 @@
 """Valkey's shutdown options `failover` and `safe`."""
 
+from pathlib import Path
+
 import pytest
-from cluster_kit import ask, configure, first_slot, is_primary, key_in, node_id, ready, shut_down, up_to_date
+from cluster_kit import address, ask, configure, first_slot, is_primary, key_in, kill, log_of, node_id, ready, shut_down, up_to_date
+from migration_kit import fill, form
 from support import STOP_SECONDS_MAX, ErrorReply, wait_until
 
 
@@ -33,3 +36,33 @@ def test_a_safe_shutdown_needs_a_successor(clusters):
         client.send("SHUTDOWN", "SAFE", "FAILOVER")
         assert primary.process.wait(STOP_SECONDS_MAX) == 0
     assert is_primary(replica)
+
+
+def test_a_primary_that_has_handed_over_redirects_while_it_saves(clusters):
+    primary, replica = form(clusters, "s", ("--cluster-manual-failover-timeout", "60000"), replicas=[("s", 0)])
+    fill(primary, 600)
+    up_to_date(primary)
+    assert ask(primary, "CONFIG", "SET", "rdb-key-save-delay", 1_000_000, "shutdown-on-sigterm", "save failover") == b"OK"
+    moved = f"MOVED 0 {address(replica)}".encode()
+    with primary.client() as writer, primary.client() as reader:
+        reader.must("READONLY")
+        primary.process.terminate()
+        wait_until(lambda: "Saving the final RDB" in log_of(primary), 60, "the final snapshot")
+        assert ask(replica, "SET", key_in(0), 1) == b"OK"
+        assert ask(primary, "CLUSTER", "SLOTS")[0][2][1] == replica.port
+        assert writer.call("SET", key_in(0), 2) == reader.call("GET", key_in(0)) == ask(primary, "GET", key_in(0)) == moved
+        assert b"role:slave" in writer.call("INFO")
+    kill(primary)
+
+
+def test_a_replica_whose_final_snapshot_fails_keeps_replicating(clusters):
+    primary, replica = form(clusters, "s", replicas=[("s", 0)])
+    snapshot = Path(replica.dir, "dump.rdb")
+    snapshot.unlink(missing_ok=True)
+    snapshot.mkdir()
+    assert isinstance(ask(replica, "SHUTDOWN", "SAVE"), ErrorReply)
+    assert ask(primary, "SET", "key", "value") == b"OK"
+    with replica.client() as reader:
+        reader.must("READONLY")
+        wait_until(lambda: reader.call("GET", "key") == b"value", 30, "the write to arrive")
+    snapshot.rmdir()

@@ -1,11 +1,12 @@
 """A lossless cluster keeps serving through planned stops, stalled and full disks, and the loss of a zone."""
 
 import contextlib
+import os
 import resource
 import subprocess
 
 import pytest
-from cluster_kit import ask, configure, is_primary, key_in, kill, node_id, shut_down, stalled_file
+from cluster_kit import ask, configure, field, is_primary, key_in, kill, node_id, shut_down, stalled_file
 from history_kit import History
 from lossless_kit import AOF, LOSSLESS, PATIENT, groups, in_sync, join, lossless_cluster, primary_first, status, wait_until_in_sync
 from support import readable, wait_until
@@ -213,3 +214,22 @@ def test_runbook_lose_a_zone(clusters):
             node.start()
         wait_until_in_sync(nodes)
         wait_until(lambda: status(rest[0])["survives_zone_loss"] == "1", 30, "full protection")
+
+
+def test_a_keeper_that_was_reset_is_not_reachable(clusters):
+    primary, replica, _ = primary_first(lossless_cluster(clusters, extra=("--cluster-node-timeout", "600000")))
+    assert ask(replica, "CLUSTER", "RESET") == b"OK"
+    wait_until(lambda: status(primary)["keepers_reachable"] == "2", 30, "the keeper to be missed")
+
+
+def test_a_primary_whose_disk_tier_stalls_hands_over(clusters, scratch):
+    tier = ("--tier-dir", str(scratch), "--tier-max-size", "32mb", "--tier-stress", "yes")
+    old, *others = primary_first(lossless_cluster(clusters, extra=tier))
+    for name in (KEY, *(f"{{{KEY}}}{number}" for number in range(30))):  # the later values push the first out of the write buffer
+        assert ask(old, "SET", name, os.urandom(100_000)) == b"OK"
+    wait_until(lambda: field(old, "tier_disk_written_bytes", ("INFO", "tiering")) > 2_000_000, 30, "values on disk")
+    assert ask(old, "CONFIG", "SET", "tier-read-delay", 10_000_000, "cluster-lossless-timeout", 500, "cluster-node-timeout", 4000) == b"OK"
+    with old.client() as client:
+        client.send("GET", KEY)
+        wait_until(lambda: any(map(is_primary, others)), 30, "a handover")
+    kill(old)

@@ -228,7 +228,32 @@ def test_the_only_copy_serves_a_shortened_aof_only_after_a_takeover(clusters, ch
     wait_for_reply(node, ("GET", "key"), b"first")
 
 
-def test_a_repaired_primary_yields_to_its_replica_in_the_default_mode_too(clusters):
+@pytest.mark.parametrize("change, lost, best", [(corrupt_and_repair, b"second", 1), (truncate, b"fourth", 0)])
+def test_a_takeover_is_refused_on_all_but_the_best_copy(clusters, change, lost, best):
+    nodes = lossless_cluster(clusters, 3, 1, AOF)
+    primary, replica = group = primary_first(nodes[2::3])
+    names = [node_id(node) for node in group]
+    write(primary, "first")
+    write(primary, "second" + "." * 1000)
+    shut_down(replica)
+    wait_for_reply(primary, ("SET", "key", "third" + "." * 1000), b"OK")
+    write(primary, "fourth")
+    shut_down(primary)
+    change(primary, lost)
+    primary.start()
+    shut_down(primary)  # the estimate survives another restart
+    for node in group:
+        node.start()
+    wait_until(lambda: all(status(node).get("best_copy") == names[best] for node in group), 30, "both to name the best copy")
+    assert int(status(group[best])["data_offset"]) > int(status(group[1 - best])["data_offset"])
+    wait_until(lambda: f"best reachable copy is on node {names[best]}" in log_of(primary), 30, "the log to name it")
+    assert names[best].encode() in ask(group[1 - best], "CLUSTER", "FAILOVER", "TAKEOVER")
+    assert ask(group[best], "CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    assert_all_have(group, b"second" if best else b"third")
+
+
+@pytest.mark.parametrize("replica_restarts", [False, True])
+def test_a_repaired_primary_yields_to_its_replica_in_the_default_mode_too(clusters, replica_restarts):
     primary, replica = nodes = [clusters.node(extra=(*AOF, "--cluster-ping-interval", "500")) for _ in range(2)]
     join(nodes, 1)
     ready(nodes, 1)
@@ -236,6 +261,10 @@ def test_a_repaired_primary_yields_to_its_replica_in_the_default_mode_too(cluste
     write(primary, "second")
     up_to_date(primary)
     kill(primary)
+    if replica_restarts:
+        wait_until(lambda: field(replica, "aof_rewrite_in_progress") + field(replica, "aof_rewrite_scheduled") == 0, 30, "the replica's AOF")
+        shut_down(replica)
+        replica.start()
     corrupt_and_repair(primary, b"second")
     primary.start()
     wait_for_reply(replica, ("GET", "key"), b"second")

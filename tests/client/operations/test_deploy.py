@@ -13,7 +13,8 @@ from pathlib import Path
 import programs
 import pytest
 import support
-from cluster_kit import SLOTS, address, cli, fail_over, lines, ready, shut_down
+from cluster_kit import SLOTS, Load, address, ask, cli, fail_over, is_ok, is_primary, lines, ready, shut_down
+from lossless_kit import LOSSLESS, PATIENT, wait_until_in_sync
 from rebalance_kit import QUICK, Counters, slots_of
 from support import wait_until
 
@@ -169,6 +170,11 @@ def test_the_nodes_of_a_cluster_form_one(machine, name):
     assert name == "compose" or b",node-0.slotwise.shop.svc" in machine.ask("node-0", "CLUSTER", "NODES")
 
 
+def test_the_lossless_compose_file_only_adds_the_mode():
+    plain, lossless = (documents(name)[0]["services"] for name in ("compose-cluster.yaml", "compose-cluster-lossless.yaml"))
+    assert lossless == {name: {"command": [*node["command"], *LOSSLESS]} for name, node in plain.items() if name != "create"}
+
+
 SCALE = DEPLOY / "kubernetes/cluster/scale.sh"
 KUBECTL = """#!/bin/sh -e
 cd "$(dirname "$0")"
@@ -235,6 +241,24 @@ def test_the_kubernetes_cluster_scales_out_and_in_without_losing_a_write(machine
         fail_over(cluster.pods, cluster.pods[7])
         for count in size([6], [8, 6, 8]):  # the soak also repeats a size, and reuses volumes
             cluster.scale(count)
+
+
+def test_a_rolling_update_turns_lossless_mode_on_without_an_unready_pod(machine):
+    pods = StatefulSet(machine).pods
+    cli("--cluster", "create", *map(address, pods), "--cluster-replicas", 1, "--cluster-yes")
+    ready(pods, 3)
+    [patch] = documents("kubernetes", "cluster-lossless", "kustomization.yaml")[0]["patches"]
+    with Load(pods) as writer:
+        for node in reversed(pods):
+            assert ask(node, "CONFIG", "SET", "cluster-manual-failover-timeout", 60000) == b"OK"
+            shut_down(node)
+            node.command += (*(change["value"] for change in yaml.safe_load(patch["patch"])), *PATIENT)
+            node.start()
+            ready(pods, 3)
+            wait_until(lambda: all(map(is_ok, pods)), 30, "all pods to be ready")
+            assert not is_primary(node)
+        wait_until_in_sync(pods)
+    writer.check()
 
 
 @pytest.mark.parametrize("count", ["", "4", "7", "08", "many"])
