@@ -89,6 +89,7 @@ for stage in $stages; do
     servers)
         [ -n "${SLOTWISE:-}" ] || step servers-build cargo build --release --locked --bins || continue
         step servers tools/simulate.sh "$release" "$seed-$((seed + 10000))" --covering
+        step servers-waits tools/simulate.sh "$release" "$seed-$((seed + 3500))" --waits
         ;;
     fuzz) step fuzz env SLOTWISE_FUZZ_SEED="$seed" SLOTWISE_FUZZ_SECONDS=60 cargo test --locked --test fuzz_smoke ;;
     asan) asan ;;

@@ -63,6 +63,7 @@ simulation() {
     fi
     server=${SLOTWISE:-${CARGO_TARGET_DIR:-target}/debug/slotwise}
     step simulation tools/simulate.sh "$server" 0-140 --covering
+    step simulation-waits tools/simulate.sh "$server" 0-80 --waits --covering
     step simulation-determinism tools/simulate.sh "$server" 140-148 --twice
 }
 

@@ -7,8 +7,9 @@ use crate::executor::{Task, join, now, sleep, until};
 use crate::health::{Node, agreed_cluster, replicated_groups};
 use crate::operator::{attempt, migrate, promote, set_lossless, standalone_primary};
 use crate::setup::{Mode, Setup};
+use crate::workload::TAGS;
 use crate::world::{Result, World, note};
-use crate::{availability, data_files, runbook, verbs};
+use crate::{availability, data_files, runbook, verbs, waits};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Fault {
@@ -218,9 +219,22 @@ impl Fault {
 /// Chooses the faults of a round.
 pub fn choose(world: &World, random: &mut Random) -> Vec<Fault> {
     let mut faults = Vec::from_iter(world.forced_fault);
-    for _ in faults.len()..random.pick(&[1, 2, 2, 3, 3, 4]) {
+    let forces_waits = world.setup.forces_waits;
+    if forces_waits && faults.is_empty() {
+        let mut events = vec![AtomicMigration, Failover, Shutdown];
+        events.retain(|it| it.suits(&world.setup));
+        faults.push(random.pick(&events));
+    }
+    let counts: &[usize] = if forces_waits {
+        &[1, 1, 2, 3]
+    } else {
+        &[1, 2, 2, 3, 3, 4]
+    };
+    for _ in faults.len()..random.pick(counts) {
         let fits = |fault: Fault| {
+            // The operator's procedures do not expect OOM errors.
             fault.suits(&world.setup)
+                && !(forces_waits && fault.needs_recovery())
                 && faults
                     .iter()
                     .all(|&it| fault.combines_with(it, world.setup.mode))
@@ -320,8 +334,23 @@ async fn strike_host(
     note(format!("fault {fault:?} begins on node {host}"));
     let duration = random.pick(&[100 * MS, 800 * MS, 1500 * MS, 2200 * MS]);
     let duration = random.range(duration / 2..duration);
+    let primary = cluster
+        .iter()
+        .find(|it| it.is_primary && world.setup.group_of(host).contains(&it.host));
+    let tag = primary
+        .and_then(|node| TAGS.iter().position(|it| node.owns(it.1)))
+        .unwrap_or(0);
     match fault {
-        Crash | PowerLoss | DiskLoss | Shutdown | NewAddress => {
+        Shutdown => {
+            waits::during(
+                world,
+                host,
+                tag,
+                restart(world, host, fault, duration, random),
+            )
+            .await
+        }
+        Crash | PowerLoss | DiskLoss | NewAddress => {
             restart(world, host, fault, duration, random).await
         }
         GroupOutage => group_outage(world, host, duration, random).await,
@@ -373,7 +402,16 @@ async fn strike_host(
                 kernel.random.pick(&[-2, 2, 3600]) * SECOND as i64
         }),
         Snapshot => attempt(world, host, random.pick(&["BGSAVE", "BGREWRITEAOF"])).await,
-        Failover => attempt(world, host, "CLUSTER FAILOVER").await,
+        Failover => {
+            let primary = primary.map_or(host, |it| it.host);
+            waits::during(
+                world,
+                primary,
+                tag,
+                attempt(world, host, "CLUSTER FAILOVER"),
+            )
+            .await
+        }
         ForcedFailover => match world.setup.mode {
             Mode::Standalone => promote(world, host).await,
             Mode::Cluster if random.one_in(2) => {
@@ -461,10 +499,14 @@ pub async fn restart(
         Shutdown | NewAddress => {
             machine.is_stopping.set(true);
             let by_signal = random.one_in(2);
+            let command = match world.setup.forces_waits && random.one_in(2) {
+                true => "SHUTDOWN SAVE FAILOVER",
+                false => "SHUTDOWN SAVE",
+            };
             let stop = async || {
                 let reply = match by_signal {
                     true => terminate(world, host).await,
-                    false => world.call(host, "SHUTDOWN SAVE").await.map(drop),
+                    false => world.call(host, command).await.map(drop),
                 };
                 if machine.is_running() {
                     Err(format!("node {host} does not stop: {reply:?}"))

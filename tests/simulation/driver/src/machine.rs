@@ -157,12 +157,14 @@ impl Machine {
 
     fn spawn(&self, program: &str, arguments: &str, input: Stdio, output: Stdio) {
         let thread = with(|kernel| kernel.start_process(self.host));
+        let forces_waits = with(|kernel| kernel.scheduler.worker_latency > 0);
         let process = Command::new(program)
             .args(arguments.split(' '))
             .current_dir(self.path("data"))
             .env_clear()
             .env("LD_PRELOAD", "../../preload.so")
             .env("SIMULATED_THREAD", thread.to_string())
+            .envs(forces_waits.then_some(("SLOTWISE_TRACE_WAITS", "1")))
             .env("TZ", "UTC0")
             .env("_RJEM_MALLOC_CONF", "narenas:1,dirty_decay_ms:-1") // fewer page faults
             .stdin(input)

@@ -16,6 +16,7 @@ mod runbook;
 mod scenario;
 mod setup;
 mod verbs;
+mod waits;
 mod workload;
 mod world;
 
@@ -30,6 +31,7 @@ const USAGE: &str = "usage: simulate SERVER SEED|FROM-TO [OPTION]...
   FROM-TO excludes TO. Odd seeds use the lossless mode.
   --mode default|lossless   skip the seeds of the other mode
   --fault NAME              inject this fault in every round, and skip the seeds that cannot have it
+  --waits                   force long commands, cold values, pauses and other waits, and skip the seeds without a cluster
   --jobs N                  seeds to run in parallel (default: one per CPU)
   --twice                   run each seed twice, and fail if the traces differ
   --covering                fail unless the seeds reach every event of the summary
@@ -46,6 +48,7 @@ struct Options {
     lossless: Option<bool>,
     fault: Option<faults::Fault>,
     jobs: Option<usize>,
+    waits: bool,
     twice: bool,
     covering: bool,
     brief: bool,
@@ -53,9 +56,12 @@ struct Options {
 }
 
 impl Options {
-    fn fault_option(&self) -> String {
-        self.fault
-            .map_or(String::new(), |it| format!(" --fault {it:?}"))
+    /// The options that change what a seed does.
+    fn seed_options(&self) -> String {
+        let fault = self
+            .fault
+            .map_or(String::new(), |it| format!(" --fault {it:?}"));
+        fault + if self.waits { " --waits" } else { "" }
     }
 }
 
@@ -77,6 +83,7 @@ fn main() -> ExitCode {
             options.seeds.start,
             options.verbose,
             options.fault,
+            options.waits,
         ));
         return ExitCode::SUCCESS;
     }
@@ -123,6 +130,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Option<Options> {
             },
             "--fault" => options.fault = Some(faults::Fault::named(&args.next()?)?),
             "--jobs" => options.jobs = Some(args.next()?.parse().ok()?),
+            "--waits" => options.waits = true,
             "--twice" => options.twice = true,
             "--covering" => options.covering = true,
             "--brief" => options.brief = true,
@@ -135,12 +143,12 @@ fn parse(mut args: impl Iterator<Item = String>) -> Option<Options> {
 
 fn run_all(options: &Options) -> Totals {
     let is_selected = |seed: &u64| {
+        let setup = setup::Setup::choose(*seed, options.waits).0;
         options
             .lossless
             .is_none_or(|it| it == setup::is_lossless(*seed))
-            && options
-                .fault
-                .is_none_or(|it| it.suits(&setup::Setup::choose(*seed).0))
+            && options.fault.is_none_or(|it| it.suits(&setup))
+            && !(options.waits && setup.mode == setup::Mode::Standalone)
     };
     let seeds = Mutex::new(options.seeds.clone().filter(is_selected));
     let totals = Mutex::new(Totals::default());
@@ -174,7 +182,7 @@ fn run_seed(options: &Options, seed: u64, job: usize) -> Result<String, String> 
         .arg(&options.server)
         .arg(seed.to_string())
         .args(options.verbose.then_some("--verbose"))
-        .args(options.fault_option().split_whitespace())
+        .args(options.seed_options().split_whitespace())
         .env(DIRECTORY, &directory)
         .output()
         .unwrap();
@@ -205,7 +213,7 @@ impl Totals {
                     println!(
                         "{details}\nReplay: tools/simulate.sh {} {seed}{}",
                         options.server.display(),
-                        options.fault_option()
+                        options.seed_options()
                     );
                 }
                 println!("FAILED seed {seed}: {reason}");

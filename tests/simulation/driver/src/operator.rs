@@ -139,24 +139,26 @@ pub async fn migrate(world: &World, cluster: &[Node], is_atomic: bool) {
             })
             .await;
         note(format!("all keys of slot {slot} have moved"));
-    } else if random(|it| it.one_in(2)) {
-        attempt(
-            world,
+        return;
+    }
+    let (host, command) = match random(|it| it.one_in(2)) {
+        true => (
             target.host,
-            &format!("CLUSTER MIGRATION IMPORT {slot} {slot}"),
-        )
-        .await;
-    } else {
-        attempt(
-            world,
+            format!("CLUSTER MIGRATION IMPORT {slot} {slot}"),
+        ),
+        false => (
             source.host,
-            &format!(
+            format!(
                 "CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {}",
                 target.id
             ),
-        )
-        .await;
-    }
+        ),
+    };
+    // The target saves nodes.conf during the handoff, so a slow fsync lets more requests resume within it.
+    let latency = kernel::with(|kernel| kernel.scheduler.worker_latency);
+    kernel::with(|kernel| kernel.hosts[target.host].disk.sync_latency += latency);
+    crate::waits::during(world, source.host, tag, attempt(world, host, &command)).await;
+    kernel::with(|kernel| kernel.hosts[target.host].disk.sync_latency -= latency);
 }
 
 /// A node of the group that considers itself primary. One that has just been reset has no slots, and does not count.

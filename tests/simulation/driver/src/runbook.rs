@@ -20,15 +20,23 @@ pub async fn replace(world: &World, node: &Node) {
     machine.has_lost_data.set(true);
     machine.cut_power();
     machine.delete_files(|_| true);
+    // The empty node may answer at the old address before the failover.
+    let returns_at_once = random(|it| it.one_in(2));
+    if returns_at_once {
+        machine.boot();
+        world.start(node.host);
+    }
     let primary = world
         .eventually(async || primary_of(world, &group).await)
         .await;
     forget(world, node, world.setup.hosts()).await;
-    if random(|it| it.one_in(2)) {
-        machine.change_address();
+    if !returns_at_once {
+        if random(|it| it.one_in(2)) {
+            machine.change_address();
+        }
+        machine.boot();
+        world.start(node.host);
     }
-    machine.boot();
-    world.start(node.host);
     add_replica(world, node.host, primary.host).await;
 }
 

@@ -14,7 +14,7 @@ use crate::machine::Machine;
 use crate::setup::Mode;
 use crate::workload::{Client, KINDS, Kind, Role, TAGS};
 use crate::world::{Result, World, note};
-use crate::{coverage, operator, verbs};
+use crate::{coverage, operator, verbs, waits};
 
 const ROUNDS: usize = 2;
 const CLIENTS: [Role; 5] = [
@@ -46,7 +46,10 @@ pub fn run(world: &World) {
         world.print_log();
     }
     println!("{:016x}", with(|kernel| kernel.trace_hash()));
-    coverage::print(world);
+    match world.setup.forces_waits {
+        true => waits::print_coverage(),
+        false => coverage::print(world),
+    }
 }
 
 /// Takes the state of the cluster before the round, and returns the one after it.
@@ -183,7 +186,14 @@ async fn take_over_if_needed(world: &World, takeovers: &mut Vec<Takeover>) -> Re
             host,
             time: executor::now(),
         });
-        operator::attempt(world, host, "CLUSTER FAILOVER TAKEOVER").await;
+        let reply = world.call(host, "CLUSTER FAILOVER TAKEOVER").await;
+        note(format!("node {host} is asked to take over: {reply:?}"));
+        if let Err(error) = reply {
+            let nodes = health::nodes(world, host).await?;
+            if let Some(better) = nodes.iter().find(|it| error.contains(&it.id)) {
+                operator::attempt(world, better.host, "CLUSTER FAILOVER TAKEOVER").await;
+            }
+        }
         sleep(300 * MS..600 * MS).await;
     }
     Ok(())

@@ -38,6 +38,8 @@ pub struct Setup {
     /// `None` without an AOF.
     pub appendfsync: Option<&'static str>,
     pub arguments: String,
+    /// See `waits.rs`.
+    pub forces_waits: bool,
 }
 
 pub fn is_lossless(seed: u64) -> bool {
@@ -46,7 +48,7 @@ pub fn is_lossless(seed: u64) -> bool {
 
 impl Setup {
     /// Also returns the generator for the rest of the run.
-    pub fn choose(seed: u64) -> (Self, Random) {
+    pub fn choose(seed: u64, forces_waits: bool) -> (Self, Random) {
         let mut random = Random(Random(seed).bits());
         let mode = match is_lossless(seed) {
             true => Mode::Lossless,
@@ -108,7 +110,14 @@ impl Setup {
                 arguments += " --min-replicas-to-write 1";
             }
         }
+        if forces_waits {
+            arguments += " --maxmemory-policy volatile-random --maxmemory-eviction-tenacity 0";
+            if random.one_in(2) {
+                arguments += " --tier-stress yes --tier-dir . --tier-max-size 24mb";
+            }
+        }
         let setup = Setup {
+            forces_waits,
             mode,
             groups,
             appendfsync,
@@ -151,6 +160,9 @@ impl Setup {
         kernel.network.latency = random.pick(&[100 * US, 500 * US, 3 * MS]);
         kernel.network.window = random.pick(&[8 << 10, 64 << 10, 1 << 20]);
         kernel.scheduler.preemption_period = random.pick(&[8, 40, 200]);
+        if self.forces_waits {
+            kernel.scheduler.worker_latency = random.pick(&[10 * MS, 30 * MS, 80 * MS]);
+        }
         kernel.random = random;
         let driver = kernel.create_thread(DRIVER);
         kernel.make_current(driver);

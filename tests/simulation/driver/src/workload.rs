@@ -35,6 +35,7 @@ const REFUSALS: &[&str] = &[
     "MASTERDOWN",
     "NOREPLICAS",
     "MISCONF",
+    "OOM",
     "EXECABORT",
 ];
 
@@ -160,6 +161,7 @@ pub struct Client<'a> {
     connections: BTreeMap<usize, Connection>,
     /// The host that is believed to serve each tag.
     routes: [usize; TAGS.len()],
+    has_long_writes: bool,
 }
 
 impl<'a> Client<'a> {
@@ -169,6 +171,16 @@ impl<'a> Client<'a> {
             role,
             connections: BTreeMap::new(),
             routes: [1; TAGS.len()],
+            has_long_writes: false,
+        }
+    }
+
+    /// A writer that begins each pipeline with a long command, and tries `host` first.
+    pub fn with_long_writes(world: &'a World, host: usize) -> Self {
+        Client {
+            routes: [host; TAGS.len()],
+            has_long_writes: true,
+            ..Client::new(world, Role::Writer)
         }
     }
 
@@ -273,7 +285,9 @@ impl<'a> Client<'a> {
             format!("{{{}}}", TAGS[tag].0)
         };
         let mut commands = vec![preamble.to_owned()];
-        if preamble.is_empty() && self.role == Role::Writer && random(|it| it.one_in(2)) {
+        if preamble.is_empty() && self.has_long_writes {
+            commands[0] = crate::waits::long_write(&prefix);
+        } else if preamble.is_empty() && self.role == Role::Writer && random(|it| it.one_in(2)) {
             commands[0] = random(|it| unrecorded_write(it, &prefix));
         }
         let pipeline = world.history.borrow().len();

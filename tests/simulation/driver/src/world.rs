@@ -54,8 +54,13 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(seed: u64, is_verbose: bool, forced_fault: Option<Fault>) -> Self {
-        let (setup, random) = Setup::choose(seed);
+    pub fn new(
+        seed: u64,
+        is_verbose: bool,
+        forced_fault: Option<Fault>,
+        forces_waits: bool,
+    ) -> Self {
+        let (setup, random) = Setup::choose(seed, forces_waits);
         kernel::shared::install(setup.kernel(random));
         World {
             machines: setup.hosts().map(Machine::new).collect(),
@@ -96,7 +101,11 @@ impl World {
 
     /// Starts a server, each time with a newly chosen number of shards.
     pub fn start(&self, host: usize) {
-        let shards = random(|it| it.pick(&[1, 1, 1, 1, 2, 2, 2, 2, 3, 5]));
+        let counts: &[usize] = match self.setup.forces_waits {
+            true => &[1, 2, 2, 2, 3],
+            false => &[1, 1, 1, 1, 2, 2, 2, 2, 3, 5],
+        };
+        let shards = random(|it| it.pick(counts));
         note(format!("node {host} starts with {shards} shards"));
         self.machine(host)
             .start(&format!("{} --shards {shards}", self.setup.arguments));

@@ -44,6 +44,8 @@ pub struct Scheduler {
     pub current: usize,
     /// One in this many system calls is preempted.
     pub preemption_period: usize,
+    /// The longest time that a long command takes. Zero unless waits are forced.
+    pub worker_latency: Time,
     /// The real process and thread ID of a thread that is exiting.
     exiting: Option<(usize, usize)>,
     slice_end: Time,

@@ -116,8 +116,25 @@ pub unsafe fn futex([address, operation, value, timeout, ..]: Args) -> Result<us
     }
     let is_woken = futex_wait(address, time::deadline(timeout as _, clock));
     if is_woken {
+        delay_worker();
         Ok(0)
     } else {
         Err(libc::ETIMEDOUT)
     }
+}
+
+/// Computation takes no virtual time, so a worker that is woken for a job waits instead.
+unsafe fn delay_worker() {
+    let latency = with(|kernel| kernel.scheduler.worker_latency);
+    if latency == 0 {
+        return;
+    }
+    let mut name = [0u8; 16];
+    libc::prctl(libc::PR_GET_NAME, name.as_mut_ptr());
+    let limit = match name {
+        _ if name.starts_with(b"long-command") => latency,
+        _ if name.starts_with(b"tier-read") => latency / 8,
+        _ => return,
+    };
+    block(with(|kernel| kernel.now + kernel.random.range(0..limit)));
 }
