@@ -197,7 +197,9 @@ impl World {
         let machine = &mut self.machines[at];
         machine.startup = data;
         match data {
-            StartupData::Loading | StartupData::Nothing => machine.offset = 0,
+            StartupData::Loading | StartupData::Nothing | StartupData::Repaired => {
+                machine.offset = 0
+            }
             StartupData::UpTo(offset) => machine.offset = offset,
             StartupData::Complete => {}
         }
