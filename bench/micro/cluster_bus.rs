@@ -98,6 +98,7 @@ fn file(count: usize) -> NodesConf {
         migrated_slots: Default::default(),
         rebalance_weight: None,
         is_replaced: false,
+        introductions: Vec::new(),
         nodes: (0..count).map(line).collect(),
         current_epoch: groups as u64,
         last_vote_epoch: 0,
