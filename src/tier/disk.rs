@@ -47,6 +47,8 @@ pub struct Disk {
     pub hints: Hints,
     /// `tier-read-delay`.
     pub read_delay_us: AtomicU64,
+    /// The reads that requests wait for.
+    pub awaited_reads: AtomicUsize,
     pub(super) file: File,
     /// The alignment of reads: 1 without O_DIRECT.
     alignment: usize,
@@ -160,6 +162,7 @@ impl Disk {
         Ok(Arc::new(Disk {
             hints: Hints::new(maxmemory),
             read_delay_us: 0.into(),
+            awaited_reads: 0.into(),
             file,
             alignment,
             overwrites_in_place,

@@ -24,6 +24,10 @@ pub struct Env {
     pub now_ms: i64,
     pub settings: Settings,
     pub observed: Observed,
+    /// This replica is saving its final snapshot. It serves no reads, and must not be promoted.
+    pub is_exiting: bool,
+    /// Until this time the node keeps its suspicions to itself (`Cluster::observe_stall`).
+    pub reports_after_ms: i64,
     pub random: Random,
     pub counters: Counters,
     pub todo: Todo,
@@ -49,6 +53,8 @@ impl Env {
                 startup: StartupData::Complete,
                 primary_seen_ms: None,
             },
+            is_exiting: false,
+            reports_after_ms: 0,
             random,
             counters: Counters::default(),
             todo: Todo::default(),
@@ -56,6 +62,10 @@ impl Env {
             actions: Vec::new(),
             strangers: Seldom::new(),
         }
+    }
+
+    pub fn withholds_reports(&self) -> bool {
+        self.now_ms < self.reports_after_ms
     }
 
     pub fn act(&mut self, action: Action) {

@@ -22,7 +22,11 @@ impl Cluster {
             }) as u16
         };
         let myself = place(self.members.myself, &mut keys);
-        let primary = self.me().primary.map(|key| place(key, &mut keys));
+        let primary = self
+            .me()
+            .primary
+            .filter(|_| !self.env.is_exiting)
+            .map(|key| place(key, &mut keys));
         let mut open: Vec<OpenSlot> = Vec::new();
         let mut under_way: Vec<Slot> = self.members.migrating.keys().copied().collect();
         under_way.extend(self.members.importing.keys());
@@ -86,6 +90,7 @@ impl Cluster {
                 .lossless
                 .missing_primary(&self.members, self.health.is_down),
             is_handing_off: self.jobs.is_handing_off(),
+            is_exiting: self.env.is_exiting,
             hidden: self
                 .jobs
                 .hidden_slots(&self.members.nodes[self.members.primary_of(self.members.myself)]),

@@ -1,4 +1,9 @@
 //! One node, and packets of others made by hand.
+//!
+//! - `interruptions.rs`: a node that restarts or stalls
+
+#[cfg(test)]
+mod interruptions;
 
 use super::super::action::{Action, LinkId, Turn};
 use super::super::address::{IpText, literal};

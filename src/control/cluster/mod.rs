@@ -45,6 +45,7 @@ use crate::base::clock::steady_ms;
 use crate::base::sys;
 use crate::cluster::address::{ClientAddress, IpText};
 use crate::cluster::lossless::file::DurableState;
+use crate::cluster::lossless::policy::DataPosition;
 use crate::cluster::nodes_conf::NodesConf;
 use crate::cluster::slot_map::Endpoint;
 use crate::cluster::{Action, Cluster, LinkId, NodeFlags, Observed, Settings, SlotSet};
@@ -56,6 +57,7 @@ use crate::control::replication::Replication;
 use crate::mesh::message::{BusMessage, CoreAsk, CoreMessage};
 use crate::observe::ClusterView;
 use crate::persistence::aof::set::boot_id;
+use crate::replication::handshake::ExpectedNode;
 
 use super::listen::{Listener, listen_bus};
 use asks::{Counting, Holding, LateReplies};
@@ -81,6 +83,8 @@ pub struct ClusterBoot {
     file: LockedFile,
     conf: Option<NodesConf>,
     lossless: Option<DurableState>,
+    /// The estimated position of the AOF.
+    position: DataPosition,
     boot_id: String,
     listeners: Vec<Listener>,
 }
@@ -117,10 +121,12 @@ impl ClusterBoot {
         let listeners = listen_bus(config, port).map_err(|error| {
             format!("{error} Failed listening on port {port} (cluster bus), aborting.")
         })?;
+        let lossless = raft_file::load(config)?;
         Ok(ClusterBoot {
             file,
             conf,
-            lossless: raft_file::load(config)?,
+            position: raft_file::estimate_position(config, lossless.as_ref()),
+            lossless,
             boot_id: boot_id(),
             listeners,
         })
@@ -272,6 +278,8 @@ impl Bus {
         let primary = cluster.me().primary.filter(|_| cluster.me().is_replica());
         let primary = primary.map(|key| cluster.nodes()[key].address);
         cluster.with_lossless(|it, cx| it.start(cx, boot.lossless));
+        let progress = progress::Progress::new(&cx.config, &boot.boot_id);
+        cluster.with_lossless(|it, _| it.restore_position(boot.position.max(progress.loaded())));
         let seen = cluster.observed();
         let waker = cx.waker.clone();
         let writer = FileWriter::start("nodes-conf", boot.file, move || waker.wake());
@@ -298,7 +306,7 @@ impl Bus {
             silence: None,
             disk: health::DiskMonitor::default(),
             migration: migration::Driver::default(),
-            progress: progress::Progress::new(&cx.config, &boot.boot_id),
+            progress,
             lossless: lossless::Driver::new(boot.boot_id),
             meter: measure::Meter::new(cx),
         };
@@ -368,6 +376,7 @@ impl Bus {
                 .primary_seen_ms()
                 .filter(|_| !self.saves.holds_role_change()),
         };
+        self.cluster.observe_final_save(cx.is_in_final_save);
         if observed != self.seen {
             self.seen = observed;
             self.cache.clear_live();
@@ -414,6 +423,7 @@ impl Bus {
             self.observe_transfers(replication);
             self.drive_lossless(cx, replication, now);
             let turn = self.cluster.end_turn(now);
+            self.share_node_ids(cx, replication);
             // After yielding, the role changes only once nodes.conf is saved.
             let is_demoting = self.cluster.me().is_replica() && !replication.upstream.is_replica();
             cx.may_be_stale = self.cluster.may_be_stale() || cx.may_be_stale && is_demoting;
@@ -437,6 +447,17 @@ impl Bus {
             } else if self.broken.is_empty() {
                 break;
             }
+        }
+    }
+
+    /// Gives replication the IDs by which a replica recognizes its primary.
+    fn share_node_ids(&self, cx: &Context, replication: &mut Replication) {
+        cx.observatory.replication.set_node_id(self.cluster.my_id());
+        if let Some(key) = self.cluster.me().primary {
+            replication.upstream.node = Some(ExpectedNode {
+                id: self.cluster.nodes()[key].id,
+                is_on_bus: self.cluster.members().has_answered(key),
+            });
         }
     }
 

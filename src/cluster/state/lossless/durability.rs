@@ -36,6 +36,12 @@ pub(super) struct Storage {
     retired_ms: Option<i64>,
 }
 
+impl Storage {
+    pub fn is_saving(&self) -> bool {
+        self.saving.is_some()
+    }
+}
+
 impl Lossless {
     /// Draws this node's random numbers on first use.
     pub(super) fn begin_using(&mut self, env: &mut Env) {
@@ -49,6 +55,7 @@ impl Lossless {
     /// Called once at startup, with the content of the file. The caller has removed a proof that does not hold.
     pub fn start(&mut self, cx: &mut Context<'_>, state: Option<DurableState>) {
         self.switch.refuses_clients = self.is_enabled;
+        self.switch.was_member = cx.members.slots.iter().all(Option::is_some);
         if let Some(state) = state.filter(|state| state.member.node == self.node) {
             self.begin_using(cx.env);
             let storage = &mut self.storage;
@@ -110,6 +117,7 @@ impl Lossless {
     pub(in crate::cluster::state) fn leave_group(&mut self, env: &mut Env) {
         if self.is_on() {
             self.end_tenure(env, false);
+            self.copies = Default::default();
             self.storage.incarnation.lineage = env.random.next_u64();
             self.save_now(env);
         }
@@ -119,6 +127,7 @@ impl Lossless {
     pub fn discard_incarnation(&mut self) {
         assert!(!self.has_proof(), "a crash would restore the incarnation");
         self.storage.incarnation.flushes += 1;
+        self.copies = Default::default();
         self.is_dirty = true;
     }
 

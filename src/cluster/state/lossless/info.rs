@@ -18,7 +18,8 @@ impl Lossless {
     ) -> Vec<Location> {
         let keys = nodes
             .filter(|node| members.is_reachable(*node))
-            .filter_map(|node| members.nodes.find(&node));
+            .filter_map(|node| members.nodes.find(&node))
+            .filter(|key| !self.has_left(members, *key));
         keys.map(|key| self.location(&members.nodes[key])).collect()
     }
 
@@ -84,6 +85,11 @@ impl Lossless {
             false => !self.awaits_confirmation(members),
         };
         put("in_sync", &u8::from(is_in_sync));
+        put("data_epoch", &self.copy_position().epoch);
+        put("data_offset", &self.copy_position().offset);
+        if let Some(node) = self.copies.best() {
+            put("best_copy", &node);
+        }
         let mut groups: Vec<_> = record
             .groups
             .iter()

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::Lossless;
 use super::context::Context;
-use crate::cluster::lossless::message::{Envelope, Message, Status};
+use crate::cluster::lossless::message::{Consent, Envelope, Message, Status};
 use crate::cluster::lossless::record::Version;
 use crate::cluster::packet::Kind;
 use crate::cluster::state::NodeKey;
@@ -105,6 +105,11 @@ impl Lossless {
         self.is_dirty = true;
         self.peers.entry(sender).or_default().heard_ms = self.clock.now_ms;
         let is_same_generation = theirs.1.generation == self.record_position().1.generation;
+        if matches!(message, Message::Status(it) if it.consent == Consent::Disabled)
+            && theirs == self.record_position()
+        {
+            self.on_disabled_peer(cx);
+        }
         let agrees = match message {
             Message::Record(record) => return self.learn(cx, record),
             Message::Raft(message) => is_same_generation && self.on_raft_message(cx.env, message),
@@ -179,11 +184,7 @@ impl Lossless {
                 // Not sent with pongs: an older release closes a link on which it gets an unknown message during the handshake.
                 self.tell(cx, sender, Message::Report(self.report(cx.env)));
             }
-            Message::Report(report) => {
-                if self.reports.update(sender, report) {
-                    self.tick_soon(cx.env);
-                }
-            }
+            Message::Report(report) => self.on_report(cx, sender, report),
             Message::HandOver { epoch } => self.on_hand_over(cx.env, sender, epoch),
             Message::Status(_) | Message::Record(_) | Message::Raft(_) | Message::Pong => {}
             Message::Position {
@@ -191,6 +192,7 @@ impl Lossless {
                 position,
                 is_from_files,
             } => self.on_position(cx, member, position, is_from_files),
+            Message::Copy(copy) => self.copies.on_report(sender, copy, self.clock.now_ms),
             Message::Ping => self.tell(cx, sender, Message::Pong),
             Message::Propose { proposal, relay } => self.on_proposal(cx, proposal, relay),
             Message::Heartbeat(heartbeat) => self.on_heartbeat(cx, sender, heartbeat),

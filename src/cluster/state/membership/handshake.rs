@@ -80,7 +80,8 @@ impl Membership {
     /// Begins to watch whether `key`, which this node has met, knows this node too. Each has a handshake of its own with the
     /// other, and one of the two may end without an answer: on a busy machine, or when a link breaks. In Redis 7.2 the cluster
     /// then stays in two parts, of which one does not know the nodes of the other.
-    pub fn introduce(&mut self, env: &Env, key: NodeKey) {
+    pub fn introduce(&mut self, env: &mut Env, key: NodeKey) {
+        env.save_soon();
         self.nodes[key].introduction = Some(Introduction {
             last_ms: env.now_ms,
             left: INTRODUCTIONS,
@@ -90,7 +91,7 @@ impl Membership {
 
     /// `key` has sent a second packet on its link, which it does only if it knows this node. So that it soon learns the same of
     /// this node, it is pinged.
-    fn is_known_to(&mut self, env: &Env, key: NodeKey) {
+    fn is_known_to(&mut self, env: &mut Env, key: NodeKey) {
         if let Some(link) = self.nodes[key].outbound
             && let Some(link) = self.links.get_mut(&link)
             && link.binding == Binding::Unknown
@@ -99,6 +100,7 @@ impl Membership {
         }
         if self.nodes[key].introduction.is_some() {
             self.nodes[key].introduction = None;
+            env.save_soon();
             self.ping_at_once(env, key);
         }
     }
@@ -131,6 +133,7 @@ impl Membership {
         }
         if introduction.left == 0 {
             node.introduction = None;
+            env.save_soon();
             return;
         }
         let link = node.outbound.filter(|link| self.links[link].is_connected);
@@ -146,19 +149,30 @@ impl Membership {
         }
     }
 
-    /// Another node answers at the address of `key`.
-    pub fn on_stranger(&mut self, env: &mut Env, link: LinkId, key: NodeKey) {
+    /// If another node answers at the address of a known one, forgets that address and returns true. The known node then fails like
+    /// any that is silent.
+    pub fn rejects_stranger(&mut self, env: &mut Env, link: LinkId, header: &Header) -> bool {
+        let opened = self.links.get(&link).filter(|of| !of.is_inbound);
+        let is_other = |key: &NodeKey| {
+            let node = &self.nodes[*key];
+            !node.is_in_handshake() && node.id != header.sender
+        };
+        let Some(key) = opened.and_then(|of| of.node).filter(is_other) else {
+            return false;
+        };
         let node = &mut self.nodes[key];
+        node.displaced_ms = env.now_ms;
         node.flags.put(NodeFlags::NO_ADDRESS, true);
         node.address = Address::NONE;
         let text = format!(
             "A different node replied at the address of node {}",
             node.id
         );
-        env.note(log::Level::Debug, text);
+        env.note(log::Level::Info, text);
         self.close_link(env, link);
         env.save_soon();
         env.todo.map = true;
+        true
     }
 
     /// Takes over the address from which `key` has sent a PING.
