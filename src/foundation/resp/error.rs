@@ -579,6 +579,19 @@ impl ErrorReply {
         Self::text(text)
     }
 
+    /// An invalid value of a filter of CLIENT LIST.
+    pub fn client_filter(name: &str, problem: &str) -> Self {
+        Self::text(format!("ERR {name} {problem}").into_bytes())
+    }
+
+    /// CLIENT LIST FLAGS and CAPA.
+    pub fn unknown_client_letters(name: &str, letters: &[u8]) -> Self {
+        let letters = Self::excerpt(letters);
+        Self::text(
+            format!("ERR Unknown {name} found in the provided filter: {letters}").into_bytes(),
+        )
+    }
+
     /// CLIENT LIST TYPE and CLIENT KILL TYPE.
     pub fn unknown_client_type(name: &[u8]) -> Self {
         Self::text(
