@@ -467,6 +467,29 @@ pub struct ClientFilter {
     pub until_ms: Option<i64>,
     /// Not this client.
     pub not: Option<u64>,
+    /// For CLIENT LIST: properties that a client must have (true) or lack (false).
+    pub properties: Vec<(ClientProperty, bool)>,
+}
+
+/// What a filter of CLIENT LIST tests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ClientProperty {
+    /// The IDs are sorted.
+    IdAmong(Vec<u64>),
+    Kind(ClientKind),
+    Peer(Vec<u8>),
+    Local(Vec<u8>),
+    Ip(Vec<u8>),
+    User(Vec<u8>),
+    Name(Vec<u8>),
+    LibraryName(Vec<u8>),
+    LibraryVersion(Vec<u8>),
+    Db(u32),
+    /// All of these letters.
+    Flags(Vec<u8>),
+    Capabilities(Vec<u8>),
+    /// A time of the steady clock, in milliseconds.
+    IdleSince(i64),
 }
 
 /// Client kinds of CLIENT LIST TYPE, CLIENT KILL TYPE and the output buffer limits.
