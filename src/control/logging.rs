@@ -101,6 +101,9 @@ fn tell_syslog(level: Level, line: &str) {
     };
 }
 
+/// The `target` of a line that tools match together with its level sign. It is written without the core's name.
+pub const VERBATIM: &str = "verbatim";
+
 static STARTED: Mutex<bool> = Mutex::new(false);
 
 /// Whether lines bear the letter of a replica.
@@ -282,10 +285,13 @@ pub fn start(level: LogLevel, file: Option<&Path>) -> io::Result<()> {
         );
         let thread = std::thread::current();
         let core = logged_at.map_or(thread.name().unwrap_or("main"), |_| "control");
-        tell_syslog(record.level(), &format!("{core}: {}", record.args()));
+        let message = match record.target() {
+            VERBATIM => record.args().to_string(),
+            _ => format!("{core}: {}", record.args()),
+        };
+        tell_syslog(record.level(), &message);
         let format = FORMAT.load(Relaxed);
         if format != LogFormat::Legacy as u8 {
-            let message = format!("{core}: {}", record.args());
             let line = match format == LogFormat::Json as u8 {
                 true => json_object(record.level(), &now, &message),
                 false => named_values(record.level(), &now, &message),
@@ -294,14 +300,13 @@ pub fn start(level: LogLevel, file: Option<&Path>) -> io::Result<()> {
         }
         writeln!(
             out,
-            "{}:{} {now} {sign} {core}: {}",
+            "{}:{} {now} {sign} {message}",
             std::process::id(),
             match (IS_SENTINEL.load(Relaxed), IS_REPLICA.load(Relaxed)) {
                 (true, _) => 'X',
                 (_, true) => 'S',
                 _ => 'M',
             },
-            record.args()
         )
     });
     match file {
