@@ -4,6 +4,9 @@ use super::NodeId;
 use super::address::Address;
 use super::migration::Secret;
 
+/// Begins the secret of this version. Each revision of the query protocol extends the prefix of the previous one.
+pub const REVISION: &[u8] = b"query-2:rev-3:";
+
 /// Whether a node takes part in distributed queries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
@@ -30,4 +33,12 @@ pub struct Member {
     pub is_failing: bool,
     /// How to authenticate with it.
     pub access: Access,
+}
+
+impl Member {
+    /// Whether it runs, and takes part in queries with a revision before this one.
+    pub fn predates(&self, revision: &[u8]) -> bool {
+        !self.is_failing
+            && matches!(self.access, Access::Granted(secret) if !secret.0.starts_with(revision))
+    }
 }
