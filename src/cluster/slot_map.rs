@@ -359,9 +359,20 @@ impl SlotMap {
             .any(|it| it.access == Access::Unsupported && (it.has_slots || !it.is_failing))
     }
 
+    /// Whether such a node keeps the others from sharing definitions and queries. It does if it has slots, and for Slotwise 0.3 always.
+    pub fn prevents_sharing(&self) -> bool {
+        self.is_mixed()
+            && self.facts.members.iter().any(|it| {
+                it.access == Access::Unsupported && it.has_slots
+                    || it.predates(super::members::REVISION)
+            })
+    }
+
     /// Whether several primaries share index definitions and queries.
     pub fn shares_catalog(&self) -> bool {
-        self.facts.members.iter().filter(|it| it.is_primary).count() > 1 && !self.is_mixed()
+        let members = self.facts.members.iter();
+        let primaries = members.filter(|it| it.is_primary && it.access != Access::Unsupported);
+        primaries.count() > 1 && !self.prevents_sharing()
     }
 
     /// Whether clients may stay subscribed to the slot's sharded channels. ASKING admits them while the slot is imported.
