@@ -121,7 +121,7 @@ impl Shard {
         let mut loads = Loads::default();
         let (shards, own) = (self.keyspace.shards(), self.index);
         // The nodes of a mixed cluster do not share definitions, so an index would not follow its slots.
-        let mixed = self.slot_map.as_ref().filter(|map| map.is_mixed());
+        let mixed = self.slot_map.as_ref().filter(|map| map.prevents_sharing());
         let needed = || {
             mixed
                 .into_iter()
