@@ -578,10 +578,9 @@ impl Replication {
             place,
             socket: ReplicaSocket::new(socket),
             client,
-            translator: facts
-                .is_valkey()
-                .then(Translator::default)
-                .or_else(|| is_redis_node.then(Translator::for_redis)),
+            translator: facts.is_valkey().then(Translator::default).or_else(|| {
+                (cx.config.cluster_enabled && !facts.is_slotwise).then(Translator::for_redis)
+            }),
             facts,
             is_legacy: request == SyncRequest::Legacy,
             stage: Stage::Asks,
