@@ -1,7 +1,7 @@
 //! Converts the CBOR (RFC 8949) in which Redis 8.8 stores a JSON document to JSON text, while it arrives.
 //!
 //! Redis writes definite lengths only. An array of numbers may be a little-endian typed array (RFC 8746): a tag, and a byte
-//! string with the elements. A narrow float becomes the shortest decimal that identifies it in its type, as Redis prints it.
+//! string with the elements. A narrow float keeps its exact value, although Redis prints fewer digits for a whole array.
 
 use crate::structures::json::{DEPTH_MAX, Number, Precision, write_string};
 
@@ -64,10 +64,7 @@ impl Element {
         match self {
             Element::Unsigned(_) => Number::from(bits).write(out),
             Element::Signed(_) => Number::Int((bits << unused) as i64 >> unused).write(out),
-            Element::Float(precision) => {
-                let shortest = precision.shorten(float(precision, bits));
-                write_float(shortest.unwrap_or(f64::NAN), out);
-            }
+            Element::Float(precision) => write_float(float(precision, bits), out),
         }
     }
 }

@@ -142,9 +142,9 @@ fn cbor_of_each_kind_is_read() {
             b"\x82\xd8\x45\x42\x00\x80\xd8\x4e\x44\xfe\xff\xff\xff",
             "[[32768],[-2]]",
         ),
-        (b"\xd8\x54\x44\x66\x2e\x00\x3c", "[0.1,1.0]"),
-        (b"\xda\x00\x01\x00\x00\x42\xcd\x3d", "[0.1]"),
-        (b"\xd8\x55\x44\xcd\xcc\xcc\x3d", "[0.1]"),
+        (b"\xd8\x54\x44\xd2\x5b\x00\x3c", "[250.25,1.0]"),
+        (b"\xda\x00\x01\x00\x00\x42\xcd\x3d", "[0.10009765625]"),
+        (b"\xd8\x55\x44\xcd\xcc\xcc\x3d", "[0.10000000149011612]"),
         (b"\xd8\x56\x40", "[]"),
     ];
     for (cbor, text) in cases {
