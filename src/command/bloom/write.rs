@@ -192,8 +192,13 @@ fn add_with(
 
 fn add(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let defaults = |config: &Config| Some(Parameters::defaults(config));
+    let is_propagated = shard.replaying || args.caller.primary;
     add_with(shard, args, defaults, |filter, additions| {
-        let is_new = filter.add(args.get(2), additions.budget)?;
+        let is_new = match filter.add(args.get(2), additions.budget) {
+            // Redis propagates an item that its own filter has refused too.
+            Err(AddError::Full) if is_propagated => false,
+            result => result?,
+        };
         reply.boolean(is_new);
         Ok(is_new)
     })

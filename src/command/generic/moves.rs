@@ -275,7 +275,11 @@ fn copy(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
     if entry.expire_at() != found.expire_at() {
         entry.set_expire_at(found.expire_at()); // it has changed while a worker made the copy
     }
-    let together = shards.together(&from, &to);
+    // A Redis replica refuses to copy the other module types.
+    let is_replayable = shards.together(&from, &to)
+        && entry.boxed().is_none_or(|it| {
+            it.module().is_none() || matches!(it, Value::Json(_) | Value::Series(_))
+        });
     let target = shards.of(&to);
     let replaced = is_taken
         .then(|| target.delete_replaced(to_db, &to))
@@ -284,7 +288,7 @@ fn copy(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
     settle(target, to_db, &to, entry);
     target.changed(to_db, &to, Class::Generic, "copy_to");
     target.notify_replaced(to_db, &to, replaced);
-    if !together {
+    if !is_replayable {
         target.record_value(to_db, &to);
     }
     reply.integer(1);
