@@ -5,6 +5,7 @@ use crate::base::number::{format_u64, parse_u64_loose};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::structures::listpack::{Item, TextBuffer};
+use crate::structures::table::position_of;
 
 use super::parse;
 
@@ -23,6 +24,12 @@ pub(super) fn cursor(args: &Args<'_>, index: usize) -> Result<u64, ErrorReply> {
         text => parse_u64_loose(text),
     };
     cursor.ok_or(ErrorReply::INVALID_CURSOR)
+}
+
+/// Converts a position in a hash table to a client's cursor, or back. With its bits reversed a position is about a bucket number, so
+/// it fits the 32-bit integers and Lua numbers in which applications keep cursors.
+pub(super) fn reversed(position: u64) -> u64 {
+    position_of(position)
 }
 
 /// The options of a scan of one key.
@@ -89,14 +96,14 @@ impl<'a> ScanOptions<'a> {
     /// Calls `step` with a cursor until enough has been seen or the scan is over. `step` visits one part, answers the
     /// next cursor and how many elements it saw. The result is the cursor to reply.
     pub fn walk(&self, cursor: u64, mut step: impl FnMut(u64) -> (u64, u64)) -> u64 {
-        let mut cursor = cursor;
+        let mut cursor = reversed(cursor);
         let mut parts = self.count.saturating_mul(SCAN_PARTS_PER_COUNT);
         let mut seen = 0;
         loop {
             let (next, more) = step(cursor);
             (cursor, seen, parts) = (next, seen + more, parts - 1);
             if cursor == 0 || seen >= self.count || parts == 0 {
-                return cursor;
+                return reversed(cursor);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Looking through the keyspace: SCAN, KEYS, RANDOMKEY.
 //!
-//! **The cursor of SCAN** is `position << 14 | slot`: a place in the order of one slot's table (38 bits, see
-//! `structures/table.rs`) and the slot, 52 bits in all, because some clients read a cursor as a double. The order is
+//! **The cursor of SCAN** is `bucket << 14 | slot`, where `bucket` is the bit-reversed position in that slot's table (see
+//! `structures/table.rs`). It has at most 52 bits, because some clients read a cursor as a double. The order is
 //! shard, slot, position; 0 is the beginning and the end. A call goes on within one shard, from slot to slot, empty
 //! ones skipped; where the shard has no more, the cursor is the first slot of the next shard, whose number is that
 //! shard's index. Only the call that begins goes on from shard to shard. So every cursor names a slot of the shard that must go on, [`cursor_slot`] is all that routing needs
@@ -11,6 +11,7 @@
 use crate::base::glob;
 use crate::base::number::{format_u64, parse_i64};
 use crate::base::slot::{SLOTS, Slot};
+use crate::command::scan::reversed;
 use crate::command::spec::{Extent, Scope};
 use crate::keyspace::cold::ColdEntry;
 use crate::keyspace::listing::Place;
@@ -18,7 +19,6 @@ use crate::keyspace::{KeyEntry, Keyspace};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Shard, Shards};
-use crate::structures::table::CURSOR_BITS;
 
 use super::list_keys::long_scan;
 use crate::command::spec::{Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, Run};
@@ -123,13 +123,13 @@ pub(super) fn slot_of(cursor: u64) -> Slot {
 
 /// The place that a cursor names in the keyspace that has its slot.
 pub(super) fn place_of(keyspace: &Keyspace, cursor: u64) -> Place {
-    let position = (cursor >> SLOT_BITS) % (1 << CURSOR_BITS);
+    let position = reversed(cursor >> SLOT_BITS);
     (keyspace.table_index(slot_of(cursor)), position)
 }
 
 /// The cursor for a place in a keyspace.
 pub(super) fn cursor_at(keyspace: &Keyspace, (table, position): Place) -> u64 {
-    position << SLOT_BITS | u64::from(keyspace.slot_at(table))
+    reversed(position) << SLOT_BITS | u64::from(keyspace.slot_at(table))
 }
 
 /// Reads a cursor as C's `strtoul` does, which Redis hands it to: nothing at all is 0, and a sign is allowed. Leading
@@ -463,7 +463,7 @@ mod tests {
         loop {
             let mut found = bulks(&h.line(format!("SCAN {cursor} {options}").trim_end()));
             cursor = found.remove(0);
-            assert!(cursor.parse::<u64>().unwrap() < 1 << 53);
+            assert!(cursor.parse::<u64>().unwrap() < 1 << 31);
             all.extend(found);
             if cursor == "0" {
                 return all;
