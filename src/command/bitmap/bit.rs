@@ -203,6 +203,8 @@ fn bit_range(start: i64, end: i64, in_bits: bool, length: usize) -> Option<(u64,
 fn bitcount(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let range = || match args.len() {
         2 => Ok(None),
+        // Valkey 8 makes the end optional.
+        3 => Ok(Some((parse::integer(args, 2)?, -1, Ok(false)))),
         4 | 5 => Ok(Some((
             parse::integer(args, 2)?,
             parse::integer(args, 3)?,

@@ -62,7 +62,8 @@ fn bits_of_ranges_are_counted() {
         BITCOUNT k -100 0 => :4
         BITCOUNT none a b c d => -ERR syntax error
         BITCOUNT none 0 1 => :0
-        BITCOUNT k 1 => -ERR syntax error
+        BITCOUNT k 1 => :22
+        BITCOUNT k -1 => :4
         BITCOUNT k 1 2 nibble => -ERR syntax error
         BITCOUNT k a 2 => -ERR value is not an integer or out of range
         ",

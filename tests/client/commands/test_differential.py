@@ -87,8 +87,8 @@ REDIS_8_TWINS = {(b"listpackex", b"listpack"), (b"raw", b"embstr"), (b"embstr", 
 # What may be met beside these in rounds that are not strict (see HINTED).
 HINTED_TWINS = {(b"listpack", b"skiplist"), (b"listpack", b"hashtable"), (b"intset", b"listpack"), (b"intset", b"hashtable"),
                 (b"hashtable", b"intset"), (b"skiplist", b"listpack")}
-# Commands that 7.2 takes with a number of words for which 7.0 has another error: not sent so.
-NEWER_WORDS = {("ZRANK", 3), ("ZREVRANK", 3)}
+# Commands that 7.2 or Valkey takes with a number of words for which 7.0 has another error: not sent so.
+NEWER_WORDS = {("ZRANK", 3), ("ZREVRANK", 3), ("BITCOUNT", 2)}
 # An extra argument would become the timeout of these, and 0 means for ever.
 TIMEOUT_LAST = {"BLPOP", "BRPOP", "BZPOPMIN", "BZPOPMAX"}
 BLOCKING = TIMEOUT_LAST | {"BLMPOP", "BZMPOP", "BLMOVE", "BRPOPLPUSH"}
