@@ -535,17 +535,7 @@ fn client_info(context: &mut Context<'_>, _: &Args<'_>, _: &mut Reply<'_>) -> Ou
 }
 
 fn client_list(context: &mut Context<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
-    let mut filter = ClientFilter::default();
-    if args.len() == 4 && args.is(2, "TYPE") {
-        filter.kind = Some(kind_named(args.get(3))?);
-    } else if args.len() > 3 && args.is(2, "ID") {
-        for id in args.iter_from(3) {
-            let id = parse_i64(id).ok_or(ErrorReply::INVALID_CLIENT_ID)?;
-            filter.ids.push(id as u64);
-        }
-    } else if args.len() != 2 {
-        return Err(ErrorReply::SYNTAX);
-    }
+    let filter = super::list_filter::parse(context, args)?;
     Ok(list(context, filter))
 }
 
@@ -583,12 +573,12 @@ fn list_reply(
 }
 
 /// The kind of clients that a word means, in any case.
-fn kind_named(word: &[u8]) -> Result<ClientKind, ErrorReply> {
+pub(super) fn kind_named(word: &[u8]) -> Result<ClientKind, ErrorReply> {
     match word.to_ascii_lowercase().as_slice() {
         b"normal" => Ok(ClientKind::Normal),
         b"slave" | b"replica" => Ok(ClientKind::Replica),
         b"pubsub" => Ok(ClientKind::PubSub),
-        b"master" => Ok(ClientKind::Primary),
+        b"master" | b"primary" => Ok(ClientKind::Primary),
         _ => Err(ErrorReply::unknown_client_type(word)),
     }
 }
@@ -763,8 +753,14 @@ fn client_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outc
                 ],
             ),
             (
-                "LIST [TYPE (NORMAL|MASTER|REPLICA|PUBSUB) | ID <client-id> [...]]",
-                &["Lists connections, one per line, optionally filtered by type or ID."],
+                "LIST [<option> <value> [...]]",
+                &[
+                    "Lists the connections that match all filters, one per line:",
+                    "* ID <client-id> [...], TYPE (NORMAL|MASTER|REPLICA|PUBSUB), ADDR, LADDR, IP, USER, NAME, LIB-NAME, LIB-VER, DB, FLAGS, CAPA",
+                    "* any of these after NOT-, such as NOT-TYPE",
+                    "* MAXAGE <seconds>, IDLE <seconds>: connected or idle for at least this long",
+                    "* SKIPME (YES|NO): skips this connection (default: no)",
+                ],
             ),
             ("NO-EVICT (ON|OFF)", &["Exempts this connection from eviction."]),
             ("NO-TOUCH (ON|OFF)", &["Stops this connection's reads from updating LRU or LFU data."]),

@@ -2,6 +2,7 @@
 
 use smallvec::SmallVec;
 
+use super::list_filter::has_property;
 use crate::command::client::Client;
 use crate::mesh::message::ClientFilter;
 use crate::pubsub::Topic;
@@ -127,7 +128,7 @@ pub fn client_line(client: &Client, facts: &ConnectionFacts, now_ms: i64) -> Vec
 }
 
 /// The letters of `flags=`, in Redis's order.
-fn flags(client: &Client, facts: &ConnectionFacts) -> SmallVec<[u8; 16]> {
+pub(super) fn flags(client: &Client, facts: &ConnectionFacts) -> SmallVec<[u8; 16]> {
     let broken = client
         .watching
         .as_ref()
@@ -146,6 +147,7 @@ fn flags(client: &Client, facts: &ConnectionFacts) -> SmallVec<[u8; 16]> {
         (broken, 'd'),
         (facts.closing || client.closing, 'c'),
         (client.unix, 'U'),
+        (client.readonly, 'r'),
         (client.no_evict, 'e'),
         (client.no_touch, 'T'),
     ];
@@ -166,7 +168,9 @@ pub fn list_lines(
     now_ms: i64,
     lines: &mut Vec<(u64, Vec<u8>)>,
 ) {
-    if !client.fits(filter) {
+    let passes =
+        |(property, is_wanted): &(_, bool)| has_property(client, facts, property) == *is_wanted;
+    if !client.fits(filter) || !filter.properties.iter().all(passes) {
         return;
     }
     let line = client_line(client, facts, now_ms);

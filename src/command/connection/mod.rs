@@ -1,10 +1,12 @@
 //! Connection commands: who the client is, which protocol and database it uses. CLIENT is in `client.rs`, its lines in
 //! `line.rs`.
 //!
+//! - `list_filter.rs`: the filters of CLIENT LIST
 //! - `tracking.rs`: CLIENT TRACKING and what belongs to it: caches of clients, told when keys change
 
 mod client;
 mod line;
+mod list_filter;
 mod tracking;
 
 pub use line::{ConnectionFacts, client_line, list_lines};

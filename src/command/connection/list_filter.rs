@@ -1,0 +1,154 @@
+//! The filters of CLIENT LIST: Redis's TYPE and ID, and those that Valkey 9 adds. A client must pass all of them.
+
+use super::client::kind_named;
+use super::line::{ConnectionFacts, flags};
+use crate::base::number::parse_i64;
+use crate::command::client::{Client, Context};
+use crate::mesh::message::{ClientFilter, ClientProperty};
+use crate::resp::ErrorReply;
+use crate::resp::request::Args;
+
+/// The flags of Valkey. No client has some of them here.
+const FLAGS: &[u8] = b"OSMPxbtRBdcuAUreTIiEN";
+
+pub(super) fn parse(context: &Context<'_>, args: &Args<'_>) -> Result<ClientFilter, ErrorReply> {
+    let (mut filter, mut rest) = (ClientFilter::default(), args.iter_from(2).peekable());
+    let mut excluded_ids = Vec::new();
+    while let Some(option) = rest.next() {
+        let (option, value) = (
+            option.to_ascii_uppercase(),
+            rest.next().ok_or(ErrorReply::SYNTAX)?,
+        );
+        let time_ago = |name| {
+            let seconds = parse_i64(value).ok_or_else(|| {
+                ErrorReply::client_filter(name, "is not an integer or out of range")
+            })?;
+            match seconds > 0 {
+                true => Ok(context
+                    .core
+                    .steady_ms
+                    .saturating_sub(seconds.saturating_mul(1000))),
+                false => Err(ErrorReply::client_filter(name, "should be greater than 0")),
+            }
+        };
+        match &option[..] {
+            b"ID" | b"NOT-ID" => {
+                let ids = if option == b"ID" {
+                    &mut filter.ids
+                } else {
+                    &mut excluded_ids
+                };
+                ids.push(parse_i64(value).ok_or(ErrorReply::INVALID_CLIENT_ID)? as u64);
+                while let Some(id) = rest.peek().and_then(|it| parse_i64(it)) {
+                    ids.push(id as u64);
+                    rest.next();
+                }
+                if rest.len() == 1 {
+                    return Err(ErrorReply::INVALID_CLIENT_ID);
+                }
+            }
+            b"SKIPME" if value.eq_ignore_ascii_case(b"YES") => filter.not = Some(context.client.id),
+            b"SKIPME" if value.eq_ignore_ascii_case(b"NO") => filter.not = None,
+            b"MAXAGE" => filter.until_ms = Some(time_ago("maxage")?),
+            b"IDLE" => require(
+                &mut filter,
+                ClientProperty::IdleSince(time_ago("idle")?),
+                true,
+            ),
+            option => {
+                let negated = option.strip_prefix(b"NOT-");
+                let property = parse_property(context, negated.unwrap_or(option), value)?;
+                require(&mut filter, property, negated.is_none());
+            }
+        }
+    }
+    excluded_ids.sort_unstable();
+    require(&mut filter, ClientProperty::IdAmong(excluded_ids), false);
+    Ok(filter)
+}
+
+/// A repeated option replaces the earlier one.
+fn require(filter: &mut ClientFilter, property: ClientProperty, is_wanted: bool) {
+    let kind = std::mem::discriminant(&property);
+    filter
+        .properties
+        .retain(|it| (std::mem::discriminant(&it.0), it.1) != (kind, is_wanted));
+    filter.properties.push((property, is_wanted));
+}
+
+fn parse_property(
+    context: &Context<'_>,
+    option: &[u8],
+    value: &[u8],
+) -> Result<ClientProperty, ErrorReply> {
+    let letters = |name, known: &[u8]| match value.iter().all(|it| known.contains(it)) {
+        true => Ok(known
+            .iter()
+            .copied()
+            .filter(|it| value.contains(it))
+            .collect()),
+        false => Err(ErrorReply::unknown_client_letters(name, value)),
+    };
+    Ok(match option {
+        b"TYPE" => ClientProperty::Kind(kind_named(value)?),
+        b"ADDR" => ClientProperty::Peer(value.to_vec()),
+        b"LADDR" => ClientProperty::Local(value.to_vec()),
+        b"IP" => ClientProperty::Ip(value.to_vec()),
+        b"USER" if context.core.users.get(value).is_none() => {
+            return Err(ErrorReply::no_such_user(value));
+        }
+        b"USER" => ClientProperty::User(value.to_vec()),
+        b"NAME" => ClientProperty::Name(value.to_vec()),
+        b"LIB-NAME" => ClientProperty::LibraryName(value.to_vec()),
+        b"LIB-VER" => ClientProperty::LibraryVersion(value.to_vec()),
+        b"FLAGS" => ClientProperty::Flags(letters("flags", FLAGS)?),
+        b"CAPA" => ClientProperty::Capabilities(letters("capa", b"r")?),
+        b"DB" => {
+            let last = context.core.config.databases as i64 - 1;
+            match parse_i64(value) {
+                Some(db) if (0..=last).contains(&db) => ClientProperty::Db(db as u32),
+                Some(_) => {
+                    return Err(ErrorReply::client_filter(
+                        "DB",
+                        &format!("number should be between 0 and {last}"),
+                    ));
+                }
+                None => {
+                    return Err(ErrorReply::client_filter(
+                        "DB",
+                        "is not an integer or out of range",
+                    ));
+                }
+            }
+        }
+        _ => return Err(ErrorReply::SYNTAX),
+    })
+}
+
+pub(super) fn has_property(
+    client: &Client,
+    facts: &ConnectionFacts,
+    property: &ClientProperty,
+) -> bool {
+    match property {
+        ClientProperty::IdAmong(ids) => ids.binary_search(&client.id).is_ok(),
+        ClientProperty::Kind(kind) => client.kind() == *kind,
+        ClientProperty::Peer(address) => client.peer.as_bytes() == address,
+        ClientProperty::Local(address) => client.local.as_bytes() == address,
+        ClientProperty::Ip(ip) => client
+            .peer
+            .rsplit_once(':')
+            .is_some_and(|(host, _)| host.trim_matches(['[', ']']).as_bytes() == ip),
+        ClientProperty::User(name) => client.user.name() == &name[..],
+        ClientProperty::Name(name) => client.name[..] == name[..],
+        ClientProperty::LibraryName(name) => client.lib_name[..] == name[..],
+        ClientProperty::LibraryVersion(version) => client.lib_version[..] == version[..],
+        ClientProperty::Db(db) => client.db == *db,
+        ClientProperty::Flags(letters) => {
+            let flags = flags(client, facts);
+            letters.iter().all(|it| flags.contains(it))
+        }
+        ClientProperty::Capabilities(letters) => letters.is_empty() || client.redirects,
+        ClientProperty::IdleSince(time_ms) => client.active_ms <= *time_ms,
+    }
+}
