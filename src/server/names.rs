@@ -28,6 +28,15 @@ pub(super) fn mode(program: &OsStr) -> Mode {
     }
 }
 
+/// The product that `--version` names. Tools that run `redis-server --version` look for Redis's text.
+pub(super) fn product(program: &OsStr) -> &'static str {
+    match file_name(program) {
+        "redis-server" | "redis-sentinel" => "Redis",
+        "valkey-server" | "valkey-sentinel" => "Valkey",
+        _ => "Slotwise",
+    }
+}
+
 /// Gives the process its own name for pgrep and top. The tarball starts it through the bundled dynamic loader, and the kernel
 /// names the process after that.
 pub(super) fn name_process(program: &OsStr) {
