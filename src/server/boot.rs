@@ -77,7 +77,8 @@ pub fn main() -> ExitCode {
         Invocation::Version => {
             // Test tools take the first number for the version of Redis whose commands they may use.
             println!(
-                "Slotwise server v={} malloc=jemalloc bits=64 slotwise={}",
+                "{} server v={} malloc=jemalloc bits=64 slotwise={}",
+                names::product(&program),
                 CompatVersion::default().in_full(),
                 env!("CARGO_PKG_VERSION")
             );
@@ -592,6 +593,15 @@ fn run(
     if outcome.is_ok() {
         logs::tell_way_back(&config);
         log::info!("Ready to accept connections on port {port}");
+        // Test harnesses wait for these lines of Redis.
+        let transports = [
+            ("tcp", config.port != 0),
+            ("unix", config.unixsocket.is_some()),
+            ("tls", config.tls_port != 0),
+        ];
+        for (transport, _) in transports.iter().filter(|it| it.1) {
+            log::info!(target: logging::VERBATIM, "Ready to accept connections {transport}");
+        }
         if supervised == Supervised::Systemd {
             sys::notify_systemd("STATUS=Ready to accept connections\nREADY=1\n");
         }
