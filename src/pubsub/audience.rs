@@ -13,8 +13,8 @@ use std::sync::{Arc, OnceLock};
 use hashbrown::HashSet;
 use smallvec::SmallVec;
 
+use super::patterns::Patterns;
 use super::subscriptions::Topic;
-use crate::base::glob;
 use crate::base::maps::is_sparse;
 
 /// Cores, ascending.
@@ -83,6 +83,7 @@ impl Eq for Entry {}
 #[derive(Debug, Default)]
 pub struct Audience {
     topics: [HashSet<Entry>; 3],
+    patterns: Patterns<Entry>,
 }
 
 impl Audience {
@@ -100,6 +101,9 @@ impl Audience {
         }
         if counts.is_empty() {
             names.remove(&*change.name);
+            if change.topic == Topic::Pattern {
+                self.patterns.remove(&change.name);
+            }
             if is_sparse(names.len(), names.capacity()) {
                 names.shrink_to_fit();
             }
@@ -107,11 +111,15 @@ impl Audience {
         }
         let new = || Entry(Arc::new((change.name.clone(), counts.clone())));
         let shared = change.entry.get_or_init(new);
-        names.replace(if *shared.counts() == counts {
+        let entry = if *shared.counts() == counts {
             shared.clone()
         } else {
             new()
-        });
+        };
+        if change.topic == Topic::Pattern {
+            self.patterns.insert(entry.clone());
+        }
+        names.replace(entry);
     }
 
     /// Whether there is no subscription at all.
@@ -166,11 +174,9 @@ impl Audience {
             on(entry.counts());
         }
         if topic == Topic::Channel {
-            for pattern in &self.topics[Topic::Pattern as usize] {
-                if glob::matches(pattern.name(), channel, false) {
-                    on(pattern.counts());
-                }
-            }
+            self.patterns
+                .matching(channel)
+                .for_each(|pattern| on(pattern.counts()));
         }
     }
 }

@@ -9,11 +9,13 @@
 //! - `listeners.rs`: the subscriptions that can receive keyspace notifications
 //! - `message.rs`: messages as clients read them
 //! - `notifications.rs`: keyspace and subkey notifications
+//! - `patterns.rs`: finds the patterns that match a channel
 
 mod audience;
 mod listeners;
 mod message;
 mod notifications;
+mod patterns;
 mod pushes;
 mod registry;
 mod subscriptions;

@@ -59,6 +59,22 @@ pub fn is_pattern(text: &[u8]) -> bool {
     text.iter().any(|byte| matches!(byte, b'*' | b'?' | b'['))
 }
 
+/// For each element of a pattern, the byte that it stands for; `None` for a wildcard or a class.
+pub fn literals(pattern: &[u8]) -> impl Iterator<Item = Option<u8>> {
+    let mut at = 0;
+    std::iter::from_fn(move || {
+        let literal;
+        (literal, at) = match pattern[at..] {
+            [] => return None,
+            [b'*' | b'?', ..] => (None, at + 1),
+            [b'[', ..] => (None, class(pattern, at + 1, 0, false).1),
+            [b'\\', byte, ..] => (Some(byte), at + 2),
+            [byte, ..] => (Some(byte), at + 1),
+        };
+        Some(literal)
+    })
+}
+
 #[inline]
 fn skip_stars(pattern: &[u8], mut at: usize) -> usize {
     while pattern.get(at) == Some(&b'*') {
