@@ -4,7 +4,7 @@
 //! each value a few times always fits.
 
 use super::error::JsonError;
-use super::view::Json;
+use super::view::{Json, Stored};
 
 /// Units for any document.
 const UNITS_BASE: usize = 1 << 22;
@@ -90,6 +90,15 @@ impl Budget {
         } else {
             0
         })
+    }
+
+    /// Charges a short budget for reaching a packed array, which an edit has to unpack.
+    #[inline]
+    pub(super) fn charge_unpacking(&mut self, value: Json<'_>) -> Result<(), JsonError> {
+        match value.0 {
+            Stored::Packed(array) if self.is_short => self.charge(array.len()),
+            _ => Ok(()),
+        }
     }
 
     /// For a write from the AOF or a primary, which has been accepted before and must not fail now.

@@ -12,6 +12,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::container::Container;
+use super::packed::PackedArray;
 use super::text::{self, Escaped};
 use super::view::{Json, Stored};
 use crate::structures::thin::capacity;
@@ -30,6 +31,7 @@ pub(super) enum Node {
     /// Canonical text: a long string, or the root of a small document.
     Text(Arc<Vec<u8>>),
     Container(Arc<Container>),
+    Packed(Arc<PackedArray>),
 }
 
 impl Node {
@@ -38,7 +40,21 @@ impl Node {
         Json(match self {
             Node::Text(text) => Stored::Text(text),
             Node::Container(container) => Stored::Container(container),
+            Node::Packed(array) => Stored::Packed(array),
         })
+    }
+
+    /// Whether it is or contains a packed array. This visits all chunks.
+    pub fn has_packed_array(&self) -> bool {
+        match self {
+            Node::Text(_) => false,
+            Node::Container(container) => container
+                .links
+                .iter()
+                .filter_map(|link| link.chunk.tail.as_ref())
+                .any(Node::has_packed_array),
+            Node::Packed(_) => true,
+        }
     }
 }
 

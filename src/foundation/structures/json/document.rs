@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::chunk::Node;
 use super::edit::{Changes, Edit, Patch};
+use super::packed;
 use super::parse::{self, Parsed};
 use super::serialize::Serializer;
 use super::split;
@@ -17,7 +18,7 @@ use super::view::{Json, Stored};
 use crate::structures::thin::{PREFIX, Packed, ThinBytes};
 use crate::structures::unaligned::UnalignedBox;
 
-/// The longest document that is one text. A tree becomes one again at half of this.
+/// The longest document that is one text. A tree becomes one again at half of this, unless it has a packed array.
 pub(super) const TEXT_MAX: usize = 4096;
 
 /// A JSON document.
@@ -43,6 +44,11 @@ struct Walk {
     superseded_bytes: usize,
 }
 
+#[inline]
+fn may_be_tree(text: &[u8]) -> bool {
+    text.len() > TEXT_MAX || packed::may_occur_in(text)
+}
+
 impl Document {
     /// A document with this value.
     #[inline]
@@ -53,10 +59,13 @@ impl Document {
     /// A document from the canonical text of a value.
     #[inline]
     pub fn from_text(text: &[u8]) -> Document {
-        match text.len() <= TEXT_MAX {
-            true => Document(Form::Text(ThinBytes::with_body(text))),
-            false => Document::from_node(split::node_of(text)),
+        if may_be_tree(text) {
+            let root = split::node_of(text);
+            if text.len() > TEXT_MAX || root.has_packed_array() {
+                return Document::from_node(root);
+            }
         }
+        Document(Form::Text(ThinBytes::with_body(text)))
     }
 
     pub(super) fn from_node(root: Node) -> Document {
@@ -91,18 +100,18 @@ impl Document {
             Form::Text(text) => text,
         };
         if let (Edit::Replace(value), []) = (edit, location) {
-            match value.len() <= TEXT_MAX {
-                true => {
+            match may_be_tree(value) {
+                false => {
                     text.resize(PREFIX + value.len());
                     text.body_mut().copy_from_slice(value);
                 }
-                false => *self = Document::from_text(value),
+                true => *self = Document::from_text(value),
             }
             return;
         }
         let old = &text.as_slice()[PREFIX..];
         let patch = Patch::new(old, location, edit);
-        if patch.len_after(old.len()) > TEXT_MAX {
+        if patch.len_after(old.len()) > TEXT_MAX || packed::may_occur_in(&patch.replacement) {
             *self = Document::from_text(&patch.applied_to(old));
             return;
         }
@@ -125,8 +134,10 @@ impl Document {
 
     /// Turns a small tree into one text.
     fn compact(&mut self) {
-        if self.root().text_len() <= TEXT_MAX / 2 {
-            *self = Document::from_text(&self.root().text());
+        if self.root().text_len() <= TEXT_MAX / 2
+            && matches!(&self.0, Form::Tree(tree) if !tree.root.has_packed_array())
+        {
+            self.0 = Form::Text(ThinBytes::with_body(&self.root().text()));
         }
     }
 

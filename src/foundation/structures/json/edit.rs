@@ -39,6 +39,11 @@ impl Edit<'_> {
             (Node::Container(container), _) => {
                 Container::unshare(container, changes).edit(location, self, changes);
             }
+            (Node::Packed(_), _) => {
+                let container = split::container_of(&node.value().text());
+                changes.discard_node(std::mem::replace(node, container));
+                self.apply_to_node(node, location, changes);
+            }
             (Node::Text(text), Edit::AppendString(suffix)) if location.is_empty() => {
                 let text = changes.unshare(text, Vec::len);
                 text.pop();

@@ -6,6 +6,7 @@ use super::chunk::{Chunk, Node};
 use super::container::Container;
 use super::document::{Document, Form, Tree};
 use super::names::NameIndex;
+use super::packed::PackedArray;
 use super::view::{Json, Stored};
 use crate::base::accounting::usable_bytes;
 use crate::base::relocate::{Cursor, Relocate, Relocator};
@@ -39,7 +40,12 @@ fn node_bytes(node: &Node, chunks_left: &mut usize) -> usize {
     match node {
         Node::Text(text) => arc_bytes::<Vec<u8>>() + buffer_bytes(text),
         Node::Container(container) => container_bytes(container, chunks_left),
+        Node::Packed(array) => packed_bytes(array),
     }
+}
+
+fn packed_bytes(array: &PackedArray) -> usize {
+    arc_bytes::<PackedArray>() + buffer_bytes(&array.words)
 }
 
 /// Measures at least one chunk and at most `chunks_left`, and extrapolates by the length of the text.
@@ -74,7 +80,8 @@ impl Json<'_> {
     /// The bytes that this value takes within its document.
     pub fn allocated(self) -> usize {
         match self.0 {
-            Stored::Text(text) => text.len(),
+            Stored::Text(_) | Stored::Number(_) => self.text_len(),
+            Stored::Packed(array) => packed_bytes(array),
             Stored::Container(container) => container_bytes(container, &mut { usize::MAX }),
         }
     }
@@ -126,7 +133,7 @@ impl Document {
             // What is shared stays with its other owners.
             let owned = match detached.last_mut().unwrap_or(root) {
                 Node::Container(container) => Arc::get_mut(container),
-                Node::Text(_) => None,
+                Node::Text(_) | Node::Packed(_) => None,
             };
             if let Some(container) = owned {
                 if container.names.blocks.pop().is_some() {
@@ -183,6 +190,12 @@ fn relocate_node(
     let container = match node {
         Node::Text(text) => {
             relocator.unshared(text);
+            return true;
+        }
+        Node::Packed(array) => {
+            if let Some(array) = relocator.arc(array) {
+                relocator.vec(&mut array.words);
+            }
             return true;
         }
         Node::Container(container) if is_resumed => Arc::get_mut(container),

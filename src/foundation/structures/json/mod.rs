@@ -6,6 +6,7 @@
 //! - `budget.rs`: the limit on the work of one request
 //! - `chunk.rs`: a run of children of a large container
 //! - `container.rs`: a large array or object
+//! - `decimal.rs`: fast conversions of decimal numbers
 //! - `document.rs`: the value of a key, and its snapshots
 //! - `edit.rs`: the primitive edits
 //! - `error.rs`: why an operation is refused
@@ -14,6 +15,7 @@
 //! - `memory.rs`: memory accounting, lazy free and defragmentation
 //! - `names.rs`: the index of a large object
 //! - `number.rs`: numbers, arithmetic and rounding
+//! - `packed.rs`: a long array of numbers
 //! - `parse.rs`: from JSON to canonical text
 //! - `path/`: JSONPath
 //! - `plain.rs`: a shortcut for text that is nearly canonical
@@ -27,6 +29,7 @@
 mod budget;
 mod chunk;
 mod container;
+mod decimal;
 mod document;
 mod edit;
 mod error;
@@ -35,6 +38,7 @@ mod load;
 mod memory;
 mod names;
 mod number;
+mod packed;
 mod parse;
 mod path;
 mod plain;

@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use super::decimal::power_of_two;
 use super::error::JsonError;
 
 /// A number. `1` and `1.0` are distinct.
@@ -49,6 +50,11 @@ impl Number {
     #[inline]
     pub fn write(self, out: &mut Vec<u8>) {
         self.with_text(|text| out.extend_from_slice(text));
+    }
+
+    /// The length of the canonical text.
+    pub(super) fn text_len(self) -> usize {
+        self.with_text(<[u8]>::len)
     }
 
     /// Calls `use_text` with the canonical text.
@@ -182,6 +188,19 @@ impl Precision {
         }
     }
 
+    /// Appends the canonical text of [`Precision::shorten`].
+    #[inline]
+    pub(super) fn write_shortened(self, value: f64, out: &mut Vec<u8>) -> Option<()> {
+        match (self, value.abs()) {
+            // In this range, neither type is written with an exponent.
+            (Precision::F32, 1e-4..1e6) => {
+                out.extend_from_slice(zmij::Buffer::new().format_finite(value as f32).as_bytes())
+            }
+            _ => Number::Float(self.shorten(value)?).write(out),
+        }
+        Some(())
+    }
+
     /// The nearest value of this type, with ties to even.
     fn round(self, value: f64) -> Option<f64> {
         let (fraction_bits, exponent_max) = match self {
@@ -191,9 +210,11 @@ impl Precision {
             Precision::F64 => return value.is_finite().then_some(value),
         };
         let exponent = (value.to_bits() >> 52 & 0x7ff) as i32 - 1023;
-        let spacing = 2f64.powi(exponent.max(1 - exponent_max) - fraction_bits);
-        let rounded = (value / spacing).round_ties_even() * spacing;
-        (rounded.abs() < 2f64.powi(exponent_max + 1)).then_some(rounded)
+        let spacing = power_of_two(exponent.max(1 - exponent_max) - fraction_bits);
+        // The last bit of this sum has the weight `spacing`, so the addition does the rounding.
+        let bias = spacing * power_of_two(52);
+        let magnitude = (value.abs() + bias) - bias;
+        (magnitude < power_of_two(exponent_max + 1)).then_some(magnitude.copysign(value))
     }
 }
 

@@ -62,9 +62,7 @@ pub(super) fn canonicalize(
     out: &mut Vec<u8>,
 ) -> Result<usize, JsonError> {
     let start = out.len();
-    if precision.is_none()
-        && let Some(depth) = plain::copy(source, out)
-    {
+    if let Some(depth) = plain::copy(source, precision, out) {
         return Ok(depth);
     }
     out.truncate(start);

@@ -6,6 +6,8 @@
 
 use smallvec::SmallVec;
 
+use super::decimal::{Decimal, LEADING_ZEROS_MAX, digits_end};
+use super::number::{Number, Precision};
 use super::parse::{DEPTH_MAX, convert, has_duplicates};
 use crate::base::hash::hash;
 
@@ -16,9 +18,10 @@ const DECIMAL_DIGITS_MAX: usize = 15;
 
 /// Appends the canonical text of `source`, and returns its depth. If that is `None`, `out` may have grown.
 #[inline]
-pub(super) fn copy(source: &str, out: &mut Vec<u8>) -> Option<usize> {
+pub(super) fn copy(source: &str, precision: Option<Precision>, out: &mut Vec<u8>) -> Option<usize> {
     let mut copier = Copier {
         source,
+        precision,
         out,
         copied: 0,
         depth_max: 0,
@@ -32,6 +35,7 @@ pub(super) fn copy(source: &str, out: &mut Vec<u8>) -> Option<usize> {
 /// Its methods take the offset of a token, and return the offset after it.
 struct Copier<'a> {
     source: &'a str,
+    precision: Option<Precision>,
     out: &'a mut Vec<u8>,
     /// The source up to here has been dealt with.
     copied: usize,
@@ -94,8 +98,17 @@ impl Copier<'_> {
     fn array(&mut self, mut at: usize, depth: usize) -> Option<usize> {
         self.depth_max = Some(self.depth_max.max(depth)).filter(|_| depth <= DEPTH_MAX)?;
         if self.byte(at) != b']' {
+            let mut precision = self.precision;
             loop {
-                at = self.value(at, depth)?;
+                at = match precision {
+                    Some(to) if matches!(self.byte(at), b'-' | b'0'..=b'9') => {
+                        self.rounded(at, to)?
+                    }
+                    _ => {
+                        precision = None;
+                        self.value(at, depth)?
+                    }
+                };
                 if self.byte(at) != b',' {
                     break;
                 }
@@ -103,6 +116,30 @@ impl Copier<'_> {
             }
         }
         (self.byte(at) == b']').then_some(at + 1)
+    }
+
+    #[inline(never)]
+    fn is_shortest(&self, start: usize) -> bool {
+        Decimal::read_fixed(self.source.as_bytes(), start).is_some_and(|it| it.0.is_shortest())
+    }
+
+    /// Writes a number that is rounded to `precision`.
+    fn rounded(&mut self, start: usize, precision: Precision) -> Option<usize> {
+        self.skip(start, start);
+        let (value, end) = match Decimal::read_fixed(self.source.as_bytes(), start) {
+            Some((decimal, end)) if !matches!(self.byte(end), b'e' | b'E') => {
+                (decimal.to_f64(), end)
+            }
+            _ => {
+                let (written, end) = (self.out.len(), self.number(start)?);
+                self.skip(end, end);
+                let number = Number::read(&self.out[written..])?;
+                self.out.truncate(written);
+                (number.to_f64(), end)
+            }
+        };
+        self.copied = end;
+        precision.write_shortened(value, self.out).map(|()| end)
     }
 
     fn object(&mut self, mut at: usize, depth: usize) -> Option<usize> {
@@ -177,15 +214,12 @@ impl Copier<'_> {
         let starts_with_zero = self.byte(first) == b'0';
         let has_integer = point == first + 1 || (point > first && !starts_with_zero);
         let (mut end, is_canonical) = if self.byte(point) == b'.' {
-            let end = self.digits(point + 1);
+            let end = digits_end(self.source.as_bytes(), point + 1);
             let has_fraction = end == point + 2 || (end > point + 2 && self.byte(end - 1) != b'0');
-            // Smaller numbers are written with an exponent.
-            let is_tiny =
-                starts_with_zero && self.source.as_bytes()[point..].starts_with(b".00000");
-            (
-                end,
-                has_fraction && !is_tiny && end - first - 1 <= DECIMAL_DIGITS_MAX,
-            )
+            let fraction = &self.source.as_bytes()[point + 1..];
+            let is_tiny = starts_with_zero && fraction.starts_with(&[b'0'; LEADING_ZEROS_MAX + 1]);
+            let is_shortest = end - first - 1 <= DECIMAL_DIGITS_MAX || self.is_shortest(start);
+            (end, has_fraction && !is_tiny && is_shortest)
         } else {
             let is_negative_zero = starts_with_zero && first > start;
             (

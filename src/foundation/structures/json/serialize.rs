@@ -32,6 +32,7 @@ impl Serializer {
                         self.stack.pop();
                     }
                 }
+                Node::Packed(_) => *node = Node::Text(Arc::new(node.value().text().into_owned())),
                 Node::Container(container) => {
                     let (open, close) = container.brackets().split_at(1);
                     let is_first = *next == 0;

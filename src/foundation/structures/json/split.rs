@@ -10,6 +10,7 @@ use super::chunk::{INLINE_MAX, Node, Packer};
 use super::container::{Container, UNINDEXED_MAX};
 use super::edit::Changes;
 use super::names::NameIndex;
+use super::packed::{ELEMENTS_MAX, PackedArray};
 use super::parse::{BYTES_MAX, DEPTH_MAX, canonicalize};
 use super::text::{self, Escaped};
 
@@ -18,6 +19,15 @@ pub(super) fn node_of(text: &[u8]) -> Node {
     if text.len() <= INLINE_MAX || text[0] == b'"' {
         return Node::Text(Arc::new(text.to_vec()));
     }
+    packed_node(text).unwrap_or_else(|| container_of(text))
+}
+
+fn packed_node(text: &[u8]) -> Option<Node> {
+    PackedArray::read(text).map(|array| Node::Packed(Arc::new(array)))
+}
+
+/// The container for an array or object in canonical text.
+pub(super) fn container_of(text: &[u8]) -> Node {
     match Splitter::new(true).advance(text, true) {
         Ok(Some(node)) => node,
         _ => panic!("canonical text can be split"),
@@ -139,7 +149,16 @@ impl Splitter {
         self.at += 1;
         let open = self.open.pop()?;
         let container = Container::new(open.is_object, open.packer.finish(), open.names);
-        let node = Node::Container(Arc::new(container));
+        let mut node = Node::Container(Arc::new(container));
+        // Text from a snapshot can only be packed once it has been checked.
+        let value = node.value();
+        if !self.is_canonical
+            && value.is_array()
+            && value.len() <= ELEMENTS_MAX
+            && value.children().all(|(_, it)| it.is_number())
+        {
+            node = packed_node(&value.text()).unwrap_or(node);
+        }
         let Some(parent) = self.open.last_mut() else {
             return Some(node);
         };
@@ -174,7 +193,7 @@ impl Splitter {
             Some(b'[' | b'{') => {
                 match text::value_end(&text[..text.len().min(start + INLINE_MAX)], start) {
                     Some(end) => end,
-                    None => return self.open_container(text),
+                    None => return self.read_large_container(text),
                 }
             }
             _ => text::value_end(text, start).ok_or(Irregular)?,
@@ -192,6 +211,20 @@ impl Splitter {
         let open = self.open.last_mut().ok_or(Irregular)?;
         let name = open.last_name(text);
         push_value(&mut open.packer, name, value);
+        Ok(())
+    }
+
+    fn read_large_container(&mut self, text: &[u8]) -> Result<(), Irregular> {
+        let Some(node) = self
+            .is_canonical
+            .then(|| packed_node(&text[self.at..]))
+            .flatten()
+        else {
+            return self.open_container(text);
+        };
+        self.at += node.value().text_len();
+        let open = self.open.last_mut().ok_or(Irregular)?;
+        open.packer.push_node(open.last_name(text), node);
         Ok(())
     }
 

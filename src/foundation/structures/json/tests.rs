@@ -30,6 +30,14 @@ fn random_name(random: &mut Random) -> String {
     format!("k{}{}", random.below(2000), "x".repeat(padding))
 }
 
+fn random_float(random: &mut Random) -> f64 {
+    random.next_u64() as i64 as f64 / 10f64.powi(pick(random, &[4, 17, 19, 20, 20, 21, 24, 30]))
+}
+
+fn float_text(value: f64) -> String {
+    Number::Float(value).with_text(|text| String::from_utf8(text.into()).unwrap())
+}
+
 impl Model {
     /// A value with about `size` scalars.
     fn random(random: &mut Random, size: u64) -> Model {
@@ -44,6 +52,15 @@ impl Model {
             random.below(2) == 0,
             pick(random, &[1, 3, 20, size]).min(size),
         );
+        if size >= 60 && random.below(10) == 0 {
+            let elements = (0..size).map(|_| {
+                (
+                    String::new(),
+                    Model::Scalar(float_text(random_float(random))),
+                )
+            });
+            return Model::Container(false, elements.collect());
+        }
         let mut children: Vec<(String, Model)> = Vec::new();
         for _ in 0..len {
             let name = if is_object {
@@ -493,9 +510,18 @@ fn the_shortcut_agrees_with_the_parser() {
             _ => a,
         };
         let (mut copied, mut converted) = (Vec::new(), Vec::new());
-        if let Some(depth) = plain::copy(&source, &mut copied) {
+        let precision = pick(
+            &mut random,
+            &[None, Some(Precision::F16), Some(Precision::F32)],
+        );
+        let source = if precision.is_some() {
+            format!("[{source}]")
+        } else {
+            source
+        };
+        if let Some(depth) = plain::copy(&source, precision, &mut copied) {
             assert_eq!(
-                parse::convert(&source, None, &mut converted),
+                parse::convert(&source, precision, &mut converted),
                 Ok(depth),
                 "{source}"
             );
@@ -512,8 +538,7 @@ fn any_float_survives_its_text() {
     for _ in 0..5000 {
         let value = f64::from_bits(random.next_u64());
         if value.is_finite() {
-            let text =
-                Number::Float(value).with_text(|text| String::from_utf8(text.into()).unwrap());
+            let text = float_text(value);
             assert_eq!(
                 document(&text).root().content(),
                 Content::Number(Number::Float(value))
@@ -537,5 +562,74 @@ fn narrow_floats_print_their_shortest_decimal() {
         (Precision::F32, 1e39, None),
     ] {
         assert_eq!(precision.shorten(value), expected, "{precision:?} {value}");
+    }
+}
+
+#[test]
+fn a_decimal_has_the_value_of_its_text_and_is_shortest_only_if_canonical() {
+    let (mut random, mut recognized) = (Random::new(1), 0);
+    for _ in 0..20_000 {
+        let near_power = f64::from_bits(((1000 + random.below(70)) << 52) + random.below(5) - 2);
+        let any = random_float(&mut random);
+        let canonical = float_text(pick(
+            &mut random,
+            &[any, any, f64::from(any as f32), near_power],
+        ));
+        let (exact, _) = decimal::Decimal::read(canonical.as_bytes(), 0).unwrap();
+        for digits in exact.digits - 1..exact.digits + 2 {
+            let (decimal, mut text) = (decimal::Decimal { digits, ..exact }, Vec::new());
+            decimal.write(&mut text);
+            let text = String::from_utf8(text).unwrap();
+            assert_eq!(text == canonical, digits == exact.digits, "{text}");
+            assert_eq!(Ok(decimal.to_f64()), text.parse(), "{text}");
+            if decimal.is_shortest() {
+                assert_eq!(float_text(decimal.to_f64()), text);
+                recognized += 1;
+            }
+        }
+    }
+    assert!(recognized > 15_000, "{recognized}");
+}
+
+#[test]
+fn packed_arrays_keep_their_text_and_their_elements() {
+    let mut random = Random::new(1);
+    let roundings: [fn(f64) -> f64; 3] = [
+        |it| it,
+        |it| f64::from(it as f32),
+        |it| (it % 1.0 * 64.0).round() / 64.0,
+    ];
+    for round in roundings {
+        for (odd, is_packed) in [
+            ("0.0", true),
+            ("-0.0", true),
+            ("0", true),
+            ("-12", true),
+            ("1e-7", true),
+            ("1e30", false),
+            ("1e-300", false),
+            ("null", false),
+            ("[0.5]", false),
+        ] {
+            let len = pick(&mut random, &[300, 301, 1000]);
+            let mut elements: Vec<_> = (0..len)
+                .map(|_| float_text(round(random_float(&mut random))))
+                .collect();
+            elements[pick(&mut random, &[0, 7, len - 1])] = odd.into();
+            let text = format!("[{}]", elements.join(","));
+            let mut loader = Loader::default();
+            loader.text.extend(text.bytes());
+            for document in [document(&text), loader.advance(true).unwrap().unwrap()] {
+                document.check();
+                assert_eq!(text_of(&document), text);
+                assert_eq!(
+                    matches!(document.root().0, view::Stored::Packed(_)),
+                    is_packed,
+                    "{odd}"
+                );
+                let children = document.root().children().map(|(_, it)| format!("{it:?}"));
+                assert_eq!(children.collect::<Vec<_>>(), elements);
+            }
+        }
     }
 }

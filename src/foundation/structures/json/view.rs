@@ -6,6 +6,7 @@ use super::budget::Budget;
 use super::container::{Container, Entries};
 use super::error::JsonError;
 use super::number::Number;
+use super::packed::PackedArray;
 use super::text::{Escaped, Spans};
 
 /// A borrowed JSON value.
@@ -16,6 +17,9 @@ pub struct Json<'a>(pub(super) Stored<'a>);
 pub(super) enum Stored<'a> {
     Text(&'a [u8]),
     Container(&'a Container),
+    Packed(&'a PackedArray),
+    /// An element of a packed array.
+    Number(Number),
 }
 
 /// The type of a value, with the content of a scalar.
@@ -51,11 +55,14 @@ impl<'a> Json<'a> {
         Json(Stored::Text(text))
     }
 
+    /// The first byte of some value of its type.
     #[inline]
     fn first_byte(self) -> u8 {
         match self.0 {
             Stored::Text(text) => text[0],
             Stored::Container(container) => container.brackets()[0],
+            Stored::Packed(_) => b'[',
+            Stored::Number(_) => b'0',
         }
     }
 
@@ -104,8 +111,9 @@ impl<'a> Json<'a> {
     /// Its type, with the content of a scalar.
     pub fn content(self) -> Content<'a> {
         match (self.first_byte(), self.0) {
+            (_, Stored::Number(number)) => Content::Number(number),
             (b'{', _) => Content::Object,
-            (b'[', _) | (_, Stored::Container(_)) => Content::Array,
+            (b'[', _) | (_, Stored::Container(_) | Stored::Packed(_)) => Content::Array,
             (b't', _) => Content::Bool(true),
             (b'f', _) => Content::Bool(false),
             (b'"', Stored::Text(text)) => Content::String(Escaped(&text[1..text.len() - 1])),
@@ -118,6 +126,8 @@ impl<'a> Json<'a> {
         match self.0 {
             Stored::Text(text) => Spans::of(text, 0).count(),
             Stored::Container(container) => container.len(),
+            Stored::Packed(array) => array.len(),
+            Stored::Number(_) => 0,
         }
     }
 
@@ -139,6 +149,8 @@ impl<'a> Json<'a> {
                 Source::Text(spans)
             }
             Stored::Container(container) => Source::Container(container.entries_from(position)),
+            Stored::Packed(array) => Source::Packed(array, position),
+            Stored::Number(_) => Source::Text(Spans::of(b"0", 0)),
         })
     }
 
@@ -170,6 +182,8 @@ impl<'a> Json<'a> {
         match self.0 {
             Stored::Text(text) => text.len(),
             Stored::Container(container) => container.text_len(),
+            Stored::Packed(array) => array.text_len(),
+            Stored::Number(number) => number.text_len(),
         }
     }
 
@@ -179,6 +193,8 @@ impl<'a> Json<'a> {
         match self.0 {
             Stored::Text(text) => out.extend_from_slice(text),
             Stored::Container(container) => container.write(out),
+            Stored::Packed(array) => array.write(out),
+            Stored::Number(number) => number.write(out),
         }
     }
 
@@ -187,9 +203,9 @@ impl<'a> Json<'a> {
     pub fn text(self) -> Cow<'a, [u8]> {
         match self.0 {
             Stored::Text(text) => Cow::Borrowed(text),
-            Stored::Container(container) => {
-                let mut text = Vec::with_capacity(container.text_len());
-                container.write(&mut text);
+            _ => {
+                let mut text = Vec::with_capacity(self.text_len());
+                self.write(&mut text);
                 Cow::Owned(text)
             }
         }
@@ -258,6 +274,8 @@ pub struct Children<'a>(Source<'a>);
 enum Source<'a> {
     Text(Spans<'a>),
     Container(Entries<'a>),
+    /// With the next position.
+    Packed(&'a PackedArray, usize),
 }
 
 impl<'a> Iterator for Children<'a> {
@@ -272,6 +290,11 @@ impl<'a> Iterator for Children<'a> {
                 Some((name, Json::from_text(&spans.text[span.value])))
             }
             Source::Container(entries) => entries.next(),
+            Source::Packed(array, position) => {
+                let number = array.get(*position)?;
+                *position += 1;
+                Some((Escaped::default(), Json(Stored::Number(number))))
+            }
         }
     }
 }

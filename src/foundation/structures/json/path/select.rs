@@ -146,6 +146,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         value: Json<'a>,
         visit: &mut Visit<'_, 'a>,
     ) -> Result<(), JsonError> {
+        self.budget.charge_unpacking(value)?;
         let Some((segment, rest)) = segments.split_first() else {
             self.budget.charge(MATCH_UNITS + self.location.len() / 4)?;
             visit(value, &self.location);
