@@ -6,16 +6,16 @@ use crate::base::number::format_f64;
 use crate::resp::Reply;
 use crate::structures::series::{Labels, Rows, Sample};
 
-/// In RESP2 a value is a simple string, with an upper-case exponent.
+/// In RESP2 a value is a simple string, which has an upper-case exponent below 1 and from 10^16.
 pub(super) fn write_value(reply: &mut Reply<'_>, value: f64) {
     match value.abs() {
         _ if reply.is_resp3() && value.is_nan() => reply.double_text(b"nan"),
         _ if reply.is_resp3() => reply.double(value),
-        0.0 | 1e-4..1e15 => match format_f64(value) {
+        0.0 | 1.0..1e15 => match format_f64(value) {
             text if text.contains(&b'e') => reply.simple(&value.to_string()),
             text => reply.status(&text),
         },
-        1e15..1e21 => reply.simple(&value.to_string()),
+        1e15..1e16 => reply.simple(&value.to_string()),
         _ => reply.simple(&format!("{value:E}")),
     }
 }

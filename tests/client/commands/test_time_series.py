@@ -42,7 +42,7 @@ def test_ranges_filter_and_aggregate(rooms):
 
 
 def test_values_are_written_as_in_redis(client):
-    values = ["1.5", "100000", "1E21", "1E-5", "NaN", "-0.25", "0", "291679.6542885905", "0.00012345678"]
+    values = ["1.5", "100000", "1E21", "1E-5", "NaN", "-2.5E-1", "0", "291679.6542885905", "1.2345678E-4", "1E16"]
     for time, value in enumerate(values):
         run(client, f"TS.ADD a {time} {value}")
         assert wire(client, "TS.GET a") == f"*2 :{time} +{value}"

@@ -26,7 +26,7 @@ pub struct Aggregation {
     pub buckets: Buckets,
     /// The reported time of a bucket, relative to its start.
     pub time_offset: i64,
-    /// Empty buckets between the series' oldest and newest sample are reported too.
+    /// Empty buckets between the series' oldest and newest sample are reported too; with a filter, those between its matches.
     pub reports_empty: bool,
 }
 
@@ -102,6 +102,8 @@ pub struct Scan {
     behind: Option<Sample>,
     ahead: Option<Option<Sample>>,
     needs_neighbors: bool,
+    /// Whether a bucket has had an accepted sample.
+    has_matched: bool,
     /// How many more values of empty buckets may be reported.
     pub empty_budget: usize,
 }
@@ -147,6 +149,7 @@ impl Scan {
             behind: None,
             ahead: None,
             needs_neighbors: uses(Aggregator::Twa) || reports_empty && uses(Aggregator::Last),
+            has_matched: false,
             empty_budget: EMPTY_BUCKETS_MAX,
         };
         if let Some(aggregation) = query.aggregation.as_ref().filter(|_| from <= to) {
@@ -233,14 +236,24 @@ impl Scan {
         if self.pending.is_empty() && !self.chunks.is_empty() {
             return Ok(());
         }
+        let is_empty = self.summary.count + self.summary.nans == 0.0;
+        let is_filtered = query.values.is_some() || query.times.is_some();
+        self.has_matched |= !is_empty;
+        if is_filtered && !self.has_matched {
+            match self.pending.last() {
+                Some(first) => self.start = buckets.start(first.time),
+                None => self.rows_left = 0,
+            }
+            return Ok(());
+        }
         let width = aggregation.aggregators.len();
-        if self.summary.count + self.summary.nans == 0.0 && aggregation.reports_empty {
+        if is_empty && aggregation.reports_empty {
             self.empty_budget = self.empty_budget.checked_sub(width).ok_or(TooManyBuckets)?;
         }
         self.close_bucket(query, aggregation, rows);
         let end = query.directed(self.from, self.to).1;
         let next = buckets.start(self.pending.last().map_or(end, |it| it.time));
-        if next == self.start {
+        if next == self.start || is_filtered && self.pending.is_empty() {
             self.rows_left = 0;
         } else if aggregation.reports_empty {
             let gap = (next.abs_diff(self.start) / buckets.duration as u64) as usize - 1;
