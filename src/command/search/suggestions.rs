@@ -109,7 +109,8 @@ fn add(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), 
             _ => return Err(words.unknown()),
         }
     }
-    if text.is_empty() {
+    // Redis ignores a score of 0. Slotwise 0.3 did not, and may have written the AOF.
+    if text.is_empty() || score == 0.0 && (args.caller.primary || !shard.replaying) {
         return len(shard, args, reply);
     }
     let dictionary = shard.create_as(&args.caller, &key, Suggestions::default)?;

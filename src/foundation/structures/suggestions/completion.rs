@@ -36,6 +36,7 @@ struct Candidate {
 pub struct Completion {
     tree: Tree,
     prefix: String,
+    prefix_characters: usize,
     /// For a fuzzy search: the ranks that have not been examined.
     unexamined: Range<usize>,
     matches: usize,
@@ -45,9 +46,11 @@ pub struct Completion {
 impl Completion {
     /// With `is_fuzzy`, the prefix may differ by one inserted, deleted or replaced character.
     pub fn new(dictionary: &Suggestions, prefix: &[u8], is_fuzzy: bool) -> Completion {
+        let prefix = fold(prefix);
         let mut search = Completion {
             tree: dictionary.tree.clone(),
-            prefix: fold(prefix),
+            prefix_characters: prefix.chars().count(),
+            prefix,
             unexamined: 0..0,
             matches: 0,
             candidates: BinaryHeap::new(),
@@ -134,7 +137,11 @@ impl Completion {
         self.add_subtree(&node.children[0], first_rank, &range, kind);
         self.add_subtree(&node.children[1], rank + 1, &range, kind);
         if range.contains(&rank) {
-            let score = self.score(kind, node.suggestion.score, node.suggestion.folded().len());
+            let score = self.score(
+                kind,
+                node.suggestion.score,
+                node.suggestion.characters() as usize,
+            );
             self.candidates.push(Candidate {
                 score,
                 first_rank: rank,
@@ -151,7 +158,7 @@ impl Completion {
             Match::Prefix => 1.0,
             Match::Fuzzy => FUZZY_WEIGHT,
         };
-        (weight * f64::from(score) / ((1 + length.abs_diff(self.prefix.len())) as f64).sqrt())
+        (weight * f64::from(score) / ((1 + length.abs_diff(self.prefix_characters)) as f64).sqrt())
             as f32
     }
 
@@ -163,7 +170,7 @@ impl Completion {
     fn add_subtree(&mut self, tree: &Tree, first_rank: usize, range: &Range<usize>, kind: Match) {
         let overlaps = range.start.max(first_rank) < range.end.min(first_rank + tree.len());
         if let Some(node) = tree.0.as_ref().filter(|_| overlaps) {
-            let length = self.prefix.len().max(node.folded_len_min as usize);
+            let length = self.prefix_characters.max(node.characters_min as usize);
             let score = self.score(kind, node.score_max.max(0.0), length);
             self.candidates.push(Candidate {
                 score,

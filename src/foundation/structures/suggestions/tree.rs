@@ -38,6 +38,14 @@ pub(super) fn fold(text: &[u8]) -> String {
 }
 
 impl Suggestion {
+    /// The length of the folded text in characters.
+    pub(super) fn characters(&self) -> u32 {
+        self.folded()
+            .iter()
+            .filter(|byte| **byte & 0xc0 != 0x80)
+            .count() as u32
+    }
+
     /// An empty payload is none.
     pub fn new(text: &[u8], score: f32, payload: &[u8]) -> Suggestion {
         let folded = fold(text).into_bytes();
@@ -99,17 +107,17 @@ pub(super) struct Node {
     /// These three describe the subtree.
     len: u32,
     pub score_max: f32,
-    pub folded_len_min: u32,
+    pub characters_min: u32,
 }
 
 impl Node {
     fn summarize(&mut self) {
-        (self.len, self.score_max, self.folded_len_min) =
-            (1, self.suggestion.score, self.suggestion.folded_len);
+        (self.len, self.score_max, self.characters_min) =
+            (1, self.suggestion.score, self.suggestion.characters());
         for child in self.children.iter().filter_map(|child| child.0.as_ref()) {
             self.len += child.len;
             self.score_max = self.score_max.max(child.score_max);
-            self.folded_len_min = self.folded_len_min.min(child.folded_len_min);
+            self.characters_min = self.characters_min.min(child.characters_min);
         }
     }
 }
@@ -159,7 +167,7 @@ impl Tree {
                 priority: hash(&suggestion.bytes) as u32,
                 len: 1,
                 score_max: suggestion.score,
-                folded_len_min: suggestion.folded_len,
+                characters_min: suggestion.characters(),
                 suggestion,
             }));
             return None;
