@@ -167,7 +167,7 @@ fn prepare(network: &Network, change: &Change) -> Result<(), ErrorReply> {
     if map.facts().is_down {
         return Err(ErrorReply::CLUSTER_DOWN);
     }
-    if map.is_mixed() {
+    if map.prevents_sharing() {
         return Err(ErrorReply::INDEX_LACKS_SLOTS);
     }
     let is_joining =
@@ -291,7 +291,7 @@ fn reachable(network: &Network) -> impl Iterator<Item = &Member> {
         .facts()
         .members
         .iter()
-        .filter(|it| !it.is_failing)
+        .filter(|it| !it.is_failing && it.access != Access::Unsupported)
 }
 
 pub(super) fn merge_request(entries: &[u8]) -> Vec<u8> {

@@ -25,7 +25,7 @@ pub(crate) fn send_definitions(shard: &Shard, transfer: &Arc<Transfer>) {
     let (catalog, transfer) = (shard.keyspace.catalog.clone(), transfer.clone());
     transfer.copied.extend();
     let sent = CATALOG.run(move || {
-        with_retries(&mut |network| match network.map.is_mixed() {
+        with_retries(&mut |network| match network.map.prevents_sharing() {
             true => add_dictionaries(network, target, &catalog),
             false => reconcile_with(network, target),
         })

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crate::acl::User;
 use crate::base::sys::entropy;
 use crate::base::wire::{Wire, decode};
-use crate::cluster::members::{Access, Member};
+use crate::cluster::members::{Access, Member, REVISION};
 use crate::cluster::migration::Secret;
 use crate::cluster::{NodeId, SlotMap};
 use crate::command::table::catalog;
@@ -47,14 +47,11 @@ pub(crate) fn secret() -> Secret {
 }
 
 /// Begins the secret of a node that scores tags and decodes `Value::Matches`. Version 0.2 announces only random bytes.
-const REVISION: &[u8] = b"query-2:";
+const REVISION_2: &[u8] = b"query-2:";
 
-/// Whether a running node lacks [`REVISION`].
+/// Whether a running node lacks [`REVISION_2`].
 pub(crate) fn has_older_nodes(map: &SlotMap) -> bool {
-    map.facts().members.iter().any(|it| {
-        !it.is_failing
-            && matches!(it.access, Access::Granted(secret) if !secret.0.starts_with(REVISION))
-    })
+    map.facts().members.iter().any(|it| it.predates(REVISION_2))
 }
 
 /// The permissions of other nodes.

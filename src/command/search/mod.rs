@@ -8,6 +8,7 @@
 //! - `cursor.rs`: WITHCURSOR and FT.CURSOR
 //! - `define.rs`: creates, alters and drops indexes
 //! - `documents.rs`: the deprecated commands that address documents by key
+//! - `equivalent.rs`: merged definitions as the commands that Redis replicas need
 //! - `find.rs`: FT.SEARCH; `find_options.rs` has its syntax and `find_reply.rs` its reply
 //! - `hybrid.rs`: FT.HYBRID; `hybrid_options.rs` has its syntax
 //! - `info.rs`: FT.INFO; `describe.rs` has its part about the schema
@@ -29,6 +30,7 @@ mod debug;
 mod define;
 mod describe;
 mod documents;
+mod equivalent;
 mod find;
 mod find_options;
 mod find_reply;

@@ -3,8 +3,10 @@
 //! `distributed/catalog.rs` carries the entries between primaries. Replicas and the AOF get FT._MERGE too.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::define::{edit_catalog, install, record, uninstall};
+use super::equivalent::{self, Request};
 use super::{command, docs};
 use crate::base::wire::{decode, encode, wire_struct};
 use crate::codec::search::write_catalog;
@@ -145,6 +147,20 @@ fn record_entries(shards: &mut Shards<'_>, entries: Vec<Entry>) {
     }
 }
 
+/// Propagates a merge as ordinary commands too, if a replica may be Redis. Other replicas then apply the FT._MERGE on top.
+fn record_for_redis(shards: &mut Shards<'_>, requests: impl FnOnce(&Catalog) -> Vec<Request>) {
+    let any = shards.any();
+    let is_mixed = any.slot_map.as_ref().is_some_and(|map| map.is_mixed());
+    if !is_follower(any) && (is_mixed || any.snapshots.has_redis_8_replica.load(Relaxed)) {
+        for request in requests(any.catalog()) {
+            record(
+                shards,
+                &request.0.iter().map(Vec::as_slice).collect::<Vec<_>>(),
+            );
+        }
+    }
+}
+
 /// Keeps what must outlast a flush of the catalog `old`. A node without slots keeps nothing, so that it can be emptied before its removal.
 pub(crate) fn note_flush(shards: &mut Shards<'_>, old: &Catalog) {
     let any = shards.any();
@@ -248,6 +264,7 @@ fn apply(shards: &mut Shards<'_>, entry: &Entry, old: Stamp) -> Result<(), Error
             None => drop_index(shards, entry, old)?,
         }
     }
+    record_for_redis(shards, |catalog| equivalent::of_entry(catalog, entry));
     edit_catalog(shards, |catalog| {
         match (kind, entry.content.as_deref()) {
             (Kind::Index, _) | (_, None) => {}
@@ -292,10 +309,11 @@ fn deletes_documents(shard: &Shard, tombstone: Stamp, old: Stamp) -> bool {
 fn drop_index(shards: &mut Shards<'_>, entry: &Entry, old: Stamp) -> Result<(), ErrorReply> {
     let any = shards.any();
     let deletes = deletes_documents(any, entry.stamp, old);
-    match any.catalog().indexes.get(&entry.name.1).cloned() {
-        Some(definition) => uninstall(shards, &definition, deletes),
-        None => Ok(()),
+    if let Some(definition) = any.catalog().indexes.get(&entry.name.1).cloned() {
+        uninstall(shards, &definition, deletes)?;
+        record_for_redis(shards, |_| vec![equivalent::of_drop(&entry.name.1)]);
     }
+    Ok(())
 }
 
 fn define_index(
@@ -314,11 +332,18 @@ fn define_index(
         .filter(|it| stamp.created == old.created && extends(&schema, &it.schema))
     {
         if schema != *known.schema {
-            install(shards, known.altered(schema)?, backfills);
+            let definition = known.altered(schema)?;
+            record_for_redis(shards, |catalog| {
+                equivalent::of_index(catalog, &definition.schema, backfills)
+            });
+            install(shards, definition, backfills);
         }
         return Ok(());
     }
     let definition = Definition::new(schema)?;
+    record_for_redis(shards, |catalog| {
+        equivalent::of_index(catalog, &definition.schema, backfills)
+    });
     if let Some(known) = known {
         shards.iter_mut().for_each(|shard| shard.drop_index(&known));
     }
@@ -333,7 +358,7 @@ fn define_index(
 }
 
 /// Whether FT.ALTER and FT.SYNUPDATE can turn `old` into `new`.
-fn extends(new: &Schema, old: &Schema) -> bool {
+pub(super) fn extends(new: &Schema, old: &Schema) -> bool {
     let mut reverted = new.clone();
     reverted.fields.truncate(old.fields.len());
     reverted.synonyms.clone_from(&old.synonyms);

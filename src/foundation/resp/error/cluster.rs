@@ -4,7 +4,7 @@ use super::{ErrorReply, printed};
 
 texts! {
     /// A query over all keys, on a node that has only some of the slots.
-    QUERY_LACKS_SLOTS = "ERR This command needs the keys of all hash slots, and this cluster node serves only some of them. Queries across nodes need all slots assigned, and no Redis, Valkey or older Slotwise node";
+    QUERY_LACKS_SLOTS = "ERR This command needs the keys of all hash slots, and this cluster node serves only some of them. Queries across nodes need all slots assigned, and no Redis, Valkey or older Slotwise node with slots";
     /// A query that needs other nodes and cannot wait for them.
     QUERY_CANNOT_WAIT = "ERR This command needs the keys of other cluster nodes, so it is not allowed in MULTI or a script";
     /// The nodes' claims do not cover each slot once.

@@ -25,7 +25,7 @@ texts! {
     /// A long query whose client has closed the connection, or its sending side.
     QUERY_ABANDONED = "ERR The query was canceled because the client closed its side of the connection";
     /// An index over several slots, on a cluster node that lacks some.
-    INDEX_LACKS_SLOTS = "ERR This cluster node serves only some hash slots, and the cluster has unassigned slots or a Redis, Valkey or older Slotwise node, so the name and all prefixes of an index must contain the same hash tag";
+    INDEX_LACKS_SLOTS = "ERR This cluster node serves only some hash slots, and the cluster has unassigned slots or a Redis, Valkey or older Slotwise node with slots, so the name and all prefixes of an index must contain the same hash tag";
     /// FT.ALIASADD with a name that is taken.
     ALIAS_EXISTS = "SEARCH_INDEX_EXISTS Alias already exists";
     /// An alias with the name of an index.
