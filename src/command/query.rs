@@ -20,6 +20,7 @@ use crate::shard::Shard;
 use super::client::Client;
 use super::distributed::{IndexIdentity, NODE_USER, Signal, distribute, has_older_nodes};
 use super::table::Registered;
+use crate::cluster::members::REVISION;
 
 /// How long a query runs before it yields.
 const SLICE_NS: u64 = 250_000;
@@ -303,6 +304,16 @@ impl<'a> Origin<'a> {
     /// Whether some of its nodes are of version 0.2, with whose phases and outputs the others must agree.
     pub fn has_older_nodes(&self) -> bool {
         self.is_distributed() && self.shard.slot_map.as_deref().is_some_and(has_older_nodes)
+    }
+
+    /// The same for version 0.3 or older.
+    pub fn has_nodes_of_version_0_3(&self) -> bool {
+        let mut members = self
+            .shard
+            .slot_map
+            .iter()
+            .flat_map(|map| &map.facts().members);
+        self.is_distributed() && members.any(|it| it.predates(REVISION))
     }
 
     /// Whether several nodes run the query.

@@ -8,7 +8,7 @@ use hashbrown::HashMap;
 use super::Query;
 use super::query::{Kind, text_fields};
 use super::schema::FieldKind;
-use super::text::{self, Matcher, Pattern, StopWords, Tokenizer, Verdict};
+use super::text::{self, Pattern, StopWords, Tokenizer, Verdict};
 use crate::base::sort::ColdSort;
 
 /// Tags or separators stop being inserted once they have added this much to one value.
@@ -96,9 +96,7 @@ impl Query {
                 {
                     match lookup.pattern {
                         Pattern::Exact => _ = terms.insert(&lookup.text[..], lookups.start),
-                        pattern => {
-                            patterns.push((Matcher::new(pattern, &lookup.text), lookups.start))
-                        }
+                        _ => patterns.push((self.matcher(lookup), lookups.start)),
                     }
                 }
             }
@@ -109,10 +107,11 @@ impl Query {
             FieldKind::Text { phonetic: true, .. }
         );
         let mut find = |word: &[u8]| {
+            let stem = text::indexed_stem(word, self.language)
+                .filter(|_| word.len() >= self.min_lengths.stem);
             let forms = [
                 Some(word.to_vec()),
-                text::indexed_stem(word, self.language)
-                    .filter(|_| word.len() >= self.min_lengths.stem),
+                stem.clone(),
                 (is_phonetic && word.len() >= self.min_lengths.phonetic)
                     .then(|| text::sound(word))
                     .flatten(),
@@ -125,7 +124,10 @@ impl Query {
                 .find_map(|form| terms.get(&form[..]).copied())
                 .or_else(|| {
                     patterns.iter_mut().find_map(|(matcher, number)| {
-                        (matcher.test(word) == Verdict::Match).then_some(*number)
+                        let mut forms = [word].into_iter().chain(stem.as_deref());
+                        forms
+                            .any(|it| matcher.test(it) == Verdict::Match)
+                            .then_some(*number)
                     })
                 })
         };

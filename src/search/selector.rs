@@ -12,6 +12,8 @@ pub struct Selector {
     pub json_path: Option<Path>,
     /// It is a NUMERIC field of the schema.
     pub is_numeric: bool,
+    /// It is a SORTABLE field of the schema.
+    pub is_sortable: bool,
 }
 
 impl Selector {
@@ -24,6 +26,7 @@ impl Selector {
                 path: name.into(),
                 json_path: None,
                 is_numeric: false,
+                is_sortable: false,
             },
         }
     }
@@ -31,6 +34,7 @@ impl Selector {
     pub(super) fn of_field(schema: &Schema, field: &Field) -> Selector {
         Selector {
             is_numeric: field.kind == FieldKind::Numeric,
+            is_sortable: field.options.sortable,
             ..Selector::of_path(schema, &field.path)
         }
     }
@@ -51,6 +55,7 @@ impl Selector {
             path: path.into(),
             json_path,
             is_numeric: false,
+            is_sortable: false,
         }
     }
 }

@@ -121,10 +121,12 @@ fn order(
         .map(|(name, descending)| (name, *descending))
     else {
         return Ok(match query.knn() {
-            Some(knn) if !options.with_scores => Order::Distance {
-                position: knn.distance,
-                descending: false,
-            },
+            Some(knn) if !options.with_scores && origin.has_nodes_of_version_0_3() => {
+                Order::Distance {
+                    position: knn.distance,
+                    descending: false,
+                }
+            }
             _ => Order::Score,
         });
     };

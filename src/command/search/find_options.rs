@@ -82,7 +82,7 @@ impl FindOptions {
         options.count = options.count.min(most - options.offset);
         options.no_content |= options.returned.as_ref().is_some_and(Vec::is_empty);
         if !options.with_scores && matching.query.tag_scoring == TagScoring::Always {
-            matching.query.tag_scoring = TagScoring::UnlessFilter;
+            matching.query.tag_scoring = TagScoring::OrderOnly;
         }
         Ok((options, matching))
     }

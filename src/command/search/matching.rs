@@ -151,6 +151,7 @@ impl MatchOptions {
                 TagScoring::Always
             },
             fuzzy_matches_empty: !origin.has_older_nodes(),
+            is_for_version_0_3: origin.has_nodes_of_version_0_3(),
             tanh_factor: config.search_tanh_factor.into(),
             ..QueryOptions::default()
         };

@@ -13,7 +13,7 @@ use crate::index::postings::{Postings, Reader};
 use crate::index::text::FieldMask;
 use crate::query::{Kind, Node};
 use crate::shape::{Relation, Shape};
-use crate::text::Pattern;
+use crate::text::{Derived, Pattern};
 use crate::{DocId, Index, Query, Source};
 
 /// A range with more values than this, or with more than one for this many documents, scans its column.
@@ -74,6 +74,10 @@ pub struct Term<'a> {
     /// `FieldMask::MAX` if every field counts.
     pub fields: FieldMask,
     pub idf: f64,
+    /// `$weight` on a single word, which does not apply to its stem, sound and synonyms.
+    pub weight: f64,
+    /// Whether it expands the same pattern as the previous term. Only the first such term that a document has is scored.
+    pub is_alternative: bool,
     /// The word of the query that it stands for, or its own text if it expands a pattern.
     pub word: &'a [u8],
 }
@@ -86,6 +90,8 @@ impl<'a> Term<'a> {
             reader: postings.reader(0),
             fields: FieldMask::MAX,
             idf: 0.0,
+            weight: 1.0,
+            is_alternative: false,
             word: &[],
         }
     }
@@ -116,7 +122,13 @@ impl<'a> Planner<'a> {
         let Context {
             query, neighbors, ..
         } = self.context;
-        let root = self.node(&query.root);
+        let mut root = self.node(&query.root);
+        if query.knn().is_some()
+            && matches!(root.operator, Operator::All)
+            && query.scorer.is_standard_bm25()
+        {
+            root.weight = 0.0;
+        }
         match query
             .knn()
             .and_then(|_| neighbors.get(query.vectors.len() - 1))
@@ -140,11 +152,17 @@ impl<'a> Planner<'a> {
         for child in &node.children {
             children.push(self.node(child));
         }
+        let (weight, word_weight) = match &node.kind {
+            Kind::Word { word, .. } if word.pattern == Pattern::Exact && node.weight != 0.0 => {
+                (1.0, node.weight)
+            }
+            _ => (node.weight, 1.0),
+        };
         let operator = self
-            .operator(&node.kind, &mut children)
+            .operator(&node.kind, word_weight, &mut children)
             .unwrap_or(Operator::Ids(Vec::new()));
         Plan {
-            weight: node.weight,
+            weight,
             ..self.plan(operator, children)
         }
     }
@@ -187,14 +205,21 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns `None` if nothing can match.
-    fn operator(&mut self, kind: &'a Kind, children: &mut Vec<Plan<'a>>) -> Option<Operator<'a>> {
+    fn operator(
+        &mut self,
+        kind: &'a Kind,
+        word_weight: f64,
+        children: &mut Vec<Plan<'a>>,
+    ) -> Option<Operator<'a>> {
         let index = self.context.index;
         Some(match kind {
             Kind::Nothing => return None,
             Kind::All => Operator::All,
-            Kind::Word { lookups, .. } => Operator::Words(self.terms(lookups.clone())?),
+            Kind::Word { lookups, .. } => {
+                Operator::Words(self.terms(lookups.clone(), word_weight)?)
+            }
             Kind::Tags { field, lookups } => Operator::Tags(
-                self.terms(lookups.clone())?,
+                self.terms(lookups.clone(), 1.0)?,
                 index
                     .dictionary(Some(*field))
                     .filter(|_| self.context.query.scores_tags),
@@ -240,7 +265,11 @@ impl<'a> Planner<'a> {
         })
     }
 
-    fn terms(&mut self, lookups: std::ops::Range<usize>) -> Option<Vec<Term<'a>>> {
+    fn terms(
+        &mut self,
+        lookups: std::ops::Range<usize>,
+        first_weight: f64,
+    ) -> Option<Vec<Term<'a>>> {
         let Context {
             index,
             query,
@@ -256,6 +285,7 @@ impl<'a> Planner<'a> {
             } else {
                 lookup.fields
             };
+            let first = terms.len();
             for (text, documents) in statistics.terms(query, number) {
                 self.cost += LOOKUP_COST;
                 if let Some(id) = dictionary.find(text) {
@@ -263,9 +293,15 @@ impl<'a> Planner<'a> {
                     terms.push(Term {
                         fields,
                         idf,
+                        weight: if number == lookups.start {
+                            first_weight
+                        } else {
+                            1.0
+                        },
+                        is_alternative: terms.len() > first,
                         word: match lookup.pattern {
                             Pattern::Exact => &query.lookups[lookups.start].text[..],
-                            _ => text,
+                            _ => text.strip_prefix(&[Derived::Stem as u8]).unwrap_or(text),
                         },
                         ..Term::new(id, dictionary.postings(id))
                     });

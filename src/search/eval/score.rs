@@ -124,9 +124,9 @@ impl Scores {
         self.contenders = None;
         let Context { index, query, .. } = *context;
         let has_own_scores = !index.scores.chunk(window.base).is_empty();
-        let constant = plan
-            .constant_score()
-            .filter(|_| query.scorer.is_standard_bm25() && !has_own_scores);
+        let constant = plan.constant_score().filter(|_| {
+            query.scorer.is_standard_bm25() && !has_own_scores && !query.scores_lengths
+        });
         self.uniform = constant.map(|sum| finish_bm25(context, window.base, sum));
         if self.uniform.is_some() {
             return;
@@ -196,7 +196,40 @@ impl Plan<'_> {
         }
     }
 
-    /// For a list of tags: the groups of 64 matches whose shortest text could beat `floor`.
+    /// The highest sum of weighted IDFs of a match, if only `*` or tags are scored. `count` is the number of matches, if they are
+    /// exactly those of this clause.
+    fn idf_max(&self, context: &Context<'_>, window: &Window, count: Option<usize>) -> Option<f64> {
+        // The margin covers the rounding of a sum of scores.
+        let add = |sum: f64, idf: f64| {
+            if sum == 0.0 || idf == 0.0 {
+                sum + idf
+            } else {
+                (sum + idf) * (1.0 + 1e-9)
+            }
+        };
+        match &self.operator {
+            Operator::All if context.query.scores_lengths => Some(self.weight),
+            Operator::Tags(tags, Some(_)) => {
+                let runs = tags.iter().flat_map(|tag| tag.reader.runs(window.end));
+                let idfs = tags.iter().map(|tag| self.weight * tag.idf);
+                let has_one_each = Some(runs.map(<[_]>::len).sum()) == count;
+                Some(if has_one_each {
+                    idfs.fold(0.0, f64::max)
+                } else {
+                    idfs.fold(0.0, add)
+                })
+            }
+            Operator::And { .. } if self.weight == 1.0 && context.query.knn().is_none() => {
+                let mut children = self.children.iter();
+                children.try_fold(0.0, |sum, it| {
+                    Some(add(sum, it.idf_max(context, window, None)?))
+                })
+            }
+            _ => self.constant_score().filter(|score| *score == 0.0),
+        }
+    }
+
+    /// If only `*` or tags are scored: the groups of 64 matches whose shortest text could beat `floor`.
     fn contenders(
         &self,
         context: &Context<'_>,
@@ -204,17 +237,7 @@ impl Plan<'_> {
         matches: &Bitmap,
         floor: &Floor,
     ) -> Option<Bitmap> {
-        let Operator::Tags(tags, Some(_)) = &self.operator else {
-            return None;
-        };
-        let runs = tags.iter().flat_map(|tag| tag.reader.runs(window.end));
-        let idfs = tags.iter().map(|tag| self.weight * tag.idf);
-        let has_one_each = runs.map(<[_]>::len).sum::<usize>() == matches.len();
-        let idf = match has_one_each {
-            true => idfs.fold(0.0, f64::max),
-            // The margin covers the rounding of a sum of scores.
-            false => idfs.sum::<f64>() * (1.0 + 1e-9),
-        };
+        let idf = self.idf_max(context, window, Some(matches.len()))?;
         let inverse_average = context.statistics.average_length().recip();
         let bound = |length: &u32| bm25(idf, 1.0, *length, inverse_average);
         let (documents, first) = (&context.index.documents, window.base / 64);
@@ -254,6 +277,17 @@ impl Plan<'_> {
         wanted.combine(&self.matches, |a, b| a & b);
         match &self.operator {
             _ if wanted.is_empty() => {}
+            Operator::Words(terms) | Operator::Tags(terms, Some(_))
+                if terms.iter().any(|it| it.is_alternative) =>
+            {
+                let is_text = matches!(self.operator, Operator::Words(_));
+                for pattern in terms.chunk_by(|_, next| next.is_alternative) {
+                    add_first_terms(pattern, is_text, context, window, &wanted, weight, scores);
+                }
+            }
+            Operator::All if context.query.scores_lengths => {
+                add_to_each(weight, context, window, &wanted, scores)
+            }
             Operator::Words(terms) => add_terms(terms, context, window, &wanted, weight, scores),
             Operator::Tags(tags, Some(_)) => {
                 add_tags(tags, context, window, &wanted, weight, scores)
@@ -284,7 +318,7 @@ fn add_terms(
     );
     window.cost += 4 * count;
     for term in terms {
-        let (idf, fields) = (weight * term.idf, term.fields);
+        let (idf, fields) = (weight * term.weight * term.idf, term.fields);
         term.each_posting(
             window,
             wanted,
@@ -303,6 +337,72 @@ fn add_terms(
     }
 }
 
+/// Adds the score of the first of `terms` that each document has.
+fn add_first_terms(
+    terms: &[Term<'_>],
+    is_text: bool,
+    context: &Context<'_>,
+    window: &mut Window,
+    wanted: &Bitmap,
+    weight: f64,
+    scores: &mut [f64],
+) {
+    let (text, count, mut scored) = (&context.index.text, wanted.len(), Bitmap::EMPTY);
+    let (lengths, inverse_average) = (
+        text.lengths.chunk(window.base),
+        context.statistics.average_length().recip(),
+    );
+    window.cost += 4 * count;
+    for term in terms {
+        term.each_posting(window, wanted, count, |id, payload| {
+            if wanted.contains(id)
+                && !scored.contains(id)
+                && let Some(frequency) = term.frequency(context, is_text, id, payload)
+            {
+                let offset = id as usize % CHUNK;
+                let length = lengths.get(offset).copied().unwrap_or(0);
+                scores[offset] += bm25(weight * term.idf, frequency, length, inverse_average);
+                scored.insert_if(id, true);
+            }
+        });
+    }
+}
+
+impl Term<'_> {
+    /// The frequency of a posting; `None` if it is only in other fields.
+    #[inline(always)]
+    fn frequency(
+        &self,
+        context: &Context<'_>,
+        is_text: bool,
+        id: DocId,
+        payload: u16,
+    ) -> Option<f64> {
+        if !is_text {
+            return Some(1.0);
+        }
+        let usage = context.index.text.usage(self.id, id, payload);
+        (usage.fields & self.fields != 0).then_some(usage.frequency)
+    }
+}
+
+/// Adds the score of a term that all wanted documents have once.
+fn add_to_each(
+    idf: f64,
+    context: &Context<'_>,
+    window: &mut Window,
+    wanted: &Bitmap,
+    scores: &mut [f64],
+) {
+    let lengths = context.index.text.lengths.chunk(window.base);
+    let inverse_average = context.statistics.average_length().recip();
+    window.cost += 4 * wanted.len();
+    wanted.ids(0).for_each(|offset| {
+        let length = lengths.get(offset as usize).copied().unwrap_or(0);
+        scores[offset as usize] += bm25(idf, 1.0, length, inverse_average);
+    });
+}
+
 /// A tag scores like a word that occurs once.
 fn add_tags(
     tags: &[Term<'_>],
@@ -312,6 +412,9 @@ fn add_tags(
     weight: f64,
     scores: &mut [f64],
 ) {
+    if let [tag] = tags {
+        return add_to_each(weight * tag.idf, context, window, wanted, scores);
+    }
     let (lengths, count) = (context.index.text.lengths.chunk(window.base), wanted.len());
     let inverse_average = context.statistics.average_length().recip();
     window.cost += 4 * count;
@@ -321,9 +424,6 @@ fn add_tags(
             let length = lengths.get(offset).copied().unwrap_or(0);
             scores[offset] += bm25(weight * tag.idf, 1.0, length, inverse_average);
         };
-        if tags.len() == 1 {
-            return wanted.ids(0).for_each(add);
-        }
         tag.each_posting(window, wanted, count, |id, _| {
             if wanted.contains(id) {
                 add(id);
@@ -482,15 +582,15 @@ impl<'a> DocumentScorer<'a> {
             }
         };
         let total = match &plan.operator {
-            Operator::All => 1.0,
-            Operator::Words(terms) => terms
-                .iter()
-                .filter_map(|term| self.term(term, None, id))
-                .fold(0.0, combine),
-            Operator::Tags(terms, tags @ Some(_)) => terms
-                .iter()
-                .filter_map(|term| self.term(term, *tags, id))
-                .fold(0.0, combine),
+            Operator::All if scorer.is_standard_bm25() && !self.context.query.scores_lengths => 1.0,
+            Operator::All => self.occurrence(b"*", (1.0, 1.0, 1.0), id),
+            Operator::Ids(_) | Operator::Ranges(..) if !scorer.is_standard_bm25() => {
+                self.occurrence(b"", (1.0, 1.0, 1.0), id)
+            }
+            Operator::Words(terms) => self.terms(terms, None, id).fold(0.0, combine),
+            Operator::Tags(terms, tags @ Some(_)) => {
+                self.terms(terms, *tags, id).fold(0.0, combine)
+            }
             _ => plan
                 .children
                 .iter()
@@ -514,43 +614,53 @@ impl<'a> DocumentScorer<'a> {
         weight * total
     }
 
+    /// The score of each word, tag or pattern that a document has.
+    fn terms(
+        &mut self,
+        terms: &[Term<'_>],
+        tags: Option<&Dictionary>,
+        id: DocId,
+    ) -> impl Iterator<Item = f64> {
+        let patterns = terms.chunk_by(|_, next| next.is_alternative);
+        patterns.filter_map(move |terms| terms.iter().find_map(|term| self.term(term, tags, id)))
+    }
+
     fn term(&mut self, term: &Term<'_>, tags: Option<&Dictionary>, id: DocId) -> Option<f64> {
-        let (text, scorer) = (&self.context.index.text, self.context.query.scorer);
         self.cost += 50;
-        let payload = term.postings.get(id)?;
-        let frequency = match tags {
-            Some(_) => 1.0,
-            None => {
-                Some(text.usage(term.id, id, payload))
-                    .filter(|usage| usage.fields & term.fields != 0)?
-                    .frequency
-            }
-        };
-        let (idf, f, length, average) = (
-            term.idf,
-            frequency,
-            *text.lengths.get(id),
-            self.context.statistics.average_length(),
+        let frequency = term.frequency(self.context, tags.is_none(), id, term.postings.get(id)?)?;
+        let name = tags
+            .unwrap_or(&self.context.index.text.dictionary)
+            .text(term.id);
+        Some(self.occurrence(name, (term.weight, term.idf, frequency), id))
+    }
+
+    /// The score of a term with the frequency `f`.
+    fn occurrence(&mut self, name: &[u8], (weight, idf, f): (f64, f64, f64), id: DocId) -> f64 {
+        let (scorer, length) = (
+            self.context.query.scorer,
+            *self.context.index.text.lengths.get(id),
         );
-        let score = match scorer {
-            Scorer::DisMax => f,
-            Scorer::TfIdf | Scorer::TfIdfDocNorm => f * idf,
-            Scorer::Bm25 => idf * f / (f + K1 * (0.5 + 0.5 * average)),
-            _ => bm25(idf, f, length, average.recip()),
-        };
+        let average = self.context.statistics.average_length();
+        let score = weight
+            * match scorer {
+                Scorer::DisMax => f,
+                Scorer::TfIdf | Scorer::TfIdfDocNorm => f * idf,
+                Scorer::Bm25 => idf * f / (f + K1 * (0.5 + 0.5 * average)),
+                _ => bm25(idf, f, length, average.recip()),
+            };
         if self.explains {
             let text = match scorer {
-                Scorer::DisMax => format!("DISMAX {score:.2} = Weight 1.00 * Frequency {f}"),
+                Scorer::DisMax => format!("DISMAX {score:.2} = Weight {weight:.2} * Frequency {f}"),
                 Scorer::TfIdf | Scorer::TfIdfDocNorm => {
-                    format!("(TFIDF {score:.2} = Weight 1.00 * TF {f} * IDF {idf:.2})")
+                    format!("(TFIDF {score:.2} = Weight {weight:.2} * TF {f} * IDF {idf:.2})")
                 }
                 Scorer::Bm25 => format!(
-                    "({score:.2} = Weight 1.00 * IDF {idf:.2} * F {f} / (F {f} + k1 1.2 * (1 - b 0.5 + b 0.5 * Average Len {average:.2})))"
+                    "({score:.2} = Weight {weight:.2} * IDF {idf:.2} * F {f} / (F {f} + k1 1.2 * (1 - b 0.5 + b 0.5 * Average Len {average:.2})))"
                 ),
                 _ => format!(
-                    "{}: ({score:.2} = Weight 1.00 * IDF {idf:.2} * (F {f:.2} * (k1 1.2 + 1)) / (F {f:.2} + k1 1.2 * \
+                    "{}: ({score:.2} = Weight {weight:.2} * IDF {idf:.2} * (F {f:.2} * (k1 1.2 + 1)) / (F {f:.2} + k1 1.2 * \
                      (1 - b 0.75 + b 0.75 * Doc Len {length} / Average Doc Len {average:.2})))",
-                    display(tags.unwrap_or(&text.dictionary).text(term.id))
+                    display(name)
                 ),
             };
             self.explanations.push(Explanation {
@@ -558,6 +668,6 @@ impl<'a> DocumentScorer<'a> {
                 children: Vec::new(),
             });
         }
-        Some(score)
+        score
     }
 }

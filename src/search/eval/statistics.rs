@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::{LOOKUP_COST, spend};
 use crate::base::wire::wire_struct;
-use crate::text::{FIRST_WORD, Matcher, Pattern};
+use crate::text::Pattern;
 use crate::{FieldMask, Index, Query, Source, VisibleCount};
 
 /// The size of an expansion in its tree, without its text.
@@ -144,14 +144,9 @@ impl Survey {
                     counts.documents = dictionary.documents(&lookup.text)
                 }
                 Some(dictionary) => {
-                    let start = if lookup.tag_field.is_none() {
-                        FIRST_WORD.max(&start)
-                    } else {
-                        &start
-                    };
-                    let mut matcher = Matcher::new(lookup.pattern, &lookup.text);
+                    let mut matcher = self.query.matcher(lookup);
                     let next =
-                        dictionary.expand(&mut matcher, start, budget, &mut |term, documents| {
+                        dictionary.expand(&mut matcher, &start, budget, &mut |term, documents| {
                             self.bytes += EXPANSION_BYTES + term.len();
                             counts.expansions.insert(term.to_vec(), documents);
                             if counts.expansions.len() > self.query.max_expansions {
@@ -215,13 +210,8 @@ impl Survey {
             return false;
         }
         let (_, start) = self.paused.get_or_insert_default();
-        let from = if lookup.tag_field.is_none() {
-            FIRST_WORD.max(start)
-        } else {
-            &start[..]
-        };
-        let mut matcher = Matcher::new(lookup.pattern, &lookup.text);
-        let next = dictionary.expand(&mut matcher, from, budget, &mut |term, _| {
+        let mut matcher = self.query.matcher(lookup);
+        let next = dictionary.expand(&mut matcher, start, budget, &mut |term, _| {
             self.counting = Some((term.to_vec(), VisibleCount::default()));
             ControlFlow::Break(())
         });

@@ -20,6 +20,10 @@ pub type FieldMask = u128;
 
 /// Flags a token that has the position of the preceding word.
 const DERIVED: u32 = 1 << 30;
+/// Flags a derived token that is a stem.
+const STEM: u32 = 1 << 29;
+/// A stem counts this many times less than its word, but at least once.
+const STEM_WEIGHT_DIVISOR: f64 = 5.0;
 /// Flags a token that starts a value. Its low bits number the TEXT field.
 const VALUE_START: u32 = 1 << 31;
 /// The number of terms that are prefetched together. Cache misses are most of the cost of indexing.
@@ -52,7 +56,9 @@ pub struct TextIndex {
     contents: Column<Content>,
     usages: Vec<Usage>,
     payloads: HashMap<(u64, FieldMask), u16>,
+    /// For each TEXT field, how often an occurrence counts. As in Redis, that is a whole number and at least 1.
     weights: Vec<f64>,
+    stem_weights: Vec<f64>,
     counts_frequencies: bool,
     stop_words: StopWords,
     min_lengths: MinLengths,
@@ -90,6 +96,7 @@ impl TextIndex {
             usages: Vec::new(),
             payloads: HashMap::new(),
             weights: Vec::new(),
+            stem_weights: Vec::new(),
             counts_frequencies: !schema.options.no_frequencies,
             stop_words: StopWords::new(schema),
             min_lengths,
@@ -99,10 +106,12 @@ impl TextIndex {
 
     pub fn set_schema(&mut self, schema: &Schema) {
         let weight = |field: &Field| match field.kind {
-            FieldKind::Text { weight, .. } => Some(weight),
+            FieldKind::Text { weight, .. } => Some(weight.floor().max(1.0)),
             _ => None,
         };
         self.weights = schema.fields.iter().filter_map(weight).collect();
+        let stem_weight = |weight: &f64| (weight / STEM_WEIGHT_DIVISOR).floor().max(1.0);
+        self.stem_weights = self.weights.iter().map(stem_weight).collect();
         self.generation += 1;
     }
 
@@ -126,7 +135,7 @@ impl TextIndex {
             length += self.tokenize(schema, field, language, value, &mut tokens) as f64
                 * self.weights[number as usize];
         });
-        self.replace(id, &tokens, fingerprint, length.ceil() as u32);
+        self.replace(id, &tokens, fingerprint, length as u32);
     }
 
     pub fn remove(&mut self, id: DocId) {
@@ -169,7 +178,7 @@ impl TextIndex {
                 self.add_word(schema, field, language, &word, tokens);
             }
             assert!(
-                self.dictionary.len() < DERIVED as usize,
+                self.dictionary.len() < STEM as usize,
                 "term IDs leave room for the flags"
             );
         }
@@ -194,7 +203,7 @@ impl TextIndex {
             } else {
                 text::indexed_stem(word, language).map(|stem| self.dictionary.intern(&stem))
             };
-            tokens.extend(stem.map(|stem| stem | DERIVED));
+            tokens.extend(stem.map(|stem| stem | DERIVED | STEM));
         }
         if matches!(field.kind, FieldKind::Text { phonetic: true, .. })
             && word.len() >= self.min_lengths.phonetic
@@ -263,23 +272,34 @@ impl TextIndex {
     /// The usage of each term in `tokens`, or of `only` one, ordered by term ID.
     fn count(&self, tokens: &[u32], only: Option<TermId>) -> Vec<(TermId, Usage)> {
         let mut occurrences = Vec::with_capacity(tokens.len());
-        each_occurrence(tokens, 1, |term, _, field| {
-            if only.is_none_or(|only| only == term) {
-                occurrences.push(u64::from(term) << 8 | u64::from(field));
+        let mut field = 0;
+        for &token in tokens {
+            let term = token & !(DERIVED | STEM);
+            if token & VALUE_START != 0 {
+                field = token as u8;
+            } else if only.is_none_or(|only| only == term) {
+                occurrences.push(
+                    u64::from(term) << 9 | u64::from(token & STEM != 0) << 8 | u64::from(field),
+                );
             }
-        });
+        }
         occurrences.sort_unstable();
         let mut terms = Vec::with_capacity(occurrences.len());
         for run in occurrences.chunk_by(|a, b| a >> 8 == b >> 8) {
             let mut usage = Usage::default();
+            let weights = if run[0] >> 8 & 1 == 1 {
+                &self.stem_weights
+            } else {
+                &self.weights
+            };
             for field in run.iter().map(|occurrence| *occurrence as u8) {
-                usage.frequency += self.weights[usize::from(field)];
+                usage.frequency += weights[usize::from(field)];
                 usage.fields |= 1 << field;
             }
             if !self.counts_frequencies {
                 usage.frequency = 1.0;
             }
-            terms.push(((run[0] >> 8) as TermId, usage));
+            terms.push(((run[0] >> 9) as TermId, usage));
         }
         terms
     }
@@ -407,7 +427,7 @@ pub fn each_occurrence(
     for &token in tokens {
         if token & VALUE_START == 0 {
             position += u32::from(token & DERIVED == 0);
-            visit(token & !DERIVED, position, field);
+            visit(token & !(DERIVED | STEM), position, field);
         } else if std::mem::replace(&mut field, token & !VALUE_START) == field
             && position < VALUE_START
         {

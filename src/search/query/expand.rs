@@ -74,6 +74,10 @@ impl Parser<'_> {
                     self.expand_to_empty(word, distance)?;
                 }
                 if !*verbatim && !self.options.verbatim {
+                    // As in Redis, a word without `@field:` also finds its stem as a word of a NOSTEM field.
+                    if node.scope == FieldMask::MAX && !self.options.is_for_version_0_3 {
+                        expansion.stemmed_fields = FieldMask::MAX;
+                    }
                     self.expand_word(word, expansion)?;
                 }
                 *lookups = first..self.lookups.len();

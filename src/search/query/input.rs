@@ -25,6 +25,11 @@ impl<'a> Input<'a> {
         &self.text[self.at - length..self.at]
     }
 
+    /// Whether this is the last byte before the rest, apart from whitespace.
+    pub fn follows(&self, byte: u8) -> bool {
+        self.text[..self.at].trim_ascii_end().last() == Some(&byte)
+    }
+
     /// Skips whitespace, and returns what follows.
     pub fn peek(&mut self) -> &'a [u8] {
         self.at = self.text.len() - self.rest().trim_ascii_start().len();

@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use super::index::text::FieldMask;
 use super::shape::{Relation, Shape};
-use super::text::{MinLengths, Pattern, StopWords};
+use super::text::{Matcher, MinLengths, Pattern, StopWords};
 use super::{Error, Language, Schema};
 use crate::base::geo;
 use crate::structures::vector::{Target, VectorQuery};
@@ -62,6 +62,11 @@ pub struct Query {
     pub(super) min_lengths: MinLengths,
     pub(super) value_distance: u32,
     pub(super) scores_tags: bool,
+    /// The query is `*`, which BM25STD scores like a word that every document has once.
+    pub(super) scores_lengths: bool,
+    /// Whether the scores of tags, and those of clauses without terms, need the statistics of all shards.
+    surveys_tags: bool,
+    surveys_lengths: bool,
 }
 
 /// A query's KNN clause.
@@ -80,8 +85,9 @@ pub(super) struct Node {
     pub weight: f64,
     /// The attribute `$phonetic`.
     phonetic: Option<bool>,
-    /// For FT.EXPLAIN: the fields of the enclosing `@field:`, and whether it is a single word in quotation marks.
+    /// The fields of the enclosing `@field:`.
     scope: FieldMask,
+    /// For FT.EXPLAIN: whether it is a single word in quotation marks.
     is_quoted: bool,
 }
 
@@ -244,14 +250,25 @@ impl Query {
         StopWords::with(schema, |stop_words| {
             let mut parser = parser::Parser::new(schema, text, options, stop_words);
             let root = parser.query()?;
-            let scores_tags = match options.tag_scoring {
-                TagScoring::Never => false,
-                TagScoring::UnlessFilter => {
-                    let ranks_unions = !options.scorer.is_standard_bm25()
-                        || schema.fields.iter().any(|it| it.is_text());
-                    schema.score_field.is_some() || !root.is_filter(&parser.lookups, ranks_unions)
+            let has_text = schema.fields.iter().any(|it| it.is_text());
+            let ranks_unions = has_text || !options.scorer.is_standard_bm25();
+            let is_filter = |ranks_unions| {
+                schema.score_field.is_none() && root.is_filter(&parser.lookups, ranks_unions)
+            };
+            // As in Redis, BM25STD does not rank a plain union of tags if the index has no TEXT field.
+            let is_unranked = !ranks_unions && is_filter(false);
+            let scores_lengths = has_text
+                && matches!(root.kind, Kind::All)
+                && parser.vectors.is_empty()
+                && !options.is_for_version_0_3;
+            let (scores_tags, surveys_filters) = match options.tag_scoring {
+                TagScoring::Never => (false, scores_lengths),
+                TagScoring::OrderOnly if is_filter(ranks_unions) => {
+                    (!is_unranked && !options.is_for_version_0_3, false)
                 }
-                TagScoring::Always => true,
+                TagScoring::OrderOnly | TagScoring::Always => {
+                    (!is_unranked || is_filter(true), true)
+                }
             };
             Ok(Query {
                 schema: schema.clone(),
@@ -267,6 +284,10 @@ impl Query {
                 min_lengths: options.min_lengths,
                 value_distance: options.value_distance,
                 scores_tags,
+                scores_lengths,
+                surveys_tags: surveys_filters,
+                surveys_lengths: surveys_filters && scores_lengths
+                    || options.scorer == Scorer::Bm25 && !options.is_for_version_0_3,
             })
         })
     }
@@ -301,12 +322,24 @@ impl Query {
         terms
     }
 
+    /// The matcher for a lookup. As in Redis, a pattern also matches stems, unless a suffix trie would serve it.
+    pub(super) fn matcher<'a>(&self, lookup: &'a Lookup) -> Matcher<'a> {
+        let matcher = Matcher::new(lookup.pattern, &lookup.text);
+        if lookup.tag_field.is_some() {
+            return matcher;
+        }
+        let has_trie =
+            lookup.fields & text_fields(&self.schema, |_, it| it.options.suffix_trie) != 0;
+        matcher.for_words(!has_trie || matches!(lookup.pattern, Pattern::Fuzzy(_)))
+    }
+
     /// Whether evaluation needs a [`Survey`](super::Survey) of all shards.
     pub fn needs_statistics(&self, scored: bool) -> bool {
-        self.lookups.iter().any(|lookup| {
-            lookup.pattern != Pattern::Exact
-                || scored && (self.scores_tags || lookup.tag_field.is_none())
-        })
+        scored && self.surveys_lengths
+            || self.lookups.iter().any(|lookup| {
+                lookup.pattern != Pattern::Exact
+                    || scored && (self.surveys_tags || lookup.tag_field.is_none())
+            })
     }
 }
 

@@ -45,6 +45,8 @@ pub struct QueryOptions {
     pub tanh_factor: f64,
     /// Whether a short fuzzy term matches an empty value. In version 0.2 it does not.
     pub fuzzy_matches_empty: bool,
+    /// Nodes of version 0.3 or older take part, so the query must have the lookups and phases that it has there.
+    pub is_for_version_0_3: bool,
 }
 
 impl Default for QueryOptions {
@@ -69,6 +71,7 @@ impl Default for QueryOptions {
             tag_scoring: TagScoring::Always,
             tanh_factor: 4.0,
             fuzzy_matches_empty: true,
+            is_for_version_0_3: false,
         }
     }
 }
@@ -78,9 +81,8 @@ impl Default for QueryOptions {
 pub enum TagScoring {
     /// They only filter.
     Never,
-    /// Unless the query has no words and all matches have the same tags. Such a filter then needs neither statistics nor scores.
-    /// As in Redis, BM25STD does not rank a plain union of tags either if the index has no TEXT field.
-    UnlessFilter,
+    /// The scores only decide the order. That needs no statistics if the query has no words and all matches have the same tags.
+    OrderOnly,
     /// They score like words.
     Always,
 }

@@ -2,7 +2,7 @@
 
 use super::input::Input;
 use super::parser::{Parsed, Parser};
-use super::{Bound, Filter, Kind, Node, text_fields};
+use super::{Bound, Filter, Kind, Node, Proximity, text_fields};
 use crate::Error;
 use crate::base::geo::{self, Extent, Point};
 use crate::base::number::parse_f64;
@@ -10,7 +10,7 @@ use crate::error::excerpt;
 use crate::index::text::FieldMask;
 use crate::schema::{Coordinates, FieldKind};
 use crate::shape::{Relation, Shape};
-use crate::text::unescape;
+use crate::text::{unescape, word_end};
 
 const LOWEST: Bound = Bound {
     value: f64::NEG_INFINITY,
@@ -77,7 +77,7 @@ impl Parser<'_> {
         let fields = text_fields(self.schema, |position, _| named.contains(&Some(position)));
         let outer = self.scope;
         self.scope = Some(fields & outer.unwrap_or(FieldMask::MAX));
-        let mut alternatives = Vec::from_iter(self.clause()?);
+        let mut alternatives = Vec::from_iter(self.scoped_clause()?);
         while self.is_dialect_1() && self.accept_scoped_alternative() {
             alternatives.extend(self.clause()?);
         }
@@ -94,6 +94,30 @@ impl Parser<'_> {
         let mut node = Node::group(Kind::Or, alternatives);
         node.iter_mut().for_each(|node| node.restrict(fields));
         Ok(node)
+    }
+
+    /// From dialect 2, Redis also applies the field of `@field:a` to the patterns, numbers and parameters that directly follow.
+    fn scoped_clause(&mut self) -> Parsed {
+        let mut clauses = Vec::from_iter(self.clause()?);
+        while !self.is_dialect_1()
+            && !self.options.is_for_version_0_3
+            && !self.input.follows(b'}')
+            && self.at_scoped_term()
+        {
+            clauses.extend(self.clause()?);
+        }
+        Ok(Node::group(Kind::And(Proximity::default()), clauses))
+    }
+
+    fn at_scoped_term(&mut self) -> bool {
+        match self.peek() {
+            [b'%' | b'$', ..] | [b'w', b'\'', ..] | [b'-', b'0'..=b'9', ..] => true,
+            rest @ [b'*', ..] => word_end(rest, 1) > 1,
+            rest => {
+                let (word, after) = rest.split_at(word_end(rest, 0));
+                !word.is_empty() && (after.starts_with(b"*") || word.iter().all(u8::is_ascii_digit))
+            }
+        }
     }
 
     /// In dialect 1, the field of `@field:a|b` also applies to `b`, unless that names its own.

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use super::*;
 use crate::base::random::Random;
-use crate::{Scan, Scorer, compare_keys, edit_distance};
+use crate::{Scan, Scorer, TagScoring, compare_keys, edit_distance};
 
 fn word(random: &mut Random) -> String {
     let vocabulary = 2 << random.below(8);
@@ -275,6 +275,27 @@ fn queries_agree_with_a_naive_evaluator_for_any_shard_count() {
             });
             assert_eq!(a, b, "{text}");
         }
+    }
+}
+
+#[test]
+fn the_best_matches_of_a_filter_are_the_first_of_all_its_matches() {
+    let mut corpus = corpus(5, 6500, 1);
+    for text in [
+        "*",
+        "@tag:{w1}",
+        "@tag:{w1} @n>99",
+        "@tag:{w1|w2} @tag:{w0}",
+        "@tag:{w1*}",
+    ] {
+        corpus.options.tag_scoring = TagScoring::Always;
+        let all = corpus.search(text, top(Order::Score, usize::MAX));
+        corpus.options.tag_scoring = TagScoring::OrderOnly;
+        assert_eq!(
+            keys(&corpus.search(text, top(Order::Score, 20))),
+            keys(&all)[..20],
+            "{text}"
+        );
     }
 }
 

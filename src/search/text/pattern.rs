@@ -1,5 +1,7 @@
 //! Patterns that select terms from a dictionary: prefixes, suffixes, wildcards and fuzzy words.
 
+use super::{Derived, FIRST_WORD};
+
 /// How the text of a query term is compared with an indexed term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pattern {
@@ -27,6 +29,8 @@ pub struct Matcher<'a> {
     text: &'a [u8],
     levenshtein: Levenshtein,
     wildcard: Wildcard,
+    /// Among the terms of TEXT fields: whether stems can match. Other derived terms and the empty value cannot.
+    matches_stems: Option<bool>,
 }
 
 impl<'a> Matcher<'a> {
@@ -39,11 +43,20 @@ impl<'a> Matcher<'a> {
         Matcher {
             pattern,
             text,
+            matches_stems: None,
             levenshtein: Levenshtein::new(word),
             wildcard: match pattern {
                 Pattern::Wildcard => Wildcard::new(text),
                 _ => Wildcard::default(),
             },
+        }
+    }
+
+    /// Restricts it to words, and possibly stems. The first byte of a stem counts as a character.
+    pub fn for_words(self, matches_stems: bool) -> Self {
+        Matcher {
+            matches_stems: Some(matches_stems),
+            ..self
         }
     }
 
@@ -70,6 +83,12 @@ impl<'a> Matcher<'a> {
     }
 
     pub fn test(&mut self, term: &[u8]) -> Verdict {
+        match (self.matches_stems, term.first()) {
+            (Some(true), Some(&first)) if first == Derived::Stem as u8 => {}
+            (Some(_), Some(&first)) if first < FIRST_WORD[0] => return Verdict::DeadPrefix(1),
+            (Some(_), None) => return Verdict::Mismatch,
+            _ => {}
+        }
         let matches = match self.pattern {
             Pattern::Exact => term == self.text,
             Pattern::Prefix => term.starts_with(self.text),

@@ -161,7 +161,17 @@ impl<'a> Document<'a> {
     ) -> Result<Option<Cow<'a, [u8]>>, ErrorReply> {
         Ok(match self.body {
             Body::Hash(hash) => hash.get(&selector.path, self.now).map(item_text),
-            Body::Json(_) => matches_text(&self.matches(selector)?, dialect),
+            Body::Json(_) => {
+                let matches = self.matches(selector)?;
+                matches_text(
+                    &matches,
+                    if is_sort_value(selector, &matches) {
+                        1
+                    } else {
+                        dialect
+                    },
+                )
+            }
         })
     }
 
@@ -185,7 +195,7 @@ impl<'a> Document<'a> {
         let Some(&first) = matches.first() else {
             return Ok(Value::Null);
         };
-        if dialect < ALL_MATCHES_DIALECT {
+        if dialect < ALL_MATCHES_DIALECT || is_sort_value(selector, &matches) {
             return Ok(of_json(first));
         }
         let operand = match first.is_array() {
@@ -223,6 +233,11 @@ impl<'a> Document<'a> {
             }
         }
     }
+}
+
+/// Redis returns the single string or number of a SORTABLE field without an array in every dialect.
+fn is_sort_value(selector: &Selector, matches: &[Json<'_>]) -> bool {
+    selector.is_sortable && matches!(matches, [only] if only.is_string() || only.is_number())
 }
 
 fn item_text(item: Item<'_>) -> Cow<'_, [u8]> {

@@ -102,3 +102,13 @@ def test_a_descending_sort_reverses_ties(client):
 def test_a_filter_skips_documents_that_lack_its_field(client):
     run(client, CREATE, "HSET d:1 t red n 3", "HSET d:2 t blue")
     assert run(client, "FT.AGGREGATE idx * FILTER @n>2") == [1, [b"n", b"3"]]
+
+
+@pytest.mark.parametrize("text", ["t TEXT", ""], ids=["text", "no text"])
+def test_withscores_does_not_change_the_order(client, text):
+    run(client, f"FT.CREATE idx SCHEMA {text} g TAG n NUMERIC v VECTOR FLAT 6 TYPE UINT8 DIM 2 DISTANCE_METRIC L2")
+    client.pipeline([("HSET", n, "t", "red " * (n * 7 % 11), "g", f"g{n % 2},h{n % 3}", "n", n, "v", 10 + n % 90) for n in range(200)])
+    for query in ["*", "@g:{g1}", "@g:{g1|h1}", "@g:{g1} @g:{h0} @n>9", "@g:{g1}=>[KNN 9 @v $v]", "red=>[KNN 9 @v $v]", "*=>[KNN 9 @v $v]"]:
+        for scorer in "BM25STD", "TFIDF":
+            line = f"FT.SEARCH idx '{query}' NOCONTENT SCORER {scorer} PARAMS 2 v 55 DIALECT 2 TIMEOUT 0"
+            assert run(client, line)[1:] == run(client, f"{line} WITHSCORES")[1::2], line
