@@ -33,7 +33,16 @@ const PARTIAL_COMMANDS: [(&str, &str); 4] = [
     ("script|debug", "the Lua debugger is missing"),
     ("module|load", "modules cannot be loaded"),
     ("module|loadex", "modules cannot be loaded"),
-    ("ft.add", "NOSAVE and IF are refused"),
+    ("ft.add", "NOSAVE is refused"),
+];
+
+/// The commands that read the time series of all primaries.
+const SERIES_QUERIES: [&str; 5] = [
+    "ts.mget",
+    "ts.mrange",
+    "ts.mrevrange",
+    "ts.queryindex",
+    "ts.querylabels",
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,17 +98,23 @@ pub fn preflight(address: &Address, access: &Access) -> Result<Preflight, String
     let mut check = Check {
         connection: Connection::open(address, access)?,
         report: Preflight::default(),
+        is_redis: false,
+        is_cluster: false,
     };
     let info = text(&check.ask("the version and the commands in use", &[b"INFO", b"all"])?);
     check.version(&info);
+    check.is_redis = info_field(&info, "slotwise_version").is_none();
+    check.is_cluster = info_field(&info, "cluster_enabled") == Some("1");
     check.commands(&info);
-    let is_cluster = info_field(&info, "cluster_enabled") == Some("1");
-    if is_cluster {
+    if check.is_cluster {
         check.cluster(&info);
     }
-    check.directives(is_cluster)?;
+    check.directives()?;
     for module in items(&check.ask("modules and indexes", &[b"MODULE", b"LIST"])?) {
         check.module(module)?;
+    }
+    if check.is_redis && uses_module_commands(&info) {
+        check.users()?;
     }
     check.report.findings.sort();
     Ok(check.report)
@@ -108,6 +123,9 @@ pub fn preflight(address: &Address, access: &Access) -> Result<Preflight, String
 struct Check {
     connection: Connection,
     report: Preflight,
+    /// The server is not Slotwise.
+    is_redis: bool,
+    is_cluster: bool,
 }
 
 impl Check {
@@ -170,6 +188,35 @@ impl Check {
         }
     }
 
+    fn cluster_query(&mut self, subject: &str) {
+        if self.is_cluster && self.is_redis {
+            let text = format!(
+                "{subject}: queries fail while both Redis and Slotwise have slots. Give every primary a Slotwise replica first, then fail them all over without a pause"
+            );
+            self.add(Verdict::Different, &text);
+        }
+    }
+
+    /// Finds the users whose rules name a category in which Redis's modules have other commands. Rules may contain secrets.
+    fn users(&mut self) -> Result<(), String> {
+        const ADVICE: &str = "@read, @write, @fast and @slow contain other module commands than in Redis. Check with ACL DRYRUN";
+        let reply = self.connection.ask(&[b"ACL", b"LIST"])?;
+        if let Value::Error(_) = reply {
+            self.add(Verdict::Note, &format!("ACL LIST was refused: {ADVICE}"));
+        }
+        for line in items(&reply).iter().map(text) {
+            let mut rules = line.split([' ', '(', ')']);
+            let name = rules.nth(1).unwrap_or_default();
+            if rules
+                .filter_map(|it| it.strip_prefix(['+', '-']))
+                .any(|it| matches!(it, "@read" | "@write" | "@fast" | "@slow"))
+            {
+                self.add(Verdict::Different, &format!("user {name}: {ADVICE}"));
+            }
+        }
+        Ok(())
+    }
+
     fn commands(&mut self, info: &str) {
         for line in info.lines().filter_map(|it| it.strip_prefix("cmdstat_")) {
             let Some((name, rest)) = line.split_once(":calls=") else {
@@ -186,6 +233,9 @@ impl Check {
                 "command {} (calls: {calls})",
                 name.to_ascii_uppercase().replace('|', " ")
             );
+            if SERIES_QUERIES.contains(&&name[..]) {
+                self.cluster_query(&subject);
+            }
             if let Some((_, reason)) = PARTIAL_COMMANDS.iter().find(|it| it.0 == name) {
                 self.add(Verdict::Different, &format!("{subject}: {reason}"));
             } else if !is_served(&name) {
@@ -194,7 +244,7 @@ impl Check {
         }
     }
 
-    fn directives(&mut self, is_cluster: bool) -> Result<(), String> {
+    fn directives(&mut self) -> Result<(), String> {
         let reply = self.ask("the configuration", &[b"CONFIG", b"GET", b"*"])?;
         for pair in items(&reply).chunks_exact(2) {
             let name = text(&pair[0]);
@@ -202,7 +252,7 @@ impl Check {
             if name.contains('.') {
                 continue;
             }
-            match check_directive(name.as_bytes(), &bytes(&pair[1]), is_cluster) {
+            match check_directive(name.as_bytes(), &bytes(&pair[1]), self.is_cluster) {
                 Ok(None) => {}
                 Ok(Some(reason)) => self.add(
                     Verdict::Note,
@@ -272,6 +322,7 @@ impl Check {
 
     fn index(&mut self, name: &Value) -> Result<(), String> {
         let subject = format!("index {}", text(name));
+        self.cluster_query(&subject);
         let info = self.ask(&subject, &[b"FT.INFO", &bytes(name)])?;
         let Some((definition, attributes)) =
             field(&info, "index_definition").zip(field(&info, "attributes"))
@@ -309,6 +360,20 @@ impl Check {
         }
         Ok(())
     }
+}
+
+/// Whether INFO has statistics for a supported command of a module, other than those that this check sends.
+fn uses_module_commands(info: &str) -> bool {
+    info.lines()
+        .filter_map(|it| {
+            Some(
+                it.strip_prefix("cmdstat_")?
+                    .split_once(':')?
+                    .0
+                    .to_ascii_lowercase(),
+            )
+        })
+        .any(|it| it.contains('.') && it != "ft._list" && is_served(&it))
 }
 
 /// Whether `command` or `container|subcommand` is implemented.

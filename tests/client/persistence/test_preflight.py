@@ -14,6 +14,16 @@ def resp(value):
     return f"${len(value)}\r\n{value}\r\n".encode()
 
 
+def check(replies):
+    """Runs preflight against a server that has one reply for each command."""
+    def serve(link):
+        while True:
+            link.raw(resp(replies[link.request()[0]]))
+
+    with closing(FakePrimary(serve)) as peer:
+        return tool("preflight", "-p", str(peer.port))
+
+
 @pytest.mark.parametrize("kind", ["redis7", "redis8", "valkey9"])
 def test_an_ordinary_server_passes_and_only_gets_reads(servers, kind):
     with getattr(servers, kind)() as peer, peer.client() as client:
@@ -45,14 +55,22 @@ def test_every_kind_of_problem_is_listed():
         b"FT._LIST": ["idx"],
         b"FT.INFO": ["index_definition", ["key_type", "HASH", "default_language", "klingon"], "attributes", [vector]],
     }
-
-    def serve(link):
-        while True:
-            link.raw(resp(replies[link.request()[0]]))
-
-    with closing(FakePrimary(serve)) as peer:
-        done = tool("preflight", "-p", str(peer.port))
+    done = check(replies)
     refused = ["command CL.THROTTLE", "directive invented", "directive search-friso-ini", "index idx", "module cell", "module search", "version"]
     expected = [*(f"Refused: {it}" for it in refused), "Different: command SCRIPT DEBUG", "Different: index idx", "Problems found: 9"]
     assert [line[: len(start)] for line, start in zip(done.stdout.splitlines()[1:], expected, strict=True)] == expected
     assert done.returncode == 1 and "secret" not in done.stdout
+
+
+def test_cluster_queries_and_the_categories_of_module_commands_are_reported():
+    done = check({
+        b"INFO": "redis_version:8.8.0\r\ncluster_enabled:1\r\ncmdstat_ts.mget:calls=5,usec=1",
+        b"CONFIG": [],
+        b"MODULE": [["name", "search"]],
+        b"FT._LIST": ["idx"],
+        b"FT.INFO": ["index_definition", ["key_type", "HASH"], "attributes", [["identifier", "t", "type", "TEXT"]]],
+        b"ACL": ["user default on #secret ~* +@all", "user app on #secret ~* +@all -@slow"],
+    })
+    found = [line.split(": ")[1] for line in done.stdout.splitlines() if line.startswith("Different")]
+    assert found == ["command TS.MGET (calls", "index idx", "user app"]
+    assert done.returncode == 1 and "queries fail while both" in done.stdout and "secret" not in done.stdout
