@@ -1,8 +1,10 @@
 //! Taking a value to another key or another database: RENAME, RENAMENX, COPY, MOVE.
 
+use crate::base::module::Module;
 use crate::base::number::parse_i64;
 use crate::command::timeseries::{Renaming, check_rule_access};
 use crate::command::worker;
+use crate::keyspace::cold::ColdEntry;
 use crate::keyspace::{KeyEntry, Value, series_in_mut};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
@@ -36,9 +38,7 @@ pub(super) const COPY: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::plan(|shards, args, reply| {
-        shards.replicate_as_move(args, args.iter_from(0), |shards| copy(shards, args, reply))
-    }),
+    run: Run::plan(copy),
     ..Command::PLAIN
 };
 
@@ -225,6 +225,25 @@ fn move_key(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
 }
 
 fn copy(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+    let from = args.key(1);
+    let source = shards.of(&from).keyspace.find(args.db(), &from);
+    match source.and_then(ColdEntry::module) {
+        None | Some(Module::Json | Module::TimeSeries) => {
+            shards.replicate_as_move(args, args.iter_from(0), |shards| {
+                copy_key(shards, args, reply, false)
+            })
+        }
+        // A Redis replica refuses to copy the types of the other modules.
+        Some(_) => copy_key(shards, args, reply, true),
+    }
+}
+
+fn copy_key(
+    shards: &mut Shards<'_>,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+    propagates_value: bool,
+) -> Result<(), ErrorReply> {
     let (from_db, from, to) = (args.db(), args.key(1), args.key(2));
     let (mut to_db, mut replace) = (from_db, false);
     let mut at = 3;
@@ -275,11 +294,7 @@ fn copy(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
     if entry.expire_at() != found.expire_at() {
         entry.set_expire_at(found.expire_at()); // it has changed while a worker made the copy
     }
-    // A Redis replica refuses to copy the other module types.
-    let is_replayable = shards.together(&from, &to)
-        && entry.boxed().is_none_or(|it| {
-            it.module().is_none() || matches!(it, Value::Json(_) | Value::Series(_))
-        });
+    let together = shards.together(&from, &to);
     let target = shards.of(&to);
     let replaced = is_taken
         .then(|| target.delete_replaced(to_db, &to))
@@ -288,7 +303,7 @@ fn copy(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
     settle(target, to_db, &to, entry);
     target.changed(to_db, &to, Class::Generic, "copy_to");
     target.notify_replaced(to_db, &to, replaced);
-    if !is_replayable {
+    if propagates_value || !together {
         target.record_value(to_db, &to);
     }
     reply.integer(1);

@@ -16,7 +16,7 @@ def test_an_item_that_a_full_filter_refused_on_the_primary_is_no_divergence(topo
     assert (replica.info()["replica_diverged"], replica.must("BF.CARD", "f")) == ("0", 1)
 
 
-@pytest.mark.shards(1)
+@pytest.mark.shards(1, 4)
 def test_a_copy_that_redis_would_refuse_is_propagated_by_value(servers):
     server = servers.slotwise(*QUICK).start()
     by_value = ["BF.ADD a x", "CF.ADD a x", "CMS.INITBYDIM a 5 2", "TOPK.RESERVE a 3", "TDIGEST.CREATE a", "FT.SUGADD a x 1", "VADD a VALUES 1 1 x"]
