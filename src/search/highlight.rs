@@ -106,9 +106,13 @@ impl Query {
             self.schema.fields[field].kind,
             FieldKind::Text { phonetic: true, .. }
         );
+        let is_stemmed = matches!(
+            self.schema.fields[field].kind,
+            FieldKind::Text { no_stem: false, .. }
+        );
         let mut find = |word: &[u8]| {
             let stem = text::indexed_stem(word, self.language)
-                .filter(|_| word.len() >= self.min_lengths.stem);
+                .filter(|_| is_stemmed && word.len() >= self.min_lengths.stem);
             let forms = [
                 Some(word.to_vec()),
                 stem.clone(),
