@@ -1,0 +1,97 @@
+"""Decides whether two replies to a module command agree, apart from ties, rounding, error wording and the intended differences."""
+
+import json
+import math
+import re
+
+from support import ErrorReply
+
+TS_SIZES = {b"memoryUsage", b"chunkCount"}
+INDEX_FIELDS = [b"index_name", b"index_options", b"index_definition", b"attributes"]
+
+#: The intended differences. Each pattern matches the description of a difference, which is the command and then both values.
+INTENDED = {
+    "of a pattern's words in a document, Redis does not always score the first": r"FT\.(HYBRID|SEARCH(?=.*WITHSCORES))(?=.*(\w\*|\*\w|%)).*\n(?!.*total)",
+    "the older scorers measure the distance between clauses differently": r"SCORER (TFIDF\S*|BM25) .*\n(?!.*total)",
+    "in Redis, one word can stand for two words of the query only with INORDER": r"\b([a-z]{3})\w* (\w+ )?\1.*(slop|SLOP|INORDER)",
+    "Redis does not rank a filtered vector range by distance": r"FT.HYBRID.* RADIUS \S+ FILTER",
+    "Redis mixes bytes and characters in the score of a suggestion": r"FT.SUGGET \w \S*[éü]",
+    "first, last and EMPTY have the corrections of Redis 8.10": r"REVRANGE.* (first|last) |RANGE.* EMPTY",
+    "with a filter, Redis interpolates twa from other samples, at times far outside their range": r"RANGE.* FILTER_BY.* twa ",
+}
+
+
+def intention(found):
+    """The reason for a difference, if it is intended."""
+    return next((reason for reason, pattern in INTENDED.items() if re.search(pattern, found)), None)
+
+
+def as_map(reply):
+    return reply if isinstance(reply, dict) else dict(zip(reply[::2], reply[1::2]))
+
+
+def unordered(_, reply):
+    return reply if isinstance(reply, dict) else sorted(reply, key=repr)
+
+
+def by_score(hits, score, key):
+    """The scores in order, and the hits by key. Those with equal scores may be in any order."""
+    return [[score(it) for it in hits], {key(it): it for it in hits}]
+
+
+def search_reply(command, reply):
+    if isinstance(reply, dict):
+        is_scored = "WITHSCORES" in command
+        return reply | {b"results": by_score(reply[b"results"], lambda it: it[b"score"], lambda it: it[b"id"])} if is_scored else reply
+    if "WITHSCORES" in command:
+        return {"total": reply[0], "results": by_score([list(it) for it in zip(reply[1::2], reply[2::2])], lambda it: it[1], lambda it: it[0])}
+    return [as_map(it) if isinstance(it, list) else it for it in reply]
+
+
+def hybrid_reply(command, reply):
+    hits = [as_map(it) for it in as_map(reply)[b"results"]]
+    return hits if "SORTBY" in command else by_score(hits, lambda it: it[b"__score"], lambda it: it[b"__key"])
+
+
+NORMALIZERS = {
+    "FT.SEARCH": search_reply,
+    "FT.HYBRID": hybrid_reply,
+    # Redis's total is not the number of rows.
+    "FT.AGGREGATE": lambda _, reply: reply[b"results"] if isinstance(reply, dict) else [as_map(it) for it in reply[1:]],
+    "FT.INFO": lambda _, reply: {name: as_map(reply)[name] for name in INDEX_FIELDS},
+    "FT.SYNDUMP": lambda _, reply: as_map(reply),
+    "TS.INFO": lambda _, reply: {name: value for name, value in as_map(reply).items() if name not in TS_SIZES},
+    # Redis lists several paths in random order.
+    "JSON.GET": lambda command, reply: json.dumps(json.loads(reply), sort_keys=True) if len(command) == 4 else reply,
+    **dict.fromkeys(["FT._LIST", "FT.TAGVALS", "FT.DICTDUMP", "TS.QUERYINDEX", "TS.MGET", "TS.MRANGE", "TS.MREVRANGE"], unordered),
+}
+
+
+def differs_by_rounding(ours, theirs):
+    """Equal numbers must have the same notation, except for a 17th digit."""
+    try:
+        a, b = float(ours), float(theirs)
+    except (TypeError, ValueError):
+        return False
+    is_rounded = a != b or isinstance(ours, bytes) and min(len(ours), len(theirs)) >= 16 and (b"E" in ours) == (b"E" in theirs)
+    return math.isnan(a) and math.isnan(b) or is_rounded and math.isclose(a, b, rel_tol=2e-6, abs_tol=1e-6)
+
+
+def first_difference(ours, theirs):
+    if type(ours) is type(theirs):
+        if isinstance(ours, dict) and ours.keys() == theirs.keys():
+            return next((f"{key}: {it}" for key in ours if (it := first_difference(ours[key], theirs[key]))), None)
+        if isinstance(ours, list) and len(ours) == len(theirs):
+            return next((f"[{at}] {it}" for at, it in enumerate(map(first_difference, ours, theirs)) if it), None)
+        if ours == theirs or isinstance(ours, ErrorReply) or not isinstance(ours, int) and differs_by_rounding(ours, theirs):
+            return None
+    return f"Slotwise has {ours!r:.300}, Redis {theirs!r:.300}"
+
+
+def difference(command, ours, theirs):
+    """Describes the first difference, if there is one."""
+    normalize = NORMALIZERS.get(command[0])
+    if normalize and type(ours) is type(theirs) and ours is not None and not isinstance(ours, ErrorReply):
+        ours, theirs = normalize(command, ours), normalize(command, theirs)
+    found = first_difference(ours, theirs)
+    return found and f"{' '.join(it if isinstance(it, str) else it.hex() for it in command):.300}\n    {found}"
