@@ -3,7 +3,7 @@
 #   docker compose -f deploy/compose-replicas.yaml up -d
 #   docker compose -f deploy/compose-replicas.yaml exec sentinel-1 redis-cli -p 26379 sentinel get-master-addr-by-name mymaster
 #
-# Clients run in the same network and ask sentinel-1, sentinel-2 and sentinel-3 for "mymaster" (docs/sentinel.md). Servers know each
+# Clients run in the same network and ask sentinel-1, sentinel-2 and sentinel-3 for "mymaster" (docs/replication.md). Servers know each
 # other by name, so containers may get other addresses. Who is the primary changes; each server keeps its part in a file of its own
 # volume, which "roles" writes before the first start.
 

@@ -3,7 +3,7 @@
 //! This library is internal. Its binaries, benchmarks and tests use it, and it has no stable interface.
 //!
 //! The modules are listed in dependency order: each may use only those above it (`tests/tidy.rs` checks that).
-//! docs/architecture.md describes how they work together.
+//! docs/internals/architecture.md describes how they work together.
 
 /// Hash slots, hashing, random numbers, glob patterns, number formatting and system calls.
 pub use slotwise_foundation::base;

@@ -1,4 +1,4 @@
-//! The file that lists the nodes of a cluster backup (docs/formats.md). It is written last, so it marks a complete backup.
+//! The file that lists the nodes of a cluster backup (docs/internals/formats.md). It is written last, so it marks a complete backup.
 
 use std::fs;
 use std::ops::RangeInclusive;

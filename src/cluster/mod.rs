@@ -2,7 +2,7 @@
 //!
 //! Everything here is pure. Bytes, time and chance come in; packets to send, links to open, a configuration to save and
 //! roles to change go out as values, which a driver on the control core carries out
-//! (docs/design/cluster.md). So a cluster of hundreds of nodes runs in one test (`simulation/`).
+//! (docs/internals/design/cluster.md). So a cluster of hundreds of nodes runs in one test (`simulation/`).
 //!
 //! - `action.rs`: what the cluster wants done: values that the driver carries out
 //! - `address.rs`: where a node is: its address as text with room for any IPv6 address, and its ports

@@ -4,7 +4,7 @@
 //! SELECT wherever the database changes. A *unit* is what must be reproduced as a whole: a command with its
 //! consequences, an EXEC, a script. A unit of several commands stands between MULTI and EXEC. A unit that is one
 //! shard's part of a step over several shards begins with an annotation line that names the step and the number of
-//! its parts (docs/formats.md), so that a reader of the files can tell whether all parts are there.
+//! its parts (docs/internals/formats.md), so that a reader of the files can tell whether all parts are there.
 //!
 //! There are two readers. The log writes the bytes down and clears them. The stream that replicas follow gets the same
 //! bytes before that, with marks where it differs ([`Block`]).

@@ -12,7 +12,7 @@
 //! - `profile.rs`: counts cross-core work per request
 //!
 //! `SLOTWISE_SIM_SEEDS=100-200` chooses other seeds; `SLOTWISE_SIM_SEED=7` runs one and prints its history if it fails.
-//! docs/testing.md has the commands.
+//! docs/internals/testing.md has the commands.
 
 #[cfg(test)]
 mod client;

@@ -1,4 +1,4 @@
-//! What a value type must provide. docs/contributing.md has the recipe for a new one.
+//! What a value type must provide. docs/internals/contributing.md has the recipe for a new one.
 //!
 //! The trait is never used as `dyn`: `Value` dispatches with a `match`, and command handlers work on the concrete type.
 

@@ -1,4 +1,4 @@
-//! Keyspace notifications, and subkey notifications, which name the affected hash fields. docs/notifications.md has their formats.
+//! Keyspace notifications, and subkey notifications, which name the affected hash fields. docs/reference/notifications.md has their formats.
 
 use super::pushes::PendingPushes;
 use super::subscriptions::Topic;

@@ -2,7 +2,7 @@
 //!
 //! An AOF that was truncated or replaced by an older copy loads like any other. The watermark is stored outside its directory, so
 //! startup can tell. It is a lower bound and may lag or be missing, but never exceeds what a crash leaves: that would take a
-//! complete copy out of the in-sync set. These functions block. docs/formats.md describes the file.
+//! complete copy out of the in-sync set. These functions block. docs/internals/formats.md describes the file.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};

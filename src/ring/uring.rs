@@ -2,7 +2,7 @@
 //!
 //! Flags: SINGLE_ISSUER and DEFER_TASKRUN, so that completions run when the core asks for them and on its own stack,
 //! and TASKRUN_FLAG, so that it can see that some wait. Each connection has one multishot receive; sends are queued and go
-//! out together. Registered descriptors and bundles were rejected: they save nothing measurable (docs/performance.md).
+//! out together. Registered descriptors and bundles were rejected: they save nothing measurable (docs/internals/experiments.md).
 #![allow(unsafe_code)]
 
 use std::collections::HashMap;

@@ -2,7 +2,7 @@
 //!
 //! A query is parsed once ([`Query`]). Each shard then reports its corpus statistics ([`Survey`]), and evaluates the query with
 //! the merged statistics ([`Search`] or [`Scan`]), so results and scores do not depend on the shard count. All phases run in
-//! bounded steps, between which the index may change. docs/search-queries.md describes the language.
+//! bounded steps, between which the index may change. docs/reference/search-queries.md describes the language.
 //!
 //! - `schema.rs`: the definition of an index
 //! - `catalog.rs`: all definitions, aliases and spelling dictionaries

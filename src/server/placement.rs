@@ -1,5 +1,5 @@
 //! How many shards there are, and on which CPUs each thread runs. [`Placement::new`] is a pure function of the configuration and a
-//! [`Host`]; docs/tuning.md states its rules.
+//! [`Host`]; docs/reference/execution.md states its rules.
 //!
 //! Memory follows the threads. The kernel puts a page on the node of the thread that first touches it, and jemalloc gives each core
 //! an arena of its own, so a shard that stays on one node has local memory. `mbind` and `set_mempolicy` would add nothing, would

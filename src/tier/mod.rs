@@ -1,4 +1,4 @@
-//! The two places for cold values: compressed in memory, and a scratch file on disk (docs/design/tiering.md).
+//! The two places for cold values: compressed in memory, and a scratch file on disk (docs/internals/design/tiering.md).
 //!
 //! This module stores bytes. `keyspace/cold.rs` converts values, and `shard/demotion.rs` chooses them.
 //!

@@ -1,5 +1,5 @@
 //! The record layer of TLS 1.3 (RFC 8446, 5), in place: requests are decrypted in the receive buffer, and replies encrypted in
-//! the block that is sent. It exists because OpenSSL's costs much more per request (docs/design/tls.md).
+//! the block that is sent. It exists because OpenSSL's costs much more per request (docs/internals/design/tls.md).
 //!
 //! ```text
 //! 23 3 3 length (2) | encrypted: content, content type, zero padding | tag (16)

@@ -1,7 +1,7 @@
 //! The planner: chooses the execution path for requests of one connection that were parsed together.
 //!
 //! It keeps two promises. Requests take effect in pipeline order. And the requests for one hash slot run
-//! without other clients in between, up to the first that cannot join a batch. docs/design/shards.md has the table of paths.
+//! without other clients in between, up to the first that cannot join a batch. docs/internals/design/shards.md has the table of paths.
 
 use smallvec::SmallVec;
 

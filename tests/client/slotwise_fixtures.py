@@ -1,4 +1,4 @@
-"""The pytest options, markers and fixtures that all black-box tests share. docs/testing.md describes their use."""
+"""The pytest options, markers and fixtures that all black-box tests share. docs/internals/testing.md describes their use."""
 
 import gc
 import os

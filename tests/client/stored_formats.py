@@ -1,6 +1,6 @@
 """Describes the formats that Slotwise stores, and pins that description to the version in Cargo.toml.
 
-After a change of a format, raise the version, update docs/install.md and the changelog, build the server, and run this file.
+After a change of a format, raise the version, update docs/reference/deployment.md and the changelog, build the server, and run this file.
 """
 
 import argparse

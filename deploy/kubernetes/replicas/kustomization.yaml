@@ -1,6 +1,6 @@
 # A primary, two replicas, and three Sentinels that have a replica take over:  kubectl apply -k deploy/kubernetes/replicas
 #
-# Clients ask the service "sentinel" at port 26379 for the primary "mymaster" (docs/sentinel.md).
+# Clients ask the service "sentinel" at port 26379 for the primary "mymaster" (docs/replication.md).
 resources:
   - servers.yaml
   - sentinels.yaml

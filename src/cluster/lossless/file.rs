@@ -1,4 +1,4 @@
-//! The state of lossless failover that survives a restart, and its file format (docs/formats.md).
+//! The state of lossless failover that survives a restart, and its file format (docs/internals/formats.md).
 
 use std::sync::Arc;
 

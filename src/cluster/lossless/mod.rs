@@ -1,5 +1,5 @@
 //! The parts of lossless failover that do not depend on the node table. `state/lossless/` connects them to the bus, and
-//! docs/design/failover.md explains the protocol.
+//! docs/internals/design/failover.md explains the protocol.
 //!
 //! - `change.rs`: the changes of the record, and their conditions
 //! - `file.rs`: the state that survives a restart, and its file format

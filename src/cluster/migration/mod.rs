@@ -1,4 +1,4 @@
-//! Atomic slot migration: its jobs, messages and status replies (docs/design/migration.md).
+//! Atomic slot migration: its jobs, messages and status replies (docs/internals/design/migration.md).
 //!
 //! The rules are part of the node's state machine, in `cluster/state/jobs/`.
 //!

@@ -1,4 +1,4 @@
-//! Automatic rebalancing, as far as it is independent of the node table (docs/design/rebalance.md).
+//! Automatic rebalancing, as far as it is independent of the node table (docs/internals/design/rebalance.md).
 //!
 //! - `history.rs`: smoothed loads, and the decision when to plan
 //! - `message.rs`: what nodes tell each other

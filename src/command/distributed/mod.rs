@@ -1,4 +1,4 @@
-//! Queries and index definitions across the nodes of a cluster. docs/design/cluster-queries.md describes the protocol.
+//! Queries and index definitions across the nodes of a cluster. docs/internals/design/cluster-queries.md describes the protocol.
 //!
 //! - `catalog.rs`: orders changes of the catalog, and copies them to all primaries
 //! - `coordinator.rs`: runs each phase of a query on all primaries

@@ -1,4 +1,4 @@
-//! Changes to the other end of a compaction rule, a key that the request does not name (docs/design/types.md, "Linked keys").
+//! Changes to the other end of a compaction rule, a key that the request does not name (docs/internals/design/types.md, "Linked keys").
 //!
 //! Replicas get the request and derive these changes, as in Redis. A shard's AOF must replay alone, so a change that comes from another
 //! shard is logged there as `TS._APPLY`. A rule counts only while both ends name each other, so deleting a key needs no other shard.

@@ -1,4 +1,4 @@
-//! Judges this node by the progress of its disk, and acts on the verdict (docs/design/failover.md, "Health").
+//! Judges this node by the progress of its disk, and acts on the verdict (docs/internals/design/failover.md, "Health").
 //!
 //! Only work that something waits for counts, and any completion is progress. A slow disk with a long queue is therefore healthy.
 

@@ -90,7 +90,7 @@ fn profile(name: &str, shards: usize) -> Profile {
     profile
 }
 
-/// With `--nocapture` it prints the table in docs/performance.md.
+/// With `--nocapture` it prints the table in docs/internals/experiments.md.
 #[test]
 #[cfg_attr(miri, ignore = "calls Lua")]
 fn pipelines_share_their_cross_core_work() {

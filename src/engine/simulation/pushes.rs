@@ -251,7 +251,7 @@ impl StaleRead<'_> {
         let is_late = |push: &Push| write.answered.is_some_and(|it| it < push.arrived);
         let applies =
             self.writer.client != self.reader.client && was_cached && !self.tracker.was_congested;
-        // The tracking client's own writes hold back its output, as docs/guarantees.md says.
+        // The tracking client's own writes hold back its output, as docs/reference/differences.md says.
         let is_writing = |it: &Record| {
             let reads: [&[u8]; 3] = [b"GET", b"MGET", b"LRANGE"];
             write.answered.is_some_and(|answered| it.sent < answered)

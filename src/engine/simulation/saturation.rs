@@ -405,7 +405,7 @@ fn check_memory(seed: u64) -> Verdict {
     };
     run(seed, format!("{load:?}"), configure, |scenario| {
         let shards = scenario.shards() as u64;
-        // The last threshold in docs/design/memory.md, "Eviction", and what each core may allocate between two checks.
+        // The last threshold in docs/internals/design/memory.md, "Eviction", and what each core may allocate between two checks.
         let bound = maxmemory(shards) * 9 / 8 + shards * (2 * MIB + MIB / 4);
         let mut peak = 0;
         scenario.load = Some(load);

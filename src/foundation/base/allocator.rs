@@ -268,7 +268,7 @@ impl Drop for Uncounted {
     }
 }
 
-/// jemalloc's options, which it reads from this symbol when it starts. docs/design/memory.md gives the reasons.
+/// jemalloc's options, which it reads from this symbol when it starts. docs/internals/design/memory.md gives the reasons.
 ///
 /// Empty pages stay resident for half a second instead of ten. Slabs of 160 to 1024 bytes have 14 to 16 pages, a multiple of
 /// the size class, instead of 1 to 7. On arm64 jemalloc's pages have 64 KB, whatever the kernel's, so one page is enough.

@@ -1,4 +1,4 @@
-//! The memory budgets of a request, as they follow from the configuration. docs/design/memory.md says where they are charged.
+//! The memory budgets of a request, as they follow from the configuration. docs/internals/design/memory.md says where they are charged.
 
 use crate::base::budget::{Budget, process_bytes_max};
 

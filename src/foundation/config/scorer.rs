@@ -1,6 +1,6 @@
 //! The values of `search-default-scorer` and of the SCORER option.
 
-/// A scoring function. docs/search-queries.md gives the formulas.
+/// A scoring function. docs/reference/search-queries.md gives the formulas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Scorer {
     /// Okapi BM25.

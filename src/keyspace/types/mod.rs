@@ -1,4 +1,4 @@
-//! The list of value types. docs/contributing.md describes how to add one.
+//! The list of value types. docs/internals/contributing.md describes how to add one.
 //!
 //! - `generate.rs`: the macro that derives everything from the list
 //! - `array.rs`, `hash.rs`, `list.rs`, `set.rs`, `stream.rs`, `zset.rs`: the implementations of `ValueType` for Redis's core types

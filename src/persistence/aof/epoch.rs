@@ -2,7 +2,7 @@
 //!
 //! An epoch has a marker only in the logs that were written since the previous one. Each marker states how many markers the current
 //! files of all logs contain up to and including its epoch, so recovery can tell an idle log from one that has lost a marker.
-//! `engine/persistence/log/epoch.rs` decides when to mark an epoch, and docs/design/persistence.md has the durability argument.
+//! `engine/persistence/log/epoch.rs` decides when to mark an epoch, and docs/internals/design/persistence.md has the durability argument.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 

@@ -1,7 +1,7 @@
 //! Finds where each log is cut for a time or a command, and writes the data set at that point as a snapshot.
 //!
 //! The logs are cut where a crash at that moment would have left them. Recovery then drops the transactions that are incomplete
-//! there, as at startup, so the result is consistent across shards for the same reason (docs/design/persistence.md).
+//! there, as at startup, so the result is consistent across shards for the same reason (docs/internals/design/persistence.md).
 
 use std::collections::HashMap;
 use std::ops::ControlFlow;

@@ -1,4 +1,4 @@
-//! A shard's search indexes, which follow its keys in database 0. docs/design/search.md describes how.
+//! A shard's search indexes, which follow its keys in database 0. docs/internals/design/search.md describes how.
 //!
 //! - `access.rs`: the methods of `Shard` that define, refresh and open indexes
 //! - `document.rs`: a hash or a JSON value as a document

@@ -229,7 +229,7 @@ CONFIG SET cluster-announce-human-nodename "a b"
 CONFIG SET cluster-allow-replica-migration x
 """
 
-# Refused, since a node could not read its own file with such a name (docs/compatibility.md).
+# Refused, since a node could not read its own file with such a name (docs/reference/differences.md).
 DIFFERS = {'CONFIG SET cluster-announce-human-nodename "a b"'}
 
 

@@ -1,4 +1,4 @@
-"""The runbook of docs/failover.md, and other operator actions that change a node's data or membership."""
+"""The runbook of docs/runbook.md, and other operator actions that change a node's data or membership."""
 
 import re
 import shutil

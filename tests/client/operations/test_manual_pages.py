@@ -89,6 +89,12 @@ def test_the_checks_report_what_is_broken(scratch):
     assert missing_sources(page) == ["gone.rs", "src/gone/", "tools/gone.sh"]
 
 
+def test_the_pages_that_messages_and_comments_name_exist():
+    files = [path for folder in ("config", "deploy", "src", "tools") for path in (ROOT / folder).rglob("*") if path.is_file() and path.suffix != ".pyc"]
+    named = {(name.decode(), str(path.relative_to(ROOT))) for path in files for name in re.findall(rb"\bdocs/[\w/-]+\.md", path.read_bytes())}
+    assert named and sorted(pair for pair in named if not (ROOT / pair[0]).exists()) == []
+
+
 def test_the_guides_are_short():
     assert sum(len(page.read_text().split()) for page in ROOT.glob("docs/*.md")) <= 20_000, "move rare cases to docs/reference"
 

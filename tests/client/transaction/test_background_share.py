@@ -170,7 +170,7 @@ WRITERS = {
 def test_maxmemory_holds_under_cross_shard_writes(servers, shards, size, writer, policy):
     """Clients write several times the limit. With eviction, no write may be refused either."""
     limit = 8 * MEGABYTE
-    allowed = limit + limit // 8 + 2 * MEGABYTE * shards  # by docs/design/memory.md, "Eviction"
+    allowed = limit + limit // 8 + 2 * MEGABYTE * shards  # by docs/internals/design/memory.md, "Eviction"
     bound = allowed + 2 * MEGABYTE  # for client buffers and the writes that cross the threshold
     keys_per_write = 8
     rounds = size(4, 40) * bound // (CLIENTS * DEPTH * keys_per_write * VALUE_BYTES) + 1

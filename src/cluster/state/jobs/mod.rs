@@ -1,4 +1,4 @@
-//! The state machine of atomic slot migration (docs/design/migration.md).
+//! The state machine of atomic slot migration (docs/internals/design/migration.md).
 //!
 //! Invariants: the source pauses the slots before it lets the target take them, and resumes only if the target cannot have taken
 //! them or can no longer win them. The target takes them only with every write applied. Keys of slots that this replica group

@@ -1,4 +1,4 @@
-//! A node's part in lossless failover (docs/design/failover.md). While the mode is on, the membership record decides roles and slot
+//! A node's part in lossless failover (docs/internals/design/failover.md). While the mode is on, the membership record decides roles and slot
 //! owners, and gossip only spreads addresses and failure reports.
 //!
 //! - `commands.rs`: the CLUSTER subcommands that change the record

@@ -1,4 +1,4 @@
-//! Automatic rebalancing in the cluster state machine (docs/design/rebalance.md). It only starts atomic migrations.
+//! Automatic rebalancing in the cluster state machine (docs/internals/design/rebalance.md). It only starts atomic migrations.
 //!
 //! - `coordinator.rs`: rounds of measurements, and the execution of plans
 //! - `members.rs`: which primaries take part, which one coordinates, and what stops all moves

@@ -1,4 +1,4 @@
-//! Atomic slot migration on the control core (docs/design/migration.md).
+//! Atomic slot migration on the control core (docs/internals/design/migration.md).
 //!
 //! - `channel.rs`: a connection to the other node, and the thread that writes to it
 //! - `commands.rs`: the subcommands of CLUSTER that start, show and cancel migrations

@@ -18,7 +18,7 @@ impl ErrorReply {
     /// FT.CURSOR with an ID that is not a number.
     pub const CURSOR_ID: Self = Self(Cow::Borrowed(b"Bad cursor ID"));
 
-    /// A request exceeds one of the limits in docs/search-aggregation.md.
+    /// A request exceeds one of the limits in docs/reference/search-aggregation.md.
     pub fn aggregate_limit(what: &str, limit: usize) -> Self {
         Self::text(format!(
             "SEARCH_LIMIT_OVER Too many {what}: the limit is {limit}"

@@ -1,4 +1,4 @@
-//! Nearest-neighbor search, for the vector fields of search indexes and for vector sets. See docs/design/vectors.md.
+//! Nearest-neighbor search, for the vector fields of search indexes and for vector sets. See docs/internals/design/vectors.md.
 //!
 //! Long operations take a *budget* in estimated nanoseconds and reduce it. Every call makes progress, even without budget.
 //!

@@ -1,4 +1,4 @@
-//! The procedures of docs/failover.md that change the members of a cluster. What an interrupted `redis-cli --cluster` has
+//! The procedures of docs/runbook.md that change the members of a cluster. What an interrupted `redis-cli --cluster` has
 //! left undone is completed with single commands.
 
 use kernel::host::address;

@@ -1,4 +1,4 @@
-//! JSONPath in the dialect of Redis 8.10, which is not RFC 9535. docs/json.md lists the syntax.
+//! JSONPath in the dialect of Redis 8.10, which is not RFC 9535. docs/reference/json.md lists the syntax.
 //!
 //! - `compute.rs`: evaluates the tests, operators and functions of expressions
 //! - `expression.rs`: parses expressions

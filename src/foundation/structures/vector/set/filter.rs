@@ -1,6 +1,6 @@
 //! The FILTER expressions of VSIM. The shunting-yard algorithm compiles them to postfix order, so nothing recurses.
 //!
-//! Precedence and conversions follow the observed behavior of Redis 8.8. docs/vector-sets.md has the syntax.
+//! Precedence and conversions follow the observed behavior of Redis 8.8. docs/reference/vector-sets.md has the syntax.
 
 use std::borrow::Cow;
 
