@@ -279,6 +279,7 @@ impl Core {
                 .stream_tick(&mut self.cx, &mut self.following);
         }
         self.clients.retry(&mut self.cx, Awaited::Writers);
+        self.clients.end_probe(&mut self.cx);
         self.feed_tick();
         self.search_tick();
         self.cx.scripting.scripts().follow_flush(); // an idle core frees evicted scripts too

@@ -35,6 +35,8 @@ const CACHE_BYTES_MIN: u64 = 1 << 20;
 const SPARED_DIVISOR: u64 = 16;
 /// Keys whose values are small or on disk are not evicted for large values while they take less than this fraction of `maxmemory`.
 const SMALL_DIVISOR: u64 = 4;
+/// A full cache keeps this fraction of `maxmemory` for copies.
+const COPIES_DIVISOR: u64 = 4;
 /// Pressure ends this fraction below where it began. A sweep must also free this fraction of its shard's share to count as useful.
 const MARGIN_DIVISOR: u64 = 64;
 /// An unused value is demoted by the third sweep at the latest, and by one more if compressing it fails.
@@ -151,6 +153,8 @@ impl Tiering {
         let (stats, maxmemory) = (&cx.tiers.stats, cx.config.maxmemory);
         (self.used, self.used_after_sweep) = (used, self.used_after_sweep.min(used));
         let level = used.saturating_sub(self.disk.as_ref().map_or(0, |it| it.backlog() as u64));
+        let data = data_memory(cx, used);
+        let level = level.max(data);
         let cached = stats.sum(Tier::Compressed, Stat::CachedBytes);
         let budget =
             (stats.sum(Tier::Compressed, Stat::ValueBytes) / CACHE_DIVISOR).max(CACHE_BYTES_MIN);
@@ -168,10 +172,13 @@ impl Tiering {
         };
         self.cached_bytes.0 = cached + stats.sum(Tier::Disk, Stat::CachedBytes);
         self.trims_cache = match pressure {
+            Pressure::Memory if is_full_cache(cx) => {
+                cached > budget || copies_memory(cx) > maxmemory / COPIES_DIVISOR
+            }
             Pressure::Memory => {
                 cached > budget
                     || self.cached_bytes.0 > maxmemory / SPARED_DIVISOR
-                    || self.is_near_limit(cx) && !is_full_cache(cx)
+                    || self.is_near_limit(cx)
             }
             _ => pressure == Pressure::Cache,
         };
@@ -183,11 +190,13 @@ impl Tiering {
         }
         let has_cached_more =
             self.cached_bytes.0.saturating_sub(self.cached_bytes.1) > limit / MARGIN_DIVISOR;
+        // Growth beyond the limit is for eviction to take back, unless it consists of copies.
+        let level = level - data.saturating_sub(maxmemory);
         if self.renew_shortage(cx, level) || pressure != self.pressure || has_cached_more {
             self.useless_sweeps = 0;
         }
         (self.pressure, self.useful_bytes) = (pressure, limit / MARGIN_DIVISOR / cx.shards as u64);
-        let is_over_limit = maxmemory > 0 && used.max(data_memory(cx, used)) > maxmemory;
+        let is_over_limit = maxmemory > 0 && used.max(data) > maxmemory;
         if !is_over_limit {
             self.sweeps_over_limit = 0;
         }
@@ -208,7 +217,6 @@ impl Tiering {
 
     /// Has all shards try again if memory was sufficient, or has grown. True if this one has to.
     fn renew_shortage(&mut self, cx: &Context, level: u64) -> bool {
-        let level = level.min(cx.config.maxmemory);
         self.used_at_retry = self.used_at_retry.min(level);
         let has_grown = lowered(level) > self.used_at_retry;
         if has_grown || level <= lowered(watermark(&cx.config)) {
@@ -281,7 +289,6 @@ impl Tiering {
             trims_cache: self.trims_cache,
             spills: self.pressure == Pressure::Memory,
             spills_indexed: self.is_near_limit(cx),
-            promotes: is_full_cache(cx),
             ..self.sweep.unwrap_or_default()
         };
         let is_locked = |hash| is_locked(cx, hash);
@@ -407,6 +414,11 @@ fn is_full_cache(cx: &Context) -> bool {
         && cx.config.maxmemory_policy != MaxmemoryPolicy::Noeviction
 }
 
+/// The memory of all cached copies. Size classes add up to a quarter to their length.
+fn copies_memory(cx: &Context) -> u64 {
+    cx.tiers.cached_bytes() / 4 * 5
+}
+
 /// The part of the `used` memory for which keys are evicted.
 ///
 /// Evicting a key whose value is on disk frees so little that a burst of reads, or one stalled client, would cost all keys. So
@@ -416,12 +428,12 @@ pub(super) fn data_memory(cx: &Context, used: u64) -> u64 {
         return used;
     };
     let for_copies = if is_full_cache(cx) {
-        cx.config.maxmemory / SPARED_DIVISOR
+        cx.config.maxmemory / COPIES_DIVISOR
     } else {
         0
     };
     used.saturating_sub(
-        cx.tiers.cached_bytes() + cx.observatory.stalled_bytes.get() + disk.backlog() as u64,
+        copies_memory(cx) + cx.observatory.stalled_bytes.get() + disk.backlog() as u64,
     ) + for_copies
 }
 

@@ -1,4 +1,4 @@
-//! The server's allowance for memory in flight, and the queue of the large requests that wait for it.
+//! The server's allowance for memory in flight, and the queues of the large requests that wait for it.
 //!
 //! `engine/request/backpressure.rs` decides which requests those are.
 
@@ -9,8 +9,10 @@ use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed};
 use super::place::Place;
 use super::sync::lock;
 
-/// If nothing has been granted for this long, the present load counts as one that waiting does not reduce.
-const STUCK_MS: i64 = 1000;
+/// Input, replies of up to `MEDIUM_BYTES_MAX` and larger replies have a queue each, so that slow clients in one do not delay the others.
+/// A queue that has had no grant for this long is *stuck*: the present load counts as one that waiting does not reduce.
+const STUCK_MS: [i64; 3] = [250, 250, 1000];
+const MEDIUM_BYTES_MAX: usize = 256 << 10;
 /// Beside such a load, requests may use this fraction of the limit, and at least the second size.
 const HEADROOM_DIVISOR: i64 = 4;
 const HEADROOM_MIN: i64 = 256 << 10;
@@ -30,6 +32,8 @@ pub struct Waiter {
     pub bytes: usize,
     /// The memory of its input, which stays in flight while it waits.
     pub held: usize,
+    /// It needs the memory to receive the rest of a request.
+    pub is_input: bool,
 }
 
 #[derive(Default)]
@@ -41,6 +45,42 @@ struct Queue {
     baseline: i64,
     /// When the baseline is raised, unless there is a grant before.
     stuck_at_ms: i64,
+    /// The last attempt has left a request waiting.
+    is_blocked: bool,
+    /// Until this time the newest requests go first. After a queue was stuck, the old ones are likely to come from slow clients too.
+    newest_first_until_ms: i64,
+}
+
+impl Queue {
+    /// Takes a request if the load of the `running` ones allows that, or if the server `has_room` anyway.
+    fn take(
+        &mut self,
+        (running, headroom, has_room): (i64, i64, bool),
+        now_ms: i64,
+        stuck_ms: i64,
+    ) -> Option<Waiter> {
+        let oldest_bytes = self.waiters.front()?.bytes as i64;
+        let is_stuck = now_ms >= self.stuck_at_ms;
+        let waiter = if is_stuck {
+            self.baseline = running;
+            if self.is_blocked {
+                self.baseline += oldest_bytes; // leaves the headroom to the newest requests
+                self.newest_first_until_ms = now_ms + stuck_ms;
+            }
+            self.waiters.pop_front()
+        } else if has_room || running <= self.baseline + headroom {
+            self.baseline = self.baseline.min(running);
+            match now_ms < self.newest_first_until_ms {
+                true => self.waiters.pop_back(),
+                false => self.waiters.pop_front(),
+            }
+        } else {
+            None
+        };
+        self.is_blocked = waiter.is_none();
+        waiter
+            .inspect(|it| (self.held, self.stuck_at_ms) = (self.held - it.held, now_ms + stuck_ms))
+    }
 }
 
 /// See the module documentation. Times are on the steady clock.
@@ -48,9 +88,9 @@ struct Queue {
 pub struct Allowance {
     /// Buffered and reserved bytes, as far as the cores have reported them.
     load: AtomicI64,
-    /// The length of the queue.
+    /// The length of all queues.
     waiting: AtomicUsize,
-    queue: Mutex<Queue>,
+    queues: Mutex<[Queue; 3]>,
     /// By command: the size of its last large request, and until when that is expected of the next ones.
     large: Box<[(AtomicUsize, AtomicI64)]>,
 }
@@ -60,7 +100,7 @@ impl Default for Allowance {
         Allowance {
             load: 0.into(),
             waiting: 0.into(),
-            queue: Mutex::default(),
+            queues: Mutex::default(),
             large: (0..COMMANDS).map(|_| Default::default()).collect(),
         }
     }
@@ -86,28 +126,33 @@ impl Allowance {
 
     /// Queues a request.
     pub fn wait(&self, waiter: Waiter) {
-        let mut queue = lock(&self.queue);
+        let index = if waiter.is_input {
+            0
+        } else {
+            1 + usize::from(waiter.bytes > MEDIUM_BYTES_MAX)
+        };
+        let queue = &mut lock(&self.queues)[index];
         queue.waiters.push_back(waiter);
         queue.held += waiter.held;
-        self.waiting.store(queue.waiters.len(), Relaxed);
+        self.waiting.fetch_add(1, Relaxed);
     }
 
-    /// Takes the oldest request if it may proceed, and adds its bytes to the load.
+    /// Takes a request that may proceed, and adds its bytes to the load.
     pub fn grant(&self, limit: usize, now_ms: i64) -> Option<Waiter> {
-        let mut queue = lock(&self.queue);
+        let mut queues = lock(&self.queues);
         let (load, limit) = (self.load.load(Relaxed), limit as i64);
-        let running = (load - queue.held as i64).max(0);
-        if now_ms >= queue.stuck_at_ms {
-            queue.baseline = running;
-        }
-        if load > limit && running > queue.baseline + (limit / HEADROOM_DIVISOR).max(HEADROOM_MIN) {
-            return None;
-        }
-        let waiter = queue.waiters.pop_front()?;
-        queue.held -= waiter.held;
-        (queue.baseline, queue.stuck_at_ms) = (queue.baseline.min(running), now_ms + STUCK_MS);
+        let running = (load - queues.iter().map(|it| it.held as i64).sum::<i64>()).max(0);
+        let room = (
+            running,
+            (limit / HEADROOM_DIVISOR).max(HEADROOM_MIN),
+            load <= limit,
+        );
+        // Replies come first: their requests hold input already.
+        let waiter = [1, 2, 0]
+            .into_iter()
+            .find_map(|it| queues[it].take(room, now_ms, STUCK_MS[it]))?;
         self.add(waiter.bytes as i64);
-        self.waiting.store(queue.waiters.len(), Relaxed);
+        self.waiting.fetch_sub(1, Relaxed);
         Some(waiter)
     }
 
@@ -140,6 +185,7 @@ mod tests {
                 place,
                 bytes,
                 held: 0,
+                is_input: false,
             })
         });
         allowance
@@ -160,12 +206,12 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_request_proceeds_beside_a_load_that_does_not_go_away() {
-        let allowance = with_waiters(100 * MB);
+    fn the_oldest_and_the_newest_request_proceed_beside_a_load_that_does_not_go_away() {
+        let (allowance, stuck_ms) = (with_waiters(100 * MB), STUCK_MS[2]);
         assert_eq!(granted(&allowance, 1), [0]);
-        assert!(granted(&allowance, STUCK_MS).is_empty());
-        assert_eq!(granted(&allowance, STUCK_MS + 1), [1]);
+        assert!(granted(&allowance, stuck_ms).is_empty());
+        assert_eq!(granted(&allowance, stuck_ms + 1), [1, 8]);
         allowance.add(-100 * MB as i64);
-        assert_eq!(granted(&allowance, STUCK_MS + 2), [2]);
+        assert_eq!(granted(&allowance, stuck_ms + 2), [7]);
     }
 }

@@ -384,6 +384,14 @@ impl Connection {
         self.pending_input() + self.long.as_ref().map_or(0, |long| long.bytes())
     }
 
+    /// The bytes that its incomplete request has announced, and that have not arrived.
+    pub fn missing_input(&self) -> usize {
+        let long = self.long.as_ref().filter(|it| it.is_coming());
+        long.map_or(self.needs.saturating_sub(self.pending_input()), |it| {
+            it.missing()
+        })
+    }
+
     /// Called when the input has been parsed as far as possible: if it ends within a long argument, the rest of that is stored
     /// separately. True if the rest is also received separately.
     pub fn begin_long(&mut self) -> bool {

@@ -3,7 +3,7 @@
 use crate::base::in_flight::{Buffered, Reserved};
 
 /// The expected reply to a command that the connection has not sent lately, and what each further argument adds to that.
-const UNKNOWN_BYTES: usize = 256 << 10;
+const UNKNOWN_BYTES: usize = 1 << 20;
 const UNKNOWN_BYTES_PER_UNIT: usize = 16 << 10;
 /// The least that is expected for each key.
 const UNIT_BYTES_MIN: usize = 64;
@@ -60,6 +60,11 @@ impl ReplyEstimate {
         if now_ms - self.measured_ms > FORGET_MS {
             (self.known, self.unit_bytes) = (0, 0);
         }
+    }
+
+    /// Whether replies to a command have been measured lately.
+    pub fn knows(&self, command: u16) -> bool {
+        self.known & bit(command) != 0
     }
 
     /// The expected bytes of one reply.

@@ -64,8 +64,6 @@ pub struct Goals {
     pub spills: bool,
     /// That includes indexed documents, for which queries then wait.
     pub spills_indexed: bool,
-    /// It makes frequently read values resident, so that idle ones can take their place in a full file.
-    pub promotes: bool,
     /// It demotes recently used values too.
     pub ignores_age: bool,
     /// It tries rejected values again.
@@ -281,7 +279,6 @@ impl Demoter {
         rules: &Rules<'_>,
     ) -> Option<(Action, Format, usize)> {
         let (config, goals) = (rules.config, rules.goals);
-        let is_hot = entry.cached_uses().is_some_and(|it| *it > 1);
         let is_indexed = |format: Format| {
             !goals.spills_indexed
                 && db == search::DB
@@ -312,8 +309,7 @@ impl Demoter {
                 stub.len(),
             ));
         }
-        let is_promoted = goals.promotes && is_on_disk && is_hot;
-        if is_promoted || !is_on_disk && !config.value_compression && !goals.spills {
+        if !is_on_disk && !config.value_compression && !goals.spills {
             entry.make_resident();
             return None;
         }
@@ -420,7 +416,6 @@ const EVERYTHING: Goals = Goals {
     trims_cache: true,
     spills: true,
     spills_indexed: true,
-    promotes: false,
     ignores_age: true,
     retries: false,
     expires_awaited: false,

@@ -296,6 +296,9 @@ impl Clients {
     /// Puts a connection back after work on it; frees it when it has ended.
     pub fn put_back(&mut self, cx: &mut Context, mut connection: Box<Connection>) {
         self.outbox.write_postponed(&mut connection);
+        if cx.allowance.probing.get() == Some(connection.place) && connection.batch.is_none() {
+            self.end_probe(cx);
+        }
         if self.outbox.acks.is_noted() {
             let cores = self.outbox.acks.take(connection.client.id);
             self.outbox.await_acks(cx, &mut connection, &cores);

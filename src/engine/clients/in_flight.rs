@@ -19,6 +19,8 @@ const UNREAD_MS: i64 = 5000;
 const BLOCKED_WRITER_BYTES: usize = 32 << 10;
 /// For how long sockets are read one buffer at a time after input has piled up.
 const SLOW_READS_MS: i64 = 1000;
+/// Under backpressure, this much is read behind a paused request.
+const PAUSED_INPUT_MAX: usize = 64 << 10;
 /// An incomplete request of unknown length is expected to need this many steps more.
 const INCOMPLETE_STEPS: usize = 64;
 
@@ -39,6 +41,12 @@ impl Clients {
         }
     }
 
+    /// Lets the next request of unknown size run. A tick does so too, in case the running one waits for a busy shard.
+    pub fn end_probe(&mut self, cx: &mut Context) {
+        cx.allowance.probing.set(None);
+        self.retry(cx, Awaited::Allowance);
+    }
+
     #[cold]
     fn limit_reading(&mut self, cx: &mut Context, connection: &mut Connection) {
         if connection.input.is_empty() {
@@ -46,14 +54,12 @@ impl Clients {
             measure(cx, connection);
         }
         if needs_grant_to_read(cx, connection) {
-            let announced = connection.long.as_ref().map_or(0, |it| it.missing());
-            let bytes = if announced > 0 {
-                announced
-            } else {
-                INCOMPLETE_STEPS * cx.allowance.step
+            let bytes = match connection.missing_input() {
+                bytes if bytes >= cx.allowance.step => bytes,
+                _ => INCOMPLETE_STEPS * cx.allowance.step,
             };
             connection.state.wait_for(Awaited::Allowance);
-            cx.await_allowance(connection, bytes);
+            cx.await_allowance(connection, bytes, true);
         }
         if has_enough_input(cx, connection) {
             stop_reading(cx, connection);
@@ -149,9 +155,9 @@ pub(super) fn check_progress(cx: &mut Context, connection: &mut Connection) {
     cx.cron.has_idle_client |= waited_ms < UNREAD_MS + TICK_MS;
 }
 
-/// The bytes of the requests that have not run.
+/// The bytes of the requests that have not run, with those that they have announced.
 fn unfinished_bytes(connection: &Connection) -> usize {
-    connection.unfinished_input() + connection.queued_memory()
+    connection.unfinished_input() + connection.missing_input() + connection.queued_memory()
 }
 
 /// Under backpressure: whether the next request waits until the client has read earlier replies.
@@ -164,14 +170,16 @@ pub fn awaits_output(cx: &Context, connection: &Connection) -> bool {
 /// Under backpressure: whether further input stays in the socket. Blocked and paused clients are read, to notice their disconnection.
 pub fn has_enough_input(cx: &Context, connection: &Connection) -> bool {
     connection.has_work()
-        && (unfinished_bytes(connection) >= cx.allowance.step || connection.receives_apart())
-        && !(connection.client.primary || connection.blocked.is_some() || connection.is_paused)
+        && unfinished_bytes(connection) >= cx.allowance.step
+        && !(connection.client.primary
+            || connection.blocked.is_some()
+            || connection.is_paused && connection.pending_input() < PAUSED_INPUT_MAX)
 }
 
 /// Under backpressure: whether the rest of a large request or transaction is read only in its turn.
 pub fn needs_grant_to_read(cx: &Context, connection: &Connection) -> bool {
     let (pacing, state) = (&connection.pacing, connection.state);
-    (unfinished_bytes(connection) >= cx.allowance.large || connection.receives_apart())
+    unfinished_bytes(connection) >= cx.allowance.large
         && state.is_open()
         && !(connection.has_work()
             || state.is_half_closed()

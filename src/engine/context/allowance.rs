@@ -6,6 +6,7 @@ use crate::base::budget::process_bytes_max;
 use crate::base::in_flight::{Buffered, Reserved};
 use crate::base::system::address_space_bytes;
 use crate::config::Config;
+use crate::mesh::Place;
 use crate::mesh::allowance::Waiter;
 use crate::mesh::message::CoreMessage;
 use crate::net::Connection;
@@ -36,6 +37,8 @@ pub(crate) struct AllowanceView {
     pub reads_slowly_until_ms: i64,
     /// A moving average of the bytes per receive.
     pub read_bytes: usize,
+    /// Under backpressure: the connection whose request of unknown size is running on several shards.
+    pub probing: Cell<Option<Place>>,
     unreported_max: u64,
     /// `ulimit -v`.
     address_space: u64,
@@ -95,13 +98,14 @@ impl Context {
     }
 
     /// Queues a connection for about this many bytes. `CoreMessage::Granted` ends its wait.
-    pub fn await_allowance(&self, connection: &Connection, bytes: usize) {
+    pub fn await_allowance(&self, connection: &Connection, bytes: usize, is_input: bool) {
         let (core, bytes) = (self.index, bytes.min(self.allowance.limit));
         self.counters().in_flight_waits.add(1);
         self.links.allowance.wait(Waiter {
             core,
             place: connection.place,
             bytes,
+            is_input,
             held: connection.pacing.input.get() + connection.pacing.queued.get(),
         });
     }
@@ -135,18 +139,23 @@ impl Context {
             } else {
                 own
             };
-            let total = self.observatory.in_flight_memory().clamp(own, most);
+            let in_flight = self.observatory.in_flight_memory();
+            let total = in_flight.clamp(own, most);
             self.is_output_too_large(total as usize)
-                || total > self.allowance.address_space / ADDRESS_OVERHEAD / 2
-                    && used + ADDRESS_OVERHEAD * total > self.allowance.address_space
+                || total > self.allowance.address_space / ADDRESS_OVERHEAD / 8
+                    && used
+                        + (REPLY_OVERHEAD - 1) * in_flight
+                        + (ADDRESS_OVERHEAD - REPLY_OVERHEAD) * total
+                        > self.allowance.address_space
         }
     }
 
     /// Whether more replies would endanger the process, if a client has yet to read this many bytes.
     #[cold]
     pub fn is_output_too_large(&self, bytes: usize) -> bool {
-        bytes > self.config.request_budget().left()
-            && self.current_memory() + (REPLY_OVERHEAD - 1) * bytes as u64 > process_bytes_max()
+        bytes as u64 > self.allowance.address_space / (ADDRESS_OVERHEAD / 2)
+            || bytes > self.config.request_budget().left()
+                && self.current_memory() + (REPLY_OVERHEAD - 1) * bytes as u64 > process_bytes_max()
     }
 
     #[cold]

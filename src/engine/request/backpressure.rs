@@ -2,7 +2,7 @@
 //!
 //! A batch that spans shards cannot stop, so it reserves its expected replies, and takes only a part of the free allowance. While
 //! that is used up, each connection advances by one small step at a time, after its earlier replies have been sent. Large requests
-//! then wait in one queue for the whole server. A request counts as large if its command has recently had a large reply, and its key,
+//! then wait in queues for the whole server. A request counts as large if its command has recently had a large reply, and its key,
 //! if it has only one, is large too. So small requests never wait for other clients, and neither does a primary's stream.
 
 use crate::base::in_flight::Reserved;
@@ -21,11 +21,14 @@ use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::request::parse::{Found, Item};
 use crate::engine::request::pipeline::Flow;
+use crate::engine::request::suspend::Suspended;
 
 /// A batch may reserve this fraction of the free allowance.
 const BATCH_DIVISOR: usize = 4;
 /// A reply can be this many times as large as the compact value that it shows.
 const EXPANSION: usize = 4;
+/// A reply from several shards is in their fragments, and then also in the output.
+const COPIES: usize = 2;
 /// A query is expected to need this many steps.
 const QUERY_STEPS: usize = 32;
 
@@ -90,7 +93,7 @@ pub(super) fn hold_for_output(cx: &Context, connection: &mut Connection) -> Opti
 pub(super) fn await_turn(cx: &Context, connection: &mut Connection, bytes: usize) -> Flow {
     if connection.batch.is_none() {
         connection.state.wait_for(Awaited::Allowance);
-        cx.await_allowance(connection, bytes);
+        cx.await_allowance(connection, bytes, false);
     }
     Flow::Hold
 }
@@ -127,6 +130,7 @@ fn may_wait(command: &'static Registered) -> bool {
 #[inline]
 pub(super) fn reserve_replies(
     cx: &Context,
+    suspended: &mut Suspended,
     connection: &mut Connection,
     items: &[Item],
 ) -> Result<usize, Flow> {
@@ -164,7 +168,8 @@ pub(super) fn reserve_replies(
                 cx.recent_request_size(command.id).unwrap_or(0),
             ),
         };
-        let bytes = pacing.estimate.bytes(command.id, units).max(least);
+        let copies = if command.has_one_key() { 1 } else { COPIES };
+        let bytes = copies * pacing.estimate.bytes(command.id, units).max(least);
         let mut fitting = match total + run.len() * bytes <= most {
             true => run.len(),
             false => most.saturating_sub(total) / bytes,
@@ -174,7 +179,18 @@ pub(super) fn reserve_replies(
         if is_oversized {
             // By itself, a request for one key can still wait when it has reached its shard.
             if !command.has_one_key() && !pacing.is_granted() {
-                if free == 0 && bytes >= cx.allowance.large {
+                if free == 0 && least == 0 && !pacing.estimate.knows(command.id) {
+                    // It is probably small, so it does not queue behind large requests. Each core tries one at a time.
+                    if cx
+                        .allowance
+                        .probing
+                        .get()
+                        .is_some_and(|it| it != connection.place)
+                    {
+                        return Err(suspended.defer(cx, connection, Awaited::Allowance));
+                    }
+                    cx.allowance.probing.set(Some(connection.place));
+                } else if free == 0 && bytes >= cx.allowance.large {
                     return Err(hold_for_output(cx, connection)
                         .unwrap_or_else(|| await_turn(cx, connection, bytes)));
                 }

@@ -132,7 +132,7 @@ impl Core {
                 .suspended
                 .begun
                 .insert(connection.place.index, Continuation::Batch);
-            self.cx.await_allowance(connection, bytes);
+            self.cx.await_allowance(connection, bytes, false);
             return true;
         }
         if summary.has_extras && self.awaits_workers(connection, batch) {

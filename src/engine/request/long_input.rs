@@ -2,6 +2,7 @@
 
 use std::io;
 
+use crate::base::in_flight::Reserved;
 use crate::mesh::Place;
 use crate::net::Connection;
 use crate::ring::Completion;
@@ -50,8 +51,18 @@ impl Clients {
 /// Called when the input has been parsed as far as possible: a long argument at its end is received separately from now on.
 #[inline]
 pub fn begin_long(cx: &mut Context, connection: &mut Connection) {
+    // If waiting clients allocated their buffers now, none could reuse the pages that an earlier request frees.
+    let is_limited = !connection.pacing.is_granted() && connection.pacing.stalled_bytes.is_none();
+    if is_limited && cx.has_backpressure() {
+        return;
+    }
     if connection.begin_long() {
-        stop_reading(cx, connection); // `read_on` continues with plain reads
+        stop_reading(cx, connection); // `resume_reading` continues with plain reads
+        if is_limited {
+            connection.pacing.grant = Some(Reserved::new(
+                connection.missing_input().min(cx.allowance.limit),
+            ));
+        }
     }
 }
 

@@ -208,7 +208,12 @@ impl Core {
             let plan = self.plan(connection, (&all, items), &mut requests.needs);
             let plan = plan.and_then(|plan| {
                 if plan.order != Order::Alone && !connection.client.primary {
-                    let count = reserve_replies(&self.cx, connection, &items[..plan.count])?;
+                    let count = reserve_replies(
+                        &self.cx,
+                        &mut self.clients.suspended,
+                        connection,
+                        &items[..plan.count],
+                    )?;
                     if count < plan.count {
                         cursor.budget = cursor.budget.min(count as u32);
                     }

@@ -107,16 +107,22 @@ impl Core {
         if connection.batch.is_none() {
             let (cx, keys) = (&self.cx, wanted.iter().map(|it| it.1.len()).sum::<usize>());
             let on_disk = |stat| cx.tiers.stats.sum(Tier::Disk, stat) as usize;
-            let bytes = keys * (on_disk(Stat::ValueBytes) / on_disk(Stat::Values).max(1));
-            if bytes >= cx.allowance.large
-                && !connection.client.primary
-                && !connection.pacing.is_granted()
-            {
+            // Each value is needed as a copy, and again in a reply.
+            let bytes = (2 * keys * (on_disk(Stat::ValueBytes) / on_disk(Stat::Values).max(1)))
+                .min(cx.allowance.limit);
+            let pacing = &mut connection.pacing;
+            let is_covered = pacing.stalled_bytes.is_some()
+                || pacing
+                    .grant
+                    .as_ref()
+                    .is_some_and(|it| it.get() >= bytes / 2);
+            if bytes >= cx.allowance.large && !connection.client.primary && !is_covered {
+                pacing.grant = None;
                 if cx.has_backpressure() {
                     return hold_for_output(cx, connection)
                         .or_else(|| Some(await_turn(cx, connection, bytes)));
                 }
-                connection.pacing.grant = Some(Reserved::new(bytes.min(cx.allowance.limit)));
+                connection.pacing.grant = Some(Reserved::new(bytes));
             }
             connection.timing.waits_since = ticks();
             connection.state.wait_for(Awaited::Values);

@@ -151,6 +151,8 @@ impl Core {
     /// Gives the connection a batch with the unfinished jobs. If they are a split transaction, the caller launches it.
     fn begin_round(&mut self, connection: &mut Connection, mut running: Box<RunningQuery>) {
         if let Some(signal) = running.query.awaited.take() {
+            // Nodes that kept their reservations while they ask each other would delay one another.
+            (connection.pacing.reserved, connection.pacing.grant) = Default::default();
             let place = connection.place;
             self.clients
                 .suspended

@@ -264,7 +264,10 @@ impl Server {
             self.observatory.snapshots.tiers.cached_bytes(),
             self.config.maxmemory,
         );
-        let used = self.observatory.settled_memory().saturating_sub(cached);
+        let used = self
+            .observatory
+            .settled_memory()
+            .saturating_sub(cached / 4 * 5);
         match limit > 0 && used > limit && sum(|core| core.evictable.get()) > 0 {
             true => Err(format!("{used} bytes are used, but keys could be evicted")),
             false => Ok(()),

@@ -50,7 +50,7 @@ def test_a_full_cache_serves_hot_keys_from_memory(servers):
             return info_number(client, "tiering", "tier_disk_loads") - before
 
         wait_until(lambda: reads_from_disk() < 50, 60, "the hot keys to stay in memory")
-        assert client.call("EXISTS", *hot) > 250
+        assert client.call("EXISTS", *hot) > 270
 
 
 def test_sort_keeps_no_value_that_a_pattern_has_loaded(servers):

@@ -82,6 +82,13 @@ fn requests(prefix: &str) -> Vec<(String, Time)> {
             60 * MS,
         ),
         ("CLIENT PAUSE 10 WRITE\n".to_owned(), 150 * MS),
+        (
+            format!(
+                "CONFIG SET in-flight-memory-limit 1kb\n\n{}\nCONFIG SET in-flight-memory-limit 0\n",
+                "EVAL_RO return(string.rep(1,2000)) 0\n".repeat(3)
+            ),
+            60 * MS,
+        ),
     ]
 }
 
@@ -135,6 +142,7 @@ pub async fn during(world: &World, host: usize, tag: usize, event: impl Future<O
         }
     }
     join(tasks).await;
+    send(&mut None, host, "CONFIG SET in-flight-memory-limit 0\n").await;
 }
 
 async fn is_migrating(world: &World, host: usize) -> bool {
