@@ -13,8 +13,9 @@ use std::sync::{Arc, OnceLock};
 use hashbrown::HashSet;
 use smallvec::SmallVec;
 
-use super::patterns::Patterns;
+use super::patterns::{Signature, filter_for, signature_of};
 use super::subscriptions::Topic;
+use crate::base::glob;
 use crate::base::maps::is_sparse;
 
 /// Cores, ascending.
@@ -45,9 +46,9 @@ impl Subscription {
 /// Subscribers of one name by core; a core with none is not listed.
 type Counts = SmallVec<[(u16, i32); 1]>;
 
-/// A name with its counts, which is looked up by the name.
+/// A name with its counts, and its signature if it is a pattern. It is looked up by the name.
 #[derive(Clone, Debug)]
-struct Entry(Arc<(Box<[u8]>, Counts)>);
+struct Entry(Arc<(Box<[u8]>, Counts, Signature)>);
 
 impl Entry {
     fn name(&self) -> &[u8] {
@@ -83,7 +84,6 @@ impl Eq for Entry {}
 #[derive(Debug, Default)]
 pub struct Audience {
     topics: [HashSet<Entry>; 3],
-    patterns: Patterns<Entry>,
 }
 
 impl Audience {
@@ -101,24 +101,22 @@ impl Audience {
         }
         if counts.is_empty() {
             names.remove(&*change.name);
-            if change.topic == Topic::Pattern {
-                self.patterns.remove(&change.name);
-            }
             if is_sparse(names.len(), names.capacity()) {
                 names.shrink_to_fit();
             }
             return;
         }
-        let new = || Entry(Arc::new((change.name.clone(), counts.clone())));
+        let signature = || match change.topic {
+            Topic::Pattern => signature_of(&change.name),
+            Topic::Channel | Topic::Shard => Signature::default(),
+        };
+        let new = || Entry(Arc::new((change.name.clone(), counts.clone(), signature())));
         let shared = change.entry.get_or_init(new);
         let entry = if *shared.counts() == counts {
             shared.clone()
         } else {
             new()
         };
-        if change.topic == Topic::Pattern {
-            self.patterns.insert(entry.clone());
-        }
         names.replace(entry);
     }
 
@@ -174,9 +172,13 @@ impl Audience {
             on(entry.counts());
         }
         if topic == Topic::Channel {
-            self.patterns
-                .matching(channel)
-                .for_each(|pattern| on(pattern.counts()));
+            let patterns = &self.topics[Topic::Pattern as usize];
+            let may_match = filter_for(channel, patterns.len());
+            for pattern in patterns {
+                if may_match(&pattern.0.2) && glob::matches(pattern.name(), channel, false) {
+                    on(pattern.counts());
+                }
+            }
         }
     }
 }

@@ -6,8 +6,8 @@ use std::hash::Hash;
 
 use hashbrown::{HashMap, HashSet};
 
-use super::patterns::Patterns;
 use super::subscriptions::Topic;
+use crate::base::glob;
 use crate::base::maps::is_sparse;
 
 /// Subscribers of one name that are kept in a list at most; more are kept in a set, from which removing one is quick.
@@ -74,14 +74,12 @@ impl<S: Copy + Eq + Hash> Subscribers<S> {
 #[derive(Debug)]
 pub struct Registry<S> {
     topics: [HashMap<Box<[u8]>, Subscribers<S>>; 3],
-    patterns: Patterns<Box<[u8]>>,
 }
 
 impl<S> Default for Registry<S> {
     fn default() -> Self {
         Registry {
             topics: Default::default(),
-            patterns: Patterns::default(),
         }
     }
 }
@@ -93,9 +91,6 @@ impl<S: Copy + Eq + Hash> Registry<S> {
             .entry(name.into())
             .and_modify(|subscribers| subscribers.add(subscriber))
             .or_insert(Subscribers::One(subscriber));
-        if topic == Topic::Pattern {
-            self.patterns.insert(name.into());
-        }
     }
 
     /// Removes a subscriber.
@@ -105,9 +100,6 @@ impl<S: Copy + Eq + Hash> Registry<S> {
             && subscribers.remove(subscriber)
         {
             names.remove(name);
-            if topic == Topic::Pattern {
-                self.patterns.remove(name);
-            }
             if is_sparse(names.len(), names.capacity()) {
                 names.shrink_to_fit();
             }
@@ -123,7 +115,10 @@ impl<S: Copy + Eq + Hash> Registry<S> {
 
     /// The patterns that fit a channel.
     pub fn patterns<'a>(&'a self, channel: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
-        self.patterns.matching(channel).map(|pattern| &**pattern)
+        self.topics[Topic::Pattern as usize]
+            .keys()
+            .filter(move |pattern| glob::matches(pattern, channel, false))
+            .map(|pattern| &**pattern)
     }
 
     /// How many subscriptions receive a message: a client counts for the channel and for each of its patterns that fits.
