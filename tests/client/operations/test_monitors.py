@@ -272,7 +272,8 @@ def test_the_redis_plugin_of_collectd_reads_the_same_from_here_and_from_redis(se
             return {re.sub(r"-\d{4}-\d\d-\d\d$", "", file.name): file.read_text().splitlines()[1].split(",", 1)[1] for file in files}
         here, there = read("ours"), read("theirs")
         assert min(len(here), len(there)) > 20
-        assert sorted(set(there) - set(here)) == [], "values that are missing"
+        # collectd takes "db17" within a random ID for a database.
+        assert [name for name in set(there) - set(here) if not name.startswith("records-")] == [], "values that are missing"
         for name in ("current_connections-clients", "records-0", "queue_length-list", "blocked_clients"):
             assert float(here[name]) == float(there[name]), name
         assert float(here["queue_length-list"]) == 3

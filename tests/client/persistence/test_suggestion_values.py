@@ -9,7 +9,7 @@ DEBUG = ("--enable-debug-command", "yes")
 
 
 def add(client, name="words", count=1500):
-    client.pipeline([("FT.SUGADD", name, f"Word {n}", n / 7, "INCR", "PAYLOAD", "p" * (n % 3)) for n in range(count)])
+    client.pipeline([("FT.SUGADD", name, f"Word {n}", (n + 1) / 7, "INCR", "PAYLOAD", "p" * (n % 3)) for n in range(count)])
     assert client.must("FT.SUGDEL", name, f"Word {count // 2}") == 1
 
 
