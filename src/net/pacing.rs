@@ -17,6 +17,8 @@ pub struct Pacing {
     pub input: Buffered,
     /// The memory of the commands that MULTI has queued.
     pub queued: Buffered,
+    /// The memory of the value that its next RESTORE has decoded so far.
+    pub decoded: Buffered,
     /// The expected replies to its running requests.
     pub reserved: Reserved,
     /// Its next request has waited for the allowance, and has got this share.

@@ -391,7 +391,7 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
     let beyond = links.beyond_backlog_bytes.load(Relaxed);
     lines.put(
         "mem_not_counted_for_evict",
-        facts.observatory.uncounted_memory() + facts.observatory.in_flight_memory(),
+        facts.observatory.uncounted_memory(),
     );
     lines.put("mem_replication_backlog", memory.backlog);
     lines.put("mem_total_replication_buffers", memory.backlog + beyond);

@@ -78,10 +78,6 @@ pub(super) const FIELDS: &[Field] = &[
         "mem_not_counted_for_eviction_bytes",
         Gauge,
     ),
-    ("mem_stored", "mem_stored_bytes", Gauge),
-    ("mem_in_flight", "mem_in_flight_bytes", Gauge),
-    ("mem_in_flight_limit", "mem_in_flight_limit_bytes", Gauge),
-    ("mem_in_flight_waits", "mem_in_flight_waits_total", Counter),
     ("mem_clients_slaves", "mem_clients_slaves", Gauge),
     ("mem_clients_normal", "mem_clients_normal", Gauge),
     (
@@ -460,6 +456,10 @@ pub(super) const NEWER_FIELDS: &[Field] = &[
 
 /// Fields that the exporter does not have. Their metrics begin with `slotwise_`.
 pub(super) const OWN_FIELDS: &[Field] = &[
+    ("mem_stored", "mem_stored_bytes", Gauge),
+    ("mem_in_flight", "mem_in_flight_bytes", Gauge),
+    ("mem_in_flight_limit", "mem_in_flight_limit_bytes", Gauge),
+    ("mem_in_flight_waits", "mem_in_flight_waits_total", Counter),
     ("tier_memory_data_bytes", "tier_memory_data_bytes", Gauge),
     ("tier_accesses", "tier_accesses_total", Counter),
     ("tier_compressed_values", "tier_compressed_values", Gauge),

@@ -48,7 +48,9 @@ impl Core {
         if !args.caller.primary {
             limits = limits.within(self.cx.config.value_budget());
         }
-        if !restoring.go_on(payload, &limits, verify) {
+        if !self.cx.count_in(&mut connection.pacing.decoded, || {
+            restoring.go_on(payload, &limits, verify)
+        }) {
             connection.restoring = Some(restoring);
             return Some(Flow::Yield);
         }

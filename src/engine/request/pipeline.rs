@@ -288,6 +288,10 @@ impl Core {
                     connection.output.written().saturating_sub(written),
                 );
             }
+            if connection.pacing.decoded.get() != 0 {
+                // The value is left if its RESTORE was refused.
+                (connection.restoring, connection.pacing.decoded) = Default::default();
+            }
             // The grant for a transaction lasts until its EXEC.
             if let Some(grant) = connection
                 .pacing

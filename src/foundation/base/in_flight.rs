@@ -71,10 +71,16 @@ impl<const KIND: usize> Drop for Count<KIND> {
     }
 }
 
-/// The size class of an allocation: jemalloc has four for each doubling. Below 32 bytes the result can be a few bytes too low.
+/// The size class of an allocation: jemalloc has four for each doubling, and at least one for each page.
+/// Below 32 bytes the result can be a few bytes too low.
 #[inline]
 pub fn size_class(bytes: usize) -> usize {
-    let mask = (usize::MAX >> 3) >> (bytes | 1).leading_zeros();
+    const PAGE: usize = if cfg!(target_arch = "aarch64") {
+        64 << 10
+    } else {
+        4 << 10
+    };
+    let mask = ((usize::MAX >> 3) >> (bytes | 1).leading_zeros()) & (PAGE - 1);
     (bytes + mask) & !mask
 }
 

@@ -38,7 +38,7 @@ def test_long_commands_take_no_memory_from_other_keys(cache):
                 assert other.pipeline([("SET", number, 1) for number in range(8)]) == [b"OK"] * 8, command
             assert not isinstance(client.read()[0].value(), ErrorReply), command
             assert field(cache, "evicted_keys") == 0, command
-        wait_until(lambda: field(cache, "mem_not_counted_for_evict") == 0, 10, "nothing to be in flight")
+        wait_until(lambda: field(cache, "mem_in_flight") < 100_000, 10, "only the buffers for INFO to be in flight")
 
 
 @pytest.mark.parametrize("kind, removal", [
