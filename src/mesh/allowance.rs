@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_and_the_newest_request_proceed_beside_a_load_that_does_not_go_away() {
+    fn a_stuck_queue_grants_its_oldest_and_its_newest_request() {
         let (allowance, stuck_ms) = (with_waiters(100 * MB), STUCK_MS[2]);
         assert_eq!(granted(&allowance, 1), [0]);
         assert!(granted(&allowance, stuck_ms).is_empty());

@@ -98,7 +98,7 @@ pub(super) fn await_turn(cx: &Context, connection: &mut Connection, bytes: usize
     Flow::Hold
 }
 
-/// The memory that a request is expected to need, if it counts as large. `shard` is that of its key, if it is at hand.
+/// The memory that a request is expected to need, if it counts as large. `shard` is that of its key, if this core holds it.
 pub(super) fn expected_if_large(
     cx: &Context,
     shard: Option<&Shard>,
