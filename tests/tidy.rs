@@ -48,8 +48,8 @@ const UNSAFE: &[(&str, &str)] = &[
     ("base/clock.rs", "the processor's time stamp counter"),
     ("base/collate.rs", "the C library's orders of texts"),
     (
-        "keyspace/pins.rs",
-        "aliases of values that another thread reads",
+        "structures/entry/shared.rs",
+        "the layout of entries whose value other threads read",
     ),
     ("base/fault.rs", "a handler of signals"),
     ("base/relocate.rs", "moving allocations"),

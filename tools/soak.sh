@@ -2,7 +2,7 @@
 # The long tests, with fresh seeds: for a night or a release. See docs/internals/testing.md.
 #
 #   tools/soak.sh              all stages
-#   tools/soak.sh STAGE...     some of them: client, kills, hogs, outside, image, simulations, servers, fuzz, asan, arm64
+#   tools/soak.sh STAGE...     some of them: client, kills, hogs, outside, image, simulations, servers, fuzz, asan, tsan, miri, arm64
 #
 # Each step's output, with the seed of any failure, is in target/soak-logs.
 set -u
@@ -16,11 +16,12 @@ seed=$(($(date +%s) % 100000000 * 10000))
 release=${SLOTWISE:-${CARGO_TARGET_DIR:-target}/release/slotwise}
 image_build=tests/client/operations/test_image_build.py # a whole release build, so it does not run beside other tests
 lossless=tests/client/lossless/test_lossless_soak.py    # these control the machine's load themselves
+shared_values=tests/client/server/test_shared_values.py
 
-stages=${*:-client kills hogs outside image simulations servers fuzz asan arm64}
+stages=${*:-client kills hogs outside image simulations servers fuzz asan tsan miri arm64}
 for stage in $stages; do
     case $stage in
-    client | kills | hogs | outside | image | simulations | servers | fuzz | asan | arm64) ;;
+    client | kills | hogs | outside | image | simulations | servers | fuzz | asan | tsan | miri | arm64) ;;
     *) sed -n '2,7s/^# \{0,1\}//p' "$0" >&2 && exit 2 ;;
     esac
 done
@@ -49,8 +50,30 @@ asan() (
     ASAN_OPTIONS="$ASAN_OPTIONS:detect_leaks=0" # the server does not free its data before it exits
     step asan-build cargo build --locked --bins &&
         step asan-client pytest -q -n "$workers" --seed random --slotwise "target/asan/$host/debug/slotwise" -m "not jemalloc" \
-            tests/client/commands tests/client/transaction tests/client/tls
+            tests/client/commands tests/client/transaction tests/client/tls "$shared_values"
 )
+
+# ThreadSanitizer has to see all synchronization, so it needs an instrumented standard library, and epoll in place of io_uring.
+# It also replaces the allocator, like AddressSanitizer.
+tsan() (
+    if [ ! -d "$(rustc --print sysroot)/lib/rustlib/src" ]; then
+        record tsan "not run: it needs the component rust-src"
+        return
+    fi
+    host=$(rustc --print host-tuple)
+    export RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zsanitizer=thread -Copt-level=0 --cfg asan" CARGO_INCREMENTAL=0
+    export RUST_MIN_STACK=33554432 TSAN_OPTIONS=halt_on_error=1
+    step tsan-build cargo build --locked --bin slotwise -Zbuild-std --target "$host" --target-dir target/tsan &&
+        step tsan-client env SLOTWISE_OPTIONS="--io-backend epoll" pytest -q --slotwise "target/tsan/$host/debug/slotwise" "$shared_values" -k whole_values
+)
+
+miri() {
+    if cargo +nightly miri --version >/dev/null 2>&1; then
+        step miri cargo +nightly miri test --locked -p slotwise-foundation structures::
+    else
+        record miri "not run: it needs a nightly toolchain with the component miri"
+    fi
+}
 
 # qemu-user has no io_uring. The black-box tests are those whose subject could differ between architectures: arithmetic, vector
 # code, checksums, file and wire formats, Lua, ciphers and the allocator, with one test file of each larger feature.
@@ -93,6 +116,8 @@ for stage in $stages; do
         ;;
     fuzz) step fuzz env SLOTWISE_FUZZ_SEED="$seed" SLOTWISE_FUZZ_SECONDS=60 cargo test --locked --test fuzz_smoke ;;
     asan) asan ;;
+    tsan) tsan ;;
+    miri) miri ;;
     arm64) arm64 ;;
     esac
 done

@@ -8,7 +8,7 @@ use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Shard, Shards};
 
-use super::client::{PlanFn, ShardFn};
+use super::client::ShardFn;
 use super::spec::Flags;
 use super::table::Registered;
 
@@ -34,7 +34,7 @@ impl Registered {
     #[inline(always)]
     pub(crate) fn plan_within_budget(
         &self,
-        plan: PlanFn,
+        plan: impl FnOnce(&mut Shards<'_>, &Args<'_>, &mut Reply<'_>) -> Result<(), ErrorReply>,
         shards: &mut Shards<'_>,
         args: &Args<'_>,
         reply: &mut Reply<'_>,
@@ -60,7 +60,5 @@ impl Registered {
 
 #[inline(always)]
 fn check(shard: &mut Shard, reply: &Reply<'_>) -> Result<(), ErrorReply> {
-    Ok(reply
-        .check()
-        .inspect_err(|_| shard.unfinished_reply = None)?)
+    Ok(reply.check().inspect_err(|_| shard.job = None)?)
 }

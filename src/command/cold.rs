@@ -2,43 +2,20 @@
 
 use super::keys::key_places;
 use super::table::Registered;
+use crate::command::spec::Behavior;
 use crate::resp::ErrorReply;
 use crate::resp::request::{Args, Key};
 use crate::shard::{Shard, Shards};
-
-/// Whether a command needs the values of its keys. One that is not listed here only costs a needless load.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ValueUse {
-    Always,
-    Never,
-    /// With the option GET, or a condition on the old value.
-    ByOptions,
-}
-
-impl ValueUse {
-    pub(super) fn of(name: &str) -> ValueUse {
-        match name {
-            "set" => ValueUse::ByOptions,
-            "del" | "unlink" | "exists" | "type" | "touch" | "watch" | "ttl" | "pttl"
-            | "expiretime" | "pexpiretime" | "expire" | "pexpire" | "expireat" | "pexpireat"
-            | "persist" | "setex" | "psetex" | "setnx" | "mset" | "msetnx" | "msetex"
-            | "restore" | "restore-asking" | "memory|usage" | "object|idletime" | "object|freq" => {
-                ValueUse::Never
-            }
-            _ => ValueUse::Always,
-        }
-    }
-}
 
 impl Registered {
     /// Whether a request needs the values of its keys.
     #[inline]
     pub(crate) fn needs_values(&self, args: &Args<'_>) -> bool {
         let reads = |option: &[u8]| matches!(option, [b'g' | b'G' | b'i' | b'I', ..]);
-        match self.value_use {
-            ValueUse::Always => true,
-            ValueUse::Never => false,
-            ValueUse::ByOptions => args.len() > 3 && args.iter_from(3).any(reads),
+        match self.behavior {
+            Behavior::IgnoresValues | Behavior::Watch => false,
+            Behavior::ReadsByOption => args.len() > 3 && args.iter_from(3).any(reads),
+            _ => true,
         }
     }
 
@@ -51,6 +28,15 @@ impl Registered {
         for (place, _) in key_places(self.spec, args).unwrap_or_default() {
             visit(args.key(place as usize));
         }
+    }
+
+    /// The declared keys of a request, sorted and each once.
+    pub(crate) fn distinct_keys<'a>(&self, args: &Args<'a>) -> Vec<Key<'a>> {
+        let mut keys = Vec::new();
+        self.for_each_key(args, |key| keys.push(key));
+        keys.sort_unstable_by_key(|key| key.bytes);
+        keys.dedup_by_key(|key| key.bytes);
+        keys
     }
 
     /// Loads the values that a request needs from one shard.

@@ -1,6 +1,7 @@
 //! Commands: what one is, all of them, and one file for each group with declarations and handlers side by side.
 //!
 //! - `admit.rs`: whether a command may run: the gates in their fixed order
+//! - `behavior.rs`: the special treatment that a command needs from the engine
 //! - `budget.rs`: runs handlers with a budget for their reply
 //! - `charge.rs`: charges the cost of a command to its slot and its keys
 //! - `client.rs`: what is remembered of a client, and what the handlers of client commands may ask of their core
@@ -52,7 +53,6 @@
 //! - `timeseries/`: the `TS.*` commands
 //! - `json/`, `bloom/`, `cuckoo/`, `cms/`, `topk/`, `tdigest/`: the commands of the built-in modules
 //! - `vector_set/`: vector sets
-//! - `worker.rs`: the part of a long command that runs on a worker thread
 
 pub mod admit;
 pub(crate) mod charge;
@@ -72,6 +72,7 @@ pub mod trace;
 
 mod acl;
 mod array;
+mod behavior;
 mod bitmap;
 mod bloom;
 mod budget;
@@ -109,7 +110,6 @@ pub(crate) mod transactions;
 mod vector_set;
 mod versions;
 mod wait;
-pub(crate) mod worker;
 
 pub(crate) use generic::key_copy;
 pub use scripting::change_functions;

@@ -97,10 +97,7 @@ pub fn prefetch_elements<'a>(
                 pack.prefetch()
             }
             (Some(Hash::Table(members)), ..) => in_tables.begin(members, name),
-            (_, Some(Set::Table(members)), _) => members
-                .peek()
-                .into_iter()
-                .for_each(|it| in_tables.begin(it, name)),
+            (_, Some(Set::Table(members)), _) => in_tables.begin(members, name),
             (.., Some(zset)) => match zset.as_table() {
                 Some(table) => in_sorted_sets.begin(table, name),
                 None => zset.as_listpack().into_iter().for_each(Listpack::prefetch),

@@ -72,6 +72,7 @@ pub(super) const COMMANDS: &[Command] = &[
         },
         run: Run::CONTAINER,
         subcommands: SUBCOMMANDS,
+        ..Command::PLAIN
     },
     Command {
         name: "PUNSUBSCRIBE",

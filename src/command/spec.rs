@@ -3,6 +3,7 @@
 //! A command group's file declares its commands next to their handlers; `table.rs` gathers them. `..Command::PLAIN`
 //! supplies a default for every field that a declaration omits.
 
+pub use super::behavior::Behavior;
 pub use crate::acl::Category as Acl;
 use crate::base::bits::bits;
 use crate::base::module::Module;
@@ -22,6 +23,8 @@ pub struct Command {
     pub arity: Arity,
     /// What gates and tools need to know.
     pub flags: Flags,
+    /// The special treatment that it needs. A subcommand without any has that of its container.
+    pub behavior: Behavior,
     /// ACL categories beyond those that follow from the flags.
     pub acl: Acl,
     /// Where the keys are.
@@ -41,6 +44,7 @@ impl Command {
         name: "",
         arity: Arity::AtLeast(1),
         flags: Flags::NONE,
+        behavior: Behavior::Ordinary,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs::PLAIN,

@@ -3,11 +3,10 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::cold::ValueUse;
 use crate::acl::{Catalog, Entry, is_foreign_command};
 use crate::base::bytes::first_word;
 use crate::command::query::BeginFn;
-use crate::command::spec::{Extent, Scope};
+use crate::command::spec::{Behavior, Extent, Scope};
 use crate::config::{CompatVersion, Config};
 use crate::resp::request::Args;
 
@@ -40,8 +39,8 @@ pub struct Registered {
     pub(crate) across_shards: Option<PlanFn>,
     /// What is prefetched for it besides its key.
     pub(crate) reads: Reads,
-    /// Whether cold values are loaded for it.
-    pub(super) value_use: ValueUse,
+    /// That of its declaration, or else its container's.
+    pub behavior: Behavior,
 }
 
 /// The `Registered::weight` that lets four requests run together.
@@ -218,10 +217,10 @@ impl CommandTable {
     fn register(
         &mut self,
         spec: &'static Command,
-        parent: Option<&'static str>,
+        parent: Option<&'static Command>,
     ) -> &'static Registered {
         let name = match parent {
-            Some(parent) => format!("{}|{}", parent, spec.name).to_ascii_lowercase(),
+            Some(parent) => format!("{}|{}", parent.name, spec.name).to_ascii_lowercase(),
             None => spec.name.to_ascii_lowercase(),
         };
         let is_sentinel = IS_SENTINEL.load(Ordering::Relaxed);
@@ -229,18 +228,21 @@ impl CommandTable {
             .subcommands
             .iter()
             .filter(|sub| !is_sentinel || super::sentinel::is_subcommand_served(sub))
-            .map(|sub| self.register(sub, Some(spec.name)))
+            .map(|sub| self.register(sub, Some(spec)))
             .collect();
         let id = self.by_id.len();
         let first_key = spec.first_key().unwrap_or(0);
         let registered: &'static Registered = Box::leak(Box::new(Registered {
             spec,
             id: u16::try_from(id).expect("far fewer commands than 65536"),
-            value_use: ValueUse::of(&name),
+            behavior: parent
+                .filter(|_| spec.behavior == Behavior::Ordinary)
+                .unwrap_or(spec)
+                .behavior,
             name,
             first_key: first_key as u16,
             subcommands,
-            parent,
+            parent: parent.map(|it| it.name),
             quick: spec.flags.any(Flags::QUICK.and(Flags::QUICK_IF_SMALL)),
             weight: match spec.flags.has(Flags::CPU_INTENSIVE) {
                 true => CPU_INTENSIVE_WEIGHT,
@@ -327,7 +329,7 @@ impl Registered {
     #[inline]
     pub fn scope(&self, args: &Args<'_>) -> Scope {
         match self.spec.run {
-            Run::Client(_) if self.spec.name != "WATCH" => Scope::Any,
+            Run::Client(_) if !self.is(Behavior::Watch) => Scope::Any,
             Run::Any(_) => Scope::Any,
             Run::Every { .. } | Run::Query(_) | Run::Plan(_, Extent::All) => Scope::All,
             Run::Plan(_, Extent::ByArguments(scope) | Extent::OrQuery(scope, _)) => scope(args),

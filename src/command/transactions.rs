@@ -5,12 +5,15 @@ use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 
 use super::client::{Context, Multi, Step};
-use super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
+use super::spec::{
+    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
+};
 use super::table::Registered;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "MULTI",
+        behavior: Behavior::Multi,
         arity: Arity::Exactly(1),
         flags: Flags::NOSCRIPT
             .and(Flags::BATCHABLE)
@@ -35,6 +38,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "EXEC",
+        behavior: Behavior::Exec,
         arity: Arity::Exactly(1),
         flags: Flags::NOSCRIPT
             .and(Flags::BATCHABLE)
@@ -57,6 +61,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "DISCARD",
+        behavior: Behavior::Discard,
         arity: Arity::Exactly(1),
         flags: Flags::NOSCRIPT
             .and(Flags::BATCHABLE)
@@ -80,6 +85,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "WATCH",
+        behavior: Behavior::Watch,
         arity: Arity::AtLeast(2),
         flags: Flags::NOSCRIPT
             .and(Flags::BATCHABLE)
@@ -104,6 +110,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "UNWATCH",
+        behavior: Behavior::Unwatch,
         arity: Arity::Exactly(1),
         flags: Flags::NOSCRIPT
             .and(Flags::BATCHABLE)
@@ -142,7 +149,7 @@ fn multi(
 
 /// Whether a command is EXEC, whose refusal ends a transaction.
 pub fn is_exec(command: &Registered) -> bool {
-    command.spec.name == "EXEC"
+    command.is(Behavior::Exec)
 }
 
 fn exec(context: &mut Context<'_>, _: &Args<'_>, _: &mut Reply<'_>) -> Result<Step, ErrorReply> {

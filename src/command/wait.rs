@@ -17,29 +17,25 @@ pub(super) const TIMEOUT_HISTORY: &[(&str, &str)] = &[("6.0.0", "The timeout may
 
 /// Runs `take` on the first key of `keys` (places among the arguments) that holds a `T`. Where none does, the command has
 /// to wait until the time `until`, in Unix milliseconds, and the reply is what it reads if that comes.
-///
-/// `prepare` runs before each key is opened for writing, so it may pass the request to a worker.
-pub(super) fn take_or_wait<T: Downcast, P>(
+pub(super) fn take_or_wait<T: Downcast>(
     shards: &mut Shards<'_>,
     args: &Args<'_>,
     keys: Range<usize>,
     (awaits, until): (Awaits, Option<i64>),
     reply: &mut Reply<'_>,
-    prepare: impl Fn(&mut Shard, &Key<'_>) -> Result<P, ErrorReply>,
-    take: impl FnOnce(&mut Shard, &Key<'_>, P, &mut Reply<'_>) -> Result<(), ErrorReply>,
+    take: impl FnOnce(&mut Shard, &Key<'_>, &mut Reply<'_>) -> Result<(), ErrorReply>,
 ) -> Result<(), ErrorReply> {
     for key in keys.clone().map(|index| args.key(index)) {
         let Some(shard) = shards.get(&key) else {
             continue; // another key has made the command run again
         };
-        let prepared = prepare(shard, &key)?;
         if shard.write_as::<T>(&args.caller, &key)?.is_none() {
             continue;
         }
         if !shards.claim() {
             return Ok(()); // the wait has been ended elsewhere
         }
-        return take(shards.of(&key), &key, prepared, reply);
+        return take(shards.of(&key), &key, reply);
     }
     reply.null_array();
     shards.block(Wait {

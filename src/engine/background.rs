@@ -5,6 +5,8 @@
 
 use crate::base::clock::ticks;
 use crate::command::query::Slice;
+use crate::mesh::locks::Lock;
+use crate::mesh::message::CoreMessage;
 use crate::net::Awaited;
 use crate::shard::TRACKING_EVICTION_BATCH;
 
@@ -33,11 +35,17 @@ struct Job {
 const JOBS: [Job; 11] = [
     Job {
         is_pending: |core| core.preloads.has_work(),
-        step: |core, _| core.continue_preloads(),
+        step: |core, _| {
+            core.preloads
+                .continue_preloads(&mut core.cx, &mut core.clients)
+        },
     },
     Job {
         is_pending: |core| core.tiering.is_due(&core.cx),
-        step: Core::demote_some,
+        step: |core, slice| {
+            core.tiering
+                .demote_some(&mut core.cx, &mut core.clients, slice)
+        },
     },
     Job {
         is_pending: |core| core.cx.shard.as_ref().is_some_and(|it| it.has_garbage()),
@@ -53,10 +61,10 @@ const JOBS: [Job; 11] = [
         step: |core, _| transfer::step(core),
     },
     Job {
-        is_pending: |core| !core.long.simulated.is_empty(),
+        is_pending: |core| !core.cx.simulated_jobs.is_empty(),
         step: |core, _| {
-            core.long
-                .simulated
+            core.cx
+                .simulated_jobs
                 .pop_front()
                 .into_iter()
                 .for_each(|job| job())
@@ -196,11 +204,7 @@ impl Core {
         }
         let (now, cx) = (self.cx.clock.steady_ms(), &mut self.cx);
         if self.defrag.is_due(now) {
-            // Moving a pinned value would wait for its reader.
-            let shard = cx
-                .shard
-                .as_deref_mut()
-                .filter(|_| !cx.links.locks.has_any());
+            let shard = cx.shard.as_deref_mut();
             self.defrag
                 .run(cx.index, shard, &cx.config, &cx.observatory, now);
         }
@@ -228,9 +232,9 @@ impl Core {
             self.schedule_tick();
             tick_at_end_of_pause(&mut self.cx);
         }
-        self.update_backpressure();
+        self.clients.update_backpressure(&mut self.cx);
         if self.tiering.is_on {
-            self.watch_tiers();
+            self.tiering.watch_tiers(&mut self.cx, &mut self.clients);
         }
         let until = start + (waited / SHARE_DIVISOR).min(scale.ticks(BURST_MAX_NS));
         self.run_jobs(until);
@@ -253,10 +257,17 @@ impl Core {
     }
 
     fn expire_some(&mut self) {
-        let (has_long_reply, cx) = (self.cx.links.locks.has_any(), &mut self.cx);
+        let cx = &mut self.cx;
         let (shard, may_delete) = (cx.shard.as_deref_mut(), !cx.gates.snapshot_memory_full);
-        self.expiry
-            .expire_some(shard, &cx.observatory, may_delete, has_long_reply);
+        self.expiry.expire_some(shard, &cx.observatory, may_delete);
+        // As a waiter, expiry gets a turn between reads that overlap.
+        if let Some(lock) = self.expiry.skipped.map(Lock::against_writes)
+            && cx.links.locks.waiters(lock) == Some(0)
+        {
+            cx.links
+                .locks
+                .wait(lock, cx.callback(CoreMessage::Unlocked(lock)));
+        }
     }
 
     fn tick(&mut self) {
@@ -280,13 +291,13 @@ impl Core {
         }
         self.clients.retry(&mut self.cx, Awaited::Writers);
         self.clients.end_probe(&mut self.cx);
-        self.feed_tick();
+        self.following
+            .feed_tick(&mut self.cx, &mut self.clients, &mut self.aof);
         self.search_tick();
         self.cx.scripting.scripts().follow_flush(); // an idle core frees evicted scripts too
-        self.expiry
-            .begin_tick(TICK_MS as u64, self.cx.links.locks.has_any());
+        self.expiry.begin_tick(TICK_MS as u64);
         self.expire_some();
-        self.retry_lent_logs();
+        self.aof.retry_lent_logs(&mut self.cx, &self.transactions);
         self.aof.logs_tick(&mut self.cx, &mut self.clients);
         self.target_links
             .links_tick(&self.cx, &mut self.clients.connections);

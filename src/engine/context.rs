@@ -80,6 +80,8 @@ pub(crate) struct Context {
     pub gathered: Vec<Arc<Transaction>>,
     /// Tasks that start at the end of the turn.
     pub due_tasks: Vec<AllShardsTask>,
+    /// In the simulator, which has no other threads: their jobs.
+    pub simulated_jobs: std::collections::VecDeque<Box<dyn FnOnce() + Send>>,
     /// Tasks that start when the load in progress has ended.
     pub tasks_after_loading: Vec<AllShardsTask>,
     /// The core must not sleep before its next turn.
@@ -125,6 +127,7 @@ impl Context {
             commit_gates: CommitGates::new(),
             gathered: Vec::new(),
             due_tasks: Vec::new(),
+            simulated_jobs: Default::default(),
             tasks_after_loading: Vec::new(),
             polls_again: false,
             stopping: false,

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use crate::acl::Users;
 use crate::config::Config;
 use crate::maintenance::{Defrag, Expiry};
+use crate::mesh::message::CoreMessage;
 use crate::mesh::{Links, Place};
 use crate::observe::Observatory;
 use crate::ring::{Completion, Operation, Ring};
@@ -31,7 +32,7 @@ use crate::engine::questions::Questions;
 use crate::engine::replication::apply::Following;
 use crate::engine::replication::cuts::StreamCuts;
 use crate::engine::request::exchange::Exchange;
-use crate::engine::request::long_command::{LongCommands, workers};
+use crate::engine::request::long_command::{LongCommands, remover};
 use crate::engine::request::parse::Reading;
 use crate::engine::request::pause::PauseRequest;
 use crate::engine::request::preload::Preloads;
@@ -104,11 +105,11 @@ pub struct Core {
 impl Core {
     /// Builds the core on its own thread, which has set up `ring`.
     pub fn new(mut parts: CoreParts, ring: Ring) -> Self {
-        parts.shard.workers = Some(workers(
+        parts.shard.remover = Some(Box::new(remover(
             parts.links.locks.clone(),
             parts.observatory.clone(),
             parts.cpus,
-        ));
+        )));
         let mut cx = Context::new(
             parts.shard,
             ring,
@@ -127,7 +128,7 @@ impl Core {
             transactions: Transactions::default(),
             questions: Questions::default(),
             pause_requests: Vec::new(),
-            long: LongCommands::default(),
+            long: LongCommands::new(parts.cpus),
             queries: Queries::default(),
             command_log: CommandLog::default(),
             expiry: Expiry::default(),
@@ -257,6 +258,7 @@ impl Core {
         self.cx.publish();
         if self.cx.shards > 1 {
             self.schedule();
+            self.postpone_behind_scripts();
             self.run_inbound(); // fragments for this core's own shard
             self.finish_committed();
             self.aof.send_logged_mails(&mut self.cx);
@@ -279,7 +281,7 @@ impl Core {
         self.clients.take_served(&mut self.cx);
         self.aof.flush_home(&mut self.cx);
         self.aof.end_round(&mut self.cx);
-        self.pass_on();
+        self.exchange.pass_on(&mut self.cx);
         if self.aof.has_pending_output(&self.cx) || !self.clients.outbox.for_bus.is_empty() {
             self.flush_pushes();
             self.gate_output();
@@ -415,7 +417,11 @@ impl Core {
                 Operation::Sync => self
                     .aof
                     .on_synced(&mut self.cx, &mut self.clients, &completion),
-                Operation::Read => self.on_file_read(&completion),
+                Operation::Read => {
+                    if let Some(read) = self.preloads.on_file_read(&mut self.cx, &completion) {
+                        self.on_message(CoreMessage::ValueRead(read));
+                    }
+                }
                 Operation::Wake | Operation::Accept | Operation::Writable => {}
             }
         }
@@ -431,7 +437,7 @@ impl Core {
             .shard
             .iter_mut()
             .for_each(|shard| shard.check_indexes());
-        self.sync_at_end();
+        self.aof.sync_at_end(&mut self.cx, &mut self.clients);
         self.open_commit_gates();
         self.clients.connections.send_dirty(&mut self.cx);
         self.cx.ring.turn(None);

@@ -5,9 +5,12 @@
 use crate::base::allocator;
 use crate::net::Awaited;
 
+use crate::engine::clients::Clients;
 use crate::engine::clients::limits::IDLE_CRON_CONNECTIONS;
 use crate::engine::context::Context;
 use crate::engine::core::{Core, TICK_MS};
+use crate::engine::replication::apply::Following;
+use crate::engine::request::exchange::Exchange;
 
 /// The shortest and the longest interval between idle ticks. In between it is half the time since the last activity, so
 /// whatever is due some time after an activity is late by at most half of that time.
@@ -48,12 +51,6 @@ impl Core {
             && self.cx.shard.is_some()
     }
 
-    /// Whether the next tick is further away than under load.
-    #[inline]
-    pub(super) fn ticks_slowly(&self) -> bool {
-        self.cx.cron.next_ms() - self.cx.clock.steady_ms() > TICK_MS
-    }
-
     /// Sets the time of the next tick, at the end of one.
     pub(super) fn schedule_tick(&mut self) {
         let (now_ms, is_idle) = (self.cx.clock.steady_ms(), self.is_idle());
@@ -66,10 +63,12 @@ impl Core {
         }
         let idle_ms = now_ms - self.idle.active_ms;
         if idle_ms >= INTERVAL_MS.0 && !self.idle.has_released {
-            self.idle.has_released = self.release_memory();
+            self.idle.has_released =
+                self.idle
+                    .release_memory(&mut self.cx, &mut self.clients, &mut self.exchange);
         }
         let interval_ms = match is_idle {
-            true => (idle_ms / 2).clamp(INTERVAL_MS.0, self.interval_max_ms()),
+            true => (idle_ms / 2).clamp(INTERVAL_MS.0, interval_max_ms(&self.cx, &self.following)),
             false => TICK_MS,
         };
         self.cx.cron.set_next(now_ms + interval_ms);
@@ -79,7 +78,7 @@ impl Core {
     /// Brings a slow tick forward for what has happened since it was scheduled. Called in every turn.
     #[inline]
     pub(super) fn limit_idle_interval(&mut self) {
-        if !self.ticks_slowly() {
+        if !ticks_slowly(&self.cx) {
             return;
         }
         let wait_ms = match &self.cx.shard {
@@ -90,42 +89,13 @@ impl Core {
                     .saturating_sub(self.cx.clock.unix_ms());
                 left_ms
                     .saturating_add(1)
-                    .clamp(TICK_MS, self.interval_max_ms())
+                    .clamp(TICK_MS, interval_max_ms(&self.cx, &self.following))
             }
             _ => TICK_MS,
         };
         self.cx
             .cron
             .bring_forward(self.cx.clock.steady_ms() + wait_ms);
-    }
-
-    fn interval_max_ms(&self) -> i64 {
-        let (cx, counters) = (&self.cx, self.cx.counters());
-        let polls = cx.index == 0
-            || cx.config.timeout_seconds > 0 && counters.connected.get() > 0
-            || counters.defrag_effort.get() > 0
-            || counters.eviction_exceeding_since_ms.get() > 0
-            || cx.gates.trouble.is_some()
-            || self.following.is_on();
-        match polls {
-            true => INTERVAL_MS.0,
-            false => {
-                (1000 * cx.shards as i64 / TICKS_PER_SECOND).clamp(INTERVAL_MS.0, INTERVAL_MS.1)
-            }
-        }
-    }
-
-    /// Frees buffers and caches. False if receive buffers are in use, so that it must be repeated.
-    fn release_memory(&mut self) -> bool {
-        self.exchange.release_memory();
-        *self.clients.connections.spare_buffers() = Default::default();
-        let is_complete = self.cx.ring.release_buffers();
-        allocator::flush_thread_caches();
-        if self.idle.activity.abs_diff(self.idle.discarded_at) >= DISCARD_ACTIVITY {
-            self.idle.discarded_at = self.idle.activity;
-            allocator::discard_free_regions();
-        }
-        is_complete
     }
 }
 
@@ -136,4 +106,44 @@ fn activity(cx: &Context) -> u64 {
     counters
         .iter()
         .fold(0, |sum, it| sum.wrapping_add(it.get()))
+}
+
+/// Whether the next tick is further away than under load.
+#[inline]
+pub(super) fn ticks_slowly(cx: &Context) -> bool {
+    cx.cron.next_ms() - cx.clock.steady_ms() > TICK_MS
+}
+
+fn interval_max_ms(cx: &Context, following: &Following) -> i64 {
+    let counters = cx.counters();
+    let polls = cx.index == 0
+        || cx.config.timeout_seconds > 0 && counters.connected.get() > 0
+        || counters.defrag_effort.get() > 0
+        || counters.eviction_exceeding_since_ms.get() > 0
+        || cx.gates.trouble.is_some()
+        || following.is_on();
+    match polls {
+        true => INTERVAL_MS.0,
+        false => (1000 * cx.shards as i64 / TICKS_PER_SECOND).clamp(INTERVAL_MS.0, INTERVAL_MS.1),
+    }
+}
+
+impl Idle {
+    /// Frees buffers and caches. False if receive buffers are in use, so that it must be repeated.
+    fn release_memory(
+        &mut self,
+        cx: &mut Context,
+        clients: &mut Clients,
+        exchange: &mut Exchange,
+    ) -> bool {
+        exchange.release_memory();
+        *clients.connections.spare_buffers() = Default::default();
+        let is_complete = cx.ring.release_buffers();
+        allocator::flush_thread_caches();
+        if self.activity.abs_diff(self.discarded_at) >= DISCARD_ACTIVITY {
+            self.discarded_at = self.activity;
+            allocator::discard_free_regions();
+        }
+        is_complete
+    }
 }

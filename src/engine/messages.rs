@@ -6,10 +6,11 @@ use crate::command::client::Client;
 use crate::command::connection::list_lines;
 use crate::mesh::control_message::ControlMessage;
 use crate::mesh::message::{Accepted, ClientFilter, ClientsAsk, CoreAnswer, CoreAsk, CoreMessage};
-use crate::net::Connection;
+use crate::net::{Connection, Hold};
 use crate::persistence::loading::Load;
 use crate::pubsub::Topic;
 
+use crate::engine::clients::Clients;
 use crate::engine::cluster::slots::{on_drop_all_keys, on_drop_shared_catalog};
 use crate::engine::context::Context;
 use crate::engine::core::Core;
@@ -122,9 +123,12 @@ impl Core {
                 reply,
             } => self.clients.on_served(&mut self.cx, place, waiter, reply),
             CoreMessage::Preload(requester, keys) => self.preloads.add(requester, keys),
-            CoreMessage::Preloaded(place) => self.on_preloaded(place),
-            CoreMessage::Watched(place) => self.on_watched(place),
-            CoreMessage::Unlocked(hash) => self.on_unlocked(hash),
+            CoreMessage::Preloaded(place) => self.clients.on_preloaded(&mut self.cx, place),
+            CoreMessage::Watched(place) => self.clients.on_watched(&mut self.cx, place),
+            CoreMessage::Unlocked(hash) => {
+                self.expiry.on_unlocked();
+                self.long.on_unlocked(&mut self.cx, &mut self.clients, hash)
+            }
             // The transaction may have been given up since this turn began.
             CoreMessage::Complete => self.take_back_lent_shard(),
             CoreMessage::Evict => {} // looked at every turn
@@ -234,7 +238,7 @@ impl Core {
             client,
         ));
         if self.cx.round.is_gating() {
-            connection.output.begin_gate();
+            connection.output.hold_new(Hold::Disk);
         }
         resume_reading(&mut self.cx, &mut connection);
         self.cx.counters().accepted.add(1);
@@ -287,7 +291,7 @@ impl Core {
                 };
             }
             CoreAsk::Clients(ClientsAsk::List(filter)) => {
-                answer = CoreAnswer::Lines(self.list_clients(&filter))
+                answer = CoreAnswer::Lines(self.clients.list_clients(&mut self.cx, &filter))
             }
             CoreAsk::Clients(ClientsAsk::Kill(filter)) => {
                 let places = self.clients.connections.find(|it| it.client.fits(&filter));
@@ -353,31 +357,6 @@ impl Core {
         self.reply_to(asker, answer);
     }
 
-    /// The lines of CLIENT LIST for this core's clients.
-    fn list_clients(&mut self, filter: &ClientFilter) -> Vec<(u64, Vec<u8>)> {
-        self.clients.limit_clients(&mut self.cx);
-        let (mut lines, now) = (Vec::new(), self.cx.clock.steady_ms());
-        for connection in self
-            .clients
-            .connections
-            .iter()
-            .filter(|it| !it.state.is_closed())
-        {
-            let mut facts = connection.facts(self.cx.index);
-            // The request that asks has left its input buffer; Redis counts it while it runs.
-            let pending = self.clients.suspended.begun.get(&connection.place.index);
-            if let Some(Continuation::Answers { requests, .. }) = pending
-                && let [request, ..] = &requests[..]
-            {
-                facts.input_bytes += request.args.wire_bytes();
-                facts.argument_bytes += request.args.size();
-                facts.commands = facts.commands.saturating_sub(1);
-            }
-            list_lines(&connection.client, &facts, filter, now, &mut lines);
-        }
-        lines
-    }
-
     /// Applies the configuration.
     pub(crate) fn configured(&mut self) {
         self.command_log
@@ -423,7 +402,10 @@ impl Core {
                 }
             }
             CoreMessage::TermChanged => self.cx.adopt_term(&mut shard),
-            CoreMessage::ValueRead(read) => self.on_value_read(&mut shard, *read),
+            CoreMessage::ValueRead(read) => {
+                self.preloads
+                    .on_value_read(&mut self.cx, &mut self.clients, &mut shard, *read)
+            }
             CoreMessage::LateWatch => register_late_watches(&mut self.cx, &mut shard),
             CoreMessage::Load(shipment) => load_keys(&self.cx, &mut shard, shipment),
             CoreMessage::Adopt(keyspace) => {
@@ -471,5 +453,27 @@ fn waits_for_script(cx: &Context, message: &CoreMessage) -> bool {
         | CoreMessage::Resume(_) => true,
         CoreMessage::Ask { .. } | CoreMessage::Stop => !cx.gates.busy,
         _ => false,
+    }
+}
+
+impl Clients {
+    /// The lines of CLIENT LIST for this core's clients.
+    fn list_clients(&mut self, cx: &mut Context, filter: &ClientFilter) -> Vec<(u64, Vec<u8>)> {
+        self.limit_clients(cx);
+        let (mut lines, now) = (Vec::new(), cx.clock.steady_ms());
+        for connection in self.connections.iter().filter(|it| !it.state.is_closed()) {
+            let mut facts = connection.facts(cx.index);
+            // The request that asks has left its input buffer; Redis counts it while it runs.
+            let pending = self.suspended.begun.get(&connection.place.index);
+            if let Some(Continuation::Answers { requests, .. }) = pending
+                && let [request, ..] = &requests[..]
+            {
+                facts.input_bytes += request.args.wire_bytes();
+                facts.argument_bytes += request.args.size();
+                facts.commands = facts.commands.saturating_sub(1);
+            }
+            list_lines(&connection.client, &facts, filter, now, &mut lines);
+        }
+        lines
     }
 }

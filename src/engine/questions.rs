@@ -14,8 +14,11 @@ use crate::net::{Awaited, Connection};
 use crate::resp::Reply;
 use crate::resp::request::{Args, OwnedArgs};
 
+use crate::engine::clients::Clients;
+use crate::engine::clients::monitor::CommandLog;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
+use crate::engine::persistence::log::Aof;
 use crate::engine::persistence::slow_disk::{is_about_topology, is_unaffected};
 use crate::engine::request::suspend::Continuation;
 use crate::engine::transaction::multi::Exec;
@@ -85,12 +88,13 @@ impl Questions {
         self.asked.insert(ticket, place);
         ticket
     }
-}
 
-impl Core {
     /// Asks other cores; the connection waits for their answers.
     pub(crate) fn ask(
         &mut self,
+        cx: &mut Context,
+        clients: &mut Clients,
+        aof: &mut Aof,
         connection: &mut Connection,
         mut ask: Ask,
         requests: Vec<Asked>,
@@ -107,28 +111,28 @@ impl Core {
         // A client that waits for the server to stop counts as blocked, as in Redis.
         let blocks = matches!(ask, Ask::Control(ControlAsk::Shutdown { .. }));
         if blocks {
-            self.cx.counters().blocked.add(1);
+            cx.counters().blocked.add(1);
         }
         let expected = match ask {
-            Ask::Cores(_) => self.cx.shards * requests.len(),
-            Ask::Clients(_) => (self.cx.shards + 1) * requests.len(),
+            Ask::Cores(_) => cx.shards * requests.len(),
+            Ask::Clients(_) => (cx.shards + 1) * requests.len(),
             Ask::Control(_) => 1,
         };
         let is_for_all = !matches!(ask, Ask::Control(_));
-        *lock(&self.cx.links.open_questions) += usize::from(is_for_all);
+        *lock(&cx.links.open_questions) += usize::from(is_for_all);
         let pending = Continuation::Answers {
             is_for_all,
             answers: vec![None; expected],
             requests,
-            asked: self.cx.clock.last(),
+            asked: cx.clock.last(),
             blocks,
             barrier: barrier.map(Box::new),
             exec,
         };
-        self.clients.suspended.suspend(connection, pending);
+        clients.suspended.suspend(connection, pending);
         match ask {
-            Ask::Cores(ask) => self.questions.ask_cores(&mut self.cx, place, 0, &ask),
-            Ask::Clients(ask) => self.questions.ask_clients(&mut self.cx, place, 0, ask),
+            Ask::Cores(ask) => self.ask_cores(cx, place, 0, &ask),
+            Ask::Clients(ask) => self.ask_clients(cx, place, 0, ask),
             Ask::Control(ask) => {
                 if matches!(
                     ask,
@@ -138,9 +142,9 @@ impl Core {
                         | ControlAsk::Cluster(_)
                         | ControlAsk::ClusterChanges(_)
                 ) {
-                    self.aof.flush_home(&mut self.cx); // the answer counts what this turn has done so far
+                    aof.flush_home(cx); // the answer counts what this turn has done so far
                 }
-                self.questions.ask_control(&self.cx, place, 0, ask);
+                self.ask_control(cx, place, 0, ask);
             }
         }
     }
@@ -148,36 +152,44 @@ impl Core {
     /// Asks the same cores one question for each request.
     pub(crate) fn ask_each(
         &mut self,
+        cx: &mut Context,
+        clients: &mut Clients,
+        aof: &mut Aof,
         connection: &mut Connection,
         mut asks: Vec<Ask>,
         requests: Vec<Asked>,
     ) {
-        self.ask(connection, asks.remove(0), requests, None);
-        let (shards, place, cx) = (self.cx.shards, connection.place, &mut self.cx);
+        self.ask(cx, clients, aof, connection, asks.remove(0), requests, None);
+        let (shards, place, cx) = (cx.shards, connection.place, cx);
         for (index, ask) in (1..).zip(asks) {
             match ask {
-                Ask::Cores(ask) => self.questions.ask_cores(cx, place, index * shards, &ask),
-                Ask::Clients(ask) => {
-                    self.questions
-                        .ask_clients(cx, place, index * (shards + 1), ask)
-                }
+                Ask::Cores(ask) => self.ask_cores(cx, place, index * shards, &ask),
+                Ask::Clients(ask) => self.ask_clients(cx, place, index * (shards + 1), ask),
                 Ask::Control(_) => unreachable!("the control core groups its own answers"),
             }
         }
     }
 
     /// Waits for the next barrier of an EXEC that holds no shard, or replies if none is left.
-    pub(crate) fn await_barriers(&mut self, connection: &mut Connection, mut exec: Box<Exec>) {
+    pub(crate) fn await_barriers(
+        &mut self,
+        cx: &mut Context,
+        clients: &mut Clients,
+        connection: &mut Connection,
+        mut exec: Box<Exec>,
+    ) {
         let Some(barrier) = exec.barriers.pop() else {
-            return self.clients.answer_exec(&mut self.cx, connection, *exec);
+            return clients.answer_exec(cx, connection, *exec);
         };
         let place = connection.place;
-        self.clients
+        clients
             .suspended
             .suspend(connection, Continuation::Barrier(exec));
-        self.questions.ask_control(&self.cx, place, 0, barrier);
+        self.ask_control(cx, place, 0, barrier);
     }
+}
 
+impl Core {
     fn on_barrier_passed(&mut self, place: Place, answer: &CoreAnswer) {
         let Some(Continuation::Barrier(mut exec)) =
             self.clients.suspended.begun.remove(&place.index)
@@ -191,7 +203,8 @@ impl Core {
         // whose commands are skipped.
         exec.started |= connection.state.is_closed() && matches!(answer, CoreAnswer::Count(1..));
         if exec.started {
-            self.await_barriers(&mut connection, exec);
+            self.questions
+                .await_barriers(&mut self.cx, &mut self.clients, &mut connection, exec);
         } else {
             self.resume_exec(&mut connection, exec, &[]);
         }
@@ -249,7 +262,9 @@ impl Core {
             is_unaffected(&self.cx, &mut connection);
         }
         let answers = answers.into_iter().flatten().collect();
-        let out = self.reply_from(&mut connection, requests, answers, asked);
+        let out =
+            self.command_log
+                .reply_from(&mut self.cx, &mut connection, requests, answers, asked);
         self.clients
             .subscribers
             .note_tracking(&mut self.cx, &mut connection);
@@ -275,49 +290,6 @@ impl Core {
         }
         self.clients.put_back(&mut self.cx, connection);
     }
-
-    /// Makes the replies to requests from their answers and counts their runs, which began at `asked`, in clock ticks.
-    fn reply_from(
-        &mut self,
-        connection: &mut Connection,
-        requests: Vec<Asked>,
-        mut answers: Vec<CoreAnswer>,
-        asked: u64,
-    ) -> Vec<u8> {
-        let answers: Vec<_> = match &mut answers[..] {
-            [CoreAnswer::Each(each)] => each.drain(..).map(|answer| vec![answer]).collect(),
-            _ => {
-                let (each, mut answers) = (answers.len() / requests.len(), answers.into_iter());
-                requests
-                    .iter()
-                    .map(|_| answers.by_ref().take(each).collect())
-                    .collect()
-            }
-        };
-        assert_eq!(answers.len(), requests.len(), "each request has an answer");
-        // Together they took as long as one, so each counts with its share, and none looks slow.
-        let share = ticks().wrapping_sub(asked) / requests.len() as u64;
-        let (cx, client, mut out) = (&mut self.cx, &mut connection.client, Vec::new());
-        for (
-            Asked {
-                command,
-                args,
-                then,
-            },
-            answers,
-        ) in requests.into_iter().zip(answers)
-        {
-            let (begun, start, resp3) = (ticks().wrapping_sub(share), out.len(), client.resp3);
-            let core = &cx.view(cx.clock.unix_ms());
-            let reply = &mut Reply::new(&mut out, resp3);
-            if let Err(error) = then(&mut Invocation { client, core }, answers, reply) {
-                cx.failed(command, &error, &mut out, start);
-            }
-            let args = args.args(client.caller());
-            self.command_log.ran_since(cx, command, &args, begun, 0);
-        }
-        out
-    }
 }
 
 /// Returns the barrier to wait for before the next command. An EXEC that holds shards waits at its end instead, and until then
@@ -341,4 +313,50 @@ fn plan_barrier(ask: &mut ControlAsk, exec: Option<&mut Exec>) -> Option<Control
         *ask = ControlAsk::ReplicationAfterChange { note };
     }
     None
+}
+
+impl CommandLog {
+    /// Makes the replies to requests from their answers and counts their runs, which began at `asked`, in clock ticks.
+    fn reply_from(
+        &mut self,
+        cx: &mut Context,
+        connection: &mut Connection,
+        requests: Vec<Asked>,
+        mut answers: Vec<CoreAnswer>,
+        asked: u64,
+    ) -> Vec<u8> {
+        let answers: Vec<_> = match &mut answers[..] {
+            [CoreAnswer::Each(each)] => each.drain(..).map(|answer| vec![answer]).collect(),
+            _ => {
+                let (each, mut answers) = (answers.len() / requests.len(), answers.into_iter());
+                requests
+                    .iter()
+                    .map(|_| answers.by_ref().take(each).collect())
+                    .collect()
+            }
+        };
+        assert_eq!(answers.len(), requests.len(), "each request has an answer");
+        // Together they took as long as one, so each counts with its share, and none looks slow.
+        let share = ticks().wrapping_sub(asked) / requests.len() as u64;
+        let (cx, client, mut out) = (cx, &mut connection.client, Vec::new());
+        for (
+            Asked {
+                command,
+                args,
+                then,
+            },
+            answers,
+        ) in requests.into_iter().zip(answers)
+        {
+            let (begun, start, resp3) = (ticks().wrapping_sub(share), out.len(), client.resp3);
+            let core = &cx.view(cx.clock.unix_ms());
+            let reply = &mut Reply::new(&mut out, resp3);
+            if let Err(error) = then(&mut Invocation { client, core }, answers, reply) {
+                cx.failed(command, &error, &mut out, start);
+            }
+            let args = args.args(client.caller());
+            self.ran_since(cx, command, &args, begun, 0);
+        }
+        out
+    }
 }

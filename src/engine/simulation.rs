@@ -37,7 +37,7 @@ use crate::base::random::Random;
 use crate::base::seeds::seeds;
 use crate::base::sim_scheduler::{self, World};
 use crate::config::{AppendFsync, Config, MaxmemoryPolicy};
-use crate::shard::offload::IS_FORCED;
+use crate::shard::job::IS_FORCED;
 
 use client::Client;
 use history::History;

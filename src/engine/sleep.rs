@@ -13,6 +13,7 @@ use crate::net::Awaited;
 use crate::shard::Shard;
 
 use crate::engine::core::{Core, TICK_MS};
+use crate::engine::idle::ticks_slowly;
 use crate::engine::persistence::snapshot::can_scan;
 
 /// How long a core sleeps while its clients wait for another core to free memory or read its messages, or have corked output.
@@ -63,8 +64,9 @@ impl Core {
         }
         let (index, probes) = (self.cx.index, &self.cx.links.probes);
         // Joining the idle cores takes system calls, which a core that is woken often should not repeat.
-        let joins =
-            probes.has_idle_set() && self.ticks_slowly() && now_ms - self.idle.joined_ms >= TICK_MS;
+        let joins = probes.has_idle_set()
+            && ticks_slowly(&self.cx)
+            && now_ms - self.idle.joined_ms >= TICK_MS;
         let is_wanted =
             joins || probes.is_wanted(index, now_ms) && link.connections.load(Relaxed) > 0;
         let sockets = self
@@ -164,7 +166,7 @@ impl Core {
         if let Some(shard) = &mut shard {
             let left_ms = self.cx.cron.next_ms() - self.cx.clock.steady_ms();
             let last_in_time = self.cx.clock.unix_ms() + left_ms - TICK_MS;
-            shard.wake_for_deadline_before = self.ticks_slowly().then_some(last_in_time);
+            shard.wake_for_deadline_before = ticks_slowly(&self.cx).then_some(last_in_time);
             shard.scan_is_paused = resumes_scan;
         }
         let stalled = self.needs_shard() || shard.is_none() && self.saving.paused_at.is_some();
@@ -219,6 +221,10 @@ impl Core {
 
     /// The core has its shard again: applies what has changed while it was lent.
     pub(crate) fn on_shard_returned(&mut self, mut shard: Box<Shard>) {
+        assert!(
+            shard.index == self.cx.index && self.cx.shard.is_none(),
+            "a shard has one holder, and returns to its own core"
+        );
         self.cx.poll_again(self.cx.mail.has_deferred());
         if let Some(away) = self.transactions.end_lending() {
             let away_ns = self.cx.observatory.scale.ns(away);
@@ -240,7 +246,7 @@ impl Core {
     pub(crate) fn begin_turn(&mut self) {
         self.cx.clock.begin_turn();
         self.exchange.begin_turn();
-        self.update_gates();
+        self.clients.update_gates(&mut self.cx);
         if self.cx.gates.busy {
             self.clients.abandon_publish_barriers(&mut self.cx);
             self.abandon_stalled();

@@ -17,15 +17,18 @@ use crate::command::query::Slice;
 use crate::command::table::Registered;
 use crate::config::MaxmemoryPolicy;
 use crate::keyspace::EvictionScope;
+use crate::mesh::locks::Lock;
 use crate::mesh::message::CoreMessage;
 use crate::net::Awaited;
 use crate::resp::request::Args;
+use crate::resp::request::KeyHash;
 use crate::shard::demotion::{Findings, Goals, Sweep, watermark};
 use crate::shard::{Shard, Shards};
 use crate::tier::{Disk, Stat, Tier, Tiers, unreadable};
 
+use crate::engine::clients::Clients;
 use crate::engine::context::Context;
-use crate::engine::core::{Core, TICK_MS};
+use crate::engine::core::TICK_MS;
 use crate::engine::eviction::used_memory;
 
 /// Cached copies may take this fraction of the uncompressed size of all compressed values, and at least the second size.
@@ -291,7 +294,7 @@ impl Tiering {
             spills_indexed: self.is_near_limit(cx),
             ..self.sweep.unwrap_or_default()
         };
-        let is_locked = |hash| is_locked(cx, hash);
+        let is_locked = |key| is_locked(cx, key);
         match shard.sweep(
             goals,
             cx.links.locks.has_any().then_some(&is_locked),
@@ -360,22 +363,19 @@ impl Tiering {
             _ => {}
         }
     }
-}
 
-impl Core {
     /// Measures the pressure, at most once a millisecond, and schedules the next step.
     #[inline(never)]
-    pub(super) fn watch_tiers(&mut self) {
-        let (tiering, cx) = (&mut self.tiering, &mut self.cx);
+    pub(super) fn watch_tiers(&mut self, cx: &mut Context, clients: &mut Clients) {
         cx.shard.iter_mut().for_each(|it| it.publish_accesses());
         let now_ms = cx.clock.steady_ms();
-        if now_ms != tiering.measured_ms {
-            tiering.measure(cx, used_memory(cx, &self.clients.memory));
-            let is_active = std::mem::replace(&mut tiering.received, cx.counters().bytes_in.get())
-                != tiering.received;
-            let needs_help = cx.awaits_demotion || is_active && tiering.pressure > Pressure::None;
-            if needs_help && now_ms >= tiering.woken_ms + WAKE_MS {
-                tiering.woken_ms = now_ms;
+        if now_ms != self.measured_ms {
+            self.measure(cx, used_memory(cx, &clients.memory));
+            let is_active = std::mem::replace(&mut self.received, cx.counters().bytes_in.get())
+                != self.received;
+            let needs_help = cx.awaits_demotion || is_active && self.pressure > Pressure::None;
+            if needs_help && now_ms >= self.woken_ms + WAKE_MS {
+                self.woken_ms = now_ms;
                 for core in 0..cx.shards {
                     if cx.links.core(core).sleep.is_asleep() {
                         cx.send(core, CoreMessage::Evict);
@@ -383,19 +383,19 @@ impl Core {
                 }
             }
         }
-        if !cx.awaits_demotion && self.clients.suspended.has(Awaited::Demotion) {
-            self.clients.retry(cx, Awaited::Demotion);
+        if !cx.awaits_demotion && clients.suspended.has(Awaited::Demotion) {
+            clients.retry(cx, Awaited::Demotion);
         }
-        tiering.schedule(cx);
+        self.schedule(cx);
     }
 
     /// Sweeps for one slice.
-    pub(super) fn demote_some(&mut self, slice: &Slice) {
-        if let Some(mut shard) = self.cx.shard.take() {
-            self.tiering.step(&self.cx, &mut shard, slice);
-            self.cx.shard = Some(shard);
-            self.tiering.measured_ms = 0;
-            self.watch_tiers();
+    pub(super) fn demote_some(&mut self, cx: &mut Context, clients: &mut Clients, slice: &Slice) {
+        if let Some(mut shard) = cx.shard.take() {
+            self.step(cx, &mut shard, slice);
+            cx.shard = Some(shard);
+            self.measured_ms = 0;
+            self.watch_tiers(cx, clients);
         }
     }
 }
@@ -464,14 +464,14 @@ pub(super) fn demote_keys(
     let is_memory_short =
         cx.config.maxmemory > 0 && cx.observatory.settled_memory() > cx.config.maxmemory;
     command.for_each_key(args, |key| {
-        if let Some(shard) = shards.get(&key).filter(|_| !is_locked(cx, key.hash)) {
+        if let Some(shard) = shards.get(&key).filter(|_| !is_locked(cx, key.hashed())) {
             shard.demote_key(args.db(), &key, is_memory_short);
         }
     });
 }
 
-fn is_locked(cx: &Context, hash: u64) -> bool {
-    cx.links.locks.has_any() && cx.links.locks.waiters(hash).is_some()
+fn is_locked(cx: &Context, key: KeyHash) -> bool {
+    cx.links.locks.has_any() && cx.links.locks.waiters(Lock::against_writes(key)).is_some()
 }
 
 /// Changes when there may be new values to compress.

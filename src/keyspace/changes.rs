@@ -7,12 +7,9 @@
 //! Changes to a whole database are not itemized. A flush, a swap, a new keyspace and a change of the shard count end the
 //! tracking, and the consumer rebuilds its data. Rejected: reporting from `Shard::changed`, which rollback and loading bypass.
 
-use std::sync::{Arc, Weak};
-
 use hashbrown::hash_table::{Entry, HashTable};
 
 use super::db::Keyspace;
-use super::pattern_watch::PatternWatch;
 use crate::base::hash::hash;
 use crate::base::sort::ColdSort;
 
@@ -26,7 +23,6 @@ struct Tracking {
     changed: Vec<Box<[u8]>>,
     /// The position of each name in `changed`.
     positions: HashTable<usize>,
-    watches: Vec<Weak<PatternWatch>>,
 }
 
 /// The changed keys of one database, if they are tracked.
@@ -37,29 +33,20 @@ impl Changes {
     /// Records a key. `name` is only called during tracking.
     #[inline]
     pub(super) fn record<'a>(&mut self, name: impl FnOnce() -> &'a [u8]) {
-        if self.0.is_some() {
-            self.record_tracked(name());
+        if let Some(tracking) = &mut self.0 {
+            tracking.record(name());
         }
-    }
-
-    #[inline(never)]
-    fn record_tracked(&mut self, name: &[u8]) {
-        self.0.take_if(|tracking| {
-            tracking.record(name);
-            tracking.prefixes.is_empty() && tracking.watches.is_empty()
-        });
     }
 }
 
 impl Tracking {
+    #[inline(never)]
     fn record(&mut self, name: &[u8]) {
         let Tracking {
             prefixes,
             changed,
             positions,
-            watches,
         } = self;
-        watches.retain(|watch| watch.upgrade().inspect(|it| it.record(name)).is_some());
         let candidates = &prefixes[..prefixes.partition_point(|prefix| **prefix <= *name)];
         if candidates
             .last()
@@ -99,12 +86,6 @@ impl Keyspace {
             true => *tracking = None,
             false => tracking.get_or_insert_default().prefixes = prefixes,
         }
-    }
-
-    /// Reports the changes of `db` to a watch until that is dropped. True if it did not until now, as after a flush.
-    pub fn watch_patterns(&mut self, db: usize, watch: &Arc<PatternWatch>) -> bool {
-        let tracking = self.dbs[db].counts.changes.0.get_or_insert_default();
-        watch.add_to(&mut tracking.watches)
     }
 
     /// The number of recorded keys.

@@ -2,7 +2,7 @@
 //!
 //! The pass keeps only cursors and key names between batches, so anything may happen to the keyspace meanwhile. It changes no
 //! content, so it needs no notice to snapshots, undo logs, watches or replicas. Memory that they or a reply refer to stays where
-//! it is: values during their walk, and shared strings.
+//! it is: values during their walk, and shared values.
 
 use super::db::{KeyEntry, Keyspace};
 use crate::base::relocate::{Cursor, Relocate, Relocator};
@@ -99,8 +99,9 @@ impl DefragPass {
 fn relocate_value(entry: &mut KeyEntry, cursor: &mut Cursor, relocator: &mut Relocator) -> bool {
     entry.is_embedded()
         || entry.is_cold()
+        || entry.is_in_use()
         || entry
-            .boxed_mut()
+            .boxed_to_maintain()
             .is_none_or(|value| value.relocate(cursor, relocator))
 }
 

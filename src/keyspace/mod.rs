@@ -11,10 +11,8 @@
 //! - `expiry.rs`: finds due keys, and values with due parts
 //! - `hidden.rs`: slots whose keys clients do not see during a migration
 //! - `labels.rs`: the label index of time series
-//! - `pattern_watch.rs`: detects changes to the keys that match patterns
 //! - `per_slot.rs`: an array by slot that is small while few slots are in use
 //! - `listing.rs`: lists the keys of one instant incrementally
-//! - `pins.rs`: lets another thread read large values where they lie
 //! - `sizes.rs`: histograms of the sizes of values
 //! - `slots.rs`: moves whole slots when the number of shards changes
 //! - `types/`: the list of value types, and their implementations of `ValueType`
@@ -34,9 +32,7 @@ mod expiry;
 mod hidden;
 mod labels;
 pub mod listing;
-pub mod pattern_watch;
 mod per_slot;
-pub mod pins;
 pub mod sizes;
 mod slots;
 mod types;

@@ -166,8 +166,8 @@ impl Held for Value {
     type Store = crate::tier::Store;
 
     #[inline]
-    fn before_change(&self) {
-        crate::keyspace::pins::before_change(self);
+    fn is_busy(&self) -> bool {
+        matches!(self, Value::Zset(zset) if zset.is_removing())
     }
 
     #[inline]
@@ -214,7 +214,7 @@ impl LazyFree {
     fn of_apart(entry: &mut KeyEntry, elements_max: usize) -> Option<LazyFree> {
         match entry.payload() {
             Payload::Boxed(value) if value.elements() > elements_max => {
-                entry.take_boxed().map(|value| value.into_lazy_free())
+                entry.take_unused().map(|value| value.into_lazy_free())
             }
             // If a reply is still being sent from the string, the connection frees it.
             Payload::Bytes(bytes) if bytes.len() > LAZY_FREE_STRING_BYTES => entry

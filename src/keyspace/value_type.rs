@@ -37,7 +37,7 @@ pub struct Peer {
 /// | digest | `DIGEST_TYPE`, `digest` |
 /// | lazy free | `free_some` |
 /// | defragmentation | [`Relocate`] |
-pub trait ValueType: Downcast + Packed + Codec + Relocate + Send + 'static {
+pub trait ValueType: Downcast + Packed + Codec + Relocate + Send + Sync + 'static {
     /// The reply of TYPE.
     const NAME: &'static str = Self::MODULE_TYPE.expect("a core type names itself").name;
     /// Redis's number for the type, which DEBUG DIGEST includes.

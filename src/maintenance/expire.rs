@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use crate::base::clock::ticks;
 use crate::observe::{CoreCounters, Observatory};
-use crate::resp::request::Key;
+use crate::resp::request::{Key, KeyHash};
 use crate::shard::Shard;
 
 use super::fields;
@@ -27,8 +27,6 @@ const TIME_PERCENT_PER_EFFORT: u64 = 2;
 const STALE_PERCENT: u64 = 10;
 /// Scans with a low yield are guaranteed the share of time divided by this.
 const LOW_YIELD_DIVISOR: u64 = 5;
-/// Ticks for which expired fields may stay while long replies are written: one second.
-const FIELDS_LATE_TICKS_MAX: u32 = 10;
 
 /// The state of one core's active expiry.
 #[derive(Debug, Default)]
@@ -52,8 +50,8 @@ pub(crate) struct Expiry {
     /// The last time at which the shard was a replica's, in Unix milliseconds. The index is not maintained until then.
     replica_until: i64,
     due: Names,
-    /// Ticks in a row at which a long reply was being written.
-    fields_late: u32,
+    /// A key whose expired fields were skipped, because a worker uses its value.
+    pub skipped: Option<KeyHash>,
 }
 
 /// The keys or the fields of one database.
@@ -106,26 +104,21 @@ struct Scanned {
 }
 
 impl Expiry {
-    /// Notes at each tick whether a long reply is being written.
-    fn note_long_reply(&mut self, is_written: bool) {
-        self.fields_late = if is_written { self.fields_late + 1 } else { 0 };
-    }
-
-    /// Whether expired fields stay for now. A long reply starts again when its hash changes, and a hash whose fields keep
-    /// expiring would change in each of its steps. Reads do not see these fields anyway.
-    fn leaves_fields(&self, is_written: bool) -> bool {
-        is_written && self.fields_late <= FIELDS_LATE_TICKS_MAX
-    }
-
     /// Whether expiry continues in the next iteration.
     pub fn is_pressing(&self) -> bool {
         self.pressing
     }
 
+    /// Begins a new cycle at once if a key was skipped, since workers have just released one.
+    pub fn on_unlocked(&mut self) {
+        if self.skipped.take().is_some() {
+            (self.cycle, self.pressing) = (None, true);
+        }
+    }
+
     /// Begins a tick of `length_ms`, in which expiry may use its share of the time again.
-    pub fn begin_tick(&mut self, length_ms: u64, has_long_reply: bool) {
+    pub fn begin_tick(&mut self, length_ms: u64) {
         (self.cycle, self.tick_ms) = (None, length_ms);
-        self.note_long_reply(has_long_reply);
     }
 
     /// Runs a slice, or postpones it if the shard is lent. Keys of the dataset are deleted only if it `may_delete`.
@@ -134,7 +127,6 @@ impl Expiry {
         shard: Option<&mut Shard>,
         observatory: &Observatory,
         may_delete: bool,
-        has_long_reply: bool,
     ) {
         self.pressing = shard.is_none();
         let Some(shard) = shard else {
@@ -147,7 +139,7 @@ impl Expiry {
         if shard.is_replica {
             self.replica_until = shard.now;
         } else if may_delete && !shard.expiry_paused && shard.expires_actively {
-            self.expire_slice(shard, observatory, has_long_reply);
+            self.expire_slice(shard, observatory);
         }
         if is_first || !self.pressing {
             self.publish(shard, observatory.core(shard.index));
@@ -178,7 +170,7 @@ impl Expiry {
             .insert(Cycle::new(shard.now, self.tick_ms, effort, other_ns))
     }
 
-    fn expire_slice(&mut self, shard: &mut Shard, observatory: &Observatory, has_long_reply: bool) {
+    fn expire_slice(&mut self, shard: &mut Shard, observatory: &Observatory) {
         let (scale, counters) = (observatory.scale, observatory.core(shard.index));
         let cycle = match self.cycle {
             Some(cycle) => cycle,
@@ -191,8 +183,13 @@ impl Expiry {
             self.last = sweep;
             let mut is_deferred = false;
             let has_more = if sweep.is_fields {
-                !self.leaves_fields(has_long_reply)
-                    && fields::drop_due(shard, sweep.db, cycle.cutoff, &mut has_time)
+                fields::drop_due(
+                    shard,
+                    sweep.db,
+                    cycle.cutoff,
+                    &mut self.skipped,
+                    &mut has_time,
+                )
             } else {
                 let scanned = self.delete_due(shard, sweep.db, cycle.cutoff, &mut has_time);
                 if scanned.has_more {
@@ -407,20 +404,6 @@ mod tests {
             [cycle.budget_ns, cycle.low_yield_budget_ns].map(|ns| ns / 1_000_000)
         };
         assert_eq!([0, 20, 100].map(budgets), [[100, 100], [60, 60], [25, 5]]);
-    }
-
-    #[test]
-    fn expired_fields_wait_for_long_replies_but_not_for_ever() {
-        let mut expiry = Expiry::default();
-        assert!(!expiry.leaves_fields(false));
-        for _ in 0..FIELDS_LATE_TICKS_MAX {
-            expiry.note_long_reply(true);
-            assert!(expiry.leaves_fields(true) && !expiry.leaves_fields(false));
-        }
-        expiry.note_long_reply(true);
-        assert!(!expiry.leaves_fields(true), "one reply follows the other");
-        expiry.note_long_reply(false);
-        assert!(expiry.leaves_fields(true));
     }
 
     #[test]

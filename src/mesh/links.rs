@@ -15,7 +15,7 @@ use super::control_message::ControlMessage;
 use super::flow::Stamps;
 use super::fragment::Envelope;
 use super::inbox::Inbox;
-use super::long_commands::KeyLocks;
+use super::locks::Locks;
 use super::message::{CoreMessage, LateWatch};
 use super::parking::ParkingSlot;
 use super::probes::Probes;
@@ -61,6 +61,8 @@ pub struct CoreLink<S, T, M = CoreMessage> {
     scheduled: Mutex<VecDeque<(u64, T)>>,
     /// The sequence number of the first one; `u64::MAX` if there is none.
     first_sequence: AtomicU64,
+    /// Its shard is held by a script that has run for milliseconds.
+    pub has_slow_script: AtomicBool,
     /// Keys that the holder of its shard has to register.
     pub late_watches: Mutex<Vec<LateWatch>>,
     /// Bytes in its inbox that are messages to its clients.
@@ -82,6 +84,7 @@ impl<S, T, M> CoreLink<S, T, M> {
             has_mail: AtomicBool::new(false),
             scheduled: Mutex::new(VecDeque::new()),
             first_sequence: AtomicU64::new(u64::MAX),
+            has_slow_script: AtomicBool::new(false),
             late_watches: Mutex::new(Vec::new()),
             push_backlog: AtomicUsize::new(0),
             connections: AtomicUsize::new(0),
@@ -202,8 +205,12 @@ impl<S, T, M> CoreLink<S, T, M> {
     /// Removes the first transaction, which has run.
     pub fn unschedule(&self) {
         let mut queue = lock(&self.scheduled);
-        queue.pop_front();
+        let ended = queue.pop_front().map(|(sequence, _)| sequence);
         let first = queue.front().map_or(u64::MAX, |(sequence, _)| *sequence);
+        assert!(
+            ended < Some(first),
+            "a shard runs transactions in the global order"
+        );
         self.first_sequence.store(first, Ordering::SeqCst);
     }
 }
@@ -233,7 +240,7 @@ pub struct Links<S, T> {
     /// Blocked clients whose keys are on several shards.
     pub waiters: CrossShardWaiters,
     /// The keys of long commands.
-    pub locks: Arc<KeyLocks>,
+    pub locks: Arc<Locks>,
     /// The allowance for memory in flight.
     pub allowance: Allowance,
     /// Which cores may have unread input.
@@ -262,7 +269,7 @@ impl<S, T: Sequenced> Links<S, T> {
             is_stream_due: Padded::default(),
             relay: Mutex::new(None),
             waiters: CrossShardWaiters::default(),
-            locks: Arc::default(),
+            locks: Arc::new(Locks::new(shards)),
             allowance: Allowance::default(),
             probes: Probes::new(shards),
             messages: Mutex::new(()),

@@ -96,7 +96,7 @@ pub enum CoreMessage {
         reply: (Arc<SharedReply>, Dependency),
     },
     /// A long command has released the key with this hash.
-    Unlocked(u64),
+    Unlocked(super::locks::Lock),
     /// All participants of a transaction that the receiver began have arrived.
     Complete,
     /// Memory is used up and the receiver has good candidates for eviction. It checks its memory every turn.

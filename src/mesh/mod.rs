@@ -10,7 +10,8 @@
 //! - `fragment.rs`: requests of one connection that travel together, and their replies
 //! - `inbox.rs`: a lock-free queue from any number of cores to one
 //! - `links.rs`: every core as the others see it: its parking slot, its inbox, whether it sleeps and how to wake it
-//! - `long_commands.rs`: the commands that worker threads run, and the keys that they lock
+//! - `locks.rs`: the keys that long commands lock
+//! - `long_commands.rs`: the commands that worker threads run
 //! - `message.rs`: everything that is sent to a data core, but for requests and what belongs to them
 //! - `place.rs`: where a connection is kept on its core, by which messages between cores refer to it
 //! - `preload.rs`: the messages that have cold values read
@@ -28,6 +29,7 @@ pub mod flow;
 pub mod fragment;
 mod inbox;
 mod links;
+pub mod locks;
 pub mod long_commands;
 pub mod message;
 mod parking;

@@ -9,6 +9,7 @@ use crate::pubsub::Outgoing;
 use crate::replication::commit::Dependency;
 use crate::resp::Lent;
 
+use super::locks::Lock;
 use super::long_commands::LongCommand;
 use super::place::Place;
 
@@ -55,7 +56,7 @@ pub struct Extras {
     /// The requests that have been passed to workers.
     pub long: Vec<LongCommand>,
     /// The locks for which the batch waits at its home core.
-    pub awaited: Vec<u64>,
+    pub awaited: Vec<Lock>,
     /// It has not begun, and waits at its home core for this many bytes of the allowance.
     pub wanted_bytes: Option<usize>,
     /// The requests from this index on were skipped, so that other sections need not wait with them.

@@ -12,6 +12,7 @@ use crate::keyspace::LAZY_FREE_STRING_BYTES;
 use crate::keyspace::blocked::Waiter;
 use crate::mesh::Place;
 use crate::mesh::message::Have;
+use crate::net::Hold;
 use crate::observe::Timing;
 use crate::persistence::rdb::Restoring;
 use crate::pubsub::Publication;
@@ -489,7 +490,7 @@ impl Connection {
     #[inline]
     pub fn has_ungated_output(&self) -> bool {
         let gated = if self.gates > 0 { self.gated_to } else { 0 };
-        self.output.has_uncleared(gated)
+        self.output.has_held(Hold::Disk, gated)
     }
 
     /// Whether its output waits briefly for the reply to WAIT. Pushes never do.

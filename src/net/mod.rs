@@ -26,7 +26,7 @@ pub use batch::{Batch, Origin, RunningQuery, Summary};
 pub use connection::{Awaiting, Blocking, Connection, Counted, Held, Leaving, Sent, Written};
 pub use group::{Group, Pool};
 pub use long_input::LongInput;
-pub use output::Output;
+pub use output::{Hold, Output};
 pub use shared::Shared;
 pub use spares::SpareBuffers;
 pub use state::Awaited;

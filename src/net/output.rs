@@ -70,6 +70,39 @@ impl Block {
     }
 }
 
+/// What output can wait for.
+#[derive(Clone, Copy)]
+pub enum Hold {
+    /// Other cores pass on the pushes that its requests have caused.
+    Pushes,
+    /// Other cores confirm its subscriptions.
+    Subscriptions,
+    /// The disk gets the writes that it depends on. While this can be necessary, all new output is held.
+    Disk,
+    /// The in-sync replicas get those writes.
+    Replicas,
+}
+
+/// For each [`Hold`], the number of the first block that waits for it, or `FREE`. Later blocks wait too.
+#[derive(Debug)]
+struct Holds([u64; 4]);
+
+const FREE: u64 = u64::MAX;
+
+impl Default for Holds {
+    fn default() -> Self {
+        Holds([FREE; 4])
+    }
+}
+
+impl Holds {
+    /// The number of the first block that waits for anything.
+    #[inline]
+    fn first(&self) -> u64 {
+        self.0.into_iter().fold(FREE, u64::min)
+    }
+}
+
 /// The unsent output of a client.
 #[derive(Debug, Default)]
 pub struct Output {
@@ -93,15 +126,10 @@ pub struct Output {
     orphans: Vec<Vec<u8>>,
     /// Bytes passed to the ring and not sent yet.
     in_flight: usize,
-    /// No block is passed to the ring for now.
-    held_back: bool,
     /// Number of blocks passed to the ring since the connection began.
     taken: u64,
-    /// Number of blocks that may be passed to the ring, counted from the same start; only set while gated.
-    cleared: Option<u64>,
-    /// The same limit for the commit gates of lossless mode; only set while one of them is closed.
-    committed: Option<u64>,
-    /// Number of blocks up to the last of these gates.
+    holds: Holds,
+    /// Number of blocks up to the last commit gate.
     commit_gated: u64,
 }
 
@@ -264,37 +292,33 @@ impl Output {
     #[inline]
     pub fn can_send(&self) -> bool {
         self.in_flight == 0
-            && !self.held_back
-            && self.cleared.is_none_or(|cleared| self.taken < cleared)
-            && self
-                .committed
-                .is_none_or(|committed| self.taken < committed)
+            && self.taken < self.holds.first()
             && (!self.current.is_empty() || !self.full.is_empty())
     }
 
-    /// Holds back all blocks that have not been passed to the ring, or releases them.
-    pub fn hold(&mut self, hold: bool) {
-        self.held_back = hold;
+    /// Holds all output that has not been passed to the ring.
+    pub fn hold(&mut self, hold: Hold) {
+        self.holds.0[hold as usize] = self.taken;
     }
 
-    /// From now on a block is sent only once it is cleared. The present blocks are.
-    pub fn begin_gate(&mut self) {
-        self.cleared = Some(self.close());
+    /// Holds the output that is written from now on.
+    pub fn hold_new(&mut self, hold: Hold) {
+        self.holds.0[hold as usize] = self.close();
     }
 
-    /// The same, but the present blocks are not cleared either.
-    pub fn gate_all(&mut self) {
-        self.cleared = Some(self.taken);
+    /// Releases the first `blocks` blocks of the connection from a hold.
+    pub fn pass(&mut self, hold: Hold, blocks: u64) {
+        self.holds.0[hold as usize] = blocks.max(self.holds.0[hold as usize]);
     }
 
-    /// Whether blocks have to be cleared.
-    pub fn is_gated(&self) -> bool {
-        self.cleared.is_some()
+    /// Ends a hold.
+    pub fn end_hold(&mut self, hold: Hold) {
+        self.pass(hold, FREE);
     }
 
-    /// From now on blocks are sent without being cleared.
-    pub fn end_gate(&mut self) {
-        self.cleared = None;
+    /// Whether a hold is in force.
+    pub fn has_hold(&self, hold: Hold) -> bool {
+        self.holds.0[hold as usize] != FREE
     }
 
     /// Closes the current block. Returns the number of blocks so far.
@@ -305,18 +329,10 @@ impl Output {
         self.taken + self.full.len() as u64
     }
 
-    /// Whether there are blocks that are not cleared, beside the first `ignored` ones.
-    pub fn has_uncleared(&self, ignored: u64) -> bool {
+    /// Whether there are blocks behind a hold, beside the first `ignored` ones.
+    pub fn has_held(&self, hold: Hold, ignored: u64) -> bool {
         let blocks = self.taken + (self.full.len() + usize::from(!self.current.is_empty())) as u64;
-        self.cleared
-            .is_some_and(|cleared| cleared.max(ignored) < blocks)
-    }
-
-    /// Clears the first `blocks` blocks, counted from the beginning of the connection.
-    pub fn clear_to(&mut self, blocks: u64) {
-        if let Some(cleared) = &mut self.cleared {
-            *cleared = blocks.max(*cleared);
-        }
+        self.holds.0[hold as usize].max(ignored) < blocks
     }
 
     /// Whether there is unsent output after the last commit gate.
@@ -327,19 +343,22 @@ impl Output {
 
     /// Holds that output, and whatever follows. Returns the argument for `open_commit_gate`.
     pub fn add_commit_gate(&mut self) -> u64 {
-        self.committed.get_or_insert(self.commit_gated);
+        let first = &mut self.holds.0[Hold::Replicas as usize];
+        *first = self.commit_gated.min(*first);
         self.commit_gated = self.close();
         self.commit_gated
     }
 
-    /// Whether some of it waits behind a commit gate.
-    pub fn awaits_commit(&self) -> bool {
-        self.committed.is_some()
-    }
-
     /// Opens the oldest commit gate.
     pub fn open_commit_gate(&mut self, blocks: u64) {
-        self.committed = (blocks < self.commit_gated).then_some(blocks);
+        self.pass(
+            Hold::Replicas,
+            if blocks < self.commit_gated {
+                blocks
+            } else {
+                FREE
+            },
+        );
     }
 
     /// Whether there is output beside what is being sent.
@@ -426,7 +445,7 @@ impl Output {
                 // What was written behind a commit gate, such as the reply to WAIT, needs no send of its own.
                 if self.taken + 1 == self.commit_gated
                     && self.full.is_empty()
-                    && self.cleared.is_none()
+                    && self.holds.first() == FREE
                 {
                     block.append(&mut self.current);
                 }
@@ -444,8 +463,7 @@ impl Output {
     /// Whether the next block is a long string that `send_direct` can send.
     #[inline]
     pub fn starts_with_lent(&self) -> bool {
-        self.cleared.or(self.committed).is_none()
-            && matches!(self.full.front(), Some(Block::Lent { .. }))
+        self.holds.first() == FREE && matches!(self.full.front(), Some(Block::Lent { .. }))
     }
 
     /// Offers the leading long strings to `write` without copying them, and drops the bytes that it takes. Returns their number, and
@@ -499,7 +517,7 @@ impl Output {
         } else {
             self.taken += 1;
             self.orphans.extend(text.into_orphan());
-            if self.full.is_empty() && self.cleared.or(self.committed).is_none() {
+            if self.full.is_empty() && self.holds.first() == FREE {
                 piece.append(&mut self.current); // saves a send for that line end
             }
         }
@@ -576,19 +594,19 @@ mod tests {
     fn under_a_gate_only_what_is_cleared_leaves() {
         let mut output = Output::default();
         output.buffer().extend_from_slice(b"before");
-        output.begin_gate();
+        output.hold_new(Hold::Disk);
         assert_eq!(output.take(false), b"before");
         output.sent(0);
         output.buffer().extend_from_slice(b"first");
         let first = output.close();
         output.buffer().extend_from_slice(b"second");
-        assert!(!output.can_send() && output.has_uncleared(0));
-        output.clear_to(first);
+        assert!(!output.can_send() && output.has_held(Hold::Disk, 0));
+        output.pass(Hold::Disk, first);
         assert_eq!(output.take(false), b"first");
         output.sent(0);
         assert!(!output.can_send() && !output.is_done());
-        output.end_gate();
-        assert!(!output.has_uncleared(0));
+        output.end_hold(Hold::Disk);
+        assert!(!output.has_held(Hold::Disk, 0));
         assert_eq!(output.take(false), b"second");
     }
 
@@ -634,12 +652,12 @@ mod tests {
     fn under_a_gate_a_long_string_leaves_whole_or_not_at_all() {
         let text = Text::new(vec![b'a'; 600_000]);
         let mut output = Output::default();
-        output.gate_all();
+        output.hold(Hold::Disk);
         output.buffer().extend_from_slice(b"$600000\r\n\r\n");
         output.insert(&mut vec![Lent { at: 9, text }]);
         let all = output.close();
-        assert!(!output.can_send() && output.has_uncleared(0));
-        output.clear_to(all);
+        assert!(!output.can_send() && output.has_held(Hold::Disk, 0));
+        output.pass(Hold::Disk, all);
         let mut sent = 0;
         while output.can_send() {
             sent += output.take(false).len();

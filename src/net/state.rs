@@ -18,7 +18,7 @@ pub enum Awaited {
     /// A blocking command: data, replicas or the disk.
     Blocked,
     /// The end of the long commands on the key with this hash.
-    Key(u64),
+    Key(crate::mesh::locks::Lock),
     /// The writes that wait for such a key.
     Writers,
     /// The end of CLIENT PAUSE, a failover or snapshot backpressure.
@@ -83,7 +83,7 @@ impl State {
     #[inline]
     fn expect(&self, wait: Awaited) {
         let current = self.wait.unwrap_or(wait);
-        debug_assert_eq!(current, wait, "a connection waits for one thing");
+        assert_eq!(current, wait, "a connection waits for one thing");
     }
 
     /// Whether it is suspended.
@@ -161,7 +161,6 @@ mod tests {
     }
 
     #[test]
-    #[cfg(debug_assertions)]
     #[should_panic(expected = "a connection waits for one thing")]
     fn one_mechanism_cannot_end_the_wait_of_another() {
         let mut state = State::default();

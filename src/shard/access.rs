@@ -248,6 +248,11 @@ impl Shard {
         is_due(entry, self.now) && !self.replaying
     }
 
+    /// Whether a worker thread uses the value of a key. Background work skips such a value, because changing it would block.
+    pub fn is_in_use(&self, db: usize, key: &Key<'_>) -> bool {
+        self.keyspace.find(db, key).is_some_and(KeyEntry::is_in_use)
+    }
+
     /// Whether a key with this expiry, in Unix milliseconds, must be deleted immediately. Not during replay or on a replica, where
     /// the AOF or the primary supplies the deletion.
     #[inline]

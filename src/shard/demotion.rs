@@ -17,7 +17,7 @@ use crate::base::allocator;
 use crate::config::Config;
 use crate::keyspace::cold::{ColdEntry, Format, format_of};
 use crate::keyspace::{Hint, KeyEntry, Keyspace};
-use crate::resp::request::Key;
+use crate::resp::request::{Key, KeyHash};
 use crate::structures::entry::Age;
 use crate::structures::table::Element;
 use crate::tier::{
@@ -139,14 +139,14 @@ struct Rules<'a> {
     now: i64,
     indexes: Option<&'a Indexes>,
     /// Whether a long command uses the key with this hash; `None` if there are no such keys.
-    is_locked: Option<&'a dyn Fn(u64) -> bool>,
+    is_locked: Option<&'a dyn Fn(KeyHash) -> bool>,
     compaction_threshold: u64,
 }
 
 impl Rules<'_> {
     fn is_locked(&self, entry: &KeyEntry) -> bool {
         self.is_locked
-            .is_some_and(|is_locked| is_locked(entry.hash()))
+            .is_some_and(|is_locked| is_locked(Key::new(entry.key()).hashed()))
     }
 }
 
@@ -474,7 +474,7 @@ impl Shard {
     pub fn sweep(
         &mut self,
         goals: Goals,
-        is_locked: Option<&dyn Fn(u64) -> bool>,
+        is_locked: Option<&dyn Fn(KeyHash) -> bool>,
         is_over: &dyn Fn() -> bool,
     ) -> Sweep {
         let Some(demoter) = &mut self.demoter else {

@@ -282,8 +282,9 @@ impl Shard {
         while let Some(best) = self.evictor.pool.best() {
             let key = Key::new(&best.key);
             let found = self.keyspace.find(best.db as usize, &key);
-            let found =
-                found.filter(|_| !self.keyspace.is_hidden(self.keyspace.table_index(key.slot)));
+            let found = found.filter(|it| {
+                !it.is_in_use() && !self.keyspace.is_hidden(self.keyspace.table_index(key.slot))
+            });
             let score = found.map_or(0, |entry| score(&self.config, self.now, entry, best.score));
             if score >= best.score {
                 return Some(score);

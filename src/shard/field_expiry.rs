@@ -56,7 +56,7 @@ impl Shard {
         key: &Key<'_>,
         fields: impl Iterator<Item = &'a [u8]>,
     ) {
-        if !(self.expiry_paused || self.is_replica) {
+        if !(self.expiry_paused || self.is_replica || self.is_in_use(db, key)) {
             self.expire_fields(db, key, fields, FieldAccess::Read);
         }
     }

@@ -15,11 +15,10 @@
 //! - `field_expiry.rs`: expiry of hash fields
 //! - `held.rs`: shards that one core holds together
 //! - `ingest.rs`: values from other shards and from files
+//! - `job.rs`: the work of a long command, which its handler returns for a worker thread
 //! - `key_size.rs`: the mean size of a key, estimated from a sample
 //! - `lazy_free.rs`: the queue of removed values
 //! - `subkeys.rs`: changes of hash fields and their notifications
-//! - `long_reply.rs`: replies whose length only shows while they are written
-//! - `offload.rs`: passes long work to a worker thread
 //! - `migrating.rs`: keys that MIGRATE may have copied to another node
 //! - `residents.rs`: the large values that cannot move to the disk tier, for eviction
 //! - `saving.rs`: snapshots of all shards
@@ -47,12 +46,11 @@ mod export;
 mod field_expiry;
 pub mod held;
 mod ingest;
+pub mod job;
 mod key_size;
 mod lazy_free;
 mod load;
-mod long_reply;
 mod migrating;
-pub mod offload;
 mod residents;
 pub mod saving;
 pub mod search;
@@ -73,7 +71,6 @@ pub use key_size::{key_bytes, stored_bytes};
 pub use lazy_free::Freeing;
 pub(crate) use load::Popular;
 pub use load::{Cost, Hot, HotKeys, HotKeysOptions, Hottest};
-pub use long_reply::{BatchLimit, Elements, IncrementalReply, REPLY_BATCH_BYTES};
 pub use shards::Shards;
 #[cfg(test)]
 pub use snapshot_scan::Progress;

@@ -27,7 +27,7 @@ use crate::keyspace::{Db, KeyEntry, Keyspace, Value};
 use crate::persistence::background::{Chunk, Feed, Part};
 use crate::persistence::cold_keys::ColdKeys;
 use crate::persistence::rdb::{Limits, Writer};
-use crate::resp::request::Key;
+use crate::resp::request::{Key, KeyHash};
 use crate::structures::entry::{Payload, STAMPS};
 
 use super::access::usage;
@@ -106,6 +106,8 @@ struct Position {
     number: usize,
     table: usize,
     cursor: u64,
+    /// The keys that the scan has passed because a worker used their values. They are written last in their database.
+    skipped: Vec<Box<[u8]>>,
 }
 
 impl Open {
@@ -143,6 +145,8 @@ pub struct SnapshotScan {
     moving: Option<(usize, Box<[u8]>, u8)>,
     /// Addresses of the open values that have changed since their retained memory was last counted.
     touched: Vec<usize>,
+    /// The key of a value that a worker uses, if the last step could not continue without it.
+    pub awaited: Option<KeyHash>,
 }
 
 fn address_of(value: &Value) -> usize {
@@ -203,6 +207,7 @@ impl SnapshotScan {
             trash: Vec::new(),
             moving: None,
             touched: Vec::new(),
+            awaited: None,
         }
     }
 
@@ -431,7 +436,7 @@ impl SnapshotScan {
     #[cold]
     pub(super) fn leaves(&mut self, db: usize, entry: &mut KeyEntry, config: &Config, now: i64) {
         self.before_change(db, entry, config, now); // keeps the unwritten part of a long string
-        let Some(value) = entry.boxed_mut().filter(|value| value.is_walking()) else {
+        let Some(value) = entry.boxed_to_maintain().filter(|value| value.is_walking()) else {
             return;
         };
         let address = address_of(value);
@@ -527,7 +532,7 @@ impl SnapshotScan {
         if is_large(entry) {
             let head = self.head(db, entry, config, now);
             let key: Box<[u8]> = entry.key().into();
-            if let Some(value) = entry.boxed_mut() {
+            if let Some(value) = entry.boxed_to_maintain() {
                 value.begin_walk();
                 let address = address_of(value);
                 self.push_open(head, Source::Live(db, key), address);
@@ -650,11 +655,12 @@ impl SnapshotScan {
         now: i64,
         more: &mut dyn FnMut() -> bool,
     ) -> Progress {
+        self.awaited = None;
         loop {
             if self.feed.is_over() {
                 return Progress::Over;
             }
-            if !self.feed.has_room(self.shard) {
+            if !self.feed.has_room(self.shard) || self.awaited.is_some() {
                 return Progress::Waiting;
             }
             if let Some(open) = self.current.take() {
@@ -690,7 +696,7 @@ impl SnapshotScan {
         if self.position.cursor == 0 {
             match keyspace.next_used(db, self.position.table) {
                 Some(table) => self.position.table = table,
-                None => return self.next_database(),
+                None => return self.scan_skipped(keyspace, db, config, now),
             }
         }
         let (table, cursor, stamp) = (self.position.table, self.position.cursor, self.stamp);
@@ -698,7 +704,9 @@ impl SnapshotScan {
             if entry.stamp() == stamp {
                 return;
             }
-            if !is_long_string(entry) {
+            if entry.is_in_use() && is_large(entry) {
+                self.position.skipped.push(entry.key().into());
+            } else if !is_long_string(entry) {
                 self.serialize(db, entry, config, now);
             } else {
                 self.open_string(db, entry, config, now);
@@ -707,6 +715,23 @@ impl SnapshotScan {
         self.position.cursor = next;
         if next == 0 {
             self.position.table += 1;
+        }
+    }
+
+    /// Opens the next value that was skipped, or ends the database.
+    fn scan_skipped(&mut self, keyspace: &mut Keyspace, db: usize, config: &Config, now: i64) {
+        let Some(name) = self.position.skipped.pop() else {
+            return self.next_database();
+        };
+        let key = Key::new(&name);
+        match keyspace.find_to_move(db, &key) {
+            Some(entry) if entry.stamp() == self.stamp || is_long_string(entry) => {} // a write has handled it
+            Some(entry) if entry.is_in_use() => {
+                self.awaited = Some(key.hashed());
+                self.position.skipped.push(name);
+            }
+            Some(entry) => self.serialize(db, entry, config, now),
+            None => {}
         }
     }
 
@@ -743,7 +768,7 @@ impl SnapshotScan {
                 }
                 self.write_whole(number, &entry, config, now);
             }
-            self.trash.extend(entry.take_boxed());
+            self.trash.extend(entry.take_unused());
             1
         });
         if !done {
@@ -758,12 +783,19 @@ impl SnapshotScan {
         mut open: Open,
         config: &Config,
     ) -> Option<Open> {
+        if let Source::Live(db, name) = &open.source
+            && let key = Key::new(name)
+            && keyspace.find(*db, &key).is_some_and(KeyEntry::is_in_use)
+        {
+            self.awaited = Some(key.hashed());
+            return Some(open);
+        }
         let mut source = std::mem::replace(&mut open.source, Source::KeptBlocks);
         let over = match &mut source {
             Source::Live(db, key) => {
                 let value = keyspace
                     .find_mut(*db, &Key::new(key))
-                    .and_then(KeyEntry::boxed_mut)
+                    .and_then(KeyEntry::boxed_to_maintain)
                     .expect("an open value is under its recorded name");
                 assert!(value.is_walking(), "an open value is not replaced in place");
                 let over = self.piece(value, &mut open, config, PIECE_ELEMENTS);
@@ -890,7 +922,7 @@ impl SnapshotScan {
                 Source::Live(db, key) => {
                     let value = keyspace
                         .find_mut(db, &Key::new(&key))
-                        .and_then(KeyEntry::boxed_mut);
+                        .and_then(KeyEntry::boxed_to_maintain);
                     if let Some(value) = value {
                         self.trash.extend(value.end_walk(&Limits::of(config)));
                     }

@@ -26,15 +26,15 @@ use crate::structures::quicklist;
 use super::copy_on_write::CopyOnWrite;
 use super::demotion::Demoter;
 use super::evict::Evictor;
+use super::job::Job;
 use super::key_size::MeanKeySize;
 use super::lazy_free::{Freeing, Garbage, LazyFreeQueue};
 use super::load::{HotKeys, Hottest, LoadMeter, SlotCosts};
-use super::long_reply::IncrementalReply;
 use super::migrating::MigrationFence;
-use super::offload::Workers;
 use super::search::{Indexes, LocalIndex};
 use super::transfers::Transfers;
 use super::upkeep::Upkeep;
+use crate::structures::deferred::Removal;
 
 /// Values with more elements are freed lazily, between requests.
 pub const LAZY_FREE_ELEMENTS: usize = 64;
@@ -139,10 +139,10 @@ pub struct Shard {
     pub pushes: PendingPushes,
     /// Long strings that the running command's reply refers to instead of copying them.
     pub shared_strings: Vec<Lent>,
-    /// The rest of that reply, if it is written incrementally.
-    pub unfinished_reply: Option<Box<dyn IncrementalReply>>,
-    /// Completes its long removals. Without it, they run at once.
-    pub workers: Option<Workers>,
+    /// What the last handler has returned for a worker thread, until the engine takes it.
+    pub job: Option<Box<Job>>,
+    /// Runs a removal on a worker thread. It gets the key, whose requests wait, and the memory that the removal frees.
+    pub remover: Option<Box<dyn Fn(&Key<'_>, Freeing, Removal) + Send>>,
     /// Unix milliseconds of the running batch or transaction, used for expiry. It only goes back if the system clock is set
     /// back.
     pub now: i64,
@@ -385,8 +385,8 @@ impl Shard {
             uncommitted: 0,
             pushes: PendingPushes::default(),
             shared_strings: Vec::new(),
-            unfinished_reply: None,
-            workers: None,
+            job: None,
+            remover: None,
             now: 0,
             steady_ms: 0,
             random: Random::new(seed ^ (index as u64) << 32),
@@ -715,6 +715,19 @@ impl Shard {
         }
     }
 
+    /// Lets a worker thread free the members that were removed from a sorted set.
+    #[cold]
+    pub fn discard_members(&self, key: &Key<'_>, removal: Removal) {
+        match &self.remover {
+            Some(submit) => submit(
+                key,
+                Freeing::estimated(removal.bytes_before - removal.bytes_after),
+                removal,
+            ),
+            None => (removal.job)(),
+        }
+    }
+
     /// Frees a whole database lazily.
     pub fn discard_db(&mut self, db: Db) {
         if db.keys() > 0 {
@@ -754,7 +767,7 @@ impl Shard {
     pub fn free_for_built(&mut self, elements: usize) {
         // Freeing as much as a long command has built would stall the core, so two values may wait.
         if elements > LAZY_FREE_ELEMENTS
-            && (elements < super::offload::LONG_ELEMENTS || self.garbage.len() > 2)
+            && (elements < super::job::LONG_ELEMENTS || self.garbage.len() > 2)
         {
             self.free_some(2 * elements);
         }

@@ -113,6 +113,8 @@ pub struct Transaction {
     pub participants: Vec<u16>,
     /// What each of them does.
     pub work: Work,
+    /// How often its work has been taken out of the queues because of a slow script.
+    pub postponements: u8,
     time: OnceLock<Arc<SharedTime>>,
     outcomes: Vec<Mutex<Option<Outcome>>>,
     arrived: AtomicUsize,
@@ -164,6 +166,7 @@ impl Transaction {
             place,
             participants,
             work,
+            postponements: 0,
             time: OnceLock::new(),
             outcomes,
             arrived: AtomicUsize::new(0),

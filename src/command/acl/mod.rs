@@ -38,6 +38,7 @@ pub(super) const COMMANDS: &[Command] = &[Command {
     },
     run: Run::CONTAINER,
     subcommands: SUBCOMMANDS,
+    ..Command::PLAIN
 }];
 
 const SUBCOMMANDS: &[Command] = &[

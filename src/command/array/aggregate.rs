@@ -1,4 +1,4 @@
-//! AROP: one result for a range of an array. Long ranges are processed incrementally.
+//! AROP: one result for a range of an array.
 
 use std::cmp::Ordering;
 
@@ -6,11 +6,9 @@ use super::syntax::{ARRAY, READS, parse_span};
 use crate::command::spec::{Argument, Arity, Command, Docs, Flags, Run};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{BatchLimit, Elements, Shard};
+use crate::shard::Shard;
+use crate::shard::job::{self, Handled, long};
 use crate::structures::array::{Array, Element, Number, Span};
-
-/// Elements in one batch.
-const BATCH_ELEMENTS: usize = 8192;
 
 pub(super) const AROP: Command = Command {
     name: "AROP",
@@ -43,26 +41,27 @@ pub(super) const AROP: Command = Command {
         ],
         ..ARRAY.docs
     },
-    run: Run::Shard(arop),
+    run: Run::Shard(long!(arop)),
     ..ARRAY
 };
 
-fn arop(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let mut aggregation = Aggregation {
-        span: parse_span(args)?,
-        state: State::parse(args)?,
-    };
+fn arop(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
+    let (span, mut state) = (parse_span(args)?, State::parse(args)?);
     let Some(array) = shard.read_as::<Array>(&args.caller, &args.key(1))? else {
-        aggregation.state.write(reply);
-        return Ok(());
+        state.write(reply);
+        return Ok(None);
     };
-    while !aggregation.write(array, reply, BatchLimit::of(&args.caller, reply)) {
-        if args.caller.waits {
-            shard.unfinished_reply = Some(Box::new(aggregation));
-            break;
-        }
-    }
-    Ok(())
+    job::read(
+        array,
+        args,
+        reply,
+        array.count().min(span.width() as usize),
+        move |array, _, reply| {
+            state.add(array, span);
+            state.write(reply);
+            Ok(())
+        },
+    )
 }
 
 /// An operation with its result so far.
@@ -95,25 +94,24 @@ impl State {
         }
     }
 
-    /// Processes one batch, and returns the rest of the span.
-    fn advance(&mut self, array: &Array, span: Span) -> Option<Span> {
+    fn add(&mut self, array: &Array, span: Span) {
         match self {
-            State::Sum(sum) => batch(array, span, sum, Number::accumulate),
-            State::Min(best) => batch(array, span, best, |best, element| {
+            State::Sum(sum) => fold(array, span, sum, Number::accumulate),
+            State::Min(best) => fold(array, span, best, |best, element| {
                 Number::keep_extreme(best, element, Ordering::Less)
             }),
-            State::Max(best) => batch(array, span, best, |best, element| {
+            State::Max(best) => fold(array, span, best, |best, element| {
                 Number::keep_extreme(best, element, Ordering::Greater)
             }),
-            State::Bits(combine, bits) => batch(array, span, bits, |bits, element| {
+            State::Bits(combine, bits) => fold(array, span, bits, |bits, element| {
                 if let Some(number) = Number::truncated(element) {
                     *bits = Some(bits.map_or(number, |bits| combine(bits, number)));
                 }
             }),
-            State::Match(wanted, count) => batch(array, span, count, |count, element| {
+            State::Match(wanted, count) => fold(array, span, count, |count, element| {
                 *count += usize::from(element == wanted)
             }),
-            State::Used(count) => batch(array, span, count, |count, _| *count += 1),
+            State::Used(count) => fold(array, span, count, |count, _| *count += 1),
         }
     }
 
@@ -131,36 +129,11 @@ impl State {
 
 /// Works on a copy of `result`, which can stay in registers.
 #[inline(never)]
-fn batch<T: Copy>(
-    array: &Array,
-    span: Span,
-    result: &mut T,
-    add: impl Fn(&mut T, &Element),
-) -> Option<Span> {
-    let (mut copy, mut left) = (*result, BATCH_ELEMENTS);
-    let rest = array.visit(span, |_, element| {
+fn fold<T: Copy>(array: &Array, span: Span, result: &mut T, add: impl Fn(&mut T, &Element)) {
+    let mut copy = *result;
+    array.visit(span, |_, element| {
         add(&mut copy, element);
-        left -= 1;
-        left > 0
+        true
     });
     *result = copy;
-    rest
-}
-
-struct Aggregation {
-    span: Span,
-    state: State,
-}
-
-impl Elements for Aggregation {
-    type Of = Array;
-
-    fn write(&mut self, array: &Array, reply: &mut Reply<'_>, _: BatchLimit) -> bool {
-        let rest = self.state.advance(array, self.span);
-        match rest {
-            Some(rest) => self.span = rest,
-            None => self.state.write(reply),
-        }
-        rest.is_none()
-    }
 }

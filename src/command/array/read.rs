@@ -1,19 +1,16 @@
 //! Commands that read an array by position, and its metadata. An unused index reads as nil.
 
-use super::syntax::{
-    ARRAY, READS, parse_index, parse_indexes, parse_span, write_element, write_index,
-};
+use super::syntax::{ARRAY, READS, parse_index, parse_span, write_element, write_index};
 use crate::base::number::parse_i64;
 use crate::command::spec::{Argument, Arity, Command, Docs, Flags, Run};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{BatchLimit, Elements, Shard, offload};
+use crate::shard::Shard;
+use crate::shard::job::{self, Handled, long};
 use crate::structures::array::{Array, INDEX_MAX, SLICE_SIZE, Span};
 
 /// The most indexes of ARGETRANGE, as in Redis.
 const RANGE_MAX: u64 = 1_000_000;
-/// Indexes between two checks of a reply's size where there are no elements.
-const GAP_STEP: u64 = 16 * 1024;
 
 pub(super) const ARGET: Command = Command {
     name: "ARGET",
@@ -48,22 +45,20 @@ pub(super) const ARMGET: Command = Command {
         arguments: &[Argument::key("key"), Argument::integer("index").multiple()],
         ..ARRAY.docs
     },
-    run: Run::Shard(armget),
+    run: Run::Shard(long!(armget)),
     ..ARRAY
 };
 
-fn armget(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn armget(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     if args.len() > 3 {
         reply.set_budget(shard.reply_budget()); // indexes can be repeated
     }
     let array = shard.read_as::<Array>(&args.caller, &args.key(1))?;
-    offload::read(args, args.len())?;
-    let indexes = parse_indexes(args, 1)?;
-    reply.array(indexes.len());
-    for index in &indexes {
-        write_element(reply, array.and_then(|array| array.get(*index)));
-    }
-    Ok(())
+    job::read_each(array, args, reply, |array, index, reply| {
+        let index = parse_index(index)?;
+        write_element(reply, array.and_then(|array| array.get(index)));
+        Ok(())
+    })
 }
 
 pub(super) const ARGETRANGE: Command = Command {
@@ -81,11 +76,11 @@ pub(super) const ARGETRANGE: Command = Command {
         ],
         ..ARRAY.docs
     },
-    run: Run::Shard(argetrange),
+    run: Run::Shard(long!(argetrange)),
     ..ARRAY
 };
 
-fn argetrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn argetrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let span = parse_span(args)?;
     let array = shard.read_as::<Array>(&args.caller, &args.key(1))?;
     if span.width() > RANGE_MAX {
@@ -94,13 +89,9 @@ fn argetrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
     reply.array(span.width() as usize);
     let Some(array) = array else {
         (0..span.width()).for_each(|_| reply.null());
-        return Ok(());
+        return Ok(None);
     };
-    let mut rest = Positions([Some(span), None]);
-    if !rest.write(array, reply, BatchLimit::of(&args.caller, reply)) {
-        shard.unfinished_reply = Some(Box::new(rest));
-    }
-    Ok(())
+    write_spans(array, args, reply, [Some(span), None])
 }
 
 pub(super) const ARLASTITEMS: Command = Command {
@@ -118,15 +109,11 @@ pub(super) const ARLASTITEMS: Command = Command {
         ],
         ..ARRAY.docs
     },
-    run: Run::Shard(arlastitems),
+    run: Run::Shard(long!(arlastitems)),
     ..ARRAY
 };
 
-fn arlastitems(
-    shard: &mut Shard,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn arlastitems(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let count = parse_i64(args.get(2)).ok_or(ErrorReply::ARRAY_COUNT)?;
     let array = match args.len() {
         _ if count <= 0 => None,
@@ -136,49 +123,42 @@ fn arlastitems(
     };
     let Some(array) = array else {
         reply.array(0);
-        return Ok(());
+        return Ok(None);
     };
     let count = array.count().min(count as usize);
     let [newer, older] = array.latest(count as u64);
-    let mut rest = Positions(match args.len() {
+    let spans = match args.len() {
         3 => [older.map(Span::reversed), newer.map(Span::reversed)],
         _ => [newer, older],
-    });
+    };
     reply.array(count);
-    if !rest.write(array, reply, BatchLimit::of(&args.caller, reply)) {
-        shard.unfinished_reply = Some(Box::new(rest));
-    }
-    Ok(())
+    write_spans(array, args, reply, spans)
 }
 
-/// The indexes that a reply still lacks.
-struct Positions([Option<Span>; 2]);
-
-impl Elements for Positions {
-    type Of = Array;
-
-    fn write(&mut self, array: &Array, reply: &mut Reply<'_>, batch_limit: BatchLimit) -> bool {
-        for rest in &mut self.0 {
-            while let Some(span) = *rest {
-                if batch_limit.is_reached(reply) {
-                    return false;
-                }
-                let last = span.skip(GAP_STEP).map_or(span.last, |far| far.first);
-                let (step, mut written) = (Span::new(span.first, last), 0);
-                let unvisited = array.visit(step, |index, element| {
-                    let position = index.abs_diff(step.first);
-                    (written..position).for_each(|_| reply.null());
-                    write_element(reply, Some(element));
-                    written = position + 1;
-                    !batch_limit.is_reached(reply)
-                });
-                let visited = step.width() - unvisited.map_or(0, Span::width);
-                (written..visited).for_each(|_| reply.null());
-                *rest = span.skip(visited);
+/// Writes an element or a null for each index.
+fn write_spans(
+    array: &Array,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+    spans: [Option<Span>; 2],
+) -> Handled {
+    job::scan(array, args, reply, move |array, _, reply, limit| {
+        for span in spans.into_iter().flatten() {
+            if !limit.allows(span.width() as usize) {
+                break;
             }
+            let mut written = 0;
+            array.visit(span, |index, element| {
+                let position = index.abs_diff(span.first);
+                (written..position).for_each(|_| reply.null());
+                write_element(reply, Some(element));
+                written = position + 1;
+                limit.allows_more(reply)
+            });
+            (written..span.width()).for_each(|_| reply.null());
         }
-        true
-    }
+        Ok(())
+    })
 }
 
 pub(super) const ARCOUNT: Command = Command {

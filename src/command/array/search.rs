@@ -1,4 +1,4 @@
-//! ARSCAN and ARGREP: the existing elements of a range. Long ranges are processed incrementally.
+//! ARSCAN and ARGREP: the existing elements of a range.
 
 use smallvec::SmallVec;
 
@@ -7,18 +7,17 @@ use super::syntax::{
     ARRAY, READS, parse_index, parse_limit, parse_span, write_element, write_index,
 };
 use crate::command::spec::{Argument, Arity, Command, Docs, Flags, Run};
-use crate::keyspace::{Downcast, Value};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{IncrementalReply, REPLY_BATCH_BYTES, Shard};
-use crate::structures::array::{Array, RegexError, Span};
-use crate::structures::entry::Payload;
+use crate::shard::Shard;
+use crate::shard::job::{self, Handled, Limit, long};
+use crate::structures::array::{Array, Span};
 
 /// The limits of Redis.
 const PREDICATES_MAX: usize = 250;
 const REGEX_BYTES_MAX: usize = 2048;
 /// Testing an element costs as much as searching this many bytes.
-const BYTES_PER_ELEMENT: usize = 16;
+const BYTES_PER_ELEMENT: usize = 32;
 
 const KINDS: [(&str, Kind); 4] = [
     ("EXACT", Kind::Exact),
@@ -43,11 +42,11 @@ pub(super) const ARSCAN: Command = Command {
         ],
         ..ARRAY.docs
     },
-    run: Run::Shard(arscan),
+    run: Run::Shard(long!(arscan)),
     ..ARRAY
 };
 
-fn arscan(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn arscan(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let span = parse_span(args)?;
     let limit = match args.len() {
         4 => None,
@@ -112,11 +111,11 @@ pub(super) const ARGREP: Command = Command {
         ],
         ..ARRAY.docs
     },
-    run: Run::Shard(argrep),
+    run: Run::Shard(long!(argrep)),
     ..ARRAY
 };
 
-fn argrep(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn argrep(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let bound = |at| match args.get(at) {
         b"-" => Ok(Some(0)),
         b"+" => Ok(None),
@@ -131,10 +130,6 @@ struct Search {
     filter: Filter,
     limit: Option<usize>,
     with_values: bool,
-    /// The indexes that have not been searched.
-    rest: Option<Span>,
-    found: usize,
-    error: Option<RegexError>,
 }
 
 impl Search {
@@ -179,83 +174,51 @@ impl Search {
         args: &Args<'_>,
         bounds: [Option<u64>; 2],
         reply: &mut Reply<'_>,
-    ) -> Result<(), ErrorReply> {
+    ) -> Handled {
         let Some(array) = shard.read_as::<Array>(&args.caller, &args.key(1))? else {
             reply.array(0);
-            return Ok(());
+            return Ok(None);
         };
         let [first, last] = bounds.map(|bound| bound.unwrap_or_else(|| array.length() - 1));
-        self.rest = Some(Span::new(first, last));
-        let header = reply.deferred();
-        while !self.advance(array, reply) {
-            if args.caller.waits {
-                shard.unfinished_reply = Some(Box::new(self));
-                return Ok(());
-            }
-        }
-        if let Some(error) = self.error {
-            reply.rewind(header);
-            return Err(error.into());
-        }
-        reply.array_at(header, self.found);
-        Ok(())
+        job::scan(array, args, reply, move |array, _, reply, limit| {
+            self.write(array, Span::new(first, last), reply, limit)
+        })
     }
 
-    /// Writes the matches of one batch; true if it was the last.
-    fn advance(&mut self, array: &Array, reply: &mut Reply<'_>) -> bool {
-        let span = self.rest.expect("the search is unfinished");
-        let (full, predicates) = (
-            reply.written() + REPLY_BATCH_BYTES,
-            self.filter.predicates(),
-        );
-        let (mut searched, mut is_over) = (0, false);
-        self.rest = array.visit(span, |index, element| {
-            let verdict = match predicates {
-                0 => Ok(true),
-                _ => element.with_text(|text| {
-                    searched += (BYTES_PER_ELEMENT + text.len()) * predicates;
+    /// Replies with the matches in a span.
+    fn write(
+        &mut self,
+        array: &Array,
+        span: Span,
+        reply: &mut Reply<'_>,
+        limit: &mut Limit,
+    ) -> Result<(), ErrorReply> {
+        let (header, predicates) = (reply.deferred(), self.filter.predicates());
+        let (mut work, mut found, mut verdict) = (0, 0, Ok(true));
+        array.visit(span, |index, element| {
+            if predicates > 0 {
+                verdict = element.with_text(|text| {
+                    work += (1 + text.len() / BYTES_PER_ELEMENT) * predicates;
                     self.filter.matches(text)
-                }),
-            };
-            match verdict {
-                Ok(false) => {}
-                Ok(true) => {
-                    if self.with_values {
-                        reply.array(2);
-                    }
-                    write_index(reply, index);
-                    if self.with_values {
-                        write_element(reply, Some(element));
-                    }
-                    self.found += 1;
-                    is_over = self.limit == Some(self.found);
+                });
+            }
+            if let Ok(true) = verdict {
+                if self.with_values {
+                    reply.array(2);
                 }
-                Err(error) => (self.error, is_over) = (Some(error), true),
+                write_index(reply, index);
+                if self.with_values {
+                    write_element(reply, Some(element));
+                }
+                found += 1;
             }
-            !is_over && reply.written() + searched < full
+            verdict.is_ok()
+                && self.limit != Some(found)
+                && limit.allows(work.max(found).min(job::LONG_ELEMENTS))
+                && limit.allows_more(reply)
         });
-        is_over || self.rest.is_none()
-    }
-}
-
-impl IncrementalReply for Search {
-    fn write_batch(&mut self, value: &Payload<'_, Value>, reply: &mut Reply<'_>) -> bool {
-        let Payload::Boxed(value) = value else {
-            panic!("a value does not change during its reply")
-        };
-        self.advance(Array::of(value).expect("it stays an array"), reply)
-    }
-
-    fn end(&mut self, pieces: &mut Vec<Vec<u8>>) {
-        let mut head = Vec::new();
-        let mut reply = Reply::new(&mut head, false);
-        match self.error {
-            None => reply.array(self.found),
-            Some(error) => {
-                pieces.clear();
-                reply.error(&error.into());
-            }
-        }
-        pieces.insert(0, head);
+        verdict?;
+        reply.array_at(header, found);
+        Ok(())
     }
 }

@@ -5,16 +5,18 @@ use crate::command::parse;
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
+use crate::command::string::edit_long;
 use crate::command::string::with_bytes;
 use crate::config::CompatVersion;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard, offload};
+use crate::shard::job::{self, Handled, long};
+use crate::shard::{Class, Shard};
 use crate::structures::bitmap;
 
 use super::{bit_offset, room_for};
 
-const BITS_PER_ELEMENT: u64 = 8 * offload::BYTES_PER_ELEMENT as u64;
+const BITS_PER_ELEMENT: u64 = 8 * job::BYTES_PER_ELEMENT as u64;
 
 pub(super) const SETBIT: Command = Command {
     name: "SETBIT",
@@ -40,7 +42,7 @@ pub(super) const SETBIT: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Shard(setbit),
+    run: Run::Shard(long!(setbit)),
     ..Command::PLAIN
 };
 
@@ -93,7 +95,7 @@ pub(super) const BITCOUNT: Command = Command {
         history: &[("7.0.0", "Added the option `BYTE|BIT`.")],
         ..Docs::PLAIN
     },
-    run: Run::Shard(bitcount),
+    run: Run::Shard(long!(bitcount)),
     ..Command::PLAIN
 };
 
@@ -135,30 +137,40 @@ pub(super) const BITPOS: Command = Command {
         history: &[("7.0.0", "Added the option `BYTE|BIT`.")],
         ..Docs::PLAIN
     },
-    run: Run::Shard(bitpos),
+    run: Run::Shard(long!(bitpos)),
     ..Command::PLAIN
 };
 
-fn setbit(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn setbit(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let offset = bit_offset(shard, args.get(2))?;
     let on = match parse_i64(args.get(3)) {
         Some(0) => false,
         Some(1) => true,
         _ => return Err(ErrorReply::BIT_VALUE),
     };
-    let (key, at) = (args.key(1), (offset / 8) as usize);
+    let at = (offset / 8) as usize;
     let mask = 0x80 >> (offset % 8);
-    let (bytes, grown) = room_for(shard, args, &key, at, at + 1)?;
-    let was = bytes[at] & mask != 0;
-    if was != on {
-        bytes[at] ^= mask;
-    }
-    // As in 7.2, writing the same bit is no change, though the string is `raw` from now on.
-    if grown || was != on {
-        shard.changed(args.db(), &key, Class::String, "setbit");
-    }
-    reply.integer(was.into());
-    Ok(())
+    shard.check_value_size(at + 1)?;
+    edit_long(
+        shard,
+        args,
+        reply,
+        (at + 1, None),
+        move |shard, args, reply, edited| {
+            let key = args.key(1);
+            let (bytes, grown) = room_for(shard, args, &key, at..at + 1, edited)?;
+            let was = bytes[at] & mask != 0;
+            if was != on {
+                bytes[at] ^= mask;
+            }
+            // As in 7.2, writing the same bit is no change, though the string is `raw` from now on.
+            if grown || was != on {
+                shard.changed(args.db(), &key, Class::String, "setbit");
+            }
+            reply.integer(was.into());
+            Ok(())
+        },
+    )
 }
 
 fn getbit(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
@@ -200,7 +212,7 @@ fn bit_range(start: i64, end: i64, in_bits: bool, length: usize) -> Option<(u64,
     })
 }
 
-fn bitcount(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn bitcount(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let range = || match args.len() {
         2 => Ok(None),
         // Valkey 8 makes the end optional.
@@ -220,7 +232,7 @@ fn bitcount(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
     }
     let Some(entry) = shard.read(&args.caller, &args.key(1)) else {
         reply.count(0);
-        return Ok(());
+        return Ok(None);
     };
     let length = with_bytes(Some(entry), <[u8]>::len)?;
     let bits = match range? {
@@ -228,15 +240,21 @@ fn bitcount(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
         Some((start, end, _)) if start < 0 && start > end => None,
         Some((start, end, in_bits)) => bit_range(start, end, in_bits?, length),
     };
-    let mut ones = 0;
-    if let Some((first, last)) = bits {
-        offload::read(args, ((last - first) / BITS_PER_ELEMENT) as usize)?;
-        ones = with_bytes(Some(entry), |bytes| {
-            bitmap::count_ones_between(bytes, first, last)
-        })?;
-    }
-    reply.integer(ones as i64);
-    Ok(())
+    let Some((first, last)) = bits else {
+        reply.count(0);
+        return Ok(None);
+    };
+    job::read(
+        entry,
+        args,
+        reply,
+        ((last - first) / BITS_PER_ELEMENT) as usize,
+        move |entry, _, reply| {
+            with_bytes(Some(entry), |bytes| {
+                reply.integer(bitmap::count_ones_between(bytes, first, last) as i64)
+            })
+        },
+    )
 }
 
 /// Whether an invalid range is an error whatever the key holds. Redis 7.2 looks at the key first.
@@ -260,7 +278,7 @@ fn bitpos_range(args: &Args<'_>) -> Result<(i64, i64, bool), ErrorReply> {
     Ok((start, integer_or(4, -1)?, in_bits))
 }
 
-fn bitpos(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn bitpos(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let bit = match parse::integer(args, 2)? {
         0 => false,
         1 => true,
@@ -273,20 +291,23 @@ fn bitpos(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     // A missing key is zeros without end.
     let Some(entry) = shard.read(&args.caller, &args.key(1)) else {
         reply.integer(if bit { -1 } else { 0 });
-        return Ok(());
+        return Ok(None);
     };
     let length = with_bytes(Some(entry), <[u8]>::len)?;
     let ((start, end, in_bits), end_given) = (range?, args.len() >= 5);
-    let mut place = None;
-    if let Some((first, last)) = bit_range(start, end, in_bits, length) {
-        let limit = (offload::search_limit(args) as u64).saturating_mul(BITS_PER_ELEMENT);
-        let stop = last.min(first.saturating_add(limit));
-        place = with_bytes(Some(entry), |bytes| bitmap::find(bytes, bit, first, stop))?;
-        if place.is_none() {
-            offload::read(args, ((stop - first) / BITS_PER_ELEMENT) as usize)?;
-            place = (!bit && !end_given).then_some(last + 1); // without an end, zeros follow the string
+    job::scan(entry, args, reply, move |entry, _, reply, limit| {
+        let mut place = None;
+        if let Some((first, last)) = bit_range(start, end, in_bits, length) {
+            let most = (limit.elements() as u64).saturating_mul(BITS_PER_ELEMENT);
+            let stop = last.min(first.saturating_add(most));
+            place = with_bytes(Some(entry), |bytes| bitmap::find(bytes, bit, first, stop))?;
+            if place.is_none()
+                && (stop == last || limit.allows(((last - first) / BITS_PER_ELEMENT) as usize))
+            {
+                place = (!bit && !end_given).then_some(last + 1); // without an end, zeros follow the string
+            }
         }
-    }
-    reply.integer(place.map_or(-1, |place| place as i64));
-    Ok(())
+        reply.integer(place.map_or(-1, |place| place as i64));
+        Ok(())
+    })
 }

@@ -8,8 +8,10 @@ use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
 use crate::command::string::with_bytes;
+use crate::command::string::{Edited, edit_long};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
+use crate::shard::job::{Handled, long};
 use crate::shard::{Class, Shard};
 use crate::structures::bitmap::{FieldKind, Overflow};
 
@@ -93,7 +95,7 @@ pub(super) const BITFIELD: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Shard(bitfield),
+    run: Run::Shard(long!(bitfield)),
     ..Command::PLAIN
 };
 
@@ -228,11 +230,22 @@ fn bytes_needed(operations: &Operations) -> usize {
         .unwrap_or(0)
 }
 
-fn bitfield(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn bitfield(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let operations = operations(shard, args)?;
     match bytes_needed(&operations) {
-        0 => read(shard, args, &operations, reply),
-        bytes => write(shard, args, &operations, bytes, reply),
+        0 => read(shard, args, &operations, reply).map(|()| None),
+        bytes => {
+            shard.check_value_size(bytes)?;
+            edit_long(
+                shard,
+                args,
+                reply,
+                (bytes, None),
+                move |shard, args, reply, edited| {
+                    write(shard, args, &operations, bytes, edited, reply)
+                },
+            )
+        }
     }
 }
 
@@ -268,6 +281,7 @@ fn write(
     args: &Args<'_>,
     operations: &Operations,
     bytes_needed: usize,
+    edited: Edited,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let key = args.key(1);
@@ -275,7 +289,7 @@ fn write(
         .iter()
         .filter(|one| !matches!(one.what, What::Get));
     let first = writes.map(|one| (one.offset / 8) as usize).min();
-    let (bytes, grown) = room_for(shard, args, &key, first.unwrap_or(0), bytes_needed)?;
+    let (bytes, grown) = room_for(shard, args, &key, first.unwrap_or(0)..bytes_needed, edited)?;
     reply.array(operations.len());
     let mut changes = 0;
     for operation in operations {

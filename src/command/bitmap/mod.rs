@@ -4,6 +4,7 @@
 //! - `field.rs`: BITFIELD and BITFIELD_RO: integers of any width at any bit of a string
 //! - `op.rs`: BITOP: whole strings combined bit by bit
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use crate::base::number::parse_i64;
@@ -13,7 +14,7 @@ use crate::shard::Shard;
 use crate::structures::entry::{INLINE_MAX, NewValue};
 
 use super::spec::Command;
-use super::string::{edit, grow_on_worker};
+use super::string::{Edited, edit};
 
 mod bit;
 mod field;
@@ -51,12 +52,13 @@ fn room_for<'a>(
     shard: &'a mut Shard,
     args: &Args<'_>,
     key: &Key<'_>,
-    first: usize,
-    bytes: usize,
+    Range {
+        start: first,
+        end: bytes,
+    }: Range<usize>,
+    edited: Edited,
 ) -> Result<(&'a mut [u8], bool), ErrorReply> {
     static ZEROS: [u8; INLINE_MAX] = [0; INLINE_MAX];
-    shard.check_value_size(bytes)?;
-    let is_padded = grow_on_worker(shard, args, key, bytes)?;
     let zeros = || match ZEROS.get(..bytes) {
         Some(zeros) => NewValue::Bytes(zeros),
         None => NewValue::Long(Arc::new(vec![0; bytes])),
@@ -65,7 +67,7 @@ fn room_for<'a>(
     if !entry.is_string() {
         return Err(ErrorReply::WRONG_TYPE);
     }
-    let mut grown = new || is_padded;
+    let mut grown = new || edited == Edited::Extended;
     if entry.bytes_mut().is_none_or(|old| old.len() < bytes) {
         edit(entry, |old| {
             grown |= old.len() < bytes;

@@ -5,18 +5,20 @@ use std::sync::Arc;
 
 use crate::base::number::format_i64;
 use crate::command::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
 use crate::command::string::with_bytes;
 use crate::keyspace::KeyEntry;
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shards, offload};
+use crate::shard::job::{self, Handled, long};
+use crate::shard::{Class, Shards};
 use crate::structures::bitmap::{self, Combine};
 use crate::structures::entry::{INLINE_MAX, NewValue, Payload};
 
 pub(super) const BITOP: Command = Command {
     name: "BITOP",
+    behavior: Behavior::LongWrite,
     arity: Arity::AtLeast(4),
     flags: Flags::WRITE.and(Flags::DENYOOM),
     acl: Acl::BITMAP,
@@ -49,18 +51,14 @@ pub(super) const BITOP: Command = Command {
         history: &[("8.2.0", "Added `DIFF`, `DIFF1`, `ANDOR` and `ONE`.")],
         ..Docs::PLAIN
     },
-    run: Run::plan(bitop),
+    run: Run::plan(long!(bitop)),
     ..Command::PLAIN
 };
 
 /// Makes the result of an operation from its operands.
 type Operation = fn(&[&[u8]]) -> Vec<u8>;
 
-fn bitop(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn bitop(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let words: [(&str, Operation); 8] = [
         ("AND", |sources| bitmap::combine(Combine::And, sources)),
         ("OR", |sources| bitmap::combine(Combine::Or, sources)),
@@ -78,47 +76,45 @@ fn bitop(
         }),
     ];
     let found = words.iter().find(|(word, _)| args.is(1, word));
-    let (word, operation) = found.ok_or(ErrorReply::SYNTAX)?;
-    if *word == "NOT" && args.len() != 4 {
+    let (word, operation) = *found.ok_or(ErrorReply::SYNTAX)?;
+    if word == "NOT" && args.len() != 4 {
         return Err(ErrorReply::BITOP_NOT);
     }
-    if matches!(*word, "DIFF" | "DIFF1" | "ANDOR") && args.len() < 5 {
+    if matches!(word, "DIFF" | "DIFF1" | "ANDOR") && args.len() < 5 {
         return Err(ErrorReply::bitop_sources(word));
     }
     let keys: Vec<Key<'_>> = (3..args.len()).map(|at| args.key(at)).collect();
     // Reading counts hits, updates access times and deletes expired keys.
-    let mut there = Vec::with_capacity(keys.len());
+    let mut bytes = 0;
     for key in &keys {
-        let entry = shards.of(key).read(&args.caller, key);
-        there.push(entry.is_some());
-        with_bytes(entry, |_| ())?;
+        bytes += with_bytes(shards.of(key).read(&args.caller, key), <[u8]>::len)?;
     }
-    let sources: Vec<Cow<'_, [u8]>> = keys
-        .iter()
-        .zip(there)
-        .map(|(key, there)| {
-            let entry = shards.at(key).keyspace.find(args.db(), key);
-            match entry.filter(|_| there).map(KeyEntry::payload) {
+    // Valkey and Redis before 8.2 lack the other operators, so their result is propagated instead.
+    let (is_portable, destination) = (matches!(word, "AND" | "OR" | "XOR" | "NOT"), args.key(2));
+    let together = is_portable && keys.iter().all(|key| shards.together(&destination, key));
+    job::write(
+        shards,
+        args,
+        reply,
+        move |values, args, limit| {
+            let source = |at| match values.entry(&args.key(at)).map(KeyEntry::payload) {
                 Some(Payload::Bytes(bytes)) => Cow::Borrowed(bytes),
                 Some(Payload::Int(number)) => Cow::Owned(format_i64(number).to_vec()),
                 // A missing one stays in its place: AND finds zeros there.
                 Some(Payload::Boxed(_)) | None => Cow::Borrowed(&[][..]),
-            }
-        })
-        .collect();
-    let slices: Vec<&[u8]> = sources.iter().map(|source| &**source).collect();
-    let bytes: usize = slices.iter().map(|it| it.len()).sum();
-    let result = offload::prepare(args, bytes / offload::BYTES_PER_ELEMENT, || {
-        operation(&slices)
-    })?;
-    drop(sources);
-    let (length, destination) = (result.len(), args.key(2));
-    // Valkey and Redis before 8.2 lack the other operators, so their result is propagated instead.
-    let is_portable = matches!(*word, "AND" | "OR" | "XOR" | "NOT");
-    let together = is_portable && keys.iter().all(|key| shards.together(&destination, key));
-    store(shards, args, &destination, result, together);
-    reply.count(length);
-    Ok(())
+            };
+            let sources: Vec<_> = (3..args.len()).map(source).collect();
+            let slices: Vec<&[u8]> = sources.iter().map(|source| &**source).collect();
+            limit
+                .allows(bytes / job::BYTES_PER_ELEMENT)
+                .then(|| operation(&slices))
+        },
+        move |shards, args, reply, result| {
+            reply.count(result.len());
+            store(shards, args, &args.key(2), result, together);
+            Ok(())
+        },
+    )
 }
 
 /// Replaces the value of the key by the result; an empty one deletes the key.

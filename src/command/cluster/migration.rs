@@ -8,7 +8,7 @@ use crate::cluster::SlotSet;
 use crate::cluster::migration::{Message, wire};
 use crate::command::client::{Context, Step};
 use crate::command::parse;
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use crate::command::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
 use crate::replication::{SlotsRequest, SyncRequest};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
@@ -133,6 +133,7 @@ pub(super) const REBALANCE: Command = Command {
 
 pub(super) const TRIMSLOTS: Command = Command {
     name: "TRIMSLOTS",
+    behavior: Behavior::TrimsSlots,
     arity: Arity::AtLeast(5),
     flags: Flags::WRITE.and(Flags::SYSTEM),
     acl: Acl::KEYSPACE.and(Acl::DANGEROUS),

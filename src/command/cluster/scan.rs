@@ -18,7 +18,7 @@ use crate::command::spec::{
 };
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, Shards, offload};
+use crate::shard::{Shard, Shards, job};
 
 use super::in_cluster;
 
@@ -140,7 +140,7 @@ fn clusterscan(
     })?;
     if !args.caller.deny_blocking {
         // COUNT is a hint, and a larger one would stall all shards.
-        filter.count = filter.count.min(offload::LONG_ELEMENTS as u64);
+        filter.count = filter.count.min(job::LONG_ELEMENTS as u64);
     }
     let mut shown = Shown::new(&filter);
     let only = named.or(filter.pattern.and_then(slot_of_pattern));

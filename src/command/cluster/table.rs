@@ -1,6 +1,8 @@
 //! CLUSTER's subcommands as COMMAND shows them.
 
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Merge, Run};
+use crate::command::spec::{
+    Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Merge, Run,
+};
 
 use super::migration::{
     CANCELSLOTMIGRATIONS, FLUSHSLOT, GETSLOTMIGRATIONS, MIGRATESLOTS, MIGRATION, REBALANCE,
@@ -42,6 +44,7 @@ pub(super) const CLUSTER: Command = Command {
     subcommands: &[
         Command {
             name: "ADDSLOTS",
+            behavior: Behavior::AddsSlots,
             arity: Arity::AtLeast(3),
             flags: ADMIN.and(Flags::SAVED_TOGETHER),
             acl: Acl::NONE,
@@ -59,6 +62,7 @@ pub(super) const CLUSTER: Command = Command {
         },
         Command {
             name: "ADDSLOTSRANGE",
+            behavior: Behavior::AddsSlots,
             arity: Arity::AtLeast(4),
             flags: ADMIN.and(Flags::SAVED_TOGETHER),
             acl: Acl::NONE,
@@ -76,6 +80,7 @@ pub(super) const CLUSTER: Command = Command {
         },
         Command {
             name: "BUMPEPOCH",
+            behavior: Behavior::AddsSlots,
             arity: Arity::Exactly(2),
             flags: ADMIN,
             acl: Acl::NONE,
@@ -192,6 +197,7 @@ pub(super) const CLUSTER: Command = Command {
         FLUSHSLOT,
         Command {
             name: "FLUSHSLOTS",
+            behavior: Behavior::ReleasesSlots,
             arity: Arity::Exactly(2),
             flags: ADMIN,
             acl: Acl::NONE,
@@ -400,6 +406,7 @@ pub(super) const CLUSTER: Command = Command {
         },
         Command {
             name: "REPLICATE",
+            behavior: Behavior::ReleasesSlots,
             arity: Arity::Exactly(3),
             flags: ADMIN,
             acl: Acl::NONE,
@@ -417,6 +424,7 @@ pub(super) const CLUSTER: Command = Command {
         },
         Command {
             name: "RESET",
+            behavior: Behavior::ReleasesSlots,
             arity: Arity::AtLeast(2),
             flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::STALE),
             acl: Acl::NONE,
@@ -475,6 +483,7 @@ pub(super) const CLUSTER: Command = Command {
         },
         Command {
             name: "SETSLOT",
+            behavior: Behavior::SetsSlot,
             arity: Arity::AtLeast(4),
             flags: ADMIN.and(Flags::BESIDE_DATA).and(Flags::SAVED_TOGETHER),
             acl: Acl::NONE,
@@ -610,4 +619,5 @@ pub(super) const CLUSTER: Command = Command {
         },
         SYNCSLOTS,
     ],
+    ..Command::PLAIN
 };

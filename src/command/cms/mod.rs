@@ -1,12 +1,13 @@
 //! Count-min sketch commands: `CMS.*`.
 
 use super::sketch::{self, INSERTS, MERGES, READS, READS_AND_UPDATES, find_option, integer_in};
-use super::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use super::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
 use crate::base::number::{parse_f64, parse_i64};
 use crate::keyspace::{Downcast, KeyEntry};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, Shards, offload};
+use crate::shard::job::{self, Handled, long};
+use crate::shard::{Shard, Shards};
 use crate::structures::sketch::CountMin;
 
 pub(super) const COMMANDS: &[Command] = &[INITBYDIM, INITBYPROB, INCRBY, QUERY, MERGE, INFO];
@@ -93,6 +94,7 @@ const QUERY: Command = Command {
 
 const MERGE: Command = Command {
     name: "CMS.MERGE",
+    behavior: Behavior::LongWrite,
     arity: Arity::AtLeast(4),
     flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::MOVABLE_KEYS),
     acl: Acl::CMS,
@@ -110,7 +112,7 @@ const MERGE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::plan(merge),
+    run: Run::plan(long!(merge)),
     ..Command::PLAIN
 };
 
@@ -222,11 +224,7 @@ fn merge_sources(args: &Args<'_>) -> Result<(usize, bool), ErrorReply> {
     }
 }
 
-fn merge(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn merge(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     // With an invalid key count the request is not routed by its keys, so that error comes first.
     let (count, has_weights) = merge_sources(args)?;
     let key = args.key(1);
@@ -248,30 +246,38 @@ fn merge(
             return Err(ErrorReply::CMS_UNEQUAL);
         }
     }
-    let source = |at| {
-        let key = args.key(at);
-        let entry = shards.at(&key).keyspace.find(args.db(), &key);
-        let source = entry.and_then(KeyEntry::boxed).and_then(CountMin::of);
-        source.expect("it has just been read")
-    };
-    let sources: Vec<_> = (3..3 + count).map(source).zip(weights).collect();
     let counters = count * dimensions.0 as usize * dimensions.1 as usize;
-    let sum = offload::prepare(args, counters / COUNTERS_PER_ELEMENT, || {
-        CountMin::weighted_sum(&sources)
-    })?;
-    let sum = sum.map_err(|_| ErrorReply::CMS_MERGE_OVERFLOW)?;
+    job::write(
+        shards,
+        args,
+        reply,
+        move |values, args, limit| {
+            let source = |at| values.get(&args.key(at)).expect("the source has been read");
+            let sources: Vec<_> = (3..3 + count)
+                .map(source)
+                .zip(weights.iter().copied())
+                .collect();
+            limit
+                .allows(counters / COUNTERS_PER_ELEMENT)
+                .then(|| CountMin::weighted_sum(&sources))
+        },
+        move |shards, args, reply, sum| {
+            let key = args.key(1);
+            let sum = sum.map_err(|_| ErrorReply::CMS_MERGE_OVERFLOW)?;
 
-    let is_local = (3..3 + count).all(|at| shards.together(&key, &args.key(at)));
-    let shard = shards.of(&key);
-    let destination = shard.edit(args.db(), &key).and_then(KeyEntry::boxed_mut);
-    let destination = destination.and_then(CountMin::of_mut);
-    destination.expect("it has just been found").assign(sum);
-    sketch::changed(shard, args);
-    if !is_local {
-        shard.record_value(args.db(), &key);
-    }
-    reply.ok();
-    Ok(())
+            let is_local = (3..3 + count).all(|at| shards.together(&key, &args.key(at)));
+            let shard = shards.of(&key);
+            let destination = shard.edit(args.db(), &key).and_then(KeyEntry::boxed_mut);
+            let destination = destination.and_then(CountMin::of_mut);
+            destination.expect("it has just been found").assign(sum);
+            sketch::changed(shard, args);
+            if !is_local {
+                shard.record_value(args.db(), &key);
+            }
+            reply.ok();
+            Ok(())
+        },
+    )
 }
 
 fn info(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {

@@ -9,7 +9,7 @@ use crate::base::number::parse_i64;
 use crate::base::sort::ColdSort;
 use crate::command::client::{Client, Context, FinishFn, ReplyMode, Step};
 use crate::command::parse;
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use crate::command::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
 use crate::mesh::control_message::ControlAsk;
 use crate::mesh::message::{Ask, ClientFilter, ClientKind, ClientsAsk, CoreAnswer, CoreAsk};
 use crate::resp::request::Args;
@@ -183,6 +183,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "LIST",
+        behavior: Behavior::ListsClients,
         arity: Arity::AtLeast(2),
         flags: Flags::ADMIN_ANYTIME,
         acl: Acl::CONNECTION,

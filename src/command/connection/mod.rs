@@ -22,7 +22,7 @@ use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 
 use super::client::{Client, Context, ReplyMode, Step};
-use super::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use super::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command {
@@ -53,6 +53,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "CLIENT",
+        behavior: Behavior::ConfiguresClient,
         arity: Arity::AtLeast(2),
         flags: Flags::NONE,
         acl: Acl::NONE,
@@ -70,6 +71,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "ECHO",
+        behavior: Behavior::OnlyReplies,
         arity: Arity::Exactly(2),
         flags: Flags::LOADING
             .and(Flags::BATCHABLE)
@@ -130,6 +132,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "PING",
+        behavior: Behavior::OnlyReplies,
         arity: Arity::AtLeast(1),
         flags: Flags::FAST
             .and(Flags::BATCHABLE)
@@ -201,6 +204,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "SELECT",
+        behavior: Behavior::Select,
         arity: Arity::Exactly(2),
         flags: Flags::LOADING
             .and(Flags::BATCHABLE)

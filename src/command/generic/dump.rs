@@ -7,15 +7,16 @@ use crate::base::seldom::Seldom;
 use crate::cluster::node_id::NodeId;
 use crate::codec::problem::What;
 use crate::command::timeseries::check_rule_access;
-use crate::keyspace::Value;
 use crate::persistence::rdb::{self, Dialect, Dumping, Limits, PayloadError};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, IncrementalReply, Shard};
-use crate::structures::entry::{Entry, Payload};
+use crate::shard::job::{self, Handled, long};
+use crate::shard::stored_bytes;
+use crate::shard::{Class, Shard};
+use crate::structures::entry::Entry;
 
 use crate::command::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
 
 /// Payloads that cannot be read: whoever may connect can send them.
@@ -36,7 +37,7 @@ pub(super) const DUMP: Command = Command {
         tips: &["nondeterministic_output"],
         ..Docs::PLAIN
     },
-    run: Run::Shard(dump),
+    run: Run::Shard(long!(dump)),
     ..Command::PLAIN
 };
 
@@ -69,6 +70,7 @@ const RESTORE_HISTORY: &[(&str, &str)] = &[
 
 pub(super) const RESTORE: Command = Command {
     name: "RESTORE",
+    behavior: Behavior::IgnoresValues,
     arity: Arity::AtLeast(4),
     flags: Flags::WRITE
         .and(Flags::EXPANDS)
@@ -104,50 +106,35 @@ pub(super) const RESTORE_ASKING: Command = Command {
     ..RESTORE
 };
 
-/// More of a payload is made in steps.
-const AT_ONCE_BYTES: usize = 64 * 1024;
+/// Serializing and compressing this many bytes takes about as long as the work on one element.
+const BYTES_PER_ELEMENT: usize = 32;
 
-fn dump(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn dump(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let compress = shard.config.rdbcompression;
     let Some(entry) = shard.read(&args.caller, &args.key(1)) else {
         reply.null();
-        return Ok(());
+        return Ok(None);
     };
-    let value = entry.payload();
-    let Some(mut dumping) = Dumping::begin(&value, compress, Dialect::Redis) else {
-        reply.bulk(&rdb::dump(&value, compress));
-        return Ok(());
-    };
-    let mut bytes = Vec::new();
-    let mut is_done = false;
-    while !is_done && (bytes.len() < AT_ONCE_BYTES || !args.caller.waits) {
-        is_done = dumping.go_on(&value);
-        bytes.append(&mut dumping.take());
-    }
-    if is_done {
-        reply.bulk(&bytes);
-    } else {
-        reply.buffer().append(&mut bytes);
-        shard.unfinished_reply = Some(Box::new(Dump(dumping)));
-    }
-    Ok(())
-}
-
-/// The payload of a large value, under way.
-struct Dump(Dumping);
-
-impl IncrementalReply for Dump {
-    fn write_batch(&mut self, value: &Payload<'_, Value>, reply: &mut Reply<'_>) -> bool {
-        let is_done = self.0.go_on(value);
-        reply.buffer().append(&mut self.0.take());
-        is_done
-    }
-
-    fn end(&mut self, pieces: &mut Vec<Vec<u8>>) {
-        let length: usize = pieces.iter().map(Vec::len).sum();
-        pieces.insert(0, format!("${length}\r\n").into_bytes());
-        pieces.push(b"\r\n".to_vec());
-    }
+    job::scan(entry, args, reply, move |entry, _, reply, limit| {
+        let value = entry.payload();
+        let Some(mut dumping) = Dumping::begin(&value, compress, Dialect::Redis) else {
+            reply.bulk(&rdb::dump(&value, compress));
+            return Ok(());
+        };
+        let (out, mut is_done) = (
+            reply.buffer(),
+            !limit.allows(stored_bytes(entry) / BYTES_PER_ELEMENT),
+        );
+        let start = out.len();
+        while !is_done && limit.allows((out.len() - start) / BYTES_PER_ELEMENT) {
+            is_done = dumping.go_on(&value);
+            out.append(&mut dumping.take());
+        }
+        let header = format!("${}\r\n", out.len() - start);
+        out.splice(start..start, header.bytes());
+        out.extend_from_slice(b"\r\n");
+        Ok(())
+    })
 }
 
 /// What RESTORE was told beside key, time and payload.

@@ -7,11 +7,12 @@ use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Class, Shards};
 
 use crate::command::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Merge, Run,
+    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Merge, Run,
 };
 
 pub(super) const DEL: Command = Command {
     name: "DEL",
+    behavior: Behavior::IgnoresValues,
     arity: Arity::AtLeast(2),
     flags: Flags::WRITE,
     acl: Acl::KEYSPACE,
@@ -35,6 +36,7 @@ pub(super) const DEL: Command = Command {
 
 pub(super) const UNLINK: Command = Command {
     name: "UNLINK",
+    behavior: Behavior::IgnoresValues,
     arity: Arity::AtLeast(2),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::KEYSPACE,
@@ -58,6 +60,7 @@ pub(super) const UNLINK: Command = Command {
 
 pub(super) const EXISTS: Command = Command {
     name: "EXISTS",
+    behavior: Behavior::IgnoresValues,
     arity: Arity::AtLeast(2),
     flags: Flags::READONLY.and(Flags::FAST),
     acl: Acl::KEYSPACE,
@@ -82,6 +85,7 @@ pub(super) const EXISTS: Command = Command {
 
 pub(super) const TOUCH: Command = Command {
     name: "TOUCH",
+    behavior: Behavior::IgnoresValues,
     arity: Arity::AtLeast(2),
     flags: Flags::READONLY.and(Flags::FAST),
     acl: Acl::KEYSPACE,

@@ -8,7 +8,7 @@ use crate::shard::{Class, ExpiryChange, Shard};
 
 use crate::command::deadline::{CONDITION, Condition, Unit};
 use crate::command::spec::{
-    Access, Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, ArgumentKind, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
 
 const UPDATED: &[KeySpec] = &[KeySpec::one(1, Access::RW.and(Access::UPDATE))];
@@ -23,6 +23,7 @@ const fn setter(
 ) -> Command {
     Command {
         name,
+        behavior: Behavior::IgnoresValues,
         arity: Arity::AtLeast(3),
         flags: Flags::WRITE.and(Flags::FAST).and(Flags::QUICK),
         acl: Acl::KEYSPACE,
@@ -91,6 +92,7 @@ pub(super) const PEXPIREAT: Command = setter(
 
 pub(super) const EXPIRETIME: Command = Command {
     name: "EXPIRETIME",
+    behavior: Behavior::IgnoresValues,
     arity: Arity::Exactly(2),
     flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::KEYSPACE,
@@ -119,6 +121,7 @@ pub(super) const PEXPIRETIME: Command = Command {
 
 pub(super) const TTL: Command = Command {
     name: "TTL",
+    behavior: Behavior::IgnoresValues,
     arity: Arity::Exactly(2),
     flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::KEYSPACE,
@@ -150,6 +153,7 @@ pub(super) const PTTL: Command = Command {
 
 pub(super) const PERSIST: Command = Command {
     name: "PERSIST",
+    behavior: Behavior::IgnoresValues,
     arity: Arity::Exactly(2),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::KEYSPACE,

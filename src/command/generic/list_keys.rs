@@ -9,7 +9,7 @@ use crate::command::query::{BeginFn, Origin, Outcome, Phase, Slice, Task};
 use crate::keyspace::listing::Listing;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, offload};
+use crate::shard::{Shard, job};
 
 use super::scan::{cursor_at, cursor_of, filter, first_of_next, place_of, slot_of};
 
@@ -73,7 +73,7 @@ pub(super) fn keys(_: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Ou
 
 /// The query for a SCAN whose COUNT makes it long.
 pub(super) fn long_scan(args: &Args<'_>) -> Option<BeginFn> {
-    (filter(args).ok()?.count >= offload::LONG_ELEMENTS as u64).then_some(scan)
+    (filter(args).ok()?.count >= job::LONG_ELEMENTS as u64).then_some(scan)
 }
 
 fn scan(_: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {

@@ -3,21 +3,21 @@
 use crate::base::module::Module;
 use crate::base::number::parse_i64;
 use crate::command::timeseries::{Renaming, check_rule_access};
-use crate::command::worker;
 use crate::keyspace::cold::ColdEntry;
 use crate::keyspace::{KeyEntry, Value, series_in_mut};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::offload;
+use crate::shard::job::{self, Handled, long};
 use crate::shard::{Class, Shard, Shards};
 use crate::structures::entry::{Entry, NewValue, Payload};
 
 use crate::command::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
 
 pub(super) const COPY: Command = Command {
     name: "COPY",
+    behavior: Behavior::LongWrite,
     arity: Arity::AtLeast(3),
     flags: Flags::WRITE.and(Flags::DENYOOM),
     acl: Acl::KEYSPACE,
@@ -38,7 +38,7 @@ pub(super) const COPY: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::plan(copy),
+    run: Run::plan(long!(copy)),
     ..Command::PLAIN
 };
 
@@ -224,26 +224,7 @@ fn move_key(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
     Ok(())
 }
 
-fn copy(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let from = args.key(1);
-    let source = shards.of(&from).keyspace.find(args.db(), &from);
-    match source.and_then(ColdEntry::module) {
-        None | Some(Module::Json | Module::TimeSeries) => {
-            shards.replicate_as_move(args, args.iter_from(0), |shards| {
-                copy_key(shards, args, reply, false)
-            })
-        }
-        // A Redis replica refuses to copy the types of the other modules.
-        Some(_) => copy_key(shards, args, reply, true),
-    }
-}
-
-fn copy_key(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-    propagates_value: bool,
-) -> Result<(), ErrorReply> {
+fn copy(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let (from_db, from, to) = (args.db(), args.key(1), args.key(2));
     let (mut to_db, mut replace) = (from_db, false);
     let mut at = 3;
@@ -274,40 +255,81 @@ fn copy_key(
     let is_taken = has_source && shards.of(&to).write(&there, &to).is_some();
     if !has_source || is_taken && !replace {
         reply.integer(0);
-        return Ok(());
+        return Ok(None);
     }
     let source = shards.of(&from);
     let found = source.keyspace.find(from_db, &from);
     let found = found.expect("the source has just been read");
     let elements = match found.payload() {
-        Payload::Bytes(bytes) => bytes.len() / offload::BYTES_PER_ELEMENT,
+        Payload::Bytes(bytes) => bytes.len() / job::BYTES_PER_ELEMENT,
         Payload::Boxed(value) if value.module().is_none() => value.elements(),
-        Payload::Boxed(Value::Json(_)) => 0, // a copy shares its parts
-        Payload::Boxed(value) if worker::is_readable(value) => value
+        Payload::Boxed(Value::Json(_) | Value::Series(_) | Value::VectorSet(_)) => 0, // a copy shares its parts
+        Payload::Boxed(value) => value
             .elements()
-            .max(value.allocated(1) / offload::BYTES_PER_ELEMENT),
-        _ => 0,
-    };
-    let mut entry = offload::prepare(args, elements, || {
-        copied(found, to.bytes, source.fresh_clock())
-    })?;
-    if entry.expire_at() != found.expire_at() {
-        entry.set_expire_at(found.expire_at()); // it has changed while a worker made the copy
-    }
+            .max(value.allocated(1) / job::BYTES_PER_ELEMENT),
+        Payload::Int(_) => 0,
+    }; // A Redis replica refuses to copy the types of the other modules.
+    let is_portable = matches!(
+        found.module(),
+        None | Some(Module::Json | Module::TimeSeries)
+    );
+    let clock = source.fresh_clock();
+    job::write(
+        shards,
+        args,
+        reply,
+        move |values, args, limit| {
+            let found = values
+                .entry(&args.key(1))
+                .expect("the source has been read");
+            limit
+                .allows(elements)
+                .then(|| copied(found, args.get(2), clock))
+        },
+        move |shards, args, reply, entry| {
+            // A destination in another database is not among the values that a job has seen.
+            let to = args.key(2);
+            let is_free = replace || shards.of(&to).peek(to_db, &to).is_none();
+            let store =
+                |shards: &mut Shards<'_>| store_copy(shards, args, to_db, entry, is_portable);
+            match is_portable {
+                _ if !is_free => {}
+                true => shards.replicate_as_move(args, args.iter_from(0), store),
+                false => store(shards),
+            }
+            reply.integer(is_free.into());
+            Ok(())
+        },
+    )
+}
+
+/// Stores the entry of COPY. Unless the request `is_portable`, its result is propagated instead.
+fn store_copy(
+    shards: &mut Shards<'_>,
+    args: &Args<'_>,
+    db: usize,
+    mut entry: KeyEntry,
+    is_portable: bool,
+) {
+    let (from, to) = (args.key(1), args.key(2));
+    // The expiry may have changed while a worker made the copy.
+    entry.set_expire_at(
+        shards
+            .at(&from)
+            .keyspace
+            .find(args.db(), &from)
+            .and_then(KeyEntry::expire_at),
+    );
     let together = shards.together(&from, &to);
     let target = shards.of(&to);
-    let replaced = is_taken
-        .then(|| target.delete_replaced(to_db, &to))
-        .flatten();
+    let replaced = target.delete_replaced(db, &to);
     target.free_for_built(entry.boxed().map_or(0, Value::elements));
-    settle(target, to_db, &to, entry);
-    target.changed(to_db, &to, Class::Generic, "copy_to");
-    target.notify_replaced(to_db, &to, replaced);
-    if propagates_value || !together {
-        target.record_value(to_db, &to);
+    settle(target, db, &to, entry);
+    target.changed(db, &to, Class::Generic, "copy_to");
+    target.notify_replaced(db, &to, replaced);
+    if !(is_portable && together) {
+        target.record_value(db, &to);
     }
-    reply.integer(1);
-    Ok(())
 }
 
 /// The same value and expiry under another key.

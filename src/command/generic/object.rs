@@ -10,11 +10,12 @@ use crate::shard::Shard;
 use crate::structures::entry::Payload;
 
 use crate::command::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
 
 pub(super) const TYPE: Command = Command {
     name: "TYPE",
+    behavior: Behavior::IgnoresValues,
     arity: Arity::Exactly(2),
     flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::KEYSPACE,
@@ -67,6 +68,7 @@ pub(super) const OBJECT: Command = Command {
         },
         Command {
             name: "FREQ",
+            behavior: Behavior::IgnoresValues,
             arity: Arity::Exactly(3),
             flags: Flags::READONLY.and(Flags::QUICK),
             acl: Acl::KEYSPACE,
@@ -91,6 +93,7 @@ pub(super) const OBJECT: Command = Command {
         ),
         Command {
             name: "IDLETIME",
+            behavior: Behavior::IgnoresValues,
             arity: Arity::Exactly(3),
             flags: Flags::READONLY.and(Flags::QUICK),
             acl: Acl::KEYSPACE,
@@ -126,6 +129,7 @@ pub(super) const OBJECT: Command = Command {
             ..Command::PLAIN
         },
     ],
+    ..Command::PLAIN
 };
 
 /// Longest string that Redis keeps together with its object header, and calls `embstr`.

@@ -10,24 +10,23 @@ use std::ops::Range;
 use crate::base::number::parse_f64;
 use crate::command::parse;
 use crate::command::spec::{
-    Access, Acl, Argument, ArgumentKind, Arity, Begin, Command, Docs, Find, Flags, Group, KeySpec,
-    Run,
+    Access, Acl, Argument, ArgumentKind, Arity, Begin, Behavior, Command, Docs, Find, Flags, Group,
+    KeySpec, Run,
 };
 use crate::command::spec::{Extent, Scope};
-use crate::command::worker::live_entry;
 use crate::config::CompatVersion;
+use crate::keyspace::KeyEntry;
 use crate::keyspace::{Downcast, Value};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::offload;
+use crate::shard::job::{self, Handled, Values, long};
 use crate::shard::{Class, Shards};
 use crate::structures::entry::NewValue;
-use crate::structures::list::List;
 use crate::structures::listpack::{Item, TextBuffer};
 use crate::structures::quicklist::End;
 
-use pattern::Pattern;
-use stages::Sorting;
+use pattern::{Lookups, Pattern};
+use stages::{Settings, Sorted};
 
 mod pattern;
 mod stages;
@@ -60,6 +59,7 @@ const ARGUMENTS: [Argument; 6] = [
 
 pub(super) const SORT: Command = Command {
     name: "SORT",
+    behavior: Behavior::LongWrite,
     arity: Arity::AtLeast(2),
     flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::MOVABLE_KEYS),
     acl: Acl::SET
@@ -100,7 +100,7 @@ pub(super) const SORT: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Plan(sort, Extent::ByArguments(scope)),
+    run: Run::Plan(long!(sort), Extent::ByArguments(scope)),
     ..Command::PLAIN
 };
 
@@ -121,7 +121,7 @@ pub(super) const SORT_RO: Command = Command {
         arguments: &ARGUMENTS,
         ..Docs::PLAIN
     },
-    run: Run::Plan(sort_ro, Extent::ByArguments(scope)),
+    run: Run::Plan(long!(sort_ro), Extent::ByArguments(scope)),
     ..Command::PLAIN
 };
 
@@ -209,6 +209,18 @@ impl<'a> Request<'a> {
             at += 1;
         }
         Ok(request)
+    }
+
+    /// A set has no order of its own: what is stored, or what a script sees, must not depend on chance.
+    fn for_source(mut self, args: &Args<'_>, source: Option<&KeyEntry>) -> Self {
+        let needs_order = self.store.is_some() || args.caller.deny_blocking;
+        if self.keeps_order()
+            && needs_order
+            && matches!(source.and_then(KeyEntry::boxed), Some(Value::Set(_)))
+        {
+            (self.texts, self.by) = (true, None);
+        }
+        self
     }
 
     fn patterns(&self) -> impl Iterator<Item = Pattern<'a>> {
@@ -302,15 +314,11 @@ impl Elements {
     }
 }
 
-fn sort(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn sort(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     sort_any(shards, args, true, reply)
 }
 
-fn sort_ro(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn sort_ro(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     sort_any(shards, args, false, reply)
 }
 
@@ -319,8 +327,8 @@ fn sort_any(
     args: &Args<'_>,
     may_store: bool,
     reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
-    let mut request = Request::read(args, may_store)?;
+) -> Handled {
+    let request = Request::read(args, may_store)?;
     if shards.any().config.cluster_enabled {
         let knows_tags = shards
             .any()
@@ -339,41 +347,65 @@ fn sort_any(
     if request.reaches_everything() && shards.held() < shards.total() {
         return Err(ErrorReply::NOT_FROM_HERE); // keys out of reach must not look missing
     }
-    let source = args.key(1);
-    let value = live_entry(shards.at(&source), args, &source).and_then(|it| it.boxed());
-    // A set has no order of its own: what is stored, or what a script sees, must not depend on chance.
-    let needs_order = request.store.is_some() || args.caller.deny_blocking;
-    if request.keeps_order() && needs_order && matches!(value, Some(Value::Set(_))) {
-        (request.texts, request.by) = (true, None);
-    }
-    let work = match value {
-        Some(value @ (Value::List(_) | Value::Zset(_) | Value::Set(_))) => {
-            request.work(value.elements())
+    let (source, settings) = (args.key(1), Settings::of(shards.any()));
+    reply.set_budget(shards.any().reply_budget());
+    let entry = shards.of(&source).read(&args.caller, &source);
+    let request = request.for_source(args, entry);
+    if request.reaches_everything() {
+        let elements = load(entry, &request)?;
+        let sorted = settings.sort(&request, &elements, Lookups::new(Some(shards), args), reply)?;
+        if let Some(at) = request.store {
+            store(shards, args, &args.key(at), sorted, reply);
         }
-        _ => 0,
-    };
-    let is_long = offload::is_long(work);
-    if is_long && args.caller.waits {
-        shards.of(&source).read(&args.caller, &source); // the worker's access does not count
+        return Ok(None);
     }
-    let sorted = if request.reaches_everything() {
-        Sorting::run_in_steps(shards, args, &request, reply, is_long)?
-    } else if request.store.is_some() {
-        offload::prepare(args, work, || Sorting::run(shards, args, &request, reply))??
-    } else {
-        offload::read(args, work)?;
-        Sorting::run(shards, args, &request, reply)?
+    let work = request.work(entry.and_then(KeyEntry::boxed).map_or(0, Value::elements));
+    let sort = move |values: &Values<'_, '_>, args: &Args<'_>, reply: &mut Reply<'_>| {
+        let entry = values.entry(&args.key(1));
+        let request = Request::read(args, may_store)?.for_source(args, entry);
+        settings.sort(
+            &request,
+            &load(entry, &request)?,
+            Lookups::new(None, args),
+            reply,
+        )
     };
-    if let Some(destination) = request.store.map(|at| args.key(at)) {
-        reply.count(sorted.list.len());
-        let together = shards.together(&source, &destination) && sorted.is_replayable;
-        store(shards, args, &destination, sorted.list, together);
-    }
-    Ok(())
+    let Some(at) = request.store else {
+        return job::scan_keys(shards, args, reply, move |values, args, reply, limit| {
+            if limit.allows(work) {
+                sort(values, args, reply)?;
+            }
+            Ok(())
+        });
+    };
+    job::write(
+        shards,
+        args,
+        reply,
+        move |values, args, limit| {
+            limit
+                .allows(work)
+                .then(|| sort(values, args, &mut Reply::new(&mut Vec::new(), false)))
+        },
+        move |shards, args, reply, sorted| {
+            sorted.map(|it| store(shards, args, &args.key(at), it, reply))
+        },
+    )
 }
 
 /// Puts the result in place of whatever the key held; an empty one deletes the key.
-fn store(shards: &mut Shards<'_>, args: &Args<'_>, key: &Key<'_>, result: List, together: bool) {
+fn store(
+    shards: &mut Shards<'_>,
+    args: &Args<'_>,
+    key: &Key<'_>,
+    sorted: Sorted,
+    reply: &mut Reply<'_>,
+) {
+    let (result, together) = (
+        sorted.list,
+        sorted.is_replayable && shards.together(&args.key(1), key),
+    );
+    reply.count(result.len());
     let shard = shards.of(key);
     if !result.is_empty() {
         let elements = result.len() as u64;
@@ -392,13 +424,9 @@ fn store(shards: &mut Shards<'_>, args: &Args<'_>, key: &Key<'_>, result: List, 
 }
 
 /// Copies the elements. Where nothing is to be sorted they come in the order asked for, and only those that LIMIT leaves.
-fn load(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    request: &Request<'_>,
-) -> Result<Elements, ErrorReply> {
-    let (source, mut elements) = (args.key(1), Elements::default());
-    let Some(entry) = shards.of(&source).read(&args.caller, &source) else {
+fn load(entry: Option<&KeyEntry>, request: &Request<'_>) -> Result<Elements, ErrorReply> {
+    let mut elements = Elements::default();
+    let Some(entry) = entry else {
         return Ok(elements);
     };
     let Some(value @ (Value::List(_) | Value::Zset(_) | Value::Set(_))) = entry.boxed() else {

@@ -10,7 +10,8 @@ use crate::command::spec::{
 };
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard, offload};
+use crate::shard::job::{self, Handled, long};
+use crate::shard::{Class, Shard};
 use crate::structures::member::MEMBER_BYTES_MAX;
 use crate::structures::zset::{AddOptions, Added, Zset};
 
@@ -93,7 +94,7 @@ pub(super) const GEOHASH: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Shard(geohash),
+    run: Run::Shard(long!(geohash)),
     ..Command::PLAIN
 };
 
@@ -103,7 +104,7 @@ pub(super) const GEOPOS: Command = Command {
         summary: "Reads the coordinates of members of a geo index.",
         ..GEOHASH.docs
     },
-    run: Run::Shard(geopos),
+    run: Run::Shard(long!(geopos)),
     ..GEOHASH
 };
 
@@ -183,29 +184,25 @@ fn geodist(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
     Ok(())
 }
 
-fn geohash(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn geohash(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let zset = shard.read_as::<Zset>(&args.caller, &args.key(1))?;
-    offload::read(args, args.len())?;
-    reply.array(args.len() - 2);
-    for member in args.iter_from(2) {
+    job::read_each(zset, args, reply, move |zset, member, reply| {
         match zset.and_then(|zset| zset.score(member)) {
             Some(score) => reply.bulk(&Point::of_score(score).text()),
             None => reply.null(),
         }
-    }
-    Ok(())
+        Ok(())
+    })
 }
 
-fn geopos(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn geopos(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let version = shard.config.compat_version;
     let zset = shard.read_as::<Zset>(&args.caller, &args.key(1))?;
-    offload::read(args, args.len())?;
-    reply.array(args.len() - 2);
-    for member in args.iter_from(2) {
+    job::read_each(zset, args, reply, move |zset, member, reply| {
         match zset.and_then(|zset| zset.score(member)) {
             Some(score) => reply_point(reply, Point::of_score(score), version),
             None => reply.null_array(),
         }
-    }
-    Ok(())
+        Ok(())
+    })
 }

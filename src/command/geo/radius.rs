@@ -1,10 +1,11 @@
 //! The older way to ask what is around a point: GEORADIUS and its kin, which `search.rs` answers.
 
 use crate::command::spec::{
-    Access, Acl, Argument, Arity, Begin, Command, Docs, Find, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Begin, Behavior, Command, Docs, Find, Flags, Group, KeySpec, Run,
 };
+use crate::resp::Reply;
 use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use crate::shard::job::{Handled, long};
 use crate::shard::{Shard, Shards};
 
 use super::search::{Form, search_and_reply, search_and_store};
@@ -27,6 +28,7 @@ const STORE: Argument = Argument::one_of(
 
 pub(super) const GEORADIUS: Command = Command {
     name: "GEORADIUS",
+    behavior: Behavior::LongWrite,
     arity: Arity::AtLeast(6),
     flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::MOVABLE_KEYS),
     acl: Acl::GEO,
@@ -63,7 +65,7 @@ pub(super) const GEORADIUS: Command = Command {
         )),
         ..Docs::PLAIN
     },
-    run: Run::plan(georadius),
+    run: Run::plan(long!(georadius)),
     ..Command::PLAIN
 };
 
@@ -94,12 +96,13 @@ pub(super) const GEORADIUS_RO: Command = Command {
         deprecated: Some(("6.2.0", "`GEOSEARCH` with the `BYRADIUS` argument")),
         ..Docs::PLAIN
     },
-    run: Run::Shard(georadius_ro),
+    run: Run::Shard(long!(georadius_ro)),
     ..Command::PLAIN
 };
 
 pub(super) const GEORADIUSBYMEMBER: Command = Command {
     name: "GEORADIUSBYMEMBER",
+    behavior: Behavior::LongWrite,
     arity: Arity::AtLeast(5),
     flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::MOVABLE_KEYS),
     acl: Acl::GEO,
@@ -132,7 +135,7 @@ pub(super) const GEORADIUSBYMEMBER: Command = Command {
         )),
         ..Docs::PLAIN
     },
-    run: Run::plan(georadiusbymember),
+    run: Run::plan(long!(georadiusbymember)),
     ..Command::PLAIN
 };
 
@@ -164,7 +167,7 @@ pub(super) const GEORADIUSBYMEMBER_RO: Command = Command {
         )),
         ..Docs::PLAIN
     },
-    run: Run::Shard(georadiusbymember_ro),
+    run: Run::Shard(long!(georadiusbymember_ro)),
     ..Command::PLAIN
 };
 
@@ -197,34 +200,18 @@ const fn stores(word: &'static str, place: fn(&Args<'_>) -> Option<usize>, from:
     }
 }
 
-fn georadius(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn georadius(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     search_and_store(shards, args, Form::RadiusStore, reply)
 }
 
-fn georadiusbymember(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn georadiusbymember(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     search_and_store(shards, args, Form::RadiusByMemberStore, reply)
 }
 
-fn georadius_ro(
-    shard: &mut Shard,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn georadius_ro(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     search_and_reply(shard, args, Form::Radius, reply)
 }
 
-fn georadiusbymember_ro(
-    shard: &mut Shard,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn georadiusbymember_ro(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     search_and_reply(shard, args, Form::RadiusByMember, reply)
 }

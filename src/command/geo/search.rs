@@ -10,16 +10,17 @@ use crate::base::geo::{Extent, Point, Shape};
 use crate::base::number::parse_f64;
 use crate::command::sorted_set::{in_order, pack_limits};
 use crate::command::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
 use crate::command::{decimal, parse};
 use crate::config::CompatVersion;
 use crate::keyspace::{Downcast, Value};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::offload;
+use crate::shard::job::{self, Handled, Limit, long};
 use crate::shard::{Class, Shard, Shards};
 use crate::structures::entry::NewValue;
+use crate::structures::zset::PackLimits;
 use crate::structures::zset::{Found, Pair, Zset};
 
 use super::{ANY, COUNT, ORDER, UNIT, point, reply_distance, reply_point, unit_metres};
@@ -78,12 +79,13 @@ pub(super) const GEOSEARCH: Command = Command {
         history: &[("7.0.0", "Unit names are accepted in upper case.")],
         ..Docs::PLAIN
     },
-    run: Run::Shard(geosearch),
+    run: Run::Shard(long!(geosearch)),
     ..Command::PLAIN
 };
 
 pub(super) const GEOSEARCHSTORE: Command = Command {
     name: "GEOSEARCHSTORE",
+    behavior: Behavior::LongWrite,
     arity: Arity::AtLeast(8),
     flags: Flags::WRITE.and(Flags::DENYOOM),
     acl: Acl::GEO,
@@ -108,7 +110,7 @@ pub(super) const GEOSEARCHSTORE: Command = Command {
         history: &[("7.0.0", "Unit names are accepted in upper case.")],
         ..Docs::PLAIN
     },
-    run: Run::plan(geosearchstore),
+    run: Run::plan(long!(geosearchstore)),
     ..Command::PLAIN
 };
 
@@ -347,8 +349,8 @@ fn read_request(args: &Args<'_>, form: Form, zset: Option<&Zset>) -> Result<Requ
 
 impl Request {
     /// The members of the index that are asked for, in order.
-    /// `None` if that is long and the caller `can_wait` for a worker.
-    fn hits<'a>(&self, zset: &'a Zset, can_wait: bool) -> Option<Vec<Hit<'a>>> {
+    /// `None` if that exceeds the limit.
+    fn hits<'a>(&self, zset: &'a Zset, limit: &mut Limit) -> Option<Vec<Hit<'a>>> {
         let (center, extent, unit_metres) = match (self.center, self.extent) {
             _ if !self.polygon.is_empty() => (
                 Point::mean(&self.polygon),
@@ -366,15 +368,10 @@ impl Request {
         let probe = shape.probe();
         let enough = self.count.filter(|_| self.any).unwrap_or(usize::MAX);
         let (mut hits, mut examined) = (Vec::new(), 0);
-        let most = if can_wait {
-            offload::LONG_ELEMENTS
-        } else {
-            usize::MAX
-        };
         for (min, max) in shape.score_ranges() {
             let looked = zset.each_between(min, max, |score, member| {
                 examined += 1;
-                if examined > most {
+                if !limit.allows(examined) {
                     return ControlFlow::Break(());
                 }
                 let point = Point::of_score(score);
@@ -395,7 +392,7 @@ impl Request {
                 break;
             }
         }
-        (examined <= most).then(|| {
+        limit.allows(examined).then(|| {
             self.put_in_order(&mut hits);
             hits
         })
@@ -457,7 +454,7 @@ impl Request {
     }
 
     /// The sorted set to be stored: scores are those of the index, or distances.
-    fn result(&self, hits: &[Hit<'_>], shard: &Shard) -> Zset {
+    fn result(&self, hits: &[Hit<'_>], limits: PackLimits) -> Zset {
         let unit_metres = self.extent.map_or(1.0, |(_, unit_metres)| unit_metres);
         let pairs: Vec<Pair<'_>> = hits
             .iter()
@@ -471,7 +468,7 @@ impl Request {
             })
             .collect();
         let pairs = in_order(pairs);
-        Zset::of_ascending(pairs.iter().copied(), pack_limits(shard))
+        Zset::of_ascending(pairs.iter().copied(), limits)
     }
 }
 
@@ -481,15 +478,30 @@ pub(super) fn search_and_reply(
     args: &Args<'_>,
     form: Form,
     reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+) -> Handled {
     let version = shard.config.compat_version;
     let zset = shard.read_as::<Zset>(&args.caller, &args.key(form.source()))?;
     let request = read_request(args, form, zset)?;
-    let hits = zset.map_or(Some(Vec::new()), |zset| {
-        request.hits(zset, args.caller.waits)
-    });
-    request.reply(&hits.ok_or(ErrorReply::LONG_READ)?, version, reply);
-    Ok(())
+    reply_hits(zset, args, reply, request, version)
+}
+
+fn reply_hits(
+    zset: Option<&Zset>,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+    request: Request,
+    version: CompatVersion,
+) -> Handled {
+    let Some(zset) = zset else {
+        reply.array(0);
+        return Ok(None);
+    };
+    job::scan(zset, args, reply, move |zset, _, reply, limit| {
+        request
+            .hits(zset, limit)
+            .inspect(|hits| request.reply(hits, version, reply));
+        Ok(())
+    })
 }
 
 /// Answers a search that may store what it finds.
@@ -498,50 +510,46 @@ pub(super) fn search_and_store(
     args: &Args<'_>,
     form: Form,
     reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+) -> Handled {
     let source = args.key(form.source());
     let shard = shards.of(&source);
     let version = shard.config.compat_version;
     let there = shard.read_as::<Zset>(&args.caller, &source)?;
     let request = read_request(args, form, there)?;
     let Some(destination) = request.store else {
-        let hits = there.map_or(Some(Vec::new()), |zset| {
-            request.hits(zset, args.caller.waits)
-        });
-        request.reply(&hits.ok_or(ErrorReply::LONG_READ)?, version, reply);
-        return Ok(());
+        return reply_hits(there, args, reply, request, version);
     };
-    let shard = shards.at(&source);
-    let entry = shard.keyspace.find(args.db(), &source);
-    let result = entry
-        .filter(|entry| !shard.is_due(entry))
-        .and_then(|entry| entry.boxed())
-        .and_then(Zset::of)
-        .map(|zset| {
-            let compute = || Some(request.result(&request.hits(zset, args.caller.waits)?, shard));
-            let elements = if args.caller.waits { 0 } else { zset.len() };
-            offload::prepare(args, elements, compute)?.ok_or(ErrorReply::LONG_WRITE)
-        })
-        .transpose()?;
-    let event = if form.is_search() {
-        "geosearchstore"
-    } else {
-        "georadiusstore"
-    };
-    let destination = args.key(destination);
-    let together =
-        shards.together(&source, &destination) && decimal::all_portable(args, form.source() + 1);
-    let result = result.filter(|zset| !zset.is_empty());
-    reply.count(result.as_ref().map_or(0, Zset::len));
-    store(
-        shards.of(&destination),
+    let limits = pack_limits(shard);
+    job::write(
+        shards,
         args,
-        &destination,
-        result,
-        event,
-        together,
-    );
-    Ok(())
+        reply,
+        move |values, args, limit| match values.get(&args.key(form.source())) {
+            Some(zset) => Some(request.result(&request.hits(zset, limit)?, limits)),
+            None => Some(Zset::new()),
+        },
+        move |shards, args, reply, result| {
+            let event = if form.is_search() {
+                "geosearchstore"
+            } else {
+                "georadiusstore"
+            };
+            let destination = args.key(destination);
+            let together = shards.together(&args.key(form.source()), &destination)
+                && decimal::all_portable(args, form.source() + 1);
+            let result = Some(result).filter(|zset| !zset.is_empty());
+            reply.count(result.as_ref().map_or(0, Zset::len));
+            store(
+                shards.of(&destination),
+                args,
+                &destination,
+                result,
+                event,
+                together,
+            );
+            Ok(())
+        },
+    )
 }
 
 /// Replaces the value of a key by a result; an empty one deletes the key.
@@ -569,14 +577,10 @@ fn store(
     }
 }
 
-fn geosearch(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn geosearch(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     search_and_reply(shard, args, Form::Search, reply)
 }
 
-fn geosearchstore(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn geosearchstore(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     search_and_store(shards, args, Form::SearchStore, reply)
 }

@@ -4,7 +4,8 @@ use crate::base::long_double::LongDouble;
 use crate::base::number::{format_i64, parse_i64};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, FieldAccess, Shard, offload};
+use crate::shard::job::{self, Handled, long};
+use crate::shard::{Class, FieldAccess, Shard};
 use crate::structures::hash::Hash;
 use crate::structures::listpack::Item;
 
@@ -181,18 +182,15 @@ fn hget(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
 
 /// Calls `read` with the hash and the time. Then deletes the fields among the arguments that have expired.
 #[inline(always)]
-fn read_fields(
+fn read_fields<T>(
     shard: &mut Shard,
     args: &Args<'_>,
-    read: impl FnOnce(Option<&Hash>, i64),
-) -> Result<(), ErrorReply> {
+    read: impl FnOnce(Option<&Hash>, i64) -> T,
+) -> Result<T, ErrorReply> {
     let (key, now) = (args.key(1), shard.fields_now());
     let hash = shard.read_as::<Hash>(&args.caller, &key)?;
     let expiring = hash.filter(|hash| hash.earliest() <= now);
-    if expiring.is_none() {
-        offload::read(args, args.len())?; // a worker cannot delete fields
-    }
-    read(hash, now);
+    let result = read(hash, now);
     if let Some(hash) = expiring
         && args
             .iter_from(2)
@@ -200,7 +198,7 @@ fn read_fields(
     {
         shard.expire_read_fields(args.db(), &key, args.iter_from(2));
     }
-    Ok(())
+    Ok(result)
 }
 
 pub(super) const HMGET: Command = Command {
@@ -217,24 +215,25 @@ pub(super) const HMGET: Command = Command {
         arguments: &[Argument::key("key"), Argument::string("field").multiple()],
         ..Docs::PLAIN
     },
-    run: Run::Shard(hmget),
+    run: Run::Shard(long!(hmget)),
     ..Command::PLAIN
 };
 
-fn hmget(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn hmget(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     if args.len() > 3 {
         reply.set_budget(shard.reply_budget()); // fields can be repeated
     }
     read_fields(shard, args, |hash, now| {
-        let fields = args.iter_from(2);
-        reply.array(fields.len());
-        for field in fields {
+        let mut args = *args;
+        args.caller.waits &= hash.is_some_and(|it| it.earliest() > now); // deleting expired fields may delete the key
+        job::read_each(hash, &args, reply, move |hash, field, reply| {
             match hash.and_then(|hash| hash.get(field, now)) {
                 Some(value) => reply.bulk_item(value),
                 None => reply.null(),
             }
-        }
-    })
+            Ok(())
+        })
+    })?
 }
 
 pub(super) const HDEL: Command = Command {

@@ -3,16 +3,14 @@
 use crate::base::random::Random;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{BatchLimit, Elements, Shard, offload};
+use crate::shard::Shard;
+use crate::shard::job::{self, Handled, long};
 use crate::structures::hash::{Hash, is_there};
 use crate::structures::listpack::Item;
 
 use super::super::scan::{self, ScanOptions};
 use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::super::{draw, parse};
-
-/// A larger hash is read by its cursor, which can be done in steps. The order is the same in scripts, which read it at once.
-const AT_ONCE_MAX: usize = 4096;
 
 pub(super) const HGETALL: Command = Command {
     name: "HGETALL",
@@ -29,11 +27,11 @@ pub(super) const HGETALL: Command = Command {
         tips: &["nondeterministic_output_order"],
         ..Docs::PLAIN
     },
-    run: Run::Shard(hgetall),
+    run: Run::Shard(long!(hgetall)),
     ..Command::PLAIN
 };
 
-fn hgetall(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn hgetall(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     reply_all(shard, args, reply, (true, true))
 }
 
@@ -43,74 +41,35 @@ fn reply_all(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
     (names, values): (bool, bool),
-) -> Result<(), ErrorReply> {
+) -> Handled {
     let now = shard.fields_now();
     let hash = shard.read_as::<Hash>(&args.caller, &args.key(1))?;
-    let len = hash.map_or(0, |hash| hash.living_len(now));
-    match names && values {
+    let open = move |reply: &mut Reply<'_>, len| match names && values {
         true => reply.map(len),
         false => reply.array(len),
-    }
+    };
     let Some(hash) = hash else {
-        return Ok(());
+        open(reply, 0);
+        return Ok(None);
     };
-    let mut fields = Fields {
-        cursor: 0,
-        now,
-        names,
-        values,
-    };
-    if hash.len() <= AT_ONCE_MAX {
-        for (name, value, time) in hash.fields() {
-            if is_there(time, now) {
-                fields.write_one(name, value, reply);
+    job::scan(hash, args, reply, move |hash, _, reply, limit| {
+        if !limit.allows(hash.len()) {
+            return Ok(());
+        }
+        open(reply, hash.living_len(now));
+        for (name, value, _) in hash.fields().filter(|it| is_there(it.2, now)) {
+            if names {
+                reply.bulk_item(name);
+            }
+            if values {
+                reply.bulk_item(value);
+            }
+            if !limit.allows_more(reply) {
+                break;
             }
         }
-        return Ok(());
-    }
-    let batch_limit = BatchLimit::of(&args.caller, reply);
-    if !fields.write(hash, reply, batch_limit) {
-        shard.unfinished_reply = Some(Box::new(fields));
-    }
-    Ok(())
-}
-
-/// What a reply still lacks of a hash.
-struct Fields {
-    cursor: u64,
-    /// Fields whose time had come when the reply began are not there.
-    now: i64,
-    names: bool,
-    values: bool,
-}
-
-impl Fields {
-    #[inline]
-    fn write_one(&self, name: Item<'_>, value: Item<'_>, reply: &mut Reply<'_>) {
-        if self.names {
-            reply.bulk_item(name);
-        }
-        if self.values {
-            reply.bulk_item(value);
-        }
-    }
-}
-
-impl Elements for Fields {
-    type Of = Hash;
-
-    fn write(&mut self, hash: &Hash, reply: &mut Reply<'_>, batch_limit: BatchLimit) -> bool {
-        loop {
-            self.cursor = hash.scan(self.cursor, |name, value, time| {
-                if is_there(time, self.now) {
-                    self.write_one(name, value, reply);
-                }
-            });
-            if self.cursor == 0 || batch_limit.is_reached(reply) {
-                return self.cursor == 0;
-            }
-        }
-    }
+        Ok(())
+    })
 }
 
 pub(super) const HKEYS: Command = Command {
@@ -119,11 +78,11 @@ pub(super) const HKEYS: Command = Command {
         summary: "Reads the names of all fields of a hash.",
         ..HGETALL.docs
     },
-    run: Run::Shard(hkeys),
+    run: Run::Shard(long!(hkeys)),
     ..HGETALL
 };
 
-fn hkeys(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn hkeys(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     reply_all(shard, args, reply, (true, false))
 }
 
@@ -133,11 +92,11 @@ pub(super) const HVALS: Command = Command {
         summary: "Reads the values of all fields of a hash.",
         ..HGETALL.docs
     },
-    run: Run::Shard(hvals),
+    run: Run::Shard(long!(hvals)),
     ..HGETALL
 };
 
-fn hvals(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn hvals(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     reply_all(shard, args, reply, (false, true))
 }
 
@@ -165,37 +124,45 @@ pub(super) const HSCAN: Command = Command {
         tips: &["nondeterministic_output"],
         ..Docs::PLAIN
     },
-    run: Run::Shard(hscan),
+    run: Run::Shard(long!(hscan)),
     ..Command::PLAIN
 };
 
-fn hscan(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn hscan(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let (cursor, now) = (scan::cursor(args, 2)?, shard.fields_now());
     let Some(hash) = shard.read_as::<Hash>(&args.caller, &args.key(1))? else {
         scan::reply_found(reply, 0, 0, b"");
-        return Ok(());
+        return Ok(None);
     };
     let options = ScanOptions::parse_of_hash(args, 3)?;
-    offload::read(args, hash.len().min(options.count as usize))?;
-    let (mut elements, mut shown) = (Vec::new(), 0);
-    let mut found = Reply::new(&mut elements, reply.is_resp3());
-    let cursor = options.walk(cursor, |cursor| {
-        let mut seen = 0;
-        let next = hash.scan(cursor, |field, value, time| {
-            seen += 1;
-            if is_there(time, now) && options.matches(field) {
-                found.bulk_item(field);
-                shown += 1;
-                if !options.names_only {
-                    found.bulk_item(value);
-                    shown += 1;
-                }
-            }
-        });
-        (next, seen)
-    });
-    scan::reply_found(reply, cursor, shown, &elements);
-    Ok(())
+    job::read(
+        hash,
+        args,
+        reply,
+        hash.len().min(options.count as usize),
+        move |hash, args, reply| {
+            let options = ScanOptions::parse_of_hash(args, 3)?;
+            let (mut elements, mut shown) = (Vec::new(), 0);
+            let mut found = Reply::new(&mut elements, reply.is_resp3());
+            let cursor = options.walk(cursor, |cursor| {
+                let mut seen = 0;
+                let next = hash.scan(cursor, |field, value, time| {
+                    seen += 1;
+                    if is_there(time, now) && options.matches(field) {
+                        found.bulk_item(field);
+                        shown += 1;
+                        if !options.names_only {
+                            found.bulk_item(value);
+                            shown += 1;
+                        }
+                    }
+                });
+                (next, seen)
+            });
+            scan::reply_found(reply, cursor, shown, &elements);
+            Ok(())
+        },
+    )
 }
 
 pub(super) const HRANDFIELD: Command = Command {
@@ -223,11 +190,11 @@ pub(super) const HRANDFIELD: Command = Command {
         tips: &["nondeterministic_output"],
         ..Docs::PLAIN
     },
-    run: Run::Shard(hrandfield),
+    run: Run::Shard(long!(hrandfield)),
     ..Command::PLAIN
 };
 
-fn hrandfield(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn hrandfield(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let (key, now) = (args.key(1), shard.fields_now());
     let mut random = Random::new(shard.random.next_u64());
     if args.len() == 2 {
@@ -236,7 +203,7 @@ fn hrandfield(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
             Some((field, _)) => reply.bulk_item(field),
             None => reply.null(),
         }
-        return Ok(());
+        return Ok(None);
     }
     let count = parse::negatable(args, 2)?;
     let with_values = match args.len() {
@@ -251,59 +218,66 @@ fn hrandfield(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
     let limits = draw::Limits::of(shard, &args.caller);
     let Some(hash) = shard.read_as::<Hash>(&args.caller, &key)? else {
         reply.array(0);
-        return Ok(());
+        return Ok(None);
     };
     let wanted = count.unsigned_abs() as usize;
-    offload::read(args, draw::draws(count, hash.len()))?;
-    // Few out of many are drawn without knowing how many there are.
-    let enough = match count < 0 {
-        true => 1,
-        false => wanted.saturating_mul(draw::SPARSE_PART).max(1),
-    };
-    let living = hash.living_len_up_to(now, enough);
-    if living == 0 {
-        reply.array(0);
-        return Ok(());
-    }
-    let shown = if count < 0 {
-        wanted
-    } else {
-        wanted.min(living)
-    };
-    let nested = with_values && reply.is_resp3();
-    reply.array(if with_values && !nested {
-        2 * shown
-    } else {
-        shown
-    });
-    let show = |reply: &mut Reply<'_>, (field, value): (Item<'_>, Item<'_>)| {
-        if nested {
-            reply.array(2);
-        }
-        reply.bulk_item(field);
-        if with_values {
-            reply.bulk_item(value);
-        }
-    };
-    if count < 0 {
-        return draw::repeated(wanted, limits, reply, |reply| {
-            let drawn = hash.random_living(now, &mut || random.next_u64());
-            let drawn = drawn.or_else(|| hash.living(now).next());
-            show(
-                reply,
-                drawn.expect("fields that are there have been counted"),
-            );
-        });
-    } else {
-        draw::different(
-            living,
-            shown,
-            &mut random,
-            |(field, _)| *field,
-            |random| hash.random_living(now, &mut || random.next_u64()),
-            hash.living(now),
-            |drawn| show(reply, drawn),
-        );
-    }
-    Ok(())
+    job::read(
+        hash,
+        args,
+        reply,
+        draw::draws(count, hash.len()),
+        move |hash, _, reply| {
+            // Few out of many are drawn without knowing how many there are.
+            let enough = match count < 0 {
+                true => 1,
+                false => wanted.saturating_mul(draw::SPARSE_PART).max(1),
+            };
+            let living = hash.living_len_up_to(now, enough);
+            if living == 0 {
+                reply.array(0);
+                return Ok(());
+            }
+            let shown = if count < 0 {
+                wanted
+            } else {
+                wanted.min(living)
+            };
+            let nested = with_values && reply.is_resp3();
+            reply.array(if with_values && !nested {
+                2 * shown
+            } else {
+                shown
+            });
+            let show = |reply: &mut Reply<'_>, (field, value): (Item<'_>, Item<'_>)| {
+                if nested {
+                    reply.array(2);
+                }
+                reply.bulk_item(field);
+                if with_values {
+                    reply.bulk_item(value);
+                }
+            };
+            if count < 0 {
+                return draw::repeated(wanted, limits, reply, |reply| {
+                    let drawn = hash.random_living(now, &mut || random.next_u64());
+                    let drawn = drawn.or_else(|| hash.living(now).next());
+                    show(
+                        reply,
+                        drawn.expect("fields that are there have been counted"),
+                    );
+                });
+            } else {
+                draw::different(
+                    living,
+                    shown,
+                    &mut random,
+                    |(field, _)| *field,
+                    |random| hash.random_living(now, &mut || random.next_u64()),
+                    hash.living(now),
+                    |drawn| show(reply, drawn),
+                );
+            }
+            Ok(())
+        },
+    )
 }

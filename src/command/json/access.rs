@@ -3,10 +3,10 @@
 use super::long;
 use crate::base::number::parse_i64;
 use crate::command::spec::{Access, Argument, KeySpec};
-use crate::keyspace::{Downcast, pins};
+use crate::keyspace::Downcast;
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::offload::PreparedReply;
+use crate::shard::job::Handled;
 use crate::shard::{Class, Shard};
 use crate::structures::json::{
     Budget, Document, Editor, Json, JsonError, Matches, Path, UpdateLimits, Updated,
@@ -141,54 +141,66 @@ pub(super) fn limits(shard: &Shard) -> UpdateLimits {
     }
 }
 
-/// Runs an operation on a key's document, and reports a change as `event`. Returns the result and whether there was a change;
+/// Runs an operation on a key's document, and reports a change as `event`. `then` gets the result and whether there was a change;
 /// `None` if there is no such key.
 #[inline]
 pub(super) fn try_update<T: Send + 'static>(
     shard: &mut Shard,
     args: &Args<'_>,
-    key: &Key<'_>,
+    reply: &mut Reply<'_>,
     event: &'static str,
-    operation: impl FnOnce(&mut Editor<'_>) -> Result<T, ErrorReply>,
-) -> Result<Option<(T, bool)>, ErrorReply> {
-    let limits = limits(shard);
-    let Some(entry) = shard.write(&args.caller, key) else {
-        return Ok(None);
+    operation: impl Fn(&mut Editor<'_>, &mut Reply<'_>) -> Result<T, ErrorReply> + Send + 'static,
+    then: impl FnOnce(&mut Shard, &Args<'_>, &mut Reply<'_>, Option<(T, bool)>) -> Outcome
+    + Send
+    + 'static,
+) -> Handled {
+    const SIZE_SAMPLES: usize = 16;
+    let (key, limits, allowance) = (
+        args.key(1),
+        limits(shard),
+        shard.config.in_flight_allowance(),
+    );
+    let Some(document) = shard
+        .write_as::<Document>(&args.caller, &key)
+        .or(Err(ErrorReply::JSON_WRONG_TYPE))?
+    else {
+        return then(shard, args, reply, None).map(|()| None);
     };
-    if entry
-        .boxed()
-        .and_then(Document::of)
-        .is_some_and(|it| long::is_large(it.root()))
-    {
-        return long::update_or_offload(shard, args, key, event, operation).map(Some);
-    }
-    let document = entry.boxed_mut().and_then(Document::of_mut);
-    let document = document.ok_or(ErrorReply::JSON_WRONG_TYPE)?;
-    let updated = document.update(limits, operation);
+    let (mut is_attempt, start) = (
+        args.caller.waits && long::is_large(document.root()),
+        reply.written(),
+    );
+    let updated = loop {
+        let updated = document.update(limits, |editor| match is_attempt {
+            true => editor.attempt(|editor| operation(editor, reply)),
+            false => Some(operation(editor, reply)),
+        });
+        if updated.result.is_some() {
+            break updated;
+        }
+        reply.buffer().truncate(start);
+        if document.allocated(SIZE_SAMPLES) <= allowance {
+            return Ok(Some(long::update(limits, event, operation, then)));
+        }
+        is_attempt = false; // a copy would not fit, however long the request waited
+    };
     let is_changed = updated.is_changed;
-    Ok(Some((
-        finish(shard, args, key, event, updated)?,
-        is_changed,
-    )))
+    let result = finish(shard, args, &key, event, updated).transpose()?;
+    then(shard, args, reply, result.map(|it| (it, is_changed))).map(|()| None)
 }
 
-/// The same for the first argument, which must be an existing key. The operation writes the reply, which may be as long as its work.
+/// Like [`try_update`], for a key that must exist and an operation that writes the whole reply.
 #[inline]
 pub(super) fn update(
     shard: &mut Shard,
     args: &Args<'_>,
     reply: &mut Reply<'_>,
     event: &'static str,
-    operation: impl FnOnce(&mut Editor<'_>, &mut Reply<'_>) -> Outcome,
-) -> Outcome {
-    let updated = try_update(shard, args, &args.key(1), event, |editor| {
-        operation(editor, reply)?;
-        Ok(pins::is_reading().then(|| PreparedReply(std::mem::take(reply.buffer()))))
-    })?;
-    if let (Some(prepared), _) = updated.ok_or(ErrorReply::JSON_NO_KEY)? {
-        prepared.append_to(shard, args, reply);
-    }
-    Ok(())
+    operation: impl Fn(&mut Editor<'_>, &mut Reply<'_>) -> Outcome + Send + 'static,
+) -> Handled {
+    try_update(shard, args, reply, event, operation, |_, _, _, updated| {
+        updated.map(drop).ok_or(ErrorReply::JSON_NO_KEY)
+    })
 }
 
 /// Frees what an update has removed, and reports its change.

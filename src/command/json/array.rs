@@ -3,22 +3,24 @@
 use smallvec::SmallVec;
 
 use super::access::{
-    self, BY_PATH, BY_PATH_AND_VALUE, KEY, Outcome, PATH, PathArgument, READS, READS_AND_UPDATES,
-    UPDATES, VALUE, integer, text, wrong_arity,
+    self, BY_PATH, BY_PATH_AND_VALUE, KEY, PATH, PathArgument, READS, READS_AND_UPDATES, UPDATES,
+    VALUE, integer, text, wrong_arity,
 };
-use super::long::read_or_offload;
+use super::long;
 use super::output::{self, Format, Output};
 use crate::base::number::parse_i64;
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use crate::command::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::Shard;
+use crate::shard::job::{Handled, long};
 use crate::structures::json::{
     Budget, Document, Equality, Json, JsonError, Parsed, Style, clamp_index,
 };
 
 pub(super) const ARRAPPEND: Command = Command {
     name: "JSON.ARRAPPEND",
+    behavior: Behavior::LongWriteByPath,
     arity: Arity::AtLeast(3),
     flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::QUICK_IF_SMALL),
     acl: Acl::JSON,
@@ -31,12 +33,13 @@ pub(super) const ARRAPPEND: Command = Command {
         arguments: &[KEY, PATH, VALUE.multiple()],
         ..Docs::PLAIN
     },
-    run: Run::Shard(arrappend),
+    run: Run::Shard(long!(arrappend)),
     ..Command::PLAIN
 };
 
 pub(super) const ARRINSERT: Command = Command {
     name: "JSON.ARRINSERT",
+    behavior: Behavior::LongWriteByPath,
     arity: Arity::AtLeast(5),
     flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::QUICK_IF_SMALL),
     acl: Acl::JSON,
@@ -49,12 +52,13 @@ pub(super) const ARRINSERT: Command = Command {
         arguments: &[KEY, PATH, Argument::integer("index"), VALUE.multiple()],
         ..Docs::PLAIN
     },
-    run: Run::Shard(arrinsert),
+    run: Run::Shard(long!(arrinsert)),
     ..Command::PLAIN
 };
 
 pub(super) const ARRPOP: Command = Command {
     name: "JSON.ARRPOP",
+    behavior: Behavior::LongWriteByPath,
     arity: Arity::AtLeast(2),
     flags: Flags::WRITE.and(Flags::QUICK_IF_SMALL),
     acl: Acl::JSON,
@@ -81,12 +85,13 @@ pub(super) const ARRPOP: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Shard(arrpop),
+    run: Run::Shard(long!(arrpop)),
     ..Command::PLAIN
 };
 
 pub(super) const ARRTRIM: Command = Command {
     name: "JSON.ARRTRIM",
+    behavior: Behavior::LongWriteByPath,
     arity: Arity::Exactly(5),
     flags: Flags::WRITE.and(Flags::QUICK_IF_SMALL),
     acl: Acl::JSON,
@@ -104,7 +109,7 @@ pub(super) const ARRTRIM: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Shard(arrtrim),
+    run: Run::Shard(long!(arrtrim)),
     ..Command::PLAIN
 };
 
@@ -134,28 +139,28 @@ pub(super) const ARRINDEX: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Shard(arrindex),
+    run: Run::Shard(long!(arrindex)),
     ..Command::PLAIN
 };
 
-fn arrappend(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn arrappend(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let path = PathArgument::at(args, 2)?;
-    insert(shard, args, reply, &path, None, "json.arrappend")
+    insert(shard, args, reply, path, None, "json.arrappend")
 }
 
-fn arrinsert(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn arrinsert(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let (path, index) = (PathArgument::at(args, 2)?, integer(args, 3)?);
-    insert(shard, args, reply, &path, Some(index), "json.arrinsert")
+    insert(shard, args, reply, path, Some(index), "json.arrinsert")
 }
 
 fn insert(
     shard: &mut Shard,
     args: &Args<'_>,
     reply: &mut Reply<'_>,
-    path: &PathArgument,
+    path: PathArgument,
     index: Option<i64>,
     event: &'static str,
-) -> Outcome {
+) -> Handled {
     let mut values = SmallVec::<[Parsed; 2]>::new();
     for at in 3 + usize::from(index.is_some())..args.len() {
         values.push(Parsed::new(text(args, at)?)?);
@@ -163,13 +168,13 @@ fn insert(
     if values.is_empty() {
         return Err(wrong_arity(args));
     }
-    access::update(shard, args, reply, event, |editor, reply| {
+    access::update(shard, args, reply, event, move |editor, reply| {
         let outcomes = editor.insert(path.get()?, index, &values)?;
         output::lengths(reply, &outcomes, path.is_legacy, ErrorReply::JSON_NO_ARRAY)
     })
 }
 
-fn arrpop(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn arrpop(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     // As the last argument, FORMAT is a path.
     let (format, path_at) = match args.len() > 3 && args.is(2, "FORMAT") {
         true => (Format::parse(args, 3, "STRINGS")?, 4),
@@ -184,46 +189,55 @@ fn arrpop(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome 
     if path.is_legacy && format != Format::Text {
         return Err(ErrorReply::JSON_FORMAT_LEGACY);
     }
-    access::update(shard, args, reply, "json.arrpop", |editor, reply| {
-        let outcomes = editor.pop(path.get()?, index)?;
-        let write = |reply: &mut Reply<'_>, element: &Option<Parsed>| match element {
-            Some(element) => {
-                let element = element.value();
-                let written = Output::write(reply, element, Style::default(), |out| {
-                    out.value(element, format)
-                });
-                debug_assert!(written.is_ok(), "compact text is not limited");
+    access::try_update(
+        shard,
+        args,
+        reply,
+        "json.arrpop",
+        move |editor, reply| {
+            let outcomes = editor.pop(path.get()?, index)?;
+            let write = |reply: &mut Reply<'_>, element: &Option<Parsed>| match element {
+                Some(element) => {
+                    let element = element.value();
+                    let written = Output::write(reply, element, Style::default(), |out| {
+                        out.value(element, format)
+                    });
+                    debug_assert!(written.is_ok(), "compact text is not limited");
+                }
+                None => reply.null(),
+            };
+            match path.is_legacy {
+                true => write(reply, outcomes.last().ok_or(ErrorReply::JSON_NO_ARRAY)?),
+                false => output::each(reply, &outcomes, write),
             }
-            None => reply.null(),
-        };
-        match path.is_legacy {
-            true => write(reply, outcomes.last().ok_or(ErrorReply::JSON_NO_ARRAY)?),
-            false => output::each(reply, &outcomes, write),
-        }
-        Ok(())
-    })?;
-    if path_at > 2 && shard.effects.has_changed() {
-        // Redis would refuse FORMAT from the AOF or a primary, whose connections use RESP2.
-        let mut effect = vec![args.get(0), args.get(1)];
-        effect.extend(args.iter_from(path_at));
-        shard.effects.record(args.db(), &effect);
-    }
-    Ok(())
+            Ok(())
+        },
+        move |shard, args, _, updated| {
+            updated.ok_or(ErrorReply::JSON_NO_KEY)?;
+            if path_at > 2 && shard.effects.has_changed() {
+                // Redis would refuse FORMAT from the AOF or a primary, whose connections use RESP2.
+                let mut effect = vec![args.get(0), args.get(1)];
+                effect.extend(args.iter_from(path_at));
+                shard.effects.record(args.db(), &effect);
+            }
+            Ok(())
+        },
+    )
 }
 
-fn arrtrim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn arrtrim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let (path, start, stop) = (
         PathArgument::at(args, 2)?,
         integer(args, 3)?,
         integer(args, 4)?,
     );
-    access::update(shard, args, reply, "json.arrtrim", |editor, reply| {
+    access::update(shard, args, reply, "json.arrtrim", move |editor, reply| {
         let outcomes = editor.trim(path.get()?, start, stop)?;
         output::lengths(reply, &outcomes, path.is_legacy, ErrorReply::JSON_NO_ARRAY)
     })
 }
 
-fn arrindex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn arrindex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let (path, source) = (PathArgument::at(args, 2)?, text(args, 3)?);
     let bound = |at| {
         if at < args.len() {
@@ -238,7 +252,7 @@ fn arrindex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcom
     }
     let wanted = Document::new(&Parsed::new(source).map_err(ErrorReply::json_operand)?);
     let root = access::read(shard, args, &args.key(1))?.ok_or(ErrorReply::JSON_NO_PATH)?;
-    read_or_offload(args, root, |budget| {
+    long::read(root, args, reply, move |root, _, reply, budget| {
         let matches = path.get()?.select(root, budget)?;
         let mut find = |array: Json<'_>| match array.is_array() {
             true => arrindex_in(array, wanted.root(), (start, stop), budget).map(Some),

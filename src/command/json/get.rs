@@ -4,7 +4,7 @@ use hashbrown::HashSet;
 use smallvec::SmallVec;
 
 use super::access::{self, BY_PATH_AND_VALUE, KEY, Outcome, PATH, READS, text};
-use super::long::{is_large, read_or_offload};
+use super::long::{self, is_large};
 use super::output::{self, Format, Output};
 use super::query::{Found, Query};
 use crate::command::spec::{
@@ -12,8 +12,9 @@ use crate::command::spec::{
 };
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
+use crate::shard::job::{self, Handled, long};
 use crate::shard::{Shard, Shards};
-use crate::structures::json::{Budget, Content, Json, Path, Style};
+use crate::structures::json::{Budget, Content, Document, Json, Path, Style};
 
 pub(super) const GET: Command = Command {
     name: "JSON.GET",
@@ -45,7 +46,7 @@ pub(super) const GET: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Shard(get),
+    run: Run::Shard(long!(get)),
     ..Command::PLAIN
 };
 
@@ -63,7 +64,7 @@ pub(super) const MGET: Command = Command {
         arguments: &[KEY.multiple(), PATH],
         ..Docs::PLAIN
     },
-    run: Run::plan(mget),
+    run: Run::plan(long!(mget)),
     ..Command::PLAIN
 };
 
@@ -81,7 +82,7 @@ pub(super) const RESP: Command = Command {
         arguments: &[KEY, PATH.optional()],
         ..Docs::PLAIN
     },
-    run: Run::Shard(resp),
+    run: Run::Shard(long!(resp)),
     ..Command::PLAIN
 };
 
@@ -133,17 +134,24 @@ impl<'a> GetOptions<'a> {
     }
 }
 
-fn get(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let GetOptions {
-        paths,
-        style,
-        format,
-    } = GetOptions::parse(args, reply.is_resp3())?;
+fn get(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
+    if args.len() > 3
+        || args
+            .opt(2)
+            .is_some_and(|it| !matches!(it, [b'$' | b'.', ..]))
+    {
+        GetOptions::parse(args, reply.is_resp3())?; // an invalid option is an error even without a document
+    }
     let Some(root) = access::read_for_reply(shard, args, reply)? else {
         reply.null();
-        return Ok(());
+        return Ok(None);
     };
-    read_or_offload(args, root, |budget| {
+    long::read(root, args, reply, move |root, args, reply, budget| {
+        let GetOptions {
+            paths,
+            style,
+            format,
+        } = GetOptions::parse(args, reply.is_resp3())?;
         Output::write(reply, root, style, |out| match (format, &paths[..]) {
             (Format::Text, [path @ ("." | "$")]) => {
                 budget.charge_copying(&[root])?;
@@ -225,31 +233,41 @@ fn get_expanded(
 }
 
 /// A missing key, another type, an invalid path and a legacy path without a match all give null.
-fn mget(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn mget(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let path = Query::new(text(args, args.len() - 1)?);
     if args.len() == 3 && matches!(args.get(2), b"$" | b".") {
         reply.lift_budget();
     }
-    let (start, mut budget) = (reply.deferred(), Budget::for_several());
-    reply.array(args.len() - 2);
-    let (mut attempt, mut written) = (Budget::short(), Ok(()));
     for key in (1..args.len() - 1).map(|at| args.key(at)) {
-        // All keys are looked up here, even if a worker writes the reply.
-        let root = access::read(shards.of(&key), args, &key);
-        let (Ok(Some(root)), Ok(())) = (root, &written) else {
-            reply.null();
-            continue;
-        };
-        budget.add(root);
-        written = match args.caller.waits && is_large(root) {
-            true => mget_one(reply, &path, root, &mut attempt),
-            false => mget_one(reply, &path, root, &mut budget),
-        };
+        shards.of(&key).read(&args.caller, &key);
     }
-    match attempt.is_spent() {
-        true => Err(ErrorReply::LONG_READ),
-        false => written.inspect_err(|_| reply.rewind(start)),
-    }
+    reply.array(args.len() - 2);
+    job::scan_keys(shards, args, reply, move |values, args, reply, limit| {
+        let (mut budget, mut attempt) = (Budget::for_several(), Budget::short());
+        for at in 1..args.len() - 1 {
+            let Some(root) = values.get(&args.key(at)).map(Document::root) else {
+                reply.null();
+                continue;
+            };
+            budget.add(root);
+            let is_attempt = limit.elements() < usize::MAX && is_large(root);
+            let outcome = mget_one(
+                reply,
+                &path,
+                root,
+                if is_attempt {
+                    &mut attempt
+                } else {
+                    &mut budget
+                },
+            );
+            if attempt.is_spent() && !limit.allows(job::LONG_ELEMENTS) {
+                break;
+            }
+            outcome?;
+        }
+        Ok(())
+    })
 }
 
 fn mget_one(reply: &mut Reply<'_>, path: &Query, root: Json<'_>, budget: &mut Budget) -> Outcome {
@@ -264,13 +282,13 @@ fn mget_one(reply: &mut Reply<'_>, path: &Query, root: Json<'_>, budget: &mut Bu
     Output::write(reply, root, Style::default(), |out| get_one(out, &found))
 }
 
-fn resp(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn resp(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let path = Query::new(if args.len() > 2 { text(args, 2)? } else { "." });
     let Some(root) = access::read_for_reply(shard, args, reply)? else {
         reply.null();
-        return Ok(());
+        return Ok(None);
     };
-    read_or_offload(args, root, |budget| {
+    long::read(root, args, reply, move |root, _, reply, budget| {
         let found = path.run(root, budget)?;
         if let Found::Legacy(matches) = &found {
             budget.charge_copying(matches)?;

@@ -1,14 +1,15 @@
 //! The commands that describe values: JSON.TYPE, JSON.ARRLEN, JSON.OBJLEN, JSON.OBJKEYS, JSON.STRLEN and JSON.DEBUG.
 
 use super::access::{
-    self, BY_PATH, BY_PATH_AND_VALUE, KEY, Outcome, PATH, PathArgument, READS, text, wrong_arity,
+    self, BY_PATH, BY_PATH_AND_VALUE, KEY, PATH, PathArgument, READS, text, wrong_arity,
 };
-use super::long::read_or_offload;
+use super::long;
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Begin, Command, Docs, Flags, Group, KeySpec, Run,
 };
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
+use crate::shard::job::{Handled, long};
 use crate::shard::{Shard, Shards};
 use crate::structures::json::{Content, Json, Number};
 
@@ -26,7 +27,7 @@ pub(super) const TYPE: Command = Command {
         arguments: &[KEY, PATH.optional()],
         ..Docs::PLAIN
     },
-    run: Run::Shard(type_of),
+    run: Run::Shard(long!(type_of)),
     ..Command::PLAIN
 };
 
@@ -44,7 +45,7 @@ pub(super) const ARRLEN: Command = Command {
         arguments: &[KEY, PATH.optional()],
         ..Docs::PLAIN
     },
-    run: Run::Shard(arrlen),
+    run: Run::Shard(long!(arrlen)),
     ..Command::PLAIN
 };
 
@@ -54,7 +55,7 @@ pub(super) const OBJLEN: Command = Command {
         summary: "Returns the number of members of the objects at a path.",
         ..ARRLEN.docs
     },
-    run: Run::Shard(objlen),
+    run: Run::Shard(long!(objlen)),
     ..ARRLEN
 };
 
@@ -72,7 +73,7 @@ pub(super) const OBJKEYS: Command = Command {
         arguments: &[KEY, PATH.optional()],
         ..Docs::PLAIN
     },
-    run: Run::Shard(objkeys),
+    run: Run::Shard(long!(objkeys)),
     ..Command::PLAIN
 };
 
@@ -83,7 +84,7 @@ pub(super) const STRLEN: Command = Command {
         summary: "Returns the lengths in bytes of the strings at a path.",
         ..ARRLEN.docs
     },
-    run: Run::Shard(strlen),
+    run: Run::Shard(long!(strlen)),
     ..ARRLEN
 };
 
@@ -114,12 +115,12 @@ pub(super) const DEBUG: Command = Command {
         )],
         ..Docs::PLAIN
     },
-    run: Run::plan(debug),
+    run: Run::plan(long!(debug)),
     ..Command::PLAIN
 };
 
 /// In RESP3, the reply is wrapped in one more array.
-fn type_of(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn type_of(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let path = PathArgument::lenient(args, 2);
     let root = access::read_for_reply(shard, args, reply)?;
     if reply.is_resp3() {
@@ -127,9 +128,9 @@ fn type_of(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome
     }
     let Some(root) = root else {
         reply.null();
-        return Ok(());
+        return Ok(None);
     };
-    read_or_offload(args, root, |budget| {
+    long::read(root, args, reply, move |root, _, reply, budget| {
         if path.is_legacy {
             match path.select_or_none(root, budget)?.as_deref() {
                 Some([first, ..]) => reply.bulk(type_name(*first)),
@@ -173,12 +174,16 @@ struct Inspection {
 }
 
 impl Inspection {
-    fn run(self, shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    fn run(self, shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
         let path = PathArgument::lenient(args, 2);
         let Some(root) = access::read_for_reply(shard, args, reply)? else {
-            return path.is_legacy.then(|| reply.null()).ok_or(self.no_key);
+            return path
+                .is_legacy
+                .then(|| reply.null())
+                .map(|()| None)
+                .ok_or(self.no_key);
         };
-        read_or_offload(args, root, |budget| {
+        long::read(root, args, reply, move |root, _, reply, budget| {
             let mut matches = match path.is_legacy && self.is_lenient {
                 true => path.select_or_none(root, budget)?.unwrap_or_default(),
                 false => path.get()?.select(root, budget)?,
@@ -190,7 +195,7 @@ impl Inspection {
                 }
                 match matches.first() {
                     Some(value) if (self.has_type)(*value) => (self.describe)(reply, *value),
-                    Some(_) => return Err(self.wrong_type),
+                    Some(_) => return Err(self.wrong_type.clone()),
                     None if self.is_lenient => reply.null(),
                     None => return Err(ErrorReply::JSON_NO_PATH),
                 }
@@ -212,7 +217,7 @@ impl Inspection {
     }
 }
 
-fn arrlen(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn arrlen(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let inspection = Inspection {
         has_type: |value| value.is_array(),
         describe: |reply, array| reply.count(array.len()),
@@ -224,7 +229,7 @@ fn arrlen(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome 
     inspection.run(shard, args, reply)
 }
 
-fn objlen(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn objlen(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let inspection = Inspection {
         has_type: |value| value.is_object(),
         describe: |reply, object| reply.count(object.len()),
@@ -236,7 +241,7 @@ fn objlen(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome 
     inspection.run(shard, args, reply)
 }
 
-fn objkeys(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn objkeys(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let inspection = Inspection {
         has_type: |value| value.is_object(),
         describe: |reply, object| {
@@ -253,7 +258,7 @@ fn objkeys(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome
     inspection.run(shard, args, reply)
 }
 
-fn strlen(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn strlen(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let inspection = Inspection {
         has_type: |value| value.is_string(),
         describe: |reply, string| reply.count(string.as_string().map_or(0, |it| it.decoded_len())),
@@ -269,7 +274,7 @@ fn debug_key(args: &Args<'_>) -> Option<usize> {
     (args.len() > 2 && args.is(1, "MEMORY")).then_some(2)
 }
 
-fn debug(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn debug(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     if let Some(at) = debug_key(args) {
         return debug_memory(shards.of(&args.key(at)), args, reply);
     }
@@ -279,22 +284,22 @@ fn debug(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Out
             reply.array(2);
             reply.bulk(b"MEMORY <key> [path] - bytes that the values at the path take");
             reply.bulk(b"HELP                - prints this help");
-            Ok(())
+            Ok(None)
         }
         _ => Err(ErrorReply::JSON_DEBUG_SUBCOMMAND),
     }
 }
 
-fn debug_memory(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn debug_memory(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let path = PathArgument::lenient(args, 3);
     let Some(root) = access::read(shard, args, &args.key(2))? else {
         match path.is_legacy {
             true => reply.integer(0),
             false => reply.array(0),
         }
-        return Ok(());
+        return Ok(None);
     };
-    read_or_offload(args, root, |budget| {
+    long::read(root, args, reply, move |root, _, reply, budget| {
         let matches = path.get()?.select(root, budget)?;
         if path.is_legacy {
             reply.count(matches.first().ok_or(ErrorReply::JSON_NO_PATH)?.allocated());

@@ -1,11 +1,14 @@
 //! Requests on a large document. Each gets about a millisecond on its shard, and starts again on a worker if it needs more.
 
-use super::access::{Outcome, finish, limits, peek};
-use crate::keyspace::pins;
+use super::access::{Outcome, finish};
 use crate::resp::ErrorReply;
-use crate::resp::request::{Args, Key};
-use crate::shard::{Shard, offload};
-use crate::structures::json::{Budget, Document, Editor, Json, Updated};
+use crate::resp::request::Args;
+use crate::resp::{Lent, Reply};
+use crate::shard::Shard;
+use crate::shard::job::{self, Handled, Job};
+use crate::structures::entry::Text;
+use crate::structures::json::UpdateLimits;
+use crate::structures::json::{Budget, Document, Editor, Json};
 
 /// Searching this much text takes about as long as the work on one element of a collection.
 const BYTES_PER_ELEMENT: usize = 32;
@@ -13,66 +16,72 @@ const BYTES_PER_ELEMENT: usize = 32;
 /// Whether a request on this document may be long.
 #[inline]
 pub(super) fn is_large(root: Json<'_>) -> bool {
-    offload::is_long(root.text_len() / BYTES_PER_ELEMENT)
+    job::is_long(root.text_len() / BYTES_PER_ELEMENT)
 }
 
 /// Runs a read with its budget.
 #[inline]
-pub(super) fn read_or_offload(
-    args: &Args<'_>,
+pub(super) fn read(
     root: Json<'_>,
-    read: impl FnOnce(&mut Budget) -> Outcome,
-) -> Outcome {
-    let is_attempt = args.caller.waits && is_large(root);
-    let mut budget = match is_attempt {
-        true => Budget::short(),
-        false => Budget::of(root),
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+    work: impl Fn(Json<'_>, &Args<'_>, &mut Reply<'_>, &mut Budget) -> Outcome + Send + 'static,
+) -> Handled {
+    let (is_attempt, start) = (args.caller.waits && is_large(root), reply.deferred());
+    let mut budget = if is_attempt {
+        Budget::short()
+    } else {
+        Budget::of(root)
     };
-    let outcome = read(&mut budget);
-    match is_attempt && budget.is_spent() {
-        true => Err(ErrorReply::LONG_READ),
-        false => outcome,
+    let outcome = work(root, args, reply, &mut budget);
+    if !(is_attempt && budget.is_spent()) {
+        return outcome.map(|()| None);
     }
+    reply.rewind(start);
+    Ok(Some(Job::read(None, move |values, args, reply| {
+        let root = values.only::<Document>().root();
+        work(root, args, reply, &mut Budget::of(root))
+    })))
 }
 
-/// Like `access::try_update`, for a large document that has been looked up. A worker changes a copy, which shares the unchanged parts.
-#[inline(never)]
-pub(super) fn update_or_offload<T: Send + 'static>(
-    shard: &mut Shard,
-    args: &Args<'_>,
-    key: &Key<'_>,
+/// The job for `access::try_update`. It changes a copy of the document, which shares the unchanged parts.
+pub(super) fn update<T: Send + 'static>(
+    limits: UpdateLimits,
     event: &'static str,
-    operation: impl FnOnce(&mut Editor<'_>) -> Result<T, ErrorReply>,
-) -> Result<(T, bool), ErrorReply> {
-    let limits = limits(shard);
-    let updated: Updated<Result<T, ErrorReply>> = if pins::is_reading() {
-        let document = peek(shard, args, key)?.expect("the document is pinned");
-        let mut copy = document.copy();
-        if !offload::fits_allowance(shard, &copy) {
-            return Err(offload::complete(())); // the shard changes it in place
-        }
-        let mut updated = copy.update(limits, operation);
-        updated.removed = None;
-        return Err(offload::complete((
-            updated.is_changed.then_some(copy),
-            updated,
-        )));
-    } else if let Some((copy, updated)) = offload::take_prepared::<(Option<Document>, _)>() {
-        if let Some(copy) = copy {
-            shard.put_changed_copy(&args.caller, key, copy);
-        }
-        updated
-    } else {
-        let document = shard.write_as::<Document>(&args.caller.again(), key)?;
-        document
-            .expect("it has just been found")
-            .update(limits, |editor| match args.caller.waits {
-                true => editor
-                    .attempt(operation)
-                    .unwrap_or(Err(ErrorReply::LONG_WRITE)),
-                false => operation(editor),
-            })
-    };
-    let is_changed = updated.is_changed;
-    Ok((finish(shard, args, key, event, updated)?, is_changed))
+    operation: impl Fn(&mut Editor<'_>, &mut Reply<'_>) -> Result<T, ErrorReply> + Send + 'static,
+    then: impl FnOnce(&mut Shard, &Args<'_>, &mut Reply<'_>, Option<(T, bool)>) -> Outcome
+    + Send
+    + 'static,
+) -> Box<Job> {
+    Job::write(
+        None,
+        move |values, args| {
+            let (mut copy, mut out) = (values.only::<Document>().copy(), Vec::new());
+            let mut updated = copy.update(limits, |editor| {
+                operation(editor, &mut Reply::new(&mut out, args.caller.resp3))
+            });
+            updated.removed = None;
+            (updated.is_changed.then_some(copy), updated, out)
+        },
+        move |shards, args, reply, (copy, updated, mut out)| {
+            let (key, is_changed) = (args.key(1), updated.is_changed);
+            let shard = shards.of(&key);
+            if let Some(copy) = copy {
+                shard.put_changed_copy(&args.caller, &key, copy);
+            }
+            let result = finish(shard, args, &key, event, updated)?;
+            if args.caller.borrows
+                && let Some(last) = out.pop()
+            {
+                // A shared string belongs to the reply that has the next byte.
+                let text = Text::new(std::mem::replace(&mut out, vec![last]));
+                shard.shared_strings.push(Lent {
+                    at: reply.written(),
+                    text,
+                });
+            }
+            reply.buffer().append(&mut out);
+            then(shard, args, reply, Some((result, is_changed)))
+        },
+    )
 }

@@ -3,18 +3,19 @@
 use smallvec::SmallVec;
 
 use super::access::{
-    self, BY_PATH, BY_PATH_AND_VALUE, KEY, Outcome, PATH, PathArgument, READS_AND_UPDATES, UPDATES,
-    text,
+    self, BY_PATH, BY_PATH_AND_VALUE, KEY, PATH, PathArgument, READS_AND_UPDATES, UPDATES, text,
 };
 use super::output;
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use crate::command::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::Shard;
+use crate::shard::job::{Handled, long};
 use crate::structures::json::{Arithmetic, Content, Number, Parsed};
 
 pub(super) const NUMINCRBY: Command = Command {
     name: "JSON.NUMINCRBY",
+    behavior: Behavior::LongWriteByPath,
     arity: Arity::Exactly(4),
     flags: Flags::WRITE.and(Flags::QUICK_IF_SMALL),
     acl: Acl::JSON,
@@ -27,7 +28,7 @@ pub(super) const NUMINCRBY: Command = Command {
         arguments: &[KEY, PATH, Argument::double("number")],
         ..Docs::PLAIN
     },
-    run: Run::Shard(numincrby),
+    run: Run::Shard(long!(numincrby)),
     ..Command::PLAIN
 };
 
@@ -37,7 +38,7 @@ pub(super) const NUMMULTBY: Command = Command {
         summary: "Multiplies the numbers at a path.",
         ..NUMINCRBY.docs
     },
-    run: Run::Shard(nummultby),
+    run: Run::Shard(long!(nummultby)),
     ..NUMINCRBY
 };
 
@@ -47,12 +48,13 @@ pub(super) const NUMPOWBY: Command = Command {
         summary: "Raises the numbers at a path to a power.",
         ..NUMINCRBY.docs
     },
-    run: Run::Shard(numpowby),
+    run: Run::Shard(long!(numpowby)),
     ..NUMINCRBY
 };
 
 pub(super) const TOGGLE: Command = Command {
     name: "JSON.TOGGLE",
+    behavior: Behavior::LongWriteByPath,
     arity: Arity::Exactly(3),
     flags: Flags::WRITE.and(Flags::QUICK_IF_SMALL),
     acl: Acl::JSON,
@@ -65,12 +67,13 @@ pub(super) const TOGGLE: Command = Command {
         arguments: &[KEY, PATH],
         ..Docs::PLAIN
     },
-    run: Run::Shard(toggle),
+    run: Run::Shard(long!(toggle)),
     ..Command::PLAIN
 };
 
 pub(super) const STRAPPEND: Command = Command {
     name: "JSON.STRAPPEND",
+    behavior: Behavior::LongWriteByPath,
     arity: Arity::AtLeast(3),
     flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::QUICK_IF_SMALL),
     acl: Acl::JSON,
@@ -83,19 +86,19 @@ pub(super) const STRAPPEND: Command = Command {
         arguments: &[KEY, PATH.optional(), Argument::string("json-string")],
         ..Docs::PLAIN
     },
-    run: Run::Shard(strappend),
+    run: Run::Shard(long!(strappend)),
     ..Command::PLAIN
 };
 
-fn numincrby(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn numincrby(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     calculate(shard, args, reply, Arithmetic::Add, "json.numincrby")
 }
 
-fn nummultby(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn nummultby(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     calculate(shard, args, reply, Arithmetic::Multiply, "json.nummultby")
 }
 
-fn numpowby(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn numpowby(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     calculate(shard, args, reply, Arithmetic::Power, "json.numpowby")
 }
 
@@ -106,15 +109,15 @@ fn calculate(
     reply: &mut Reply<'_>,
     operation: Arithmetic,
     event: &'static str,
-) -> Outcome {
+) -> Handled {
     let path = PathArgument::at(args, 2)?;
     let operand = Parsed::new(text(args, 3)?).map_err(ErrorReply::json_operand);
     let operand = operand.and_then(|operand| match operand.value().content() {
         Content::Number(number) => Ok(number),
         _ => Err(ErrorReply::JSON_BAD_OPERAND),
     });
-    access::update(shard, args, reply, event, |editor, reply| {
-        let outcomes = match operand {
+    access::update(shard, args, reply, event, move |editor, reply| {
+        let outcomes = match operand.clone() {
             Ok(operand) => editor.calculate(path.get()?, operation, operand)?,
             Err(error) => editor
                 .unless_any(path.get()?, |value| value.is_number())?
@@ -149,9 +152,9 @@ fn array_text(numbers: &[Option<Number>]) -> SmallVec<[u8; 32]> {
     text
 }
 
-fn toggle(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn toggle(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let path = PathArgument::at(args, 2)?;
-    access::update(shard, args, reply, "json.toggle", |editor, reply| {
+    access::update(shard, args, reply, "json.toggle", move |editor, reply| {
         let outcomes = editor.toggle(path.get()?)?;
         if path.is_legacy {
             let value = outcomes.last().ok_or(ErrorReply::JSON_NO_BOOL)?;
@@ -165,24 +168,30 @@ fn toggle(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome 
     })
 }
 
-fn strappend(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn strappend(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let (path, source) = match args.len() {
         3 => (PathArgument::new("."), text(args, 2)?),
         _ => (PathArgument::at(args, 2)?, text(args, 3)?),
     };
     let suffix = Parsed::new(source).map_err(ErrorReply::json_operand);
-    let suffix = match suffix.as_ref().map(|suffix| suffix.value().content()) {
-        Ok(Content::String(suffix)) => Ok(suffix),
-        Ok(_) => Err(ErrorReply::JSON_EXPECTED_STRING),
-        Err(error) => Err(error.clone()),
-    };
-    access::update(shard, args, reply, "json.strappend", |editor, reply| {
-        let outcomes = match suffix {
-            Ok(suffix) => editor.append_string(path.get()?, suffix)?,
-            Err(error) => editor
-                .unless_any(path.get()?, |value| value.is_string())?
-                .ok_or(error)?,
-        };
-        output::lengths(reply, &outcomes, path.is_legacy, ErrorReply::JSON_NO_STRING)
-    })
+    access::update(
+        shard,
+        args,
+        reply,
+        "json.strappend",
+        move |editor, reply| {
+            let suffix = match suffix.as_ref().map(|suffix| suffix.value().content()) {
+                Ok(Content::String(suffix)) => Ok(suffix),
+                Ok(_) => Err(ErrorReply::JSON_EXPECTED_STRING),
+                Err(error) => Err(error.clone()),
+            };
+            let outcomes = match suffix {
+                Ok(suffix) => editor.append_string(path.get()?, suffix)?,
+                Err(error) => editor
+                    .unless_any(path.get()?, |value| value.is_string())?
+                    .ok_or(error)?,
+            };
+            output::lengths(reply, &outcomes, path.is_legacy, ErrorReply::JSON_NO_STRING)
+        },
+    )
 }

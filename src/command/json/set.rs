@@ -7,11 +7,12 @@ use super::access::{
     wrong_arity,
 };
 use crate::command::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
 use crate::keyspace::Downcast;
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
+use crate::shard::job::{Handled, long};
 use crate::shard::{Class, Shard, Shards};
 use crate::structures::entry::NewValue;
 use crate::structures::json::{Condition, Document, Parsed, Path, Precision};
@@ -28,6 +29,7 @@ const FORMAT: Argument = Argument::one_of(
 
 pub(super) const SET: Command = Command {
     name: "JSON.SET",
+    behavior: Behavior::LongWriteByPath,
     arity: Arity::AtLeast(4),
     flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::QUICK_IF_SMALL),
     acl: Acl::JSON,
@@ -61,7 +63,7 @@ pub(super) const SET: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Shard(set),
+    run: Run::Shard(long!(set)),
     ..Command::PLAIN
 };
 
@@ -85,6 +87,7 @@ pub(super) const MSET: Command = Command {
 
 pub(super) const MERGE: Command = Command {
     name: "JSON.MERGE",
+    behavior: Behavior::LongWriteByPath,
     arity: Arity::AtLeast(4),
     flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::QUICK_IF_SMALL),
     acl: Acl::JSON,
@@ -97,12 +100,13 @@ pub(super) const MERGE: Command = Command {
         arguments: &[KEY, PATH, VALUE, FORMAT],
         ..Docs::PLAIN
     },
-    run: Run::Shard(merge),
+    run: Run::Shard(long!(merge)),
     ..Command::PLAIN
 };
 
 pub(super) const DEL: Command = Command {
     name: "JSON.DEL",
+    behavior: Behavior::LongWriteByPath,
     arity: Arity::AtLeast(2),
     flags: Flags::WRITE.and(Flags::QUICK_IF_SMALL),
     acl: Acl::JSON,
@@ -115,7 +119,7 @@ pub(super) const DEL: Command = Command {
         arguments: &[KEY, PATH.optional()],
         ..Docs::PLAIN
     },
-    run: Run::Shard(del),
+    run: Run::Shard(long!(del)),
     ..Command::PLAIN
 };
 
@@ -125,11 +129,13 @@ pub(super) const FORGET: Command = Command {
         summary: "Deletes the values at a path, like JSON.DEL.",
         ..DEL.docs
     },
+    run: Run::Shard(long!(del)),
     ..DEL
 };
 
 pub(super) const CLEAR: Command = Command {
     name: "JSON.CLEAR",
+    behavior: Behavior::LongWriteByPath,
     arity: Arity::AtLeast(2),
     flags: Flags::WRITE.and(Flags::QUICK_IF_SMALL),
     acl: Acl::JSON,
@@ -142,27 +148,33 @@ pub(super) const CLEAR: Command = Command {
         arguments: &[KEY, PATH.optional()],
         ..Docs::PLAIN
     },
-    run: Run::Shard(clear),
+    run: Run::Shard(long!(clear)),
     ..Command::PLAIN
 };
 
-fn set(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn set(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let (key, path, source) = (args.key(1), PathArgument::at(args, 2)?, text(args, 3)?);
     let (condition, precision) = set_options(args)?;
     let value = parse_value(shard, args, &key, source, precision)?;
-    let is_stored = if path.is_root() && condition != Condition::IfPresent {
-        set_root(shard, args, &key, &value, condition, "json.set")?
-    } else {
-        let updated = access::try_update(shard, args, &key, "json.set", |editor| {
-            Ok(editor.set(path.get()?, &value, condition)?)
-        })?;
-        match updated {
-            Some(((), is_changed)) => is_changed,
-            None if condition == Condition::IfPresent => false,
-            None => return Err(ErrorReply::JSON_NOT_AT_ROOT),
-        }
-    };
-    ok_if(is_stored, reply)
+    if path.is_root() && condition != Condition::IfPresent {
+        return ok_if(
+            set_root(shard, args, &key, &value, condition, "json.set")?,
+            reply,
+        )
+        .map(|()| None);
+    }
+    access::try_update(
+        shard,
+        args,
+        reply,
+        "json.set",
+        move |editor, _| Ok(editor.set(path.get()?, &value, condition)?),
+        move |_, _, reply, updated| match updated {
+            Some(((), is_changed)) => ok_if(is_changed, reply),
+            None if condition == Condition::IfPresent => ok_if(false, reply),
+            None => Err(ErrorReply::JSON_NOT_AT_ROOT),
+        },
+    )
 }
 
 fn set_options(args: &Args<'_>) -> Result<(Condition, Option<Precision>), ErrorReply> {
@@ -286,17 +298,19 @@ fn mset(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outc
         }
         writes.push((key, plan.map(|(_, plan)| plan), value));
     }
-    let args = &mut { *args };
-    args.caller.waits = false; // no triplet can start again after another has been written
     for (key, plan, value) in &writes {
         let shard = shards.of(key);
         let written = match plan {
             None => set_root(shard, args, key, value, Condition::Always, "json.mset").map(drop),
-            Some(plan) => access::try_update(shard, args, key, "json.mset", |editor| {
-                editor.set_planned(plan, value);
+            Some(plan) => {
+                let limits = access::limits(shard);
+                let document = shard
+                    .write_as::<Document>(&args.caller, key)?
+                    .expect("the plan is for this document");
+                let updated = document.update(limits, |editor| editor.set_planned(plan, value));
+                access::finish(shard, args, key, "json.mset", updated);
                 Ok(())
-            })
-            .map(drop),
+            }
         };
         debug_assert!(written.is_ok(), "each triplet has been checked");
     }
@@ -305,28 +319,32 @@ fn mset(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outc
     Ok(())
 }
 
-fn merge(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn merge(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let (key, path, source) = (args.key(1), PathArgument::at(args, 2)?, text(args, 3)?);
     (4..args.len())
         .step_by(2)
         .try_for_each(|at| check_format(args, at))?;
     let patch = parse_value(shard, args, &key, source, None)?;
-    let updated = access::try_update(shard, args, &key, "json.merge", |editor| {
-        Ok(editor.merge(path.get()?, &patch)?)
-    })?;
-    let is_stored = match updated {
-        Some(((), is_changed)) => is_changed,
-        None if path.is_root() => {
-            set_root(shard, args, &key, &patch, Condition::Always, "json.merge")?
-        }
-        None => return Err(ErrorReply::JSON_NOT_AT_ROOT),
-    };
-    ok_if(is_stored, reply)
+    if path.is_root() && access::peek(shard, args, &key)?.is_none() {
+        return ok_if(
+            set_root(shard, args, &key, &patch, Condition::Always, "json.merge")?,
+            reply,
+        )
+        .map(|()| None);
+    }
+    access::try_update(
+        shard,
+        args,
+        reply,
+        "json.merge",
+        move |editor, _| Ok(editor.merge(path.get()?, &patch)?),
+        |_, _, reply, updated| ok_if(updated.ok_or(ErrorReply::JSON_NOT_AT_ROOT)?.1, reply),
+    )
 }
 
 /// Also deletes the key if the root's last child is removed, unless the write comes from a server that keeps it. Either
 /// outcome is propagated as a command that means the same to every server.
-fn del(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn del(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let (key, path) = (args.key(1), PathArgument::optional(args, 2)?);
     if path.is_root() {
         let exists = access::peek(shard, args, &key)?.is_some() && shard.delete(args.db(), &key);
@@ -334,29 +352,36 @@ fn del(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
             shard.changed(args.db(), &key, Class::Module, "json.del");
         }
         reply.count(exists.into());
-        return Ok(());
+        return Ok(None);
     }
-    let updated = access::try_update(shard, args, &key, "json.del", |editor| {
-        Ok((editor.delete(path.get()?)?, editor.root().is_empty()))
-    })?;
-    if let Some(((_, true), true)) = updated {
-        if shard.replaying && shard.snapshots.is_from_redis_7.load(Relaxed) {
-            shard.effects.record(args.db(), &[b"JSON.CLEAR", key.bytes]);
-        } else {
-            shard.delete(args.db(), &key);
-            shard.effects.record(args.db(), &[b"JSON.DEL", key.bytes]);
-        }
-    }
-    reply.count(updated.map_or(0, |((deleted, _), _)| deleted));
-    Ok(())
+    access::try_update(
+        shard,
+        args,
+        reply,
+        "json.del",
+        move |editor, _| Ok((editor.delete(path.get()?)?, editor.root().is_empty())),
+        |shard, args, reply, updated| {
+            let key = args.key(1);
+            if let Some(((_, true), true)) = updated {
+                if shard.replaying && shard.snapshots.is_from_redis_7.load(Relaxed) {
+                    shard.effects.record(args.db(), &[b"JSON.CLEAR", key.bytes]);
+                } else {
+                    shard.delete(args.db(), &key);
+                    shard.effects.record(args.db(), &[b"JSON.DEL", key.bytes]);
+                }
+            }
+            reply.count(updated.map_or(0, |((deleted, _), _)| deleted));
+            Ok(())
+        },
+    )
 }
 
-fn clear(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn clear(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     if args.len() > 3 {
         return Err(wrong_arity(args));
     }
     let path = PathArgument::lenient(args, 2);
-    access::update(shard, args, reply, "json.clear", |editor, reply| {
+    access::update(shard, args, reply, "json.clear", move |editor, reply| {
         let cleared = editor.clear(path.get()?)?;
         reply.count(cleared);
         Ok(())

@@ -15,9 +15,7 @@ use crate::structures::quicklist::End;
 use super::super::parse;
 use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::super::wait::{TAKES, TIMEOUT_HISTORY, take_or_wait};
-use super::ends::{
-    end_word, lmpop_arguments, lmpop_from, move_element, pop_command, popped, prepare_pop,
-};
+use super::ends::{end_word, lmpop_arguments, lmpop_from, move_element, pop_command, popped};
 use super::fill;
 
 pub(super) const ENDS: &[Argument] = &[
@@ -79,29 +77,21 @@ fn pop(
     let last = args.len() - 1;
     let until = parse::timeout_seconds(args, last, shards.any().steady_ms)?;
     let wait = (Awaits::List, until);
-    take_or_wait::<List, _>(
-        shards,
-        args,
-        1..last,
-        wait,
-        reply,
-        |_, _| Ok(()),
-        |shard, key, (), reply| {
-            let fill = fill(shard);
-            reply.array(2);
-            reply.bulk(key.bytes);
-            let list = shard
-                .write_as::<List>(&args.caller.again(), key)?
-                .ok_or(ErrorReply::NO_SUCH_KEY)?;
-            list.pop(end, fill, |item| reply.bulk_item(item))
-                .expect("a list without elements has no key");
-            let empty = list.is_empty();
-            popped(shard, args, key, end, 1, empty);
-            let parts = [pop_command(end), key.bytes];
-            shard.effects.record(args.db(), &parts);
-            Ok(())
-        },
-    )
+    take_or_wait::<List>(shards, args, 1..last, wait, reply, |shard, key, reply| {
+        let fill = fill(shard);
+        reply.array(2);
+        reply.bulk(key.bytes);
+        let list = shard
+            .write_as::<List>(&args.caller.again(), key)?
+            .ok_or(ErrorReply::NO_SUCH_KEY)?;
+        list.pop(end, fill, |item| reply.bulk_item(item))
+            .expect("a list without elements has no key");
+        let empty = list.is_empty();
+        popped(shard, args, key, end, 1, empty);
+        let parts = [pop_command(end), key.bytes];
+        shard.effects.record(args.db(), &parts);
+        Ok(())
+    })
 }
 
 pub(super) const BLMPOP: Command = Command {
@@ -136,15 +126,9 @@ fn blmpop(
     let (keys, end, count) = lmpop_arguments(args, 2)?;
     let until = parse::timeout_seconds(args, 1, shards.any().steady_ms)?;
     let wait = (Awaits::List, until);
-    take_or_wait::<List, _>(
-        shards,
-        args,
-        keys,
-        wait,
-        reply,
-        |shard, key| prepare_pop(shard, args, key, end, count),
-        |shard, key, elements, reply| lmpop_from(shard, args, key, end, count, elements, reply),
-    )
+    take_or_wait::<List>(shards, args, keys, wait, reply, |shard, key, reply| {
+        lmpop_from(shard, args, key, end, count, reply)
+    })
 }
 
 pub(super) const BLMOVE: Command = Command {

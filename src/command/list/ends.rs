@@ -5,7 +5,6 @@ use std::ops::Range;
 use crate::base::number::format_u64;
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::offload::{self, PreparedReply};
 use crate::shard::{Class, Shard, Shards};
 use crate::structures::list::List;
 use crate::structures::quicklist::End;
@@ -232,12 +231,11 @@ fn pop(
     let (key, fill) = (args.key(1), fill(shard));
     if args.len() == 3 {
         let count = parse::at_least(args, 2, 0, ErrorReply::NOT_POSITIVE)?;
-        let elements = prepare_pop(shard, args, &key, end, count)?;
         match shard.write_as::<List>(&args.caller, &key)? {
             None => reply.null_array(),
             Some(_) if count == 0 => reply.array(0),
             Some(_) => {
-                pop_many(shard, args, &key, end, count, elements, reply)?;
+                pop_many(shard, args, &key, end, count, reply)?;
             }
         }
         return Ok(());
@@ -253,32 +251,6 @@ fn pop(
     Ok(())
 }
 
-/// Lets a worker write the elements of a long pop. Removing them is quick, because whole nodes are freed lazily.
-pub(super) fn prepare_pop(
-    shard: &Shard,
-    args: &Args<'_>,
-    key: &Key<'_>,
-    end: End,
-    count: u64,
-) -> Result<Option<PreparedReply>, ErrorReply> {
-    let Some(list) = offload::source::<List>(shard, args, key, count as usize) else {
-        return Ok(None);
-    };
-    let count = list.len().min(count as usize);
-    offload::prepare_on_worker(args, count, || {
-        Some(PreparedReply::new(args, |reply| {
-            write_end(list, end, count, reply)
-        }))
-    })
-}
-
-/// Writes `count` elements from one end as an array.
-fn write_end(list: &List, end: End, count: usize, reply: &mut Reply<'_>) {
-    let from = if end == End::Head { 0 } else { list.len() - 1 };
-    reply.array(count);
-    list.for_each(from, end.opposite(), count, |item| reply.bulk_item(item));
-}
-
 /// Takes up to `count` elements off a list that is there and replies them as an array. Returns how many.
 pub(super) fn pop_many(
     shard: &mut Shard,
@@ -286,7 +258,6 @@ pub(super) fn pop_many(
     key: &Key<'_>,
     end: End,
     count: u64,
-    elements: Option<PreparedReply>,
     reply: &mut Reply<'_>,
 ) -> Result<usize, ErrorReply> {
     let fill = fill(shard);
@@ -295,15 +266,12 @@ pub(super) fn pop_many(
         .ok_or(ErrorReply::NO_SUCH_KEY)?;
     let len = list.len();
     let count = usize::try_from(count).unwrap_or(usize::MAX).min(len);
-    if elements.is_none() {
-        write_end(list, end, count, reply);
-    }
+    let from = if end == End::Head { 0 } else { len - 1 };
+    reply.array(count);
+    list.for_each(from, end.opposite(), count, |item| reply.bulk_item(item));
     let first = if end == End::Head { 0 } else { len - count };
     let remains = list.remove_range(first, count, fill);
     shard.discard_nodes(remains);
-    if let Some(elements) = elements {
-        elements.append_to(shard, args, reply);
-    }
     popped(shard, args, key, end, count, count == len);
     Ok(count)
 }
@@ -497,9 +465,8 @@ fn lmpop(
     let (keys, end, count) = lmpop_arguments(args, 1)?;
     for key in keys.map(|index| args.key(index)) {
         let shard = shards.of(&key);
-        let elements = prepare_pop(shard, args, &key, end, count)?;
         if shard.write_as::<List>(&args.caller, &key)?.is_some() {
-            return lmpop_from(shard, args, &key, end, count, elements, reply);
+            return lmpop_from(shard, args, &key, end, count, reply);
         }
     }
     reply.null_array();
@@ -535,12 +502,11 @@ pub(super) fn lmpop_from(
     key: &Key<'_>,
     end: End,
     count: u64,
-    elements: Option<PreparedReply>,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     reply.array(2);
     reply.bulk(key.bytes);
-    let taken = pop_many(shard, args, key, end, count, elements, reply)?;
+    let taken = pop_many(shard, args, key, end, count, reply)?;
     let taken = format_u64(taken as u64);
     let parts = [pop_command(end), key.bytes, taken.as_bytes()];
     shard.effects.record(args.db(), &parts);

@@ -3,9 +3,10 @@
 use std::ops::ControlFlow;
 
 use crate::config::CompatVersion;
-use crate::resp::request::{Args, Key};
+use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{BatchLimit, Class, Elements, Shard, offload};
+use crate::shard::job::{self, Handled, long};
+use crate::shard::{Class, Shard};
 use crate::structures::list::List;
 use crate::structures::quicklist::End;
 
@@ -67,52 +68,32 @@ pub(super) const LRANGE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Shard(lrange),
+    run: Run::Shard(long!(lrange)),
     ..Command::PLAIN
 };
 
-fn lrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn lrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let (start, stop) = (parse::integer(args, 2)?, parse::integer(args, 3)?);
     let list = shard.read_as::<List>(&args.caller, &args.key(1))?;
     let range = list.and_then(|list| Some((list, between(start, stop, list.len())?)));
     let Some((list, (start, stop))) = range else {
         reply.array(0);
-        return Ok(());
+        return Ok(None);
     };
-    let mut stretch = Stretch {
-        at: start,
-        left: stop - start + 1,
-    };
-    reply.array(stretch.left);
-    let batch_limit = BatchLimit::of(&args.caller, reply);
-    if !stretch.write(list, reply, batch_limit) {
-        shard.unfinished_reply = Some(Box::new(stretch));
-    }
-    Ok(())
-}
-
-/// Elements that a reply still lacks, from an index on.
-struct Stretch {
-    at: usize,
-    left: usize,
-}
-
-impl Elements for Stretch {
-    type Of = List;
-
-    fn write(&mut self, list: &List, reply: &mut Reply<'_>, batch_limit: BatchLimit) -> bool {
-        let from = self.at;
-        list.visit(from, End::Tail, self.left, |item| {
-            reply.bulk_item(item);
-            self.at += 1;
-            match batch_limit.is_reached(reply) {
-                true => ControlFlow::Break(()),
-                false => ControlFlow::Continue(()),
-            }
-        });
-        self.left -= self.at - from;
-        self.left == 0
-    }
+    let count = stop - start + 1;
+    reply.array(count);
+    job::scan(list, args, reply, move |list, _, reply, limit| {
+        if limit.allows(count) {
+            list.visit(start, End::Tail, count, |item| {
+                reply.bulk_item(item);
+                match limit.allows_more(reply) {
+                    true => ControlFlow::Continue(()),
+                    false => ControlFlow::Break(()),
+                }
+            });
+        }
+        Ok(())
+    })
 }
 
 pub(super) const LINDEX: Command = Command {
@@ -218,26 +199,13 @@ fn lrem(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
     {
         return Err(ErrorReply::out_of_range(-i64::MAX, i64::MAX));
     }
-    let matches = Matches::prepare(shard, args, &key, count)?;
     let Some(list) = shard.write_as::<List>(&args.caller, &key)? else {
         reply.integer(0);
         return Ok(());
     };
-    let (len, mut copy) = (list.len(), None);
-    match matches {
-        None => _ = list.remove_matching(args.get(3), count, fill),
-        Some(Matches::At(indexes)) => {
-            for index in indexes {
-                list.remove_range(index, 1, fill);
-            }
-        }
-        Some(Matches::RemovedFrom(rest)) => copy = Some(rest),
-    }
-    let left = copy.as_ref().unwrap_or(list).len();
-    let (removed, empty) = (len - left, left == 0);
-    if let Some(copy) = copy.filter(|_| !empty) {
-        shard.put_changed_copy(&args.caller, &key, copy);
-    }
+    let len = list.len();
+    list.remove_matching(args.get(3), count, fill);
+    let (removed, empty) = (len - list.len(), list.is_empty());
     if removed > 0 {
         shard.changed_by(args.db(), &key, Class::List, "lrem", removed as u64);
     }
@@ -246,66 +214,6 @@ fn lrem(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
     }
     reply.count(removed);
     Ok(())
-}
-
-/// What a worker has found for LREM.
-enum Matches {
-    /// A few, at these indexes in descending order.
-    At(Vec<usize>),
-    /// Many. This is the list without them.
-    RemovedFrom(List),
-}
-
-impl Matches {
-    /// The most that are removed one by one, each with a seek.
-    const FEW: usize = 16;
-
-    /// Lets a worker search a long list, unless `count` matches are near the end at which LREM begins.
-    fn prepare(
-        shard: &Shard,
-        args: &Args<'_>,
-        key: &Key<'_>,
-        count: i64,
-    ) -> Result<Option<Matches>, ErrorReply> {
-        const NEAR: usize = offload::LONG_ELEMENTS * COMPARISONS_PER_ELEMENT;
-        let list = offload::source::<List>(shard, args, key, usize::MAX);
-        let Some(list) = list.filter(|it| it.len() > 2 * NEAR) else {
-            return Ok(None);
-        };
-        let (element, from) = (args.get(3), if count < 0 { End::Tail } else { End::Head });
-        let wanted = if count == 0 {
-            usize::MAX
-        } else {
-            count.unsigned_abs() as usize
-        };
-        let find = |compared, most| {
-            let mut indexes = Vec::new();
-            list.positions(element, from, compared, |index| {
-                indexes.push(index);
-                if indexes.len() < most {
-                    ControlFlow::Continue(())
-                } else {
-                    ControlFlow::Break(())
-                }
-            });
-            indexes
-        };
-        if args.caller.waits && wanted <= NEAR && find(NEAR, wanted).len() == wanted {
-            return Ok(None);
-        }
-        offload::prepare_on_worker(args, list.len(), || {
-            let mut indexes = find(0, wanted.min(Self::FEW + 1));
-            if indexes.len() <= Self::FEW {
-                if from == End::Head {
-                    indexes.reverse();
-                }
-                return Some(Matches::At(indexes));
-            }
-            let mut copy = offload::may_replace(shard, list).then(|| list.clone())?;
-            copy.remove_matching(element, count, fill(shard));
-            Some(Matches::RemovedFrom(copy))
-        })
-    }
 }
 
 pub(super) const LTRIM: Command = Command {
@@ -426,11 +334,11 @@ pub(super) const LPOS: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Shard(lpos),
+    run: Run::Shard(long!(lpos)),
     ..Command::PLAIN
 };
 
-fn lpos(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn lpos(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let (mut rank, mut count, mut compared) = (1, None, 0);
     let mut at = 3;
     while at < args.len() {
@@ -457,20 +365,28 @@ fn lpos(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
         at += 2;
     }
     let list = shard.read_as::<List>(&args.caller, &args.key(1))?;
-    let from = if rank < 0 { End::Tail } else { End::Head };
-    let (mut skipped, compared) = (rank.unsigned_abs() as usize - 1, compared as usize);
-    let header = count.map(|_| reply.deferred());
-    let mut shown = 0;
-    if let Some(list) = list {
-        let limit = offload::search_limit(args)
-            .saturating_mul(COMPARISONS_PER_ELEMENT)
-            .min(list.len());
+    let Some(list) = list else {
+        match count {
+            Some(_) => reply.array(0),
+            None => reply.null(),
+        }
+        return Ok(None);
+    };
+    job::scan(list, args, reply, move |list, args, reply, limit| {
+        let from = if rank < 0 { End::Tail } else { End::Head };
+        let (mut skipped, compared) = (rank.unsigned_abs() as usize - 1, compared as usize);
+        let header = count.map(|_| reply.deferred());
+        let mut shown = 0;
         let compared = if compared == 0 {
-            limit
+            list.len()
         } else {
-            compared.min(limit)
+            compared.min(list.len())
         };
-        list.positions(args.get(2), from, compared, |index| {
+        let most = limit
+            .elements()
+            .saturating_mul(COMPARISONS_PER_ELEMENT)
+            .clamp(1, compared);
+        list.positions(args.get(2), from, most, |index| {
             if skipped > 0 {
                 skipped -= 1;
                 return ControlFlow::Continue(());
@@ -483,14 +399,16 @@ fn lpos(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
                 false => ControlFlow::Continue(()),
             }
         });
-        if shown == 0 || shown != count.unwrap_or(1) as usize {
-            offload::read(args, compared / COMPARISONS_PER_ELEMENT)?;
+        if (shown == 0 || shown != count.unwrap_or(1) as usize)
+            && !limit.allows(compared / COMPARISONS_PER_ELEMENT)
+        {
+            return Ok(());
         }
-    }
-    match header {
-        Some(header) => reply.array_at(header, shown),
-        None if shown == 0 => reply.null(),
-        None => {}
-    }
-    Ok(())
+        match header {
+            Some(header) => reply.array_at(header, shown),
+            None if shown == 0 => reply.null(),
+            None => {}
+        }
+        Ok(())
+    })
 }

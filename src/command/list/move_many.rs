@@ -9,7 +9,6 @@ use crate::command::parse;
 use crate::command::spec::{Argument, Arity, Command, Docs, Flags, Run};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::offload::{self, PreparedReply};
 use crate::shard::{Class, Shards};
 use crate::structures::list::List;
 use crate::structures::listpack::TextBuffer;
@@ -99,9 +98,6 @@ fn blmovem(
     Ok(())
 }
 
-/// Copying this many elements with their nodes takes about as long as pushing one.
-const COPIED_PER_PUSHED: usize = 16;
-
 /// The elements of a move, in the order in which they are pushed.
 #[derive(Default)]
 struct Elements {
@@ -159,7 +155,6 @@ impl Move {
         reply: &mut Reply<'_>,
     ) -> Result<bool, ErrorReply> {
         let (source, destination) = (args.key(1), args.key(2));
-        let prepared = self.prepare(shards, args)?;
         let list = shards.of(&source).write_as::<List>(&args.caller, &source)?;
         let len = list.map_or(0, |list| list.len());
         if len == 0 || self.is_exact && len < self.count {
@@ -172,16 +167,11 @@ impl Move {
         if !shards.claim() {
             return Ok(true);
         }
-        if let Some((elements, copy, prepared)) = prepared {
-            self.transfer(shards, args, &elements, Some(copy))?;
-            prepared.append_to(shards.any(), args, reply);
-        } else {
-            let list = shards
-                .of(&source)
-                .write_as::<List>(&args.caller.again(), &source)?;
-            let elements = self.read(list.ok_or(ErrorReply::NO_SUCH_KEY)?, reply);
-            self.transfer(shards, args, &elements, None)?;
-        }
+        let list = shards
+            .of(&source)
+            .write_as::<List>(&args.caller.again(), &source)?;
+        let elements = self.read(list.ok_or(ErrorReply::NO_SUCH_KEY)?, reply);
+        self.transfer(shards, args, &elements)?;
         Ok(true)
     }
 
@@ -211,44 +201,12 @@ impl Move {
         elements
     }
 
-    /// For a long move between two keys, lets a worker write the reply and push to a copy of the destination.
-    fn prepare(
-        &self,
-        shards: &Shards<'_>,
-        args: &Args<'_>,
-    ) -> Result<Option<(Elements, List, PreparedReply)>, ErrorReply> {
-        let [source, destination] = [1, 2].map(|at| {
-            let key = args.key(at);
-            offload::source::<List>(shards.at(&key), args, &key, self.count)
-        });
-        let Some(source) = source.filter(|it| !self.is_exact || it.len() >= self.count) else {
-            return Ok(None);
-        };
-        let (count, shard) = (self.count.min(source.len()), shards.at(&args.key(2)));
-        if args.get(1) == args.get(2)
-            || destination.is_some_and(|it| it.len() / COPIED_PER_PUSHED > count)
-        {
-            return Ok(None);
-        }
-        offload::prepare_on_worker(args, count, || {
-            let mut copy = match destination {
-                Some(list) => offload::may_replace(shard, list).then(|| list.clone())?,
-                None => List::new(),
-            };
-            let mut elements = Elements::default();
-            let reply = PreparedReply::new(args, |reply| elements = self.read(source, reply));
-            copy.push_all(self.to, elements.iter(), fill(shard));
-            Some((elements, copy, reply))
-        })
-    }
-
-    /// Moves the elements. `copy` is the destination with them, if a worker has built that.
+    /// Moves the elements.
     fn transfer(
         &self,
         shards: &mut Shards<'_>,
         args: &Args<'_>,
         elements: &Elements,
-        copy: Option<List>,
     ) -> Result<(), ErrorReply> {
         let (source, destination, count) = (args.key(1), args.key(2), elements.spans.len());
         let (caller, db, fill) = (args.caller.again(), args.db(), fill(shards.any()));
@@ -263,14 +221,9 @@ impl Move {
         let (is_drained, is_same) = (list.is_empty(), source.bytes == destination.bytes);
         shards.of(&source).discard_nodes(removed);
         let shard = shards.of(&destination);
-        match copy {
-            Some(copy) => shard.put_changed_copy(&caller, &destination, copy),
-            None => shard.create_as(&caller, &destination, List::new)?.push_all(
-                self.to,
-                elements.iter(),
-                fill,
-            ),
-        }
+        shard
+            .create_as(&caller, &destination, List::new)?
+            .push_all(self.to, elements.iter(), fill);
         shard.changed_by(
             db,
             &destination,

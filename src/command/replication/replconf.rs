@@ -6,7 +6,7 @@
 use crate::base::number::parse_i64;
 use crate::base::words;
 use crate::command::client::{Context, Step};
-use crate::command::spec::{Acl, Arity, Command, Docs, Flags, Group, Run};
+use crate::command::spec::{Acl, Arity, Behavior, Command, Docs, Flags, Group, Run};
 use crate::replication::{Filter, KeyCount, PeerFacts, handshake};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
@@ -23,6 +23,7 @@ const ADDRESS_MAX: usize = 256;
 
 pub(super) const REPLCONF: Command = Command {
     name: "REPLCONF",
+    behavior: Behavior::ConfiguresReplication,
     arity: Arity::AtLeast(1),
     flags: Flags::ADMIN_ANYTIME
         .and(Flags::ALLOW_BUSY)

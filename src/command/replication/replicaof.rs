@@ -2,7 +2,7 @@
 
 use crate::base::number::parse_i64;
 use crate::command::client::{Context, Step};
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use crate::command::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
 use crate::mesh::control_message::ControlAsk;
 use crate::mesh::message::{Ask, CoreAnswer};
 use crate::resp::request::Args;
@@ -24,6 +24,7 @@ const ARGUMENTS: &[Argument] = &[Argument::one_of(
 
 pub(super) const REPLICAOF: Command = Command {
     name: "REPLICAOF",
+    behavior: Behavior::ChangesRole,
     arity: Arity::Exactly(3),
     flags: Flags::ADMIN
         .and(Flags::NOSCRIPT)

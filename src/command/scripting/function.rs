@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::base::glob;
 use crate::command::client::{Context, Step};
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use crate::command::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
 use crate::persistence::rdb::{PayloadError, What, dump_functions, portable, restore_functions};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
@@ -165,6 +165,7 @@ pub(super) const FUNCTION: Command = Command {
         },
         Command {
             name: "RESTORE",
+            behavior: Behavior::RestoresFunctions,
             arity: Arity::AtLeast(3),
             flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::NOSCRIPT),
             acl: Acl::SCRIPTING,
@@ -215,6 +216,7 @@ pub(super) const FUNCTION: Command = Command {
             ..Command::PLAIN
         },
     ],
+    ..Command::PLAIN
 };
 
 fn error(text: impl AsRef<[u8]>) -> ErrorReply {

@@ -156,6 +156,7 @@ pub(super) const SCRIPT: Command = Command {
             ..Command::PLAIN
         },
     ],
+    ..Command::PLAIN
 };
 
 fn script_debug(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {

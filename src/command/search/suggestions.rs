@@ -6,14 +6,15 @@ use crate::command::spec::{Access, Argument, Arity, Command, Flags, KeySpec, Run
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::search::arguments::Arguments;
-use crate::shard::{BatchLimit, Elements, Shard};
+use crate::shard::Shard;
+use crate::shard::job::{Handled, Job, long};
 use crate::structures::suggestions::{Completion, Suggestion, Suggestions, TEXT_BYTES_MAX};
 
 const KEY: Argument = Argument::key("key");
 const TEXT: Argument = Argument::string("string");
 const RESULTS_DEFAULT: usize = 5;
-/// The steps of a search between other requests.
-const BATCH_STEPS: usize = 1000;
+/// The steps of a search after which a worker continues it.
+const INLINE_STEPS: usize = 1000;
 
 pub(super) const ADD: Command = Command {
     keys: &[KeySpec::one(1, Access::RW.and(Access::UPDATE))],
@@ -43,7 +44,7 @@ pub(super) const GET: Command = Command {
         "FT.SUGGET",
         Arity::AtLeast(3),
         Flags::READONLY,
-        Run::Shard(get),
+        Run::Shard(long!(get)),
         docs(
             "1.0.0",
             "Usually O(M log N) for M results",
@@ -151,7 +152,7 @@ fn len(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), 
     Ok(())
 }
 
-fn get(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn get(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let (prefix, mut words) = (limited(args.get(2))?, Arguments::new(args, 3));
     let (mut is_fuzzy, mut with_scores, mut with_payloads, mut left) =
         (false, false, false, RESULTS_DEFAULT);
@@ -166,7 +167,7 @@ fn get(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), 
     }
     let Some(dictionary) = shard.read_as(&args.caller, &args.key(1))? else {
         reply.array(0);
-        return Ok(());
+        return Ok(None);
     };
     let search = Completion::new(dictionary, prefix, is_fuzzy);
     let mut rest = Completions {
@@ -176,14 +177,17 @@ fn get(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), 
         left,
         is_counted: false,
     };
-    let batch_limit = BatchLimit::of(&args.caller, reply);
-    while !rest.write(dictionary, reply, batch_limit) {
-        if args.caller.waits {
-            shard.unfinished_reply = Some(Box::new(rest));
-            break;
-        }
-    }
-    Ok(())
+    let steps = if args.caller.waits {
+        INLINE_STEPS
+    } else {
+        usize::MAX
+    };
+    Ok((!rest.advance(reply, steps)).then(|| {
+        Job::detached(move |reply| {
+            rest.advance(reply, usize::MAX);
+            Ok(())
+        })
+    }))
 }
 
 /// The unwritten part of the reply of FT.SUGGET.
@@ -196,6 +200,14 @@ struct Completions {
 }
 
 impl Completions {
+    /// Takes up to this many steps; true if the reply is complete.
+    fn advance(&mut self, reply: &mut Reply<'_>, steps: usize) -> bool {
+        (0..steps).any(|_| {
+            self.step(reply);
+            self.left == 0
+        })
+    }
+
     fn step(&mut self, reply: &mut Reply<'_>) -> Option<()> {
         if !self.is_counted {
             (self.left, self.is_counted) = (self.left.min(self.search.count_step()?), true);
@@ -214,19 +226,5 @@ impl Completions {
             Some(payload) => reply.bulk(payload),
             None => reply.null(),
         })
-    }
-}
-
-impl Elements for Completions {
-    type Of = Suggestions;
-
-    fn write(&mut self, _: &Suggestions, reply: &mut Reply<'_>, batch_limit: BatchLimit) -> bool {
-        for _ in 0..BATCH_STEPS {
-            self.step(reply);
-            if self.left == 0 || batch_limit.is_reached(reply) {
-                break;
-            }
-        }
-        self.left == 0
     }
 }

@@ -47,6 +47,7 @@ const fn subcommand(
         },
         run: Run::whole(plan),
         subcommands: &[],
+        ..Command::PLAIN
     }
 }
 
@@ -134,6 +135,7 @@ pub(super) const HOTKEYS: Command = Command {
             stop,
         ),
     ],
+    ..Command::PLAIN
 };
 
 fn help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -3,12 +3,13 @@
 use crate::base::number::parse_i64;
 use crate::command::client::{Context, Step};
 use crate::command::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
 use crate::observe::{MemoryFacts, STARTUP_BYTES, ratio};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, key_bytes, offload};
+use crate::shard::job::{self, Handled, long};
+use crate::shard::{Shard, key_bytes};
 
 use super::{Outcome, named_integer};
 
@@ -105,6 +106,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
     },
     Command {
         name: "USAGE",
+        behavior: Behavior::IgnoresValues,
         arity: Arity::AtLeast(3),
         flags: Flags::READONLY,
         acl: Acl::NONE,
@@ -120,16 +122,12 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
             ],
             ..Docs::PLAIN
         },
-        run: Run::Shard(memory_usage),
+        run: Run::Shard(long!(memory_usage)),
         ..Command::PLAIN
     },
 ];
 
-fn memory_usage(
-    shard: &mut Shard,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn memory_usage(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let mut samples = DEFAULT_SAMPLES;
     let mut at = 3;
     while at < args.len() {
@@ -144,17 +142,24 @@ fn memory_usage(
     }
     let Some(entry) = shard.peek(args.db(), &args.key(2)) else {
         reply.null();
-        return Ok(());
+        return Ok(None);
     };
-    if let Some(value) = entry
-        .boxed_in_memory()
-        .filter(|value| value.module().is_none())
-    {
-        let sampled = if samples == 0 { i64::MAX } else { samples };
-        offload::read(args, value.elements().min(sampled as usize))?;
-    }
-    reply.count(key_bytes(entry, samples as usize));
-    Ok(())
+    let value = entry.boxed_in_memory().filter(|it| it.module().is_none());
+    let sampled = if samples == 0 {
+        usize::MAX
+    } else {
+        samples as usize
+    };
+    job::read(
+        entry,
+        args,
+        reply,
+        value.map_or(0, |it| it.elements().min(sampled)),
+        move |entry, _, reply| {
+            reply.count(key_bytes(entry, samples as usize));
+            Ok(())
+        },
+    )
 }
 
 fn memory_stats(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {

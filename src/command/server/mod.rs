@@ -47,7 +47,7 @@ use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 
 use super::client::{Context, Step};
-use super::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use super::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
 
 pub(super) const COMMANDS: &[Command] = &[
     backup::BACKUP,
@@ -68,6 +68,7 @@ pub(super) const COMMANDS: &[Command] = &[
         },
         run: Run::Client(command::command),
         subcommands: command::SUBCOMMANDS,
+        ..Command::PLAIN
     },
     Command {
         name: "CONFIG",
@@ -85,6 +86,7 @@ pub(super) const COMMANDS: &[Command] = &[
         },
         run: Run::CONTAINER,
         subcommands: config::SUBCOMMANDS,
+        ..Command::PLAIN
     },
     Command {
         name: "INFO",
@@ -142,6 +144,7 @@ pub(super) const COMMANDS: &[Command] = &[
         },
         run: Run::CONTAINER,
         subcommands: memory::SUBCOMMANDS,
+        ..Command::PLAIN
     },
     Command {
         name: "MODULE",
@@ -159,6 +162,7 @@ pub(super) const COMMANDS: &[Command] = &[
         },
         run: Run::CONTAINER,
         subcommands: module::SUBCOMMANDS,
+        ..Command::PLAIN
     },
     Command {
         name: "COMMANDLOG",
@@ -176,6 +180,7 @@ pub(super) const COMMANDS: &[Command] = &[
         },
         run: Run::CONTAINER,
         subcommands: slowlog::COMMANDLOG_SUBCOMMANDS,
+        ..Command::PLAIN
     },
     Command {
         name: "SLOWLOG",
@@ -193,6 +198,7 @@ pub(super) const COMMANDS: &[Command] = &[
         },
         run: Run::CONTAINER,
         subcommands: slowlog::SUBCOMMANDS,
+        ..Command::PLAIN
     },
     Command {
         name: "LATENCY",
@@ -210,6 +216,7 @@ pub(super) const COMMANDS: &[Command] = &[
         },
         run: Run::CONTAINER,
         subcommands: latency::SUBCOMMANDS,
+        ..Command::PLAIN
     },
     Command {
         name: "MONITOR",
@@ -230,6 +237,7 @@ pub(super) const COMMANDS: &[Command] = &[
     },
     Command {
         name: "TIME",
+        behavior: Behavior::OnlyReplies,
         arity: Arity::Exactly(1),
         flags: Flags::LOADING
             .and(Flags::IN_FRAGMENT)
@@ -289,6 +297,7 @@ pub(super) const COMMANDS: &[Command] = &[
     snapshot::SAVE,
     Command {
         name: "DEBUG",
+        behavior: Behavior::InspectsData,
         arity: Arity::AtLeast(2),
         flags: Flags::ADMIN_ANYTIME.and(Flags::SYSTEM),
         acl: Acl::NONE,

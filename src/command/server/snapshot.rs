@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::command::client::{Context, PlanFn, Reload, Step};
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use crate::command::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
 use crate::mesh::control_message::ControlAsk;
 use crate::mesh::message::{Ask, CoreAnswer};
 use crate::persistence::Status;
@@ -22,6 +22,7 @@ use super::Outcome;
 
 pub(super) const SAVE: Command = Command {
     name: "SAVE",
+    behavior: Behavior::Saves,
     arity: Arity::Exactly(1),
     flags: Flags::ADMIN
         .and(Flags::NOSCRIPT)
@@ -43,6 +44,7 @@ pub(super) const SAVE: Command = Command {
 
 pub(super) const BGSAVE: Command = Command {
     name: "BGSAVE",
+    behavior: Behavior::Saves,
     arity: Arity::AtLeast(1),
     flags: Flags::ADMIN
         .and(Flags::NOSCRIPT)
@@ -66,6 +68,7 @@ pub(super) const BGSAVE: Command = Command {
 
 pub(super) const BGREWRITEAOF: Command = Command {
     name: "BGREWRITEAOF",
+    behavior: Behavior::Saves,
     arity: Arity::Exactly(1),
     flags: Flags::ADMIN
         .and(Flags::NOSCRIPT)

@@ -5,10 +5,11 @@
 
 use hashbrown::HashSet;
 
-use crate::keyspace::{Downcast, KeyEntry, Value};
-use crate::resp::request::{Args, Key};
+use crate::base::slot::shard_of;
+use crate::keyspace::Value;
+use crate::resp::request::{Args, Key, KeyHash};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::offload;
+use crate::shard::job::{self, Handled, Limit, Values, long};
 use crate::shard::{Class, Shards};
 use crate::structures::entry::NewValue;
 use crate::structures::item_map::ItemMap;
@@ -16,25 +17,28 @@ use crate::structures::listpack::Item;
 use crate::structures::set::{Set, SetLimits};
 
 use super::super::parse;
-use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
+use super::super::spec::{
+    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
+};
 use super::limits;
 use super::members::reply_all;
 
-/// The keys of a command, each with whether there is such a set.
-struct Sources<'a> {
-    keys: Vec<(Key<'a>, bool)>,
-    db: usize,
+/// The keys of a command.
+struct Sources {
+    /// The index of the first among the arguments, and the hashes of all.
+    from: usize,
+    keys: Vec<KeyHash>,
     /// The number of members of the smallest set, of the first, and of all.
     smallest: usize,
     first: usize,
     total: usize,
 }
 
-impl<'a> Sources<'a> {
+impl Sources {
     /// Looks up the keys from argument `from` to before `to`; the first of another type is an error.
     fn look_up(
         shards: &mut Shards<'_>,
-        args: &Args<'a>,
+        args: &Args<'_>,
         from: usize,
         to: usize,
     ) -> Result<Self, ErrorReply> {
@@ -44,11 +48,11 @@ impl<'a> Sources<'a> {
             let found = shards.of(&key).read_as::<Set>(&args.caller, &key)?;
             let len = found.map_or(0, Set::len);
             (smallest, first, total) = (smallest.min(len), first.or(Some(len)), total + len);
-            keys.push((key, found.is_some()));
+            keys.push(key.hashed());
         }
         Ok(Sources {
             keys,
-            db: args.db(),
+            from,
             smallest,
             first: first.unwrap_or(0),
             total,
@@ -56,20 +60,15 @@ impl<'a> Sources<'a> {
     }
 
     /// The sets in the order of their keys, nothing for those that are missing.
-    fn sets<'s>(&self, shards: &'s Shards<'_>) -> Vec<Option<&'s Set>> {
-        let set = |key: &Key<'_>| {
-            let entry = shards.at(key).keyspace.find(self.db, key);
-            entry.and_then(KeyEntry::boxed).and_then(Set::of)
-        };
-        self.keys
-            .iter()
-            .map(|(key, found)| if *found { set(key) } else { None })
+    fn sets<'s>(&self, values: &Values<'s, '_>, args: &Args<'_>) -> Vec<Option<&'s Set>> {
+        let keys = args.iter_from(self.from).zip(&self.keys);
+        keys.map(|(bytes, &KeyHash { hash, slot })| values.get(&Key { bytes, hash, slot }))
             .collect()
     }
 
     /// The sets that exist. Among many, a repeated one comes once, so that it does not multiply the work of a union.
-    fn present<'s>(&self, shards: &'s Shards<'_>) -> Vec<&'s Set> {
-        let mut sets: Vec<&Set> = self.sets(shards).into_iter().flatten().collect();
+    fn present<'s>(&self, values: &Values<'s, '_>, args: &Args<'_>) -> Vec<&'s Set> {
+        let mut sets: Vec<&Set> = self.sets(values, args).into_iter().flatten().collect();
         if sets.len() > FEW_SETS {
             let mut seen = HashSet::new();
             sets.retain(|set| seen.insert(std::ptr::from_ref(*set)));
@@ -78,14 +77,22 @@ impl<'a> Sources<'a> {
     }
 
     /// The first set and those of the others that exist, or nothing if the first is missing.
-    fn sets_to_subtract<'s>(&self, shards: &'s Shards<'_>) -> Option<(&'s Set, Vec<&'s Set>)> {
-        let mut sets = self.sets(shards).into_iter();
+    fn sets_to_subtract<'s>(
+        &self,
+        values: &Values<'s, '_>,
+        args: &Args<'_>,
+    ) -> Option<(&'s Set, Vec<&'s Set>)> {
+        let mut sets = self.sets(values, args).into_iter();
         Some((sets.next()??, sets.flatten().collect()))
     }
 
     /// All sets, the smallest first, or nothing if one is missing: then nothing is in all of them.
-    fn sets_to_intersect<'s>(&self, shards: &'s Shards<'_>) -> Option<Vec<&'s Set>> {
-        let mut sets: Vec<&Set> = self.sets(shards).into_iter().collect::<Option<_>>()?;
+    fn sets_to_intersect<'s>(
+        &self,
+        values: &Values<'s, '_>,
+        args: &Args<'_>,
+    ) -> Option<Vec<&'s Set>> {
+        let mut sets: Vec<&Set> = self.sets(values, args).into_iter().collect::<Option<_>>()?;
         sets.sort_by_key(|set| set.len());
         Some(sets)
     }
@@ -94,7 +101,7 @@ impl<'a> Sources<'a> {
     fn all_with(&self, shards: &Shards<'_>, key: &Key<'_>) -> bool {
         self.keys
             .iter()
-            .all(|(other, _)| shards.together(other, key))
+            .all(|other| shard_of(other.slot, shards.total()) == key.shard(shards.total()))
     }
 }
 
@@ -177,19 +184,19 @@ fn filter_integers(first: &Set, others: &[&Set], shared: bool) -> Option<Vec<i64
 
 /// An intersection or a difference ends when it has found or examined this many members.
 #[derive(Clone, Copy)]
-struct Limit {
+struct Bounds {
     found: usize,
     examined: usize,
 }
 
-const UNLIMITED: Limit = Limit {
+const UNLIMITED: Bounds = Bounds {
     found: usize::MAX,
     examined: usize::MAX,
 };
 
 /// Shows up to `limit` members that all of these sets have, the smallest of which is the first. Returns their number.
 #[inline]
-fn intersection<'s>(sets: &[&'s Set], limit: Limit, mut show: impl FnMut(Item<'s>)) -> usize {
+fn intersection<'s>(sets: &[&'s Set], limit: Bounds, mut show: impl FnMut(Item<'s>)) -> usize {
     let (smallest, others) = sets.split_first().expect("a set at least is intersected");
     let others = Lookup::of_each(others, smallest.len().min(limit.found));
     let mut count = 0;
@@ -246,7 +253,7 @@ fn is_lookup_cheaper(first: &Set, others: &[&Set]) -> bool {
 fn difference<'s>(
     first: &'s Set,
     others: &mut [&'s Set],
-    limit: Limit,
+    limit: Bounds,
     show: impl FnMut(Item<'s>),
 ) {
     if others.iter().any(|set| std::ptr::eq(*set, first)) {
@@ -289,17 +296,46 @@ fn difference_set<'s>(first: &'s Set, others: &mut [&'s Set], limits: SetLimits)
     result
 }
 
+/// Runs a STORE command. `elements` estimates the work, and `compute` makes the result unless that is empty.
+fn compute_and_store(
+    shards: &mut Shards<'_>,
+    args: &Args<'_>,
+    reply: &mut Reply<'_>,
+    event: &'static str,
+    elements: fn(&Sources) -> usize,
+    compute: fn(&Sources, &Values<'_, '_>, &Args<'_>, SetLimits) -> Option<Set>,
+) -> Handled {
+    let (limits, sources) = (
+        limits(shards.any()),
+        Sources::look_up(shards, args, 2, args.len())?,
+    );
+    let together = sources.all_with(shards, &args.key(1));
+    job::write(
+        shards,
+        args,
+        reply,
+        move |values, args, limit| {
+            limit
+                .allows(elements(&sources))
+                .then(|| compute(&sources, values, args, limits).unwrap_or_default())
+        },
+        move |shards, args, reply, result| {
+            store(shards, args, together, result, event, reply);
+            Ok(())
+        },
+    )
+}
+
 /// Makes `result` the value of the first argument, or deletes that key when nothing is in it, and replies its size.
 fn store(
     shards: &mut Shards<'_>,
     args: &Args<'_>,
-    sources: &Sources<'_>,
+    together: bool,
     result: Set,
     event: &'static str,
     reply: &mut Reply<'_>,
 ) {
     let (key, db) = (args.key(1), args.db());
-    let together = sources.all_with(shards, &key);
     let shard = shards.of(&key);
     let len = result.len();
     if len == 0 {
@@ -335,28 +371,28 @@ pub(super) const SINTER: Command = Command {
         tips: &["nondeterministic_output_order"],
         ..Docs::PLAIN
     },
-    run: Run::plan(sinter),
+    run: Run::plan(long!(sinter)),
     ..Command::PLAIN
 };
 
-fn sinter(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn sinter(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let sources = Sources::look_up(shards, args, 1, args.len())?;
-    offload::read(args, sources.smallest)?;
-    reply.lift_budget();
-    match sources.sets_to_intersect(shards).as_deref() {
-        None => reply.set(0),
-        Some([set]) => reply_all(set, reply),
-        Some(sets) => {
-            let header = reply.deferred();
-            let count = intersection(sets, UNLIMITED, |member| reply.bulk_item(member));
-            reply.set_at(header, count);
+    job::scan_keys(shards, args, reply, move |values, args, reply, work| {
+        if !work.allows(sources.smallest) {
+            return Ok(());
         }
-    }
-    Ok(())
+        reply.lift_budget();
+        match sources.sets_to_intersect(values, args).as_deref() {
+            None => reply.set(0),
+            Some([set]) => reply_all(set, reply),
+            Some(sets) => {
+                let header = reply.deferred();
+                let count = intersection(sets, UNLIMITED, |member| reply.bulk_item(member));
+                reply.set_at(header, count);
+            }
+        }
+        Ok(())
+    })
 }
 
 pub(super) const SINTERCARD: Command = Command {
@@ -377,16 +413,16 @@ pub(super) const SINTERCARD: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::plan(sintercard),
+    run: Run::plan(long!(sintercard)),
     ..Command::PLAIN
 };
 
 /// The sets and the LIMIT of a command that counts members.
-fn count_arguments<'a>(
+fn count_arguments(
     shards: &mut Shards<'_>,
-    args: &Args<'a>,
+    args: &Args<'_>,
     accepts_approx: bool,
-) -> Result<(Sources<'a>, usize), ErrorReply> {
+) -> Result<(Sources, usize), ErrorReply> {
     let keys = parse::at_least(args, 1, 1, ErrorReply::NUMKEYS_NOT_POSITIVE)?;
     if keys > args.len() as u64 - 2 {
         return Err(ErrorReply::NUMKEYS_TOO_MANY);
@@ -406,28 +442,37 @@ fn count_arguments<'a>(
     Ok((Sources::look_up(shards, args, 2, options)?, limit))
 }
 
-fn sintercard(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn sintercard(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let (sources, limit) = count_arguments(shards, args, false)?;
-    let count = match sources.sets_to_intersect(shards).as_deref() {
-        None => 0,
-        Some([set]) => set.len().min(limit),
-        Some(sets) => offload::search(args, sources.smallest, limit, |examined| {
-            intersection(
-                sets,
-                Limit {
-                    found: limit,
-                    examined,
-                },
-                |_| {},
-            )
-        })?,
+    job::scan_keys(shards, args, reply, move |values, args, reply, work| {
+        reply.count(match sources.sets_to_intersect(values, args).as_deref() {
+            None => 0,
+            Some([set]) => set.len().min(limit),
+            Some(sets) => count_within(work, sources.smallest, limit, |bounds| {
+                intersection(sets, bounds, |_| {})
+            }),
+        });
+        Ok(())
+    })
+}
+
+/// Runs a count that ends when it has `found` this many of `elements`. The result is void if `work` refuses it.
+fn count_within(
+    work: &mut Limit,
+    elements: usize,
+    found: usize,
+    count: impl FnOnce(Bounds) -> usize,
+) -> usize {
+    let examined = work.elements();
+    let counted = if elements.min(found) < examined {
+        count(Bounds { found, examined })
+    } else {
+        0
     };
-    reply.count(count);
-    Ok(())
+    if counted < found {
+        work.allows(elements);
+    }
+    counted
 }
 
 pub(super) const SINTERSTORE: Command = Command {
@@ -441,25 +486,24 @@ pub(super) const SINTERSTORE: Command = Command {
         summary: "Stores the intersection of sets under a key.",
         ..SUNIONSTORE.docs
     },
-    run: Run::plan(sinterstore),
+    run: Run::plan(long!(sinterstore)),
     ..SUNIONSTORE
 };
 
-fn sinterstore(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
-    let limits = limits(shards.any());
-    let sources = Sources::look_up(shards, args, 2, args.len())?;
-    let result = offload::prepare(args, sources.smallest, || {
-        match sources.sets_to_intersect(shards) {
-            None => Set::new(),
-            Some(sets) => intersection_set(&sets, limits),
-        }
-    })?;
-    store(shards, args, &sources, result, "sinterstore", reply);
-    Ok(())
+fn sinterstore(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
+    compute_and_store(
+        shards,
+        args,
+        reply,
+        "sinterstore",
+        |it| it.smallest,
+        |sources, values, args, limits| {
+            Some(intersection_set(
+                &sources.sets_to_intersect(values, args)?,
+                limits,
+            ))
+        },
+    )
 }
 
 pub(super) const SUNION: Command = Command {
@@ -469,38 +513,39 @@ pub(super) const SUNION: Command = Command {
         summary: "Computes the union of sets.",
         ..SINTER.docs
     },
-    run: Run::plan(sunion),
+    run: Run::plan(long!(sunion)),
     ..SINTER
 };
 
-fn sunion(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn sunion(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let sources = Sources::look_up(shards, args, 1, args.len())?;
-    offload::read(args, sources.total)?;
-    reply.lift_budget();
-    let sets = sources.present(shards);
-    if let [set] = sets[..] {
-        reply_all(set, reply);
-    } else if let Some(integers) = integers_of(&sets) {
-        reply.set(integers.len());
-        integers
-            .into_iter()
-            .for_each(|integer| reply.bulk_integer(integer));
-    } else {
-        let members = members_of(&sets).into_entries();
-        reply.set(members.len());
-        members
-            .into_iter()
-            .for_each(|(member, ())| reply.bulk_item(member));
-    }
-    Ok(())
+    job::scan_keys(shards, args, reply, move |values, args, reply, work| {
+        if !work.allows(sources.total) {
+            return Ok(());
+        }
+        reply.lift_budget();
+        let sets = sources.present(values, args);
+        if let [set] = sets[..] {
+            reply_all(set, reply);
+        } else if let Some(integers) = integers_of(&sets) {
+            reply.set(integers.len());
+            integers
+                .into_iter()
+                .for_each(|integer| reply.bulk_integer(integer));
+        } else {
+            let members = members_of(&sets).into_entries();
+            reply.set(members.len());
+            members
+                .into_iter()
+                .for_each(|(member, ())| reply.bulk_item(member));
+        }
+        Ok(())
+    })
 }
 
 pub(super) const SUNIONSTORE: Command = Command {
     name: "SUNIONSTORE",
+    behavior: Behavior::LongWrite,
     arity: Arity::AtLeast(3),
     flags: Flags::WRITE
         .and(Flags::DENYOOM)
@@ -521,22 +566,19 @@ pub(super) const SUNIONSTORE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::plan(sunionstore),
+    run: Run::plan(long!(sunionstore)),
     ..Command::PLAIN
 };
 
-fn sunionstore(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
-    let limits = limits(shards.any());
-    let sources = Sources::look_up(shards, args, 2, args.len())?;
-    let result = offload::prepare(args, sources.total, || {
-        union(&sources.present(shards), limits)
-    })?;
-    store(shards, args, &sources, result, "sunionstore", reply);
-    Ok(())
+fn sunionstore(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
+    compute_and_store(
+        shards,
+        args,
+        reply,
+        "sunionstore",
+        |it| it.total,
+        |sources, values, args, limits| Some(union(&sources.present(values, args), limits)),
+    )
 }
 
 pub(super) const SDIFF: Command = Command {
@@ -546,27 +588,27 @@ pub(super) const SDIFF: Command = Command {
         summary: "Computes the difference between the first set and the others.",
         ..SINTER.docs
     },
-    run: Run::plan(sdiff),
+    run: Run::plan(long!(sdiff)),
     ..SINTER
 };
 
-fn sdiff(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn sdiff(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let sources = Sources::look_up(shards, args, 1, args.len())?;
-    offload::read(args, sources.first)?;
-    reply.lift_budget();
-    let (header, mut count) = (reply.deferred(), 0);
-    if let Some((first, mut others)) = sources.sets_to_subtract(shards) {
-        difference(first, &mut others, UNLIMITED, |member| {
-            reply.bulk_item(member);
-            count += 1;
-        });
-    }
-    reply.set_at(header, count);
-    Ok(())
+    job::scan_keys(shards, args, reply, move |values, args, reply, work| {
+        if !work.allows(sources.first) {
+            return Ok(());
+        }
+        reply.lift_budget();
+        let (header, mut count) = (reply.deferred(), 0);
+        if let Some((first, mut others)) = sources.sets_to_subtract(values, args) {
+            difference(first, &mut others, UNLIMITED, |member| {
+                reply.bulk_item(member);
+                count += 1;
+            });
+        }
+        reply.set_at(header, count);
+        Ok(())
+    })
 }
 
 pub(super) const SDIFFSTORE: Command = Command {
@@ -575,25 +617,22 @@ pub(super) const SDIFFSTORE: Command = Command {
         summary: "Stores the difference between the first set and the others under a key.",
         ..SUNIONSTORE.docs
     },
-    run: Run::plan(sdiffstore),
+    run: Run::plan(long!(sdiffstore)),
     ..SUNIONSTORE
 };
 
-fn sdiffstore(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
-    let limits = limits(shards.any());
-    let sources = Sources::look_up(shards, args, 2, args.len())?;
-    let result = offload::prepare(args, sources.first, || {
-        match sources.sets_to_subtract(shards) {
-            Some((first, mut others)) => difference_set(first, &mut others, limits),
-            None => Set::new(),
-        }
-    })?;
-    store(shards, args, &sources, result, "sdiffstore", reply);
-    Ok(())
+fn sdiffstore(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
+    compute_and_store(
+        shards,
+        args,
+        reply,
+        "sdiffstore",
+        |it| it.first,
+        |sources, values, args, limits| {
+            let (first, mut others) = sources.sets_to_subtract(values, args)?;
+            Some(difference_set(first, &mut others, limits))
+        },
+    )
 }
 
 pub(super) const SUNIONCARD: Command = Command {
@@ -610,30 +649,30 @@ pub(super) const SUNIONCARD: Command = Command {
         ],
         ..SINTERCARD.docs
     },
-    run: Run::plan(sunioncard),
+    run: Run::plan(long!(sunioncard)),
     ..SINTERCARD
 };
 
 /// The count is exact even with APPROX, which only permits an estimate.
-fn sunioncard(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn sunioncard(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let (sources, limit) = count_arguments(shards, args, true)?;
-    offload::read(args, sources.total.min(limit))?;
-    let sets = sources.present(shards);
-    let mut seen = ItemMap::with_capacity(0);
-    let members = sets
-        .iter()
-        .enumerate()
-        .flat_map(|(at, set)| set.iter().map(move |it| (at, it)));
-    let distinct = members.filter(|(at, member)| match sets.len() > FEW_SETS {
-        true => seen.add(*member, ()).is_none(),
-        false => !sets[..*at].iter().any(|set| set.contains_item(*member)),
-    });
-    reply.count(distinct.take(limit).count());
-    Ok(())
+    job::scan_keys(shards, args, reply, move |values, args, reply, work| {
+        if !work.allows(sources.total.min(limit)) {
+            return Ok(());
+        }
+        let sets = sources.present(values, args);
+        let mut seen = ItemMap::with_capacity(0);
+        let members = sets
+            .iter()
+            .enumerate()
+            .flat_map(|(at, set)| set.iter().map(move |it| (at, it)));
+        let distinct = members.filter(|(at, member)| match sets.len() > FEW_SETS {
+            true => seen.add(*member, ()).is_none(),
+            false => !sets[..*at].iter().any(|set| set.contains_item(*member)),
+        });
+        reply.count(distinct.take(limit).count());
+        Ok(())
+    })
 }
 
 pub(super) const SDIFFCARD: Command = Command {
@@ -643,31 +682,20 @@ pub(super) const SDIFFCARD: Command = Command {
         arguments: SINTERCARD.docs.arguments,
         ..SUNIONCARD.docs
     },
-    run: Run::plan(sdiffcard),
+    run: Run::plan(long!(sdiffcard)),
     ..SINTERCARD
 };
 
-fn sdiffcard(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn sdiffcard(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let (sources, limit) = count_arguments(shards, args, false)?;
-    let count = offload::search(args, sources.first, limit, |examined| {
-        let mut count = 0;
-        if let Some((first, mut others)) = sources.sets_to_subtract(shards) {
-            difference(
-                first,
-                &mut others,
-                Limit {
-                    found: limit,
-                    examined,
-                },
-                |_| count += 1,
-            );
-        }
-        count
-    })?;
-    reply.count(count);
-    Ok(())
+    job::scan_keys(shards, args, reply, move |values, args, reply, work| {
+        reply.count(count_within(work, sources.first, limit, |bounds| {
+            let mut count = 0;
+            if let Some((first, mut others)) = sources.sets_to_subtract(values, args) {
+                difference(first, &mut others, bounds, |_| count += 1);
+            }
+            count
+        }));
+        Ok(())
+    })
 }

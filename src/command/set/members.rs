@@ -2,15 +2,13 @@
 
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{BatchLimit, Class, Elements, Shard, Shards, offload};
+use crate::shard::job::{self, Handled, long};
+use crate::shard::{Class, Shard, Shards};
 use crate::structures::set::Set;
 
 use super::super::scan::{self, ScanOptions};
 use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::limits;
-
-/// A larger set is read by its cursor, which can be done in steps.
-const AT_ONCE_MAX: usize = 4096;
 
 pub(super) const SADD: Command = Command {
     name: "SADD",
@@ -156,19 +154,16 @@ pub(super) const SMISMEMBER: Command = Command {
         arguments: &[Argument::key("key"), Argument::string("member").multiple()],
         ..SISMEMBER.docs
     },
-    run: Run::Shard(smismember),
+    run: Run::Shard(long!(smismember)),
     ..SISMEMBER
 };
 
-fn smismember(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn smismember(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let set = shard.read_as::<Set>(&args.caller, &args.key(1))?;
-    let members = args.iter_from(2);
-    offload::read(args, members.len())?;
-    reply.array(members.len());
-    for member in members {
+    job::read_each(set, args, reply, |set, member, reply| {
         reply.integer(set.is_some_and(|set| set.contains(member)).into());
-    }
-    Ok(())
+        Ok(())
+    })
 }
 
 pub(super) const SMEMBERS: Command = Command {
@@ -186,44 +181,27 @@ pub(super) const SMEMBERS: Command = Command {
         tips: &["nondeterministic_output_order"],
         ..Docs::PLAIN
     },
-    run: Run::Shard(smembers),
+    run: Run::Shard(long!(smembers)),
     ..Command::PLAIN
 };
 
-fn smembers(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn smembers(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let Some(set) = shard.read_as::<Set>(&args.caller, &args.key(1))? else {
         reply.set(0);
-        return Ok(());
+        return Ok(None);
     };
-    if set.len() <= AT_ONCE_MAX {
-        reply_all(set, reply);
-        return Ok(());
-    }
     reply.set(set.len());
-    let mut members = Members { cursor: 0 };
-    let batch_limit = BatchLimit::of(&args.caller, reply);
-    if !members.write(set, reply, batch_limit) {
-        shard.unfinished_reply = Some(Box::new(members));
-    }
-    Ok(())
-}
-
-/// Members that a reply still lacks.
-struct Members {
-    cursor: u64,
-}
-
-impl Elements for Members {
-    type Of = Set;
-
-    fn write(&mut self, set: &Set, reply: &mut Reply<'_>, batch_limit: BatchLimit) -> bool {
-        loop {
-            self.cursor = set.scan(self.cursor, |member| reply.bulk_item(member));
-            if self.cursor == 0 || batch_limit.is_reached(reply) {
-                return self.cursor == 0;
+    job::scan(set, args, reply, |set, _, reply, limit| {
+        if limit.allows(set.len()) {
+            for member in set {
+                reply.bulk_item(member);
+                if !limit.allows_more(reply) {
+                    break;
+                }
             }
         }
-    }
+        Ok(())
+    })
 }
 
 /// Replies all members as a set.
@@ -256,33 +234,41 @@ pub(super) const SSCAN: Command = Command {
         tips: &["nondeterministic_output"],
         ..Docs::PLAIN
     },
-    run: Run::Shard(sscan),
+    run: Run::Shard(long!(sscan)),
     ..Command::PLAIN
 };
 
-fn sscan(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn sscan(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let cursor = scan::cursor(args, 2)?;
     let Some(set) = shard.read_as::<Set>(&args.caller, &args.key(1))? else {
         scan::reply_found(reply, 0, 0, b"");
-        return Ok(());
+        return Ok(None);
     };
     let options = ScanOptions::parse(args, 3)?;
-    offload::read(args, set.len().min(options.count as usize))?;
-    let (mut elements, mut shown) = (Vec::new(), 0);
-    let mut found = Reply::new(&mut elements, reply.is_resp3());
-    let cursor = options.walk(cursor, |cursor| {
-        let mut seen = 0;
-        let next = set.scan(cursor, |member| {
-            seen += 1;
-            if options.matches(member) {
-                found.bulk_item(member);
-                shown += 1;
-            }
-        });
-        (next, seen)
-    });
-    scan::reply_found(reply, cursor, shown, &elements);
-    Ok(())
+    job::read(
+        set,
+        args,
+        reply,
+        set.len().min(options.count as usize),
+        move |set, args, reply| {
+            let options = ScanOptions::parse(args, 3)?;
+            let (mut elements, mut shown) = (Vec::new(), 0);
+            let mut found = Reply::new(&mut elements, reply.is_resp3());
+            let cursor = options.walk(cursor, |cursor| {
+                let mut seen = 0;
+                let next = set.scan(cursor, |member| {
+                    seen += 1;
+                    if options.matches(member) {
+                        found.bulk_item(member);
+                        shown += 1;
+                    }
+                });
+                (next, seen)
+            });
+            scan::reply_found(reply, cursor, shown, &elements);
+            Ok(())
+        },
+    )
 }
 
 pub(super) const SMOVE: Command = Command {

@@ -1,14 +1,12 @@
 //! Members at random: drawn, or drawn and removed.
 
-use std::ops::Range;
-
 use crate::base::random::Random;
 use crate::keyspace::Value;
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::offload::{self, PreparedReply};
+use crate::shard::job::{self, Handled, long};
 use crate::shard::{Class, Shard};
-use crate::structures::listpack::{Item, Listpack, TextBuffer};
+use crate::structures::listpack::{Item, Listpack};
 use crate::structures::set::Set;
 
 use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
@@ -42,15 +40,11 @@ pub(super) const SRANDMEMBER: Command = Command {
         tips: &["nondeterministic_output"],
         ..Docs::PLAIN
     },
-    run: Run::Shard(srandmember),
+    run: Run::Shard(long!(srandmember)),
     ..Command::PLAIN
 };
 
-fn srandmember(
-    shard: &mut Shard,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn srandmember(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let key = args.key(1);
     let mut random = Random::new(shard.random.next_u64());
     if args.len() == 2 {
@@ -59,7 +53,7 @@ fn srandmember(
             Some(member) => reply.bulk_item(member),
             None => reply.null(),
         }
-        return Ok(());
+        return Ok(None);
     }
     if args.len() > 3 {
         return Err(ErrorReply::SYNTAX);
@@ -68,29 +62,36 @@ fn srandmember(
     let limits = draw::Limits::of(shard, &args.caller);
     let Some(set) = shard.read_as::<Set>(&args.caller, &key)? else {
         reply.array(0);
-        return Ok(());
+        return Ok(None);
     };
-    offload::read(args, draw::draws(count, set.len()))?;
-    let wanted = count.unsigned_abs() as usize;
-    if count < 0 {
-        reply.array(wanted);
-        return draw::repeated(wanted, limits, reply, |reply| {
-            let drawn = set.random(&mut || random.next_u64());
-            reply.bulk_item(drawn.expect("a set without members has no key"));
-        });
-    }
-    let shown = wanted.min(set.len());
-    reply.array(shown);
-    draw::different(
-        set.len(),
-        shown,
-        &mut random,
-        |member| *member,
-        |random| set.random(&mut || random.next_u64()),
-        set.iter(),
-        |member: Item<'_>| reply.bulk_item(member),
-    );
-    Ok(())
+    job::read(
+        set,
+        args,
+        reply,
+        draw::draws(count, set.len()),
+        move |set, _, reply| {
+            let wanted = count.unsigned_abs() as usize;
+            if count < 0 {
+                reply.array(wanted);
+                return draw::repeated(wanted, limits, reply, |reply| {
+                    let drawn = set.random(&mut || random.next_u64());
+                    reply.bulk_item(drawn.expect("a set without members has no key"));
+                });
+            }
+            let shown = wanted.min(set.len());
+            reply.array(shown);
+            draw::different(
+                set.len(),
+                shown,
+                &mut random,
+                |member| *member,
+                |random| set.random(&mut || random.next_u64()),
+                set.iter(),
+                |member: Item<'_>| reply.bulk_item(member),
+            );
+            Ok(())
+        },
+    )
 }
 
 pub(super) const SPOP: Command = Command {
@@ -130,9 +131,6 @@ fn spop(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
     let mut random = Random::new(shard.random.next_u64());
     if args.len() == 3 {
         let count = parse::at_least(args, 2, 0, ErrorReply::NOT_POSITIVE)?;
-        if let Some(long) = LongPop::prepare(shard, args, &key, count as usize, &mut random)? {
-            return long.finish(shard, args, &key, reply);
-        }
         return match shard.write_as::<Set>(&args.caller, &key)? {
             Some(set) if count > 0 => {
                 let (count, len) = (usize::try_from(count).unwrap_or(usize::MAX), set.len());
@@ -222,105 +220,6 @@ fn spop_some(
     shard.changed_by(db, key, Class::Set, "spop", count as u64);
     record_removal(shard, db, key, popped.iter().map(Vec::as_slice));
     Ok(())
-}
-
-/// A pop of many members, which a worker has drawn.
-struct LongPop {
-    members: PreparedReply,
-    /// Their names in one buffer, and where each is.
-    names: Vec<u8>,
-    spans: Vec<Range<usize>>,
-    /// The other members, if they are few enough to move into a new set.
-    rest: Option<Set>,
-}
-
-impl LongPop {
-    fn prepare(
-        shard: &Shard,
-        args: &Args<'_>,
-        key: &Key<'_>,
-        count: usize,
-        random: &mut Random,
-    ) -> Result<Option<Self>, ErrorReply> {
-        let Some(set) = offload::source::<Set>(shard, args, key, count) else {
-            return Ok(None);
-        };
-        let count = count.min(set.len());
-        offload::prepare_on_worker(args, count, || {
-            Some(LongPop::draw(shard, args, set, count, random))
-        })
-    }
-
-    fn draw(shard: &Shard, args: &Args<'_>, set: &Set, count: usize, random: &mut Random) -> Self {
-        let (limits, kept) = (limits(shard), set.len() - count);
-        let moves =
-            kept == 0 || kept * POPPED_PER_KEPT <= count && offload::may_replace(shard, set);
-        let mut rest = moves.then(|| match set {
-            Set::Intset(_) => Set::new(),
-            _ => Set::for_members(b"", kept, limits),
-        });
-        let drawn = set.draw_distinct(if moves { set.len() } else { count }, &mut || {
-            random.next_u64()
-        });
-        let (mut names, mut spans) = (Vec::new(), Vec::with_capacity(count));
-        let members = PreparedReply::new(args, |reply| {
-            reply.set(count);
-            for member in &drawn[..count] {
-                reply.bulk_item(*member);
-                let start = names.len();
-                names.extend_from_slice(member.text(&mut TextBuffer::new()));
-                spans.push(start..names.len());
-            }
-        });
-        if let Some(rest) = &mut rest {
-            drawn[count..]
-                .iter()
-                .for_each(|it| _ = rest.add_item(*it, limits));
-        }
-        LongPop {
-            members,
-            names,
-            spans,
-            rest,
-        }
-    }
-
-    #[cold]
-    fn finish(
-        self,
-        shard: &mut Shard,
-        args: &Args<'_>,
-        key: &Key<'_>,
-        reply: &mut Reply<'_>,
-    ) -> Result<(), ErrorReply> {
-        let (db, count) = (args.db(), self.spans.len() as u64);
-        self.members.append_to(shard, args, reply);
-        let empties = self.rest.as_ref().is_some_and(Set::is_empty);
-        if !empties {
-            record_removal(
-                shard,
-                db,
-                key,
-                self.spans.iter().map(|it| &self.names[it.clone()]),
-            );
-        }
-        let set = shard.write_as::<Set>(&args.caller, key)?;
-        let set = set.expect("the key is unchanged since the draw");
-        match self.rest {
-            Some(_) if empties => {
-                pop_all(shard, db, key, count);
-                return Ok(());
-            }
-            Some(rest) => shard.put_changed_copy(&args.caller, key, rest),
-            None => {
-                if let Some(job) = set.remove_deferred(self.names, self.spans) {
-                    offload::defer(shard, key, job);
-                }
-            }
-        }
-        shard.changed_by(db, key, Class::Set, "spop", count);
-        Ok(())
-    }
 }
 
 /// Deletes a set whose `count` members have all been popped.

@@ -9,7 +9,7 @@ use crate::resp::{ErrorReply, Reply};
 use crate::shard::Shards;
 use crate::structures::zset::Zset;
 
-use super::pop::{End, LongPop, finish_zmpop, take, zmpop_arguments, zmpop_from};
+use super::pop::{End, take, zmpop_arguments, zmpop_from};
 
 pub(super) const BZPOPMIN: Command = Command {
     name: "BZPOPMIN",
@@ -68,26 +68,18 @@ fn pop(
     let last = args.len() - 1;
     let until = parse::timeout_seconds(args, last, shards.any().steady_ms)?;
     let wait = (Awaits::Zset, until);
-    take_or_wait::<Zset, _>(
-        shards,
-        args,
-        1..last,
-        wait,
-        reply,
-        |_, _| Ok(()),
-        |shard, key, (), reply| {
-            reply.array(3);
-            reply.bulk(key.bytes);
-            // To look for a set and to pop from it count as two uses, as in Redis.
-            let zset = shard
-                .write_as::<Zset>(&args.caller, key)?
-                .ok_or(ErrorReply::NO_SUCH_KEY)?;
-            take(zset, end, 1, false, reply).finish(shard, args, key, end.event());
-            let parts = [end.command(), key.bytes];
-            shard.effects.record(args.db(), &parts);
-            Ok(())
-        },
-    )
+    take_or_wait::<Zset>(shards, args, 1..last, wait, reply, |shard, key, reply| {
+        reply.array(3);
+        reply.bulk(key.bytes);
+        // To look for a set and to pop from it count as two uses, as in Redis.
+        let zset = shard
+            .write_as::<Zset>(&args.caller, key)?
+            .ok_or(ErrorReply::NO_SUCH_KEY)?;
+        take(zset, end, 1, false, reply).finish(shard, args, key, end.event());
+        let parts = [end.command(), key.bytes];
+        shard.effects.record(args.db(), &parts);
+        Ok(())
+    })
 }
 
 pub(super) const BZMPOP: Command = Command {
@@ -125,18 +117,9 @@ fn bzmpop(
     let (keys, end, count) = zmpop_arguments(args, 2)?;
     let until = parse::timeout_seconds(args, 1, shards.any().steady_ms)?;
     let wait = (Awaits::Zset, until);
-    take_or_wait::<Zset, _>(
-        shards,
-        args,
-        keys,
-        wait,
-        reply,
-        |shard, key| LongPop::prepare(shard, args, key, (end, count), true),
-        |shard, key, long, reply| match long {
-            Some(long) => finish_zmpop(shard, args, key, (end, long), reply),
-            None => zmpop_from(shard, args, &args.caller, key, end, count, reply),
-        },
-    )
+    take_or_wait::<Zset>(shards, args, keys, wait, reply, |shard, key, reply| {
+        zmpop_from(shard, args, &args.caller, key, end, count, reply)
+    })
 }
 
 #[cfg(test)]

@@ -7,14 +7,14 @@ use std::ops::ControlFlow;
 
 use crate::base::number::parse_f64;
 use crate::command::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
 use crate::command::{decimal, parse};
 use crate::keyspace::{KeyEntry, Value};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::offload;
-use crate::shard::{Shard, Shards};
+use crate::shard::Shards;
+use crate::shard::job::{self, Handled, Limit, Values, long};
 use crate::structures::item_map::ItemMap;
 use crate::structures::listpack::{Item, TextBuffer};
 use crate::structures::set::Set;
@@ -55,7 +55,7 @@ pub(super) const ZUNION: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::plan(zunion),
+    run: Run::plan(long!(zunion)),
     ..Command::PLAIN
 };
 
@@ -66,7 +66,7 @@ pub(super) const ZINTER: Command = Command {
         summary: "Computes the intersection of sorted sets.",
         ..ZUNION.docs
     },
-    run: Run::plan(zinter),
+    run: Run::plan(long!(zinter)),
     ..ZUNION
 };
 
@@ -82,7 +82,7 @@ pub(super) const ZDIFF: Command = Command {
         ],
         ..ZUNION.docs
     },
-    run: Run::plan(zdiff),
+    run: Run::plan(long!(zdiff)),
     ..ZUNION
 };
 
@@ -104,12 +104,13 @@ pub(super) const ZINTERCARD: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::plan(zintercard),
+    run: Run::plan(long!(zintercard)),
     ..Command::PLAIN
 };
 
 pub(super) const ZUNIONSTORE: Command = Command {
     name: "ZUNIONSTORE",
+    behavior: Behavior::LongWrite,
     arity: Arity::AtLeast(4),
     flags: Flags::WRITE
         .and(Flags::DENYOOM)
@@ -134,7 +135,7 @@ pub(super) const ZUNIONSTORE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::plan(zunionstore),
+    run: Run::plan(long!(zunionstore)),
     ..Command::PLAIN
 };
 
@@ -145,7 +146,7 @@ pub(super) const ZINTERSTORE: Command = Command {
         summary: "Stores the intersection of sorted sets under a key.",
         ..ZUNIONSTORE.docs
     },
-    run: Run::plan(zinterstore),
+    run: Run::plan(long!(zinterstore)),
     ..ZUNIONSTORE
 };
 
@@ -162,7 +163,7 @@ pub(super) const ZDIFFSTORE: Command = Command {
         ],
         ..ZUNIONSTORE.docs
     },
-    run: Run::plan(zdiffstore),
+    run: Run::plan(long!(zdiffstore)),
     ..ZUNIONSTORE
 };
 
@@ -189,11 +190,7 @@ enum Target {
     Count,
 }
 
-fn zunion(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn zunion(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     combine(
         shards,
         args,
@@ -204,11 +201,7 @@ fn zunion(
     )
 }
 
-fn zinter(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn zinter(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     combine(
         shards,
         args,
@@ -219,19 +212,11 @@ fn zinter(
     )
 }
 
-fn zdiff(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn zdiff(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     combine(shards, args, Operation::Diff, Target::Reply, "zdiff", reply)
 }
 
-fn zintercard(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn zintercard(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     combine(
         shards,
         args,
@@ -242,11 +227,7 @@ fn zintercard(
     )
 }
 
-fn zunionstore(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn zunionstore(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     combine(
         shards,
         args,
@@ -257,11 +238,7 @@ fn zunionstore(
     )
 }
 
-fn zinterstore(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn zinterstore(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     combine(
         shards,
         args,
@@ -272,11 +249,7 @@ fn zinterstore(
     )
 }
 
-fn zdiffstore(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn zdiffstore(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     combine(
         shards,
         args,
@@ -294,7 +267,7 @@ fn combine(
     target: Target,
     name: &'static str,
     reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+) -> Handled {
     let form = Form {
         operation,
         name,
@@ -311,72 +284,82 @@ fn combine(
         }
     }
     let options = combine_options(args, numkeys_at + 1 + keys.len(), keys.len(), form)?;
-    let limits = pack_limits(shards.any());
-    let total = shards.total();
-    let held: Vec<&Shard> = shards.iter_mut().map(|shard| &*shard).collect();
-    let mut inputs: Vec<Input<'_>> = keys
-        .iter()
-        .zip(&options.weights)
-        .map(|(key, &weight)| Input {
-            source: Source::find(&held, total, args.db(), key),
-            weight,
-        })
-        .collect();
-    let mut sizes = inputs.iter().map(|input| input.source.len());
-    let elements = match operation {
-        Operation::Union => Some(sizes.sum()),
-        Operation::Inter => sizes.min(),
-        Operation::Diff => sizes.next(),
-    };
-    let (elements, mut count) = (elements.unwrap_or(0).min(options.limit), 0);
-    let mut compute = || {
-        in_order(match operation {
-            Operation::Diff => diff(&inputs),
-            Operation::Union => {
-                sort_inputs(&mut inputs);
-                union(&inputs, options.aggregate)
-            }
-            Operation::Inter => {
-                sort_inputs(&mut inputs);
-                let mut members = Vec::new();
-                inter(&inputs, options.aggregate, |member| {
-                    count += 1;
-                    if target != Target::Count {
-                        members.push(member);
-                    }
-                    match count < options.limit {
-                        true => ControlFlow::Continue(()),
-                        false => ControlFlow::Break(()),
-                    }
-                });
-                members
-            }
-        })
-    };
     if target != Target::Key {
-        offload::read(args, elements)?;
         reply.lift_budget();
-        let result = compute();
-        if target == Target::Count {
-            reply.count(count);
-            return Ok(());
-        }
-        open_members(reply, result.len(), options.with_scores);
-        for &member in &result {
-            write_member(reply, member, options.with_scores);
-        }
-        return Ok(());
+        return job::scan_keys(shards, args, reply, move |values, args, reply, limit| {
+            match compute(values, &args.from(2), form, &options, limit) {
+                Some((_, count)) if target == Target::Count => reply.count(count),
+                Some((result, _)) => {
+                    open_members(reply, result.len(), options.with_scores);
+                    result
+                        .into_iter()
+                        .for_each(|it| write_member(reply, it, options.with_scores));
+                }
+                None => {}
+            }
+            Ok(())
+        });
     }
-    let result = offload::prepare(args, elements, || {
-        Zset::of_ascending(compute().iter().copied(), limits)
-    })?;
-    let destination = args.key(1);
+    let (destination, limits) = (args.key(1), pack_limits(shards.any()));
     // Valkey and Redis before 8.8 lack AGGREGATE COUNT, so its result is propagated instead.
     let is_portable = !matches!(options.aggregate, Aggregate::Count)
         && decimal::all_portable(args, 3 + keys.len());
     let together = is_portable && keys.iter().all(|key| shards.together(&destination, key));
-    store(shards, args, &destination, result, name, together, reply);
-    Ok(())
+    job::write(
+        shards,
+        args,
+        reply,
+        move |values, args, limit| {
+            let (result, _) = compute(values, &args.from(3), form, &options, limit)?;
+            Some(Zset::of_ascending(result.iter().copied(), limits))
+        },
+        move |shards, args, reply, result| {
+            store(shards, args, &args.key(1), result, name, together, reply);
+            Ok(())
+        },
+    )
+}
+
+/// The sorted members of the result, or for ZINTERCARD only their number. `None` if the limit refuses the work.
+fn compute<'a>(
+    values: &Values<'a, '_>,
+    keys: &Args<'_>,
+    form: Form,
+    options: &Options,
+    limit: &mut Limit,
+) -> Option<(Vec<Pair<'a>>, usize)> {
+    let input = |(at, &weight)| Input {
+        source: values
+            .entry(&keys.key(at))
+            .and_then(Source::of)
+            .unwrap_or(Source::Missing),
+        weight,
+    };
+    let mut inputs: Vec<_> = options.weights.iter().enumerate().map(input).collect();
+    if form.operation != Operation::Diff {
+        sort_inputs(&mut inputs);
+    }
+    let elements = match form.operation {
+        Operation::Union => inputs.iter().map(|it| it.source.len()).sum(),
+        Operation::Inter | Operation::Diff => inputs[0].source.len(),
+    };
+    let (mut members, mut count) = (Vec::new(), 0);
+    match form.operation {
+        _ if !limit.allows(elements.min(options.limit)) => return None,
+        Operation::Diff => members = diff(&inputs),
+        Operation::Union => members = union(&inputs, options.aggregate),
+        Operation::Inter => inter(&inputs, options.aggregate, |member| {
+            count += 1;
+            if form.target != Target::Count {
+                members.push(member);
+            }
+            match count < options.limit {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
+            }
+        }),
+    }
+    Some((in_order(members), count))
 }
 
 /// The keys counted by the argument at `at`.
@@ -503,17 +486,6 @@ impl<'a> Source<'a> {
             Value::Set(set) => Some(Source::Set(set)),
             _ => None,
         }
-    }
-
-    fn find(held: &[&'a Shard], total: usize, db: usize, key: &Key<'_>) -> Source<'a> {
-        let index = usize::from(key.slot) % total;
-        held.iter()
-            .find(|shard| shard.index == index)
-            .and_then(|shard| {
-                let entry = shard.keyspace.find(db, key)?;
-                Source::of(entry).filter(|_| !shard.is_due(entry))
-            })
-            .unwrap_or(Source::Missing)
     }
 
     fn len(self) -> usize {

@@ -9,7 +9,6 @@ use crate::command::spec::{
 };
 use crate::resp::request::{Args, Caller, Key};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::offload::{self, PreparedReply};
 use crate::shard::{Shard, Shards};
 use crate::structures::zset::{Pair, Zset};
 
@@ -121,11 +120,6 @@ fn pop(
         _ => Some(parse::at_least(args, 2, 0, ErrorReply::NOT_POSITIVE)? as usize),
     };
     let key = args.key(1);
-    if let Some(count) = count
-        && let Some(long) = LongPop::prepare(shard, args, &key, (end, count), reply.is_resp3())?
-    {
-        return long.finish(shard, args, &key, reply);
-    }
     let Some(zset) = shard.write_as::<Zset>(&args.caller, &key)? else {
         reply.array(0);
         return Ok(());
@@ -147,9 +141,6 @@ fn zmpop(
     for at in keys {
         let key = args.key(at);
         let shard = shards.of(&key);
-        if let Some(long) = LongPop::prepare(shard, args, &key, (end, count), true)? {
-            return finish_zmpop(shard, args, &key, (end, long), reply);
-        }
         if shard.write_as::<Zset>(&args.caller, &key)?.is_some() {
             return zmpop_from(shard, args, &args.caller.again(), &key, end, count, reply);
         }
@@ -183,22 +174,6 @@ pub(super) fn zmpop_arguments(
     Ok((numkeys + 1..end_at, end, count.unwrap_or(1)))
 }
 
-/// Stores a worker's result, and replies with the key and the removed members.
-pub(super) fn finish_zmpop(
-    shard: &mut Shard,
-    args: &Args<'_>,
-    key: &Key<'_>,
-    (end, long): (End, LongPop),
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
-    let count = long.ranks.len();
-    reply.array(2);
-    reply.bulk(key.bytes);
-    long.finish(shard, args, key, reply)?;
-    record_pop(shard, args, key, end, count);
-    Ok(())
-}
-
 /// Takes members from a sorted set that is there and replies the key with them. Whether that counts as one more use of
 /// it is up to `caller`.
 pub(super) fn zmpop_from(
@@ -229,56 +204,6 @@ fn record_pop(shard: &mut Shard, args: &Args<'_>, key: &Key<'_>, end: End, count
     shard.effects.record(args.db(), &parts);
 }
 
-/// A pop of many members, whose reply a worker has written.
-pub(super) struct LongPop {
-    end: End,
-    ranks: Range<usize>,
-    members: PreparedReply,
-}
-
-impl LongPop {
-    pub fn prepare(
-        shard: &Shard,
-        args: &Args<'_>,
-        key: &Key<'_>,
-        (end, count): (End, usize),
-        nested: bool,
-    ) -> Result<Option<Self>, ErrorReply> {
-        let Some(zset) = offload::source::<Zset>(shard, args, key, count) else {
-            return Ok(None);
-        };
-        let count = count.min(zset.len());
-        offload::prepare_on_worker(args, count, || {
-            let mut ranks = 0..0;
-            let members = PreparedReply::new(args, |reply| {
-                reply.array(if nested { count } else { 2 * count });
-                ranks = write_end(zset, end, count, nested, reply);
-            });
-            Some(LongPop {
-                end,
-                ranks,
-                members,
-            })
-        })
-    }
-
-    #[cold]
-    fn finish(
-        self,
-        shard: &mut Shard,
-        args: &Args<'_>,
-        key: &Key<'_>,
-        reply: &mut Reply<'_>,
-    ) -> Result<(), ErrorReply> {
-        let zset = shard
-            .write_as::<Zset>(&args.caller, key)?
-            .ok_or(ErrorReply::NO_SUCH_KEY)?;
-        Removal::of(zset, self.ranks).finish(shard, args, key, self.end.event());
-        self.members.append_to(shard, args, reply);
-        Ok(())
-    }
-}
-
 /// Removes `count` members, which the set must have, from one end and writes them with their scores.
 pub(super) fn take(
     zset: &mut Zset,
@@ -287,19 +212,6 @@ pub(super) fn take(
     nested: bool,
     reply: &mut Reply<'_>,
 ) -> Removal {
-    let ranks = write_end(zset, end, count, nested, reply);
-    Removal::of(zset, ranks)
-}
-
-/// Writes `count` members from one end with their scores, and returns their ranks.
-#[inline]
-fn write_end(
-    zset: &Zset,
-    end: End,
-    count: usize,
-    nested: bool,
-    reply: &mut Reply<'_>,
-) -> Range<usize> {
     let len = zset.len();
     let write = |(name, score): Pair<'_>| {
         if nested {
@@ -317,5 +229,5 @@ fn write_end(
         End::Min => members.for_each(write),
         End::Max => members.rev().for_each(write),
     }
-    start..start + count
+    Removal::of(zset, start..start + count)
 }

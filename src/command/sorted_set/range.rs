@@ -4,13 +4,13 @@ use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::command::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
 use crate::command::{decimal, parse};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::offload;
-use crate::shard::{BatchLimit, Elements, Shard, Shards};
+use crate::shard::job::{self, Handled, long};
+use crate::shard::{Shard, Shards};
 use crate::structures::ordered::{LexBound, ScoreBound};
 use crate::structures::zset::Zset;
 
@@ -59,7 +59,7 @@ pub(super) const ZRANGE: Command = Command {
         )],
         ..Docs::PLAIN
     },
-    run: Run::Shard(zrange),
+    run: Run::Shard(long!(zrange)),
     ..Command::PLAIN
 };
 
@@ -83,7 +83,7 @@ pub(super) const ZREVRANGE: Command = Command {
         deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` argument")),
         ..Docs::PLAIN
     },
-    run: Run::Shard(zrevrange),
+    run: Run::Shard(long!(zrevrange)),
     ..Command::PLAIN
 };
 
@@ -111,7 +111,7 @@ pub(super) const ZRANGEBYSCORE: Command = Command {
         deprecated: Some(("6.2.0", "`ZRANGE` with the `BYSCORE` argument")),
         ..Docs::PLAIN
     },
-    run: Run::Shard(zrangebyscore),
+    run: Run::Shard(long!(zrangebyscore)),
     ..Command::PLAIN
 };
 
@@ -131,7 +131,7 @@ pub(super) const ZREVRANGEBYSCORE: Command = Command {
         deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments")),
         ..ZRANGEBYSCORE.docs
     },
-    run: Run::Shard(zrevrangebyscore),
+    run: Run::Shard(long!(zrevrangebyscore)),
     ..ZRANGEBYSCORE
 };
 
@@ -155,7 +155,7 @@ pub(super) const ZRANGEBYLEX: Command = Command {
         deprecated: Some(("6.2.0", "`ZRANGE` with the `BYLEX` argument")),
         ..Docs::PLAIN
     },
-    run: Run::Shard(zrangebylex),
+    run: Run::Shard(long!(zrangebylex)),
     ..Command::PLAIN
 };
 
@@ -172,12 +172,13 @@ pub(super) const ZREVRANGEBYLEX: Command = Command {
         deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments")),
         ..ZRANGEBYLEX.docs
     },
-    run: Run::Shard(zrevrangebylex),
+    run: Run::Shard(long!(zrevrangebylex)),
     ..ZRANGEBYLEX
 };
 
 pub(super) const ZRANGESTORE: Command = Command {
     name: "ZRANGESTORE",
+    behavior: Behavior::LongWrite,
     arity: Arity::AtLeast(5),
     flags: Flags::WRITE
         .and(Flags::DENYOOM)
@@ -210,7 +211,7 @@ pub(super) const ZRANGESTORE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::plan(zrangestore),
+    run: Run::plan(long!(zrangestore)),
     ..Command::PLAIN
 };
 
@@ -350,43 +351,27 @@ impl<'a> Query<'a> {
     }
 }
 
-fn zrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn zrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     range(shard, args, None, None, reply)
 }
 
-fn zrevrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn zrevrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     range(shard, args, Some(By::Rank), Some(true), reply)
 }
 
-fn zrangebyscore(
-    shard: &mut Shard,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn zrangebyscore(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     range(shard, args, Some(By::Score), Some(false), reply)
 }
 
-fn zrevrangebyscore(
-    shard: &mut Shard,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn zrevrangebyscore(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     range(shard, args, Some(By::Score), Some(true), reply)
 }
 
-fn zrangebylex(
-    shard: &mut Shard,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn zrangebylex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     range(shard, args, Some(By::Lex), Some(false), reply)
 }
 
-fn zrevrangebylex(
-    shard: &mut Shard,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn zrevrangebylex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     range(shard, args, Some(By::Lex), Some(true), reply)
 }
 
@@ -396,7 +381,7 @@ fn range(
     by: Option<By>,
     reverse: Option<bool>,
     reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+) -> Handled {
     let form = Form {
         bounds_at: 2,
         by,
@@ -406,59 +391,34 @@ fn range(
     let query = Query::of(args, form)?;
     let Some(zset) = shard.read_as::<Zset>(&args.caller, &args.key(1))? else {
         reply.array(0);
-        return Ok(());
+        return Ok(None);
     };
-    let mut members = Members {
-        ranks: query.ranks(zset),
-        reverse: query.reverse,
-        with_scores: query.with_scores,
-    };
-    open_members(reply, members.ranks.len(), query.with_scores);
-    let batch_limit = BatchLimit::of(&args.caller, reply);
-    if !members.write(zset, reply, batch_limit) {
-        shard.unfinished_reply = Some(Box::new(members));
-    }
-    Ok(())
-}
-
-/// Members that a reply still lacks.
-struct Members {
-    ranks: Range<usize>,
-    reverse: bool,
-    with_scores: bool,
-}
-
-impl Elements for Members {
-    type Of = Zset;
-
-    fn write(&mut self, zset: &Zset, reply: &mut Reply<'_>, batch_limit: BatchLimit) -> bool {
-        let members = zset.iter(self.ranks.clone());
-        if self.reverse {
-            for member in members.rev() {
-                write_member(reply, member, self.with_scores);
-                self.ranks.end -= 1;
-                if batch_limit.is_reached(reply) {
-                    break;
-                }
-            }
-        } else {
-            for member in members {
-                write_member(reply, member, self.with_scores);
-                self.ranks.start += 1;
-                if batch_limit.is_reached(reply) {
-                    break;
-                }
-            }
+    let (
+        ranks,
+        Query {
+            reverse,
+            with_scores,
+            ..
+        },
+    ) = (query.ranks(zset), query);
+    open_members(reply, ranks.len(), with_scores);
+    job::scan(zset, args, reply, move |zset, _, reply, limit| {
+        if limit.allows(ranks.len()) {
+            let write = |member| {
+                write_member(reply, member, with_scores);
+                limit.allows_more(reply)
+            };
+            let mut members = zset.iter(ranks.clone());
+            match reverse {
+                true => members.rev().all(write),
+                false => members.all(write),
+            };
         }
-        self.ranks.is_empty()
-    }
+        Ok(())
+    })
 }
 
-fn zrangestore(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn zrangestore(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let form = Form {
         bounds_at: 3,
         by: None,
@@ -477,29 +437,37 @@ fn zrangestore(
     let follows_valkey = is_replayed && shards.any().snapshots.is_from_valkey.load(Relaxed);
     let shard = shards.of(&source);
     let limits = pack_limits(shard);
-    let result = match shard.read_as::<Zset>(&args.caller, &source)? {
+    let ranks = match shard.read_as::<Zset>(&args.caller, &source)? {
         Some(zset) if has_stored || follows_valkey && zset.encoding_name() == "skiplist" => {
-            Zset::of_ascending(zset.iter(query.ranks_from_end(zset)), limits)
+            query.ranks_from_end(zset)
         }
-        Some(zset) => {
-            let ranks = query.ranks(zset);
-            offload::prepare(args, ranks.len(), || {
-                Zset::of_ascending(zset.iter(ranks), limits)
-            })?
-        }
-        None => Zset::new(),
+        Some(zset) => query.ranks(zset),
+        None => 0..0,
     };
     // With a negative offset, Valkey selects other members than Redis.
     let is_portable = query.offset >= 0 && decimal::all_portable(args, 3);
     let together = is_portable && shards.together(&destination, &source);
-    store(
+    job::write(
         shards,
         args,
-        &destination,
-        result,
-        "zrangestore",
-        together,
         reply,
-    );
-    Ok(())
+        move |values, args, limit| {
+            let copy = |zset: &Zset| Zset::of_ascending(zset.iter(ranks.clone()), limits);
+            limit
+                .allows(ranks.len())
+                .then(|| values.get(&args.key(2)).map_or_else(Zset::new, copy))
+        },
+        move |shards, args, reply, result| {
+            store(
+                shards,
+                args,
+                &args.key(1),
+                result,
+                "zrangestore",
+                together,
+                reply,
+            );
+            Ok(())
+        },
+    )
 }

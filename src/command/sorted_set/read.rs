@@ -5,7 +5,8 @@ use crate::command::spec::{
 };
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, offload};
+use crate::shard::Shard;
+use crate::shard::job::{self, Handled, long};
 use crate::structures::zset::Zset;
 
 use super::bounds::{lex_bounds, score_bounds};
@@ -60,7 +61,7 @@ pub(super) const ZMSCORE: Command = Command {
         arguments: &[Argument::key("key"), Argument::string("member").multiple()],
         ..ZSCORE.docs
     },
-    run: Run::Shard(zmscore),
+    run: Run::Shard(long!(zmscore)),
     ..ZSCORE
 };
 
@@ -149,14 +150,12 @@ fn zscore(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     Ok(())
 }
 
-fn zmscore(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn zmscore(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let zset = shard.read_as::<Zset>(&args.caller, &args.key(1))?;
-    offload::read(args, args.len())?;
-    reply.array(args.len() - 2);
-    for name in args.iter_from(2) {
+    job::read_each(zset, args, reply, |zset, name, reply| {
         write_score(reply, zset.and_then(|zset| zset.score(name)));
-    }
-    Ok(())
+        Ok(())
+    })
 }
 
 fn write_score(reply: &mut Reply<'_>, score: Option<f64>) {

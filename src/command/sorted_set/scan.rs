@@ -10,7 +10,8 @@ use crate::command::spec::{
 };
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, offload};
+use crate::shard::Shard;
+use crate::shard::job::{self, Handled, long};
 use crate::structures::zset::Zset;
 
 use super::bounds::{open_members, write_member};
@@ -37,7 +38,7 @@ pub(super) const ZSCAN: Command = Command {
         tips: &["nondeterministic_output"],
         ..Docs::PLAIN
     },
-    run: Run::Shard(zscan),
+    run: Run::Shard(long!(zscan)),
     ..Command::PLAIN
 };
 
@@ -66,44 +67,48 @@ pub(super) const ZRANDMEMBER: Command = Command {
         tips: &["nondeterministic_output"],
         ..Docs::PLAIN
     },
-    run: Run::Shard(zrandmember),
+    run: Run::Shard(long!(zrandmember)),
     ..Command::PLAIN
 };
 
-fn zscan(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn zscan(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let cursor = scan::cursor(args, 2)?;
     let Some(zset) = shard.read_as::<Zset>(&args.caller, &args.key(1))? else {
         // Before the options are looked at, as in Redis.
         scan::reply_found(reply, 0, 0, b"");
-        return Ok(());
+        return Ok(None);
     };
     let options = ScanOptions::parse(args, 3)?;
-    offload::read(args, zset.len().min(options.count as usize))?;
-    let (mut members, mut shown) = (Vec::new(), 0);
-    let mut found = Reply::new(&mut members, reply.is_resp3());
-    let cursor = options.walk(cursor, |cursor| {
-        let mut seen = 0;
-        let next = zset.scan(cursor, |name, score| {
-            seen += 1;
-            if options.matches(name) {
-                found.bulk_item(name);
-                // Text in RESP3 as well. Redis 7.2 shows 17 digits here when the set is a skiplist; a score looks the
-                // same everywhere in Slotwise.
-                found.bulk(&format_f64(score));
-                shown += 2;
-            }
-        });
-        (next, seen)
-    });
-    scan::reply_found(reply, cursor, shown, &members);
-    Ok(())
+    job::read(
+        zset,
+        args,
+        reply,
+        zset.len().min(options.count as usize),
+        move |zset, args, reply| {
+            let options = ScanOptions::parse(args, 3)?;
+            let (mut members, mut shown) = (Vec::new(), 0);
+            let mut found = Reply::new(&mut members, reply.is_resp3());
+            let cursor = options.walk(cursor, |cursor| {
+                let mut seen = 0;
+                let next = zset.scan(cursor, |name, score| {
+                    seen += 1;
+                    if options.matches(name) {
+                        found.bulk_item(name);
+                        // Text in RESP3 as well. Redis 7.2 shows 17 digits here when the set is a skiplist; a score looks the
+                        // same everywhere in Slotwise.
+                        found.bulk(&format_f64(score));
+                        shown += 2;
+                    }
+                });
+                (next, seen)
+            });
+            scan::reply_found(reply, cursor, shown, &members);
+            Ok(())
+        },
+    )
 }
 
-fn zrandmember(
-    shard: &mut Shard,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn zrandmember(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let mut random = Random::new(shard.random.next_u64());
     if args.len() == 2 {
         let zset = shard.read_as::<Zset>(&args.caller, &args.key(1))?;
@@ -111,7 +116,7 @@ fn zrandmember(
             Some((name, _)) => reply.bulk_item(name),
             None => reply.null(),
         }
-        return Ok(());
+        return Ok(None);
     }
     let count = parse::negatable(args, 2)?;
     if args.len() > 4 || (args.len() == 4 && !args.is(3, "WITHSCORES")) {
@@ -124,30 +129,37 @@ fn zrandmember(
     let limits = draw::Limits::of(shard, &args.caller);
     let Some(zset) = shard.read_as::<Zset>(&args.caller, &args.key(1))? else {
         reply.array(0);
-        return Ok(());
+        return Ok(None);
     };
-    offload::read(args, draw::draws(count, zset.len()))?;
-    if count < 0 {
-        let draws = count.unsigned_abs() as usize;
-        open_members(reply, draws, with_scores);
-        return draw::repeated(draws, limits, reply, |reply| {
-            let rank = random.below(zset.len() as u64) as usize;
-            if let Some(member) = zset.get(rank) {
-                write_member(reply, member, with_scores);
+    job::read(
+        zset,
+        args,
+        reply,
+        draw::draws(count, zset.len()),
+        move |zset, _, reply| {
+            if count < 0 {
+                let draws = count.unsigned_abs() as usize;
+                open_members(reply, draws, with_scores);
+                return draw::repeated(draws, limits, reply, |reply| {
+                    let rank = random.below(zset.len() as u64) as usize;
+                    if let Some(member) = zset.get(rank) {
+                        write_member(reply, member, with_scores);
+                    }
+                });
+            } else {
+                let wanted = usize::try_from(count).unwrap_or(usize::MAX).min(zset.len());
+                open_members(reply, wanted, with_scores);
+                draw::different(
+                    zset.len(),
+                    wanted,
+                    &mut random,
+                    |(name, _)| *name,
+                    |random| zset.get(random.below(zset.len() as u64) as usize),
+                    zset.iter(0..zset.len()),
+                    |member| write_member(reply, member, with_scores),
+                );
             }
-        });
-    } else {
-        let wanted = usize::try_from(count).unwrap_or(usize::MAX).min(zset.len());
-        open_members(reply, wanted, with_scores);
-        draw::different(
-            zset.len(),
-            wanted,
-            &mut random,
-            |(name, _)| *name,
-            |random| zset.get(random.below(zset.len() as u64) as usize),
-            zset.iter(0..zset.len()),
-            |member| write_member(reply, member, with_scores),
-        );
-    }
-    Ok(())
+            Ok(())
+        },
+    )
 }

@@ -11,7 +11,7 @@ use crate::command::spec::{
 use crate::command::{decimal, parse};
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::offload;
+use crate::shard::job::{self};
 use crate::shard::{Class, Shard};
 use crate::structures::deferred;
 use crate::structures::member::MEMBER_BYTES_MAX;
@@ -384,7 +384,7 @@ impl Removal {
         let empties = count == zset.len();
         match count {
             _ if empties => {}
-            offload::LONG_ELEMENTS.. => job = zset.remove_deferred(ranks),
+            job::LONG_ELEMENTS.. => job = zset.remove_deferred(ranks),
             _ => zset.take_ranks(ranks.start, count, |_, _| {}),
         }
         Removal {
@@ -400,7 +400,7 @@ impl Removal {
             return;
         }
         if let Some(job) = self.job {
-            offload::defer(shard, key, job);
+            shard.discard_members(key, job);
         }
         shard.changed_by(args.db(), key, Class::Zset, event, self.count as u64);
         if self.empties {

@@ -12,7 +12,7 @@ use super::delete::{REFERENCES, References};
 use super::id::{self, NewId};
 use super::limits;
 use super::producers::{ContentId, SENDER};
-use super::trim::{self, Prepared, TRIM};
+use super::trim::{self, TRIM};
 
 pub(super) const XADD: Command = Command {
     name: "XADD",
@@ -120,16 +120,7 @@ fn xadd(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
             Ok(())
         }
     };
-    let prepared = match &options.trim {
-        Some(trim) if options.references.is_some() && sent.is_none() && !too_large => trim
-            .prepare(shard, args, options.references, |copy| {
-                let id = choose(Some(copy), options.id, now).ok()?;
-                copy.append(id, fields.clone(), limits);
-                Some(())
-            })?,
-        _ => Prepared::InPlace(None),
-    };
-    let (stream, mut id) = match shard.write_as::<Stream>(&args.caller, &key)? {
+    let (stream, id) = match shard.write_as::<Stream>(&args.caller, &key)? {
         Some(stream) => {
             let id = choose(Some(stream), options.id, now)?;
             refuse_too_large()?;
@@ -149,17 +140,8 @@ fn xadd(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
     let trim = options.trim.as_ref();
     // The producer's entry is recorded before the trim, which may remove it.
     let references = options.references.or(sent.map(|_| References::Keep));
-    let trimmed = match prepared {
-        Prepared::Copy(copy, trimmed) => {
-            id = copy.last_id;
-            shard.put_changed_copy(&args.caller, &key, *copy);
-            Some(*trimmed)
-        }
-        Prepared::InPlace(last) => {
-            stream.append(id, fields, limits);
-            trim.map(|trim| trim.run(stream, references, last))
-        }
-    };
+    stream.append(id, fields, limits);
+    let trimmed = trim.map(|trim| trim.run(stream, references));
     shard.changed(args.db(), &key, Class::Stream, "xadd");
     let (mut threshold, mut removal) = (None, None);
     if let Some(trimmed) = trimmed {

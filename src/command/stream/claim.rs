@@ -5,14 +5,13 @@ use smallvec::SmallVec;
 use crate::base::number::parse_i64;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, Shards};
+use crate::shard::Shard;
 use crate::structures::stream::{Group as StreamGroup, Pending, Stream, StreamId};
 
 use super::super::spec::{
     Access, Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
 use super::claims::Claims;
-use super::long_delivery::LongDelivery;
 use super::{id, write_entry};
 
 /// How many entries XAUTOCLAIM looks at for each that it may claim.
@@ -260,22 +259,6 @@ fn xautoclaim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
         just_id,
         now,
     };
-    let (total, held) = (shard.keyspace.shards(), &mut [&mut *shard]);
-    let shards = &mut Shards::new(held, total);
-    let long = LongDelivery::prepare(
-        shards,
-        args,
-        (1..2, name, count),
-        |_, _, group, most| group.pending_from(start).take(most).count(),
-        |sources, reply| {
-            let source = &mut sources[0];
-            scan.run(source.stream, &mut source.group, &mut source.claims, reply);
-            true
-        },
-    )?;
-    if let Some(long) = long {
-        return long.finish(shards, args, reply);
-    }
     let mut claims = Claims::new(shard, args.db(), key.bytes, name);
     shard
         .write_as::<Stream>(&args.caller.again(), &key)?

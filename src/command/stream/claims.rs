@@ -3,7 +3,6 @@
 use smallvec::SmallVec;
 
 use crate::base::number::format_i64;
-use crate::keyspace::pins;
 use crate::resp::request::{Key, OwnedArgs};
 use crate::shard::{Class, Shard};
 use crate::structures::stream::{ConsumerPlace, Group as StreamGroup, Pending, StreamId};
@@ -19,30 +18,6 @@ struct Batch {
     ids: SmallVec<[StreamId; 1]>,
 }
 
-/// The changes of one request.
-pub(super) struct Collected {
-    created: bool,
-    changes: u64,
-    effects: Vec<OwnedArgs>,
-}
-
-impl Collected {
-    pub(super) fn record(self, shard: &mut Shard, db: usize, key: &Key<'_>) {
-        shard.count_metadata_change(db, key, self.changes);
-        if self.created {
-            shard.notify(db, key, Class::Stream, "xgroup-createconsumer");
-        }
-        shard.effects.suppress();
-        if shard.effects.wanted() {
-            for effect in &self.effects {
-                let args = effect.args(Default::default());
-                let parts: SmallVec<[&[u8]; 16]> = args.iter_from(0).collect();
-                shard.effects.record(db, &parts);
-            }
-        }
-    }
-}
-
 /// What happened to the pending entries of one group, collected while the stream is borrowed, and recorded afterwards.
 ///
 /// Replicas get the outcome: for each entry an XCLAIM that gives it to its owner with its time and count, whether it is
@@ -51,7 +26,7 @@ pub(super) struct Claims<'a> {
     db: usize,
     key: &'a [u8],
     group: &'a [u8],
-    /// The effects have a reader, or may have one when the worker has finished.
+    /// The effects have a reader.
     wanted: bool,
     created: bool,
     pub changes: u64,
@@ -65,7 +40,7 @@ impl<'a> Claims<'a> {
             db,
             key,
             group,
-            wanted: shard.effects.wanted() || pins::is_reading(),
+            wanted: shard.effects.wanted(),
             created: false,
             changes: 0,
             effects: Vec::new(),
@@ -206,17 +181,17 @@ impl<'a> Claims<'a> {
     }
 
     /// Counts and records what was collected.
-    pub(super) fn finish(self, shard: &mut Shard, key: &Key<'_>) {
-        let db = self.db;
-        self.collect().record(shard, db, key);
-    }
-
-    pub(super) fn collect(mut self) -> Collected {
+    pub(super) fn finish(mut self, shard: &mut Shard, key: &Key<'_>) {
         self.end_batch();
-        Collected {
-            created: self.created,
-            changes: self.changes,
-            effects: self.effects,
+        shard.count_metadata_change(self.db, key, self.changes);
+        if self.created {
+            shard.notify(self.db, key, Class::Stream, "xgroup-createconsumer");
+        }
+        shard.effects.suppress();
+        for effect in &self.effects {
+            let args = effect.args(Default::default());
+            let parts: SmallVec<[&[u8]; 16]> = args.iter_from(0).collect();
+            shard.effects.record(self.db, &parts);
         }
     }
 }

@@ -5,12 +5,11 @@ use crate::command::client::{Context, Step};
 use crate::keyspace::Value;
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard, offload};
+use crate::shard::{Class, Shard};
 use crate::structures::stream::{Group as StreamGroup, READ_UNKNOWN, Stream, StreamId};
 
 use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::id;
-use super::long_delivery::{COPIED_PER_CHANGED, replace_group};
 
 pub(super) const XGROUP: Command = Command {
     name: "XGROUP",
@@ -158,6 +157,7 @@ pub(super) const XGROUP: Command = Command {
             ..Command::PLAIN
         },
     ],
+    ..Command::PLAIN
 };
 
 /// The key, as the subcommands that need it name its absence.
@@ -303,48 +303,15 @@ fn xgroup_delconsumer(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let (key, name) = (args.key(2), args.get(3));
-    let prepared = delete_consumer_from_copy(shard, args, &key)?;
-    let stream = existing(shard, args, &key)?;
-    let pending = match prepared {
-        Some((copy, pending)) => {
-            let old = replace_group(stream, copy);
-            shard.discard(old);
-            Some(pending)
-        }
-        None => stream
-            .group_mut(name)
-            .ok_or_else(|| ErrorReply::no_group_at_key(name, key.bytes))?
-            .delete_consumer(args.get(4)),
-    };
+    let pending = existing(shard, args, &key)?
+        .group_mut(name)
+        .ok_or_else(|| ErrorReply::no_group_at_key(name, key.bytes))?
+        .delete_consumer(args.get(4));
     if pending.is_some() {
         shard.changed_metadata(args.db(), &key, Class::Stream, "xgroup-delconsumer", 1);
     }
     reply.count(pending.unwrap_or(0));
     Ok(())
-}
-
-/// If the consumer has many pending entries, has a worker delete it from a copy of its group. Returns that, and their number.
-fn delete_consumer_from_copy(
-    shard: &Shard,
-    args: &Args<'_>,
-    key: &Key<'_>,
-) -> Result<Option<(StreamGroup, usize)>, ErrorReply> {
-    let find = || {
-        let stream = offload::source::<Stream>(shard, args, key, usize::MAX)?;
-        let group = stream.group(args.get(3))?;
-        let pending = group
-            .consumer(group.find_consumer(args.get(4))?)
-            .pending_len();
-        (pending > group.pending_len() / COPIED_PER_CHANGED).then_some((stream, group, pending))
-    };
-    let Some((stream, group, pending)) = find() else {
-        return Ok(None);
-    };
-    offload::prepare_on_worker(args, pending, || {
-        let mut copy = offload::may_replace(shard, stream).then(|| group.clone())?;
-        copy.delete_consumer(args.get(4));
-        Some((copy, pending))
-    })
 }
 
 fn xgroup_help(

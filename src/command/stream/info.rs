@@ -5,13 +5,13 @@ use crate::command::client::{Context, Step};
 use crate::config::CompatVersion;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, offload};
+use crate::shard::Shard;
+use crate::shard::job::{self, Handled, long};
 use crate::structures::stream::{
     Consumer, Group as StreamGroup, Memory, Producers, READ_UNKNOWN, Stream, StreamId,
 };
 
 use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
-use super::range::write_entries;
 use super::{producers, write_entry};
 
 /// Entries of each kind that FULL shows without COUNT.
@@ -103,10 +103,11 @@ pub(super) const XINFO: Command = Command {
                 ],
                 ..Docs::PLAIN
             },
-            run: Run::Shard(xinfo_stream),
+            run: Run::Shard(long!(xinfo_stream)),
             ..Command::PLAIN
         },
     ],
+    ..Command::PLAIN
 };
 
 fn existing<'s>(shard: &'s mut Shard, args: &Args<'_>) -> Result<&'s Stream, ErrorReply> {
@@ -197,11 +198,7 @@ fn full(args: &Args<'_>) -> Result<Option<usize>, ErrorReply> {
     }
 }
 
-fn xinfo_stream(
-    shard: &mut Shard,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn xinfo_stream(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let (now, memory) = (shard.now, producers::memory(shard));
     let is_redis_8 = shard
         .config
@@ -209,52 +206,57 @@ fn xinfo_stream(
         .is_at_least(CompatVersion::Redis8_2);
     let stream = existing(shard, args)?;
     let full = full(args)?;
-    if let Some(count) = full {
-        let pending: usize = stream.groups().map(|it| it.pending_len().min(count)).sum();
-        offload::read(args, count.min(stream.length() as usize) + pending)?;
-    }
-    // Clients written for Redis 7 may reject unknown fields, so they get the newer ones only for streams that use the feature.
-    let shows_producers = is_redis_8 || stream.producers().is_some();
-    let fields = if full.is_some() { 9 } else { 10 };
-    reply.map(fields + if shows_producers { 6 } else { 0 });
-    reply.bulk(b"length");
-    reply.integer(stream.length() as i64);
-    reply.bulk(b"radix-tree-keys");
-    reply.count(stream.nodes_len());
-    // There is no radix tree: these are the rows of the index, and what holds them together.
-    reply.bulk(b"radix-tree-nodes");
-    reply.count(stream.node_rows() + 1);
-    reply.bulk(b"last-generated-id");
-    reply.bulk_id(stream.last_id);
-    reply.bulk(b"max-deleted-entry-id");
-    reply.bulk_id(stream.max_deleted_id);
-    reply.bulk(b"entries-added");
-    reply.integer(stream.entries_added as i64);
-    reply.bulk(b"recorded-first-entry-id");
-    reply.bulk_id(stream.first_id());
-    if shows_producers {
-        write_producers(reply, stream, memory, now);
-    }
-    match full {
-        Some(count) => write_full(reply, stream, count, is_redis_8),
-        None => {
-            reply.bulk(b"groups");
-            reply.count(stream.groups().len());
-            let (lowest, highest) = (StreamId::MIN, StreamId::MAX);
-            let ends = [
-                ("first-entry", stream.range(lowest, highest).next()),
-                ("last-entry", stream.range_back(lowest, highest).next()),
-            ];
-            for (name, entry) in ends {
-                reply.bulk(name.as_bytes());
-                match entry {
-                    Some(entry) => write_entry(reply, &entry),
-                    None => reply.null(),
+    let elements = full.map_or(0, |count| {
+        count.min(stream.length() as usize)
+            + stream
+                .groups()
+                .map(|it| it.pending_len().min(count))
+                .sum::<usize>()
+    });
+    job::read(stream, args, reply, elements, move |stream, _, reply| {
+        // Clients written for Redis 7 may reject unknown fields, so they get the newer ones only for streams that use the feature.
+        let shows_producers = is_redis_8 || stream.producers().is_some();
+        let fields = if full.is_some() { 9 } else { 10 };
+        reply.map(fields + if shows_producers { 6 } else { 0 });
+        reply.bulk(b"length");
+        reply.integer(stream.length() as i64);
+        reply.bulk(b"radix-tree-keys");
+        reply.count(stream.nodes_len());
+        // There is no radix tree: these are the rows of the index, and what holds them together.
+        reply.bulk(b"radix-tree-nodes");
+        reply.count(stream.node_rows() + 1);
+        reply.bulk(b"last-generated-id");
+        reply.bulk_id(stream.last_id);
+        reply.bulk(b"max-deleted-entry-id");
+        reply.bulk_id(stream.max_deleted_id);
+        reply.bulk(b"entries-added");
+        reply.integer(stream.entries_added as i64);
+        reply.bulk(b"recorded-first-entry-id");
+        reply.bulk_id(stream.first_id());
+        if shows_producers {
+            write_producers(reply, stream, memory, now);
+        }
+        match full {
+            Some(count) => write_full(reply, stream, count, is_redis_8),
+            None => {
+                reply.bulk(b"groups");
+                reply.count(stream.groups().len());
+                let (lowest, highest) = (StreamId::MIN, StreamId::MAX);
+                let ends = [
+                    ("first-entry", stream.range(lowest, highest).next()),
+                    ("last-entry", stream.range_back(lowest, highest).next()),
+                ];
+                for (name, entry) in ends {
+                    reply.bulk(name.as_bytes());
+                    match entry {
+                        Some(entry) => write_entry(reply, &entry),
+                        None => reply.null(),
+                    }
                 }
             }
         }
-    }
-    Ok(())
+        Ok(())
+    })
 }
 
 /// Writes what producers have added that may repeat themselves. A stream without any has the `memory` of the first one.
@@ -278,10 +280,9 @@ fn write_producers(reply: &mut Reply<'_>, stream: &Stream, memory: Memory, now: 
 
 fn write_full(reply: &mut Reply<'_>, stream: &Stream, count: usize, is_redis_8: bool) {
     reply.bulk(b"entries");
-    write_entries(
-        reply,
-        stream.range(StreamId::MIN, StreamId::MAX).take(count),
-    );
+    let entries = stream.range(StreamId::MIN, StreamId::MAX).take(count);
+    reply.array(count.min(stream.length() as usize));
+    entries.for_each(|entry| write_entry(reply, &entry));
     reply.bulk(b"groups");
     reply.array(stream.groups().len());
     for group in stream.groups() {

@@ -7,7 +7,6 @@
 //! - `group.rs`: XGROUP: groups and consumers come and go
 //! - `id.rs`: ids as clients write them
 //! - `info.rs`: XINFO: what a stream, its groups and its consumers look like
-//! - `long_delivery.rs`: delivers or claims many entries on a worker thread
 //! - `pending.rs`: the pending entries of a group: acknowledging them, giving them back, and listing them
 //! - `producers.rs`: producers that may repeat themselves: IDMP of XADD, XCFGSET, and XIDMPRECORD for logs and replicas
 //! - `range.rs`: reading a stream by ids: XRANGE, XREVRANGE, and its length
@@ -21,7 +20,6 @@ mod delete;
 mod group;
 mod id;
 mod info;
-mod long_delivery;
 mod pending;
 mod producers;
 mod range;

@@ -5,7 +5,8 @@ use smallvec::SmallVec;
 use crate::base::number::{format_i64, parse_i64};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, offload};
+use crate::shard::Shard;
+use crate::shard::job::{self, Handled, long};
 use crate::structures::stream::{Consumer, Group as StreamGroup, Pending, Stream, StreamId};
 
 use super::super::parse;
@@ -231,20 +232,20 @@ pub(super) const XPENDING: Command = Command {
         tips: &["nondeterministic_output"],
         ..Docs::PLAIN
     },
-    run: Run::Shard(xpending),
+    run: Run::Shard(long!(xpending)),
     ..Command::PLAIN
 };
 
 /// Which pending entries XPENDING lists.
-struct Filter<'a> {
+struct Filter {
     min_idle: i64,
     start: StreamId,
     end: StreamId,
     count: usize,
-    consumer: Option<&'a [u8]>,
+    consumer: Option<Box<[u8]>>,
 }
 
-fn filter<'a>(args: &Args<'a>) -> Result<Option<Filter<'a>>, ErrorReply> {
+fn filter(args: &Args<'_>) -> Result<Option<Filter>, ErrorReply> {
     if args.len() == 3 {
         return Ok(None);
     }
@@ -265,26 +266,34 @@ fn filter<'a>(args: &Args<'a>) -> Result<Option<Filter<'a>>, ErrorReply> {
         start: id::start(args.get(at))?,
         end: id::end(args.get(at + 1))?,
         count,
-        consumer: args.opt(at + 3),
+        consumer: args.opt(at + 3).map(Box::from),
     }))
 }
 
-fn xpending(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn xpending(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let filter = filter(args)?;
-    let (key, name, now) = (args.key(1), args.get(2), shard.now);
-    let stream = shard.read_as::<Stream>(&args.caller, &key)?;
-    let group = stream
-        .and_then(|stream| stream.group(name))
-        .ok_or_else(|| ErrorReply::no_key_or_group(key.bytes, name))?;
-    match filter {
-        None => write_summary(reply, group),
-        Some(filter) => {
-            offload::read(args, filter.count.min(group.pending_len()))?;
-            let examined = write_list(reply, group, &filter, now, offload::search_limit(args));
-            offload::read(args, examined)?;
-        }
-    }
-    Ok(())
+    let missing = |args: &Args<'_>| ErrorReply::no_key_or_group(args.get(1), args.get(2));
+    let (now, stream) = (
+        shard.now,
+        shard.read_as::<Stream>(&args.caller, &args.key(1))?,
+    );
+    job::scan(
+        stream.ok_or_else(|| missing(args))?,
+        args,
+        reply,
+        move |stream, args, reply, limit| {
+            let group = stream.group(args.get(2)).ok_or_else(|| missing(args))?;
+            match &filter {
+                None => write_summary(reply, group),
+                Some(filter) if limit.allows(filter.count.min(group.pending_len())) => {
+                    let examined = write_list(reply, group, filter, now, limit.elements());
+                    limit.allows(examined);
+                }
+                Some(_) => {}
+            }
+            Ok(())
+        },
+    )
 }
 
 fn write_summary(reply: &mut Reply<'_>, group: &StreamGroup) {
@@ -313,7 +322,7 @@ fn write_summary(reply: &mut Reply<'_>, group: &StreamGroup) {
 fn write_list(
     reply: &mut Reply<'_>,
     group: &StreamGroup,
-    filter: &Filter<'_>,
+    filter: &Filter,
     now: i64,
     limit: usize,
 ) -> usize {
@@ -339,7 +348,7 @@ fn write_list(
         }
         reply.integer(pending.deliveries as i64);
     };
-    match filter.consumer {
+    match &filter.consumer {
         None => group
             .pending_from(filter.start)
             .take_while(|(id, _)| *id <= filter.end)

@@ -3,8 +3,8 @@
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::Shard;
-use crate::shard::offload;
-use crate::structures::stream::{Stream, StreamEntry};
+use crate::shard::job::{self, Handled, long};
+use crate::structures::stream::Stream;
 
 use super::super::parse;
 use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
@@ -54,11 +54,11 @@ pub(super) const XRANGE: Command = Command {
         history: &[("6.2.0", "Added exclusive ranges.")],
         ..Docs::PLAIN
     },
-    run: Run::Shard(xrange),
+    run: Run::Shard(long!(xrange)),
     ..Command::PLAIN
 };
 
-fn xrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn xrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     range(shard, args, false, reply)
 }
 
@@ -74,20 +74,15 @@ pub(super) const XREVRANGE: Command = Command {
         ],
         ..XRANGE.docs
     },
-    run: Run::Shard(xrevrange),
+    run: Run::Shard(long!(xrevrange)),
     ..XRANGE
 };
 
-fn xrevrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn xrevrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     range(shard, args, true, reply)
 }
 
-fn range(
-    shard: &mut Shard,
-    args: &Args<'_>,
-    backwards: bool,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn range(shard: &mut Shard, args: &Args<'_>, backwards: bool, reply: &mut Reply<'_>) -> Handled {
     let (from, to) = if backwards { (3, 2) } else { (2, 3) };
     let start = id::start(args.get(from))?;
     let end = id::end(args.get(to))?;
@@ -102,34 +97,29 @@ fn range(
     }
     let Some(stream) = shard.read_as::<Stream>(&args.caller, &args.key(1))? else {
         reply.array(0);
-        return Ok(());
+        return Ok(None);
     };
     if count == 0 {
         reply.null_array();
-        return Ok(());
+        return Ok(None);
     }
     // A whole stream has a known length. That of another range shows only while it is written.
-    if args.get(from) == b"-" && args.get(to) == b"+" {
-        offload::read(args, count.min(stream.length() as usize))?;
-    }
-    let count = count.min(offload::search_limit(args));
-    let written = match backwards {
-        true => write_entries(reply, stream.range_back(start, end).take(count)),
-        false => write_entries(reply, stream.range(start, end).take(count)),
-    };
-    offload::read(args, written)
-}
-
-/// Writes entries as an array.
-pub(super) fn write_entries<'a>(
-    reply: &mut Reply<'_>,
-    entries: impl Iterator<Item = StreamEntry<'a>>,
-) -> usize {
-    let (header, mut written) = (reply.deferred(), 0);
-    for entry in entries {
-        write_entry(reply, &entry);
-        written += 1;
-    }
-    reply.array_at(header, written);
-    written
+    let is_whole = args.get(from) == b"-" && args.get(to) == b"+";
+    job::scan(stream, args, reply, move |stream, _, reply, limit| {
+        if is_whole && !limit.allows(count.min(stream.length() as usize)) {
+            return Ok(());
+        }
+        let (header, mut written) = (reply.deferred(), 0);
+        let write = |entry| {
+            write_entry(reply, &entry);
+            written += 1;
+            limit.allows(written) && limit.allows_more(reply)
+        };
+        match backwards {
+            true => stream.range_back(start, end).take(count).all(write),
+            false => stream.range(start, end).take(count).all(write),
+        };
+        reply.array_at(header, written);
+        Ok(())
+    })
 }

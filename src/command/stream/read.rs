@@ -11,7 +11,8 @@ use crate::keyspace::Downcast;
 use crate::keyspace::blocked::{Awaits, Wait};
 use crate::resp::request::{Args, Key, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, Shards, offload};
+use crate::shard::job::{self, Handled, long};
+use crate::shard::{Shard, Shards};
 use crate::structures::stream::{
     Group as StreamGroup, IdText, Pending, Stream, StreamEntry, StreamId,
 };
@@ -21,11 +22,7 @@ use super::super::spec::{
     Access, Acl, Argument, Arity, Begin, Command, Docs, Find, Flags, Group, KeySpec, Run,
 };
 use super::claims::Claims;
-use super::long_delivery::LongDelivery;
 use super::{id, reply_bytes, write_content, write_entry};
-
-/// The least size of an entry in a reply.
-const ENTRY_BYTES_MIN: usize = 16;
 
 /// Options before the word STREAMS, with the number of arguments each takes.
 const PAST: &[(&str, u8)] = &[
@@ -91,7 +88,7 @@ pub(super) const XREAD: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::plan(xread),
+    run: Run::plan(long!(xread)),
     ..Command::PLAIN
 };
 
@@ -336,11 +333,7 @@ impl Streams {
     }
 }
 
-fn xread(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+fn xread(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let options = options(shards, args, false)?;
     reply.set_budget(shards.any().reply_budget()); // also when a blocked client is served
     if options.keys == 1 || repeated_keys(args, &options).next().is_none() {
@@ -364,39 +357,53 @@ fn xread(
             text => id::strict(text)?,
         });
     }
-    let mut streams = Streams::begin(&options, reply);
+    // The index of each key that has new entries, and the first ID to read.
+    let mut starts = SmallVec::<[(usize, StreamId); 4]>::new();
     // A second use of each key, as OBJECT FREQ counts it in Redis too.
     for (nth, after) in options.key_places().zip(&after) {
         let key = args.key(nth);
-        let Some(shard) = shards.get(&key) else {
-            continue;
-        };
-        let Some(stream) = shard.read_as::<Stream>(&args.caller, &key)? else {
-            continue;
-        };
-        if stream.last_entry_id().is_none_or(|last| last <= *after) {
-            continue;
+        if let Some(shard) = shards.get(&key)
+            && let Some(stream) = shard.read_as::<Stream>(&args.caller, &key)?
+            && stream.last_entry_id() > Some(*after)
+        {
+            starts.extend(after.next().map(|start| (nth, start)));
         }
-        let Some(start) = after.next().filter(|_| !streams.is_full(reply)) else {
-            continue;
-        };
-        streams.key(reply, key.bytes);
-        let (header, before) = (reply.deferred(), streams.entries);
-        for entry in stream.range(start, StreamId::MAX).take(options.count) {
-            if !streams.admit(reply) {
+    }
+    if starts.is_empty() {
+        reply.null_array();
+        options.wait(shards, from_now_on(args, &options, &after), None);
+        return Ok(None);
+    }
+    let options: Options<'static> = Options {
+        group: None,
+        ..options
+    };
+    job::scan_keys(shards, args, reply, move |values, args, reply, limit| {
+        let mut streams = Streams::begin(&options, reply);
+        for &(nth, start) in &starts {
+            if streams.is_full(reply) {
                 break;
             }
-            offload::read(args, streams.entries)?;
-            write_entry(reply, &entry);
+            let stream: &Stream = values
+                .get(&args.key(nth))
+                .expect("the stream has been read");
+            streams.key(reply, args.get(nth));
+            let (header, before) = (reply.deferred(), streams.entries);
+            for entry in stream.range(start, StreamId::MAX).take(options.count) {
+                if !(streams.admit(reply)
+                    && limit.allows(streams.entries)
+                    && limit.allows_more(reply))
+                {
+                    break;
+                }
+                write_entry(reply, &entry);
+            }
+            reply.array_at(header, streams.entries - before);
+            reply.check()?;
         }
-        reply.array_at(header, streams.entries - before);
-        reply.check()?;
-    }
-    if !streams.end(reply) {
-        let again = from_now_on(args, &options, &after);
-        options.wait(shards, again, None);
-    }
-    Ok(reply.check()?)
+        streams.end(reply);
+        Ok(reply.check()?)
+    })
 }
 
 /// The request with the ids that `$` and `+` stand for now, if they were used: the client waits for what is added after them.
@@ -447,11 +454,6 @@ fn xreadgroup(
     if options.keys > 1 {
         check_repeated_keys(shards, args, &options)?;
     }
-    if !shards.is_retry()
-        && let Some(long) = prepare_long_read(shards, args, &after, &options, (group, consumer))?
-    {
-        return long.finish(shards, args, reply);
-    }
     let mut retry_at: Option<i64> = None;
     for nth in options.key_places() {
         if let (Some(min_idle), b">") = (options.claim, args.get(nth + options.keys))
@@ -493,61 +495,6 @@ fn xreadgroup(
         options.wait(shards, None, retry_at);
     }
     Ok(())
-}
-
-/// Passes XREADGROUP to a worker if it delivers many entries. `after` has the ID for each stream, or `None` for new entries.
-fn prepare_long_read(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    after: &[Option<StreamId>],
-    options: &Options<'_>,
-    (name, consumer): (&[u8], &[u8]),
-) -> Result<Option<LongDelivery>, ErrorReply> {
-    let now = shards.any().now;
-    let own = |group: &StreamGroup, after: StreamId, most| {
-        let consumer = group.consumer(group.find_consumer(consumer)?);
-        Some(consumer.pending_from(after.next()?).take(most).count())
-    };
-    let new = |stream: &Stream, group: &StreamGroup, most| {
-        let start = first_news(stream, group)?;
-        let counted = || stream.range(start, StreamId::MAX).take(most).count();
-        let lag = stream.lag(group);
-        Some(lag.map_or_else(counted, |lag| lag.max(1) as usize))
-    };
-    let available = |nth: usize, stream: &Stream, group: &StreamGroup, most| {
-        let idle =
-            |min_idle| group.count_delivered_until(now.saturating_sub(min_idle).max(0), most);
-        options.count.min(match after[nth] {
-            Some(after) => own(group, after, most).unwrap_or(0),
-            None => new(stream, group, most).unwrap_or(0) + options.claim.map_or(0, idle),
-        })
-    };
-    let count = options
-        .count
-        .saturating_mul(options.keys)
-        .min(options.total_count)
-        .min(options.total_bytes / ENTRY_BYTES_MIN);
-    let request = (options.key_places(), name, count);
-    LongDelivery::prepare(shards, args, request, available, |sources, reply| {
-        let mut streams = Streams::begin(options, reply);
-        let mut reading = Reading {
-            options,
-            group: name,
-            consumer,
-            streams: &mut streams,
-            reply,
-        };
-        for (it, after) in sources.iter_mut().zip(after) {
-            reading.deliver(
-                it.stream,
-                &mut it.group,
-                &mut it.claims,
-                (&it.key, *after),
-                now,
-            );
-        }
-        streams.end(reply)
-    })
 }
 
 /// Each further occurrence of a key that a request has already named.

@@ -6,7 +6,6 @@ use crate::base::number::format_i64;
 use crate::keyspace::Value;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::offload::{self, LONG_ELEMENTS};
 use crate::shard::{Class, Shard};
 use crate::structures::stream::{Stream, StreamId, TrimTo};
 
@@ -14,7 +13,6 @@ use super::super::parse;
 use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::delete::{Position, REFERENCES, References, Removal};
 use super::id::{self, NewId};
-use super::long_delivery::COPIED_PER_CHANGED;
 use super::producers::Sender;
 
 /// Most nodes that an approximate trim without LIMIT removes, and the limits in entries if nodes are unbounded or huge.
@@ -42,14 +40,6 @@ pub(super) struct Trimmed {
     pub removal: Option<(Removal, Position)>,
     /// The threshold that does the same without `~`, and its place among the arguments.
     pub threshold: Option<(usize, SmallVec<[u8; 48]>)>,
-}
-
-/// What a worker has done for a trim.
-pub(super) enum Prepared {
-    /// It has trimmed this copy.
-    Copy(Box<Stream>, Box<Trimmed>),
-    /// Nothing, or it has found that few entries can be removed, and none after this ID.
-    InPlace(Option<StreamId>),
 }
 
 /// An ID after which a trim can remove no entry: with ACKED, the last one that all groups have read.
@@ -174,20 +164,15 @@ pub(super) fn options<'a>(
 }
 
 impl Trim {
-    /// Trims. `references` is the word that says what groups keep, if there is one. With ACKED, no entry after `last` can be removed.
-    pub fn run(
-        &self,
-        stream: &mut Stream,
-        references: Option<References>,
-        last: Option<StreamId>,
-    ) -> Trimmed {
+    /// Trims. `references` is the word that says what groups keep, if there is one.
+    pub fn run(&self, stream: &mut Stream, references: Option<References>) -> Trimmed {
         let (to, whole_nodes, limit) = (self.to, self.whole_nodes, self.limit);
         let mut gone = Stream::new();
         let mut removal = references.map(Removal::new);
         let count = match &mut removal {
             Some(removal) if removal.minds_groups() => {
                 let takes = |stream: &mut Stream, id| removal.takes(stream, id);
-                let last = last.unwrap_or_else(|| last_candidate(stream, references));
+                let last = last_candidate(stream, references);
                 stream.trim_some(to, limit, last, takes)
             }
             _ => stream.trim(to, whole_nodes, limit, &mut gone),
@@ -204,60 +189,6 @@ impl Trim {
             removal: removal.map(|removal| (removal, position)),
             threshold: is_recorded_anew.then(|| (self.place, self.outcome(stream))),
         }
-    }
-
-    /// Has a worker trim a copy of the stream if its groups have to be asked about many entries. `append` runs on the copy first,
-    /// and may fail.
-    pub fn prepare(
-        &self,
-        shard: &Shard,
-        args: &Args<'_>,
-        references: Option<References>,
-        append: impl FnOnce(&mut Stream) -> Option<()>,
-    ) -> Result<Prepared, ErrorReply> {
-        let limit = if self.limit == 0 {
-            usize::MAX
-        } else {
-            self.limit as usize
-        };
-        let stream = references
-            .filter(|it| *it != References::Keep)
-            .and_then(|_| offload::source::<Stream>(shard, args, &args.key(1), limit));
-        let Some(stream) = stream.filter(|it| offload::is_long(it.length() as usize)) else {
-            return Ok(Prepared::InPlace(None));
-        };
-        let pending: usize = stream.groups().map(|group| group.pending_len()).sum();
-        let copy_cost = (stream.length() as usize + pending) / COPIED_PER_CHANGED;
-        let last = last_candidate(stream, references);
-        let (excess, end) = match self.to {
-            TrimTo::Length(length) => (stream.length().saturating_sub(length) as usize, last),
-            TrimTo::Id(first) => (usize::MAX, first.min(last)),
-        };
-        let (most, many) = (excess.min(limit), LONG_ELEMENTS.max(copy_cost + 1));
-        let candidates = || stream.range(StreamId::MIN, end).map(|entry| entry.id);
-        let is_worth_a_copy = |count| count > copy_cost && offload::is_long(count);
-        if !is_worth_a_copy(most) || !is_worth_a_copy(candidates().take(many).count()) {
-            return Ok(Prepared::InPlace(None));
-        }
-        let prepared = offload::prepare_on_worker(args, most, || {
-            // Unless a group's ID is in the future, an appended entry is not a candidate.
-            if references == Some(References::Await) && last <= stream.last_id {
-                let acked: Vec<_> = candidates()
-                    .filter(|id| !stream.is_awaited(*id))
-                    .take(many)
-                    .collect();
-                if !is_worth_a_copy(acked.len()) {
-                    return Some(Prepared::InPlace(Some(
-                        acked.last().copied().unwrap_or(StreamId::MIN),
-                    )));
-                }
-            }
-            let mut copy = offload::may_replace(shard, stream).then(|| stream.clone())?;
-            append(&mut copy)?;
-            let trimmed = self.run(&mut copy, references, None);
-            Some(Prepared::Copy(copy.into(), trimmed.into()))
-        })?;
-        Ok(prepared.unwrap_or(Prepared::InPlace(None)))
     }
 
     /// The threshold that does the same without `~`.
@@ -355,21 +286,12 @@ pub(super) const XTRIM: Command = Command {
 fn xtrim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let options = options(shard, args, false)?;
     let trim = options.trim.ok_or(ErrorReply::TRIM_STRATEGY_MISSING)?;
-    let (key, prepared) = (
-        args.key(1),
-        trim.prepare(shard, args, options.references, |_| Some(()))?,
-    );
+    let key = args.key(1);
     let Some(stream) = shard.write_as::<Stream>(&args.caller, &key)? else {
         reply.integer(0);
         return Ok(());
     };
-    let trimmed = match prepared {
-        Prepared::Copy(copy, trimmed) => {
-            shard.put_changed_copy(&args.caller, &key, *copy);
-            *trimmed
-        }
-        Prepared::InPlace(last) => trim.run(stream, options.references, last),
-    };
+    let trimmed = trim.run(stream, options.references);
     let count = trimmed.count;
     if count > 0 {
         shard.changed_by(args.db(), &key, Class::Stream, "xtrim", count);

@@ -5,10 +5,11 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::keyspace::KeyEntry;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard, offload};
+use crate::shard::Shards;
+use crate::shard::job::{self, Handled, long};
+use crate::shard::{Class, Shard};
 
 use super::with_bytes;
 use crate::command::spec::{
@@ -45,7 +46,7 @@ pub(super) const DELEX: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Shard(delex),
+    run: Run::Shard(long!(delex)),
     ..Command::PLAIN
 };
 
@@ -81,21 +82,22 @@ pub(super) const DIGEST: Command = Command {
         arguments: &[Argument::key("key")],
         ..Docs::PLAIN
     },
-    run: Run::Shard(digest),
+    run: Run::Shard(long!(digest)),
     ..Command::PLAIN
 };
 
 /// What a string must be, or must not be.
 #[derive(Clone, Copy)]
-pub(super) struct Comparison<'a> {
-    with: &'a [u8],
+pub(super) struct Comparison {
+    /// The index of the argument with the value or its digest.
+    operand: usize,
     by_digest: bool,
     equal: bool,
 }
 
-impl<'a> Comparison<'a> {
+impl Comparison {
     /// The condition that stands at `index`, with its value behind it.
-    pub(super) fn at(args: &Args<'a>, index: usize) -> Option<Comparison<'a>> {
+    pub(super) fn at(args: &Args<'_>, index: usize) -> Option<Comparison> {
         let words = [
             ("IFEQ", false, true),
             ("IFNE", false, false),
@@ -104,31 +106,46 @@ impl<'a> Comparison<'a> {
         ];
         let (_, by_digest, equal) = words.iter().find(|word| args.is(index, word.0))?;
         Some(Comparison {
-            with: args.opt(index + 1)?,
+            operand: args.opt(index + 1).map(|_| index + 1)?,
             by_digest: *by_digest,
             equal: *equal,
         })
     }
 
-    /// Whether the string of a key is as it must be. One that is missing is unlike any.
-    pub(super) fn holds(
+    /// Tells `finish` whether the condition holds for the request's key, which has been looked up. A missing key differs from any value.
+    pub(super) fn check(
         self,
+        shard: &mut Shard,
         args: &Args<'_>,
-        entry: Option<&KeyEntry>,
-    ) -> Result<bool, ErrorReply> {
-        if entry.is_none() {
-            return Ok(!self.equal);
-        }
-        let is_equal = with_bytes(entry, |bytes| match self.by_digest {
-            true => offload::prepare(args, bytes.len() / offload::BYTES_PER_ELEMENT, || {
-                digest_of(bytes).as_bytes().eq_ignore_ascii_case(self.with)
-            }),
-            false => Ok(bytes == self.with),
-        })??;
-        if self.by_digest && self.with.len() != DIGITS {
-            return Err(ErrorReply::DIGEST_DIGITS);
-        }
-        Ok(is_equal == self.equal)
+        reply: &mut Reply<'_>,
+        finish: fn(&mut Shard, &Args<'_>, &mut Reply<'_>, bool) -> Result<(), ErrorReply>,
+    ) -> Handled {
+        let total = shard.keyspace.shards();
+        job::write(
+            &mut Shards::new(&mut [shard], total),
+            args,
+            reply,
+            move |values, args, limit| {
+                let (entry, operand) = (values.entry(&args.key(1)), args.get(self.operand));
+                let compare = |bytes: &[u8]| match self.by_digest {
+                    _ if entry.is_none() => Some(Ok(false)),
+                    false => Some(Ok(bytes == operand)),
+                    true if operand.len() != DIGITS => Some(Err(ErrorReply::DIGEST_DIGITS)),
+                    true => limit
+                        .allows(bytes.len() / job::BYTES_PER_ELEMENT)
+                        .then(|| Ok(digest_of(bytes).as_bytes().eq_ignore_ascii_case(operand))),
+                };
+                with_bytes(entry, compare).unwrap_or_else(|error| Some(Err(error)))
+            },
+            move |shards, args, reply, is_equal| {
+                finish(
+                    shards.of(&args.key(1)),
+                    args,
+                    reply,
+                    is_equal? == self.equal,
+                )
+            },
+        )
     }
 }
 
@@ -136,7 +153,7 @@ fn digest_of(bytes: &[u8]) -> String {
     format!("{:0DIGITS$x}", xxh3_64(bytes))
 }
 
-fn delex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn delex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let key = args.key(1);
     if args.len() > 2 {
         if args.len() != 4 {
@@ -147,13 +164,16 @@ fn delex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
             return Err(ErrorReply::DELEX_TYPE);
         }
         let comparison = Comparison::at(args, 2).ok_or(ErrorReply::DELEX_CONDITION)?;
-        if !comparison.holds(args, entry.as_deref())? {
-            reply.integer(0);
-            return Ok(());
-        }
+        return comparison.check(shard, args, reply, |shard, args, reply, holds| {
+            match holds {
+                true => delete(shard, args, reply),
+                false => reply.integer(0),
+            }
+            Ok(())
+        });
     }
     delete(shard, args, reply);
-    Ok(())
+    Ok(None)
 }
 
 fn delifeq(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
@@ -177,18 +197,15 @@ fn delete(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) {
     reply.integer(deleted.into());
 }
 
-fn digest(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    match shard.read(&args.caller, &args.key(1)) {
-        None => reply.null(),
-        entry => {
-            offload::read(
-                args,
-                with_bytes(entry, <[u8]>::len)? / offload::BYTES_PER_ELEMENT,
-            )?;
-            reply.bulk(with_bytes(entry, digest_of)?.as_bytes());
-        }
-    }
-    Ok(())
+fn digest(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
+    let Some(entry) = shard.read(&args.caller, &args.key(1)) else {
+        reply.null();
+        return Ok(None);
+    };
+    let elements = with_bytes(Some(entry), <[u8]>::len)? / job::BYTES_PER_ELEMENT;
+    job::read(entry, args, reply, elements, |entry, _, reply| {
+        with_bytes(Some(entry), |bytes| reply.bulk(digest_of(bytes).as_bytes()))
+    })
 }
 
 #[cfg(test)]

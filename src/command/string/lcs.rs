@@ -9,7 +9,8 @@ use crate::base::number::parse_i64;
 use crate::keyspace::KeyEntry;
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shards, offload};
+use crate::shard::Shards;
+use crate::shard::job::{self, Handled, long};
 
 use super::with_bytes;
 use crate::command::spec::{
@@ -39,7 +40,7 @@ pub(super) const LCS: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::plan(lcs),
+    run: Run::plan(long!(lcs)),
     ..Command::PLAIN
 };
 
@@ -54,7 +55,7 @@ struct Wish {
     length_min: usize,
 }
 
-fn lcs(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn lcs(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let mut string = |key: Key<'_>| {
         let entry: Option<&KeyEntry> = shards.of(&key).read(&args.caller, &key);
         with_bytes(entry, <[u8]>::to_vec)
@@ -69,37 +70,41 @@ fn lcs(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resul
     if !wish.length {
         shards.any().budget().check(a.len() * b.len() / 8)?; // the table has a bit for each pair
     }
-    offload::read(args, a.len() * b.len() / 8 / offload::BYTES_PER_ELEMENT)?;
-    let table = Table::fill(&a, &b, !wish.length);
-    if wish.length {
-        reply.count(table.length);
-    } else if wish.index {
-        let runs = table.runs(&a, &b);
-        let shown = || runs.iter().filter(|run| run.length >= wish.length_min);
-        reply.map(2);
-        reply.bulk(b"matches");
-        reply.array(shown().count());
-        for run in shown() {
-            reply.array(2 + usize::from(wish.with_lengths));
-            for start in [run.a, run.b] {
-                reply.array(2);
-                reply.count(start);
-                reply.count(start + run.length - 1);
-            }
-            if wish.with_lengths {
-                reply.count(run.length);
-            }
+    job::scan_keys(shards, args, reply, move |_, _, reply, limit| {
+        if !limit.allows(a.len() * b.len() / 8 / job::BYTES_PER_ELEMENT) {
+            return Ok(());
         }
-        reply.bulk(b"len");
-        reply.count(table.length);
-    } else {
-        let runs = table.runs(&a, &b);
-        let parts = runs.iter().rev().map(|run| &a[run.a..run.a + run.length]);
-        let mut result = Vec::with_capacity(table.length);
-        parts.for_each(|part| result.extend_from_slice(part));
-        reply.bulk(&result);
-    }
-    Ok(())
+        let table = Table::fill(&a, &b, !wish.length);
+        if wish.length {
+            reply.count(table.length);
+        } else if wish.index {
+            let runs = table.runs(&a, &b);
+            let shown = || runs.iter().filter(|run| run.length >= wish.length_min);
+            reply.map(2);
+            reply.bulk(b"matches");
+            reply.array(shown().count());
+            for run in shown() {
+                reply.array(2 + usize::from(wish.with_lengths));
+                for start in [run.a, run.b] {
+                    reply.array(2);
+                    reply.count(start);
+                    reply.count(start + run.length - 1);
+                }
+                if wish.with_lengths {
+                    reply.count(run.length);
+                }
+            }
+            reply.bulk(b"len");
+            reply.count(table.length);
+        } else {
+            let runs = table.runs(&a, &b);
+            let parts = runs.iter().rev().map(|run| &a[run.a..run.a + run.length]);
+            let mut result = Vec::with_capacity(table.length);
+            parts.for_each(|part| result.extend_from_slice(part));
+            reply.bulk(&result);
+        }
+        Ok(())
+    })
 }
 
 fn wish(args: &Args<'_>) -> Result<Wish, ErrorReply> {

@@ -11,7 +11,8 @@ use crate::shard::{Class, Shards};
 use super::set::{Expiry, options};
 use super::{reply_string, string_argument};
 use crate::command::spec::{
-    Access, Acl, Argument, Arity, Begin, Command, Docs, Find, Flags, Group, KeySpec, Merge, Run,
+    Access, Acl, Argument, Arity, Begin, Behavior, Command, Docs, Find, Flags, Group, KeySpec,
+    Merge, Run,
 };
 
 pub(super) const MGET: Command = Command {
@@ -39,6 +40,7 @@ pub(super) const MGET: Command = Command {
 
 pub(super) const MSET: Command = Command {
     name: "MSET",
+    behavior: Behavior::IgnoresValues,
     arity: Arity::AtLeast(3),
     flags: Flags::WRITE.and(Flags::DENYOOM),
     acl: Acl::STRING,
@@ -67,6 +69,7 @@ pub(super) const MSET: Command = Command {
 
 pub(super) const MSETNX: Command = Command {
     name: "MSETNX",
+    behavior: Behavior::IgnoresValues,
     arity: Arity::AtLeast(3),
     flags: Flags::WRITE.and(Flags::DENYOOM),
     acl: Acl::STRING,
@@ -140,6 +143,7 @@ fn mget(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
 
 pub(super) const MSETEX: Command = Command {
     name: "MSETEX",
+    behavior: Behavior::IgnoresValues,
     arity: Arity::AtLeast(4),
     flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::MOVABLE_KEYS),
     acl: Acl::STRING,

@@ -31,7 +31,7 @@ mod number;
 mod range;
 mod set;
 
-pub(super) use long_edit::grow_on_worker;
+pub(super) use long_edit::{Edited, edit_long};
 pub(super) use range::edit;
 
 pub(super) const COMMANDS: &[Command] = &[

@@ -3,13 +3,14 @@
 use std::ops::Range;
 
 use crate::base::number::parse_i64;
-use crate::keyspace::{KeyEntry, Value};
+use crate::keyspace::KeyEntry;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, IncrementalReply, REPLY_BATCH_BYTES, Shard};
-use crate::structures::entry::{NewValue, Payload};
+use crate::shard::job::{self, Handled, long};
+use crate::shard::{Class, Shard};
+use crate::structures::entry::NewValue;
 
-use super::long_edit::{AT_ONCE_BYTES, Edited, edit_in_steps};
+use super::long_edit::{Edited, edit_long};
 use super::{string_argument, with_bytes};
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
@@ -29,7 +30,7 @@ pub(super) const APPEND: Command = Command {
         arguments: &[Argument::key("key"), Argument::string("value")],
         ..Docs::PLAIN
     },
-    run: Run::Shard(append),
+    run: Run::Shard(long!(append)),
     ..Command::PLAIN
 };
 
@@ -51,7 +52,7 @@ pub(super) const GETRANGE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Shard(getrange),
+    run: Run::Shard(long!(getrange)),
     ..Command::PLAIN
 };
 
@@ -76,7 +77,7 @@ pub(super) const SETRANGE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Shard(setrange),
+    run: Run::Shard(long!(setrange)),
     ..Command::PLAIN
 };
 
@@ -135,41 +136,37 @@ pub(in crate::command) fn edit(entry: &mut KeyEntry, edit: impl FnOnce(&mut Vec<
     entry.set_raw(true);
 }
 
-fn append(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn append(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let (key, more) = (args.key(1), args.get(2));
     // What is there stays as it is.
     let none = usize::MAX..usize::MAX;
     let found = shard.write_bytes(&args.caller, &key, none.clone());
-    let total = match found.map(|entry| length(entry)) {
-        None => {
-            shard.put(&args.caller, &key, string_argument(args, 2), false);
-            more.len()
-        }
-        Some(length) => {
-            let length = length?;
-            check_length(shard, length, more.len())?;
-            let edited = match length + more.len() > AT_ONCE_BYTES {
-                true => edit_in_steps(shard, args, &key, (length, 2)),
-                false => Edited::No,
-            };
-            match edited {
-                Edited::Later => return Ok(()),
-                Edited::Yes => {}
-                Edited::No => {
-                    if let Some(entry) = shard.edit_bytes(args.db(), &key, none) {
-                        edit(entry, |bytes| bytes.extend_from_slice(more));
-                    }
-                }
+    let old = found.map(|entry| length(entry)).transpose()?;
+    if let Some(old) = old {
+        check_length(shard, old, more.len())?;
+    }
+    edit_long(
+        shard,
+        args,
+        reply,
+        (old.unwrap_or(0), Some(2)),
+        move |shard, args, reply, edited| {
+            let (key, more) = (args.key(1), args.get(2));
+            if old.is_none() {
+                shard.put(&args.caller, &key, string_argument(args, 2), false);
+            } else if edited == Edited::No
+                && let Some(entry) = shard.edit_bytes(args.db(), &key, none)
+            {
+                edit(entry, |bytes| bytes.extend_from_slice(more));
             }
-            length + more.len()
-        }
-    };
-    shard.changed(args.db(), &key, Class::String, "append");
-    reply.count(total);
-    Ok(())
+            shard.changed(args.db(), &key, Class::String, "append");
+            reply.count(old.unwrap_or(0) + more.len());
+            Ok(())
+        },
+    )
 }
 
-fn setrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn setrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let (key, part) = (args.key(1), args.get(3));
     let offset = parse_i64(args.get(2)).ok_or(ErrorReply::NOT_INTEGER)?;
     let offset = usize::try_from(offset).map_err(|_| ErrorReply::OFFSET_OUT_OF_RANGE)?;
@@ -180,45 +177,44 @@ fn setrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
     };
     if part.is_empty() {
         reply.count(old.unwrap_or(0));
-        return Ok(());
+        return Ok(None);
     }
     check_length(shard, offset, part.len())?;
-    let end = offset + part.len();
-    let overwrite = |bytes: &mut Vec<u8>| {
-        if bytes.is_empty() {
-            *bytes = vec![0; end]; // the system provides zeros when they are looked at
-        } else if bytes.len() < end {
-            bytes.resize(end, 0);
-        }
-        bytes[offset..end].copy_from_slice(part);
-    };
-    let edited = match old {
-        Some(length) if end.max(length) > AT_ONCE_BYTES => {
-            edit_in_steps(shard, args, &key, (offset, 3))
-        }
-        Some(_) => Edited::No,
-        None => {
-            shard.put(&args.caller, &key, NewValue::Bytes(b""), false);
-            Edited::No
-        }
-    };
-    if let Edited::Later = edited {
-        return Ok(());
-    }
-    if let Edited::No = edited
-        && let Some(entry) = shard.edit_bytes(args.db(), &key, changes)
-    {
-        match entry.bytes_mut() {
-            Some(bytes) if bytes.len() >= end => {
+    edit_long(
+        shard,
+        args,
+        reply,
+        (offset, Some(3)),
+        move |shard, args, reply, edited| {
+            let (key, part) = (args.key(1), args.get(3));
+            let end = offset + part.len();
+            let overwrite = |bytes: &mut Vec<u8>| {
+                if bytes.is_empty() {
+                    *bytes = vec![0; end]; // the system provides zeros when they are looked at
+                } else if bytes.len() < end {
+                    bytes.resize(end, 0);
+                }
                 bytes[offset..end].copy_from_slice(part);
-                entry.set_raw(true);
+            };
+            if old.is_none() {
+                shard.put(&args.caller, &key, NewValue::Bytes(b""), false);
             }
-            _ => edit(entry, overwrite),
-        }
-    }
-    shard.changed(args.db(), &key, Class::String, "setrange");
-    reply.count(end.max(old.unwrap_or(0)));
-    Ok(())
+            if let Edited::No = edited
+                && let Some(entry) = shard.edit_bytes(args.db(), &key, changes)
+            {
+                match entry.bytes_mut() {
+                    Some(bytes) if bytes.len() >= end => {
+                        bytes[offset..end].copy_from_slice(part);
+                        entry.set_raw(true);
+                    }
+                    _ => edit(entry, overwrite),
+                }
+            }
+            shard.changed(args.db(), &key, Class::String, "setrange");
+            reply.count(end.max(old.unwrap_or(0)));
+            Ok(())
+        },
+    )
 }
 
 fn strlen(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
@@ -228,50 +224,21 @@ fn strlen(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
 }
 
 /// GETRANGE and its older name SUBSTR.
-fn getrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn getrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let start = parse_i64(args.get(2)).ok_or(ErrorReply::NOT_INTEGER)?;
     let end = parse_i64(args.get(3)).ok_or(ErrorReply::NOT_INTEGER)?;
-    match shard
-        .read(&args.caller, &args.key(1))
-        .map(KeyEntry::payload)
-    {
-        Some(Payload::Bytes(bytes)) => {
-            let part = cut(bytes.len(), start, end);
-            if part.len() > REPLY_BATCH_BYTES && args.caller.waits {
-                reply.bulk_length(part.len());
-                shard.unfinished_reply = Some(Box::new(Rest(part)));
-            } else {
-                reply.bulk(&bytes[part]);
-            }
-        }
-        Some(Payload::Int(number)) => {
-            let digits = crate::base::number::format_i64(number);
-            reply.bulk(&digits[cut(digits.len(), start, end)]);
-        }
-        Some(Payload::Boxed(_)) => return Err(ErrorReply::WRONG_TYPE),
-        None => reply.bulk(b""),
-    }
-    Ok(())
-}
-
-/// Bytes of a long string that a reply still lacks.
-struct Rest(Range<usize>);
-
-impl IncrementalReply for Rest {
-    fn write_batch(&mut self, value: &Payload<'_, Value>, reply: &mut Reply<'_>) -> bool {
-        let Payload::Bytes(bytes) = value else {
-            panic!("a string that is read in steps stays one")
-        };
-        let end = self.0.end.min(self.0.start + REPLY_BATCH_BYTES);
-        let out = reply.buffer();
-        out.reserve_exact(end - self.0.start + 2);
-        out.extend_from_slice(&bytes[self.0.start..end]);
-        self.0.start = end;
-        if self.0.is_empty() {
-            out.extend_from_slice(b"\r\n");
-        }
-        self.0.is_empty()
-    }
+    let Some(entry) = shard.read(&args.caller, &args.key(1)) else {
+        reply.bulk(b"");
+        return Ok(None);
+    };
+    let part = cut(length(entry)?, start, end);
+    job::read(
+        entry,
+        args,
+        reply,
+        part.len() / job::BYTES_PER_ELEMENT,
+        |entry, _, reply| with_bytes(Some(entry), |bytes| reply.bulk(&bytes[part])),
+    )
 }
 
 /// Which of so many bytes are those from `start` to `end` inclusive; negative ones count from the end. An end before the first

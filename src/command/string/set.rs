@@ -4,6 +4,7 @@ use crate::base::number::format_i64;
 use crate::config::CompatVersion;
 use crate::resp::request::{Args, Caller, Key};
 use crate::resp::{ErrorReply, Reply};
+use crate::shard::job::{Handled, long};
 use crate::shard::{Class, Shard};
 
 use crate::keyspace::Value;
@@ -13,11 +14,12 @@ use super::compare::{CONDITIONS, Comparison};
 use super::{reply_entry, string_argument};
 use crate::command::deadline::Unit;
 use crate::command::spec::{
-    Access, Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, ArgumentKind, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
 
 pub(super) const SET: Command = Command {
     name: "SET",
+    behavior: Behavior::ReadsByOption,
     arity: Arity::AtLeast(3),
     flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::QUICK),
     acl: Acl::STRING,
@@ -86,7 +88,7 @@ pub(super) const SET: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Shard(set),
+    run: Run::Shard(long!(set)),
     ..Command::PLAIN
 };
 
@@ -117,6 +119,7 @@ pub(super) const GETSET: Command = Command {
 
 pub(super) const SETNX: Command = Command {
     name: "SETNX",
+    behavior: Behavior::IgnoresValues,
     arity: Arity::Exactly(3),
     flags: Flags::WRITE
         .and(Flags::DENYOOM)
@@ -139,6 +142,7 @@ pub(super) const SETNX: Command = Command {
 
 pub(super) const SETEX: Command = Command {
     name: "SETEX",
+    behavior: Behavior::IgnoresValues,
     arity: Arity::Exactly(4),
     flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::QUICK),
     acl: Acl::STRING,
@@ -196,7 +200,7 @@ pub(super) enum Expiry<'a> {
 pub(super) struct Options<'a> {
     if_absent: bool,
     if_present: bool,
-    comparison: Option<Comparison<'a>>,
+    comparison: Option<Comparison>,
     get: bool,
     pub(super) expiry: Expiry<'a>,
 }
@@ -252,37 +256,41 @@ pub(super) fn options<'a>(
     Ok(options)
 }
 
-fn set(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn set(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let key = args.key(1);
     if args.len() == 3 {
         shard.put(&args.caller, &key, string_argument(args, 2), false);
         shard.changed(args.db(), &key, Class::String, "set");
         reply.ok();
-        return Ok(());
+        return Ok(None);
     }
-    set_with(shard, args, &key, reply)
+    let parsed = options(args, 3, false)?;
+    let Some(comparison) = parsed.comparison else {
+        return set_with(shard, args, &parsed, true, reply).map(|()| None);
+    };
+    if let Expiry::At(unit, number) = parsed.expiry {
+        unit.deadline(number, 1, shard.now, "set")?; // this error comes first
+    }
+    shard.write(&args.caller, &key);
+    comparison.check(shard, args, reply, |shard, args, reply, holds| {
+        set_with(shard, args, &options(args, 3, false)?, holds, reply)
+    })
 }
 
+/// SET with options. It `is_wanted` unless a comparison has failed.
 fn set_with(
     shard: &mut Shard,
     args: &Args<'_>,
-    key: &Key<'_>,
+    options: &Options<'_>,
+    is_wanted: bool,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
-    let options = options(args, 3, false)?;
+    let key = &args.key(1);
     let expire_at = match options.expiry {
         Expiry::At(unit, number) => Some(unit.deadline(number, 1, shard.now, "set")?),
         _ => None,
     };
     let mut caller = args.caller;
-    let is_wanted = match options.comparison {
-        Some(comparison) => {
-            let mut args = *args;
-            args.caller.waits &= !options.get; // a lookup after the worker's step would not count as a hit
-            comparison.holds(&args, shard.write(&caller, key).as_deref())?
-        }
-        None => true,
-    };
     if options.get {
         let found = reply_entry(shard, args, key, reply)?;
         // GET reads the key, then SET looks for it: two uses, also when it stays as it is.

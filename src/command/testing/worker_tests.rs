@@ -7,14 +7,13 @@ use super::walk_tests::{World, assert_same, state};
 use crate::base::seeds::seeds;
 use crate::command::admit;
 use crate::command::table::commands;
-use crate::command::worker::{Task, keys_of, live_entry};
-use crate::keyspace::pins::Pin;
-use crate::mesh::long_commands::Outcome;
+use crate::mesh::long_commands::Version;
 use crate::persistence::background::Layout;
 use crate::resp::request::OwnedArgs;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::Progress;
-use crate::shard::offload::{IS_FORCED, PREPARED};
+use crate::shard::job::{Computed, IS_FORCED, Values};
+use crate::shard::{Progress, Shard, Shards};
+use crate::structures::entry::Reader;
 
 /// Each `#` becomes the number of a key, and each `%` a count.
 const REQUESTS: &str = "SMEMBERS s#; SINTER s# s#; SUNION s# s#; SDIFF s# s#; SINTERCARD 2 s# s# LIMIT %; SDIFFCARD 2 s# s# LIMIT %;
@@ -71,35 +70,44 @@ fn run_with_worker(world: &mut World, line: &str) -> (Vec<u8>, usize) {
     let owned = Arc::new(words.iter().copied().collect::<OwnedArgs>());
     let args = owned.args(world.h.caller);
     let command = admit::find(commands(), &args).unwrap();
-    let markers = [ErrorReply::LONG_READ, ErrorReply::LONG_WRITE].map(|it| encoded(&it));
-    let mut steps = 0;
-    loop {
-        world.h.caller.waits = steps == 0;
-        let reply = world.h.run_bytes(&words);
-        let shard = &mut world.h.shards[0];
-        if !markers.contains(&reply) && shard.unfinished_reply.is_none() {
-            PREPARED.take();
-            return (reply, steps);
+    world.h.caller.waits = true;
+    let first = world.h.run_bytes(&words);
+    let Some(job) = world.h.shards[0].job.take() else {
+        return (first, 0);
+    };
+    let (keys, reader, (sender, outcome)) = (
+        command.distinct_keys(&args),
+        Arc::<Reader>::default(),
+        mpsc::channel(),
+    );
+    let versions = |world: &mut World| {
+        let held: &mut [&mut Shard] = &mut [&mut world.h.shards[0]];
+        let shards = Shards::new(held, 1);
+        keys.iter()
+            .map(|key| Version::of(Values::Held(&shards, 0).entry(key)))
+            .collect::<Vec<_>>()
+    };
+    let shared = Shards::new(&mut [&mut world.h.shards[0]], 1).share(0, &keys, &reader);
+    let (before, request, caller) = (versions(world), owned.clone(), args.caller);
+    reader.assign(move || drop(sender.send(job.run(&shared, &request.args(caller), first))));
+    let worker = std::thread::spawn(move || reader.finish());
+    world.step(0, 1);
+    worker.join().unwrap();
+    world.step(0, 1);
+    assert!(versions(world) == before, "a snapshot changes no version");
+    let reply = match outcome.recv().unwrap() {
+        Computed::Reply(reply) => reply,
+        Computed::Store(store) => {
+            let mut out = Vec::new();
+            store(
+                &mut Shards::new(&mut [&mut world.h.shards[0]], 1),
+                &args,
+                &mut Reply::new(&mut out, false),
+            )
+            .map(|()| out)
         }
-        let task = Task::new(shard, command, (owned.clone(), args.caller), reply);
-        let keys = keys_of(command, &args);
-        let entries: Vec<_> = keys
-            .iter()
-            .filter_map(|key| live_entry(shard, &args, key))
-            .collect();
-        let (sender, outcome) = mpsc::channel();
-        let pin = Pin::new(&entries, move |entries| {
-            drop(sender.send(task.run(entries)))
-        });
-        world.step(0, 1);
-        pin.finish();
-        steps += 1;
-        match outcome.recv().unwrap() {
-            Outcome::Reply(pieces) => return (pieces.concat(), steps),
-            Outcome::Failed(error) => return (encoded(&error), steps),
-            Outcome::Prepared(result) => PREPARED.set((!pin.has_changed()).then_some(result)),
-        }
-    }
+    };
+    (reply.unwrap_or_else(|error| encoded(&error)), 1)
 }
 
 /// The order of a table's members depends on its history.

@@ -3,15 +3,15 @@
 use super::output::{begin_entries, begin_entry, write_labels, write_rows, write_sample};
 use super::request::Request;
 use super::rules::{live_links, required};
-use crate::keyspace::{Value, series_in};
+use crate::keyspace::series_in;
 use crate::resp::request::{Args, Key};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{IncrementalReply, Shard, Shards};
-use crate::structures::entry::Payload;
+use crate::shard::job::{Handled, Job};
+use crate::shard::{Shard, Shards};
 use crate::structures::series::{RangeQuery, Rows, Rule, Sample, Samples, Scan, Series};
 
-/// The work in one batch of a long reply, in decoded samples. Writing a row counts as `ROW_COST` of them.
-const BATCH_WORK: usize = 32_768;
+/// The work after which a worker continues a reply, in decoded samples. Writing a row counts as `ROW_COST` of them.
+const INLINE_WORK: usize = 32_768;
 const ROW_COST: usize = 8;
 
 /// The open bucket of the rule from `source` to `destination`, on the source's shard.
@@ -105,22 +105,6 @@ impl RangeReply {
     }
 }
 
-impl IncrementalReply for RangeReply {
-    fn write_batch(&mut self, _: &Payload<'_, Value>, reply: &mut Reply<'_>) -> bool {
-        self.write(reply, BATCH_WORK)
-    }
-
-    fn end(&mut self, pieces: &mut Vec<Vec<u8>>) {
-        let mut head = Vec::new();
-        match &self.count {
-            Ok(count) => Reply::new(&mut head, false).array(*count),
-            Err(error) => Reply::new(&mut head, false).error(error),
-        }
-        pieces.retain(|piece| self.count.is_ok() && !piece.is_empty());
-        pieces.insert(0, head);
-    }
-}
-
 /// Writes a whole range without yielding.
 pub(super) fn write_at_once(
     reply: &mut Reply<'_>,
@@ -138,19 +122,11 @@ pub(super) fn write_at_once(
     Ok(())
 }
 
-pub(super) fn range(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+pub(super) fn range(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     write_range(shards, args, reply, false)
 }
 
-pub(super) fn revrange(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Result<(), ErrorReply> {
+pub(super) fn revrange(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     write_range(shards, args, reply, true)
 }
 
@@ -159,7 +135,7 @@ fn write_range(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
     is_reverse: bool,
-) -> Result<(), ErrorReply> {
+) -> Handled {
     let (request, key) = (Request::with_range(args, 2, is_reverse)?, args.key(1));
     let latest = request
         .wants_latest
@@ -178,18 +154,26 @@ fn write_range(
         count: Ok(0),
     };
     let start = reply.deferred();
-    match rest.write(
-        reply,
+    let (from, most) = (
+        reply.written(),
         if args.caller.waits {
-            BATCH_WORK
+            INLINE_WORK
         } else {
             usize::MAX
         },
-    ) {
-        true => reply.array_at(start, rest.count?),
-        false => shard.unfinished_reply = Some(Box::new(rest)),
+    );
+    if rest.write(reply, most) {
+        reply.array_at(start, rest.count?);
+        return Ok(None);
     }
-    Ok(())
+    let first_rows = reply.buffer().split_off(from);
+    Ok(Some(Job::detached(move |reply| {
+        let start = reply.deferred();
+        reply.buffer().extend(first_rows);
+        rest.write(reply, usize::MAX);
+        reply.array_at(start, rest.count?);
+        Ok(())
+    })))
 }
 
 fn write_integers(reply: &mut Reply<'_>, fields: &[(&str, i64)]) {

@@ -7,6 +7,7 @@ use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Merge, Run,
 };
 use crate::shard::Shards;
+use crate::shard::job::long;
 
 /// The handler of a command that has one key and [`Flags::LINKED`], for when the shards of its links are held too.
 pub(in crate::command) fn handler_across_shards(name: &str) -> Option<PlanFn> {
@@ -16,8 +17,8 @@ pub(in crate::command) fn handler_across_shards(name: &str) -> Option<PlanFn> {
         "TS.DECRBY" => write::decrby,
         "TS.DEL" => write::del,
         "TS.GET" => read::get,
-        "TS.RANGE" => read::range,
-        "TS.REVRANGE" => read::revrange,
+        "TS.RANGE" => long!(read::range),
+        "TS.REVRANGE" => long!(read::revrange),
         "TS.INFO" => read::info,
         _ => return None,
     })
@@ -25,10 +26,11 @@ pub(in crate::command) fn handler_across_shards(name: &str) -> Option<PlanFn> {
 
 /// Runs such a handler with only the shard of its key.
 macro_rules! on_one_shard {
-    ($handler:path) => {
+    ($handler:expr) => {
         Run::Shard(|shard, args, reply| {
             let total = shard.keyspace.shards();
-            $handler(&mut Shards::new(&mut [shard], total), args, reply)
+            let handler: PlanFn = $handler;
+            handler(&mut Shards::new(&mut [shard], total), args, reply)
         })
     };
 }
@@ -371,7 +373,7 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
             arguments: OF_RANGE,
             ..Docs::PLAIN
         },
-        run: on_one_shard!(read::range),
+        run: on_one_shard!(long!(read::range)),
         ..Command::PLAIN
     },
     Command {
@@ -388,7 +390,7 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
             arguments: OF_RANGE,
             ..Docs::PLAIN
         },
-        run: on_one_shard!(read::revrange),
+        run: on_one_shard!(long!(read::revrange)),
         ..Command::PLAIN
     },
     Command {

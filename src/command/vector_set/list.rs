@@ -10,9 +10,9 @@ use crate::command::sketch::READS;
 use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{BatchLimit, Elements, Shard};
+use crate::shard::Shard;
+use crate::shard::job::{self, Handled, long};
 use crate::structures::listpack::Item;
-use crate::structures::vector::set::VectorSet;
 
 pub(super) const VRANGE: Command = Command {
     name: "VRANGE",
@@ -33,7 +33,7 @@ pub(super) const VRANGE: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Shard(vrange),
+    run: Run::Shard(long!(vrange)),
     ..Command::PLAIN
 };
 
@@ -55,30 +55,6 @@ pub(super) const VRANDMEMBER: Command = Command {
     ..Command::PLAIN
 };
 
-/// The rest of a VRANGE reply. Its position is a name, because maintenance renumbers nodes.
-struct Names {
-    start: Bound<Vec<u8>>,
-    remaining: usize,
-}
-
-impl Elements for Names {
-    type Of = VectorSet;
-
-    fn write(&mut self, set: &VectorSet, reply: &mut Reply<'_>, limit: BatchLimit) -> bool {
-        let runs = set.range(self.start.as_ref().map(Vec::as_slice), Bound::Unbounded);
-        for node in runs.flatten().take(self.remaining) {
-            let name = set.element(*node).name();
-            if limit.is_reached(reply) {
-                self.start = Bound::Included(name.to_vec());
-                return false;
-            }
-            reply.bulk(name);
-            self.remaining -= 1;
-        }
-        true
-    }
-}
-
 fn bound<'a>(argument: &'a [u8], what: &str) -> Result<Bound<&'a [u8]>, ErrorReply> {
     match argument {
         b"-" | b"+" => Ok(Bound::Unbounded),
@@ -88,7 +64,7 @@ fn bound<'a>(argument: &'a [u8], what: &str) -> Result<Bound<&'a [u8]>, ErrorRep
     }
 }
 
-fn vrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn vrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     if args.len() > 5 {
         return Err(ErrorReply::wrong_arity("vrange"));
     }
@@ -104,20 +80,20 @@ fn vrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     }
     let Some(set) = read(shard, args)? else {
         reply.array(0);
-        return Ok(());
+        return Ok(None);
     };
     let fewer = set
         .range(start, end)
         .try_fold(0, |sum, run| Some(sum + run.len()).filter(|it| *it < count));
-    let mut names = Names {
-        start: start.map(<[u8]>::to_vec),
-        remaining: fewer.unwrap_or(count),
-    };
-    reply.array(names.remaining);
-    if !names.write(set, reply, BatchLimit::of(&args.caller, reply)) {
-        shard.unfinished_reply = Some(Box::new(names));
-    }
-    Ok(())
+    let (start, count) = (start.map(<[u8]>::to_vec), fewer.unwrap_or(count));
+    reply.array(count);
+    job::read(set, args, reply, count, move |set, _, reply| {
+        let runs = set.range(start.as_ref().map(Vec::as_slice), Bound::Unbounded);
+        runs.flatten()
+            .take(count)
+            .for_each(|node| reply.bulk(set.element(*node).name()));
+        Ok(())
+    })
 }
 
 fn vrandmember(

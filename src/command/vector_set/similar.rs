@@ -1,4 +1,4 @@
-//! VSIM. A long search continues between other requests, on a snapshot of the set.
+//! VSIM. A long search continues on a worker, on a snapshot of the set.
 
 use super::arguments::{self, option_value};
 use super::inspect::{read, write_attributes};
@@ -6,18 +6,15 @@ use super::upkeep;
 use crate::base::number::parse_f64;
 use crate::command::sketch::READS;
 use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::keyspace::Value;
-use crate::resp::Caller;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{BatchLimit, IncrementalReply, Shard};
-use crate::structures::entry::Payload;
+use crate::shard::Shard;
+use crate::shard::job::{Handled, Job, long};
 use crate::structures::vector::EF_MAX;
 use crate::structures::vector::set::{Filter, Similar, SimilarOptions, VectorSet};
 
-/// The budget of the first step, which completes a usual search, and that of the later ones.
+/// The budget on the shard, which is enough for a usual search.
 const FIRST_STEP_NS: u64 = 500_000;
-const STEP_NS: u64 = 100_000;
 
 pub(super) const VSIM: Command = Command {
     name: "VSIM",
@@ -57,17 +54,15 @@ pub(super) const VSIM: Command = Command {
         ],
         ..Docs::PLAIN
     },
-    run: Run::Shard(vsim),
+    run: Run::Shard(long!(vsim)),
     ..Command::PLAIN
 };
 
 /// A search and its reply.
 struct Query {
     search: Similar,
-    caller: Caller,
     with_scores: bool,
     with_attributes: bool,
-    has_header: bool,
 }
 
 /// The query vector in the set's dimension, and the index of the first option.
@@ -118,29 +113,22 @@ impl Query {
         }
         Ok(Query {
             search: Similar::new(set, &vector, options),
-            caller: args.caller,
             with_scores,
             with_attributes,
-            has_header: false,
         })
     }
 
-    /// Continues the search, and then the reply; true when that is complete.
+    /// Continues the search. True if it has ended within the budget, and the reply is written.
     fn step(&mut self, set: &VectorSet, reply: &mut Reply<'_>, budget: u64) -> bool {
         if !self.search.step(set, budget) {
             return false;
         }
         let values = usize::from(self.with_scores) + usize::from(self.with_attributes);
-        if !std::mem::replace(&mut self.has_header, true) {
-            match reply.is_resp3() && values > 0 {
-                true => reply.map(self.search.remaining()),
-                false => reply.array(self.search.remaining() * (1 + values)),
-            }
+        match reply.is_resp3() && values > 0 {
+            true => reply.map(self.search.remaining()),
+            false => reply.array(self.search.remaining() * (1 + values)),
         }
-        let limit = BatchLimit::of(&self.caller, reply);
-        while !limit.is_reached(reply)
-            && let Some((node, score)) = self.search.take_best()
-        {
+        while let Some((node, score)) = self.search.take_best() {
             reply.bulk(set.element(node).name());
             if reply.is_resp3() && values == 2 {
                 reply.array(2);
@@ -152,25 +140,14 @@ impl Query {
                 write_attributes(set.element(node), reply);
             }
         }
-        self.search.remaining() == 0
+        true
     }
 }
 
-struct LongQuery {
-    query: Query,
-    snapshot: VectorSet,
-}
-
-impl IncrementalReply for LongQuery {
-    fn write_batch(&mut self, _: &Payload<'_, Value>, reply: &mut Reply<'_>) -> bool {
-        self.query.step(&self.snapshot, reply, STEP_NS)
-    }
-}
-
-fn vsim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
+fn vsim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
     let Some(set) = read(shard, args)? else {
         reply.array(0);
-        return Ok(());
+        return Ok(None);
     };
     let (mut query, needs_maintenance) = (Query::parse(set, args)?, set.needs_maintenance());
     let budget = if args.caller.waits {
@@ -178,14 +155,15 @@ fn vsim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
     } else {
         u64::MAX
     };
-    if !query.step(set, reply, budget) {
-        shard.unfinished_reply = Some(Box::new(LongQuery {
-            query,
-            snapshot: set.snapshot(),
-        }));
-    }
+    let job = (!query.step(set, reply, budget)).then(|| {
+        let snapshot = set.snapshot();
+        Job::detached(move |reply| {
+            while !query.step(&snapshot, reply, u64::MAX) {}
+            Ok(())
+        })
+    });
     if needs_maintenance {
         upkeep::schedule(shard, args);
     }
-    Ok(())
+    Ok(job)
 }

@@ -20,7 +20,7 @@ pub(super) fn schedule(shard: &mut Shard, args: &Args<'_>) {
     });
 }
 
-/// A set for maintenance. That is no change of its content, so snapshots, undo logs and watchers are not told.
+/// A set for maintenance, unless a worker reads it. That is no change of its content, so snapshots, undo logs and watchers are not told.
 pub(super) fn find<'a>(
     shard: &'a mut Shard,
     db: usize,
@@ -29,6 +29,7 @@ pub(super) fn find<'a>(
     shard
         .keyspace
         .find_mut(db, key)
-        .and_then(KeyEntry::boxed_mut)
+        .filter(|entry| !entry.is_in_use())
+        .and_then(KeyEntry::boxed_to_maintain)
         .and_then(VectorSet::of_mut)
 }

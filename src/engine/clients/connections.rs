@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::base::clock::ticks;
 use crate::base::sys;
 use crate::mesh::Place;
-use crate::net::{Awaited, Connection, Output, Sent, SpareBuffers};
+use crate::net::{Awaited, Connection, Hold, Output, Sent, SpareBuffers};
 use crate::replication::relay::ReplicaSocket;
 use crate::resp::{ErrorReply, Reply};
 use crate::ring::Completion;
@@ -343,8 +343,8 @@ impl Clients {
             self.memory.count_client(cx, &mut connection);
         }
         let sends = if cx.round.is_gating() {
-            if !cx.round.is_ungated() && !connection.output.is_gated() {
-                connection.output.gate_all(); // it was being served when all other connections were gated
+            if !cx.round.is_ungated() && !connection.output.has_hold(Hold::Disk) {
+                connection.output.hold(Hold::Disk); // it was being served when all other connections were gated
             }
             connection.output.has_more()
         } else {

@@ -2,7 +2,7 @@
 
 use crate::config::BufferLimits;
 use crate::mesh::message::ClientKind;
-use crate::net::Connection;
+use crate::net::{Connection, Hold};
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::in_flight::check_progress;
@@ -54,7 +54,7 @@ impl Clients {
             }
             if connection.state.is_half_closed()
                 && (idle > FAREWELL_MS && connection.output.is_sending()
-                    || idle > ABANDONED_COMMIT_MS && connection.output.awaits_commit())
+                    || idle > ABANDONED_COMMIT_MS && connection.output.has_hold(Hold::Replicas))
             {
                 self.shut_down(cx, &mut connection);
             }

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
-use crate::net::{Awaited, Connection, Counted, Leaving};
+use crate::net::{Awaited, Connection, Counted, Hold, Leaving};
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::connections::stop_reading;
@@ -171,8 +171,8 @@ impl Clients {
         connection.state.end_wait(Awaited::Migration);
         connection.counted = Counted::default();
         match cx.round.is_gating() {
-            true => connection.output.begin_gate(),
-            false => connection.output.end_gate(),
+            true => connection.output.hold_new(Hold::Disk),
+            false => connection.output.end_hold(Hold::Disk),
         }
         cx.counters().connected.add(1);
         cx.counters().taken_over.add(1);

@@ -19,7 +19,7 @@ use smallvec::SmallVec;
 
 use crate::mesh::Place;
 use crate::mesh::message::{CoreMessage, Push, Writer};
-use crate::net::{Connection, Held};
+use crate::net::{Connection, Held, Hold};
 use crate::pubsub::{Group, Tracker};
 
 use crate::engine::clients::Clients;
@@ -221,7 +221,7 @@ impl Outbox {
             self.push_to(usize::from(*core), Push::AckRequest(writer));
             connection.missing_acks += 1;
             connection.held.add(Held::PUSHES);
-            connection.output.hold(true);
+            connection.output.hold(Hold::Pushes);
         }
     }
 }
@@ -251,7 +251,7 @@ impl Clients {
                         let receivers = publication.receivers.load(Relaxed);
                         self.write_reply(&mut connection, |reply| reply.count(receivers));
                     }
-                    connection.output.hold(connection.announced.0 > 0);
+                    connection.output.end_hold(Hold::Pushes);
                     self.outbox.acks.released.push(place);
                 }
                 self.put_back(cx, connection);

@@ -14,6 +14,8 @@ use crate::net::Connection;
 use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
 
+use crate::engine::clients::Clients;
+use crate::engine::clients::monitor::CommandLog;
 use crate::engine::clients::monitor::{feed_monitors, monitor_ended};
 use crate::engine::clients::permissions::note_refused_password;
 use crate::engine::cluster::exec::describe_transaction;
@@ -25,59 +27,6 @@ use crate::engine::transaction::multi::{Exec, forget_watches};
 use crate::engine::transaction::pending::ShardsTask;
 
 impl Core {
-    /// Calls a client command's handler.
-    pub(crate) fn call_client(
-        &mut self,
-        connection: &mut Connection,
-        command: &'static Registered,
-        args: &Args<'_>,
-        out: &mut Vec<u8>,
-        handler: ClientFn,
-    ) -> Step {
-        if self.command_log.slow_runs() > 0 {
-            self.command_log.write_slow_runs(
-                &mut self.cx,
-                &mut self.clients.connections,
-                Some(connection),
-            ); // the command may be SLOWLOG or LATENCY
-        }
-        let start = out.len();
-        let core = self.cx.view(self.cx.clock.unix_ms());
-        let mut context = Invocation {
-            client: &mut connection.client,
-            core: &core,
-        };
-        let mut reply = Reply::new(out, args.caller.resp3);
-        let outcome = handler(&mut context, args, &mut reply);
-        let step = outcome.unwrap_or_else(|error| {
-            self.cx
-                .failed_for(&args.caller, command, &error, out, start);
-            Step::Done
-        });
-        if connection.client.closing {
-            connection.state.close_after_replies(); // CLIENT KILL of the client itself
-        }
-        self.clients
-            .subscribers
-            .note_tracking(&mut self.cx, connection);
-        if let Some(user) = connection.client.denied.take() {
-            note_refused_password(&self.cx, connection, args, user);
-        }
-        match step {
-            // Commands that have not ended are counted when they do.
-            Step::Ask { .. }
-            | Step::Whole(_)
-            | Step::Reload(_)
-            | Step::Exec
-            | Step::Migrate(_)
-            | Step::Stall { .. } => {}
-            _ => self
-                .command_log
-                .ran(&mut self.cx, command, args, out.len() - start),
-        }
-        step
-    }
-
     /// Takes the step of a command that stands by itself.
     pub(crate) fn take_step(
         &mut self,
@@ -99,7 +48,15 @@ impl Core {
                 connection.state.close_after_replies();
             }
             Step::Ask { ask, then } => {
-                self.ask(connection, ask, vec![Asked::new(command, args, then)], None);
+                self.questions.ask(
+                    &mut self.cx,
+                    &mut self.clients,
+                    &mut self.aof,
+                    connection,
+                    ask,
+                    vec![Asked::new(command, args, then)],
+                    None,
+                );
             }
             Step::Watch => {
                 let (owners, args) = (self.cx.owners_of(command, args), OwnedArgs::copy_of(args));
@@ -190,7 +147,15 @@ impl Core {
                 }
                 let requests = vec![Asked::new(command, args, then)];
                 self.aof.flush_all(&mut self.cx, &mut exec.held); // the EXEC's unit stays open
-                self.ask(connection, ask, requests, Some(exec));
+                self.questions.ask(
+                    &mut self.cx,
+                    &mut self.clients,
+                    &mut self.aof,
+                    connection,
+                    ask,
+                    requests,
+                    Some(exec),
+                );
                 return None;
             }
             Step::Migrate(what) => {
@@ -288,7 +253,15 @@ impl Core {
         }
         let mut out = std::mem::take(connection.output.buffer());
         let start = out.len();
-        let step = self.call_client(connection, command, args, &mut out, handler);
+        let step = self.clients.call_client(
+            &mut self.cx,
+            &mut self.command_log,
+            connection,
+            command,
+            args,
+            &mut out,
+            handler,
+        );
         *connection.output.buffer() = out;
         // EXEC is shown after its commands.
         if !matches!(step, Step::Exec) && !command.spec.flags.has(Flags::BLOCKING) {
@@ -314,5 +287,53 @@ pub fn stall(cx: &Context, time: Duration, only: Option<usize>) {
     }
     if only.is_none_or(|only| only == cx.index) {
         std::thread::sleep(time);
+    }
+}
+
+impl Clients {
+    /// Calls a client command's handler.
+    pub(crate) fn call_client(
+        &mut self,
+        cx: &mut Context,
+        command_log: &mut CommandLog,
+        connection: &mut Connection,
+        command: &'static Registered,
+        args: &Args<'_>,
+        out: &mut Vec<u8>,
+        handler: ClientFn,
+    ) -> Step {
+        if command_log.slow_runs() > 0 {
+            command_log.write_slow_runs(cx, &mut self.connections, Some(connection)); // the command may be SLOWLOG or LATENCY
+        }
+        let start = out.len();
+        let core = cx.view(cx.clock.unix_ms());
+        let mut context = Invocation {
+            client: &mut connection.client,
+            core: &core,
+        };
+        let mut reply = Reply::new(out, args.caller.resp3);
+        let outcome = handler(&mut context, args, &mut reply);
+        let step = outcome.unwrap_or_else(|error| {
+            cx.failed_for(&args.caller, command, &error, out, start);
+            Step::Done
+        });
+        if connection.client.closing {
+            connection.state.close_after_replies(); // CLIENT KILL of the client itself
+        }
+        self.subscribers.note_tracking(cx, connection);
+        if let Some(user) = connection.client.denied.take() {
+            note_refused_password(cx, connection, args, user);
+        }
+        match step {
+            // Commands that have not ended are counted when they do.
+            Step::Ask { .. }
+            | Step::Whole(_)
+            | Step::Reload(_)
+            | Step::Exec
+            | Step::Migrate(_)
+            | Step::Stall { .. } => {}
+            _ => command_log.ran(cx, command, args, out.len() - start),
+        }
+        step
     }
 }

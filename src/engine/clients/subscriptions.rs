@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::base::slot::key_slot;
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
-use crate::net::{Awaited, Connection};
+use crate::net::{Awaited, Connection, Hold};
 use crate::pubsub::{
     Change, EventListeners, Registry, Subscription, Subscriptions, Topic, Tracker, confirmation,
 };
@@ -247,7 +247,7 @@ impl Subscribers {
         if cx.shards == 1 && self.own_changes.is_empty() {
             return false;
         }
-        connection.output.hold(true);
+        connection.output.hold(Hold::Subscriptions);
         let number = self.announced + 1;
         if connection.announced.0 != number {
             connection.announced = (number, connection.announced.1 + 1);
@@ -377,7 +377,7 @@ impl Clients {
         if connection.state.waits_for(Awaited::Confirmation) {
             connection.state.end_wait(Awaited::Confirmation);
         }
-        connection.output.hold(connection.missing_acks > 0);
+        connection.output.end_hold(Hold::Subscriptions);
         if std::mem::take(&mut connection.client.announcing) {
             connection.client.refresh();
         }

@@ -3,6 +3,7 @@
 
 use crate::base::number::parse_u64;
 use crate::base::slot::{SLOTS, Slot};
+use crate::command::spec::Behavior;
 use crate::command::table::Registered;
 use crate::mesh::control_message::ClusterAsk;
 use crate::resp::request::Args;
@@ -11,11 +12,8 @@ use crate::engine::transaction::multi::Exec;
 
 /// Whether a request is only allowed if the slots that it gives away are empty.
 pub fn needs_key_count(command: &Registered, args: &Args<'_>) -> bool {
-    command.parent == Some("CLUSTER")
-        && match command.spec.name {
-            "SETSLOT" => args.is(3, "NODE") || args.is(3, "STABLE"),
-            name => matches!(name, "FLUSHSLOTS" | "REPLICATE" | "RESET"),
-        }
+    command.is(Behavior::ReleasesSlots)
+        || command.is(Behavior::SetsSlot) && (args.is(3, "NODE") || args.is(3, "STABLE"))
 }
 
 /// Adds what the control core needs to know about the transaction.
@@ -27,13 +25,13 @@ pub fn describe_transaction(
 ) {
     ask.is_continued = exec.queue.as_slice().iter().any(|it| {
         matches!(
-            it.command.spec.name,
-            "ADDSLOTS" | "ADDSLOTSRANGE" | "SETSLOT" | "BUMPEPOCH"
+            it.command.behavior,
+            Behavior::AddsSlots | Behavior::SetsSlot
         )
     });
     if needs_key_count(command, args) {
         let slot = args.opt(2).and_then(parse_u64);
-        let slot = slot.filter(|it| args.is(1, "SETSLOT") && *it < SLOTS as u64);
+        let slot = slot.filter(|it| command.is(Behavior::SetsSlot) && *it < SLOTS as u64);
         let counts = exec.held.iter().map(|shard| match slot {
             Some(slot) => shard.keys_to_migrate(slot as Slot),
             None => shard.keyspace.db(0).keys(),

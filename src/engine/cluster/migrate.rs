@@ -148,7 +148,7 @@ impl MigrateGate {
     /// Called with the shards held, before the first command. `None` without MIGRATE, and outside lossless mode.
     pub(in crate::engine) fn of(cx: &mut Context, exec: &mut Exec) -> Option<Self> {
         cx.links.lossless.tracked_term()?;
-        let is_migrate = |it: &Queued| it.command.spec.name == "MIGRATE";
+        let is_migrate = |it: &Queued| it.command.spec.flags.has(Flags::MOVES_KEYS);
         let queue = exec.queue.as_slice();
         if !queue.iter().any(is_migrate) {
             return None;

@@ -11,11 +11,9 @@ use crate::command::admit;
 use crate::command::client::Client;
 use crate::command::distributed::send_definitions;
 use crate::command::routing::{Keys, keys_of};
-use crate::command::spec::{Flags, Run};
+use crate::command::spec::{Behavior, Flags, Run};
 use crate::command::table::{Registered, commands};
 use crate::command::transactions::is_exec;
-use crate::mesh::long_commands::slot_lock;
-use crate::mesh::message::CoreMessage;
 use crate::persistence::Trouble;
 use crate::resp::parser::{Limits, Parsed, Parser};
 use crate::resp::request::{Args, Caller};
@@ -44,8 +42,6 @@ pub(crate) struct TransferWork {
     joining: Vec<Arc<Transfer>>,
     batches: VecDeque<Batch>,
     trims: VecDeque<Trim>,
-    /// The oldest trim waits for a worker that still reads keys of its slot. Deleting them would block the core.
-    awaits_worker: bool,
 }
 
 impl TransferWork {
@@ -64,7 +60,7 @@ impl TransferWork {
                     done,
                 });
             }
-            Order::Wake => self.awaits_worker = false,
+            Order::Wake => {}
         }
     }
 
@@ -78,22 +74,14 @@ impl TransferWork {
         }
     }
 
-    /// Continues the oldest trim, and returns it if it has finished. `awaits_worker` tells whether it must wait before a slot.
-    fn trim_some(
-        &mut self,
-        shard: &mut Shard,
-        awaits_worker: impl Fn(Slot) -> bool,
-    ) -> Option<Trim> {
-        let trim = self.trims.front_mut().filter(|_| !self.awaits_worker)?;
+    /// Continues the oldest trim, and returns it if it has finished.
+    fn trim_some(&mut self, shard: &mut Shard) -> Option<Trim> {
+        let trim = self.trims.front_mut()?;
         if shard.is_replica {
             trim.slots.clear(); // a replica's keys are deleted by its primary
         }
         let mut budget = TRIM_STEP;
         while let Some(&slot) = trim.slots.front() {
-            if awaits_worker(slot) {
-                self.awaits_worker = true;
-                return None;
-            }
             budget = budget.saturating_sub(shard.drop_keys_of_slot(slot, &mut trim.cursor, budget));
             if shard.slot_len(slot) > 0 {
                 return None;
@@ -122,8 +110,7 @@ pub fn has_work(cx: &Context) -> bool {
     let work = &cx.slots.transfers;
     cx.shard.as_ref().is_some_and(|shard| {
         !work.joining.is_empty()
-            || !(work.batches.is_empty() && (work.trims.is_empty() || work.awaits_worker))
-                && may_change_data(cx)
+            || !(work.batches.is_empty() && work.trims.is_empty()) && may_change_data(cx)
             || !shard.transfers.is_empty() && shard.transfers.has_work()
     })
 }
@@ -164,11 +151,7 @@ pub fn step(core: &mut Core) {
             outcome.unwrap_or_else(|reason| batch.transfer.fail(reason));
         }
         let mut work = std::mem::take(&mut core.cx.slots.transfers);
-        let locks = &core.cx.links.locks;
-        let wake = || core.cx.callback(CoreMessage::Transfer(Order::Wake));
-        trimmed = work.trim_some(&mut shard, |slot| {
-            locks.has_any() && locks.wait(slot_lock(slot), wake())
-        });
+        trimmed = work.trim_some(&mut shard);
         core.cx.slots.transfers = work;
     }
     if shard.pushes.has_some() {
@@ -347,7 +330,7 @@ fn run_imported(
             args = args.with_key(usize::from(command.first_key), key.hash, key.slot);
             is_imported(key.slot, shard)
         }
-        _ if command.is_global() => command.name == "function|restore",
+        _ if command.is_global() => command.is(Behavior::RestoresFunctions),
         _ => {
             let mut keys = Keys::new();
             keys_of(command, &args, &mut keys);

@@ -4,14 +4,16 @@
 
 use crate::base::slot::{Slot, shard_of};
 use crate::command::cluster::deleted_slots;
+use crate::command::spec::Behavior;
 use crate::command::table::Registered;
 use crate::mesh::Place;
 use crate::net::{Awaited, Connection};
 use crate::resp::request::Args;
 use crate::shard::Shard;
 
+use crate::engine::clients::Clients;
+use crate::engine::context::Context;
 use crate::engine::context::Held;
-use crate::engine::core::Core;
 use crate::engine::request::pipeline::Flow;
 
 const BATCH_KEYS: usize = 512;
@@ -37,10 +39,11 @@ impl Trim {
     }
 }
 
-impl Core {
+impl Clients {
     /// Defers a request that deletes the keys of other nodes' slots, until they are deleted. It is then admitted again.
     pub(crate) fn defer_trim(
         &mut self,
+        cx: &mut Context,
         connection: &mut Connection,
         command: &Registered,
         args: &Args<'_>,
@@ -51,36 +54,29 @@ impl Core {
             cursor: 0,
             client,
             is_replicated,
-            ignores_owner: is_replicated && command.spec.name == "TRIMSLOTS",
+            ignores_owner: is_replicated && command.is(Behavior::TrimsSlots),
         };
-        let Some(shard) = self.cx.shard.as_ref() else {
+        let Some(shard) = cx.shard.as_ref() else {
             return Some(Flow::Hold);
         };
-        if self
-            .cx
-            .slots
-            .trimmed_for
-            .take_if(|it| *it == client)
-            .is_some()
+        if cx.slots.trimmed_for.take_if(|it| *it == client).is_some()
             || !trim.slots.iter().all(|slot| trim.may_delete(shard, *slot))
         {
             return None;
         }
-        self.cx
-            .begin_all_shards_task(|core, held| core.continue_trim(held, trim));
+        cx.begin_all_shards_task(|core, held| core.clients.continue_trim(&mut core.cx, held, trim));
         Some(
-            self.clients
-                .suspended
-                .defer(&self.cx, connection, Awaited::Trim(client.index)),
+            self.suspended
+                .defer(cx, connection, Awaited::Trim(client.index)),
         )
     }
 
-    fn continue_trim(&mut self, held: &mut Held, mut trim: Trim) {
+    fn continue_trim(&mut self, cx: &mut Context, held: &mut Held, mut trim: Trim) {
         // After a primary's connection has closed, a full sync may replace the keys.
-        let is_wanted = !trim.is_replicated || self.clients.connections.is_open(trim.client);
+        let is_wanted = !trim.is_replicated || self.connections.is_open(trim.client);
         let mut budget = BATCH_KEYS;
         while let Some(&slot) = trim.slots.last() {
-            let shard = &mut held[shard_of(slot, self.cx.shards)];
+            let shard = &mut held[shard_of(slot, cx.shards)];
             if !is_wanted || !trim.may_delete(shard, slot) {
                 break;
             }
@@ -88,20 +84,19 @@ impl Core {
                 trim.slots.pop();
                 trim.cursor = 0;
             } else if budget == 0 {
-                return self
-                    .cx
-                    .begin_all_shards_task(|core, held| core.continue_trim(held, trim));
+                return cx.begin_all_shards_task(|core, held| {
+                    core.clients.continue_trim(&mut core.cx, held, trim)
+                });
             } else {
                 shard.transfers.on_flush(|it| it.slots.contains(slot));
                 budget =
                     budget.saturating_sub(shard.drop_keys_of_slot(slot, &mut trim.cursor, budget));
-                self.clients.outbox.collect_pushes(&self.cx, shard, 0);
+                self.outbox.collect_pushes(cx, shard, 0);
             }
         }
         if trim.slots.is_empty() {
-            self.cx.slots.trimmed_for = Some(trim.client);
+            cx.slots.trimmed_for = Some(trim.client);
         }
-        self.clients
-            .retry(&mut self.cx, Awaited::Trim(trim.client.index));
+        self.retry(cx, Awaited::Trim(trim.client.index));
     }
 }

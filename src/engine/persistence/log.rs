@@ -40,10 +40,10 @@ use crate::transaction::{Outcome, Transaction};
 use crate::engine::clients::Clients;
 use crate::engine::cluster::transfer;
 use crate::engine::context::{Context, Held};
-use crate::engine::core::Core;
 use crate::engine::persistence::gates::{Gate, Gates};
 use crate::engine::persistence::reload::end_reload;
 use crate::engine::persistence::slow_disk::defer_log;
+use crate::engine::transaction::pending::Transactions;
 
 /// Milliseconds before a failed write is tried again.
 const RETRY_MS: i64 = 100;
@@ -471,6 +471,47 @@ impl Aof {
             self.sync_log(cx, shard);
         }
     }
+
+    /// Retries the failed appends of shards that are lent to this core's transactions. Such a transaction may wait for exactly these
+    /// appends to commit an earlier one, and no other task can get the shards meanwhile.
+    pub(crate) fn retry_lent_logs(&mut self, cx: &mut Context, transactions: &Transactions) {
+        if !cx.config.appendonly {
+            return;
+        }
+        for transaction in transactions.all().filter(|it| !it.is_split()) {
+            transaction.for_lent_shards(|shard| {
+                if shard.log.as_ref().is_some_and(|log| log.is_stuck()) {
+                    self.append(cx, shard);
+                }
+            });
+        }
+    }
+
+    /// Syncs everything before the server ends and the last replies are sent.
+    pub(crate) fn sync_at_end(&mut self, cx: &mut Context, clients: &mut Clients) {
+        cx.clock.read();
+        let mut shards = end_reload(&mut clients.suspended);
+        if cx.shard.is_none() {
+            cx.shard = cx.link().parking.take();
+        }
+        shards.extend(cx.shard.take());
+        for shard in &mut shards {
+            self.sync_log(cx, shard);
+        }
+        for shard in shards {
+            match shard.index == cx.index {
+                true => cx.shard = Some(shard),
+                false => std::mem::forget(shard), // the process ends, so the time to free it would be wasted
+            }
+        }
+        for position in self.gates.rests().flat_map(|rest| &rest.positions) {
+            position.wait_until_written();
+            if let Err(error) = position.file.sync_now(position.to) {
+                log::warn!("Fail to fsync the AOF file: {error}");
+            }
+        }
+        self.open_gates(cx, clients);
+    }
 }
 
 /// What a gate holds beside the output of connections, released when the log positions are reached.
@@ -501,49 +542,6 @@ impl Aof {
             && self.arrivals.is_empty()
             && self.own.is_empty()
             && self.positions.is_empty()
-    }
-}
-
-impl Core {
-    /// Retries the failed appends of shards that are lent to this core's transactions. Such a transaction may wait for exactly these
-    /// appends to commit an earlier one, and no other task can get the shards meanwhile.
-    pub(crate) fn retry_lent_logs(&mut self) {
-        if !self.cx.config.appendonly {
-            return;
-        }
-        for transaction in self.transactions.all().filter(|it| !it.is_split()) {
-            transaction.for_lent_shards(|shard| {
-                if shard.log.as_ref().is_some_and(|log| log.is_stuck()) {
-                    self.aof.append(&mut self.cx, shard);
-                }
-            });
-        }
-    }
-
-    /// Syncs everything before the server ends and the last replies are sent.
-    pub(crate) fn sync_at_end(&mut self) {
-        self.cx.clock.read();
-        let mut shards = end_reload(&mut self.clients.suspended);
-        if self.cx.shard.is_none() {
-            self.cx.shard = self.cx.link().parking.take();
-        }
-        shards.extend(self.cx.shard.take());
-        for shard in &mut shards {
-            self.aof.sync_log(&mut self.cx, shard);
-        }
-        for shard in shards {
-            match shard.index == self.cx.index {
-                true => self.cx.shard = Some(shard),
-                false => std::mem::forget(shard), // the process ends, so the time to free it would be wasted
-            }
-        }
-        for position in self.aof.gates.rests().flat_map(|rest| &rest.positions) {
-            position.wait_until_written();
-            if let Err(error) = position.file.sync_now(position.to) {
-                log::warn!("Fail to fsync the AOF file: {error}");
-            }
-        }
-        self.aof.open_gates(&mut self.cx, &mut self.clients);
     }
 }
 

@@ -14,11 +14,11 @@ use crate::base::key_link::has_links;
 use crate::base::seldom::Seldom;
 use crate::base::slot::{Slot, key_slot};
 use crate::command::keys::key_places;
-use crate::command::spec::{Command, Extent, Flags, Group, Run};
+use crate::command::spec::{Behavior, Command, Extent, Flags, Group, Run};
 use crate::command::table::{CommandTable, Registered};
 use crate::config::AppendFsync;
 use crate::mesh::fragment::Fragment;
-use crate::net::Connection;
+use crate::net::{Connection, Hold};
 use crate::persistence::aof::log::LogPosition;
 use crate::persistence::aof::writer::Writer;
 use crate::resp::parser::{Limits, Parsed, Parser};
@@ -104,9 +104,9 @@ impl Aof {
     pub fn gate_connections(&mut self, cx: &mut Context, connections: &mut Connections) {
         cx.round.all_gated();
         connections.change_output(|output| {
-            let changes = !output.is_gated();
+            let changes = !output.has_hold(Hold::Disk);
             if changes {
-                output.gate_all();
+                output.hold(Hold::Disk);
             }
             changes
         });
@@ -126,7 +126,7 @@ impl Aof {
         }
         cx.round.end_gating();
         clients.connections.change_output(|output| {
-            output.end_gate();
+            output.end_hold(Hold::Disk);
             true
         });
     }
@@ -251,7 +251,7 @@ pub fn is_unaffected(cx: &Context, connection: &mut Connection) -> bool {
         return true;
     }
     let client = &connection.client;
-    let is_owed = connection.output.has_uncleared(0)
+    let is_owed = connection.output.has_held(Hold::Disk, 0)
         || (cx.round.is_ungated() && connection.output.has_more());
     if is_owed || client.subscriptions.is_some() || client.tracking.is_some() {
         return false;
@@ -293,7 +293,7 @@ pub fn are_unaffected(fragment: &Fragment, own: Option<&Shard>, table: &CommandT
 fn knows_no_data(spec: &Command) -> bool {
     matches!(spec.run, Run::Client(_))
         && matches!(spec.docs.group, Group::Connection | Group::Server)
-        && spec.name != "DEBUG"
+        && spec.behavior != Behavior::InspectsData
         || is_about_topology(spec)
 }
 

@@ -21,6 +21,7 @@ use crate::command::server::save_here;
 use crate::command::spec::Group;
 use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
+use crate::mesh::locks::Lock;
 use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
 use crate::persistence::snapshot::StreamPlace;
 use crate::persistence::status::Purpose;
@@ -47,6 +48,9 @@ const STEP_IDLE_NS: u64 = 150_000;
 const PACED_NS: u64 = 1_500_000;
 /// The shortest such pause. A step takes half as long as the pause before it.
 const PAUSE_NS: u64 = 120_000;
+/// The pause while a worker uses the next value. It is shorter than the turn that writers of a released key get.
+const WORKER_POLL_NS: u64 = 1_000_000;
+
 /// Buckets or pieces between two reads of the clock.
 const LOOK_EVERY: u32 = 4;
 /// Seconds after a failed save before save points begin another one (Redis: CONFIG_BGSAVE_RETRY_DELAY).
@@ -65,6 +69,8 @@ pub(crate) struct Saving {
     last_request: u64,
     /// Clock ticks when the current pause began.
     pub paused_at: Option<u64>,
+    /// The scan needs a value that a worker uses.
+    awaits_worker: bool,
     /// The thread that writes the final snapshot of a cluster replica. It returns the shards, and whether it has succeeded.
     final_save: Option<JoinHandle<(Held, bool)>>,
 }
@@ -73,7 +79,12 @@ impl Saving {
     /// The time until the next step, if there is a scan that can continue.
     #[inline]
     pub fn next_step_in(&self, cx: &Context) -> Option<Duration> {
-        let left = |at| PAUSE_NS.saturating_sub(cx.ns_since(at));
+        let pause_ns = if self.awaits_worker {
+            WORKER_POLL_NS
+        } else {
+            PAUSE_NS
+        };
+        let left = |at| pause_ns.saturating_sub(cx.ns_since(at));
         can_scan(cx).then(|| Duration::from_nanos(self.paused_at.map_or(0, left)))
     }
 
@@ -111,8 +122,12 @@ impl Saving {
             looks += 1;
             looks % LOOK_EVERY != 0 || ticks().wrapping_sub(start) < slice
         });
-        self.worked = 0;
-        if least > 0 {
+        let awaited = shard.snapshot_scan().and_then(|it| it.awaited);
+        (self.worked, self.awaits_worker) = (0, awaited.is_some());
+        if let Some(key) = awaited {
+            cx.links.locks.contend(Lock::against_writes(key));
+            self.paused_at = Some(ticks());
+        } else if least > 0 {
             let is_paced =
                 cx.ns_since(self.last_request) < PACED_NS && !cx.gates.snapshot_memory_full;
             self.paused_at = is_paced.then(ticks);

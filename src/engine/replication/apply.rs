@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 
 use crate::command::client::Client;
-use crate::command::spec::Flags;
+use crate::command::spec::{Behavior, Flags};
 use crate::command::table::Registered;
 use crate::command::transactions;
 use crate::mesh::Place;
@@ -249,9 +249,9 @@ impl Following {
             return false;
         };
         let from = (feed.base + end).saturating_sub(wire_bytes(args));
-        match command.spec.name {
-            "MULTI" => feed.multi_from = Some(from),
-            "REPLCONF" => {
+        match command.behavior {
+            Behavior::Multi => feed.multi_from = Some(from),
+            Behavior::ConfiguresReplication => {
                 let own = feed.link.token.map(|token| token.replica.node);
                 if args
                     .opt(2)
@@ -528,6 +528,37 @@ impl Following {
             _ => false,
         }
     }
+
+    /// Resumes the stream after it was stopped.
+    fn resume_feed(&mut self, cx: &mut Context, clients: &mut Clients) {
+        let Some(feed) = &mut self.feed else {
+            return;
+        };
+        feed.stalled = false;
+        let place = feed.place;
+        if let Some(mut connection) = clients.connections.take(place) {
+            clients.make_ready(cx, &mut connection);
+            clients.connections.put(connection);
+        }
+    }
+
+    /// Regular work: resumes the stream after a script that ran too long, or a pause.
+    pub(crate) fn feed_tick(&mut self, cx: &mut Context, clients: &mut Clients, aof: &mut Aof) {
+        let busy = is_stream_blocked(cx) || cx.pause.is_on();
+        if let Some(feed) = &self.feed
+            && feed.link.synced.load(Relaxed) < feed.offset()
+        {
+            aof.refresh_synced_offset(cx);
+        }
+        if let Some(feed) = &mut self.feed
+            && feed.stalled
+            && !busy
+            && feed.tasks.is_empty()
+            && !feed.cutting
+        {
+            self.resume_feed(cx, clients);
+        }
+    }
 }
 
 impl Core {
@@ -677,19 +708,6 @@ impl Core {
         }
     }
 
-    /// Resumes the stream after it was stopped.
-    fn resume_feed(&mut self) {
-        let Some(feed) = &mut self.following.feed else {
-            return;
-        };
-        feed.stalled = false;
-        let place = feed.place;
-        if let Some(mut connection) = self.clients.connections.take(place) {
-            self.clients.make_ready(&mut self.cx, &mut connection);
-            self.clients.connections.put(connection);
-        }
-    }
-
     /// Continues with the input that was kept.
     pub(crate) fn run_feed_input(&mut self, connection: &mut Connection) {
         let is_blocked = is_stream_blocked(&self.cx);
@@ -709,24 +727,6 @@ impl Core {
             self.run_kept_input(connection);
             self.following.replay_here(&mut self.cx, false);
             connection.output.clear();
-        }
-    }
-
-    /// Regular work: resumes the stream after a script that ran too long, or a pause.
-    pub(crate) fn feed_tick(&mut self) {
-        let busy = is_stream_blocked(&self.cx) || self.cx.pause.is_on();
-        if let Some(feed) = &self.following.feed
-            && feed.link.synced.load(Relaxed) < feed.offset()
-        {
-            self.aof.refresh_synced_offset(&self.cx);
-        }
-        if let Some(feed) = &mut self.following.feed
-            && feed.stalled
-            && !busy
-            && feed.tasks.is_empty()
-            && !feed.cutting
-        {
-            self.resume_feed();
         }
     }
 }

@@ -12,8 +12,9 @@ use crate::persistence::background::Layout;
 use crate::replication::{Copy, Cut, Streaming};
 use crate::shard::{Shard, Shards, saving};
 
+use crate::engine::clients::Clients;
 use crate::engine::context::{Context, Held, shard_refs};
-use crate::engine::core::Core;
+use crate::engine::persistence::log::Aof;
 use crate::engine::replication::apply::Following;
 
 /// Cuts that wait for a running snapshot to end, before their full sync can begin.
@@ -27,8 +28,16 @@ impl StreamCuts {
             self.0.push_back(cut);
             return;
         }
-        following
-            .begin_task_between_commands(cx, move |core, held| core.cut_stream_held(held, cut));
+        following.begin_task_between_commands(cx, move |core, held| {
+            core.stream_cuts.cut_stream_held(
+                &mut core.cx,
+                &mut core.clients,
+                &mut core.aof,
+                &mut core.following,
+                held,
+                cut,
+            )
+        });
     }
 
     /// Regular work: tries again the cuts that had to wait for a snapshot.
@@ -37,23 +46,29 @@ impl StreamCuts {
             self.cut_stream(cx, following, cut);
         }
     }
-}
 
-impl Core {
-    fn cut_stream_held(&mut self, held: &mut Held, mut cut: Box<Cut>) {
-        if must_wait(&self.cx, &cut) {
-            self.stream_cuts.0.push_back(cut); // a snapshot or a load began while the shards were gathered
+    fn cut_stream_held(
+        &mut self,
+        cx: &mut Context,
+        clients: &mut Clients,
+        aof: &mut Aof,
+        following: &mut Following,
+        held: &mut Held,
+        mut cut: Box<Cut>,
+    ) {
+        if must_wait(cx, &cut) {
+            self.0.push_back(cut); // a snapshot or a load began while the shards were gathered
             return;
         }
-        self.aof.flush_all(&mut self.cx, held);
+        aof.flush_all(cx, held);
         match cut.streaming {
             Streaming::On(limit) if held.iter().any(|shard| shard.flow.is_none()) => {
-                begin_flows(&self.cx, held, limit);
+                begin_flows(cx, held, limit);
             }
-            Streaming::Anew(limit) => begin_flows(&self.cx, held, limit),
+            Streaming::Anew(limit) => begin_flows(cx, held, limit),
             _ => {}
         }
-        if let (Some(result), Some(map)) = (&cut.key_count, self.cx.slots.map()) {
+        if let (Some(result), Some(map)) = (&cut.key_count, cx.slots.map()) {
             let slots = map.own_slots();
             result.get_or_init(|| {
                 (
@@ -75,17 +90,14 @@ impl Core {
             }
         }
         if !has_flows {
-            let (number, db) = (
-                cut.number,
-                self.following.feed_db(&self.clients.connections),
-            );
+            let (number, db) = (cut.number, following.feed_db(&clients.connections));
             let message = ControlMessage::CutWithoutStream { number, db };
-            self.cx.links.control().mail(message);
+            cx.links.control().mail(message);
         }
         if let Some(copy) = cut.copy.take() {
-            begin_sync_snapshot(&self.cx, held, cut.number, copy);
+            begin_sync_snapshot(cx, held, cut.number, copy);
         }
-        self.cx.links.control().wake_by_event();
+        cx.links.control().wake_by_event();
     }
 }
 

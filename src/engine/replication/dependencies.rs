@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use crate::base::slot::{Slot, key_slot};
 use crate::command::keys::key_places;
-use crate::command::spec::{Flags, Run, Scope};
+use crate::command::spec::{Behavior, Flags, Run, Scope};
 use crate::command::table::Registered;
 use crate::effect::WriteStamps;
 use crate::replication::commit::Dependency;
@@ -169,8 +169,7 @@ impl Context {
             }
         }
         // Without declared keys, assume that the command has read everything. Those that write a snapshot reply with no data.
-        let reads_all = (places.is_empty() || command.is_global())
-            && !matches!(spec.name, "SAVE" | "BGSAVE" | "BGREWRITEAOF");
+        let reads_all = (places.is_empty() || command.is_global()) && !command.is(Behavior::Saves);
         let writes_all = places.is_empty()
             && (has_written || spec.keys.is_empty() && spec.flags.has(Flags::WRITE));
         if writes_all || reads_all && !self.links.lossless.is_fenced.load(SeqCst) {

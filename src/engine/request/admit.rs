@@ -5,11 +5,13 @@
 
 use crate::command::client::{Client, Multi, Queued, ReplyMode};
 use crate::command::scripting::Lookup;
-use crate::command::spec::{Flags, Run};
+use crate::command::spec::{Behavior, Flags, Run};
 use crate::command::table::Registered;
 use crate::command::{admit, transactions};
+use crate::mesh::locks::Lock;
 use crate::net::{Awaited, Connection};
 use crate::resp::ErrorReply;
+use crate::resp::request::KeyHash;
 use crate::resp::request::{Args, OwnedArgs};
 
 use crate::engine::clients::Clients;
@@ -17,6 +19,7 @@ use crate::engine::clients::in_flight::measure_results;
 use crate::engine::clients::monitor::feed_monitors;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
+use crate::engine::eviction::Memory;
 use crate::engine::eviction::Room;
 use crate::engine::persistence::load::check_loading;
 use crate::engine::persistence::slow_disk::{note_read, note_refusal};
@@ -59,6 +62,24 @@ impl Clients {
             false => self.refuse(cx, connection, &error),
         }
     }
+
+    /// Updates the admission state that other threads change: busy scripts, disk errors, replicas and snapshot memory.
+    #[inline]
+    pub(crate) fn update_gates(&mut self, cx: &mut Context) {
+        cx.gates.busy = cx.scripting.is_busy();
+        let config = &cx.config;
+        let stops_writes = || config.stop_writes_on_bgsave_error && !config.save.is_empty();
+        cx.gates.trouble = cx.observatory.snapshots.trouble(stops_writes);
+        cx.gates.lacks_replicas =
+            config.min_replicas_to_write > 0 && cx.observatory.replication.lacks(config);
+        let is_memory_full = cx.observatory.snapshots.saves.is_memory_full();
+        if is_memory_full != cx.gates.snapshot_memory_full {
+            cx.set_snapshot_memory_full(is_memory_full);
+            if !is_memory_full {
+                self.retry(cx, Awaited::Pause);
+            }
+        }
+    }
 }
 
 impl Core {
@@ -76,7 +97,9 @@ impl Core {
         let command = found.command;
         if self.cx.links.locks.has_any()
             && connection.client.authenticated
-            && let Some(flow) = self.await_keys(connection, command, args)
+            && let Some(flow) =
+                self.long
+                    .await_keys(&self.cx, &mut self.clients, connection, command, args)
         {
             return Err(flow);
         }
@@ -164,25 +187,6 @@ impl Core {
             note_read(&self.cx, connection, command, args, found.slot);
         }
         Ok(muted)
-    }
-
-    /// Whether all these requests, which have one key at most, pass admission without any effect.
-    #[inline]
-    pub(super) fn admits_all(&self, client: &Client, items: &[Item]) -> bool {
-        let (cx, map) = (&self.cx, self.cx.slots.map());
-        let is_admitted = |item: &Item| {
-            item.command.is_some_and(|it| {
-                it.spec.arity.accepts(item.len())
-                    && it.weight == 1
-                    && (client.primary
-                        || !it.spec.flags.any(cx.gates.refused)
-                            && map.is_none_or(|map| map.serves(item.slot)))
-            })
-        };
-        (client.is_plain() || client.primary)
-            && !(cx.has_gates() || self.memory.is_short() || cx.links.locks.has_any())
-            && (client.primary || !cx.has_backpressure())
-            && items.iter().all(is_admitted)
     }
 
     /// The slow way: gates, MULTI's queue, CLIENT REPLY, CLIENT PAUSE, MONITOR. `None` lets the command run.
@@ -277,30 +281,13 @@ impl Core {
         }
         None
     }
-
-    /// Updates the admission state that other threads change: busy scripts, disk errors, replicas and snapshot memory.
-    #[inline]
-    pub(crate) fn update_gates(&mut self) {
-        self.cx.gates.busy = self.cx.scripting.is_busy();
-        let config = &self.cx.config;
-        let stops_writes = || config.stop_writes_on_bgsave_error && !config.save.is_empty();
-        self.cx.gates.trouble = self.cx.observatory.snapshots.trouble(stops_writes);
-        self.cx.gates.lacks_replicas =
-            config.min_replicas_to_write > 0 && self.cx.observatory.replication.lacks(config);
-        let is_memory_full = self.cx.observatory.snapshots.saves.is_memory_full();
-        if is_memory_full != self.cx.gates.snapshot_memory_full {
-            self.cx.set_snapshot_memory_full(is_memory_full);
-            if !is_memory_full {
-                self.clients.retry(&mut self.cx, Awaited::Pause);
-            }
-        }
-    }
 }
 
 /// Ends the effect of CLIENT CACHING, which applies to the next command or transaction. `previous` is the command that ran
 /// before the current one.
 fn end_caching(client: &mut Client, previous: Option<&'static Registered>) {
-    let last_is_client = previous.is_some_and(|last| last.parent == Some("CLIENT"));
+    let last_is_client = previous
+        .is_some_and(|last| last.is(Behavior::ConfiguresClient) || last.is(Behavior::ListsClients));
     if let Some(tracking) = &mut client.tracking
         && tracking.caching
         && client.multi.is_none()
@@ -326,4 +313,30 @@ pub fn queue(multi: &mut Multi, command: &'static Registered, args: &Args<'_>) {
     let (key, args) = (args.hashed_key(), OwnedArgs::copy_of(args));
     multi.bytes += args.size();
     multi.queue.push(Queued { command, args, key });
+}
+
+/// Whether all these requests, which have one key at most, pass admission without any effect.
+#[inline]
+pub(super) fn admits_all(cx: &Context, memory: &Memory, client: &Client, items: &[Item]) -> bool {
+    let map = cx.slots.map();
+    let is_admitted = |item: &Item| {
+        item.command.is_some_and(|it| {
+            it.spec.arity.accepts(item.len())
+                && it.weight == 1
+                && (client.primary
+                    || !it.spec.flags.any(cx.gates.refused)
+                        && map.is_none_or(|map| map.serves(item.slot)))
+        })
+    };
+    let is_locked = |&Item { hash, slot, .. }: &Item| {
+        cx.links
+            .locks
+            .waiters(Lock::against_writes(KeyHash { hash, slot }))
+            .is_some()
+    };
+    (client.is_plain() || client.primary)
+        && !(cx.has_gates() || memory.is_short())
+        && (client.primary || !cx.has_backpressure())
+        && items.iter().all(is_admitted)
+        && !(cx.links.locks.has_any() && items.iter().any(is_locked))
 }

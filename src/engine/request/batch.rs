@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::base::slot::shard_of;
 use crate::command::client::{Client, Queued, ReplyMode, Step, Watching};
 use crate::command::keys::key_places;
-use crate::command::spec::Run;
+use crate::command::spec::{Behavior, Run};
 use crate::command::table::Registered;
 use crate::command::trace;
 use crate::mesh::fragment::{ANY_SHARD, SEVERAL_SHARDS, StandIn, Watch};
@@ -15,8 +15,10 @@ use crate::script::Length;
 use crate::transaction::Owners;
 use crate::transaction::plan::{self, Order};
 
+use crate::engine::clients::Clients;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
+use crate::engine::request::exchange::Exchange;
 use crate::engine::request::parse::Item;
 use crate::engine::request::plan::Plan;
 use crate::engine::request::window::{declared_need, runs_in_fragment};
@@ -26,128 +28,6 @@ use crate::engine::transaction::multi::{forget_watches, note_watched};
 const PREFETCHED_MAX: usize = 3;
 
 impl Core {
-    /// The connection's batch, ready for a request of this plan. It is created if there is none.
-    #[inline]
-    pub(super) fn open_batch<'a>(
-        &mut self,
-        connection: &'a mut Connection,
-        plan: &Plan,
-    ) -> (&'a mut Batch, &mut Pool) {
-        if connection.batch.is_none() {
-            // Under a slow disk, a fragment returns early only if none of its requests depends on unwritten data.
-            let may_share = plan.order == Order::Split
-                && !connection.client.primary
-                && !self.cx.gates.notes_reads;
-            connection.batch = Some(self.new_batch(connection, may_share));
-        }
-        let batch = connection.batch.as_deref_mut().expect("it was created");
-        batch.follow(connection.client.caller());
-        (batch.order, batch.revisits) = (plan.order, batch.revisits | plan.revisits);
-        (batch, &mut self.exchange.pool)
-    }
-
-    /// An empty batch, in the open group if it `may_share`.
-    pub(super) fn new_batch(&mut self, connection: &Connection, may_share: bool) -> Box<Batch> {
-        let client = &connection.client;
-        let mut caller = client.caller();
-        caller.borrows = client.reply_mode == ReplyMode::On;
-        let origin = Origin {
-            place: connection.place,
-            is_tracked: connection.tracks && client.resp3 && caller.borrows,
-            is_granted: connection.pacing.is_granted(),
-            caller,
-            reply_budget: match client.reply_mode {
-                ReplyMode::Off | ReplyMode::Skip => usize::MAX, // its replies are dropped
-                _ => self.clients.memory.reply_budget(&self.cx, connection),
-            },
-        };
-        let mut batch = Batch::new(origin, may_share, &mut self.exchange.pool);
-        batch.admission_version = self.cx.admission_version;
-        batch
-    }
-
-    /// Adds a request whose keys are all on shard `owner` to the connection's batch.
-    #[inline]
-    pub(crate) fn add_request(
-        &mut self,
-        connection: &mut Connection,
-        plan: &Plan,
-        owner: usize,
-        command: &'static Registered,
-        args: &Args<'_>,
-    ) {
-        if plan.order >= Order::Sequential {
-            let mut owners = Owners::from_slice(&[owner as u16]);
-            self.cx.add_linked(&mut owners, command, args);
-            return self.add_sequential(connection, (plan, &owners), command, args);
-        }
-        let (batch, pool) = self.open_batch(connection, plan);
-        batch.push(owner, command, args, pool);
-        if !command.has_one_key() {
-            prepare_request(&self.cx, connection, (plan, owner), command, args);
-        }
-    }
-
-    /// Adds the requests of a plan that `is_admitted`.
-    #[inline(never)]
-    pub(super) fn add_admitted(
-        &mut self,
-        connection: &mut Connection,
-        plan: &Plan,
-        all: &Args<'_>,
-        items: &[Item],
-    ) {
-        let (shards, home) = (self.cx.shards, self.cx.index);
-        let (batch, pool) = self.open_batch(connection, plan);
-        let command = |item: &Item| item.command.expect("it was admitted");
-        let shard = |item: &Item| {
-            (item.key > 0 || !command(item).publishes()).then(|| shard_of(item.slot, shards))
-        };
-        // The transactions of a primary with as many shards, and pipelines with hash tags, have long runs for one shard.
-        let mut rest = items;
-        while let [first, later @ ..] = rest {
-            let (owner, mut flags, mut count) = (shard(first), command(first).spec.flags, 1);
-            for item in later.iter().take_while(|it| shard(it) == owner) {
-                (flags, count) = (flags.and(command(item).spec.flags), count + 1);
-            }
-            let run;
-            (run, rest) = rest.split_at(count);
-            let owner = owner.or_else(|| batch.first_shard()).unwrap_or(home);
-            let requests = run
-                .iter()
-                .map(|it| (command(it).id, it.len(), it.hashed_key()));
-            batch
-                .reserve(owner, count, flags, pool)
-                .push_all(&first.args_through(&run[count - 1], all), requests);
-        }
-        batch.requests += items.len() as u64;
-        let writes = batch.writes();
-        connection.commands += items.len() as u64;
-        connection.has_written |= writes;
-        connection.client.last_command = items.last().and_then(|item| item.command);
-    }
-
-    /// Adds a request that needs the shards `owners` to the connection's sequential batch.
-    pub(crate) fn add_sequential(
-        &mut self,
-        connection: &mut Connection,
-        (plan, owners): (&Plan, &[u16]),
-        command: &'static Registered,
-        args: &Args<'_>,
-    ) {
-        let (batch, pool) = self.open_batch(connection, plan);
-        let fragment = batch.push(0, command, args, pool);
-        let request = fragment.requests.last_mut().expect("it was added");
-        request.shard = match owners {
-            [] => ANY_SHARD,
-            [one] => *one,
-            _ => SEVERAL_SHARDS,
-        };
-        fragment.needs_several |= owners.len() > 1;
-        plan::merge(&mut fragment.shards, owners);
-        prepare_request(&self.cx, connection, (plan, 0), command, args);
-    }
-
     /// Adds any request that the planner has admitted to a batch. In a sequential one it needs the shards `owners`.
     pub(crate) fn add_to_batch(
         &mut self,
@@ -160,7 +40,15 @@ impl Core {
             && !runs_in_fragment(&self.cx, command)
         {
             let mut out = std::mem::take(&mut self.reading.reply);
-            let step = self.call_client(connection, command, args, &mut out, handler);
+            let step = self.clients.call_client(
+                &mut self.cx,
+                &mut self.command_log,
+                connection,
+                command,
+                args,
+                &mut out,
+                handler,
+            );
             let is_watch = matches!(step, Step::Watch);
             match step {
                 Step::Done | Step::Unwatch => {
@@ -181,19 +69,30 @@ impl Core {
                 return;
             }
         }
-        if plan.order >= Order::Sequential {
-            return self.add_sequential(connection, (plan, owners), command, args);
+        if plan.order() >= Order::Sequential {
+            return self.exchange.add_sequential(
+                &self.cx,
+                &self.clients,
+                connection,
+                (plan, owners),
+                command,
+                args,
+            );
         }
         // In cluster mode the keys of a client's request share a slot.
         let is_one_slot = self.cx.slots.map().is_some() && !args.caller.primary;
         let spans_shards = |step: u8| args.len() > 1 + usize::from(step) && !is_one_slot;
         match command.spec.run {
             Run::Keys { step, .. } if spans_shards(step) => {
-                let (batch, pool) = self.open_batch(connection, plan);
+                let (batch, pool) =
+                    self.exchange
+                        .open_batch(&self.cx, &self.clients, connection, plan);
                 batch.push_shares(command, args, step, pool);
             }
             Run::Every { .. } => {
-                let (batch, pool) = self.open_batch(connection, plan);
+                let (batch, pool) =
+                    self.exchange
+                        .open_batch(&self.cx, &self.clients, connection, plan);
                 batch.push_to_all(command, args, pool);
             }
             _ => {
@@ -208,7 +107,15 @@ impl Core {
                 // One fragment has all requests without keys, which keeps them in order.
                 let first = || connection.batch.as_ref()?.first_shard();
                 let owner = owner.or_else(first).unwrap_or(self.cx.index);
-                self.add_request(connection, plan, owner, command, args);
+                self.exchange.add_request(
+                    &self.cx,
+                    &self.clients,
+                    connection,
+                    plan,
+                    owner,
+                    command,
+                    args,
+                );
             }
         }
     }
@@ -222,8 +129,10 @@ impl Core {
         watching: Option<Box<Watching>>,
         shown: Vec<u8>,
     ) {
-        let (batch, _) = self.open_batch(connection, plan);
-        let is_sequential = plan.order >= Order::Sequential;
+        let (batch, _) = self
+            .exchange
+            .open_batch(&self.cx, &self.clients, connection, plan);
+        let is_sequential = plan.order() >= Order::Sequential;
         let only = match is_sequential {
             true => Some(0),
             false => only_shard(&self.cx, queue, batch.first_shard()),
@@ -233,10 +142,23 @@ impl Core {
         for queued in queue {
             let (command, args) = (queued.command, queued.args(connection.client.caller()));
             match only {
-                _ if is_sequential => {
-                    self.add_sequential(connection, (plan, owners), command, &args)
-                }
-                Some(owner) => self.add_request(connection, plan, owner, command, &args),
+                _ if is_sequential => self.exchange.add_sequential(
+                    &self.cx,
+                    &self.clients,
+                    connection,
+                    (plan, owners),
+                    command,
+                    &args,
+                ),
+                Some(owner) => self.exchange.add_request(
+                    &self.cx,
+                    &self.clients,
+                    connection,
+                    plan,
+                    owner,
+                    command,
+                    &args,
+                ),
                 None => self.add_to_batch(connection, (plan, owners), command, &args),
             }
             may_retry |= is_sequential
@@ -289,12 +211,12 @@ fn prepare_request(
     }
     match command.spec.run {
         Run::Script { .. } => {
-            let length = plan.scripts.longest;
+            let length = plan.scripts().longest;
             fragment.is_slow |= length == Length::Long;
             fragment.scripts += if length == Length::Short { 1 } else { 6 };
-            fragment.stays_home |= plan.scripts.has_stateful;
+            fragment.stays_home |= plan.scripts().has_stateful;
         }
-        Run::Client(_) if command.spec.name == "WATCH" => {
+        Run::Client(_) if command.is(Behavior::Watch) => {
             let token = note_watched(cx, client, args);
             return fragment.watches.push((fragment.requests.len() - 1, token));
         }
@@ -330,5 +252,145 @@ fn only_shard(cx: &Context, queue: &[Queued], first: Option<usize>) -> Option<us
         [] => Some(first.unwrap_or(cx.index)),
         [only] => Some(only.into()),
         _ => None,
+    }
+}
+
+impl Exchange {
+    /// The connection's batch, ready for a request of this plan. It is created if there is none.
+    #[inline]
+    pub(super) fn open_batch<'a>(
+        &mut self,
+        cx: &Context,
+        clients: &Clients,
+        connection: &'a mut Connection,
+        plan: &Plan,
+    ) -> (&'a mut Batch, &mut Pool) {
+        if connection.batch.is_none() {
+            // Under a slow disk, a fragment returns early only if none of its requests depends on unwritten data.
+            let may_share =
+                plan.order() == Order::Split && !connection.client.primary && !cx.gates.notes_reads;
+            connection.batch = Some(self.new_batch(cx, clients, connection, may_share));
+        }
+        let batch = connection.batch.as_deref_mut().expect("it was created");
+        batch.follow(connection.client.caller());
+        (batch.order, batch.revisits) = (
+            plan.order(),
+            batch.revisits | matches!(plan, Plan::Sequential { revisits: true, .. }),
+        );
+        (batch, &mut self.pool)
+    }
+
+    /// An empty batch, in the open group if it `may_share`.
+    pub(super) fn new_batch(
+        &mut self,
+        cx: &Context,
+        clients: &Clients,
+        connection: &Connection,
+        may_share: bool,
+    ) -> Box<Batch> {
+        let client = &connection.client;
+        let mut caller = client.caller();
+        caller.borrows = client.reply_mode == ReplyMode::On;
+        let origin = Origin {
+            place: connection.place,
+            is_tracked: connection.tracks && client.resp3 && caller.borrows,
+            is_granted: connection.pacing.is_granted(),
+            caller,
+            reply_budget: match client.reply_mode {
+                ReplyMode::Off | ReplyMode::Skip => usize::MAX, // its replies are dropped
+                _ => clients.memory.reply_budget(cx, connection),
+            },
+        };
+        let mut batch = Batch::new(origin, may_share, &mut self.pool);
+        batch.admission_version = cx.admission_version;
+        batch
+    }
+
+    /// Adds a request whose keys are all on shard `owner` to the connection's batch.
+    #[inline]
+    pub(crate) fn add_request(
+        &mut self,
+        cx: &Context,
+        clients: &Clients,
+        connection: &mut Connection,
+        plan: &Plan,
+        owner: usize,
+        command: &'static Registered,
+        args: &Args<'_>,
+    ) {
+        if plan.order() >= Order::Sequential {
+            let mut owners = Owners::from_slice(&[owner as u16]);
+            cx.add_linked(&mut owners, command, args);
+            return self.add_sequential(cx, clients, connection, (plan, &owners), command, args);
+        }
+        let (batch, pool) = self.open_batch(cx, clients, connection, plan);
+        batch.push(owner, command, args, pool);
+        if !command.has_one_key() {
+            prepare_request(cx, connection, (plan, owner), command, args);
+        }
+    }
+
+    /// Adds the requests of a [`Plan::Admitted`].
+    #[inline(never)]
+    pub(super) fn add_admitted(
+        &mut self,
+        cx: &Context,
+        clients: &Clients,
+        connection: &mut Connection,
+        plan: &Plan,
+        all: &Args<'_>,
+        items: &[Item],
+    ) {
+        let (shards, home) = (cx.shards, cx.index);
+        let (batch, pool) = self.open_batch(cx, clients, connection, plan);
+        let command = |item: &Item| item.command.expect("it was admitted");
+        let shard = |item: &Item| {
+            (item.key > 0 || !command(item).publishes()).then(|| shard_of(item.slot, shards))
+        };
+        // The transactions of a primary with as many shards, and pipelines with hash tags, have long runs for one shard.
+        let mut rest = items;
+        while let [first, later @ ..] = rest {
+            let (owner, mut flags, mut count) = (shard(first), command(first).spec.flags, 1);
+            for item in later.iter().take_while(|it| shard(it) == owner) {
+                (flags, count) = (flags.and(command(item).spec.flags), count + 1);
+            }
+            let run;
+            (run, rest) = rest.split_at(count);
+            let owner = owner.or_else(|| batch.first_shard()).unwrap_or(home);
+            let requests = run
+                .iter()
+                .map(|it| (command(it).id, it.len(), it.hashed_key()));
+            batch
+                .reserve(owner, count, flags, pool)
+                .push_all(&first.args_through(&run[count - 1], all), requests);
+        }
+        batch.requests += items.len() as u64;
+        let writes = batch.writes();
+        connection.commands += items.len() as u64;
+        connection.has_written |= writes;
+        connection.client.last_command = items.last().and_then(|item| item.command);
+    }
+
+    /// Adds a request that needs the shards `owners` to the connection's sequential batch.
+    pub(crate) fn add_sequential(
+        &mut self,
+        cx: &Context,
+        clients: &Clients,
+        connection: &mut Connection,
+        (plan, owners): (&Plan, &[u16]),
+        command: &'static Registered,
+        args: &Args<'_>,
+    ) {
+        let (batch, pool) = self.open_batch(cx, clients, connection, plan);
+        let fragment = batch.push(0, command, args, pool);
+        let request = fragment.requests.last_mut().expect("it was added");
+        request.shard = match owners {
+            [] => ANY_SHARD,
+            [one] => *one,
+            _ => SEVERAL_SHARDS,
+        };
+        fragment.needs_several |= owners.len() > 1;
+        plan::merge(&mut fragment.shards, owners);
+        prepare_request(cx, connection, (plan, 0), command, args);
     }
 }

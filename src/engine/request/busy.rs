@@ -78,7 +78,7 @@ impl Core {
         self.finish_committed();
         self.run_ready();
         self.serve_late_watches(held);
-        self.pass_on();
+        self.exchange.pass_on(&mut self.cx);
         if self.aof.has_pending_output(&self.cx) {
             self.gate_output();
         }

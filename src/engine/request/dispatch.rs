@@ -44,7 +44,7 @@ impl Core {
         let command = found.command;
         args = args.with_key(found.key, found.hash, found.slot);
         let previous = connection.client.last_command.replace(command);
-        let is_alone = planned.0.order == Order::Alone;
+        let is_alone = planned.0.order() == Order::Alone;
         let flow = match self.admit(connection, &found, &mut args, previous, is_alone) {
             Ok(muted) => {
                 connection.commands += 1;
@@ -76,7 +76,7 @@ impl Core {
         args: &Args<'_>,
         muted: bool,
     ) -> Flow {
-        let (command, is_alone) = (found.command, plan.order == Order::Alone);
+        let (command, is_alone) = (found.command, plan.order() == Order::Alone);
         let owner = shard_of(found.slot, self.cx.shards);
         let mut shard =
             if is_alone && owner == self.cx.index && !self.cx.crosses_link(command, || *args) {
@@ -84,14 +84,26 @@ impl Core {
                     return Flow::Hold;
                 };
                 shard
-            } else if plan.may_borrow
+            } else if let Plan::Borrowing(_) = plan
                 && let Some(shard) = self.borrow_inline(connection, found, args)
             {
                 shard
             } else {
-                self.add_request(connection, plan, owner, command, args);
+                self.exchange.add_request(
+                    &self.cx,
+                    &self.clients,
+                    connection,
+                    plan,
+                    owner,
+                    command,
+                    args,
+                );
                 return if is_alone { Flow::Stop } else { Flow::Next };
             };
+        debug_assert!(
+            !shard.blocked.has_ready(),
+            "blocked clients are served before another request runs"
+        );
         if command.spec.flags.any(Flags::CHANGES) {
             let round = self.cx.round.number();
             connection.unlogged.note(round, shard.uncommitted);
@@ -101,7 +113,15 @@ impl Core {
         self.execute(&mut shard, command, handler, args, out);
         let is_long = self.long.started.is_some();
         if is_long {
-            self.batch_long_command(connection, owner, command, args);
+            self.long.batch_long_command(
+                &self.cx,
+                &self.clients,
+                &mut self.exchange,
+                connection,
+                owner,
+                command,
+                args,
+            );
         } else {
             if !shard.shared_strings.is_empty() {
                 connection.output.insert(&mut shard.shared_strings);
@@ -129,7 +149,7 @@ impl Core {
         args: &Args<'_>,
         end: u32,
     ) -> Flow {
-        let is_batched = plan.order != Order::Alone;
+        let is_batched = plan.order() != Order::Alone;
         if !is_batched && self.cx.shard.is_none() {
             // Of the commands that a busy or loading server runs, those about clients need no shard.
             let waits = match command.spec.run {
@@ -157,7 +177,10 @@ impl Core {
         if command.is_global()
             && let Some(flow) = self
                 .defer_large_drop(connection, command, args)
-                .or_else(|| self.defer_trim(connection, command, args))
+                .or_else(|| {
+                    self.clients
+                        .defer_trim(&mut self.cx, connection, command, args)
+                })
         {
             return flow;
         }

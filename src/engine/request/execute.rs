@@ -3,19 +3,22 @@
 use std::sync::Arc;
 
 use crate::base::clock::ticks;
-use crate::command::client::{PlanFn, ShardFn};
+use crate::command::client::ShardFn;
 use crate::command::keys::key_places;
 use crate::command::merge::merge;
 use crate::command::spec::{Flags, Merge, Run};
 use crate::command::table::Registered;
 use crate::keyspace::blocked::Wait;
+use crate::resp::ErrorReply;
 use crate::resp::Reply;
 use crate::resp::request::Args;
 use crate::shard::{Shard, Shards};
 
 use crate::command::charge::charge;
+use crate::engine::context::Context;
 use crate::engine::context::{begin_unit_on, find_shard, shard_refs};
 use crate::engine::core::Core;
+use crate::engine::eviction::Memory;
 use crate::engine::persistence::log::end_unit_on;
 use crate::engine::tiering::demote_keys;
 
@@ -62,19 +65,19 @@ impl Core {
                 out.truncate(start);
                 Reply::new(out, false).error(&error); // the first shard counts it
             } else {
-                self.fail_or_offload(
-                    &mut Shards::new(&mut [shard], self.cx.shards),
-                    (command, args),
-                    Some(error),
-                    (out, start),
-                );
+                self.cx
+                    .failed_for(&args.caller, command, &error, out, start);
             }
-        } else if shard.unfinished_reply.is_some() {
-            self.fail_or_offload(
-                &mut Shards::new(&mut [shard], self.cx.shards),
+        } else if shard.job.is_some()
+            && let Some(job) = shard.job.take()
+        {
+            let total = self.cx.shards;
+            self.long.start(
+                &mut self.cx,
+                &mut Shards::new(&mut [shard], total),
                 (command, args),
-                None,
-                (out, start),
+                *job,
+                out.split_off(start),
             );
         }
         shard.effects.end(args);
@@ -104,7 +107,7 @@ impl Core {
         if shard.effects.write_stamps.is_some() {
             self.cx.note_command(shard, command, args);
         }
-        self.limit_index_backlog(shard, command, args);
+        limit_index_backlog(&self.cx, &self.memory, shard, command, args);
         if shard.demotes_at_once() {
             demote_keys(
                 &self.cx,
@@ -133,21 +136,12 @@ impl Core {
         }
     }
 
-    #[inline]
-    fn limit_index_backlog(&self, shard: &mut Shard, command: &Registered, args: &Args<'_>) {
-        if shard.has_indexes() && command.spec.flags.has(Flags::WRITE) {
-            let keys = if command.has_one_key() { 1 } else { args.len() };
-            shard.limit_index_backlog(keys, self.memory.is_short());
-            self.cx.note_index_backlog(shard);
-        }
-    }
-
     /// Runs a plan over held shards. If it has to block, and may, it returns the wait and writes no reply.
     pub(crate) fn execute_plan<'a>(
         &mut self,
         held: &'a mut [&'a mut Shard],
         command: &'static Registered,
-        plan: PlanFn,
+        plan: impl FnOnce(&mut Shards<'_>, &Args<'_>, &mut Reply<'_>) -> Result<(), ErrorReply>,
         args: &Args<'_>,
         out: &mut Vec<u8>,
     ) -> Option<Wait> {
@@ -165,7 +159,7 @@ impl Core {
         &mut self,
         held: &'a mut [&'a mut Shard],
         command: &'static Registered,
-        plan: PlanFn,
+        plan: impl FnOnce(&mut Shards<'_>, &Args<'_>, &mut Reply<'_>) -> Result<(), ErrorReply>,
         args: &Args<'_>,
         out: &mut Vec<u8>,
     ) -> Option<Wait> {
@@ -173,6 +167,10 @@ impl Core {
         let flags = command.spec.flags;
         let looks_about = flags.has(Flags::READONLY) && flags.has(Flags::TOUCHES_ARBITRARY_KEYS);
         let is_step = held.len() > 1 && !looks_about && begin_unit_on(held);
+        debug_assert!(
+            held.windows(2).all(|it| it[0].time() == it[1].time()),
+            "a command has one time on all its shards"
+        );
         let mut shards = Shards::new(held, self.cx.shards);
         shards.iter_mut().for_each(|shard| shard.effects.begin());
         let pushes = &shards.any().pushes;
@@ -186,12 +184,21 @@ impl Core {
         let start = out.len();
         let mut reply = Reply::new(out, args.caller.resp3);
         if let Err(error) = command.plan_within_budget(plan, &mut shards, args, &mut reply) {
-            self.fail_or_offload(&mut shards, (command, args), Some(error), (out, start));
+            self.cx
+                .failed_for(&args.caller, command, &error, out, start);
+        } else if let Some(job) = shards.any().job.take() {
+            self.long.start(
+                &mut self.cx,
+                &mut shards,
+                (command, args),
+                *job,
+                out.split_off(start),
+            );
         }
         for shard in shards.iter_mut() {
             shard.effects.end(args);
             self.cx.round.depend_on_commit(shard.uncommitted);
-            self.limit_index_backlog(shard, command, args);
+            limit_index_backlog(&self.cx, &self.memory, shard, command, args);
             if shard.effects.write_stamps.is_some() {
                 self.cx.note_command(shard, command, args);
             }
@@ -308,5 +315,20 @@ fn writer(command: &Registered, args: &Args<'_>) -> u64 {
         0
     } else {
         args.caller.client
+    }
+}
+
+#[inline]
+fn limit_index_backlog(
+    cx: &Context,
+    memory: &Memory,
+    shard: &mut Shard,
+    command: &Registered,
+    args: &Args<'_>,
+) {
+    if shard.has_indexes() && command.spec.flags.has(Flags::WRITE) {
+        let keys = if command.has_one_key() { 1 } else { args.len() };
+        shard.limit_index_backlog(keys, memory.is_short());
+        cx.note_index_backlog(shard);
     }
 }

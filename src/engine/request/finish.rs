@@ -17,6 +17,7 @@ use crate::engine::core::Core;
 use crate::engine::persistence::slow_disk::is_unaffected;
 use crate::engine::request::backpressure::note_replies;
 use crate::engine::request::gate::Paused;
+use crate::engine::request::gate::readmit;
 use crate::engine::request::long_command::end_before_blocking;
 use crate::engine::request::suspend::Continuation;
 use crate::engine::transaction::multi::forget_watch;
@@ -135,7 +136,11 @@ impl Core {
             self.cx.await_allowance(connection, bytes, false);
             return true;
         }
-        if summary.has_extras && self.awaits_workers(connection, batch) {
+        if summary.has_extras
+            && self
+                .clients
+                .awaits_workers(&mut self.cx, &mut self.command_log, connection, batch)
+        {
             return true;
         }
         if !batch.is_unfinished() {
@@ -152,7 +157,7 @@ impl Core {
                 .own_fragments()
                 .for_each(|it| end_before_blocking(&self.cx, it));
         }
-        let admitted = self.readmit(connection, batch);
+        let admitted = readmit(&mut self.cx, connection, batch);
         if let Err(Paused { is_throttled }) = admitted {
             connection.is_paused = !is_throttled;
             self.clients
@@ -169,6 +174,10 @@ impl Core {
         mut batch: Box<Batch>,
         mut summary: Summary,
     ) {
+        debug_assert!(
+            self.cx.links.commits.includes(summary.commit),
+            "a reply follows the commit that it depends on"
+        );
         connection.state.end_wait(Awaited::Batch);
         for watching in batch.unwatched.drain(..) {
             forget_watch(&mut self.cx, watching.token, watching.keys);

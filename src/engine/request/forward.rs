@@ -61,6 +61,23 @@ impl Exchange {
                 .iter()
                 .all(|it| is_quick(cx, it, to) && (may_write || !writes(cx, it)))
     }
+
+    /// Sends sequential fragments on to their next shards, now that their writes so far are logged. While these can still be lost,
+    /// a fragment returns home like a reply, and is launched again from there.
+    pub(crate) fn pass_on(&mut self, cx: &mut Context) {
+        let mut passing = std::mem::take(&mut self.passing);
+        for mut fragment in passing.drain(..) {
+            let is_safe = !cx.round.is_gating() && cx.links.commits.includes(fragment.commit);
+            match fragment.next_shard().filter(|_| is_safe) {
+                Some(shard) => {
+                    fragment.barrier = cx.links.barrier();
+                    self.pass_to(shard.into(), fragment);
+                }
+                None => self.reply(fragment),
+            }
+        }
+        self.passing = passing;
+    }
 }
 
 impl Reading {
@@ -111,24 +128,6 @@ impl Core {
             self.on_fragment(fragment);
         }
         self.exchange.reuse(replies);
-    }
-
-    /// Sends sequential fragments on to their next shards, now that their writes so far are logged. While these can still be lost,
-    /// a fragment returns home like a reply, and is launched again from there.
-    pub(crate) fn pass_on(&mut self) {
-        let mut passing = std::mem::take(&mut self.exchange.passing);
-        for mut fragment in passing.drain(..) {
-            let is_safe =
-                !self.cx.round.is_gating() && self.cx.links.commits.includes(fragment.commit);
-            match fragment.next_shard().filter(|_| is_safe) {
-                Some(shard) => {
-                    fragment.barrier = self.cx.links.barrier();
-                    self.exchange.pass_to(shard.into(), fragment);
-                }
-                None => self.exchange.reply(fragment),
-            }
-        }
-        self.exchange.passing = passing;
     }
 
     /// Runs the fragments that wait for this core's shard, as far as no earlier transaction is in its queue.

@@ -5,7 +5,7 @@ use crate::base::in_flight::{Buffered, allocated, size_class};
 use crate::base::slot::shard_of;
 use crate::command::client::{Client, Context as Invocation};
 use crate::command::prefetch::{Reads, prefetch_elements};
-use crate::command::spec::{Flags, Run};
+use crate::command::spec::{Behavior, Flags, Run};
 use crate::command::table::Registered;
 use crate::command::trace;
 use crate::mesh::Fragment;
@@ -19,12 +19,12 @@ use crate::transaction::plan::merge;
 use crate::engine::clients::blocked::register;
 use crate::engine::clients::monitor::send_to_monitors;
 use crate::engine::cluster::slots::redirection_on_held;
-use crate::engine::context::{Held, begin_unit_on, shard_for};
+use crate::engine::context::{Held, begin_unit_on, shard_for, shard_refs};
 use crate::engine::core::Core;
 use crate::engine::persistence::log::{end_unit_on, replicate};
 use crate::engine::request::backpressure::expected_if_large;
 use crate::engine::request::forward::FEW_KEYS;
-use crate::engine::request::long_command::{READS_MAX, locked_key, reserve_reply};
+use crate::engine::request::long_command::{READS_MAX, locked_key, reserve_reply, take_store};
 use crate::engine::request::parse::LOOKAHEAD;
 use crate::engine::request::query::run_job;
 use crate::engine::transaction::multi::end_watch_on;
@@ -525,7 +525,7 @@ impl<'a> Execution<'a> {
             false => self.may_stop() && fragment.shown.is_none(),
         };
         let extras = self.section.extras.as_mut();
-        let resumed = extras.and_then(|it| it.long.pop_if(|it| it.inputs.is_some()));
+        let mut resumed = extras.and_then(|it| it.long.pop_if(|it| it.inputs.is_some()));
         let is_resumed = resumed.is_some();
         args.caller.waits = may_wait & !is_resumed & (args.caller.borrows | args.caller.primary);
         let refused = fragment.refusals.get(&self.ends.len());
@@ -534,7 +534,6 @@ impl<'a> Execution<'a> {
             && flags.has(Flags::DENYOOM)
             && !is_resumed
             && self.is_full(core);
-        let rerun = resumed.map(|long| core.resume_write(self.held, long, &args));
         let shard = &*self.held[self.at];
         let is_served = shard.slot_map.is_none()
             || command.has_one_key()
@@ -563,6 +562,16 @@ impl<'a> Execution<'a> {
         if let Some(error) = refusal {
             core.cx.counters_of(command).rejected.add(1);
             self.refuse(core, &error);
+        } else if let Some(long) = &mut resumed
+            && let Some(store) = take_store(&mut core.cx, self.held, long, &args)
+        {
+            core.execute_plan(
+                &mut shard_refs(self.held),
+                command,
+                store,
+                &args,
+                &mut self.out,
+            );
         } else if !(self.section.has(|it| it.is_over_budget) && flags.has(Flags::READONLY)) {
             match command.spec.run {
                 Run::Shard(handler) if fragment.shown.is_none() && !command.follows_links => {
@@ -580,15 +589,20 @@ impl<'a> Execution<'a> {
         if request.shard == SEVERAL_SHARDS && !self.needs_all && !is_resumed {
             core.cx.counters_of(command).cross_shard.add(1);
         }
-        if let Some(rerun) = rerun {
-            rerun.end(core, self.held);
+        if let Some(long) = resumed {
+            // The result counts toward `maxmemory` once other cores can see what it has replaced, and what has been freed.
+            self.held
+                .iter()
+                .for_each(|shard| core.cx.publish_shard(shard));
+            drop(long);
+            core.memory.check_before_next_write();
             self.shown.clear(); // monitors have seen its first run
         }
         if core.long.started.is_some()
             && let Some(long) = core.long.started.take()
         {
             let extras = self.section.extras();
-            extras.awaited.push(long.number);
+            extras.awaited.push(long.running);
             extras
                 .long
                 .push(reserve_reply(long, &mut self.out, &mut self.ends));
@@ -746,7 +760,7 @@ impl<'a> Execution<'a> {
                     false => show_script(&mut core.cx),
                 };
             }
-            Run::Client(handler) if command.spec.name != "WATCH" => {
+            Run::Client(handler) if !command.is(Behavior::Watch) => {
                 let client = &mut client_of(fragment, request)
                     .stand_in(core.cx.clock.steady_ms(), &core.cx.users);
                 let (start, view) = (out.len(), &core.cx.view(core.cx.clock.unix_ms()));
@@ -789,14 +803,7 @@ impl<'a> Execution<'a> {
                 return;
             }
             _ if is_on_one => core.run_held(&mut self.held[self.at..=self.at], command, &args, out),
-            _ => {
-                let wait = core.run_held(self.held, command, &args, &mut self.out);
-                // A worker's reply may have been lent by any of the shards.
-                let held = self.held.iter_mut();
-                let lent: Vec<_> = held.flat_map(|it| it.shared_strings.drain(..)).collect();
-                self.held[self.at].shared_strings.extend(lent);
-                wait
-            }
+            _ => core.run_held(self.held, command, &args, &mut self.out),
         };
         if let Some(wait) = wait {
             let home = (fragment.home.into(), self.section.place);

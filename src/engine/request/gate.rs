@@ -21,7 +21,6 @@ use crate::engine::clients::permissions::{check_again, note_refusal};
 use crate::engine::cluster::slots::{Routing, route_by_slot};
 use crate::engine::cluster::transfer::holds_back;
 use crate::engine::context::Context;
-use crate::engine::core::Core;
 use crate::engine::persistence::load::check_loading;
 use crate::engine::persistence::snapshot::waits_for_snapshot;
 use crate::engine::replication::role::is_being_promoted;
@@ -119,36 +118,6 @@ pub(super) struct Paused {
     pub is_throttled: bool,
 }
 
-impl Core {
-    /// Checks the requests of a returned batch that have not run, and marks those that are now refused.
-    pub(super) fn readmit(
-        &mut self,
-        connection: &mut Connection,
-        batch: &mut Batch,
-    ) -> Result<(), Paused> {
-        let cx = &mut self.cx;
-        let is_unchanged = batch.admission_version == cx.admission_version
-            && !cx.has_gates()
-            && !cx.gates.refused.any(Flags::CHANGES);
-        if is_unchanged || connection.client.primary {
-            return Ok(());
-        }
-        if cx.gates.loading {
-            check_loading(cx);
-        }
-        cx.gates.out_of_memory = false; // the holder of the shard checks `maxmemory`
-        // The client's state is that after the batch, which may have selected a database or begun a transaction.
-        let (db, multi) = (connection.client.db, connection.client.multi.take());
-        let outer = cx.dependency.take();
-        let outcome = batch
-            .own_fragments()
-            .try_for_each(|fragment| readmit_fragment(cx, connection, fragment));
-        connection.dependency.merge(cx.dependency.replace(outer));
-        (connection.client.db, connection.client.multi) = (db, multi);
-        outcome.inspect(|()| batch.admission_version = cx.admission_version)
-    }
-}
-
 fn readmit_fragment(
     cx: &Context,
     connection: &mut Connection,
@@ -228,4 +197,31 @@ fn refusal_of_exec(
     let refusal = refusal_of(cx, connection, cx.table.exec(), &args);
     connection.client.multi = None;
     refusal
+}
+
+/// Checks the requests of a returned batch that have not run, and marks those that are now refused.
+pub(super) fn readmit(
+    cx: &mut Context,
+    connection: &mut Connection,
+    batch: &mut Batch,
+) -> Result<(), Paused> {
+    let is_unchanged = batch.admission_version == cx.admission_version
+        && !cx.has_gates()
+        && !cx.gates.refused.any(Flags::CHANGES);
+    if is_unchanged || connection.client.primary {
+        return Ok(());
+    }
+    if cx.gates.loading {
+        check_loading(cx);
+    }
+    cx.gates.out_of_memory = false; // the holder of the shard checks `maxmemory`
+    // The client's state is that after the batch, which may have selected a database or begun a transaction.
+    let (db, multi) = (connection.client.db, connection.client.multi.take());
+    let outer = cx.dependency.take();
+    let outcome = batch
+        .own_fragments()
+        .try_for_each(|fragment| readmit_fragment(cx, connection, fragment));
+    connection.dependency.merge(cx.dependency.replace(outer));
+    (connection.client.db, connection.client.multi) = (db, multi);
+    outcome.inspect(|()| batch.admission_version = cx.admission_version)
 }

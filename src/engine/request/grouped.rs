@@ -9,7 +9,7 @@
 
 use crate::command::admit;
 use crate::command::client::{Context as Invocation, Step};
-use crate::command::spec::{Flags, Run};
+use crate::command::spec::{Behavior, Flags, Run};
 use crate::mesh::control_message::ControlAsk;
 use crate::mesh::message::Ask;
 use crate::net::Connection;
@@ -94,9 +94,24 @@ impl Core {
         }
         if lists.is_empty() {
             let ask = Ask::Control(ControlAsk::ClusterChanges(changes));
-            self.ask(connection, ask, asked, None);
+            self.questions.ask(
+                &mut self.cx,
+                &mut self.clients,
+                &mut self.aof,
+                connection,
+                ask,
+                asked,
+                None,
+            );
         } else {
-            self.ask_each(connection, lists, asked);
+            self.questions.ask_each(
+                &mut self.cx,
+                &mut self.clients,
+                &mut self.aof,
+                connection,
+                lists,
+                asked,
+            );
         }
         begun
     }
@@ -109,7 +124,7 @@ fn question_of(cx: &Context, connection: &mut Connection, args: &Args<'_>) -> Op
         return None;
     };
     let is_change = command.spec.flags.has(Flags::SAVED_TOGETHER) && cx.config.cluster_enabled;
-    if !(is_change || command.name == "client|list")
+    if !(is_change || command.is(Behavior::ListsClients))
         || admit::admit(&cx.config, command, &connection.client, args, cx.gates).is_err()
     {
         return None;

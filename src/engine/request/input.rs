@@ -72,6 +72,16 @@ impl Clients {
             self.shut_down(cx, connection);
         }
     }
+
+    /// Queues a connection again if its input has stopped for a reason that no event reports.
+    fn continue_later(&mut self, cx: &mut Context, connection: &mut Connection, flow: Flow) {
+        if flow == Flow::Yield {
+            self.make_ready(cx, connection);
+        } else if connection.needs_shard {
+            cx.counters().key_waits.add(1);
+            self.connections.queue(connection);
+        }
+    }
 }
 
 impl Core {
@@ -87,7 +97,7 @@ impl Core {
         if used < bytes.len() && connection.state.is_open() {
             connection.keep_input(&bytes[used..]);
             begin_long(&mut self.cx, connection);
-            self.continue_later(connection, flow);
+            self.clients.continue_later(&mut self.cx, connection, flow);
             self.clients.limit_input(&mut self.cx, connection);
         }
     }
@@ -109,19 +119,9 @@ impl Core {
         (connection.input, connection.input_at) = (input, at);
         self.cx.free_texts(connection.consumed(used).into_iter());
         begin_long(&mut self.cx, connection);
-        self.continue_later(connection, flow);
+        self.clients.continue_later(&mut self.cx, connection, flow);
         self.clients.limit_input(&mut self.cx, connection);
         resume_reading(&mut self.cx, connection);
-    }
-
-    /// Queues a connection again if its input has stopped for a reason that no event reports.
-    fn continue_later(&mut self, connection: &mut Connection, flow: Flow) {
-        if flow == Flow::Yield {
-            self.clients.make_ready(&mut self.cx, connection);
-        } else if connection.needs_shard {
-            self.cx.counters().key_waits.add(1);
-            self.clients.connections.queue(connection);
-        }
     }
 }
 

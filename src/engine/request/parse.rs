@@ -8,7 +8,7 @@ use crate::base::seldom::Seldom;
 use crate::base::slot::{Slot, shard_of};
 use crate::command::admit;
 use crate::command::prefetch::{Reads, prefetch_elements};
-use crate::command::spec::Run;
+use crate::command::spec::{Behavior, Run};
 use crate::command::table::Registered;
 use crate::keyspace::{Hint, Keyspace};
 use crate::net::Connection;
@@ -255,10 +255,12 @@ impl Reading {
                         let key = Key::new(key);
                         (slot, hash) = (key.slot, key.hash);
                     } else if is_stream {
-                        match command.map(|it| it.spec.name) {
-                            Some("MULTI") if items.is_empty() => most = TRANSACTION_REQUESTS_MAX,
-                            Some("MULTI") => return Stop::More(at - length),
-                            Some("EXEC") => most = 0,
+                        match command.map(|it| it.behavior) {
+                            Some(Behavior::Multi) if items.is_empty() => {
+                                most = TRANSACTION_REQUESTS_MAX
+                            }
+                            Some(Behavior::Multi) => return Stop::More(at - length),
+                            Some(Behavior::Exec) => most = 0,
                             _ => {}
                         }
                     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::command::client::Client;
 use crate::command::scripting::Lookup;
-use crate::command::spec::Flags;
+use crate::command::spec::{Behavior, Flags};
 use crate::command::table::Registered;
 use crate::mesh::Place;
 use crate::mesh::message::CoreAnswer;
@@ -115,8 +115,12 @@ impl Core {
     /// Confirms the pauses before which all commands have ended. Called at the end of a turn.
     pub(crate) fn report_pauses(&mut self) {
         for mut request in std::mem::take(&mut self.pause_requests) {
-            let is_running =
-                |it: &Arc<Transaction>| self.transactions.all().any(|other| Arc::ptr_eq(it, other));
+            let is_running = |it: &Arc<Transaction>| {
+                self.transactions.all().any(|other| {
+                    Arc::ptr_eq(it, other)
+                        || other.place == it.place && other.postponements > it.postponements
+                })
+            };
             request.transactions.retain(is_running);
             request.connections.retain(|(place, commands)| {
                 let connection = self.clients.connections.get(place.index as usize);
@@ -156,7 +160,7 @@ pub fn may_write(cx: &Context, command: &Registered, args: &Args<'_>, client: &C
         command.spec.flags.any(kinds) && !cx.scripting.scripts().is_reading_script(command, args)
     };
     writes(command, args)
-        || (command.name == "exec"
+        || (command.is(Behavior::Exec)
             && client.multi.as_ref().is_some_and(|multi| {
                 let mut queue = multi.queue.iter();
                 queue.any(|queued| writes(queued.command, &queued.args.args(client.caller())))

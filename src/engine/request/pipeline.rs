@@ -23,6 +23,8 @@ use crate::resp::{ErrorReply, parser};
 use crate::structures::entry::Text;
 use crate::transaction::plan::{Need, Order};
 
+use crate::engine::clients::Clients;
+use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::request::backpressure::reserve_replies;
 use crate::engine::request::parse::{Item, Reading, Stop};
@@ -114,7 +116,8 @@ impl Core {
             connection.long = cursor.long;
         }
         self.exchange.add_credit();
-        self.count_unbatched(connection, cursor.requests);
+        self.reading
+            .count_unbatched(&self.cx, connection, cursor.requests);
         if let Some(batch) = &mut connection.batch {
             batch.rewind.keep(&bytes[..cursor.bytes]);
             (batch.bytes, batch.weight) = (cursor.bytes, cursor.weight);
@@ -177,7 +180,9 @@ impl Core {
                 connection.parser.restart();
                 Flow::Hold
             }
-            Stop::Failed(text) => self.fail_protocol(connection, bytes, cursor, &text),
+            Stop::Failed(text) => self
+                .clients
+                .fail_protocol(&self.cx, connection, bytes, cursor, &text),
             Stop::Quoted(at) => self.run_quoted(connection, (bytes, at), cursor),
         }
     }
@@ -192,7 +197,9 @@ impl Core {
     ) -> Flow {
         if self.tiering.is_on {
             let all = Args::new(bytes, &requests.spans, connection.client.caller());
-            if let Some(flow) = self.preload(
+            if let Some(flow) = self.preloads.preload(
+                &mut self.cx,
+                &mut self.clients,
                 connection,
                 &all.with_apart(cursor.long_arguments()),
                 &requests.items,
@@ -205,42 +212,46 @@ impl Core {
             let items = &requests.items[begun..];
             let all = Args::new(bytes, &requests.spans, connection.client.caller());
             let all = all.with_apart(cursor.long.as_ref().map_or(&[], |long| long.arguments()));
-            let plan = self.plan(connection, (&all, items), &mut requests.needs);
+            let plan = self.plan(
+                connection,
+                (&all, items),
+                &mut requests.needs,
+                cursor.requests == 0,
+            );
             let plan = plan.and_then(|plan| {
-                if plan.order != Order::Alone && !connection.client.primary {
+                if plan.order() != Order::Alone && !connection.client.primary {
                     let count = reserve_replies(
                         &self.cx,
                         &mut self.clients.suspended,
                         connection,
-                        &items[..plan.count],
+                        &items[..plan.count()],
                     )?;
-                    if count < plan.count {
+                    if count < plan.count() {
                         cursor.budget = cursor.budget.min(count as u32);
                     }
                 }
                 Ok(plan)
             });
             flow = match plan {
-                Ok(mut plan)
-                    if (plan.count, plan.order, cursor.requests) == (1, Order::Split, 0)
-                        && self.completions.iter().all(|it| it.received.is_none()) =>
-                {
-                    plan.may_borrow = true;
-                    self.run_plan(connection, &plan, (bytes, requests, begun), cursor)
-                }
-                Ok(plan)
-                    if plan.is_admitted
-                        && cursor.long.is_none()
+                Ok(plan @ Plan::Admitted(_))
+                    if cursor.long.is_none()
                         && !connection.pacing.is_granted()
                         && connection.output.blocks() == 0
                         && items.len() <= cursor.budget as usize =>
                 {
-                    self.add_admitted(connection, &plan, &all, items);
+                    self.exchange.add_admitted(
+                        &self.cx,
+                        &self.clients,
+                        connection,
+                        &plan,
+                        &all,
+                        items,
+                    );
                     items.iter().for_each(|item| cursor.advance(item));
                     Flow::Next
                 }
                 Ok(plan) => {
-                    if begun == 0 && items.len() > 1 && plan.order == Order::Alone {
+                    if begun == 0 && items.len() > 1 && plan.order() == Order::Alone {
                         self.reading.prefetch_parsed(&self.cx, &all, items);
                     }
                     self.run_plan(connection, &plan, (bytes, requests, begun), cursor)
@@ -268,7 +279,7 @@ impl Core {
         (bytes, requests, first): (&[u8], &Requests, usize),
         cursor: &mut Cursor,
     ) -> Flow {
-        for (index, item) in requests.items[first..][..plan.count].iter().enumerate() {
+        for (index, item) in requests.items[first..][..plan.count()].iter().enumerate() {
             if cursor.budget == 0 {
                 return Flow::Yield;
             }
@@ -319,7 +330,10 @@ impl Core {
                         cursor.budget = cursor.budget.min(REWIND_MAX);
                     }
                 }
-                None => yields = flow == Flow::Next && !self.may_continue(connection),
+                None => {
+                    yields =
+                        flow == Flow::Next && !self.clients.may_continue(&mut self.cx, connection)
+                }
             }
             if connection.output.blocks() > 0 {
                 self.clients.limit_replies(&mut self.cx, connection);
@@ -328,39 +342,14 @@ impl Core {
                 _ if !connection.state.is_open() => return Flow::Stop,
                 _ if yields => return Flow::Yield,
                 Flow::Stop => return flow,
-                Flow::Refused if plan.order != Order::Alone => break, // the plan has assumed that a MULTI or EXEC succeeds
+                Flow::Refused if plan.order() != Order::Alone => break, // the plan has assumed that a MULTI or EXEC succeeds
                 _ => {}
             }
         }
-        match plan.order == Order::Last && connection.batch.is_some() {
+        match plan.order() == Order::Last && connection.batch.is_some() {
             true => Flow::Stop,
             false => Flow::Next,
         }
-    }
-
-    /// Called after a request that has run here. False if the next one has to wait for the next turn: for pushes to the client itself,
-    /// or for a transaction that has stopped the shard's clock during a slow script.
-    #[inline]
-    fn may_continue(&mut self, connection: &mut Connection) -> bool {
-        let client = &connection.client;
-        let is_script = |it: &Registered| matches!(it.spec.run, Run::Script { .. });
-        if client.last_command.is_some_and(is_script) && self.cx.shards > 1 {
-            self.cx.refresh_clock();
-            let now = self.cx.clock.moment();
-            if self.cx.scripting.was_slow()
-                && self.cx.shard.as_ref().is_some_and(|it| it.time() < now)
-            {
-                return false;
-            }
-        }
-        let may_continue = !(client.subscribed | connection.tracks)
-            || connection.state.is_waiting()
-            || client.announcing
-            || self.clients.deliver_pending(&mut self.cx, connection);
-        if !may_continue {
-            self.clients.await_own_pushes(&self.cx, connection);
-        }
-        may_continue
     }
 
     /// Runs the inline request with quotes that begins at offset `at`.
@@ -373,7 +362,11 @@ impl Core {
     ) -> Flow {
         let (request, length) = match parser::unquoted(&bytes[at..]) {
             Ok(unquoted) => unquoted,
-            Err(text) => return self.fail_protocol(connection, bytes, cursor, &text),
+            Err(text) => {
+                return self
+                    .clients
+                    .fail_protocol(&self.cx, connection, bytes, cursor, &text);
+            }
         };
         let mut requests = Requests::default();
         let parsed = (&mut requests.spans, &mut requests.items);
@@ -384,39 +377,6 @@ impl Core {
         }
         self.run_requests(connection, &request, &mut requests, cursor)
     }
-
-    /// Answers a protocol error, and drops the rest of the input.
-    #[cold]
-    fn fail_protocol(
-        &mut self,
-        connection: &mut Connection,
-        bytes: &[u8],
-        cursor: &mut Cursor,
-        text: &[u8],
-    ) -> Flow {
-        self.clients
-            .write_error(&self.cx, connection, &ErrorReply::protocol(text));
-        connection.state.close_after_replies();
-        cursor.bytes = bytes.len();
-        Flow::Stop
-    }
-
-    /// Counts the paths of an input's requests, except for those in its batch.
-    #[inline]
-    fn count_unbatched(&mut self, connection: &Connection, requests: usize) {
-        let batched = connection.batch.as_ref().map_or(0, |batch| batch.requests);
-        let gathered = std::mem::take(&mut self.reading.gathered);
-        let borrowed = u64::from(std::mem::take(&mut self.reading.has_borrowed));
-        let paths = &self.cx.counters().paths;
-        paths.count(Path::Forward, borrowed);
-        if gathered > 0 {
-            paths.count_exclusive(ExclusiveCause::CrossShard, gathered);
-        }
-        paths.count(
-            Path::Local,
-            (requests as u64).saturating_sub(batched + gathered + borrowed),
-        );
-    }
 }
 
 /// Makes the parser begin again with the first request that has not begun.
@@ -426,5 +386,65 @@ fn rewind_parser(connection: &mut Connection, requests: &Requests, cursor: &Curs
         connection.parser.put_back(first.end as usize, request);
     } else if !matches!(stop, Stop::Used(at, _) if *at == cursor.bytes) {
         connection.parser.restart();
+    }
+}
+
+impl Clients {
+    /// Called after a request that has run here. False if the next one has to wait for the next turn: for pushes to the client itself,
+    /// or for a transaction that has stopped the shard's clock during a slow script.
+    #[inline]
+    fn may_continue(&mut self, cx: &mut Context, connection: &mut Connection) -> bool {
+        let client = &connection.client;
+        let is_script = |it: &Registered| matches!(it.spec.run, Run::Script { .. });
+        if client.last_command.is_some_and(is_script) && cx.shards > 1 {
+            cx.refresh_clock();
+            let now = cx.clock.moment();
+            if cx.scripting.was_slow() && cx.shard.as_ref().is_some_and(|it| it.time() < now) {
+                return false;
+            }
+        }
+        let may_continue = !(client.subscribed | connection.tracks)
+            || connection.state.is_waiting()
+            || client.announcing
+            || self.deliver_pending(cx, connection);
+        if !may_continue {
+            self.await_own_pushes(cx, connection);
+        }
+        may_continue
+    }
+
+    /// Answers a protocol error, and drops the rest of the input.
+    #[cold]
+    fn fail_protocol(
+        &mut self,
+        cx: &Context,
+        connection: &mut Connection,
+        bytes: &[u8],
+        cursor: &mut Cursor,
+        text: &[u8],
+    ) -> Flow {
+        self.write_error(cx, connection, &ErrorReply::protocol(text));
+        connection.state.close_after_replies();
+        cursor.bytes = bytes.len();
+        Flow::Stop
+    }
+}
+
+impl Reading {
+    /// Counts the paths of an input's requests, except for those in its batch.
+    #[inline]
+    fn count_unbatched(&mut self, cx: &Context, connection: &Connection, requests: usize) {
+        let batched = connection.batch.as_ref().map_or(0, |batch| batch.requests);
+        let gathered = std::mem::take(&mut self.gathered);
+        let borrowed = u64::from(std::mem::take(&mut self.has_borrowed));
+        let paths = &cx.counters().paths;
+        paths.count(Path::Forward, borrowed);
+        if gathered > 0 {
+            paths.count_exclusive(ExclusiveCause::CrossShard, gathered);
+        }
+        paths.count(
+            Path::Local,
+            (requests as u64).saturating_sub(batched + gathered + borrowed),
+        );
     }
 }

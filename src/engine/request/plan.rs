@@ -17,39 +17,69 @@ use crate::transaction::plan::{self, Need, Order};
 
 use crate::engine::context::Context;
 use crate::engine::core::Core;
+use crate::engine::request::admit::admits_all;
 use crate::engine::request::parse::Item;
 use crate::engine::request::pipeline::Flow;
 use crate::engine::request::window::{Window, need_of, observed_flags};
 
-/// How consecutive requests of one connection run.
+/// How consecutive requests of one connection run. The first field is their number.
 #[derive(Clone, Copy)]
-pub(crate) struct Plan {
-    /// The number of requests.
-    pub count: usize,
-    /// The order of the batch that they join, unless they run [`Order::Alone`].
-    pub order: Order,
-    /// They are sequential, and may return to a slot after they have left its shard.
-    pub revisits: bool,
-    /// It is a single request, and no other has been parsed behind it.
-    pub is_lone: bool,
-    /// They have one key each or are PUBLISH, join a batch, and have passed admission together.
-    pub is_admitted: bool,
-    /// It would be the only request in its batch, and no other input waits. Running it inline on a borrowed shard saves the batch.
-    pub may_borrow: bool,
-    pub scripts: ScriptSummary,
+pub(crate) enum Plan {
+    /// They run one by one, outside of a batch.
+    Inline(usize, ScriptSummary),
+    /// One request runs outside of a batch, and no other has been parsed behind it.
+    Lone(ScriptSummary),
+    /// They join a batch whose fragments run in parallel.
+    Parallel(usize, ScriptSummary),
+    /// Like `Parallel`. They have one key each or are PUBLISH, and have passed admission together.
+    Admitted(usize),
+    /// One request would be alone in such a batch, and no other input waits. Running it on a borrowed shard saves the batch.
+    Borrowing(ScriptSummary),
+    /// They join a sequential batch.
+    Sequential {
+        count: usize,
+        order: Order,
+        /// They may return to a slot after they have left its shard.
+        revisits: bool,
+        scripts: ScriptSummary,
+    },
 }
 
 impl Plan {
     #[inline]
-    pub fn new(count: usize, order: Order) -> Plan {
-        Plan {
-            count,
-            order,
-            revisits: false,
-            is_lone: false,
-            is_admitted: false,
-            may_borrow: false,
-            scripts: ScriptSummary::default(),
+    pub fn inline(count: usize) -> Plan {
+        Plan::Inline(count, ScriptSummary::default())
+    }
+
+    #[inline]
+    pub fn count(&self) -> usize {
+        match *self {
+            Plan::Lone(_) | Plan::Borrowing(_) => 1,
+            Plan::Inline(count, _)
+            | Plan::Parallel(count, _)
+            | Plan::Admitted(count)
+            | Plan::Sequential { count, .. } => count,
+        }
+    }
+
+    /// The order of the batch that the requests join, unless they run [`Order::Alone`].
+    #[inline]
+    pub fn order(&self) -> Order {
+        match *self {
+            Plan::Inline(..) | Plan::Lone(_) => Order::Alone,
+            Plan::Parallel(..) | Plan::Admitted(_) | Plan::Borrowing(_) => Order::Split,
+            Plan::Sequential { order, .. } => order,
+        }
+    }
+
+    pub fn scripts(&self) -> ScriptSummary {
+        match *self {
+            Plan::Admitted(_) => ScriptSummary::default(),
+            Plan::Inline(_, scripts)
+            | Plan::Lone(scripts)
+            | Plan::Parallel(_, scripts)
+            | Plan::Borrowing(scripts)
+            | Plan::Sequential { scripts, .. } => scripts,
         }
     }
 }
@@ -92,6 +122,7 @@ impl Core {
         connection: &mut Connection,
         (all, items): (&Args<'_>, &[Item]),
         needs: &mut Vec<OnceCell<Need>>,
+        is_first: bool,
     ) -> Result<Plan, Flow> {
         let cx = &self.cx;
         if cx.shards == 1 {
@@ -102,7 +133,7 @@ impl Core {
             {
                 self.await_subscribers(connection, items)?;
             }
-            return Ok(Plan::new(items.len(), Order::Alone));
+            return Ok(Plan::inline(items.len()));
         }
         let is_home_ready = cx.shard.is_some() && cx.link().has_passed(connection.barrier);
         let conditions = Conditions {
@@ -110,13 +141,21 @@ impl Core {
             home: is_home_ready.then_some(cx.index as u16),
             observed: observed_flags(self),
         };
-        match self.plan_single_keys(connection, (all, items), conditions) {
+        let plan = match self.plan_single_keys(connection, (all, items), conditions) {
             Some(plan) if items.iter().any(is_publish) && !connection.client.primary => {
                 self.await_subscribers(connection, items).map(|()| plan)
             }
             Some(plan) => Ok(plan),
             None => self.plan_in_full(connection, (all, items), needs, conditions),
-        }
+        }?;
+        let may_borrow = is_first
+            && (plan.count(), plan.order()) == (1, Order::Split)
+            && self.completions.iter().all(|it| it.received.is_none());
+        Ok(if may_borrow {
+            Plan::Borrowing(plan.scripts())
+        } else {
+            plan
+        })
     }
 
     /// A shortcut for the most frequent input: commands with one key each and pipelined PUBLISH, whose order no other client can observe.
@@ -134,6 +173,7 @@ impl Core {
             item.command.is_some_and(|command| {
                 (command.has_one_key() || items.len() > 1 && is_publish(item))
                     && !command.spec.flags.any(observed)
+                    && !command.may_be_long_write(|| item.args(all))
                     && !cx.crosses_link(command, || item.hashed_args(all))
             })
         };
@@ -151,11 +191,11 @@ impl Core {
                 || is_publish(item) && home.is_some()
         };
         let plan = match open.is_none() && items.iter().all(is_local) {
-            true => Plan::new(items.len(), Order::Alone),
-            false => Plan {
-                is_admitted: self.admits_all(client, items),
-                ..Plan::new(items.len(), Order::Split)
-            },
+            true => Plan::inline(items.len()),
+            false if admits_all(&self.cx, &self.memory, client, items) => {
+                Plan::Admitted(items.len())
+            }
+            false => Plan::Parallel(items.len(), ScriptSummary::default()),
         };
         #[cfg(test)]
         {
@@ -165,7 +205,11 @@ impl Core {
             // Malformed requests need no shard, and another core may create a link at any time.
             let is_comparable = |index| window.running(index).is_some_and(|it| !it.follows_links);
             if (0..items.len()).all(is_comparable) {
-                assert_eq!(full, Some((plan.count, plan.order)), "the planners agree");
+                assert_eq!(
+                    full,
+                    Some((plan.count(), plan.order())),
+                    "the planners agree"
+                );
             }
         }
         Some(plan)
@@ -181,7 +225,7 @@ impl Core {
     ) -> Result<Plan, Flow> {
         let (cx, Conditions { open, home, .. }) = (&self.cx, conditions);
         if cx.refuses_most() && !connection.client.primary {
-            let alone = Plan::new(items.len(), Order::Alone);
+            let alone = Plan::inline(items.len());
             return open.map_or(Ok(alone), |_| Err(Flow::Hold));
         }
         if items[0].command.is_some_and(|it| it.publishes())
@@ -219,14 +263,24 @@ impl Core {
             connection.needs_shard = true;
             return Err(Flow::Hold);
         }
-        let mut plan = Plan::new(count, order);
-        (plan.is_lone, plan.scripts) = (items.len() == 1, window.scripts.get());
-        if matches!(order, Order::Sequential | Order::Blocking | Order::Last) {
-            // A batch with a request for several shards is exclusive anyway.
-            let widest = (0..count).map(|index| need(index).owners.len()).max();
-            plan.revisits = widest > Some(1) || plan::revisits_a_slot((0..count).map(need));
-        }
-        let publishes = window.publishes || plan.scripts.may_publish;
+        let scripts = window.scripts.get();
+        let plan = match order {
+            Order::Alone if items.len() == 1 => Plan::Lone(scripts),
+            Order::Alone => Plan::Inline(count, scripts),
+            Order::Split => Plan::Parallel(count, scripts),
+            Order::Sequential | Order::Blocking | Order::Last => {
+                // A batch with a request for several shards is exclusive anyway.
+                let widest = (0..count).map(|index| need(index).owners.len()).max();
+                let revisits = widest > Some(1) || plan::revisits_a_slot((0..count).map(need));
+                Plan::Sequential {
+                    count,
+                    order,
+                    revisits,
+                    scripts,
+                }
+            }
+        };
+        let publishes = window.publishes || plan.scripts().may_publish;
         drop(window);
         if publishes {
             self.await_subscribers(connection, &items[..count])?;

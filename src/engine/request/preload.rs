@@ -13,7 +13,7 @@ use crate::base::clock::ticks;
 use crate::base::in_flight::Reserved;
 use crate::base::number::parse_i64;
 use crate::command::admit;
-use crate::command::spec::{Flags, Run};
+use crate::command::spec::{Behavior, Flags, Run};
 use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
 use crate::mesh::Place;
@@ -25,7 +25,8 @@ use crate::ring::Completion;
 use crate::shard::Shard;
 use crate::tier::{Disk, FileRead, Stat, Tier};
 
-use crate::engine::core::Core;
+use crate::engine::clients::Clients;
+use crate::engine::context::Context;
 use crate::engine::request::backpressure::{await_turn, hold_for_output};
 use crate::engine::request::parse::Item;
 use crate::engine::request::pipeline::Flow;
@@ -68,44 +69,40 @@ impl Preloads {
             bytes: 0,
         });
     }
-}
 
-impl Core {
     /// Makes a connection wait if these requests need values from disk, or memory that demotion is about to free.
     #[inline(never)]
     pub(super) fn preload(
         &mut self,
+        cx: &mut Context,
+        clients: &mut Clients,
         connection: &mut Connection,
         all: &Args<'_>,
         items: &[Item],
     ) -> Option<Flow> {
         let client = &connection.client;
-        if self.cx.refuses_most() || !client.authenticated {
+        if cx.refuses_most() || !client.authenticated {
             return None;
         }
         let preloaded = std::mem::take(&mut connection.preloaded).into();
-        let wanted = self.wanted_keys(connection, all, items, preloaded);
+        let wanted = wanted_keys(cx, connection, all, items, preloaded);
         let allocates = |it: &'static Registered| {
             it.spec.flags.has(Flags::DENYOOM)
                 || matches!(it.spec.run, Run::Script { .. })
                 || admit::needs_memory(it, &connection.client)
         };
         // Preloaded values can only be demoted after their requests have run.
-        if self.cx.awaits_demotion
+        if cx.awaits_demotion
             && preloaded == 0
             && (!wanted.is_empty() || items.iter().any(|it| it.command.is_some_and(allocates)))
         {
-            return Some(
-                self.clients
-                    .suspended
-                    .defer(&self.cx, connection, Awaited::Demotion),
-            );
+            return Some(clients.suspended.defer(cx, connection, Awaited::Demotion));
         }
         if wanted.is_empty() {
             return None;
         }
         if connection.batch.is_none() {
-            let (cx, keys) = (&self.cx, wanted.iter().map(|it| it.1.len()).sum::<usize>());
+            let keys = wanted.iter().map(|it| it.1.len()).sum::<usize>();
             let on_disk = |stat| cx.tiers.stats.sum(Tier::Disk, stat) as usize;
             // Each value is needed as a copy, and again in a reply.
             let bytes = (2 * keys * (on_disk(Stat::ValueBytes) / on_disk(Stat::Values).max(1)))
@@ -128,111 +125,41 @@ impl Core {
             connection.state.wait_for(Awaited::Values);
             connection.preloaded = items.len() as u8;
             let requesters =
-                std::iter::repeat_n(Arc::new((self.cx.index, connection.place)), wanted.len());
+                std::iter::repeat_n(Arc::new((cx.index, connection.place)), wanted.len());
             for ((owner, keys), requester) in wanted.into_iter().zip(requesters) {
-                match owner == self.cx.index {
-                    true => self.preloads.add(requester, keys),
-                    false => self.cx.send(owner, CoreMessage::Preload(requester, keys)),
+                match owner == cx.index {
+                    true => self.add(requester, keys),
+                    false => cx.send(owner, CoreMessage::Preload(requester, keys)),
                 }
             }
         }
         Some(Flow::Hold)
     }
 
-    /// By shard, the keys that may need a read, except for those of the first `skipped` requests.
-    fn wanted_keys(
-        &mut self,
-        connection: &Connection,
-        all: &Args<'_>,
-        items: &[Item],
-        skipped: usize,
-    ) -> Vec<(usize, Vec<WantedKey>)> {
-        let (cx, mut wanted) = (&mut self.cx, Vec::<(usize, Vec<_>)>::new());
-        let Some(disk) = cx.tiers.disk.get().filter(|it| it.used_bytes() > 0) else {
-            return wanted;
-        };
-        let mut db = all.db();
-        items.iter().for_each(|it| disk.hints.prefetch(db, it.hash));
-        let is_hot = |it: &Item| {
-            it.command.is_some_and(|it| it.has_one_key()) && disk.hints.contains(db, it.hash)
-        };
-        if items.iter().all(is_hot) {
-            return wanted;
-        }
-        let mut add = |command: &'static Registered, args: &Args<'_>, is_skipped: bool| {
-            let subcommand = || command.subcommand(args.opt(1)?);
-            let command = if command.subcommands.is_empty() {
-                command
-            } else {
-                subcommand().unwrap_or(command)
-            };
-            if !command.spec.arity.accepts(args.len()) {
-                return;
-            }
-            if command.first_key == 0 && command.name == "select" {
-                db = parse_i64(args.get(1)).map_or(db, |it| it as usize);
-            } else if !is_skipped && command.needs_values(args) {
-                command.for_each_key(args, |key| {
-                    if disk.hints.contains(db, key.hash) {
-                        return;
-                    }
-                    let owner = key.shard(cx.shards);
-                    let home = cx.shard.as_mut().filter(|_| owner == cx.index);
-                    if home.is_none_or(|shard| shard.begin_preload(disk, db, &key).is_some()) {
-                        match wanted.iter_mut().find(|it| it.0 == owner) {
-                            Some((_, keys)) => keys.push((db, key.bytes.into())),
-                            None => wanted.push((owner, vec![(db, key.bytes.into())])),
-                        }
-                    }
-                });
-            }
-        };
-        let mut first = 0;
-        if let Some(multi) = &connection.client.multi {
-            let exec = items.iter().position(|it| it.command.is_some_and(is_exec));
-            match exec {
-                Some(exec) => multi
-                    .queue
-                    .iter()
-                    .for_each(|it| add(it.command, &it.args(all.caller), exec < skipped)),
-                None => {
-                    first = items
-                        .iter()
-                        .position(|it| {
-                            it.command
-                                .is_some_and(|it| it.spec.flags.has(Flags::IMMEDIATE))
-                        })
-                        .unwrap_or(items.len())
-                }
-            }
-        }
-        for (index, item) in items.iter().enumerate().skip(first) {
-            if let Some(command) = item.command {
-                add(command, &item.hashed_args(all), index < skipped);
-            }
-        }
-        wanted
-    }
-
     /// Looks up the next wanted keys, and begins their reads.
-    pub(crate) fn continue_preloads(&mut self) {
-        let Some(disk) = self.tiering.disk.take() else {
+    pub(crate) fn continue_preloads(&mut self, cx: &mut Context, clients: &mut Clients) {
+        let Some(disk) = cx.tiers.disk.get().cloned() else {
             return;
         };
-        if let Some(mut shard) = self.cx.shard.take() {
+        if let Some(mut shard) = cx.shard.take() {
             for _ in 0..STEP_KEYS {
-                if !self.preloads.has_work() {
+                if !self.has_work() {
                     break;
                 }
-                self.preload_next(&disk, &mut shard);
+                self.preload_next(cx, clients, &disk, &mut shard);
             }
-            self.cx.shard = Some(shard);
+            cx.shard = Some(shard);
         }
-        self.tiering.disk = Some(disk);
     }
 
-    fn preload_next(&mut self, disk: &Disk, shard: &mut Shard) {
-        let Some(mut preload) = self.preloads.queue.pop_front() else {
+    fn preload_next(
+        &mut self,
+        cx: &mut Context,
+        clients: &mut Clients,
+        disk: &Disk,
+        shard: &mut Shard,
+    ) {
+        let Some(mut preload) = self.queue.pop_front() else {
             return;
         };
         if let Some(key) = preload.keys.next()
@@ -240,9 +167,11 @@ impl Core {
         {
             preload.bytes += record.length();
             disk.awaited_reads.fetch_add(1, Relaxed);
-            self.preloads.in_flight_bytes += record.length().max(READ_BYTES_MIN);
-            let (requester, begun) = (preload.requester.clone(), self.cx.clock.last());
+            self.in_flight_bytes += record.length().max(READ_BYTES_MIN);
+            let (requester, begun) = (preload.requester.clone(), cx.clock.last());
             self.begin_read(
+                cx,
+                clients,
                 disk,
                 shard,
                 Box::new(ValueRead {
@@ -257,70 +186,59 @@ impl Core {
         match preload.keys.len() > 0
             && shard
                 .reply_budget()
-                .check(preload.bytes * self.cx.shards)
+                .check(preload.bytes * cx.shards)
                 .is_ok()
         {
-            true => self.preloads.queue.push_back(preload),
-            false => self.release_requester(preload.requester),
+            true => self.queue.push_back(preload),
+            false => clients.release_requester(cx, preload.requester),
         }
     }
 
-    fn begin_read(&mut self, disk: &Disk, shard: &mut Shard, mut read: Box<ValueRead>) {
-        let Some(ring) = self
-            .cx
+    fn begin_read(
+        &mut self,
+        cx: &mut Context,
+        clients: &mut Clients,
+        disk: &Disk,
+        shard: &mut Shard,
+        mut read: Box<ValueRead>,
+    ) {
+        let Some(ring) = cx
             .ring
             .for_files()
             .filter(|_| disk.read_delay_us.load(Relaxed) == 0)
         else {
-            return self.read_on_thread(read);
+            return read_on_thread(cx, read);
         };
         match read.record.begin_read() {
             Ok(bytes) => {
                 read.bytes = Some(bytes);
-                self.on_value_read(shard, *read);
+                self.on_value_read(cx, clients, shard, *read);
             }
             Err(mut io) => {
-                self.preloads.last_token += 1;
-                let token = self.preloads.last_token;
+                self.last_token += 1;
+                let token = self.last_token;
                 ring.read(
                     io.fd,
                     io.offset,
                     (std::mem::take(&mut io.buffer), io.range.clone()),
                     token,
                 );
-                self.preloads.in_ring.insert(token, (read, io));
+                self.in_ring.insert(token, (read, io));
             }
         }
     }
 
-    fn read_on_thread(&mut self, mut read: Box<ValueRead>) {
-        let (links, owner) = (self.cx.links.clone(), self.cx.index);
-        let job = move || {
-            read.bytes = read.record.read().ok();
-            links.core(owner).mail(CoreMessage::ValueRead(read));
-            links.core(owner).wake_by_event();
-        };
-        match cfg!(test) {
-            true => self.long.simulated.push_back(Box::new(job)),
-            false => self
-                .cx
-                .tiers
-                .disk
-                .get()
-                .expect("the value is on disk")
-                .spawn(job),
-        }
-    }
-
-    /// The ring has completed a read. After a failure a thread repeats it, since the cause may lie in io_uring.
-    pub(crate) fn on_file_read(&mut self, completion: &Completion) {
+    /// Returns a read that the ring has completed. After a failure a thread repeats it, since the cause may lie in io_uring.
+    pub(crate) fn on_file_read(
+        &mut self,
+        cx: &mut Context,
+        completion: &Completion,
+    ) -> Option<Box<ValueRead>> {
         let (mut read, mut io) = self
-            .preloads
             .in_ring
             .remove(&completion.token)
             .expect("a read completes once");
-        io.buffer = self
-            .cx
+        io.buffer = cx
             .ring
             .for_files()
             .expect("it has performed the read")
@@ -329,41 +247,143 @@ impl Core {
             read.bytes = read.record.end_read(&io);
         }
         match read.bytes {
-            Some(_) => self.on_message(CoreMessage::ValueRead(read)),
-            None => self.read_on_thread(read),
+            Some(_) => return Some(read),
+            None => read_on_thread(cx, read),
         }
+        None
     }
 
     /// Caches a value that has been read. After a failure the request runs anyway, tries again, and reports the error.
-    pub(crate) fn on_value_read(&mut self, shard: &mut Shard, read: ValueRead) {
-        self.preloads.in_flight_bytes -= read.record.length().max(READ_BYTES_MIN);
-        let disk = self.cx.tiers.disk.get().expect("the value is on disk");
+    pub(crate) fn on_value_read(
+        &mut self,
+        cx: &mut Context,
+        clients: &mut Clients,
+        shard: &mut Shard,
+        read: ValueRead,
+    ) {
+        self.in_flight_bytes -= read.record.length().max(READ_BYTES_MIN);
+        let disk = cx.tiers.disk.get().expect("the value is on disk");
         disk.awaited_reads.fetch_sub(1, Relaxed);
         if let Some(bytes) = read.bytes {
             let (db, key) = (read.key.0, Key::new(&read.key.1));
             read.record.store.count_load(read.begun);
-            if !shard.end_preload(db, &key, &read.record, bytes) && !self.cx.config.tier_stress {
-                return self.preloads.add(read.requester, vec![read.key]); // compaction has moved it meanwhile
+            if !shard.end_preload(db, &key, &read.record, bytes) && !cx.config.tier_stress {
+                return self.add(read.requester, vec![read.key]); // compaction has moved it meanwhile
             }
         }
-        self.release_requester(read.requester);
+        clients.release_requester(cx, read.requester);
     }
+}
 
-    fn release_requester(&mut self, requester: Requester) {
+/// By shard, the keys that may need a read, except for those of the first `skipped` requests.
+fn wanted_keys(
+    cx: &mut Context,
+    connection: &Connection,
+    all: &Args<'_>,
+    items: &[Item],
+    skipped: usize,
+) -> Vec<(usize, Vec<WantedKey>)> {
+    let mut wanted = Vec::<(usize, Vec<_>)>::new();
+    let Some(disk) = cx.tiers.disk.get().filter(|it| it.used_bytes() > 0) else {
+        return wanted;
+    };
+    let mut db = all.db();
+    items.iter().for_each(|it| disk.hints.prefetch(db, it.hash));
+    let is_hot = |it: &Item| {
+        it.command.is_some_and(|it| it.has_one_key()) && disk.hints.contains(db, it.hash)
+    };
+    if items.iter().all(is_hot) {
+        return wanted;
+    }
+    let mut add = |command: &'static Registered, args: &Args<'_>, is_skipped: bool| {
+        let subcommand = || command.subcommand(args.opt(1)?);
+        let command = if command.subcommands.is_empty() {
+            command
+        } else {
+            subcommand().unwrap_or(command)
+        };
+        if !command.spec.arity.accepts(args.len()) {
+            return;
+        }
+        if command.is(Behavior::Select) {
+            db = parse_i64(args.get(1)).map_or(db, |it| it as usize);
+        } else if !is_skipped && command.needs_values(args) {
+            command.for_each_key(args, |key| {
+                if disk.hints.contains(db, key.hash) {
+                    return;
+                }
+                let owner = key.shard(cx.shards);
+                let home = cx.shard.as_mut().filter(|_| owner == cx.index);
+                if home.is_none_or(|shard| shard.begin_preload(disk, db, &key).is_some()) {
+                    match wanted.iter_mut().find(|it| it.0 == owner) {
+                        Some((_, keys)) => keys.push((db, key.bytes.into())),
+                        None => wanted.push((owner, vec![(db, key.bytes.into())])),
+                    }
+                }
+            });
+        }
+    };
+    let mut first = 0;
+    if let Some(multi) = &connection.client.multi {
+        let exec = items.iter().position(|it| it.command.is_some_and(is_exec));
+        match exec {
+            Some(exec) => multi
+                .queue
+                .iter()
+                .for_each(|it| add(it.command, &it.args(all.caller), exec < skipped)),
+            None => {
+                first = items
+                    .iter()
+                    .position(|it| {
+                        it.command
+                            .is_some_and(|it| it.spec.flags.has(Flags::IMMEDIATE))
+                    })
+                    .unwrap_or(items.len())
+            }
+        }
+    }
+    for (index, item) in items.iter().enumerate().skip(first) {
+        if let Some(command) = item.command {
+            add(command, &item.hashed_args(all), index < skipped);
+        }
+    }
+    wanted
+}
+
+fn read_on_thread(cx: &mut Context, mut read: Box<ValueRead>) {
+    let (links, owner) = (cx.links.clone(), cx.index);
+    let job = move || {
+        read.bytes = read.record.read().ok();
+        links.core(owner).mail(CoreMessage::ValueRead(read));
+        links.core(owner).wake_by_event();
+    };
+    match cfg!(test) {
+        true => cx.simulated_jobs.push_back(Box::new(job)),
+        false => cx
+            .tiers
+            .disk
+            .get()
+            .expect("the value is on disk")
+            .spawn(job),
+    }
+}
+
+impl Clients {
+    fn release_requester(&mut self, cx: &mut Context, requester: Requester) {
         match Arc::into_inner(requester) {
-            Some((home, place)) if home == self.cx.index => self.on_preloaded(place),
-            Some((home, place)) => self.cx.send(home, CoreMessage::Preloaded(place)),
+            Some((home, place)) if home == cx.index => self.on_preloaded(cx, place),
+            Some((home, place)) => cx.send(home, CoreMessage::Preloaded(place)),
             None => {}
         }
     }
 
     /// Resumes a connection whose values are in memory.
-    pub(crate) fn on_preloaded(&mut self, place: Place) {
-        if let Some(mut connection) = self.clients.connections.take(place) {
+    pub(crate) fn on_preloaded(&mut self, cx: &mut Context, place: Place) {
+        if let Some(mut connection) = self.connections.take(place) {
             connection.state.end_wait(Awaited::Values);
             connection.timing.disk += connection.timing.end_wait(ticks());
-            self.clients.resume(&mut self.cx, &mut connection);
-            self.clients.put_back(&mut self.cx, connection);
+            self.resume(cx, &mut connection);
+            self.put_back(cx, connection);
         }
     }
 }

@@ -159,7 +159,9 @@ impl Core {
                 .suspend(connection, Continuation::Query(running));
             return signal.subscribe(self.cx.callback(CoreMessage::Resume(place)));
         }
-        let mut batch = self.new_batch(connection, false);
+        let mut batch = self
+            .exchange
+            .new_batch(&self.cx, &self.clients, connection, false);
         let RunningQuery {
             query,
             command,

@@ -6,7 +6,7 @@
 use std::cell::OnceCell;
 
 use crate::base::clock::ticks;
-use crate::command::spec::{Flags, Run};
+use crate::command::spec::{Behavior, Flags, Run};
 use crate::command::transactions::is_exec;
 use crate::net::Connection;
 use crate::resp::request::{Args, Span};
@@ -40,7 +40,7 @@ impl Core {
     ) -> Option<Flow> {
         let all = Args::new(bytes, spans, connection.client.caller());
         let (first, last) = (*items.first()?, *items.last()?);
-        let is_transaction = first.command.is_some_and(|it| it.spec.name == "MULTI")
+        let is_transaction = first.command.is_some_and(|it| it.is(Behavior::Multi))
             && first.len() == 1
             && may_skip_queue(self, connection);
         if is_transaction && matches!(stop, Stop::Used(..)) && connection.batch.is_some() {
@@ -144,7 +144,7 @@ fn may_split(core: &Core, connection: &Connection, all: &Args<'_>, commands: &[I
         window
             .running(0)
             .is_some_and(|command| match command.spec.run {
-                Run::Client(_) => command.spec.name == "SELECT" && is_unobserved,
+                Run::Client(_) => command.is(Behavior::Select) && is_unobserved,
                 Run::Every { .. } => false,
                 _ => window.orders[0] == Order::Split || command.publishes() && is_unobserved,
             })
@@ -166,14 +166,17 @@ fn add_transaction(
     all: &Args<'_>,
     mut commands: &[Item],
 ) {
-    let plan = Plan::new(commands.len(), Order::Split);
-    let (batch, _) = core.open_batch(connection, &plan);
+    let plan = Plan::Admitted(commands.len());
+    let (batch, _) = core
+        .exchange
+        .open_batch(&core.cx, &core.clients, connection, &plan);
     let requests = batch.requests + commands.len() as u64 + 2;
     batch.begin_exec(None);
     loop {
         let (simple, rest) =
             commands.split_at(commands.iter().take_while(|it| is_simple(it)).count());
-        core.add_admitted(connection, &plan, all, simple);
+        core.exchange
+            .add_admitted(&core.cx, &core.clients, connection, &plan, all, simple);
         let [item, rest @ ..] = rest else {
             break;
         };
@@ -186,7 +189,9 @@ fn add_transaction(
         core.add_to_batch(connection, (&plan, &[]), found.command, &args);
         commands = rest;
     }
-    let (batch, _) = core.open_batch(connection, &plan);
+    let (batch, _) = core
+        .exchange
+        .open_batch(&core.cx, &core.clients, connection, &plan);
     batch.end_exec(false);
     batch.requests = requests;
 }

@@ -54,7 +54,14 @@ impl Core {
                 (_, owners) if owners.iter().all(|it| usize::from(*it) == cx.index) => {
                     self.run_here(connection, planned, command, args)
                 }
-                (_, owners) => self.add_sequential(connection, (planned, owners), command, args),
+                (_, owners) => self.exchange.add_sequential(
+                    &self.cx,
+                    &self.clients,
+                    connection,
+                    (planned, owners),
+                    command,
+                    args,
+                ),
             },
         }
     }
@@ -87,7 +94,7 @@ impl Core {
         self.clients.outbox.is_publishing = false;
         let published = self.clients.outbox.published.take();
         let client = &connection.client;
-        let counts = planned.is_lone
+        let counts = matches!(planned, Plan::Lone(_))
             && client.reply_mode == ReplyMode::On
             && !(client.subscribed || client.primary);
         if let Some(publication) = published.filter(|_| counts) {
@@ -98,7 +105,15 @@ impl Core {
             let waiter = register(&mut [&mut *shard], home, command, args, wait);
             self.clients.block_on_keys(&mut self.cx, connection, waiter);
         } else if self.long.started.is_some() {
-            self.batch_long_command(connection, shard.index, command, args);
+            self.long.batch_long_command(
+                &self.cx,
+                &self.clients,
+                &mut self.exchange,
+                connection,
+                shard.index,
+                command,
+                args,
+            );
         } else {
             connection.end_reply(start);
         }

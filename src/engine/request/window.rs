@@ -9,7 +9,7 @@ use crate::base::slot::key_slot;
 use crate::command::client::Client;
 use crate::command::keys::key_places;
 use crate::command::scripting::Lookup;
-use crate::command::spec::{Flags, Run, Scope};
+use crate::command::spec::{Behavior, Flags, Run, Scope};
 use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
 use crate::resp::request::Args;
@@ -100,6 +100,7 @@ impl<'a> Window<'a> {
             if let Some(command) = command.filter(|_| is_usual && !is_in_multi)
                 && command.has_one_key()
                 && !core.cx.crosses_link(command, || item.hashed_args(all))
+                && !command.may_be_long_write(|| item.args(all))
             {
                 window.orders.push(Order::Split);
                 window.roles.push(Role::Runs(command));
@@ -121,15 +122,15 @@ impl<'a> Window<'a> {
             let (order, role) = match command {
                 None => (Order::Split, Role::Inert),
                 Some(command) if command.spec.flags.has(Flags::IMMEDIATE) => {
-                    let (name, at) = (command.spec.name, Some(index as u8));
+                    let at = Some(index as u8);
                     let described = match is_in_multi && is_exec(command) {
                         true => (window.order_of_exec(span, index), Role::Exec(span)),
                         false => window.describe(command, &item.hashed_args(all), &needs[index]),
                     };
-                    match name {
-                        "WATCH" => window.may_watch = true,
-                        "MULTI" if !is_in_multi => (is_in_multi, span.multi) = (true, at),
-                        "EXEC" | "DISCARD" if is_in_multi => {
+                    match command.behavior {
+                        Behavior::Watch => window.may_watch = true,
+                        Behavior::Multi if !is_in_multi => (is_in_multi, span.multi) = (true, at),
+                        Behavior::Exec | Behavior::Discard if is_in_multi => {
                             (is_in_multi, span.unwatch) = (false, at)
                         }
                         _ => {}
@@ -139,12 +140,19 @@ impl<'a> Window<'a> {
                 Some(_) if is_in_multi => (Order::Split, Role::Inert),
                 Some(command) => {
                     if matches!(command.spec.run, Run::Client(_)) {
-                        window.has_selected |= command.spec.name == "SELECT";
-                        if command.spec.name == "UNWATCH" {
+                        window.has_selected |= command.is(Behavior::Select);
+                        if command.is(Behavior::Unwatch) {
                             span.unwatch = Some(index as u8);
                         }
                     }
-                    window.describe(command, &item.hashed_args(all), &needs[index])
+                    let (order, role) =
+                        window.describe(command, &item.hashed_args(all), &needs[index]);
+                    // A batch that spans shards in parallel cannot wait for a worker.
+                    let has_neighbors = items.len() > 1 || open.is_some();
+                    match has_neighbors && command.may_be_long_write(|| item.args(all)) {
+                        true => (order.max(Order::Sequential), role),
+                        false => (order, role),
+                    }
                 }
             };
             may_block |= order == Order::Blocking;
@@ -240,7 +248,7 @@ impl<'a> Window<'a> {
                     _ => Order::Sequential,
                 }
             }
-            Run::Client(_) if command.spec.name == "WATCH" => {
+            Run::Client(_) if command.is(Behavior::Watch) => {
                 let watched = client.watching.as_ref().map_or(0, |it| it.keys.len());
                 match args.len() {
                     count if count + watched > WATCHED_MAX => Order::Alone,
@@ -357,10 +365,7 @@ impl<'a> Window<'a> {
         let earlier = earlier.flat_map(|watching| &watching.keys);
         let mut slots: Slots = earlier.map(|(_, key)| key_slot(key)).collect();
         for index in after(span.unwatch)..exec {
-            if self
-                .running(index)
-                .is_some_and(|it| it.spec.name == "WATCH")
-            {
+            if self.running(index).is_some_and(|it| it.is(Behavior::Watch)) {
                 slots.extend_from_slice(&self.need(index).slots);
             }
         }
@@ -384,7 +389,7 @@ impl<'a> Window<'a> {
             has_keyless |= matches!(command.spec.run, Run::Any(_) | Run::Client(_));
             order = order.max(match command.spec.run {
                 Run::Shard(_) if self.is_usual && !command.follows_links => Order::Split,
-                Run::Client(_) if only_replies(command) => Order::Split,
+                Run::Client(_) if command.is(Behavior::OnlyReplies) => Order::Split,
                 Run::Client(_) => Order::Alone,
                 Run::Every { .. } => Order::Sequential,
                 _ if command.spec.flags.has(Flags::BLOCKING) && !self.client.subscribed => {
@@ -462,12 +467,8 @@ pub fn prefers_home(cx: &Context, client: &Client, command: &Registered) -> bool
 
 /// Whether a client command in a batch runs in a fragment. Monitors see PING and ECHO in their place only then.
 pub fn runs_in_fragment(cx: &Context, command: &Registered) -> bool {
-    command.spec.flags.has(Flags::IN_FRAGMENT) || cx.has_monitors() && only_replies(command)
-}
-
-/// Whether a client command neither needs nor changes the client's state, so that any core can answer it.
-fn only_replies(command: &Registered) -> bool {
-    matches!(command.spec.name, "PING" | "ECHO" | "TIME")
+    command.spec.flags.has(Flags::IN_FRAGMENT)
+        || cx.has_monitors() && command.is(Behavior::OnlyReplies)
 }
 
 fn after(index: Option<u8>) -> usize {

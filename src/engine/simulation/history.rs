@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::number::parse_i64;
 use crate::config::{AppendFsync, Config};
-use crate::shard::offload::IS_FORCED;
+use crate::shard::job::IS_FORCED;
 
 use super::Verdict;
 use super::client::{Client, Record, Value};

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::acl::Users;
 use crate::base::random::Random;
 use crate::base::sim_scheduler::{self, World};
-use crate::shard::offload::IS_FORCED;
+use crate::shard::job::IS_FORCED;
 
 use crate::command::table;
 use crate::config::{AppendFsync, Config};

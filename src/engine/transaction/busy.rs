@@ -13,6 +13,7 @@ use crate::resp::request::Args;
 use crate::shard::Shard;
 use crate::transaction::{Outcome, Transaction, Work};
 
+use crate::engine::clients::Clients;
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::request::busy::{busy_error, refuse_fragment};
@@ -85,6 +86,11 @@ impl Core {
             {
                 self.withdraw_batches(&transaction);
             }
+        }
+        if self.transactions.postponed.is_empty()
+            && let Some(probe) = self.transactions.probe.take_if(|it| it.give_up())
+        {
+            self.dismiss(&probe);
         }
         let refused: Vec<_> = self
             .cx
@@ -205,17 +211,6 @@ impl Core {
         }
     }
 
-    /// Answers a WATCH whose [`LateWatch`] keys are all registered.
-    pub(crate) fn on_watched(&mut self, place: Place) {
-        if let Some(mut connection) = self.clients.connections.take(place) {
-            connection.state.end_wait(Awaited::Task);
-            self.clients
-                .write_reply(&mut connection, |reply| reply.ok());
-            self.clients.resume(&mut self.cx, &mut connection);
-            self.clients.put_back(&mut self.cx, connection);
-        }
-    }
-
     /// Refuses all requests of a split transaction that was given up.
     fn refuse_split(&mut self, transaction: &Transaction) {
         let error = ErrorReply::exec_abort(&busy_error(&self.cx));
@@ -225,6 +220,23 @@ impl Core {
             refuse_fragment(&mut self.cx, &mut fragment);
             self.on_fragment(fragment);
         }
+    }
+
+    /// Forgets a transaction that will not run, and has its shards returned.
+    pub(super) fn dismiss(&mut self, transaction: &Arc<Transaction>) {
+        if transaction.is_given_up() {
+            self.release_shards(transaction.take_fetched());
+        }
+        let is_other = |one: &Arc<Transaction>| !Arc::ptr_eq(one, transaction);
+        self.transactions.under_way.retain(is_other);
+        self.transactions.to_schedule.retain(is_other);
+        self.transactions.postponed.retain(is_other);
+        for &participant in &transaction.participants {
+            if usize::from(participant) != self.cx.index {
+                self.cx.send(participant.into(), CoreMessage::Complete); // so that it takes back its shard
+            }
+        }
+        self.take_back_lent_shard();
     }
 
     /// Gives up a transaction, unless it has all its shards and can run, and answers its client.
@@ -246,18 +258,7 @@ impl Core {
             }
             self.release_shards(transaction.take_shards());
         }
-        if transaction.is_given_up() {
-            self.release_shards(transaction.take_fetched());
-        }
-        let is_other = |one: &Arc<Transaction>| !Arc::ptr_eq(one, transaction);
-        self.transactions.under_way.retain(is_other);
-        self.transactions.to_schedule.retain(is_other);
-        for &participant in &transaction.participants {
-            if usize::from(participant) != self.cx.index {
-                self.cx.send(participant.into(), CoreMessage::Complete); // so that it takes back its shard
-            }
-        }
-        self.take_back_lent_shard();
+        self.dismiss(transaction);
         if transaction.is_split() {
             return self.refuse_split(transaction);
         }
@@ -301,4 +302,16 @@ fn may_fail_alone(cx: &Context, fragment: &Fragment) -> bool {
     !fragment.is_replayed()
         && fragment.execs.iter().all(|exec| exec.is_whole)
         && !shares.any(|it| cx.table.by_id(it.command).spec.flags.any(Flags::CHANGES))
+}
+
+impl Clients {
+    /// Answers a WATCH whose [`LateWatch`] keys are all registered.
+    pub(crate) fn on_watched(&mut self, cx: &mut Context, place: Place) {
+        if let Some(mut connection) = self.connections.take(place) {
+            connection.state.end_wait(Awaited::Task);
+            self.write_reply(&mut connection, |reply| reply.ok());
+            self.resume(cx, &mut connection);
+            self.put_back(cx, connection);
+        }
+    }
 }

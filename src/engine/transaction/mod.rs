@@ -1,6 +1,7 @@
 //! Work that spans shards.
 //!
 //! - `pending.rs`: the transactions that this core has begun, and the connections that wait for them
+//! - `postpone.rs`: keeps a slow script from stopping other shards through an exclusive transaction
 //! - `split.rs`: the split path, on which the fragments of a batch run in parallel
 //! - `schedule.rs`: the shards' queues, and the exclusive path, which gathers shards on one core
 //! - `remote_queue.rs`: serves the queues of sleeping cores
@@ -15,6 +16,7 @@ pub(super) mod busy;
 mod exclusive;
 pub(crate) mod multi;
 pub(crate) mod pending;
+mod postpone;
 pub(crate) mod remote_queue;
 pub(crate) mod schedule;
 pub(crate) mod script;

@@ -11,7 +11,7 @@ use crate::acl;
 use crate::base::in_flight::{Buffered, allocated};
 use crate::command::client::{Client, Queued, ReplyMode, Watching};
 use crate::command::scripting::Lookup;
-use crate::command::spec::{Flags, Run};
+use crate::command::spec::{Behavior, Flags, Run};
 use crate::command::table::Registered;
 use crate::keyspace::watch::WatchToken;
 use crate::mesh::control_message::ControlAsk;
@@ -20,7 +20,7 @@ use crate::net::{Awaited, Connection};
 use crate::resp::request::{Args, OwnedArgs, Span};
 use crate::resp::{ErrorReply, Reply};
 use crate::transaction::Owners;
-use crate::transaction::plan::{self, Order};
+use crate::transaction::plan::{self};
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::monitor::{monitor_lines, send_to_monitors};
@@ -223,7 +223,7 @@ impl Core {
             && !multi.queue.is_empty()
             && may_still_run(&connection.client, &multi.queue)
         {
-            let plan = Plan::new(1, Order::Alone);
+            let plan = Plan::inline(1);
             self.add_exec(connection, (&plan, &[one]), &multi.queue, watching, shown);
             self.command_log
                 .ran_since(&mut self.cx, command, args, begun, 0);
@@ -249,11 +249,11 @@ impl Core {
         });
         if owners.is_empty() {
             connection.state.wait_for(Awaited::Task);
-            let changes_role =
-                |queued: &Queued| matches!(queued.command.spec.name, "REPLICAOF" | "SLAVEOF");
+            let changes_role = |queued: &Queued| queued.command.is(Behavior::ChangesRole);
             if exec.queue.as_slice().iter().any(changes_role) && !connection.client.primary {
                 exec.barriers = vec![ControlAsk::UnlockRole, ControlAsk::LockRole];
-                self.await_barriers(connection, exec);
+                self.questions
+                    .await_barriers(&mut self.cx, &mut self.clients, connection, exec);
             } else {
                 self.resume_exec(connection, exec, &[]);
             }
@@ -357,7 +357,15 @@ impl Core {
             for shard in &exec.held {
                 self.cx.publish_shard(shard);
             }
-            let step = self.call_client(connection, queued.command, &args, &mut exec.out, handler);
+            let step = self.clients.call_client(
+                &mut self.cx,
+                &mut self.command_log,
+                connection,
+                queued.command,
+                &args,
+                &mut exec.out,
+                handler,
+            );
             monitor_lines(
                 &self.cx,
                 &mut exec.block,
@@ -402,7 +410,12 @@ impl Core {
             .ran_since(&mut self.cx, exec.command, &args, exec.begun, 0);
         if !exec.barriers.is_empty() {
             self.release_shards(held);
-            self.await_barriers(connection, Box::new(exec));
+            self.questions.await_barriers(
+                &mut self.cx,
+                &mut self.clients,
+                connection,
+                Box::new(exec),
+            );
             return None;
         }
         self.collect_pushes(&mut held);

@@ -7,9 +7,11 @@ use crate::base::clock::ticks;
 use crate::command::client::{PlanFn, Reload};
 use crate::command::table::Registered;
 use crate::mesh::Fragment;
+use crate::mesh::Place;
 use crate::persistence::rdb::Restoring;
 use crate::resp::request::OwnedArgs;
 use crate::transaction::Transaction;
+use crate::transaction::Work;
 
 use crate::engine::cluster::migrate::Migrating;
 use crate::engine::context::{Context, Held};
@@ -52,6 +54,9 @@ pub(crate) struct Transactions {
     shared: Vec<(Arc<Transaction>, u64)>,
     /// In the queues, or gathering their shards.
     pub(super) under_way: Vec<Arc<Transaction>>,
+    /// Out of the queues until the probe has the shard of a slow script (`postpone.rs`).
+    pub(super) postponed: Vec<Arc<Transaction>>,
+    pub(super) probe: Option<Arc<Transaction>>,
     /// The transaction to which this core's shard was lent last, until it is back.
     pub(super) lent_to: Option<Arc<Transaction>>,
     /// Clock ticks when this core's shard was lent, until it is back.
@@ -108,6 +113,23 @@ impl Transactions {
         }
     }
 
+    /// Replaces a transaction that was given up by one that begins when a script has released `shard`.
+    pub(super) fn postpone(&mut self, old: &Arc<Transaction>, new: Arc<Transaction>, shard: u16) {
+        if let Some(task) = self.take_task(old) {
+            self.tasks.push((new.clone(), task));
+        }
+        self.postponed.push(new);
+        if self.probe.is_none() {
+            self.add(Transaction::new(
+                old.home,
+                Place::NOWHERE,
+                vec![shard],
+                Work::Lend,
+            ));
+            self.probe = self.to_schedule.last().cloned();
+        }
+    }
+
     /// How long the core may sleep before it has to collect fragments.
     pub fn sleep_limit(&self) -> Duration {
         match self.shared.is_empty() {
@@ -118,7 +140,10 @@ impl Transactions {
 
     /// All transactions that have not ended.
     pub fn all(&self) -> impl Iterator<Item = &Arc<Transaction>> {
-        self.under_way.iter().chain(&self.to_schedule)
+        self.under_way
+            .iter()
+            .chain(&self.to_schedule)
+            .chain(&self.postponed)
     }
 
     /// Whether there are transactions that are not in the queues yet.

@@ -60,7 +60,9 @@ impl Core {
             self.cx.links.core(owner).unschedule();
             budget -= split.weight();
             if prefetched == 0 {
-                prefetched = self.prefetch_splits(&shard, &next, |it| it.home == next.home);
+                prefetched = self
+                    .reading
+                    .prefetch_splits(&self.cx, &shard, &next, |it| it.home == next.home);
             }
             prefetched -= 1;
             let outcome;
@@ -78,7 +80,7 @@ impl Core {
 
 /// Hands another core's shard on to the transaction that is next in its queue, if that needs the whole shard: whichever core
 /// has begun it. Otherwise returns the shard.
-pub fn lend_on(cx: &mut Context, mut shard: Box<Shard>) -> Option<Box<Shard>> {
+pub fn lend_on(cx: &mut Context, shard: Box<Shard>) -> Option<Box<Shard>> {
     let owner = shard.index;
     let link = cx.links.core(owner);
     if !link.has_scheduled()
@@ -89,6 +91,12 @@ pub fn lend_on(cx: &mut Context, mut shard: Box<Shard>) -> Option<Box<Shard>> {
     {
         return Some(shard);
     }
+    lend_to_next(cx, shard)
+}
+
+/// Like [`lend_on`], even if the shard's own core wants it.
+pub(super) fn lend_to_next(cx: &mut Context, mut shard: Box<Shard>) -> Option<Box<Shard>> {
+    let (owner, link) = (shard.index, cx.links.core(shard.index));
     while let Some(next) = link.first_scheduled()
         && !next.is_split()
         && (next.home != cx.index && !next.runs_anywhere() || !cx.scripting.runs())

@@ -80,7 +80,12 @@ impl Core {
 
     /// Runs a background task with these shards: at once if they can be borrowed, otherwise as a transaction.
     pub(crate) fn start_shards_task(&mut self, participants: Vec<u16>, task: AllShardsTask) {
-        if let Some(mut held) = self.borrow_all(&participants) {
+        let follows_postponed = self
+            .transactions
+            .postponed
+            .iter()
+            .any(|it| it.place == Place::NOWHERE);
+        if !follows_postponed && let Some(mut held) = self.borrow_all(&participants) {
             task(self, &mut held);
             self.release_shards(held);
             return;
@@ -89,7 +94,10 @@ impl Core {
         let transaction = Transaction::new(home, Place::NOWHERE, participants, Work::Lend);
         let transaction = Arc::new(transaction);
         self.transactions.tasks.push((transaction.clone(), task));
-        self.transactions.to_schedule.push(transaction);
+        match follows_postponed {
+            true => self.transactions.postponed.push(transaction),
+            false => self.transactions.to_schedule.push(transaction),
+        }
     }
 
     /// Takes all participants' shards without waiting, or none. Requests that were sent to them from here, or are queued for
@@ -242,7 +250,10 @@ impl Core {
             if let Work::Split(split) = &transaction.work {
                 if prefetched == 0 {
                     prefetched =
-                        self.prefetch_splits(&shard, &transaction, |it| it.sequence() <= horizon);
+                        self.reading
+                            .prefetch_splits(&self.cx, &shard, &transaction, |it| {
+                                it.sequence() <= horizon
+                            });
                 }
                 prefetched -= 1;
                 let (shard, outcome) = self.run_split(shard, &transaction, split);
@@ -329,6 +340,15 @@ impl Core {
             let mut held = transaction.take_shards();
             self.cx.advance_clocks(&mut held, self.cx.clock.moment());
             let is_served = self.unblock_held(&mut held);
+            if self
+                .transactions
+                .probe
+                .take_if(|it| Arc::ptr_eq(it, &transaction))
+                .is_some()
+            {
+                self.end_probe(held);
+                continue;
+            }
             if transaction.place == Place::NOWHERE {
                 match self.transactions.take_task(&transaction) {
                     Some(task) => task(self, &mut held),

@@ -15,6 +15,7 @@ use crate::command::scripting::{Found, Rights};
 use crate::command::spec::{Run, Source};
 use crate::command::table::Registered;
 use crate::command::{scripting, trace};
+use crate::engine::transaction::postpone::{SLOW_SCRIPT_MS, set_slow_script};
 use crate::net::Connection;
 use crate::observe::ScriptCause;
 use crate::resp::request::Args;
@@ -101,7 +102,7 @@ impl Core {
     pub(crate) fn run_script_wide(
         &mut self,
         connection: &mut Connection,
-        mut plan: Plan,
+        plan: Plan,
         command: &'static Registered,
         args: &Args<'_>,
     ) {
@@ -124,12 +125,22 @@ impl Core {
                     && self.cx.slots.map().is_some()
                     && !is_debugged
                 {
-                    return self.add_request(connection, &plan, owner.into(), command, args);
+                    return self.exchange.add_request(
+                        &self.cx,
+                        &self.clients,
+                        connection,
+                        &plan,
+                        owner.into(),
+                        command,
+                        args,
+                    );
                 }
                 // The deletion of the function may be uncommitted, which only a shard knows.
                 if !is_eval && self.cx.links.lossless.tracked_term().is_some() {
                     let Some(shard) = &self.cx.shard else {
-                        return self.add_sequential(
+                        return self.exchange.add_sequential(
+                            &self.cx,
+                            &self.clients,
                             connection,
                             (&plan, &[self.cx.index as u16]),
                             command,
@@ -167,8 +178,15 @@ impl Core {
             }
             owners = self.cx.everyone().into();
         }
-        plan.scripts = plan.scripts.with(&known);
-        self.add_sequential(connection, (&plan, &owners), command, args);
+        let plan = Plan::Inline(1, plan.scripts().with(&known));
+        self.exchange.add_sequential(
+            &self.cx,
+            &self.clients,
+            connection,
+            (&plan, &owners),
+            command,
+            args,
+        );
     }
 
     /// Runs a script over the held shards. False if it needs others: its effects are undone, and it has to start again with all
@@ -322,7 +340,9 @@ impl Core {
         if is_attempt {
             self.clients.outbox.begin_attempt(held, may_retry);
         }
+        let begun = ticks();
         let mut host = ScriptHost {
+            slow_at: Some(begun + per_ms * SLOW_SCRIPT_MS),
             now: self.cx.clock.unix_ms(),
             time_us: None,
             turn_at: busy_at,
@@ -344,10 +364,12 @@ impl Core {
             writes: 0,
             logged: Vec::new(),
         };
-        let begun = ticks();
         let mut reply = Reply::new(out, args.caller.resp3).within(reply_budget);
         let errors = interpreter.run(&mut host, &call, &mut reply);
         let was_busy = host.is_busy;
+        if host.slow_at.is_none() {
+            set_slow_script(&mut host.core.cx, host.held, false);
+        }
         if host.has_set_repl {
             host.set_repl(REPL_AOF | REPL_REPLICAS);
         }

@@ -21,6 +21,7 @@ use crate::transaction::{Transaction, Work};
 
 use crate::command::charge::charge;
 use crate::command::timeseries::{apply_deferred, resume_deferred};
+use crate::engine::clients::Clients;
 use crate::engine::clients::blocked::remove_waiter;
 use crate::engine::cluster::slots::redirection_of_waiter;
 use crate::engine::context::{Context, Held, begin_unit_on, shard_for, shard_refs};
@@ -89,7 +90,7 @@ impl Core {
     pub(crate) fn unblock_ready(&mut self, held: &mut [&mut Shard]) {
         // The unit may have taken long (a big EXEC, DEBUG SLEEP in it); what has expired during it serves no client.
         self.cx.advance_clocks(held, Moment::now());
-        self.apply_deferred_writes(held);
+        self.clients.apply_deferred_writes(&mut self.cx, held);
         // While a primary's stream is applied, expiry is left to the primary. Serving our own blocked clients needs normal
         // expiry, so switch it on here.
         let replaying = held.iter().any(|shard| shard.replaying);
@@ -125,32 +126,6 @@ impl Core {
         {
             resume_deferred(&mut shard);
             self.restore_home(shard);
-        }
-    }
-
-    /// Applies the deferred writes to linked keys whose shards are held now.
-    fn apply_deferred_writes(&mut self, held: &mut [&mut Shard]) {
-        for at in 0..held.len() {
-            for write in std::mem::take(&mut held[at].blocked.deferred) {
-                match held
-                    .iter()
-                    .position(|it| it.index == usize::from(write.needs))
-                {
-                    Some(target) => {
-                        let is_unit = begin_unit_on(held);
-                        apply_deferred(held, [at, target], &write);
-                        if is_unit {
-                            end_unit_on(&self.cx, held);
-                        }
-                        self.clients.outbox.collect_pushes(
-                            &self.cx,
-                            held[target],
-                            write.caller.client,
-                        );
-                    }
-                    None => held[at].blocked.deferred.push(write),
-                }
-            }
         }
     }
 
@@ -312,5 +287,30 @@ fn holds(shard: &Shard, db: usize, key: &Key<'_>) -> Holds {
             Some(awaits) => Holds::Served(awaits),
             None => Holds::Other,
         },
+    }
+}
+
+impl Clients {
+    /// Applies the deferred writes to linked keys whose shards are held now.
+    fn apply_deferred_writes(&mut self, cx: &mut Context, held: &mut [&mut Shard]) {
+        for at in 0..held.len() {
+            for write in std::mem::take(&mut held[at].blocked.deferred) {
+                match held
+                    .iter()
+                    .position(|it| it.index == usize::from(write.needs))
+                {
+                    Some(target) => {
+                        let is_unit = begin_unit_on(held);
+                        apply_deferred(held, [at, target], &write);
+                        if is_unit {
+                            end_unit_on(cx, held);
+                        }
+                        self.outbox
+                            .collect_pushes(cx, held[target], write.caller.client);
+                    }
+                    None => held[at].blocked.deferred.push(write),
+                }
+            }
+        }
     }
 }

@@ -57,12 +57,7 @@ use crate::base::budget::OverBudget;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ErrorReply(Cow<'static, [u8]>);
 
-impl ErrorReply {
-    /// Never sent: the handler asks for a worker thread to write its reply.
-    pub const LONG_READ: Self = Self(Cow::Borrowed(b"ERR long read"));
-    /// Never sent: the handler asks for a worker thread to compute what it stores.
-    pub const LONG_WRITE: Self = Self(Cow::Borrowed(b"ERR long write"));
-}
+impl ErrorReply {}
 
 impl From<OverBudget> for ErrorReply {
     fn from(_: OverBudget) -> Self {

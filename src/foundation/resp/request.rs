@@ -110,7 +110,7 @@ pub struct Caller {
     pub has_write_only_keys: bool,
     /// Long strings can be lent to its reply (`Shard::shared_strings`).
     pub borrows: bool,
-    /// The request can wait for a worker thread (`shard/offload.rs`, `Shard::unfinished_reply`).
+    /// The request can wait for a worker thread (`shard/job.rs`).
     pub waits: bool,
 }
 

@@ -11,7 +11,7 @@
 //! - `clock`: LRU or LFU clock, as the keyspace wants it. `flags`: has an expiry, string made by an edit ("raw"),
 //!   its [`Age`], and in its upper half the stamp of a walk.
 //! - `kind`: what `value` is: an `i64`, `inline` bytes, a pointer to a [`Text`] (long strings), or a `V` followed by
-//!   `inline` bytes of room. `entry/cold.rs` has two more kinds.
+//!   `inline` bytes of room. `entry/shared.rs` and `entry/cold.rs` have more kinds.
 //! - `klen` is 255 when the length needs the long field.
 //!
 //! **Embedding.** If a `V` is one short run of bytes (a small listpack or intset), that run lies in the room behind it, so a
@@ -28,6 +28,7 @@
 #![allow(unsafe_code)]
 
 mod cold;
+mod shared;
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
@@ -42,6 +43,7 @@ use super::table::{Element, prefetch};
 use super::thin::Packed;
 
 pub use cold::{Age, ColdStore, Loaded, STUB_MAX};
+pub use shared::{Reader, Shared};
 
 /// Strings up to this many bytes lie beside their key; longer ones in an allocation of their own.
 pub const INLINE_MAX: usize = 512;
@@ -76,19 +78,22 @@ const KIND_INLINE: u8 = 1;
 const KIND_LONG: u8 = 2;
 const KIND_VALUE: u8 = 3;
 const KIND_EMBEDDED: u8 = 4;
-const KIND_COLD: u8 = 5;
-const KIND_CACHED: u8 = 6;
+const KIND_SHARED: u8 = 5;
+const KIND_COLD: u8 = 6;
+const KIND_CACHED: u8 = 7;
 
 /// What a key of a type other than string holds. It must need no alignment.
-pub trait Held: Packed + Sized {
+pub trait Held: Packed + Sized + Send + Sync {
     /// Where cold values are.
     type Store: ColdStore<Self>;
 
     /// The address that a command reads after the entry, for prefetching.
     fn heap_address(&self) -> usize;
 
-    /// Called before an entry hands out the value for writing, moves it out or frees it.
-    fn before_change(&self) {}
+    /// Whether another thread is editing the value (`deferred.rs`).
+    fn is_busy(&self) -> bool {
+        false
+    }
 }
 
 /// Bytes that are embedded behind a value; 0 if it keeps its own memory.
@@ -104,8 +109,8 @@ pub struct Entry<V: Held> {
     holds: PhantomData<V>,
 }
 
-// SAFETY: an entry owns everything it points to, so it may move to another thread whenever its value may.
-unsafe impl<V: Held + Send> Send for Entry<V> {}
+// SAFETY: an entry owns what it points to, or shares it through an `Arc`, and `Held` requires `Send` and `Sync`.
+unsafe impl<V: Held> Send for Entry<V> {}
 
 /// What a key holds.
 #[derive(Debug, PartialEq, Eq)]
@@ -240,6 +245,7 @@ impl<V: Held> Entry<V> {
                 )),
                 KIND_LONG => Payload::Bytes(&*self.take::<*const Vec<u8>>(offset)), // as `Arc::into_raw` gave it
                 KIND_VALUE | KIND_EMBEDDED => Payload::Boxed(&*self.value_at(offset)),
+                KIND_SHARED => Payload::Boxed(&(*self.take::<*const Shared<V>>(offset)).value),
                 _ => self.load().payload(),
             }
         }
@@ -261,7 +267,9 @@ impl<V: Held> Entry<V> {
             return None;
         }
         self.make_resident();
-        self.before_change();
+        if self.kind() == KIND_SHARED {
+            self.unshare();
+        }
         // SAFETY: the kind says that a `V` lies here; `&mut self` makes the access exclusive. It owns its memory when it is
         // handed out.
         unsafe {
@@ -271,15 +279,6 @@ impl<V: Held> Entry<V> {
                 self.put(4, KIND_VALUE);
             }
             Some(value)
-        }
-    }
-
-    #[inline]
-    fn before_change(&self) {
-        if self.kind() == KIND_VALUE
-            && let Some(value) = self.boxed()
-        {
-            value.before_change();
         }
     }
 
@@ -377,7 +376,7 @@ impl<V: Held> Entry<V> {
     /// Whether the value has memory of its own: a long string, or another type that is not embedded.
     #[inline]
     pub fn lies_apart(&self) -> bool {
-        matches!(self.kind(), KIND_LONG | KIND_VALUE)
+        matches!(self.kind(), KIND_LONG | KIND_VALUE | KIND_SHARED)
     }
 
     /// Whether the entry holds a string.
@@ -664,7 +663,6 @@ impl<V: Held> Entry<V> {
     /// Takes the value out and leaves a string of the same size, so that dropping the entry frees the value no second time.
     fn take_value(&mut self) -> Taken<V> {
         self.make_resident();
-        self.before_change();
         let offset = self.value_offset();
         // SAFETY: the kind says what lies at the offset; what is owned there is turned into a harmless integer or zero bytes
         // of the same size.
@@ -827,10 +825,10 @@ const fn prefix(key_len: usize, expires: bool) -> usize {
 
 impl<V: Held> Drop for Entry<V> {
     fn drop(&mut self) {
-        self.before_change();
         let size = self.size();
         match self.kind() {
             KIND_LONG => drop(self.take_text()),
+            KIND_SHARED => drop(self.take_shared()),
             // SAFETY: the kind says that a `V` lies here that owns its memory. An embedded one owns nothing.
             KIND_VALUE => unsafe { self.value_at(self.value_offset()).drop_in_place() },
             // SAFETY: it is deallocated below.

@@ -35,11 +35,12 @@ const SHARED: u32 = 1 << 31;
 pub const MEMBER_BYTES_MAX: usize = (SHARED - 1) as usize;
 
 // SAFETY: the bytes never change after `new`; score and tag are atomics (plain loads and stores on x86-64 and arm64).
-// With the shared bit clear there is one handle, and the type is not Sync, so one thread at a time can share or
-// drop it. With the bit set, nobody can share again, and two drops at once may both find it set: then both clear it
-// and the memory leaks, which is safe. Otherwise the release store of the one happens before the acquire load of
-// the other, which frees. Sharing does not happen across threads in any case: a sorted set moves whole.
+// Only one of several threads that share a handle at once finds the shared bit clear. With the bit set, two drops at once may
+// both find it set: then both clear it and the memory leaks, which is safe. Otherwise the release store of the one happens
+// before the acquire load of the other, which frees.
 unsafe impl Send for Member {}
+// SAFETY: as for `Send`.
+unsafe impl Sync for Member {}
 
 impl Member {
     /// Makes a member with one handle. The score must not be NaN, and the bytes at most [`MEMBER_BYTES_MAX`].
@@ -79,9 +80,8 @@ impl Member {
 
     /// Makes the second handle. A member that has two already is an error of the caller.
     pub(super) fn share(&self) -> Member {
-        let tag = self.tag_cell().load(Ordering::Relaxed);
+        let tag = self.tag_cell().fetch_or(SHARED, Ordering::AcqRel);
         assert!(tag & SHARED == 0, "a member has at most two handles");
-        self.tag_cell().store(tag | SHARED, Ordering::Relaxed);
         Member { blob: self.blob }
     }
 

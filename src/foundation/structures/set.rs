@@ -18,15 +18,14 @@
 mod memory;
 
 use std::fmt;
-use std::ops::Range;
 
 use super::blob::Blob;
-use super::deferred::{DeferredBox, Removal, Size};
 use super::draw::{below, choose, distinct};
 use super::intset::{self, Intset};
 use super::listpack::{self, Item, Listpack, Needle, TextBuffer};
 use super::members::Members;
 use super::table;
+use super::unaligned::UnalignedBox;
 use crate::base::hash::hash;
 
 /// Where a small set stops being one: `set-max-intset-entries`, `set-max-listpack-entries` and
@@ -60,7 +59,7 @@ pub enum Set {
     /// Few short members in the order of their arrival.
     Listpack(Listpack),
     /// Anything.
-    Table(DeferredBox<Members>),
+    Table(UnalignedBox<Members>),
 }
 
 impl Default for Set {
@@ -158,7 +157,7 @@ impl Set {
         match self {
             Set::Intset(intset) => intset.len(),
             Set::Listpack(pack) => pack.len(),
-            Set::Table(table) => table.peek().map_or_else(|it| it.elements, |it| it.len()),
+            Set::Table(table) => table.len(),
         }
     }
 
@@ -275,33 +274,6 @@ impl Set {
         }
     }
 
-    /// Removes the distinct members at these `spans` of `names`, and leaves the work to the returned job. A small form and a
-    /// set with a walk need no job.
-    pub fn remove_deferred(&mut self, names: Vec<u8>, spans: Vec<Range<usize>>) -> Option<Removal> {
-        const SAMPLES: usize = 16;
-        let (elements, bytes) = (self.len(), self.allocated(SAMPLES));
-        match self {
-            Set::Table(table) if !table.is_walking() => {
-                let size = Size { elements, bytes }.without(spans.len());
-                let job = table.defer(size, move |table| {
-                    spans
-                        .into_iter()
-                        .for_each(|it| _ = table.remove(&names[it]));
-                    assert_eq!(table.len(), size.elements, "each name was a member");
-                });
-                Some(Removal {
-                    job,
-                    bytes_before: bytes,
-                    bytes_after: size.bytes,
-                })
-            }
-            _ => {
-                spans.into_iter().for_each(|it| _ = self.remove(&names[it]));
-                None
-            }
-        }
-    }
-
     /// All members: an intset's in ascending order, a listpack's as they came, a table's in no order.
     ///
     /// The items of a table are `Item::Bytes` even where the text is an integer, so items of different sets are to be
@@ -407,7 +379,7 @@ impl Set {
     /// Whether a walk against a cut is under way (`members.rs`). A small form has none: it is given at once.
     #[inline]
     pub fn is_walking(&self) -> bool {
-        matches!(self, Set::Table(table) if table.peek().is_ok_and(Members::is_walking))
+        matches!(self, Set::Table(table) if table.is_walking())
     }
 
     /// Frees up to `budget` members; true when nothing is left that would take long to drop. The members of a small form
@@ -424,10 +396,7 @@ impl Set {
         match self {
             Set::Intset(intset) => intset.allocated(),
             Set::Listpack(pack) => pack.allocated(),
-            Set::Table(table) => match table.peek() {
-                Ok(table) => table_allocated(table, samples) + DeferredBox::<Members>::OVERHEAD,
-                Err(size) => size.bytes,
-            },
+            Set::Table(table) => table_allocated(table, samples),
         }
     }
 

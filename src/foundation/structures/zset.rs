@@ -495,6 +495,11 @@ impl Zset {
         }
     }
 
+    /// Whether the job of [`Zset::remove_deferred`] is unfinished.
+    pub fn is_removing(&self) -> bool {
+        matches!(&self.form, Form::Tree(tree) if tree.peek().is_err())
+    }
+
     /// Removes a range of ranks, and leaves the work to the returned job. A packed set and one with a walk need no job.
     pub fn remove_deferred(&mut self, ranks: Range<usize>) -> Option<Removal> {
         let (elements, bytes) = (self.len(), self.allocated());

@@ -66,7 +66,7 @@ impl DigestState for TDigest {
     }
 }
 
-impl<S: State> ValueType for Sketch<S>
+impl<S: State + Sync> ValueType for Sketch<S>
 where
     Sketch<S>: Downcast + Codec + DigestState,
 {

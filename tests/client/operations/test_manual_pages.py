@@ -108,5 +108,5 @@ def test_every_page_is_in_its_index(index, pattern):
 def test_the_generated_references_are_current(scratch):
     environment = dict(os.environ, SLOTWISE=support.default_slotwise(), SLOTWISE_OPTIONS="")
     subprocess.run([sys.executable, ROOT / "tools/reference.py", "--out", scratch], env=environment, check=True)
-    for name in ("commands.md", "directives.md", "metrics.md", "slotwise-dump.md"):
+    for name in ("commands.md", "directives.md", "execution.md", "metrics.md", "slotwise-dump.md"):
         assert (ROOT / "docs/reference" / name).read_text().splitlines() == (scratch / name).read_text().splitlines(), "run tools/reference.py"

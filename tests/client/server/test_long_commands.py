@@ -181,23 +181,6 @@ def test_long_removals_of_pending_entries_are_the_same_as_inline_and_reach_redis
         assert client.must("WAIT", 1, 0) == 1 and state(copy) == expected[1]
 
 
-def test_a_long_delivery_blocks_if_a_script_has_taken_its_entries(filled):
-    take = "local pending = redis.call('xpending', 'out', 'g')[1] redis.call('xgroup', 'setid', 'out', 'g', '$') return pending"
-    with filled.client() as client, filled.client() as reader:
-        def is_overtaken():
-            client.pipeline([("COPY", "x", "out", "REPLACE"), ("XGROUP", "CREATE", "out", "g", 0), ("DEL", "n")])
-            begin(filled, reader, tuple("XREADGROUP GROUP g c BLOCK 0 STREAMS out >".split()), ("INCR", "n"))
-            delivered = client.must("EVAL", take, 0)
-            if not delivered:
-                wait_until(lambda: field(filled, "blocked_clients") == 1, 10, "the reader to block")
-                assert client.must("EXISTS", "n") == 0
-                client.must("XADD", "out", "*", "f", "new")
-            assert len(reader.read()[0].value()[0][1]) == (delivered or 1) and reader.read()[0].value() == 1
-            return not delivered
-
-        wait_until(is_overtaken, 60, "a script during the delivery")
-
-
 def test_a_blocked_reader_gets_a_long_reply(filled):
     with filled.client() as client, filled.client() as reader:
         reader.send("XREAD", "BLOCK", 0, "STREAMS", "out", 0)
@@ -257,15 +240,16 @@ def test_long_commands_stay_atomic_while_their_keys_are_written(filled):
         assert [reader.result() for reader in readers] == [{SIZE + 1}] * 2
 
 
-def test_other_keys_are_served_during_a_long_command(filled):
+@pytest.mark.parametrize("neighbors", ["", "abcd"], ids=["one-slot", "pipeline-across-shards"])
+def test_other_keys_are_served_during_a_long_command(filled, neighbors):
     """The counter could not rise between the two increments if the command held its shard."""
     with filled.client() as slow, filled.client() as other, ThreadPoolExecutor() as pool:
         def increments_during_union():
-            slow.send_raw(encode("INCR", "{y}n") + encode(*SLOW_WRITE) + encode("INCR", "{y}n"))
-            replies = pool.submit(lambda: [slow.read()[0].value() for _ in range(3)])
+            slow.send_raw(encode("INCR", "{y}n") + encode(*SLOW_WRITE) + encode("INCR", "{y}n") + b"".join(encode("TYPE", it) for it in neighbors))
+            replies = pool.submit(lambda: [slow.read()[0].value() for _ in range(3 + len(neighbors))])
             while not replies.done():
                 other.must("INCR", "{y}n")
-            before, size, after = replies.result()
+            before, size, after, *_ = replies.result()
             assert size == SIZE
             return after - before - 1
 

@@ -1,4 +1,4 @@
-"""A long SORT with key patterns looks its keys up between other requests, and is still atomic."""
+"""A long SORT with key patterns is atomic, and starves no writer."""
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -36,17 +36,7 @@ def test_replies_and_hits_equal_those_of_redis(servers, server, client):
     assert b"cmdstat_sort_ro:calls=2," in client.must("INFO", "commandstats")
 
 
-def test_other_keys_are_served_meanwhile(server, client):
-    def increments_during_sort():
-        before, _, after = client.pipeline([("INCR", "{ids}n"), (*WEIGHTS, "GET", "weight:*"), ("INCR", "{ids}n")])
-        return after - before - 1
-
-    with server.client() as other, repeating(lambda *_: other.must("INCR", "{ids}n")):
-        wait_until(lambda: increments_during_sort() > 3, 60, "requests during the command")
-
-
 def test_it_reads_one_instant_while_its_keys_change(server, client):
-    """MSET waits for the command. The others cannot."""
     changes = [
         lambda n: [("MSET", FIRST, n, LAST, n)],
         lambda n: [("EVAL", "redis.call('mset', unpack(ARGV))", 0, FIRST, n, LAST, n)],

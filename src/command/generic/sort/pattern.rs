@@ -1,20 +1,16 @@
 //! The patterns of SORT's BY and GET, and the lookups of the keys that they name.
 
-use std::sync::Arc;
-
 use smallvec::SmallVec;
 
 use crate::base::slot::{Slot, hash_tag, key_slot};
 use crate::command::string::with_bytes;
 use crate::keyspace::cold::ColdEntry;
-use crate::keyspace::pattern_watch::PatternWatch;
 use crate::keyspace::{Downcast, Keyspace};
 use crate::resp::ErrorReply;
-use crate::resp::request::{Args, Key};
-use crate::shard::{Shards, offload};
+use crate::resp::request::{Args, Caller, Key};
+use crate::shard::Shards;
 use crate::structures::hash::Hash;
 use crate::structures::listpack::TextBuffer;
-use crate::structures::times::NEVER;
 
 /// The number of keys that are prefetched together.
 const PREFETCHED: usize = 16;
@@ -102,111 +98,73 @@ impl<'a> Pattern<'a> {
 }
 
 /// The lookups of one SORT.
-#[derive(Default)]
-pub(super) struct Lookups {
+pub(super) struct Lookups<'a, 's> {
+    /// All shards, if a pattern names keys.
+    shards: Option<&'a mut Shards<'s>>,
+    caller: Caller,
     name: Vec<u8>,
-    /// The work of the current step, in elements, if that is limited.
-    work: Option<usize>,
-    /// When the first of the keys and fields that were read expires. `None` before the first lookup.
-    valid_until: Option<i64>,
-    /// A value that could not be read fails the command.
-    pub error: Option<ErrorReply>,
 }
 
-impl Lookups {
-    pub fn begin_step(&mut self, is_limited: bool) {
-        self.work = is_limited.then_some(0);
-    }
-
-    #[inline]
-    pub fn is_step_over(&self) -> bool {
-        self.work.is_some_and(|it| it > 0 && offload::is_long(it))
-    }
-
-    /// Whether the lookups of earlier steps would find the same now. It also watches for changes from here on.
-    pub fn are_current(
-        &self,
-        shards: &mut Shards<'_>,
-        db: usize,
-        watch: &Arc<PatternWatch>,
-    ) -> bool {
-        let mut has_changed = watch.take_change();
-        for shard in shards.iter_mut() {
-            has_changed |= shard.keyspace.watch_patterns(db, watch);
+impl<'l, 's> Lookups<'l, 's> {
+    pub fn new(shards: Option<&'l mut Shards<'s>>, args: &Args<'_>) -> Self {
+        Lookups {
+            shards,
+            caller: args.caller,
+            name: Vec::new(),
         }
-        self.valid_until
-            .is_none_or(|it| !has_changed && shards.any().now < it)
     }
 
     /// Prefetches the keys of the first of these patterns and elements.
-    pub fn prefetch<'a>(
-        &mut self,
-        shards: &Shards<'_>,
-        args: &Args<'_>,
-        next: impl Iterator<Item = (Pattern<'a>, &'a [u8])>,
-    ) {
+    pub fn prefetch<'a>(&mut self, next: impl Iterator<Item = (Pattern<'a>, &'a [u8])>) {
+        let Some(shards) = &self.shards else {
+            return;
+        };
         let hints = next.take(PREFETCHED).filter_map(|(pattern, element)| {
             let key = pattern.key(element, &mut self.name)?;
             let keyspace = &shards.at(&key).keyspace;
-            Some((keyspace, keyspace.hint(args.caller.db, key.slot, key.hash)))
+            Some((keyspace, keyspace.hint(self.caller.db, key.slot, key.hash)))
         });
         Keyspace::prefetch(hints.collect::<SmallVec<[_; PREFETCHED]>>().into_iter());
     }
 
     /// Calls `use_value` with what a pattern finds for an element.
     #[inline]
-    pub fn get<R>(
+    pub fn get(
         &mut self,
-        shards: &mut Shards<'_>,
-        args: &Args<'_>,
         (pattern, element): (Pattern<'_>, &[u8]),
-        use_value: impl FnOnce(Option<&[u8]>) -> R,
-    ) -> R {
-        let use_value = |value: Option<&[u8]>| {
-            if let Some(work) = &mut self.work {
-                *work +=
-                    1 + (element.len() + value.map_or(0, <[u8]>::len)) / offload::BYTES_PER_ELEMENT;
-            }
-            use_value(value)
-        };
+        use_value: impl FnOnce(Option<&[u8]>) -> Result<(), ErrorReply>,
+    ) -> Result<(), ErrorReply> {
         let (Pattern::Key { field, .. }, Some(key)) =
             (pattern, pattern.key(element, &mut self.name))
         else {
             return use_value(matches!(pattern, Pattern::Element).then_some(element));
         };
-        let (shard, valid_until) = (shards.of(&key), self.valid_until.get_or_insert(NEVER));
+        let shard = self
+            .shards
+            .as_mut()
+            .expect("a SORT with key patterns has all shards")
+            .of(&key);
         let now = shard.fields_now();
-        let Some(entry) = shard.read(&args.caller, &key) else {
+        let Some(entry) = shard.read(&self.caller, &key) else {
             return use_value(None);
         };
-        *valid_until = entry.expire_at().unwrap_or(NEVER).min(*valid_until);
-        let Ok(copy) = entry.loaded_copy().map_err(|it| self.error = Some(it)) else {
-            return use_value(None);
-        };
+        let copy = entry.loaded_copy()?;
         let entry = copy.as_ref().unwrap_or(entry);
         let Some(field) = field else {
             if !entry.is_string() {
                 return use_value(None);
             }
-            return with_bytes(Some(entry), |bytes| use_value(Some(bytes)))
-                .unwrap_or_else(|_| unreachable!("a string has bytes"));
+            return with_bytes(Some(entry), |bytes| use_value(Some(bytes)))?;
         };
         let Some(hash) = entry.boxed().and_then(Hash::of) else {
             return use_value(None);
         };
         let Some(value) = hash.get(field, now) else {
             if hash.earliest() <= now {
-                shard.expire_read_fields(args.db(), &key, std::iter::once(field));
+                shard.expire_read_fields(self.caller.db as usize, &key, std::iter::once(field));
             }
             return use_value(None);
         };
-        if hash.earliest() < *valid_until {
-            *valid_until = hash
-                .time(field)
-                .flatten()
-                .unwrap_or(NEVER)
-                .min(*valid_until);
-        }
         use_value(Some(value.text(&mut TextBuffer::new())))
     }
 }

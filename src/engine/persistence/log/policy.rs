@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::reserve_thread;
 use crate::config::AppendFsync;
+use crate::net::Hold;
 use crate::persistence::aof::log::LogPosition;
 use crate::persistence::aof::manifest::Durability;
 
@@ -34,7 +35,7 @@ impl Aof {
         cx.round.begin_gating();
         cx.round.all_gated();
         for connection in connections.iter_mut() {
-            connection.output.begin_gate();
+            connection.output.hold_new(Hold::Disk);
         }
     }
 

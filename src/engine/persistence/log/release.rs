@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::base::clock::ticks;
 use crate::mesh::message::CoreMessage;
 use crate::mesh::{Fragment, Place};
-use crate::net::{Connection, Held as Waits};
+use crate::net::{Connection, Held as Waits, Hold};
 use crate::persistence::aof::log::{LogPosition, last_of_each_file};
 use crate::transaction::{Outcome, Transaction};
 
@@ -194,7 +194,7 @@ impl Aof {
             // Output of a connection that has a closed gate waits for that gate, even if this turn's does not depend on the
             // disk.
             if (is_free || is_unaffected) && connection.gates == 0 {
-                connection.output.clear_to(blocks);
+                connection.output.pass(Hold::Disk, blocks);
             }
         });
         if is_free {
@@ -336,7 +336,7 @@ impl Aof {
         };
         connection.gates -= 1;
         if let Some(blocks) = may_leave {
-            connection.output.clear_to(blocks);
+            connection.output.pass(Hold::Disk, blocks);
             if blocks >= connection.held_to {
                 connection.held.remove(Waits::DISK);
                 connection.timing.disk += connection.timing.end_wait(ticks());

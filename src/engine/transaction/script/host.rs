@@ -14,6 +14,7 @@ use crate::command::table::Registered;
 use crate::command::trace;
 use crate::config::CompatVersion;
 use crate::effect::Audience;
+use crate::engine::transaction::postpone::set_slow_script;
 use crate::resp::request::{Args, Caller, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
 use crate::script::{Host, Pulse, Running};
@@ -72,6 +73,8 @@ pub(super) struct ScriptHost<'a> {
     /// Clock ticks at which the script exceeds its time limit, and from then on, at which the core next answers its clients.
     pub(super) turn_at: u64,
     pub(super) is_busy: bool,
+    /// Clock ticks from which it counts as slow; `None` once it does.
+    pub(super) slow_at: Option<u64>,
     /// The script's name, and the request that began it.
     pub(super) name: &'a str,
     pub(super) source: Source,
@@ -353,6 +356,9 @@ impl Host for ScriptHost<'_> {
         #[cfg(test)]
         crate::base::sim_scheduler::compute(1_000_000);
         let now = ticks();
+        if self.slow_at.take_if(|at| now >= *at).is_some() {
+            set_slow_script(&mut self.core.cx, self.held, true);
+        }
         if now < self.turn_at {
             return Pulse::Continue;
         }

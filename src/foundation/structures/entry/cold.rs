@@ -36,6 +36,8 @@ pub enum Loaded<V> {
     String(Vec<u8>),
     /// Any other type.
     Value(V),
+    /// Any other type, if other threads have read it.
+    Shared(Arc<super::Shared<V>>),
 }
 
 impl<V> Loaded<V> {
@@ -45,6 +47,7 @@ impl<V> Loaded<V> {
         match self {
             Loaded::String(bytes) => Payload::Bytes(bytes),
             Loaded::Value(value) => Payload::Boxed(value),
+            Loaded::Shared(shared) => Payload::Boxed(&shared.value),
         }
     }
 }
@@ -203,6 +206,7 @@ impl<V: Held> Entry<V> {
         relocator.boxed(&mut cached);
         match &mut cached.value {
             Loaded::String(bytes) => relocator.vec(bytes),
+            Loaded::Shared(_) => {}
             Loaded::Value(value) => value
                 .run_mut()
                 .into_iter()
@@ -214,9 +218,7 @@ impl<V: Held> Entry<V> {
 
     /// Removes the cached copy.
     pub fn take_cached(&mut self) -> Option<Loaded<V>> {
-        if let Loaded::Value(value) = self.cached_value()? {
-            value.before_change();
-        }
+        self.cached()?;
         // SAFETY: the pointer came from `Box::into_raw`, and is replaced here. `&mut self` excludes references to the copy.
         unsafe {
             let Cached { store, value, .. } =
@@ -251,6 +253,7 @@ impl<V: Held> Entry<V> {
             }
             Loaded::String(bytes) => self.with_value(NewValue::Long(Arc::new(bytes))),
             Loaded::Value(value) => self.with_value(NewValue::Boxed(Box::new(value))),
+            Loaded::Shared(shared) => self.with_shared(shared),
         }
     }
 
@@ -276,7 +279,7 @@ impl<V: Held> Entry<V> {
     pub fn cached_bytes(&self) -> usize {
         self.cached().map_or(0, |cached| match &cached.value {
             Loaded::String(bytes) => size_of_val(cached) + super::class_size(bytes.len()),
-            Loaded::Value(_) => size_of_val(cached),
+            Loaded::Value(_) | Loaded::Shared(_) => size_of_val(cached),
         })
     }
 

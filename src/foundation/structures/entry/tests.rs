@@ -3,6 +3,7 @@
 use super::*;
 use crate::base::random::Random;
 use crate::structures::listpack::Listpack;
+use crate::structures::unaligned::UnalignedBox;
 
 type Tested = Entry<Listpack>;
 
@@ -187,4 +188,80 @@ fn any_sequence_of_changes_reads_back_as_the_model_says() {
             }
         }
     }
+}
+
+/// A value that is never embedded, so that it is shared and not copied.
+struct Large(UnalignedBox<Vec<u8>>);
+
+impl Packed for Large {}
+
+impl Held for Large {
+    type Store = LargeStore;
+
+    fn heap_address(&self) -> usize {
+        self.0.address()
+    }
+}
+
+struct LargeStore;
+
+impl ColdStore<Large> for LargeStore {
+    fn is_string(_: &[u8]) -> bool {
+        false
+    }
+
+    fn load(&self, stub: &[u8]) -> Loaded<Large> {
+        Loaded::Value(Large(stub.to_vec().into()))
+    }
+
+    fn count(&self, _: &[u8], _: i64, _: i64) {}
+}
+
+#[test]
+fn threads_read_the_value_that_was_shared_while_its_entry_changes_turns_cold_and_goes() {
+    let new = |bytes: &[u8]| {
+        Entry::new(
+            b"key",
+            NewValue::Boxed(Box::new(Large(bytes.to_vec().into()))),
+            0,
+            None,
+        )
+    };
+    let (mut random, mut model) = (Random::new(5), vec![0; 100]);
+    let mut entry = new(&model);
+    std::thread::scope(|scope| {
+        for _ in 0..if cfg!(miri) { 100 } else { 3000 } {
+            let reader = Arc::<Reader>::default();
+            let (shared, expected) = (
+                entry.share(&reader, |_| unreachable!("it is large")),
+                model.clone(),
+            );
+            let version = entry.shared_version();
+            assert!(entry.is_in_use() && version.is_some());
+            reader.assign(move || assert_eq!(*shared.boxed().unwrap().0, expected));
+            scope.spawn(move || reader.finish());
+            match random.below(9) {
+                0 => {
+                    model.push(1);
+                    entry.boxed_mut().unwrap().0.push(1);
+                    assert_eq!(entry.shared_version(), None);
+                }
+                1 if !entry.is_cold() => {
+                    entry.boxed_to_maintain().unwrap().0.shrink_to_fit();
+                    assert_eq!(
+                        (entry.shared_version(), entry.is_in_use()),
+                        (version, false)
+                    );
+                }
+                2 => entry.make_cold(Arc::new(LargeStore), &model),
+                3 => drop(entry.take_cached()),
+                4 => entry.make_resident(),
+                5 => entry.set_expire_at(entry.expire_at().xor(Some(1))),
+                6 => entry = entry.renamed(b"another key"),
+                7 => drop(std::mem::replace(&mut entry, new(&model)).take_unused()),
+                _ => entry = new(&model),
+            }
+            assert_eq!(*entry.boxed().unwrap().0, model);
+        }
+    });
 }

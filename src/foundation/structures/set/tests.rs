@@ -229,7 +229,7 @@ fn a_table_is_drained_in_steps_and_stays_a_set_in_between() {
         set.check();
     }
     assert!((9..=10).contains(&steps), "{steps} steps");
-    let header = size_of::<Members>() + DeferredBox::<Members>::OVERHEAD;
+    let header = size_of::<Members>();
     assert_eq!((set.len(), set.allocated(0)), (0, header));
     assert!(filled(&["1", "2"], LIMITS).drain_some(1));
 }

@@ -5,8 +5,8 @@
 //! next write adopts them and propagates that step, so every copy compresses at the same points. Its formulas follow
 //! t-digest-c (MIT; see deploy/licenses/t-digest-c.txt).
 
-use std::cell::OnceCell;
 use std::f64::consts::PI;
+use std::sync::OnceLock;
 
 use super::array::TooLarge;
 use super::container::{Sketch, State};
@@ -44,7 +44,7 @@ pub struct TDigestState {
     weight: u64,
     compressions: u64,
     /// The result of compressing a buffer that is not empty, once it has been read.
-    cache: OnceCell<Vec<Centroid>>,
+    cache: OnceLock<Vec<Centroid>>,
     /// Nothing was added since it was decoded. Encoding has compressed it, but a replica may still have the buffer.
     is_decoded: bool,
     /// The last write came from a primary or a log, which decides when the buffer is compressed.
@@ -179,7 +179,7 @@ impl TDigestState {
             merged_weight: 0,
             weight: 0,
             compressions: 0,
-            cache: OnceCell::new(),
+            cache: OnceLock::new(),
             is_decoded: false,
             is_replayed: false,
         }

@@ -448,15 +448,6 @@ impl Group {
         found
     }
 
-    /// An upper bound on the number of entries that [`Group::delivered_until`] reads. It does not count beyond `most`.
-    pub fn count_delivered_until(&self, until: i64, most: usize) -> usize {
-        self.by_delivery
-            .as_ref()
-            .map_or(self.pending.len(), |order| {
-                order.range(..=(until, StreamId::MAX)).take(most).count()
-            })
-    }
-
     /// Keeps the order of deliveries when an entry is delivered, or pending no more.
     #[inline]
     fn delivered(&mut self, id: StreamId, before: Option<i64>, now: Option<i64>) {
