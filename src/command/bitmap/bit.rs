@@ -156,6 +156,7 @@ fn setbit(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled 
         args,
         reply,
         (at + 1, None),
+        0,
         move |shard, args, reply, edited| {
             let key = args.key(1);
             let (bytes, grown) = room_for(shard, args, &key, at..at + 1, edited)?;

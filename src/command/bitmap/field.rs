@@ -241,6 +241,7 @@ fn bitfield(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handle
                 args,
                 reply,
                 (bytes, None),
+                0,
                 move |shard, args, reply, edited| {
                     write(shard, args, &operations, bytes, edited, reply)
                 },

@@ -22,18 +22,20 @@ pub enum Edited {
 }
 
 /// Has a worker pad the string of the request's key to `offset` and put argument `part` there, if that copies much. `finish` runs afterwards.
+/// `known_len` is the string's length, or 0 if the caller has not looked it up.
 #[inline]
 pub fn edit_long(
     shard: &mut Shard,
     args: &Args<'_>,
     reply: &mut Reply<'_>,
     (offset, part): (usize, Option<usize>),
+    known_len: usize,
     finish: impl FnOnce(&mut Shard, &Args<'_>, &mut Reply<'_>, Edited) -> Result<(), ErrorReply>
     + Send
     + 'static,
 ) -> Handled {
     let end = offset + part.map_or(0, |at| args.get(at).len());
-    let is_candidate = args.caller.waits && (end > INLINE_BYTES_MAX || part.is_some());
+    let is_candidate = args.caller.waits && end.max(known_len) > INLINE_BYTES_MAX;
     let Some(old_len) = is_candidate
         .then(|| length_if_long(shard, args, offset, end))
         .flatten()

@@ -150,6 +150,7 @@ fn append(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled 
         args,
         reply,
         (old.unwrap_or(0), Some(2)),
+        old.unwrap_or(0),
         move |shard, args, reply, edited| {
             let (key, more) = (args.key(1), args.get(2));
             if old.is_none() {
@@ -185,6 +186,7 @@ fn setrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handle
         args,
         reply,
         (offset, Some(3)),
+        old.unwrap_or(0),
         move |shard, args, reply, edited| {
             let (key, part) = (args.key(1), args.get(3));
             let end = offset + part.len();
