@@ -16,6 +16,14 @@ def test_a_stored_format_changes_only_with_the_version():
     assert f"\n## {pinned['version']}\n" in (ROOT / "docs/reference/changelog.md").read_text()
 
 
+def test_every_format_of_0_3_0_is_unchanged():
+    """While this holds, the tests that reload today's files also cover those of 0.3.0."""
+    released = json.loads(stored_formats.PINNED.with_name("formats-0.3.0.json").read_text())["formats"]
+    current = json.loads(stored_formats.PINNED.read_text())["formats"]
+    changed = [name for name, old in released.items() if not (set(old) <= set(current[name]) if isinstance(old, list) else old == current[name])]
+    assert changed == [], "replace this test by one that loads files written by 0.3.0"
+
+
 @pytest.mark.parametrize("name", ["snapshot", "log", "base", "lossless"])
 def test_every_type_in_the_files_of_the_last_0_2_build_still_loads(servers, client, scratch, name):
     """A server with two shards wrote the samples that do not expire, an index with one document, and a function."""
