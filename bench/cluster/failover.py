@@ -1,14 +1,10 @@
 """How long a failover takes, and what watching costs: Slotwise's Sentinels beside Redis's, in turn in one run.
 
     bench/run.py failover [--rounds 10] [--primaries 100] [--slotwise PATH] [--redis PATH]
-    bench/run.py failover --cluster [--rounds 10]
 
 Three Sentinels watch a primary and two replicas with down-after-milliseconds 1000. Each round writes with WAIT 2, kills the
 primary (SIGKILL), and takes the time until another server accepts a write; every acknowledged key must be there. Then one
 Sentinel watches many primaries for a while, and its processor time and memory are read from /proc.
-
-With --cluster, a primary of a six-node cluster is killed or paused instead, at a node timeout of 2 s: Slotwise with and without lossless
-mode, Redis 8 and Valkey. The time runs until its replica accepts a write. No write is in flight, so this does not measure loss.
 """
 
 import argparse
@@ -77,38 +73,8 @@ def failovers(nodes: str, kind: str, rounds: int) -> list[float]:
     return seconds
 
 
-def cluster_failover(kind: str, options: tuple[str, ...], fault: signal.Signals, servers: programs.Servers = SERVERS) -> float:
-    """The seconds from the fault of a primary until its replica accepts a write."""
-    try:
-        nodes = [cluster_kit.Clusters(servers).node(kind, ("--cluster-node-timeout", "2000", *options)) for _ in range(6)]
-        lossless_kit.join(nodes, 3)
-        cluster_kit.ready(nodes, 3)
-        support.wait_until(lambda: all(map(cluster_kit.is_ok, nodes)), 20, "a cluster that works")
-        if options == lossless_kit.LOSSLESS:
-            lossless_kit.wait_until_in_sync(nodes)
-        key = cluster_kit.key_in(0)
-        with nodes[0].client() as primary, nodes[3].client() as replica:
-            assert primary.pipeline([("INCR", key), ("WAIT", 1, 0)]) == [1, 1]
-            began = time.monotonic()
-            nodes[0].process.send_signal(fault)
-            while isinstance(reply := replica.call("INCR", key), support.ErrorReply):
-                assert time.monotonic() - began < suite.FAILOVER_SECONDS_MAX, reply
-                time.sleep(0.002)
-            assert reply == 2, "an acknowledged write"
-            return time.monotonic() - began
-    finally:
-        stop_servers()
-
-
 def summary(seconds: list[float]) -> str:
     return f"failover in {statistics.median(seconds):.3f} s (median of {len(seconds)}, {min(seconds):.3f} to {max(seconds):.3f})"
-
-
-def compare_clusters(rounds: int) -> None:
-    servers = (("Slotwise, lossless", "s", lossless_kit.LOSSLESS), ("Slotwise", "s", ()), ("Redis", "r8", ()), ("Valkey", "v", ()))
-    for fault in (signal.SIGKILL, signal.SIGSTOP):
-        for name, kind, options in servers:
-            print(f"{name}, {fault.name}: {summary([cluster_failover(kind, options, fault) for _ in range(rounds)])}", flush=True)
 
 
 def watching(kind: str, primaries: int) -> tuple[float, float]:
@@ -135,7 +101,6 @@ def watching(kind: str, primaries: int) -> tuple[float, float]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--cluster", action="store_true")
     parser.add_argument("--rounds", type=int, default=10)
     parser.add_argument("--primaries", type=int, default=100)
     parser.add_argument("--nodes", default="r,r,r")
@@ -144,9 +109,6 @@ def main() -> int:
     options = parser.parse_args()
     for variable, program in (("SLOTWISE", options.slotwise), ("REDIS7", options.redis)):
         os.environ[variable] = os.path.abspath(shutil.which(program) or parser.error(f"{program} does not exist"))
-    if options.cluster:
-        compare_clusters(options.rounds)
-        return 0
     for kind, name in (("s", "Slotwise"), ("r", "Redis")):
         seconds = failovers(options.nodes, kind, options.rounds)
         share, megabytes = watching(kind, options.primaries)

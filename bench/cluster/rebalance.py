@@ -24,7 +24,7 @@ from rebalance_kit import slots_of, status
 from bench.cluster.migrate import Probers
 from bench.common.clusters import CLUSTER, SLOTS, Cluster, ask, node, tags
 from bench.common.measure import cpu_of
-from bench.common.rounds import VALUE, Started, preload
+from bench.report.persistence import VALUE, fill
 from bench.server.monitoring import state, steady_load
 
 CPUS = sorted(os.sched_getaffinity(0))
@@ -78,10 +78,10 @@ def cpu_ratio(measured: Cluster, other: Cluster, seconds: float) -> float:
 
 
 def measuring(options: argparse.Namespace) -> None:
-    with Started([new_cluster(options, 1), new_cluster(options, 1)]) as (cluster, other):
+    with new_cluster(options, 1) as cluster, new_cluster(options, 1) as other:
         keys = min(MEASURED_KEYS, options.keys)
-        preload(cluster, keys)
-        preload(other, keys)
+        fill(cluster.nodes[0], keys)
+        fill(other.nodes[0], keys)
         for command in ("GET", "SET"):
             load = ["-t", command, "-P", "16", "-d", str(len(VALUE)), "-r", str(keys)]
             with steady_load(cluster.nodes[0], {CPUS[-1]}, load), steady_load(other.nodes[0], {CPUS[-1]}, load):
@@ -112,7 +112,7 @@ def move_once(options: argparse.Namespace, names: list[bytes]) -> list[tuple[dic
         slots = sorted(slots_of(server))
         return [form % names[slot].decode() for slot in slots[::len(slots) // PROBED_SLOTS] for form in ("GET {%s}", "SET {%s} value XX")]
 
-    with Started([new_cluster(options, 2)]) as (cluster,):
+    with new_cluster(options, 2) as cluster:
         source, target = cluster.nodes
         support.load_pipelined(("127.0.0.1", source.port), writes(names[:SLOTS // 2], options.keys), 5)
         requests = [probes(source), probes(target)]

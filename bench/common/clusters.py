@@ -1,8 +1,4 @@
-"""What does cluster mode cost a request, and how long does it take to move slots?
-
-Called by compare.py (`cluster_on`, `cluster3`, `reshard`). Nodes of one cluster share the server's CPU; clusters are made by
-hand, so that nothing but the nodes runs. A figure counts beside the other one of the same run only.
-"""
+"""Small clusters without replicas, formed with CLUSTER commands so that nothing but the nodes runs."""
 
 import binascii
 import time
@@ -33,7 +29,7 @@ def ask(server, *words):
 
 
 class Cluster:
-    """Some nodes as one server: what in_turn and benchmark want of a server."""
+    """Several nodes with the interface of one server."""
 
     def __init__(self, name, nodes):
         self.name, self.nodes = name, nodes
@@ -77,6 +73,16 @@ class Cluster:
         for each in self.nodes:
             each.stop()
 
+    def __enter__(self):
+        try:
+            return self.start()
+        except BaseException:
+            self.stop()
+            raise
+
+    def __exit__(self, *_):
+        self.stop()
+
 
 def tags(first, last):
     """A tag for each slot from `first` to `last`."""
@@ -87,39 +93,3 @@ def tags(first, last):
             found.setdefault(slot, b"%d" % number)
         number += 1
     return [found[slot] for slot in range(first, last + 1)]
-
-
-def reshard(cluster, keys, slots, load_cpus):
-    """Moves the first slots, which hold so many small keys, from the first node to the second by redis-cli."""
-    source, target = cluster.nodes
-    probed_slot = binascii.crc_hqx(b"prober:none", 0) % SLOTS
-    if probed_slot < slots:
-        raise RuntimeError("the prober's key would move")
-    names = tags(0, slots - 1)
-    form = b"*3\r\n$3\r\nSET\r\n$%d\r\n%s\r\n$8\r\nsmallval\r\n"
-
-    def requests():
-        for number in range(keys):
-            key = b"{%s}:%d" % (names[number % slots], number)
-            yield form % (len(key), key)
-    support.load_pipelined(("127.0.0.1", source.port), requests(), 5)
-
-    quiet = probed(source, load_cpus, 500, lambda: time.sleep(2))
-    seconds = 0.0
-
-    def move():
-        nonlocal seconds
-        status, text, seconds, _ = run_command(
-            ["redis-cli", "--cluster", "reshard", f"127.0.0.1:{source.port}", "--cluster-from", ask(source, "CLUSTER", "MYID").decode(),
-             "--cluster-to", ask(target, "CLUSTER", "MYID").decode(), "--cluster-slots", str(slots), "--cluster-yes"],
-            load_cpus, 1800)
-        if status != 0:
-            raise RuntimeError(f"redis-cli: {text[-400:]}")
-    during = probed(source, load_cpus, 500, move)
-    left, moved = (int(ask(each, "DBSIZE")) for each in (source, target))
-    if (left, moved) != (0, keys):
-        raise RuntimeError(f"{moved} keys have moved and {left} have stayed, of {keys}")
-    return {
-        "seconds": round(seconds, 2), "quiet_p99_ms": round(quiet["p99_ms"], 3), "p99_ms": round(during["p99_ms"], 3),
-        "max_ms": round(during["max_ms"], 3), "added_p99_ms": round(during["p99_ms"] - quiet["p99_ms"], 3),
-    }

@@ -1,4 +1,4 @@
-"""Counters and runs: how the bench learns what a request cost. The workloads are in compare.py.
+"""CPU and memory counters, the redis-benchmark driver and the latency probe.
 
 Server CPU is the first field of /proc/PID/task/*/schedstat, in nanoseconds and summed over all threads, because
 /proc/PID/stat counts in ticks of 10 ms and a run at c=1 would be all rounding. The second field is the time spent
@@ -71,38 +71,11 @@ def rss_bytes(pid):
     raise RuntimeError("no VmRSS line")
 
 
-def settled_rss_bytes(pid, seconds_max=15.0):
-    """Resident memory once it has stopped moving (background growth and freeing are over), or after the bound."""
-    limit = time.monotonic() + seconds_max
-    last = rss_bytes(pid)
-    still = 0
-    while time.monotonic() < limit and still < 4:
-        time.sleep(0.25)
-        now = rss_bytes(pid)
-        still = still + 1 if abs(now - last) < 64 * 1024 else 0
-        last = now
-    return last
-
-
-def core_ticks(cpus):
-    """(busy, total) ticks of a set of CPUs, from /proc/stat."""
-    busy = total = 0
-    for line in Path("/proc/stat").read_text().splitlines():
-        match = re.match(r"cpu(\d+) (.*)", line)
-        if match and int(match.group(1)) in cpus:
-            fields = [int(field) for field in match.group(2).split()][:8]
-            total += sum(fields)
-            busy += sum(fields) - fields[3] - fields[4]
-    return busy, total
-
-
 class Run:
     """The figures of one redis-benchmark run."""
 
     def __init__(self):
-        self.rps = self.p50 = self.p99 = self.p999 = 0.0
-        self.cpu_us = self.wait_us = self.serving_us = 0.0
-        self.load_busy = 0.0
+        self.rps = self.cpu_us = 0.0
         self.errors = []
 
 
@@ -143,27 +116,16 @@ def find_errors(status, text):
     return bad
 
 
-def benchmark(server, load_cpus, requests, arguments, unix=False):
+def benchmark(server, load_cpus, requests, arguments):
     """One redis-benchmark run of a single test against a started server."""
-    where = ["-s", server.socket_path] if unix else ["-h", "127.0.0.1", "-p", str(server.port)]
-    command = ["redis-benchmark", *where, "-n", str(requests), "--precision", "3", *arguments]
+    command = ["redis-benchmark", "-h", "127.0.0.1", "-p", str(server.port), "-n", str(requests), *arguments]
     run = Run()
-    busy_before, total_before = core_ticks(load_cpus)
-    cpu_before, wait_before = cpu_of(server)
-    serving_before = serving_of(server)
-    status, text, wall, load_cpu = run_command(command, load_cpus)
+    cpu_before, _ = cpu_of(server)
+    status, text, _, _ = run_command(command, load_cpus)
     if not server.alive():
         raise RuntimeError(f"{server.name} ended during: {' '.join(command)}\n{server.log_tail()}")
-    cpu_after, wait_after = cpu_of(server)
-    serving_after = serving_of(server)
-    busy_after, total_after = core_ticks(load_cpus)
     run.errors = find_errors(status, text)
-    run.cpu_us = (cpu_after - cpu_before) / requests / 1000
-    run.serving_us = (serving_after - serving_before) / requests / 1000
-    run.wait_us = (wait_after - wait_before) / requests / 1000
-    # Either the generator itself was at its limit, or something else on its core was: both make a rate worthless.
-    core_busy = (busy_after - busy_before) / max(1, total_after - total_before)
-    run.load_busy = max(core_busy, load_cpu / wall / len(load_cpus))
+    run.cpu_us = (cpu_of(server)[0] - cpu_before) / requests / 1000
     if run.errors:
         return run
     match = re.search(r"throughput summary: ([0-9.]+)", text)
@@ -171,13 +133,6 @@ def benchmark(server, load_cpus, requests, arguments, unix=False):
         run.errors = ["no summary in the output of redis-benchmark"]
         return run
     run.rps = float(match.group(1))
-    percentiles = [(float(share), float(ms)) for share, ms in
-                   re.findall(r"^([0-9.]+)% <= ([0-9.]+) milliseconds", text.split("Cumulative")[0], re.M)]
-    summary = re.search(r"avg\s+min\s+p50\s+p95\s+p99\s+max\s+([0-9.\s]+)", text)
-    numbers = [float(number) for number in summary.group(1).split()[:6]]
-    run.p50, run.p99 = numbers[2], numbers[4]
-    # The listing halves the remainder at each step and never holds 99.9 % itself: the first step past it is used.
-    run.p999 = next(ms for share, ms in percentiles if share >= 99.9)
     return run
 
 
@@ -217,16 +172,3 @@ def probed(server, cpus, interval_us, work):
         Path(path).touch()
         output, _ = process.communicate(timeout=120)
     return json.loads(output)
-
-
-def subscribe(server, cpus, count, channel):
-    """Starts bench/common/subscribers.py with `count` connections to the server. Returns the process once all have subscribed."""
-    program = Path(__file__).resolve().parent / "subscribers.py"
-    process = subprocess.Popen(
-        [sys.executable, str(program), str(server.port), str(count), channel],
-        stdin=subprocess.PIPE, stdout=subprocess.PIPE,
-        preexec_fn=lambda: (os.sched_setaffinity(0, cpus), support.raise_file_limit()),
-    )
-    if process.stdout.readline().strip() != b"ready":
-        raise RuntimeError("the subscribers did not start")
-    return process

@@ -1,7 +1,8 @@
 """The report's Markdown and its chart of cost against shard count. Nothing here measures."""
 
 import math
-from dataclasses import dataclass, field
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
 
 from bench.throughput.scaling_chart import BOTTOM, LEFT, PANEL_HEIGHT, PANEL_WIDTH, RIGHT, SEPARATE, SHARDED, TOP, line, marker, text
 
@@ -16,7 +17,7 @@ class Row:
     title: str
     values: list[float]  # Slotwise first, then the peers
     is_rate: bool = False  # more is better
-    is_headline: bool = False  # also in the README
+    headline: str = ""  # the title in the README, if the row appears there
 
 
 @dataclass
@@ -24,6 +25,7 @@ class Section:
     text: str
     rows: list[Row] = field(default_factory=list)
     charts: dict[str, str] = field(default_factory=dict)  # SVG by file name
+    columns: list[str] = field(default_factory=list)  # if given, so many consecutive rows share a line
 
 
 def rounded(value: float) -> float:
@@ -39,13 +41,15 @@ def table(head: list[str], rows: list[list[str]]) -> str:
     return "\n".join([first, "|---|" + "--:|" * (len(head) - 1), *rest])
 
 
-def comparison(products: list[str], rows: list[Row]) -> str:
+def comparison(products: list[str], rows: list[Row], columns: Sequence[str] = ()) -> str:
     def cells(row: Row) -> list[str]:
         ours, *peers = map(rounded, row.values)
         loses = ours < max(peers) if row.is_rate else ours > min(peers)
-        return [row.title, f"**{number(ours)}**" if loses else number(ours), *map(number, peers)]
+        return [f"**{number(ours)}**" if loses else number(ours), *map(number, peers)]
 
-    return table(["", *products], [cells(row) for row in rows])
+    first, *others = (product.split()[0] for product in products)
+    head, step = [name for column in columns for name in (f"{column}: {first}", *others)] or products, len(columns) or 1
+    return table(["", *head], [[rows[at].title, *(cell for row in rows[at:at + step] for cell in cells(row))] for at in range(0, len(rows), step)])
 
 
 def page(introduction: str, products: list[str], sections: dict[str, Section]) -> str:
@@ -53,16 +57,15 @@ def page(introduction: str, products: list[str], sections: dict[str, Section]) -
     for heading, section in sections.items():
         parts += [f"## {heading}", section.text]
         if section.rows:
-            parts.append(comparison(products, section.rows))
+            parts.append(comparison(products, section.rows, section.columns))
         parts += [f"![{heading}: chart by shard count]({name})" for name in section.charts]
     return "\n\n".join(parts) + "\n"
 
 
-def with_headlines(readme: str, host: str, products: list[str], sections: dict[str, Section]) -> str:
+def with_headlines(readme: str, conditions: str, products: list[str], sections: dict[str, Section]) -> str:
     """The README with new figures between its markers."""
-    rows = [row for section in sections.values() for row in section.rows if row.is_headline]
-    note = f"One run with default settings on {host}, shared with the clients and replicas.\n{LEGEND}"
-    figures = f"\n{comparison(products, rows)}\n\n{note} [Performance](docs/performance.md) has the methods and more results.\n\n"
+    rows = [replace(row, title=row.headline) for section in sections.values() for row in section.rows if row.headline]
+    figures = f"\n{comparison(products, rows)}\n\n{conditions}\n{LEGEND} [Performance](docs/performance.md) has the methods and more results.\n\n"
     return readme[:readme.index(BEGIN)] + BEGIN + figures + readme[readme.index(END):]
 
 

@@ -1,9 +1,4 @@
-"""Throughput and p99 of Slotwise, Redis and Valkey on the same CPUs, as a Markdown table.
-
-Slotwise runs with its defaults. Each peer runs with one thread and with an I/O thread per CPU, and its faster result counts. The
-load shares the CPUs with the servers, and the servers alternate within each round. p99 is the round trip of a whole pipeline.
-$REDIS8 and $VALKEY9 name the peers; by default they are those that tools/test.sh installs.
-"""
+"""Measures Slotwise, Redis and Valkey in turn on the same CPUs, which the load shares with them."""
 
 import argparse
 import os
@@ -22,9 +17,7 @@ from bench.throughput.scaling_rows import ROWS, Keyspace, Pipelines, checked_cal
 CPUS_PER_LOAD_PROCESS = 4
 WARM_UP_SECONDS = 0.15
 PEERS = {"Redis 8.8": "r8", "Valkey 9.1": "v"}
-COLORS = {"Slotwise": "#0b6bcb", "Redis 8.8": "#8a8f98", "Valkey 9.1": "#b9bec6"}
-WORKLOADS = {f"{row}-{depth}": (row, depth) for row in ROWS for depth in (1, 16, 200)}
-DEFAULT_ROWS = "get-1,get-16,set-16,get-200,mset-16,eval-16"
+WORKLOADS = (("get", 1), ("get", 16), ("set", 16), ("get", 200), ("mset", 16), ("eval", 16))  # row and pipeline depth
 
 Results = dict[str, dict[str, tuple[float, float]]]  # workload, product: requests per second and p99 in milliseconds
 
@@ -45,10 +38,10 @@ def alternate(servers: list[support.Server], pipelines: Pipelines, options: argp
         setups = []
         for server in servers:
             load = loads.enter_context(connected_load(plan, [server.port], options.clients, processes, cpus))
+            load.run(min(WARM_UP_SECONDS, options.seconds))
             setups.append(Setup([server], load, Placement(cpus, cpus, processes), options.clients))
         for _ in range(options.rounds):
             for setup in setups:
-                setup.load.run(min(WARM_UP_SECONDS, options.seconds))
                 setup.measure(options.seconds, pipelines.sequences)
     return setups
 
@@ -61,56 +54,10 @@ def measure(options: argparse.Namespace) -> Results:
         for server in servers:
             with running.enter_context(server).client() as client:
                 populate(client, keyspace, options.clients)
-        for name, depth in (WORKLOADS[row] for row in options.rows):
+        for name, depth in WORKLOADS:
             title = f"{ROWS[name].title}, " + (f"pipeline {depth}" if depth > 1 else "no pipeline")
-            progress(title)
             setups = alternate(servers, prepare(ROWS[name], keyspace, depth, options.clients, 0), options)
             best = results[title] = {}
             for server, setup in zip(servers, setups):
                 best[server.name] = max(best.get(server.name, (0.0, 0.0)), (statistics.median(setup.rates), setup.percentile_ms(0.99)))
     return results
-
-
-def table(results: Results) -> str:
-    lines = ["| Workload | " + " | ".join(f"{name}, requests/s | p99 ms" for name in COLORS) + " |", "|---|" + "--:|--:|" * len(COLORS)]
-    for title, products in results.items():
-        lines.append(f"| {title} | " + " | ".join(f"{round(rate, -3):,.0f} | {p99:.1f}" for rate, p99 in products.values()) + " |")
-    return "\n".join(lines)
-
-
-def chart(results: Results) -> str:
-    """An SVG with a group of bars per workload. Each group is scaled to its longest bar."""
-    shapes, top = [], 12
-    for title, products in results.items():
-        shapes.append(f'<text x="10" y="{top + 30}" font-weight="bold">{title}</text>')
-        for name, (rate, p99) in products.items():
-            width = 300 * rate / max(products.values())[0]
-            shapes.append(f'<text x="280" y="{top + 12}" text-anchor="end">{name}</text>')
-            shapes.append(f'<rect x="288" y="{top}" width="{width:.0f}" height="15" fill="{COLORS[name]}"/>')
-            shapes.append(f'<text x="{294 + width:.0f}" y="{top + 12}">{round(rate, -3):,.0f}/s, p99 {p99:.1f} ms</text>')
-            top += 18
-        top += 12
-    head = f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 780 {top}" width="780" font-family="sans-serif" font-size="13">'
-    return "\n".join([head, '<rect width="100%" height="100%" fill="white"/>', *shapes, "</svg>\n"])
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    add = parser.add_argument
-    add("--slotwise", metavar="PATH", default=support.default_slotwise())
-    add("--rows", type=names_from(WORKLOADS), default=DEFAULT_ROWS,
-        help="rows of the scaling benchmark, each with a pipeline depth of 1, 16 or 200 (default: %(default)s)")
-    add("--clients", type=positive, default=50)
-    add("--keys", type=positive, default=100_000)
-    add("--rounds", type=positive, default=3)
-    add("--seconds", type=float, default=1, help="duration of one measurement (default: %(default)s)")
-    add("--chart", type=Path, metavar="FILE", help="also write an SVG chart")
-    options = parser.parse_args()
-    results = measure(options)
-    print(table(results))
-    if options.chart:
-        options.chart.write_text(chart(results))
-
-
-if __name__ == "__main__":
-    main()

@@ -24,7 +24,7 @@
 //! volatile key), a value pointer always (one more miss for a GET).
 //!
 //! Unsafe is here because safe Rust has no such variable layout behind one pointer; `bench/server/memory.py` and
-//! `bench/run.py compare get_set` are what it buys (96 bytes for a 20-byte key with 64 bytes of value, two misses for a GET).
+//! `bench/run.py commands` are what it buys (96 bytes for a 20-byte key with 64 bytes of value, two misses for a GET).
 #![allow(unsafe_code)]
 
 mod cold;

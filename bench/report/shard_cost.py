@@ -17,8 +17,8 @@ from typing import NamedTuple
 import support
 from process_kit import cpu_seconds, read_exactly
 
-CLIENTS, VALUE = 400, "v" * 64
-KEYS = [b"key:%09d" % number for number in range(160_000)]
+CLIENTS, REQUESTS_PER_CLIENT, VALUE = 400, 64, b"v" * 64
+KEYS = [b"key:%09d" % number for number in range(100_000)]
 
 
 class Workload(NamedTuple):
@@ -57,11 +57,12 @@ def sample(server: support.Server, inputs: dict[socket.socket, list[bytes]], rep
     return float(cpu_seconds(server.pid) - cpu) / count * 1e6
 
 
-def measure(program: str, shards: int, workload: Workload, rounds: int, seconds: float = 1) -> list[float]:
-    """Microseconds of CPU per request with local keys, and with any keys."""
-    def pipelines(keys: list[bytes]) -> list[bytes]:
-        return [b"".join(workload.request(keys) for _ in range(workload.depth)) for _ in range(160 // workload.depth)]
+def pipelines(workload: Workload, keys: list[bytes]) -> list[bytes]:
+    return [b"".join(workload.request(keys) for _ in range(workload.depth)) for _ in range(REQUESTS_PER_CLIENT // workload.depth)]
 
+
+def measure(program: str, shards: int, workload: Workload, rounds: int, seconds: float) -> list[float]:
+    """Microseconds of CPU per request with local keys, and with any keys."""
     by_shard: list[list[bytes]] = [[] for _ in range(shards)]
     for key in KEYS:
         by_shard[binascii.crc_hqx(key, 0) % 16384 % shards].append(key)
@@ -72,24 +73,8 @@ def measure(program: str, shards: int, workload: Workload, rounds: int, seconds:
             client = stack.enter_context(server.client())
             client.must("MSET", *(word for key in KEYS[number::CLIENTS] for word in (key, VALUE)))
             core = int(client.must("CLIENT", "INFO").partition(b"io-thread=")[2].split()[0])
-            local[client.socket], spread[client.socket] = pipelines(by_shard[core]), pipelines(KEYS)
+            local[client.socket], spread[client.socket] = pipelines(workload, by_shard[core]), pipelines(workload, KEYS)
         client.send_raw(workload.request(KEYS))
         replies = client.read()[1] * workload.depth
         samples = [[sample(server, inputs, replies, seconds) for inputs in (local, spread)] for _ in range(rounds)]
     return [statistics.median(column) / workload.depth for column in zip(*samples, strict=True)]
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--slotwise", default=support.default_slotwise())
-    parser.add_argument("--shards", type=int, default=16)
-    parser.add_argument("--rounds", type=int, default=5)
-    options = parser.parse_args()
-    print(f"| µs per request, {options.shards} shards | Local keys | Any keys | Ratio |\n|---|--:|--:|--:|")
-    for workload in WORKLOADS:
-        local, spread = measure(options.slotwise, options.shards, workload, options.rounds)
-        print(f"| {workload.name} | {local:.2f} | {spread:.2f} | {spread / local:.2f} |", flush=True)
-
-
-if __name__ == "__main__":
-    main()
