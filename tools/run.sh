@@ -9,7 +9,7 @@ set -eu
 root=$(cd "$(dirname "$0")/.." && pwd)
 . "$root/tools/setup.sh"
 need_build_tools
-say "building the release binary (the first time takes some minutes)"
-(cd "$root" && cargo build --release --locked --bin slotwise)
+say "building the release binaries (the first time takes some minutes)"
+(cd "$root" && cargo build --release --locked --bins)
 binary="${CARGO_TARGET_DIR:-$root/target}/release/slotwise"
 exec "$binary" "$root/config/slotwise.conf" --http-port 9121 "$@"
