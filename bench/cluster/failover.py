@@ -16,8 +16,6 @@ import sys
 import time
 from pathlib import Path
 
-import cluster_kit
-import lossless_kit
 import programs
 import replication_kit as kit
 import sentinel_kit as suite

@@ -1,12 +1,9 @@
 """Small clusters without replicas, formed with CLUSTER commands so that nothing but the nodes runs."""
 
 import binascii
-import time
 
-import support
 from support import wait_until
 
-from bench.common.measure import probed, run_command
 
 SLOTS = 16384
 #: The bus listens 10,000 above; beyond this its port would be one that the system gives to outgoing connections.

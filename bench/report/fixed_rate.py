@@ -3,14 +3,11 @@
 Requests go to 50 connections in turn. Latency counts from the time at which a request was due, so a stall delays all requests behind it.
 """
 
-import argparse
-import os
 import statistics
 import time
 from contextlib import ExitStack
-from functools import partial
 
-from support import Server, encode, redis, slotwise
+from support import Server, encode
 
 from bench.common.measure import server_cpu_ns
 

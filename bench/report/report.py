@@ -18,6 +18,7 @@ import traceback
 from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
+from typing import Any
 
 import programs
 import support
@@ -48,7 +49,7 @@ def parse_options() -> argparse.Namespace:
     add("--only", nargs="+", choices=SECTIONS, help="measure only these sections")
     add("--rounds", type=positive, default=3, help="default: %(default)s")
     add("--seconds", type=float, default=0.5, help="duration of one sample of a rate (default: %(default)s)")
-    add("--elements", type=positive, default=500_000, help="size of the data for stalls, memory and persistence (default: %(default)s)")
+    add("--elements", type=positive, default=250_000, help="size of the data for stalls, memory and persistence (default: %(default)s)")
     add("--resume", action="store_true", help="keep the finished sections of a failed or interrupted run with the same binary and options")
     add("--quick", action="store_true", help="only check that the measurements run; the figures mean nothing")
     add("--publish", action="store_true", help="also replace docs/performance.md, its charts and the README's table")
@@ -71,7 +72,8 @@ def parse_options() -> argparse.Namespace:
 
 def describe_host() -> str:
     model = re.search(r"^model name\s*: (.+)", Path("/proc/cpuinfo").read_text(), re.M)
-    return f"{len(os.sched_getaffinity(0))} CPUs ({model[1] if model else platform.machine()})"
+    name = re.sub(r"\((R|TM)\)", "", model[1]) if model else platform.machine()
+    return f"{len(os.sched_getaffinity(0))} CPUs ({name})"
 
 
 def write(directory: Path, introduction: str, products: list[str], sections: dict[str, Section]) -> None:
@@ -85,7 +87,7 @@ def measure(options: argparse.Namespace) -> tuple[dict[str, Section], list[str]]
     """The sections by heading, and the names of those that failed. Each is saved for --resume as soon as it is finished."""
     path, begun = options.out / "sections.json", time.monotonic()
     run = [os.stat(options.slotwise).st_mtime_ns, *(getattr(options, name) for name in QUICK)]
-    saved = json.loads(path.read_text()) if options.resume and path.exists() else {"run": run}
+    saved: dict[str, Any] = json.loads(path.read_text()) if options.resume and path.exists() else {"run": run}
     if saved["run"] != run:
         sys.exit("The earlier run had another binary or other options. Start again without --resume.")
     sections, failed = {}, []
@@ -115,7 +117,8 @@ def main() -> None:
     conditions = ("**This was a quick check. Its figures mean nothing.**\n\n" if options.quick else "") + (
         f"{', '.join(products[:2])} and {products[2]} were measured in one run\n"
         f"on {host} with Linux {platform.release().split('-')[0]}, at a load average of {os.getloadavg()[0]:.1f} before it.\n"
-        "Servers and clients share the CPUs, over loopback. Automatic snapshots are off, and full syncs start at once. Other settings are the defaults unless a section names\n"
+        "Servers and clients share the CPUs, over loopback. Automatic snapshots are off, and full syncs start at once.\n"
+        "Other settings are the defaults unless a section names\n"
         f"them, so Slotwise has {shards} shards and uses {ours['io_backend']}. The servers alternate, and figures are medians of {options.rounds} rounds,\n"
         f"with {options.seconds:g} s for each rate. Read small differences as ties. {LEGEND}")
     sections, failed = measure(options)

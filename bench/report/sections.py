@@ -54,7 +54,8 @@ def throughput(options: Namespace) -> Section:
         headlines = (title.replace("GET", "GET/s"), "p99 of those, ms") if title in ("GET, no pipeline", "GET, pipeline 16") else ("", "")
         rows += [Row(title, rates, True, headlines[0]), Row(title, p99, False, headlines[1])]
     return Section(f"{options.clients} clients, {options.keys:,} keys. Each peer runs with one I/O thread and with one per CPU, and its faster result counts.\n"
-                   "p99 is the round trip of a whole pipeline. Without deep pipelines, the load generator can be the limit.", rows, columns=["Requests/s", "p99, ms"])
+                   "p99 is the round trip of a whole pipeline. Without deep pipelines, the load generator can be the limit.",
+                   rows, columns=["Requests/s", "p99, ms"])
 
 
 def durable_writes(options: Namespace) -> Section:
@@ -119,8 +120,9 @@ def snapshots(options: Namespace) -> Section:
                              persistence.restart(saver, keys), persistence.restart(logger, keys)]
                             for kind, saver, logger in zip(KINDS, saving, logging)] for _ in range(options.rounds)])
     titles = ("BGSAVE, s", "Longest write during it, ms", "Extra memory during it, %", "Full sync, s", "Startup from a snapshot, s", "Startup from the AOF, s")
-    return Section(f"{keys:,} strings of 64 bytes. During BGSAVE and the full sync, a client overwrites {persistence.WRITES_PER_SECOND:,} random keys per second.\n"
-                   "The AOF has one SET per key, and the files are in the page cache.", [Row(*row) for row in zip(titles, figures)])
+    return Section(f"{keys:,} strings of 64 bytes. During BGSAVE and the sync, a client overwrites {persistence.WRITES_PER_SECOND:,} random keys per second.\n"
+                   "The AOF has one SET per key, and the files are in the page cache. A sync is timed from REPLICAOF, so it includes any delay in connecting.",
+                   [Row(*row) for row in zip(titles, figures)])
 
 
 def failovers(options: Namespace) -> Section:

@@ -4,14 +4,12 @@ The server is suspended while 400 clients send, so that the load generator is no
 add to every request. The reference is therefore the same server when each client uses only the keys of its own core.
 """
 
-import argparse
 import binascii
 import contextlib
 import random
 import socket
 import statistics
 import time
-from collections.abc import Callable
 from typing import NamedTuple
 
 import support
@@ -19,28 +17,23 @@ from process_kit import cpu_seconds, read_exactly
 
 CLIENTS, REQUESTS_PER_CLIENT, VALUE = 400, 64, b"v" * 64
 KEYS = [b"key:%09d" % number for number in range(100_000)]
+# Encoding each request anew would take longer than the measurement.
+KEY = b"$13\r\n%s\r\n"
+GET, SET, MGET = b"*2\r\n$3\r\nGET\r\n" + KEY, b"*3\r\n$3\r\nSET\r\n" + KEY + b"$64\r\n" + VALUE + b"\r\n", b"*11\r\n$4\r\nMGET\r\n" + 10 * KEY
 
 
 class Workload(NamedTuple):
     name: str
-    request: Callable[[list[bytes]], bytes]
+    request: bytes  # with %s for each key
     depth: int = 1
     appendonly: str = "no"
 
 
-def get(keys: list[bytes]) -> bytes:
-    return bytes(support.encode("GET", random.choice(keys)))
-
-
-def put(keys: list[bytes]) -> bytes:
-    return bytes(support.encode("SET", random.choice(keys), VALUE))
-
-
 WORKLOADS = [
-    Workload("GET", get),
-    Workload("GET, pipeline 16", get, 16),
-    Workload("MGET of 10", lambda keys: support.encode("MGET", *random.choices(keys, k=10))),
-    Workload("SET with the AOF, pipeline 16", put, 16, "yes"),
+    Workload("GET", GET),
+    Workload("GET, pipeline 16", GET, 16),
+    Workload("MGET of 10", MGET),
+    Workload("SET with the AOF, pipeline 16", SET, 16, "yes"),
 ]
 
 
@@ -58,7 +51,8 @@ def sample(server: support.Server, inputs: dict[socket.socket, list[bytes]], rep
 
 
 def pipelines(workload: Workload, keys: list[bytes]) -> list[bytes]:
-    return [b"".join(workload.request(keys) for _ in range(workload.depth)) for _ in range(REQUESTS_PER_CLIENT // workload.depth)]
+    form = workload.request * workload.depth
+    return [form % tuple(random.choices(keys, k=form.count(b"%s"))) for _ in range(REQUESTS_PER_CLIENT // workload.depth)]
 
 
 def measure(program: str, shards: int, workload: Workload, rounds: int, seconds: float) -> list[float]:
@@ -69,12 +63,12 @@ def measure(program: str, shards: int, workload: Workload, rounds: int, seconds:
     options = ["--move-clients", "no", "--save", "", "--appendonly", workload.appendonly, "--auto-aof-rewrite-percentage", "0"]
     with support.slotwise(program, shards, options) as server, contextlib.ExitStack() as stack:
         local, spread = {}, {}
-        for number in range(CLIENTS):
+        support.load_pipelined(("127.0.0.1", server.port), (SET % key for key in KEYS), len(b"+OK\r\n"))
+        for _ in range(CLIENTS):
             client = stack.enter_context(server.client())
-            client.must("MSET", *(word for key in KEYS[number::CLIENTS] for word in (key, VALUE)))
             core = int(client.must("CLIENT", "INFO").partition(b"io-thread=")[2].split()[0])
             local[client.socket], spread[client.socket] = pipelines(workload, by_shard[core]), pipelines(workload, KEYS)
-        client.send_raw(workload.request(KEYS))
-        replies = client.read()[1] * workload.depth
+        client.send_raw(pipelines(workload, KEYS)[0])
+        replies = b"".join(client.read()[1] for _ in range(workload.depth))
         samples = [[sample(server, inputs, replies, seconds) for inputs in (local, spread)] for _ in range(rounds)]
     return [statistics.median(column) / workload.depth for column in zip(*samples, strict=True)]

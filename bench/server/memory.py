@@ -60,6 +60,8 @@ def make_server(product: str, slotwise: str, options: tuple[str, ...] = ()) -> s
 
 def bytes_per_item(server: support.Server, shape: Shape) -> float:
     with server, server.client() as client:
+        run_for_items(client, 100, shape.statement)  # makes the code and the buffers resident
+        client.must("FLUSHALL")
         empty = rss_bytes(server.pid)
         run_for_items(client, shape.items, shape.statement)
         time.sleep(0.5)

@@ -4,12 +4,11 @@ import argparse
 import os
 import statistics
 from contextlib import ExitStack
-from pathlib import Path
 
 import programs
 import support
 
-from bench.throughput.scaling import Setup, names_from, positive, progress
+from bench.throughput.scaling import Setup
 from bench.throughput.scaling_load import Plan, connected_load
 from bench.throughput.scaling_plan import Placement
 from bench.throughput.scaling_rows import ROWS, Keyspace, Pipelines, checked_call, populate, prepare

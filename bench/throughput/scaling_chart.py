@@ -4,7 +4,7 @@ import math
 from dataclasses import dataclass
 from html import escape
 
-COLUMNS_MAX = 4
+COLUMNS_MAX = 3
 PANEL_WIDTH, PANEL_HEIGHT, HEADER_HEIGHT = 380, 290, 90
 LEFT, RIGHT, TOP, BOTTOM = 62, 360, 48, 240  # of the plot within a panel
 SHARDED, SEPARATE, LINEAR = "#0072b2", "#d55e00", "#888888"
