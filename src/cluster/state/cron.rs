@@ -24,6 +24,7 @@ impl Cluster {
         self.probe_disk();
         self.check_manual_timeout();
         self.with_jobs(self.env.now_ms, |jobs, cx| jobs.tick(cx));
+        self.continue_forgetting();
         self.with_rebalancer(self.env.now_ms, |it, cx, jobs| it.tick(cx, jobs));
         self.members.request_secrets(&self.env);
         self.send_queued_gossip();

@@ -90,9 +90,28 @@ impl Cluster {
     }
 
     /// Removes a node from all parts, and keeps gossip from adding it again for a while.
+    ///
+    /// That is deferred for the target of a granted handoff: this node would ignore its claim, and resume writes to its slots.
     pub(super) fn forget(&mut self, key: NodeKey, ttl_ms: i64) {
+        let id = self.members.nodes[key].id;
+        if self.jobs.awaits_claim_of(id, self.env.now_ms) {
+            self.deferred_forgets.insert(id, ttl_ms);
+            return;
+        }
         self.manual_replica_gone(key);
-        self.lossless.remove_peer(self.members.nodes[key].id);
+        self.lossless.remove_peer(id);
         self.members.ban(&mut self.env, key, ttl_ms);
+    }
+
+    /// Repeats the removals that were deferred.
+    pub(super) fn continue_forgetting(&mut self) {
+        for (id, ttl_ms) in std::mem::take(&mut self.deferred_forgets) {
+            // A source that has handed off its last slots replicates the target.
+            if let Some(key) = self.members.nodes.find(&id)
+                && self.me().primary != Some(key)
+            {
+                self.forget(key, ttl_ms);
+            }
+        }
     }
 }

@@ -60,6 +60,7 @@ mod vote;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::action::{Action, Save, Turn};
@@ -131,6 +132,8 @@ pub struct Cluster {
     manual: manual::Manual,
     restart: Option<restart::Restart>,
     jobs: Jobs,
+    /// The nodes to forget when their handoff has ended, each with the length of its ban.
+    deferred_forgets: BTreeMap<NodeId, i64>,
     lossless: lossless::Lossless,
     rebalance: Rebalancer,
     /// The map that shards have, or are about to get.

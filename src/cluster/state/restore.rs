@@ -87,6 +87,7 @@ impl Cluster {
             election: Default::default(),
             manual: Default::default(),
             restart: None,
+            deferred_forgets: Default::default(),
             published: None,
         };
         cluster.configure(now_ms, settings);

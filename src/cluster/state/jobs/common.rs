@@ -149,6 +149,16 @@ impl Jobs {
         jobs.any(|job| job.is_handing_off() && job.stage == Stage::Granted)
     }
 
+    /// Whether `target` has been granted slots, and its claim of them is not overdue.
+    pub(in crate::cluster::state) fn awaits_claim_of(&self, target: NodeId, now_ms: i64) -> bool {
+        self.active.iter().any(|job| {
+            job.is_handing_off()
+                && (job.stage, job.target) == (Stage::Granted, target)
+                && !job.attempt.is_recorded
+                && now_ms - job.changed_ms <= self.limits.pause_timeout_ms
+        })
+    }
+
     /// The slots whose writers wait.
     pub(in crate::cluster) fn held(&self) -> SlotSet {
         let holding = self
@@ -466,11 +476,12 @@ impl Jobs {
             let owner = cx.sole_owner(&job.slots).ok();
             let owner = owner.map(|key| cx.nodes[key].id);
             let knows = |id| cx.nodes.find(id).is_some();
-            if job.is_handing_off() && job.stage == Stage::Granted && owner == Some(job.target) {
+            let is_granted = job.is_handing_off() && job.stage == Stage::Granted;
+            if is_granted && owner == Some(job.target) {
                 self.end_job(cx, at, Outcome::Completed, "");
             } else if cx.me().is_replica() {
                 self.end_job(cx, at, Outcome::Failed, "This node has become a replica");
-            } else if !knows(&job.source) || !knows(&job.target) {
+            } else if !(is_granted || knows(&job.source) && knows(&job.target)) {
                 self.end_job(
                     cx,
                     at,
