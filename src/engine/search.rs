@@ -29,8 +29,6 @@ const INDEXES_PER_MS: usize = 2;
 const THROTTLED_COMMANDS_MAX: u32 = 32;
 /// How long that limit outlasts its cause.
 const THROTTLE_MS: i64 = 20;
-/// Up to this many documents are deleted atomically with their index.
-const ATOMIC_DROP_MAX: u64 = 10_000;
 
 /// The deletion of an index's documents.
 struct Purge {
@@ -59,7 +57,8 @@ impl Context {
         let local = shard
             .local_index(definition)
             .map_or(0, |it| it.0.index.len() as u64);
-        local.max(self.observatory.search_documents(&definition.schema.name)) > ATOMIC_DROP_MAX
+        local.max(self.observatory.search_documents(&definition.schema.name))
+            > self.config.atomic_drop_max
     }
 
     /// Throttles the writers of all cores if this shard needs that.

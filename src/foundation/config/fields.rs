@@ -294,6 +294,8 @@ fields! {
     tier_stress: bool = "tier-stress";
     /// For tests: microseconds that are added to each read from the disk tier.
     tier_read_delay_us: u64 = "tier-read-delay";
+    /// For tests: up to this many documents are deleted atomically with their search index.
+    atomic_drop_max: u64 = "atomic-drop-max";
     /// What is evicted.
     maxmemory_policy: MaxmemoryPolicy = "maxmemory-policy";
     /// Keys looked at to find one to evict.

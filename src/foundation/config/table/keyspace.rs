@@ -48,6 +48,15 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         AtRunTime,
         Honoured,
     ),
+    Directive::new(
+        "atomic-drop-max",
+        None,
+        Kind::Number(0, 10_000),
+        "10000",
+        Settled,
+        Honoured,
+    )
+    .hidden(),
     Directive::new("tier-stress", None, Kind::YesNo, "no", Settled, Honoured).hidden(),
     Directive::new(
         "tier-read-delay",

@@ -111,7 +111,7 @@ impl Setup {
             }
         }
         if forces_waits {
-            arguments += " --maxmemory-policy volatile-random --maxmemory-eviction-tenacity 0";
+            arguments += " --maxmemory-policy volatile-random --maxmemory-eviction-tenacity 0 --atomic-drop-max 0";
             if random.one_in(2) {
                 arguments += " --tier-stress yes --tier-dir . --tier-max-size 24mb";
             }

@@ -14,8 +14,6 @@ use crate::workload::{Client, KINDS, TAGS};
 use crate::world::{Result, World};
 
 const STATE_SOURCE: &str = include_str!("../../../../src/net/state.rs");
-/// A purge needs an index of over 10,000 documents, which takes longer to build than a whole seed.
-const NOT_PROVOKED: [&str; 1] = ["Purge"];
 
 /// Each event, with the parts of the log line that begins it on its node, and a part of each line that ends it.
 const EVENTS: [(&str, &[&str], &[&str]); 3] = [
@@ -92,6 +90,17 @@ fn requests(prefix: &str) -> Vec<(String, Time)> {
     ]
 }
 
+/// Creates a search index with documents. Dropping it needs a purge, because `atomic-drop-max` is 0.
+fn create_index(prefix: &str) -> String {
+    let documents = ["a", "b", "c"]
+        .map(|it| format!("HSET {prefix}document:{it} n 1\n"))
+        .concat();
+    // INFO makes the number of documents known to all cores.
+    format!(
+        "FT.CREATE index PREFIX 1 {prefix}document: SCHEMA n NUMERIC\n{documents}FT.INFO index\nINFO search\n"
+    )
+}
+
 /// Runs `event`. With `--waits`, requests for `tag` wait on `host` meanwhile.
 pub async fn during(world: &World, host: usize, tag: usize, event: impl Future<Output = ()>) {
     if !world.setup.forces_waits {
@@ -105,6 +114,10 @@ pub async fn during(world: &World, host: usize, tag: usize, event: impl Future<O
         &format!("SADD {prefix}input{members}\n{}", long_write(&prefix)),
     )
     .await;
+    let has_index = random(|it| it.one_in(2));
+    if has_index {
+        send(&mut None, host, &create_index(&prefix)).await;
+    }
     let hog = match random(|it| it.one_in(3)) {
         true => None,
         false => limit_memory(world, host).await.ok(),
@@ -124,6 +137,12 @@ pub async fn during(world: &World, host: usize, tag: usize, event: impl Future<O
             }
         }),
     ];
+    if has_index {
+        tasks.push(Box::pin(async {
+            sleep(0..2 * LEAD).await;
+            send(&mut None, host, "FT.DROPINDEX index DD\n").await;
+        }));
+    }
     if let Some(hog) = hog {
         tasks.push(Box::pin(exhaust_memory(world, host, &prefix, hog)));
     }
@@ -242,7 +261,7 @@ pub fn print_coverage() {
                     .next()
             }));
         }
-        for kind in kinds().filter(|it| !NOT_PROVOKED.contains(it)) {
+        for kind in kinds() {
             println!(
                 "{} seeds with a wait during {event}: {kind}",
                 u8::from(waits.contains(&kind))
