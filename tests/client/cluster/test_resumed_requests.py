@@ -168,6 +168,19 @@ def test_the_waiting_requests_of_a_deleted_user_do_not_run(server):
         assert ask(server, "DEL", OUTPUT) == 0  # waits for the lock of the long write
 
 
+@pytest.mark.parametrize("half_closes", [False, True])
+def test_the_paused_pipeline_of_a_disconnected_client_is_dropped(server, half_closes):
+    with server.client() as writer:
+        suspend(server, writer)
+        wait_until(lambda: field(server, "blocked_clients") == 1, 60, "the worker's result")
+        if half_closes:
+            writer.socket.shutdown(socket.SHUT_WR)
+            assert writer.socket.recv(1) == b""
+    wait_until(lambda: (field(server, "blocked_clients"), field(server, "connected_clients")) == (0, 1), 30, "the client to be freed")
+    ask(server, "CLIENT", "UNPAUSE")
+    assert ask(server, "DEL", OUTPUT, INPUT) == 1  # would wait for the locks of the long write
+
+
 def test_a_renamed_exec_resumes_and_spans_shards(servers):
     with servers.slotwise("--rename-command", "EXEC", "COMMIT") as server, server.client() as writer:
         suspend(server, writer, [("MULTI",), ("RENAME", OUTPUT, "a"), ("RENAME", "a", "b"), ("COMMIT",)])

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import resource
+import socket
 import subprocess
 
 import pytest
@@ -233,3 +234,14 @@ def test_a_primary_whose_disk_tier_stalls_hands_over(clusters, scratch):
         client.send("GET", KEY)
         wait_until(lambda: any(map(is_primary, others)), 30, "a handover")
     kill(old)
+
+
+def test_a_primary_without_a_majority_frees_the_clients_that_have_gone(clusters):
+    primary, first, second = primary_first(lossless_cluster(clusters, extra=("--cluster-node-timeout", "600000")))
+    with first.suspended(), second.suspended():
+        for request in (("INCR", KEY), ("GET", KEY), ("EVAL", "return redis.call('INCR', KEYS[1])", 1, KEY)):
+            with primary.client() as client:
+                client.send(*request)
+                client.socket.shutdown(socket.SHUT_WR)
+                assert client.socket.recv(1) == b""
+    wait_until(lambda: field(primary, "connected_clients") == 1, 20, "the clients to be freed")

@@ -2,7 +2,8 @@
 
 import json
 
-from cluster_kit import DEBUG, address, ask, configure, detect_failures, key_in, kill, node_id
+from cluster_kit import DEBUG, address, ask, configure, detect_failures, key_in, kill, node_id, shut_down
+from lossless_kit import AOF, LOSSLESS, PATIENT, delete_data, wait_until_in_sync
 from migration_kit import VALKEY, prevent_pause, start_and_hold
 from rebalance_kit import ON, Counters
 from support import wait_until
@@ -83,3 +84,19 @@ def test_the_hot_key_needs_the_permission_for_key_names(clusters):
         wait_until(lambda: view(site)["rebalance"]["hot_key"] == key_in(77), 30, "the hot key")
         assert key_in(77) not in f"{view(site, 'viewer:p')} {site.problems()} {site.metrics()}"
     assert ask(site.server, "ACL", "LOG") == []
+
+
+def test_the_banner_names_the_best_copy_of_a_group_that_is_down(clusters):
+    site = ClusterSite(clusters, "ssss", 3, *LOSSLESS, *PATIENT, *AOF)
+    primary, *_, replica = site.nodes
+    wait_until_in_sync(site.nodes)
+    assert ask(primary, "SET", key_in(0), 1) == b"OK"
+    shut_down(replica)
+    assert ask(primary, "SET", key_in(0), 2) == b"OK"
+    shut_down(primary)
+    delete_data(primary)
+    for best in (primary, replica):
+        best.start()
+        site.wait_for_problem("critical", rf"best reachable copy of this group's data is on \D*({address(best)}|{node_id(best)}).*TAKEOVER")
+    assert ask(replica, "CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    wait_until(lambda: not any("best reachable copy" in text for text in site.problems()), 20, "the line to disappear")
