@@ -118,7 +118,11 @@ pub(super) fn start(
     let Some(recovered) = recover::bring_back(choice, config, shards, observatory)? else {
         return Ok(()); // told to stop meanwhile
     };
-    let was_repaired = std::fs::remove_file(repair_marker(&Places::of(config).manifest())).is_ok();
+    let marker = repair_marker(&Places::of(config).manifest());
+    let was_repaired = match config.cluster_enabled {
+        true => marker.exists(), // removed once this node has compared its data with its replicas'
+        false => std::fs::remove_file(marker).is_ok(),
+    };
     if was_repaired {
         data = StartupData::Repaired;
     } else if data == StartupData::Complete && recovered.keys == 0 {

@@ -1,10 +1,11 @@
 """Clusters in lossless mode: forming them, their state according to CLUSTER INFO, and restarts without data."""
 
 import shutil
+import subprocess
 from pathlib import Path
 
 from cluster_kit import DEBUG, SLOTS, ask, gossip_quickly, is_primary, know_each_other, node_id
-from support import wait_until
+from support import default_slotwise, wait_until
 
 LOSSLESS = ("--cluster-lossless", "yes")
 #: Five times the default. A replica that a saturated machine stalls for too long leaves the in-sync set, and the next fault
@@ -84,6 +85,23 @@ def delete_data(node):
     """Deletes the snapshot and the AOF of a stopped node. It keeps its identity."""
     Path(node.dir, "dump.rdb").unlink(missing_ok=True)
     shutil.rmtree(Path(node.dir, "appendonlydir"), ignore_errors=True)
+
+
+def log_with(node, value):
+    """The AOF file that contains `value`, and the offset of the command that wrote it."""
+    [path] = (path for path in Path(node.dir, "appendonlydir").glob("*.incr.aof") if value in path.read_bytes())
+    data = path.read_bytes()
+    return path, data.rindex(b"*3\r\n", 0, data.index(value))
+
+
+def corrupt_and_repair(node, value):
+    path, offset = log_with(node, value)
+    with path.open("r+b") as file:
+        file.seek(offset + 4)
+        file.write(b"?")
+    tool = Path(default_slotwise()).with_name("slotwise-dump")
+    subprocess.run([tool, "check", path.parent, "--fix", "--yes"], capture_output=True, check=True, timeout=60)
+    assert value not in path.read_bytes()
 
 
 def wait_for_reply(node, words, part):

@@ -114,17 +114,32 @@ impl Cluster {
         let (barred, successors): (Vec<_>, Vec<_>) = replicas()
             .filter(|key| self.has_newer_data(restart, *key))
             .partition(|key| self.members.nodes[*key].flags.has(NodeFlags::NO_FAILOVER));
+        // Replicas that have restarted can differ by any amount, so the first to load its files must not win for that reason.
+        let has_kept_running = |key: &NodeKey| {
+            let (_, flags) = restart.reports[&self.members.nodes[*key].id];
+            !flags.has(MessageFlags::FROM_FILES)
+        };
+        let is_decided = restart.is_yielding && !successors.is_empty()
+            || successors.iter().any(has_kept_running);
+        if !is_decided && replicas().any(|key| self.awaits_report(restart, key)) {
+            return true;
+        }
         let reason = if !successors.is_empty() {
             if restart.deadline_ms.is_none_or(|end| self.env.now_ms < end) {
                 self.yield_to(restart, &successors);
                 return true;
             }
             "did not take over in time"
-        } else if replicas().any(|key| self.awaits_report(restart, key)) {
-            return true;
         } else if !barred.is_empty() {
             "has cluster-replica-no-failover set"
         } else {
+            if self.env.observed.startup == StartupData::Repaired {
+                let offset = self.env.observed.repl_offset;
+                self.env.note(
+                    log::Level::Warn,
+                    format!("The repaired AOF, which ends near offset {offset}, is the best reachable copy. This node remains the primary."),
+                );
+            }
             return false;
         };
         self.env.note(
@@ -142,6 +157,8 @@ impl Cluster {
         match self.env.observed.startup {
             // If both have started from files, the primary's win: they may be a restored backup.
             StartupData::UpTo(own) => *offset > own && !is_from_files,
+            // Its own offset is an estimate, so the replica wins a tie. Zero means that an offset is unknown.
+            StartupData::Repaired if *offset > 0 => *offset >= self.env.observed.repl_offset,
             _ => *offset > 0 || is_from_files,
         }
     }
@@ -169,7 +186,9 @@ impl Cluster {
     /// Sends FAIL to the voters, and to the successors once a majority has it, so that no vote request overtakes it.
     fn yield_to(&mut self, restart: &mut Restart, successors: &[NodeKey]) {
         if !std::mem::replace(&mut restart.is_yielding, true) {
-            let name = self.members.nodes[successors[0]].name_for_log();
+            let nodes = successors.iter().map(|key| &self.members.nodes[*key]);
+            let best = nodes.max_by_key(|node| node.repl_offset);
+            let name = best.expect("there is a successor").name_for_log();
             self.env.note(
                 log::Level::Warn,
                 format!("This primary restarted with less data than its replica {name}. Requesting a failover."),

@@ -6,6 +6,7 @@ use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Bus;
+use super::aof_offset::AofOffset;
 use super::asks::{Asker, is_word};
 use super::file::LockedFile;
 use super::progress::last_write;
@@ -332,6 +333,8 @@ impl Bus {
         has_snapshot: bool,
     ) -> Option<FinalState> {
         self.flush();
+        AofOffset::finish(cx, replication, &self.cluster, self.progress.worker());
+        let position = self.progress.finish(replication);
         if !self.lossless.writer.as_ref().is_none_or(FileWriter::flush) {
             return None; // the writer thread is still retrying
         }
@@ -345,7 +348,7 @@ impl Bus {
             state,
             config: cx.config.clone(),
             has_snapshot,
-            position: self.progress.finish(replication),
+            position,
             checkpoint: last_write(replication, &self.cluster),
         })
     }

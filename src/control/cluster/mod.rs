@@ -20,6 +20,7 @@
 //! - `setslot.rs`: CLUSTER SETSLOT, which replicas apply before their primary does
 //! - `silence.rs`: cuts a node that cannot serve off from the bus
 
+mod aof_offset;
 mod asks;
 mod cached;
 mod departure;
@@ -57,6 +58,7 @@ use crate::control::replication::Replication;
 use crate::mesh::message::{BusMessage, CoreAsk, CoreMessage};
 use crate::observe::ClusterView;
 use crate::persistence::aof::set::boot_id;
+use crate::recovery::checkpoints;
 use crate::replication::handshake::ExpectedNode;
 
 use super::listen::{Listener, listen_bus};
@@ -125,7 +127,10 @@ impl ClusterBoot {
         Ok(ClusterBoot {
             file,
             conf,
-            position: raft_file::estimate_position(config, lossless.as_ref()),
+            position: checkpoints::estimate(
+                config,
+                lossless.as_ref().is_some_and(DurableState::is_on),
+            ),
             lossless,
             boot_id: boot_id(),
             listeners,
@@ -239,6 +244,7 @@ pub(in crate::control) struct Bus {
     migration: migration::Driver,
     lossless: lossless::Driver,
     progress: progress::Progress,
+    aof_offset: aof_offset::AofOffset,
     meter: measure::Meter,
 }
 
@@ -277,6 +283,9 @@ impl Bus {
         });
         let primary = cluster.me().primary.filter(|_| cluster.me().is_replica());
         let primary = primary.map(|key| cluster.nodes()[key].address);
+        if !boot.lossless.as_ref().is_some_and(DurableState::is_on) {
+            replication.stream.history.offset = boot.position.offset;
+        }
         cluster.with_lossless(|it, cx| it.start(cx, boot.lossless));
         let progress = progress::Progress::new(&cx.config, &boot.boot_id);
         cluster.with_lossless(|it, _| it.restore_position(boot.position.max(progress.loaded())));
@@ -307,6 +316,7 @@ impl Bus {
             disk: health::DiskMonitor::default(),
             migration: migration::Driver::default(),
             progress,
+            aof_offset: aof_offset::AofOffset::default(),
             lossless: lossless::Driver::new(boot.boot_id),
             meter: measure::Meter::new(cx),
         };
@@ -339,6 +349,8 @@ impl Bus {
         self.continue_slot_changes(cx, replication);
         self.observe_for(cx, replication);
         self.observe_resources(cx, replication, now);
+        self.aof_offset
+            .tick(cx, replication, &self.cluster, self.progress.worker());
         self.close_overflowing(cx.config.cluster_link_sendbuf_limit, now);
         // Pings that are held cannot be answered, so a tick would blame other nodes for this node's disk.
         if !self.saves.is_stalled() {

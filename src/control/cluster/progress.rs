@@ -52,6 +52,11 @@ impl Progress {
         }
     }
 
+    /// The thread that writes the watermark and the checkpoints.
+    pub fn worker(&self) -> &Pool {
+        &self.worker
+    }
+
     /// The position of the files at startup, if they are intact.
     pub fn loaded(&self) -> DataPosition {
         self.loaded

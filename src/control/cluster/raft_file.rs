@@ -69,15 +69,6 @@ pub(super) fn load(config: &Config) -> Result<Option<DurableState>, String> {
     Ok(Some(state))
 }
 
-/// Estimates the position of the AOF. Without the state of a lossless node, it has changed unobserved.
-pub(super) fn estimate_position(config: &Config, state: Option<&DurableState>) -> DataPosition {
-    if state.is_some_and(DurableState::is_on) {
-        return checkpoints::estimate(config);
-    }
-    checkpoints::discard(config);
-    DataPosition::default()
-}
-
 /// Identifies the snapshot that a start would load.
 fn snapshot_proof(config: &Config) -> Option<Proof> {
     let files = parts::find(&RealDisk, &config.dir.join(&config.dbfilename)).ok()?;

@@ -2,14 +2,15 @@
 
 import re
 import shutil
-import subprocess
 import tarfile
 from pathlib import Path
 
 import pytest
 from cluster_kit import DEBUG, address, ask, cli, configure, field, is_primary, kill, know_each_other, log_of, node_id, ready, shut_down, up_to_date
-from lossless_kit import AOF, LOSSLESS, PATIENT, in_sync, join, lossless_cluster, primary_first, status, wait_for_reply, wait_until_in_sync
-from support import default_slotwise, wait_until
+from lossless_kit import (
+    AOF, LOSSLESS, PATIENT, corrupt_and_repair, in_sync, join, log_with, lossless_cluster, primary_first, status, wait_for_reply, wait_until_in_sync,
+)
+from support import wait_until
 
 pytestmark = pytest.mark.shards(2, soak=(1, 4))
 
@@ -103,23 +104,6 @@ def test_a_lost_majority_returns_after_takeover_and_forget(clusters, reaches_sur
     for count, node in enumerate(lost):
         add_again(node, [survivor, *lost[:count]])
     assert_all_have(nodes, b"after")
-
-
-def log_with(node, value):
-    """The AOF file that contains `value`, and the offset of the command that wrote it."""
-    [path] = (path for path in Path(node.dir, "appendonlydir").glob("*.incr.aof") if value in path.read_bytes())
-    data = path.read_bytes()
-    return path, data.rindex(b"*3\r\n", 0, data.index(value))
-
-
-def corrupt_and_repair(node, value):
-    path, offset = log_with(node, value)
-    with path.open("r+b") as file:
-        file.seek(offset + 4)
-        file.write(b"?")
-    tool = Path(default_slotwise()).with_name("slotwise-dump")
-    subprocess.run([tool, "check", path.parent, "--fix", "--yes"], capture_output=True, check=True, timeout=60)
-    assert value not in path.read_bytes()
 
 
 def truncate(node, value, extra_bytes=0):
