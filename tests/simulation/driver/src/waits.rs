@@ -90,15 +90,14 @@ fn requests(prefix: &str) -> Vec<(String, Time)> {
     ]
 }
 
-/// Creates a search index with documents. Dropping it needs a purge, because `atomic-drop-max` is 0.
-fn create_index(prefix: &str) -> String {
-    let documents = ["a", "b", "c"]
-        .map(|it| format!("HSET {prefix}document:{it} n 1\n"))
-        .concat();
-    // INFO makes the number of documents known to all cores.
-    format!(
-        "FT.CREATE index PREFIX 1 {prefix}document: SCHEMA n NUMERIC\n{documents}FT.INFO index\nINFO search\n"
-    )
+/// Creates the search indexes `early` and `late`, with a document each. Dropping one needs a purge, because `atomic-drop-max` is 0.
+fn create_indexes(prefix: &str) -> String {
+    let create = |name| {
+        let key = format!("{prefix}{name}");
+        format!("FT.CREATE {name} PREFIX 1 {key} SCHEMA n NUMERIC\nHSET {key} n 1\n")
+    };
+    // INFO makes the numbers of documents known to all cores.
+    create("early") + &create("late") + "INFO search\n"
 }
 
 /// Runs `event`. With `--waits`, requests for `tag` wait on `host` meanwhile.
@@ -114,9 +113,9 @@ pub async fn during(world: &World, host: usize, tag: usize, event: impl Future<O
         &format!("SADD {prefix}input{members}\n{}", long_write(&prefix)),
     )
     .await;
-    let has_index = random(|it| it.one_in(2));
-    if has_index {
-        send(&mut None, host, &create_index(&prefix)).await;
+    let has_indexes = !random(|it| it.one_in(8));
+    if has_indexes {
+        send(&mut None, host, &create_indexes(&prefix)).await;
     }
     let hog = match random(|it| it.one_in(3)) {
         true => None,
@@ -137,10 +136,11 @@ pub async fn during(world: &World, host: usize, tag: usize, event: impl Future<O
             }
         }),
     ];
-    if has_index {
+    if has_indexes {
         tasks.push(Box::pin(async {
-            sleep(0..2 * LEAD).await;
-            send(&mut None, host, "FT.DROPINDEX index DD\n").await;
+            send(&mut None, host, "FT.DROPINDEX early DD\n").await;
+            sleep(LEAD..3 * LEAD).await;
+            send(&mut None, host, "FT.DROPINDEX late DD\n").await;
         }));
     }
     if let Some(hog) = hog {
