@@ -6,6 +6,7 @@
 //! returns what is to be done: nodes.conf is saved first, and only then are packets and replies sent. `links.rs` has
 //! the connections, `asks.rs` the subcommands of CLUSTER, `file.rs` nodes.conf.
 //!
+//! - `aof_offset.rs`: keeps the replication offset across a restart from the AOF
 //! - `cached.rs`: CLUSTER SLOTS, SHARDS and NODES, which clients ask for by the thousand when they connect again
 //! - `departure.rs`: the handover at the start of a shutdown
 //! - `health.rs`: judges this node by the progress of its disk
