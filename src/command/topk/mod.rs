@@ -73,7 +73,7 @@ const INCRBY: Command = Command {
     docs: Docs {
         group: Group::TopK,
         since: "2.0.0",
-        complexity: "O(k + d * n) per item for depth d and increment n",
+        complexity: "O(k + d) per item for depth d",
         summary: "Increments the counts of items in a Top-K sketch, and returns the items that they expel.",
         arguments: &[
             Argument::key("key"),

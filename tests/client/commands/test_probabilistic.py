@@ -4,6 +4,7 @@ The expected replies and the payloads were recorded from Redis 8.8 with its Bloo
 """
 
 import base64
+import statistics
 import struct
 
 import pytest
@@ -307,3 +308,33 @@ def test_each_type_has_an_acl_category_and_merges_need_access_to_their_sources(s
         assert app.call("CMS.MERGE", "own", 1, "own") == b"OK"
         assert app.call("CMS.MERGE", "own", 1, "secret").startswith(b"NOPERM")
         assert app.call("BF.ADD", "own", "x").startswith(b"NOPERM")
+
+
+def test_small_sketches_with_extreme_parameters_answer(client):
+    """Step by step, each of these commands would take many minutes."""
+    client.must("TOPK.RESERVE", "top", 1, 1, 4096, 0.99999)
+    assert len(client.must("TOPK.INCRBY", "top", *(word for n in range(300) for word in (n, 100_000)))) == 300
+    client.must(*"CF.RESERVE full 1020 BUCKETSIZE 255 MAXITERATIONS 65535 EXPANSION 0".split())
+    assert client.must("CF.INSERT", "full", "ITEMS", *range(100_000)).count(1) == 1020
+    client.must(*"CF.RESERVE same 4096 BUCKETSIZE 32 MAXITERATIONS 65535 EXPANSION 0".split())
+    assert client.must("CF.INSERT", "same", "ITEMS", *["a"] * 100_000).count(1) == 64
+
+
+@pytest.mark.parametrize(("decay", "count", "increment"), [(0.99, 400, 3000), (0.99, 400, 9000), (0.9999, 1000, 500), (0.9, 50, 5000)])
+def test_a_large_top_k_increment_has_the_same_distribution_at_any_depth(client, decay, count, increment):
+    """A shallow sketch draws each decrement, and a deep one only their number."""
+    def cells(depth, sketches):
+        found = []
+        for n in range(sketches):
+            steps = [("DEL", "k"), ("TOPK.RESERVE", "k", 1, 1, depth, decay), ("TOPK.INCRBY", "k", "a", count, n, increment), ("DUMP", "k")]
+            payload = client.pipeline(steps)[-1]
+            # The decay is followed by the opcode and the length of a string.
+            start = payload.index(struct.pack("<d", decay)) + 9 + (2 if depth * 8 < 1 << 14 else 5)
+            found += struct.unpack_from(f"<{2 * depth}I", payload, start)[1::2]
+        return found
+
+    client.must("CONFIG", "SET", "rdbcompression", "no")
+    exact, drawn = cells(32, 128), cells(4096, 1)
+    spread = statistics.stdev(exact)
+    assert statistics.mean(drawn) == pytest.approx(statistics.mean(exact), abs=spread / 10)
+    assert statistics.stdev(drawn) == pytest.approx(spread, rel=0.1)

@@ -11,6 +11,8 @@
 
 use std::ops::Range;
 
+use hashbrown::HashSet;
+use memchr::memchr;
 use smallvec::SmallVec;
 
 use super::array::{Array, TooLarge};
@@ -29,6 +31,12 @@ const GROWN_FILTERS_MAX: usize = 1024;
 const COMPACTION_PROBES_MAX: usize = 256 * 1024;
 /// In a larger filter, each deletion compacts this many slots.
 const COMPACTION_STEP: usize = 64;
+/// With more sub-filters than this, a compaction remembers which of their buckets are full.
+const FEW_FILTERS: usize = 8;
+/// After this many evictions, an insertion checks whether it can succeed at all.
+const UNCHECKED_EVICTIONS: usize = 64;
+/// Vector instructions search this many slots in about the time of one eviction. Buckets of this size are worth them.
+const VECTOR_SLOTS: usize = 32;
 
 /// The length of the header of CF.SCANDUMP.
 pub const HEADER_BYTES: usize = 38;
@@ -149,7 +157,11 @@ impl Cuckoo {
     fn find_in_bucket(&self, filter: usize, probe: Probe, wanted: u8) -> Option<usize> {
         let bucket = self.bucket(filter, probe);
         let slots = &self.arrays[filter].bytes()[bucket.clone()];
-        Some(bucket.start + slots.iter().position(|slot| *slot == wanted)?)
+        let at = match slots.len() {
+            ..VECTOR_SLOTS => slots.iter().position(|slot| *slot == wanted),
+            _ => memchr(wanted, slots),
+        };
+        Some(bucket.start + at?)
     }
 
     /// The first of `filters` that holds `wanted` in one of a probe's two buckets, and the slot.
@@ -209,6 +221,9 @@ impl Cuckoo {
         let mut evicted = SmallVec::<[(usize, u8); 32]>::new();
         let victims = (0..usize::from(self.state.bucket_size)).cycle();
         for victim in victims.take(self.state.max_iterations.into()) {
+            if evicted.len() == UNCHECKED_EVICTIONS && self.is_enclosed(filter, probe) {
+                break;
+            }
             let slot = self.bucket(filter, probe).start + victim;
             let fingerprint = self.arrays[filter].bytes()[slot];
             self.arrays[filter].set(slot, [probe.fingerprint]);
@@ -224,6 +239,35 @@ impl Cuckoo {
             self.arrays[filter].set(slot, [fingerprint]);
         }
         false
+    }
+
+    /// Whether all buckets that evictions could reach from a probe's are full. False also if finding out would take longer than
+    /// the evictions.
+    #[cold]
+    fn is_enclosed(&self, filter: usize, probe: Probe) -> bool {
+        let slots = self.arrays[filter].bytes();
+        let mut budget = usize::from(self.state.max_iterations);
+        if slots.len() <= budget * VECTOR_SLOTS && memchr(FREE, slots).is_none() {
+            return true;
+        }
+        let (mut seen, mut pending) = (HashSet::new(), vec![probe, probe.alternate()]);
+        while let Some(next) = pending.pop() {
+            let bucket = self.bucket(filter, next);
+            if seen.insert(bucket.start) {
+                if budget < bucket.len() || self.find_in_bucket(filter, next, FREE).is_some() {
+                    return false;
+                }
+                budget -= bucket.len();
+                pending.extend(slots[bucket].iter().map(|&fingerprint| {
+                    Probe {
+                        fingerprint,
+                        ..next
+                    }
+                    .alternate()
+                }));
+            }
+        }
+        true
     }
 
     /// Adds a sub-filter, and returns its index.
@@ -258,7 +302,8 @@ impl Cuckoo {
         let newest = self.arrays.len() - 1;
         let movable = self.array_bytes() - self.arrays[0].bytes().len();
         if movable.saturating_mul(newest) <= COMPACTION_PROBES_MAX {
-            while self.arrays.len() > 1 && self.drain(self.arrays.len() - 1) {
+            let mut full = self.full_buckets();
+            while self.arrays.len() > 1 && self.drain(self.arrays.len() - 1, &mut full) {
                 self.pop_array();
             }
             self.state.deletions = 0;
@@ -269,7 +314,7 @@ impl Cuckoo {
         let step = self.state.deletions % len.div_ceil(COMPACTION_STEP) as u64;
         let start = step as usize * COMPACTION_STEP;
         let end = len.min(start + COMPACTION_STEP);
-        self.move_to_older(newest, start..end);
+        self.move_to_older(newest, start..end, &mut []);
         if end == len && is_all_free(self.arrays[newest].bytes()) {
             self.pop_array();
             self.state.deletions = 0;
@@ -278,20 +323,30 @@ impl Cuckoo {
 
     /// Moves as many fingerprints as possible to older sub-filters, and removes the newest sub-filters that become empty.
     pub fn compact(&mut self) {
+        let mut full = self.full_buckets();
         for filter in (1..self.arrays.len()).rev() {
-            if self.drain(filter) && filter == self.arrays.len() - 1 {
+            if self.drain(filter, &mut full) && filter == self.arrays.len() - 1 {
                 self.pop_array();
             }
         }
         self.state.deletions = 0;
     }
 
-    fn drain(&mut self, filter: usize) -> bool {
-        self.move_to_older(filter, 0..self.arrays[filter].bytes().len())
+    /// For each bucket, the number of oldest sub-filters in which a compaction has found it full. Without that, compaction takes time
+    /// quadratic in the number of sub-filters. Only those of equal size can be many, so for others this is empty.
+    fn full_buckets(&self) -> Vec<u16> {
+        match self.state.expansion == 1 && self.arrays.len() > FEW_FILTERS {
+            true => vec![0; self.state.buckets as usize],
+            false => Vec::new(),
+        }
+    }
+
+    fn drain(&mut self, filter: usize, full: &mut [u16]) -> bool {
+        self.move_to_older(filter, 0..self.arrays[filter].bytes().len(), full)
     }
 
     /// Moves the fingerprints in these slots to older sub-filters. True if all of them have moved.
-    fn move_to_older(&mut self, filter: usize, slots: Range<usize>) -> bool {
+    fn move_to_older(&mut self, filter: usize, slots: Range<usize>, full: &mut [u16]) -> bool {
         let mut have_all_moved = true;
         for slot in slots {
             let fingerprint = self.arrays[filter].bytes()[slot];
@@ -299,7 +354,17 @@ impl Cuckoo {
                 continue;
             }
             let hash = (slot / usize::from(self.state.bucket_size)) as u64;
-            match self.find(0..filter, Probe { fingerprint, hash }, FREE) {
+            let probe = Probe { fingerprint, hash };
+            let buckets =
+                [probe, probe.alternate()].map(|it| (it.hash & (self.state.buckets - 1)) as usize);
+            let first = buckets.iter().filter_map(|it| full.get(*it)).min();
+            let found = self.find(first.map_or(0, |it| usize::from(*it))..filter, probe, FREE);
+            for bucket in buckets {
+                if let Some(count) = full.get_mut(bucket) {
+                    *count = (found.map_or(filter, |it| it.0) as u16).max(*count);
+                }
+            }
+            match found {
                 Some((older, free)) => {
                     self.arrays[older].set(free, [fingerprint]);
                     self.arrays[filter].set(slot, [FREE]);

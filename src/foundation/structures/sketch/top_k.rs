@@ -5,6 +5,7 @@
 //! replay draw the same ones. A cell is a u32 fingerprint and a u32 count, both little-endian.
 
 use std::cmp::Reverse;
+use std::f64::consts::TAU;
 use std::sync::Arc;
 
 use super::array::{Array, TooLarge};
@@ -18,6 +19,8 @@ use crate::base::relocate::Relocator;
 pub const K_MAX: u64 = 1 << 20;
 /// The most rows. Every item is hashed once for each; the default is 7.
 const DEPTH_MAX: u32 = 4096;
+/// The most decrements that are drawn one by one for an item, in all rows together. Beyond that, a row draws only their number.
+const DRAWS_MAX: u32 = 8 * DEPTH_MAX;
 const CELL_BYTES: usize = 8;
 /// The allocation of an `Arc<Vec<u8>>`.
 const ITEM_OVERHEAD: usize = 48;
@@ -102,9 +105,22 @@ impl TopKState {
         }
         let mut random = Random::new(u64::from(self.collisions) << 32 | u64::from(fingerprint));
         let mut probability = self.decay.powf(count.into());
+        if attempts > 1 {
+            let draws_max = DRAWS_MAX / self.depth;
+            if attempts.min(count) > draws_max {
+                let decline = Decline {
+                    count,
+                    probability,
+                    ln_decay: self.decay.ln(),
+                };
+                if decline.decrements(attempts.into()) > draws_max.into() {
+                    return decline.draw(attempts, &mut random);
+                }
+            }
+        }
         while attempts > 0 {
             // The failures before a success are geometrically distributed, so one draw covers them all.
-            let uniform = (random.next_u64() >> 11) as f64 / (1_u64 << 53) as f64;
+            let uniform = uniform(&mut random);
             if uniform >= probability {
                 let failures = match attempts {
                     1 => 1,
@@ -123,6 +139,53 @@ impl TopKState {
             probability = (probability / self.decay).min(1.0);
         }
         (count, attempts)
+    }
+}
+
+/// A number in [0, 1).
+fn uniform(random: &mut Random) -> f64 {
+    (random.next_u64() >> 11) as f64 / (1_u64 << 53) as f64
+}
+
+/// Many decrements of one cell, in constant time.
+///
+/// The attempts that they take are a sum of geometric variables, whose mean and variance are geometric series. A log-normal variable
+/// with the same mean and variance stands for that sum.
+struct Decline {
+    count: u32,
+    /// That of the first decrement.
+    probability: f64,
+    ln_decay: f64,
+}
+
+impl Decline {
+    /// The sum of `p ^ -power` over the probabilities `p` of the first decrements. For the power 1, that is their expected attempts.
+    fn series(&self, decrements: f64, power: i32) -> f64 {
+        let exponent = self.ln_decay * f64::from(power);
+        (exponent * decrements).exp_m1() / exponent.exp_m1() / self.probability.powi(power)
+    }
+
+    /// The decrements that are expected to take this many attempts.
+    fn decrements(&self, attempts: f64) -> f64 {
+        let change = (attempts * self.probability * self.ln_decay.exp_m1()).max(-1.0);
+        (change.ln_1p() / self.ln_decay).min(self.count.into())
+    }
+
+    /// The result of [`TopKState::collide`].
+    fn draw(&self, attempts: u32, random: &mut Random) -> (u32, u32) {
+        let expected = self.decrements(attempts.into());
+        let mean = self.series(expected, 1);
+        let variance = (self.series(expected, 2) - mean).max(0.0);
+        let spread = (variance / (mean * mean)).ln_1p();
+        // The Box-Muller transform.
+        let normal = (-2.0 * (-uniform(random)).ln_1p()).sqrt() * (TAU * uniform(random)).cos();
+        let factor = (normal * spread.sqrt() - spread / 2.0).exp();
+        let needed = ((factor * self.series(self.count.into(), 1)).round() as u32).max(self.count);
+        if needed <= attempts {
+            return (0, attempts - needed + 1);
+        }
+        let decrements = self.decrements((f64::from(attempts) + 0.5) / factor) as u32;
+        (self.count - decrements.min(attempts).min(self.count - 1), 0)
     }
 }
 
