@@ -13,13 +13,14 @@
 //! - `scan.rs`: the stages of the second phase
 //! - `plan.rs`: binds a query to the index
 //! - `window.rs`, `filter.rs`, `proximity.rs`, `neighbors.rs`: matching
-//! - `score.rs`: the scorers
+//! - `score.rs`, `penalty.rs`: the scorers
 //! - `search.rs`, `hits.rs`: the best results of one shard, and of all
 //! - `profile.rs`: FT.PROFILE
 
 mod filter;
 mod hits;
 mod neighbors;
+mod penalty;
 mod plan;
 mod profile;
 mod proximity;

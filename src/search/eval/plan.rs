@@ -43,6 +43,8 @@ pub struct Plan<'a> {
     pub evaluated: bool,
     /// An upper bound of the matches in the index.
     estimate: usize,
+    /// The same for all shards together, if the query has statistics. Unlike `estimate`, it may affect scores.
+    pub global_estimate: u64,
 }
 
 pub enum Operator<'a> {
@@ -158,12 +160,33 @@ impl<'a> Planner<'a> {
             }
             _ => (node.weight, 1.0),
         };
+        let global_estimate = self.global_estimate(&node.kind, &children);
         let operator = self
             .operator(&node.kind, word_weight, &mut children)
             .unwrap_or(Operator::Ids(Vec::new()));
         Plan {
             weight,
+            global_estimate,
             ..self.plan(operator, children)
+        }
+    }
+
+    fn global_estimate(&self, kind: &Kind, children: &[Plan<'_>]) -> u64 {
+        let Context {
+            query, statistics, ..
+        } = self.context;
+        let estimates = children.iter().map(|child| child.global_estimate);
+        match kind {
+            Kind::Nothing => 0,
+            Kind::Word { lookups, .. } | Kind::Tags { lookups, .. } => {
+                let terms = lookups.clone().flat_map(|it| statistics.terms(query, it));
+                terms
+                    .map(|(_, documents)| documents)
+                    .fold(0, u64::saturating_add)
+            }
+            Kind::And(_) => estimates.min().unwrap_or(0),
+            Kind::Or => estimates.fold(0, u64::saturating_add),
+            _ => statistics.documents,
         }
     }
 
@@ -201,6 +224,7 @@ impl<'a> Planner<'a> {
             matches: Box::new(Bitmap::EMPTY),
             evaluated: false,
             estimate,
+            global_estimate: u64::MAX,
         }
     }
 

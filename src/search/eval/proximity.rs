@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::cmp::Reverse;
 
-use super::plan::{Context, Operator, Plan};
+use super::plan::{Context, Operator, Plan, Term};
 use super::window::{Bitmap, Window};
 use crate::index::dictionary::TermId;
 use crate::index::text::{FieldMask, each_occurrence, has_pair};
@@ -95,6 +95,11 @@ impl Positions {
             occurrences: Vec::new(),
             by_clause: vec![0; clauses.len()],
         }
+    }
+
+    /// Whether the clauses have to occur in their written order.
+    pub fn is_ordered(&self) -> bool {
+        self.proximity.in_order == Some(true)
     }
 
     /// Keeps the documents whose words are close enough.
@@ -194,14 +199,18 @@ impl Positions {
         let latest = &mut self.by_clause[..count];
         if self.proximity.in_order != Some(true) {
             // The clause that was too far away last time most likely still is.
-            let mut distant = 0;
+            let (mut distant, mut current, mut previous) = (0, 0, 0);
             return self.occurrences.iter().any(|&(position, clause)| {
                 latest[clause as usize] = position;
+                if position != current {
+                    previous = std::mem::replace(&mut current, position);
+                }
                 let found = (distant..count)
                     .chain(0..distant)
                     .find(|&at| !fits(latest[at], position));
                 distant = found.unwrap_or(0);
-                found.is_none()
+                // One word is not close to itself.
+                found.is_none() && fits(previous, position)
             });
         }
         // For each clause, track the latest start of a sequence up to it. This order keeps a word from serving two clauses.
@@ -217,11 +226,25 @@ impl Positions {
         })
     }
 
-    /// The Euclidean norm of the smallest distances between consecutive clauses, rounded down, and at least 1.
-    pub fn distance(&mut self, context: &Context<'_>, tokens: &[u32]) -> f64 {
-        if self.by_clause.len() < 2 {
-            return 1.0;
+    /// The Euclidean norm of the smallest distances between consecutive clauses, rounded down. `terms` replace those that it was
+    /// created with, and each has the number of its clause.
+    pub fn distance(
+        &mut self,
+        context: &Context<'_>,
+        tokens: &[u32],
+        terms: &[(&Term<'_>, u32)],
+    ) -> f64 {
+        self.occurrences.clear();
+        let Some(&(_, last @ 1..)) = terms.last() else {
+            return 0.0;
+        };
+        self.by_clause.resize(last as usize + 1, 0);
+        self.terms.clear();
+        for (term, clause) in terms {
+            self.terms.push((term.id, *clause, FieldMask::MAX));
+            self.low_bytes[term.id as usize % 256] = true;
         }
+        self.terms.sort_unstable();
         let mut gaps = vec![u32::MAX; self.read(context, tokens).saturating_sub(1)];
         for &(position, clause) in &self.occurrences {
             let clause = clause as usize;
@@ -238,6 +261,5 @@ impl Positions {
             .sum::<f64>()
             .sqrt()
             .floor()
-            .max(1.0)
     }
 }

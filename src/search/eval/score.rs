@@ -1,12 +1,11 @@
 //! The scorers. BM25STD is computed a window at a time; the others, and all explanations, a document at a time.
 
+use super::penalty::Penalty;
 use super::plan::{Context, Operator, Plan, Term};
-use super::proximity::Positions;
 use super::window::{Bitmap, Window};
 use crate::base::wire::wire_struct;
 use crate::index::column::CHUNK;
 use crate::index::dictionary::Dictionary;
-use crate::query::Proximity;
 use crate::text::display;
 use crate::{DocId, Scorer, compare_keys};
 
@@ -371,7 +370,7 @@ fn add_first_terms(
 impl Term<'_> {
     /// The frequency of a posting; `None` if it is only in other fields.
     #[inline(always)]
-    fn frequency(
+    pub fn frequency(
         &self,
         context: &Context<'_>,
         is_text: bool,
@@ -443,7 +442,7 @@ pub fn explain(context: &Context<'_>, plan: &Plan<'_>, id: DocId) -> Option<Expl
 struct DocumentScorer<'a> {
     context: &'a Context<'a>,
     plan: &'a Plan<'a>,
-    positions: Positions,
+    penalty: Penalty<'a>,
     explains: bool,
     /// A stack of the explanations that have no parent yet.
     explanations: Vec<Explanation>,
@@ -452,11 +451,10 @@ struct DocumentScorer<'a> {
 
 impl<'a> DocumentScorer<'a> {
     fn new(context: &'a Context<'a>, plan: &'a Plan<'a>, explains: bool) -> Self {
-        let positions = Positions::new(&plan.children, Proximity::default());
         DocumentScorer {
             context,
             plan,
-            positions,
+            penalty: Penalty::new(context, plan),
             explains,
             explanations: Vec::new(),
             cost: 0,
@@ -527,10 +525,9 @@ impl<'a> DocumentScorer<'a> {
     }
 
     fn slop(&mut self, id: DocId) -> f64 {
-        let tokens = self.context.index.text.tokens(id);
-        let distance = self.positions.distance(self.context, tokens);
-        self.cost += 2 * tokens.len() + 10 * self.positions.occurrences();
-        distance
+        let (divisor, cost) = self.penalty.of(id);
+        self.cost += cost;
+        divisor
     }
 
     fn hamming(&mut self, id: DocId) -> f64 {

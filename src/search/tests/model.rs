@@ -109,8 +109,9 @@ fn leaf(corpus: &Corpus, random: &mut Random) -> (String, Oracle) {
                 format!("@body:({a} {b})=>{{$slop: {slop}; $inorder: {in_order}; $weight: 0}}"),
                 move |record| {
                     let body = Vec::from_iter(tokens(record, BODY));
-                    let is_near =
-                        |i: usize, j: usize| i.abs_diff(j) <= slop + 1 && (i < j || !in_order);
+                    let is_near = |i: usize, j: usize| {
+                        i.abs_diff(j) <= slop + 1 && (i < j || i > j && !in_order)
+                    };
                     (0..body.len()).any(|i| {
                         body[i] == a && (0..body.len()).any(|j| body[j] == b && is_near(i, j))
                     })

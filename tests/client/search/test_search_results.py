@@ -112,3 +112,8 @@ def test_withscores_does_not_change_the_order(client, text):
         for scorer in "BM25STD", "TFIDF":
             line = f"FT.SEARCH idx '{query}' NOCONTENT SCORER {scorer} PARAMS 2 v 55 DIALECT 2 TIMEOUT 0"
             assert run(client, line)[1:] == run(client, f"{line} WITHSCORES")[1::2], line
+
+
+def test_one_word_is_not_close_to_itself(client):
+    run(client, "FT.CREATE idx SCHEMA t TEXT", "HSET 1 t 'very good'", "HSET 2 t 'very very good'")
+    assert run(client, "FT.SEARCH idx 'very very' SLOP 0 NOCONTENT") == [1, b"2"]
