@@ -9,11 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::acl::{Need, User};
+use crate::base::allocator::Allocation;
 use crate::base::budget::Budget;
 use crate::base::clock::{TickScale, ticks};
 use crate::base::slot::Slot;
 use crate::base::wire::{Wire, decode, encode};
-use crate::resp::request::{Args, Caller};
+use crate::resp::request::{Args, Caller, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::Shard;
 
@@ -88,13 +89,19 @@ impl Codec {
     }
 }
 
-/// The time that a query may use before it yields.
+thread_local! {
+    static ALLOCATION: Allocation = Allocation::of_this_thread();
+}
+
+/// The time and the memory that a query may use before it yields.
 #[derive(Clone, Copy)]
 pub struct Slice {
     scale: TickScale,
     /// Clock ticks at the start of the query, and at the end of the slice.
     begun: u64,
     until: u64,
+    /// The balance of this thread's allocations at which the slice ends, modulo 2^64.
+    balance_max: Option<u64>,
 }
 
 impl Slice {
@@ -104,6 +111,7 @@ impl Slice {
             scale,
             begun: ticks(),
             until: u64::MAX,
+            balance_max: None,
         }
     }
 
@@ -112,8 +120,26 @@ impl Slice {
     pub fn renewed(self) -> Slice {
         Slice {
             until: ticks() + self.scale.ticks(SLICE_NS),
+            balance_max: None,
             ..self
         }
+    }
+
+    /// The same slice, which also ends when this thread has allocated this many more bytes.
+    #[must_use]
+    pub fn with_room(self, bytes: usize) -> Slice {
+        let balance = ALLOCATION.with(Allocation::balance);
+        Slice {
+            balance_max: Some(balance.wrapping_add(bytes as u64)),
+            ..self
+        }
+    }
+
+    /// Whether its memory is used up.
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.balance_max
+            .is_some_and(|max| ALLOCATION.with(Allocation::balance).wrapping_sub(max) as i64 > 0)
     }
 
     /// False within EXEC and scripts.
@@ -124,7 +150,7 @@ impl Slice {
     /// Whether the query should yield.
     #[inline]
     pub fn is_over(&self) -> bool {
-        ticks() >= self.until
+        ticks() >= self.until || self.is_full()
     }
 
     /// The time since the query began.
@@ -234,6 +260,8 @@ pub struct Origin<'a> {
     pub shard: &'a mut Shard,
     /// The client's permissions.
     pub reader: Reader,
+    /// The query opens or advances a cursor, so it must not run twice.
+    pub uses_cursor: bool,
     caller: Caller,
     coverage: Option<Coverage>,
     pub(super) reach: Reach,
@@ -246,6 +274,7 @@ impl<'a> Origin<'a> {
         Origin {
             shard,
             reader,
+            uses_cursor: false,
             caller,
             coverage: None,
             reach: if slice.can_yield() {
@@ -425,6 +454,8 @@ pub struct Job {
     pub shard: usize,
     /// The slices that it has had.
     pub slices: u32,
+    /// The bytes that it may allocate in this round even under backpressure.
+    pub room: usize,
     task: AnyTask,
     result: Option<Result<Output, ErrorReply>>,
     clock: Slice,
@@ -437,9 +468,9 @@ impl Job {
         self.result.is_some()
     }
 
-    /// Runs it for one slice.
-    pub fn run(&mut self, shard: &mut Shard) {
-        self.run_within(shard, &self.clock.renewed());
+    /// Runs it for one slice, which may allocate about `room` bytes.
+    pub fn run(&mut self, shard: &mut Shard, room: usize) {
+        self.run_within(shard, &self.clock.renewed().with_room(room));
     }
 
     fn run_within(&mut self, shard: &mut Shard, slice: &Slice) {
@@ -465,6 +496,10 @@ pub struct Query {
     pub phase: usize,
     /// What the current phase waits for instead of jobs. The core takes it, and merges after the signal.
     pub awaited: Option<Arc<Signal>>,
+    /// See [`Origin::uses_cursor`].
+    pub uses_cursor: bool,
+    /// Its only job yields the query that replaces it.
+    is_restarting: bool,
     then: Option<Merge>,
     out: Vec<u8>,
     error: Option<ErrorReply>,
@@ -505,13 +540,15 @@ impl Query {
         let (caller, mut out) = (args.caller, Vec::new());
         let mut origin = Origin::new(shard, reader, caller, &clock);
         let mut outcome = begin(&mut origin, args, &mut Reply::new(&mut out, caller.resp3));
-        let coverage = origin.coverage;
+        let (coverage, uses_cursor) = (origin.coverage, origin.uses_cursor);
         if origin.reach == Reach::Coordinator {
             outcome = outcome.map(|phase| distribute(phase, origin, args));
         }
         let mut query = Query {
             jobs: Vec::new(),
             phase: 0,
+            uses_cursor,
+            is_restarting: false,
             then: None,
             out,
             error: None,
@@ -525,6 +562,19 @@ impl Query {
         };
         query.enter(outcome);
         query
+    }
+
+    /// Discards all results. The next job parses the request again.
+    pub fn restart(&mut self, begin: BeginFn, reader: Reader, args: &Args<'_>) {
+        let (caller, args) = (args.caller, OwnedArgs::copy_of(args));
+        (self.jobs, self.out, self.error, self.awaited, self.coverage) = Default::default();
+        self.is_restarting = true;
+        self.then = Some(Box::new(|_, _, _| Ok(Phase::DONE)));
+        let task: AnyTask = Box::new(move |shard, slice| {
+            let query = Query::begin(begin, shard, reader.clone(), &args.args(caller), *slice);
+            Ok(Some(Box::new(query)))
+        });
+        self.add_job(self.home, task);
     }
 
     /// Runs a request to its end. `held` are all shards, in order.
@@ -567,7 +617,14 @@ impl Query {
             return;
         };
         self.jobs.sort_unstable_by_key(|job| job.shard);
-        let outputs: Result<_, _> = self.jobs.drain(..).filter_map(|job| job.result).collect();
+        let mut outputs: Result<Vec<_>, _> =
+            self.jobs.drain(..).filter_map(|job| job.result).collect();
+        if self.is_restarting
+            && let Ok(outputs) = &mut outputs
+        {
+            *self = downcast(outputs.remove(0));
+            return;
+        }
         let reply = Reply::new(&mut self.out, self.resp3);
         let outcome =
             outputs.and_then(|outputs| merge_into(reply, self.reply_budget, then, outputs, slice));
@@ -619,6 +676,7 @@ impl Query {
         self.jobs.push(Box::new(Job {
             shard,
             slices: 0,
+            room: 0,
             task,
             result: None,
             clock,
@@ -641,6 +699,11 @@ impl Query {
     /// Whether the reply is complete.
     pub fn is_done(&self) -> bool {
         self.then.is_none()
+    }
+
+    /// The error with which it has ended.
+    pub fn error(&self) -> Option<&ErrorReply> {
+        self.error.as_ref()
     }
 
     /// The size of the reply so far.

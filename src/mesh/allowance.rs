@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed};
 
+use super::large_queries::LargeQueries;
 use super::place::Place;
 use super::sync::lock;
 
@@ -93,6 +94,8 @@ pub struct Allowance {
     queues: Mutex<[Queue; 3]>,
     /// By command: the size of its last large request, and until when that is expected of the next ones.
     large: Box<[(AtomicUsize, AtomicI64)]>,
+    /// The queries that have outgrown their reservation.
+    pub queries: LargeQueries,
 }
 
 impl Default for Allowance {
@@ -102,6 +105,7 @@ impl Default for Allowance {
             waiting: 0.into(),
             queues: Mutex::default(),
             large: (0..COMMANDS).map(|_| Default::default()).collect(),
+            queries: LargeQueries::default(),
         }
     }
 }

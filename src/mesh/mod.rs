@@ -9,6 +9,7 @@
 //! - `sequencer.rs`: puts them into one order
 //! - `fragment.rs`: requests of one connection that travel together, and their replies
 //! - `inbox.rs`: a lock-free queue from any number of cores to one
+//! - `large_queries.rs`: which of the queries with large results may run
 //! - `links.rs`: every core as the others see it: its parking slot, its inbox, whether it sleeps and how to wake it
 //! - `long_commands.rs`: the commands that worker threads run, and the keys that they lock
 //! - `message.rs`: everything that is sent to a data core, but for requests and what belongs to them
@@ -27,6 +28,7 @@ pub mod control_message;
 pub mod flow;
 pub mod fragment;
 mod inbox;
+pub mod large_queries;
 mod links;
 pub mod long_commands;
 pub mod message;

@@ -18,6 +18,7 @@ use crate::command::query::Query;
 use crate::command::spec::{Flags, Run};
 use crate::command::table::{Registered, commands};
 use crate::mesh::fragment::{ExecUnit, StandIn, large_bytes};
+use crate::mesh::large_queries::Ticket;
 use crate::mesh::section::Section;
 use crate::mesh::{Fragment, Place};
 use crate::replication::commit::Dependency;
@@ -95,6 +96,12 @@ pub struct RunningQuery {
     pub begun: u64,
     /// The memory of its results so far.
     pub memory: Buffered,
+    /// Its place among the large queries, if it is one.
+    pub ticket: Option<Ticket>,
+    /// How often it has begun again because aggregations had used up their shared memory.
+    pub retries: u8,
+    /// It has discarded its results, and has to pass backpressure like a new request.
+    pub needs_grant: bool,
 }
 
 /// A batch that is being filled, or is running.

@@ -221,6 +221,7 @@ fn read(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome 
             None => error,
         })?;
     words.end()?;
+    origin.uses_cursor = true;
     let (definition, now_ms) = (open(origin, args, args.get(2))?, origin.shard.steady_ms);
     let mut cursor = definition
         .cursors

@@ -212,6 +212,6 @@ impl Loader<Row> for RowLoader<'_> {
     }
 
     fn should_pause(&self) -> bool {
-        self.meter.step_time(self.slice) > LOADING_TIME_MAX
+        self.meter.step_time(self.slice) > LOADING_TIME_MAX || self.slice.is_full()
     }
 }

@@ -55,6 +55,7 @@ use super::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 pub(crate) use define::{
     drop_index, guarded, is_guarded, is_permitted, purge_batch, will_delete_documents,
 };
+pub(crate) use pipeline::memory_limit;
 pub(crate) use restore::check_definition;
 pub(crate) use sharing::{Entry, MERGE_WORDS, note_flush, purged_by_merge};
 

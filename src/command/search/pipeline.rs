@@ -23,7 +23,7 @@ use crate::shard::search::{Document, Documents};
 const MERGE_BYTES_PER_TIMEOUT: usize = 2 << 20;
 
 /// The limit for all aggregations and cursors of the server.
-pub(super) fn memory_limit(config: &Config) -> MemoryLimit {
+pub(crate) fn memory_limit(config: &Config) -> MemoryLimit {
     static USED: AtomicUsize = AtomicUsize::new(0);
     let bytes_max: usize = match config.maxmemory as usize {
         0 => 4 << 30,
@@ -215,7 +215,7 @@ impl Evaluation for Aggregating {
             if let Some(error) = failure.into_inner() {
                 outcome = Err(error);
             }
-            if outcome.is_err() || meter.step_time(slice) > deadline {
+            if outcome.is_err() || meter.step_time(slice) > deadline || slice.is_full() {
                 usize::MAX
             } else {
                 ROW_NS

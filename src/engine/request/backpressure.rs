@@ -30,14 +30,14 @@ const EXPANSION: usize = 4;
 /// A reply from several shards is in their fragments, and then also in the output.
 const COPIES: usize = 2;
 /// A query is expected to need this many steps.
-const QUERY_STEPS: usize = 32;
+pub(super) const QUERY_STEPS: usize = 32;
 
 impl Core {
     /// Resumes a connection whose turn has come.
     pub(crate) fn on_granted(&mut self, place: Place, grant: Reserved) {
         let connection = self.clients.connections.take(place);
         let mut connection = connection.expect("a connection keeps its place while it waits");
-        if connection.batch.is_some() {
+        if connection.batch.is_some() || !connection.state.waits_for(Awaited::Allowance) {
             connection.pacing.reserved = grant;
             self.clients.connections.put(connection);
             return self.cx.send(self.cx.index, CoreMessage::Resume(place));

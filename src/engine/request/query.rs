@@ -2,6 +2,9 @@
 //!
 //! Each round is a batch with one job in each fragment, so it is ordered, gated and refused like any other. The first slices of a
 //! phase are a split transaction. Unfinished jobs are then forwarded to the cores of their shards, and take turns as background work.
+//!
+//! A job returns home early when it has allocated its share of the allowance. There a query that has grown large may have to wait for
+//! older ones (`mesh/large_queries.rs`). It then discards its results, so that any number can wait, and begins again in its turn.
 
 use std::collections::VecDeque;
 
@@ -9,8 +12,8 @@ use crate::base::clock::ticks;
 use crate::base::in_flight::Buffered;
 use crate::command::client::{Client, ReplyMode};
 use crate::command::query::{BeginFn, Job, Query, Reader, Slice};
-use crate::command::search::guarded;
-use crate::command::spec::Run;
+use crate::command::search::{guarded, memory_limit};
+use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::mesh::message::CoreMessage;
 use crate::mesh::{Fragment, Place};
@@ -23,7 +26,7 @@ use crate::structures::entry::Text;
 use crate::engine::clients::monitor::feed_monitors;
 use crate::engine::context::{Context, Held, shard_refs};
 use crate::engine::core::Core;
-use crate::engine::request::backpressure::expected_if_large;
+use crate::engine::request::backpressure::{QUERY_STEPS, expected_if_large};
 use crate::engine::request::suspend::Continuation;
 
 /// A job returns home after this many slices, where it ends if its client has gone or another job has failed.
@@ -36,6 +39,12 @@ const BORROW_NS_MAX: u64 = 40_000;
 const INLINE_TURN_NS_MAX: u64 = 300_000;
 /// A longer reply is sent from the buffer in which it was written.
 const COPIED_BYTES_MAX: usize = 64 * 1024;
+/// Large queries share this fraction of the allowance. The rest is for their replies, and for other requests.
+const LARGE_DIVISOR: usize = 2;
+/// One round may allocate this fraction of the free allowance, or of what the query already holds.
+const GROWTH_DIVISOR: usize = 4;
+/// How often a query begins again if it lacks memory that other aggregations may hold.
+const RETRIES_MAX: u8 = 2;
 
 /// A core's share of the running queries.
 #[derive(Default)]
@@ -118,6 +127,7 @@ impl Core {
         });
         // A long turn has had its share, or a pipeline of queries would occupy the core.
         if self.cx.shards == 1 && self.cx.turn_ns() < INLINE_TURN_NS_MAX {
+            let slice = slice.with_room(small_bytes_max(&self.cx));
             self.cx
                 .count_in(&mut memory, || query.run_on(&mut [&mut *shard], &slice));
         }
@@ -125,7 +135,7 @@ impl Core {
             self.cx.depend_on_shard(&shard);
         }
         self.restore_home(shard);
-        if query.is_done() {
+        if query.is_done() && !lacks_shared_memory(&self.cx, &query) {
             return self.answer_query(connection, query, command, args, begun);
         }
         if !connection.pacing.is_granted() {
@@ -135,16 +145,26 @@ impl Core {
                 .set(expected_if_large(&self.cx, None, command, args).unwrap_or(0));
         }
         let args = OwnedArgs::copy_of(args);
-        self.begin_round(
-            connection,
-            Box::new(RunningQuery {
-                query,
-                command,
-                args,
-                begun,
-                memory,
-            }),
-        );
+        let running = Box::new(RunningQuery {
+            query,
+            command,
+            args,
+            begun,
+            memory,
+            ticket: None,
+            retries: 0,
+            needs_grant: false,
+        });
+        if running.query.is_done() || held_bytes(&running.memory) >= small_bytes_max(&self.cx) {
+            // `advance_query` decides whether it waits or begins again.
+            self.clients
+                .suspended
+                .suspend(connection, Continuation::Query(running));
+            self.cx
+                .send(self.cx.index, CoreMessage::Resume(connection.place));
+        } else {
+            self.begin_round(connection, running);
+        }
         self.cx.clock.restart(ticks());
     }
 
@@ -160,6 +180,8 @@ impl Core {
             return signal.subscribe(self.cx.callback(CoreMessage::Resume(place)));
         }
         let mut batch = self.new_batch(connection, false);
+        let room = small_bytes_max(&self.cx).max(held_bytes(&running.memory) / GROWTH_DIVISOR);
+        let room = room / running.query.jobs.len().max(1);
         let RunningQuery {
             query,
             command,
@@ -173,7 +195,8 @@ impl Core {
             .scale
             .ns(*self.queries.recent_ticks(query));
         let name = args.args(connection.client.caller()).part(0..1);
-        for job in query.jobs.extract_if(.., |job| !job.is_done()) {
+        for mut job in query.jobs.extract_if(.., |job| !job.is_done()) {
+            job.room = room;
             let fragment = batch.push_part(job.shard, command, &name, &mut self.exchange.pool);
             fragment.is_slow = !is_split || recent_ns > BORROW_NS_MAX;
             fragment.job = Some(job);
@@ -217,7 +240,7 @@ impl Core {
         self.advance_query(connection, running);
     }
 
-    /// Continues a query whose worker has finished.
+    /// Continues a query whose worker has finished, or whose turn has come.
     pub(crate) fn on_query_ready(&mut self, place: Place, running: Box<RunningQuery>) {
         let Some(mut connection) = self.clients.connections.take(place) else {
             unreachable!("a connection keeps its place while it waits");
@@ -228,16 +251,25 @@ impl Core {
     }
 
     fn advance_query(&mut self, connection: &mut Connection, mut running: Box<RunningQuery>) {
-        let query = &mut running.query;
-        if query.reply_bytes() > self.clients.memory.reply_budget(&self.cx, connection) {
+        if running.query.reply_bytes() > self.clients.memory.reply_budget(&self.cx, connection) {
             self.clients.close_over_budget(&mut self.cx, connection);
         }
         if !connection.state.is_closed() {
-            self.cx.count_in(&mut running.memory, || query.merge());
-            self.cx.note_request_size(
-                running.command.id,
-                (running.memory.get() as isize).max(0) as usize,
-            );
+            // A merge can double the memory, and can fail for lack of it.
+            let mut may_run = take_turn(&self.cx, connection, &mut running);
+            if may_run && running.query.awaited.is_none() {
+                self.cx
+                    .count_in(&mut running.memory, || running.query.merge());
+                may_run = !running.query.is_done() || take_turn(&self.cx, connection, &mut running);
+            }
+            if !may_run {
+                (connection.pacing.reserved, connection.pacing.grant) = Default::default();
+                return self
+                    .clients
+                    .suspended
+                    .suspend(connection, Continuation::Query(running));
+            }
+            let query = &mut running.query;
             if connection.state.is_half_closed() {
                 query.cancel_if_abandoned();
             }
@@ -305,6 +337,71 @@ impl Core {
     }
 }
 
+/// A query that holds less never waits for others.
+fn small_bytes_max(cx: &Context) -> usize {
+    QUERY_STEPS * cx.allowance.step
+}
+
+/// The count is negative if a query has freed more than it has allocated.
+fn held_bytes(memory: &Buffered) -> usize {
+    (memory.get() as isize).max(0) as usize
+}
+
+/// Whether a query has failed at the memory limit that all aggregations share.
+fn lacks_shared_memory(cx: &Context, query: &Query) -> bool {
+    query
+        .error()
+        .is_some_and(|it| *it == memory_limit(&cx.config).error())
+}
+
+/// Whether a query may continue now. If not, `CoreMessage::Resume` follows.
+fn take_turn(cx: &Context, connection: &Connection, running: &mut RunningQuery) -> bool {
+    let (bytes, client, command) = (
+        held_bytes(&running.memory),
+        &connection.client,
+        running.command,
+    );
+    if std::mem::take(&mut running.needs_grant) && cx.has_backpressure() {
+        cx.await_allowance(connection, small_bytes_max(cx), false);
+        return false;
+    }
+    let has_failed = lacks_shared_memory(cx, &running.query);
+    if !has_failed && (running.query.is_done() || bytes < small_bytes_max(cx)) {
+        return true;
+    }
+    // A part of another node's query has had its turn there. If it waited here too, two nodes could wait for each other.
+    let args = running.args.args(client.caller());
+    let Some(begin) = command
+        .query(&args)
+        .filter(|_| !command.spec.flags.has(Flags::SYSTEM))
+    else {
+        return true;
+    };
+    let is_repeatable = !running.query.uses_cursor;
+    let ticket = running
+        .ticket
+        .get_or_insert_with(|| cx.links.allowance.queries.join());
+    if has_failed && !(is_repeatable && running.retries < RETRIES_MAX && ticket.was_contended()) {
+        return true;
+    }
+    running.retries += u8::from(has_failed);
+    let limit = cx.allowance.limit.min(memory_limit(&cx.config).bytes_max) / LARGE_DIVISOR;
+    // After a failure it runs alone.
+    let bytes = if has_failed { usize::MAX } else { bytes };
+    let may_run = ticket.may_run(bytes, limit, || {
+        cx.callback(CoreMessage::Resume(connection.place))
+    });
+    if has_failed || !may_run && is_repeatable {
+        running
+            .query
+            .restart(begin, Reader::of(client, command, &args), &args);
+        running.memory.set(0);
+        running.needs_grant = !may_run;
+    }
+    cx.counters().in_flight_waits.add((!may_run).into());
+    may_run
+}
+
 /// Runs the job of a fragment for one slice. True if the fragment should return home.
 #[inline(never)]
 pub(crate) fn run_job(cx: &mut Context, shard: &mut Shard, fragment: &mut Fragment) -> bool {
@@ -316,7 +413,11 @@ pub(crate) fn run_job(cx: &mut Context, shard: &mut Shard, fragment: &mut Fragme
     cx.clock.restart(begun);
     cx.clock.refresh(cx.observatory.scale);
     cx.advance_clock(shard);
-    cx.count_in(&mut fragment.job_memory, || job.run(shard));
+    let room = job
+        .room
+        .max(cx.free_allowance() / GROWTH_DIVISOR / cx.shards);
+    let left = room.saturating_sub(held_bytes(&fragment.job_memory));
+    cx.count_in(&mut fragment.job_memory, || job.run(shard, left));
     cx.note_index_backlog(shard);
     cx.clock.restart(ticks());
     let (section, spent) = (
@@ -329,5 +430,6 @@ pub(crate) fn run_job(cx: &mut Context, shard: &mut Shard, fragment: &mut Fragme
     fragment.commit = fragment.commit.max(cx.uncommitted(shard));
     fragment.ends.resize(1, 0);
     let is_slow = cx.observatory.scale.ns(section.share_ticks) > SLOW_SLICE_NS;
-    job.is_done() || is_slow || job.slices.is_multiple_of(SLICES_PER_ROUND)
+    let is_full = held_bytes(&fragment.job_memory) >= room;
+    job.is_done() || is_slow || is_full || job.slices.is_multiple_of(SLICES_PER_ROUND)
 }

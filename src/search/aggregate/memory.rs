@@ -16,6 +16,13 @@ pub struct MemoryLimit {
     pub bytes_max: usize,
 }
 
+impl MemoryLimit {
+    /// The error of a query that exceeds it.
+    pub fn error(&self) -> ErrorReply {
+        ErrorReply::aggregate_limit("bytes in aggregations and cursors", self.bytes_max)
+    }
+}
+
 /// The estimated size of one collection of rows or groups. Dropping it releases the reservation.
 #[derive(Debug)]
 pub(super) struct Reservation {
@@ -43,10 +50,7 @@ impl Reservation {
             let more = self.bytes - self.reserved;
             self.reserved = self.bytes;
             if self.limit.used.fetch_add(more, Relaxed) + more > self.limit.bytes_max {
-                return Err(ErrorReply::aggregate_limit(
-                    "bytes in aggregations and cursors",
-                    self.limit.bytes_max,
-                ));
+                return Err(self.limit.error());
             }
         }
         Ok(())

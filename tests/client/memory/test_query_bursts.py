@@ -1,0 +1,51 @@
+"""Queries with large results take turns, so a burst of them takes a bounded amount of memory and none fails."""
+
+import burst_kit
+import pytest
+from burst_kit import LIMIT, MIB
+from cluster_kit import DEBUG, field
+from support import encode, wait_until
+
+pytestmark = pytest.mark.jemalloc
+
+DOCUMENTS = 500
+QUERIES = [
+    f"FT.SEARCH idx * LIMIT 0 {DOCUMENTS}",
+    f"FT.AGGREGATE idx * LOAD 2 @n @body SORTBY 2 @n DESC MAX {DOCUMENTS}",
+    "FT.AGGREGATE idx * LOAD 1 @body GROUPBY 1 @body REDUCE COUNT 0 SORTBY 1 @body MAX 1",
+    f"FT.AGGREGATE idx * LOAD 1 @body WITHCURSOR COUNT {DOCUMENTS + 1}",
+]
+
+
+def add_documents(client):
+    client.must(*"FT.CREATE idx PREFIX 1 d: SCHEMA n NUMERIC".split())
+    client.must("CONFIG", "SET", "search-timeout", 0)
+    client.pipeline([("HSET", f"d:{n}", "n", n, "body", f"{n:010000}") for n in range(DOCUMENTS)])
+
+
+@pytest.mark.shards(1, 16)
+@pytest.mark.parametrize("query", QUERIES, ids=["search", "sort", "group", "cursor"])
+def test_a_burst_of_large_queries_is_bounded(servers, query):
+    with servers.slotwise(*DEBUG, "--save", "", "--maxmemory", str(LIMIT), "--maxmemory-policy", "allkeys-lru") as server, server.client() as client:
+        burst_kit.fill(server, 0.75)
+        add_documents(client)
+        peak = burst_kit.burst(server, lambda _: encode(*query.split()), 100)
+        assert (field(server, "evicted_keys"), field(server, "total_error_replies")) == (0, 0)
+        assert peak < 1.25 * LIMIT + 32 * MIB
+        wait_until(lambda: field(server, "mem_in_flight") < MIB // 8, 20, "the results to be freed")
+
+
+@pytest.mark.shards(1, 4)
+def test_queries_that_have_waited_get_the_same_replies_although_others_leave(server, client):
+    add_documents(client)
+    expected = [client.must(*query.split()) for query in QUERIES]
+    client.must("CONFIG", "SET", "in-flight-memory-limit", "8mb")
+    clients = [server.client(timeout=120) for _ in 3 * QUERIES]
+    with server.suspended():
+        for each, query in zip(clients, 3 * QUERIES):
+            each.send_raw(encode(*query.split()) + encode("ECHO", "next"))
+    for each in clients[:len(QUERIES)]:
+        each.socket.close()
+    for each, reply in zip(clients[len(QUERIES):], 2 * expected):
+        assert [each.read()[0].value() for _ in range(2)] == [reply, b"next"]
+    assert field(server, "mem_in_flight_waits") > 0
