@@ -302,10 +302,8 @@ struct Correcting {
     term: usize,
     cursor: Vec<u8>,
     found: Vec<Correction>,
-    /// How many of these have counts without hidden documents, and the progress of the next.
+    /// How many of these have counts without hidden documents and other fields, and the progress of the next.
     recounted: (usize, VisibleCount),
-    /// The next occurs in the fields of its term, and is now counted in all fields.
-    is_in_fields: bool,
 }
 
 impl Task for Correcting {
@@ -321,16 +319,11 @@ impl Task for Correcting {
         loop {
             let (done, count) = &mut self.recounted;
             while let Some((term, word, documents)) = self.found.get_mut(*done) {
-                let fields = if self.is_in_fields {
-                    FieldMask::MAX
-                } else {
-                    self.check.terms[*term].1
-                };
+                let fields = self.check.terms[*term].1;
                 if let Some(visible) =
                     count.step(index, None, word, fields, &source, &mut { STEP_NS })
                 {
-                    self.is_in_fields = visible > 0 && fields != FieldMask::MAX;
-                    (*documents, *done) = (visible, *done + usize::from(!self.is_in_fields));
+                    (*documents, *done) = (visible, *done + 1);
                 }
                 if slice.is_over() {
                     return Ok(None);
@@ -368,7 +361,6 @@ fn correct(check: Check, documents: usize) -> Phase {
         cursor: Vec::new(),
         found: Vec::new(),
         recounted: Default::default(),
-        is_in_fields: false,
     };
     let Check {
         terms,
