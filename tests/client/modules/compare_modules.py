@@ -17,13 +17,15 @@ import sys
 import module_search
 import module_types
 from module_replies import as_map, difference, intention
+from module_templates import CURSOR
 from support import ROOT, Client, slotwise, wait_until
 
 RECORDING = ROOT / "tests" / "client" / "stored" / "modules-8.8.0.json.xz"
 FAMILIES = {it.__name__: it for it in (
     module_types.documents, module_types.bloom, module_types.cuckoo, module_types.count_min, module_types.top_k, module_types.t_digest,
     module_types.series, module_types.suggestions, module_search.matches, module_search.ranking, module_search.scorers, module_search.hybrid,
-    module_search.aggregation, module_search.index_life,
+    module_search.aggregation, module_search.cursors, module_search.spelling, module_search.summaries, module_search.shapes,
+    module_search.index_life,
 )}
 
 
@@ -41,11 +43,20 @@ def info(client):
     return dict(line.split(":", 1) for line in client.must("INFO", "replication", "stats").decode().splitlines() if ":" in line)
 
 
-def compare(ours, theirs, commands, transcript):
+def replies(client, commands):
+    """Yields the value and the bytes of each reply."""
+    cursor = 0
     for command in commands:
-        theirs.send(*command)
-        reply, (expected, raw) = ours.call(*command), theirs.read()
-        found = difference(command, reply, expected.value())
+        client.send(*(cursor if it == CURSOR else it for it in command))
+        reply, raw = client.read()
+        if "WITHCURSOR" in command:
+            cursor = reply.value()[1]
+        yield reply.value(), raw
+
+
+def compare(ours, theirs, commands, transcript):
+    for command, (reply, _), (expected, raw) in zip(commands, replies(ours, commands), replies(theirs, commands)):
+        found = difference(command, reply, expected)
         # Intended differences are all in reads, so a replay can leave those out.
         if not (found and intention(found)):
             transcript.append([[it if isinstance(it, str) else {"hex": it.hex()} for it in command], raw.decode("latin-1")])

@@ -11,12 +11,14 @@ INDEX_FIELDS = [b"index_name", b"index_options", b"index_definition", b"attribut
 
 #: The intended differences. Each pattern matches the description of a difference, which is the command and then both values.
 INTENDED = {
-    "of a pattern's words in a document, Redis does not always score the first": r"FT\.(HYBRID|SEARCH(?=.*WITHSCORES))(?=.*(\w\*|\*\w|%)).*\n(?!.*total)",
-    "the older scorers measure the distance between clauses differently": r"SCORER (TFIDF\S*|BM25) .*\n(?!.*total)",
-    "in Redis, one word can stand for two words of the query only with INORDER": r"\b([a-z]{3})\w* (\w+ )?\1.*(slop|SLOP|INORDER)",
-    "Redis does not rank a filtered vector range by distance": r"FT.HYBRID.* RADIUS \S+ FILTER",
-    "Redis mixes bytes and characters in the score of a suggestion": r"FT.SUGGET \w \S*[éü]",
-    "first, last and EMPTY have the corrections of Redis 8.10": r"REVRANGE.* (first|last) |RANGE.* EMPTY",
+    "beside some filters, Redis divides a word's score by its position": r"(@[np]:|@g:\{\w+[|*]).* SCORER (TFIDF\S*|BM25) .*\n(?!.*total)",
+    "with INORDER, Redis lets one word stand for two words of the query": r"\b(([a-z]{3})\w* \2|coat jacket|jacket coat|coats jacket).*(inorder|INORDER)",
+    "Redis does not rank a filtered vector range by distance": r"FT.HYBRID.* RADIUS \S+ FILTER(?!.*LINEAR)",
+    "with a field modifier, Redis scores a correction by all fields": r"FT.SPELLCHECK i @.*\n.*': \[0\] ",
+    "Redis mixes bytes and characters in the score of a suggestion": r"FT.SUGGET \w+ \S*[éü]",
+    "Redis scores some fuzzy suggestions of the prefix's length as exact matches": r"FT.SUGGET \w+ HELL FUZZY",
+    "with LATEST, Redis can omit all samples of a reverse range that ends before the open bucket": r"(MREVRANGE|REVRANGE a:rule) \S+ \d+ LATEST",
+    "first, last and EMPTY have the corrections of Redis 8.10": r"REVRANGE.* (first|last) |RANGE(?! (\S+ )?- \+).* EMPTY",
     "with a filter, Redis interpolates twa from other samples, at times far outside their range": r"RANGE.* FILTER_BY.* twa ",
 }
 
@@ -39,7 +41,16 @@ def by_score(hits, score, key):
     return [[score(it) for it in hits], {key(it): it for it in hits}]
 
 
+def outline(reply):
+    """Replaces each summary by whether it has fragments and highlights. The servers choose different fragments."""
+    if isinstance(reply, dict):
+        return {name: [it.endswith((b"... ", b"/")), b"<b>" in it] if name in (b"t", b"b") else outline(it) for name, it in reply.items()}
+    return [outline(it) for it in reply] if isinstance(reply, list) else reply
+
+
 def search_reply(command, reply):
+    if "SUMMARIZE" in command:
+        return outline(search_reply([], reply))
     if isinstance(reply, dict):
         is_scored = "WITHSCORES" in command
         return reply | {b"results": by_score(reply[b"results"], lambda it: it[b"score"], lambda it: it[b"id"])} if is_scored else reply
@@ -53,11 +64,43 @@ def hybrid_reply(command, reply):
     return hits if "SORTBY" in command else by_score(hits, lambda it: it[b"__score"], lambda it: it[b"__key"])
 
 
+def rows(reply):
+    """Without the total, which in Redis is not the number of rows."""
+    return reply[b"results"] if isinstance(reply, dict) else [as_map(it) for it in reply[1:]]
+
+
+def page(reply):
+    return {"rows": rows(reply[0]), "is last": reply[1] == 0}
+
+
+def edit_distance(a, b):
+    row = list(range(len(b) + 1))
+    for x in a:
+        above, row = row, [row[0] + 1]
+        for at, y in enumerate(b):
+            row.append(min(above[at] + (x != y), above[at + 1] + 1, row[at] + 1))
+    return row[-1]
+
+
+def corrections(reply, keeps):
+    if isinstance(reply, dict):
+        terms = {term: [[score, word] for it in words for word, score in it.items()] for term, words in reply[b"results"].items()}
+    else:
+        terms = {term: words for _, term, words in reply}
+    return [[term, by_score([it for it in words if keeps(term, it[1])], lambda it: it[0], lambda it: it[1])[::-1]] for term, words in terms.items()]
+
+
+def both_corrections(command, ours, theirs):
+    """Redis also suggests its internal terms for stems and synonym groups, and some words beyond the distance."""
+    most = int(command[command.index("DISTANCE") + 1]) if "DISTANCE" in command else 1
+    return corrections(ours, lambda *_: True), corrections(theirs, lambda term, word: word[:1] not in b"+~" and edit_distance(term, word) <= most)
+
+
 NORMALIZERS = {
     "FT.SEARCH": search_reply,
     "FT.HYBRID": hybrid_reply,
-    # Redis's total is not the number of rows.
-    "FT.AGGREGATE": lambda _, reply: reply[b"results"] if isinstance(reply, dict) else [as_map(it) for it in reply[1:]],
+    "FT.AGGREGATE": lambda command, reply: page(reply) if "WITHCURSOR" in command else rows(reply),
+    "FT.CURSOR": lambda command, reply: page(reply) if "READ" in command else reply,
     "FT.INFO": lambda _, reply: {name: as_map(reply)[name] for name in INDEX_FIELDS},
     "FT.SYNDUMP": lambda _, reply: as_map(reply),
     "TS.INFO": lambda _, reply: {name: value for name, value in as_map(reply).items() if name not in TS_SIZES},
@@ -90,8 +133,10 @@ def first_difference(ours, theirs):
 
 def difference(command, ours, theirs):
     """Describes the first difference, if there is one."""
-    normalize = NORMALIZERS.get(command[0])
-    if normalize and type(ours) is type(theirs) and ours is not None and not isinstance(ours, ErrorReply):
-        ours, theirs = normalize(command, ours), normalize(command, theirs)
+    if type(ours) is type(theirs) and ours is not None and not isinstance(ours, ErrorReply):
+        if command[0] == "FT.SPELLCHECK":
+            ours, theirs = both_corrections(command, ours, theirs)
+        elif normalize := NORMALIZERS.get(command[0]):
+            ours, theirs = normalize(command, ours), normalize(command, theirs)
     found = first_difference(ours, theirs)
     return found and f"{' '.join(it if isinstance(it, str) else it.hex() for it in command):.300}\n    {found}"

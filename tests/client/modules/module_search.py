@@ -3,10 +3,11 @@
 Documents are written once and in key order wherever scores matter, so that both servers have the same statistics and break ties alike.
 """
 
+import cmath
 import json
 import struct
 
-from module_templates import Episode, Templates, between, one_of
+from module_templates import CURSOR, Episode, Templates, between, one_of
 
 WORDS = """run runs running runner jacket jackets coat coats warm warmer wool woolen shoe shoes red green rain raining rainy quick quickly
     city cities happy happiness light lighter night""".split()
@@ -48,17 +49,20 @@ def templates_for(random):
         knn=lambda random: f"({random.choice(['*', condition(random), random.choice(WORDS)])})=>[KNN 5 @v $v AS d]",
         range=one_of("@v:[VECTOR_RANGE 0.7 $v]=>{$yield_distance_as:d}"),
         schema=["""t TEXT WEIGHT 1|2|5|5|10|0.5|2.5 [ SORTABLE ] b TEXT [ [ NOSTEM ] ] g TAG [ SORTABLE ] n NUMERIC [ SORTABLE ] price NUMERIC p GEO
-            v VECTOR FLAT|HNSW 6 TYPE FLOAT32 DIM 3 DISTANCE_METRIC L2|COSINE"""],
+            v VECTOR <algorithm> TYPE FLOAT32 DIM 3 DISTANCE_METRIC L2|COSINE"""],
+        algorithm=["FLAT 6", "HNSW 10 EF_RUNTIME 50 EPSILON 100"],  # broad enough for exact results
         fields=["t <title> b <body> g <tags> price <price> p <place> v <vector>"],
     )
 
 
-def queries(templates, lines):
+def queries(templates, lines, count=100):
     commands = templates.each("FT.CREATE i PREFIX 1 d: SKIPINITIALSCAN [ [ SCORE 0.5 ] ] [ [ STOPWORDS 0 ] ] SCHEMA <schema>")
     if templates.random.random() < 0.2:
         commands += templates.each("FT.SYNUPDATE i group SKIPINITIALSCAN coat jacket")
     commands += [templates.expand(f"HSET d:{n} n {n * 7 % DOCUMENTS} <fields>") for n in range(DOCUMENTS)]
-    return Episode(commands + templates.some(lines, 100), templates.each("FT.SEARCH i <word> SORTBY n RETURN 1 t \n FT.TAGVALS i g"))
+    # After the last document with one term of a pattern or union, Redis scores the other terms in another order.
+    commands[-1] += ["t", " ".join(WORDS), "b", " ".join([*WORDS, "the", "and"]), "g", ",".join(TAGS)]
+    return Episode(commands + templates.some(lines, count), templates.each("FT.SEARCH i <word> SORTBY n RETURN 1 t \n FT.TAGVALS i g"))
 
 
 def matches(random):
@@ -115,6 +119,64 @@ def aggregation(random):
         FT.AGGREGATE i * LOAD 5 @n @price @t @g @p APPLY <expression> AS x [ FILTER @n>4 ] SORTBY 2 @n ASC|DESC LIMIT 0|5 2 [ DIALECT 2|3 ]
         FT.AGGREGATE i <word> ADDSCORES LOAD 2 @__key @n SORTBY 2 @n ASC
     """)
+
+
+def cursors(random):
+    templates = templates_for(random)
+    episode = queries(templates, """
+        FT.AGGREGATE i *|<condition>|<word> LOAD 2 @n @t [ APPLY @n*2 AS x ] [ FILTER @n>4 ] [ SORTBY 2 @n DESC MAX 20 ] WITHCURSOR COUNT 1|4|12
+        FT.AGGREGATE i * WITHCURSOR [ COUNT 3 ] [ MAXIDLE 90000 ] LOAD 1 @g GROUPBY 1 @g REDUCE COUNT 0 AS c SORTBY 2 @g ASC [ LIMIT 1 6 ]
+    """, 20)
+    reads = f"FT.CURSOR READ i {CURSOR} [ COUNT 2|5|30 ]\n" * 3 + f"FT.CURSOR DEL i {CURSOR}\n FT.CURSOR READ|DEL i {CURSOR}"
+    episode.commands = [it for first in episode.commands for it in [first, *(templates.each(reads) if "WITHCURSOR" in first else [])]]
+    return episode
+
+
+def typo(random):
+    word = random.choice(WORDS)
+    at, letter = random.randrange(len(word)), random.choice("aenrst")
+    return word[:at] + random.choice(["", letter, letter + word[at]]) + word[at + 1:]
+
+
+def spelling(random):
+    templates = templates_for(random)
+    forms = ["{}", "{}", "{} {}", "{}|{}", "{} -{}", "@t:{}", "{} @n:[1 5]", '"{} {}"', "{}* ~{}"]
+    templates.values |= {"typo": typo, "typos": lambda random: random.choice(forms).format(typo(random), typo(random))}
+    episode = queries(templates, "FT.DICTADD more|less <typo> <typo> <word>" + 5 * """
+        FT.SPELLCHECK i <typos> [ DISTANCE 1|2|3 ] [ TERMS INCLUDE more ] [ TERMS EXCLUDE less ] [ DIALECT 2 ]""")
+    episode.checks += templates.each("FT.DICTDUMP more")
+    return episode
+
+
+def summaries(random):
+    templates = templates_for(random)
+    templates.values["body"] = lambda random: "".join(it + random.choice([" "] * 8 + [", ", ". "]) for it in text(80)(random).split()).strip()
+    templates.values["words"] = lambda random: random.choice(" |").join(random.sample(WORDS, random.randint(1, 3)))
+    return queries(templates, """
+        FT.SEARCH i <words>|<word> RETURN 2 t b SUMMARIZE [ FIELDS 1 b ] [ FRAGS 1|2|5 ] [ LEN 3|8|30 ] [ SEPARATOR / ] [ HIGHLIGHT ] SORTBY n LIMIT 0 2
+    """)
+
+
+def shapes(random):
+    def point(random):
+        return f"POINT({random.uniform(0, 6):.3f} {random.uniform(0, 6):.3f})"
+
+    def polygon(random):
+        x, y, radius, corners = random.uniform(1, 5), random.uniform(1, 5), random.choice([0.3, 1, 2, 4]), random.randint(4, 7)
+
+        def ring(radius, direction):
+            points = [complex(x, y) + cmath.rect(radius * random.uniform(0.6, 1), direction * cmath.tau * n / corners) for n in range(corners)]
+            return f"({', '.join(f'{it.real:.3f} {it.imag:.3f}' for it in [*points, points[0]])})"
+
+        direction = random.choice([1, -1])
+        return f"POLYGON({', '.join([ring(radius, direction), ring(radius / 3, -direction)][:random.choice([1, 1, 2])])})"
+
+    relations = [f"{sign}@s:[{it} $s]" for it in ("WITHIN", "CONTAINS", "INTERSECTS", "DISJOINT") for sign in ("", "", "-", "@n:[3 15] ")]
+    templates = Templates(random, point=point, polygon=polygon, shape=["<point>|<polygon>|<polygon>"], relation=one_of(*relations))
+    query = "FT.SEARCH i <relation> PARAMS 2 s <shape> RETURN 1 n|s SORTBY n LIMIT 0 30 DIALECT 2|3"
+    commands = templates.each("FT.CREATE i SKIPINITIALSCAN SCHEMA n NUMERIC s GEOSHAPE [ FLAT|FLAT|SPHERICAL ]")
+    commands += [templates.expand(f"HSET d:{n} n {n} s <shape>") for n in range(DOCUMENTS)]
+    return Episode(commands + templates.some("HSET d:1|d:2|d:3 s <shape> \n HDEL d:3|d:4 s" + f"\n{query}" * 12, 100), templates.each(query))
 
 
 def index_life(random):

@@ -6,6 +6,9 @@ list of further templates.
 
 from dataclasses import dataclass
 
+#: Stands for the ID of the last cursor that the server has opened.
+CURSOR = "last-cursor"
+
 
 @dataclass
 class Episode:

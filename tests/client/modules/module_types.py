@@ -1,10 +1,12 @@
 """Everyday commands for JSON, filters, sketches, time series and suggestions."""
 
 import json
+import re
 
 from module_templates import Episode, Templates, between, one_of
 
 KEYS = "abc"
+AGGREGATORS = "avg|sum|min|max|range|count|first|last|std.p|std.s|var.p|var.s"
 KEYSPACE = """
 DEL|TYPE|EXISTS <key>
 RENAMENX <key> <key>
@@ -127,10 +129,10 @@ def t_digest(random):
 
 
 def series(random):
-    clock = [1000]
+    clock, steps = [1000], [0, 1, 7, 30, 90]
 
     def now(random):
-        clock[0] += random.choice([0, 1, 7, 30, 90])
+        clock[0] += random.choice(steps)
         return clock[0]
 
     templates = Templates(
@@ -138,35 +140,45 @@ def series(random):
         value=["0|1|2|5|-4|20.5|0.25|100|1200", "3|7|0.1|0.03|0.0005|12.75"], policy=["BLOCK|FIRST|LAST|MIN|MAX|SUM"],
         settings=["[ RETENTION 0|200|5000 ] [ CHUNK_SIZE 48|128 ] [ DUPLICATE_POLICY <policy> ] [ IGNORE 5 1 ]"],
         labels=["LABELS kind x|y [ room 1|2 ]"], encoding=["[ ENCODING COMPRESSED|UNCOMPRESSED ]"],
-        aggregator=["avg|sum|min|max|range|count|first|last|std.p|std.s|var.p|var.s|twa"],
+        aggregator=[f"{AGGREGATORS}|twa"],
         range=["-|<time> +|+|<time> [ LATEST ] [ <samples> ] [ COUNT 1|4 ]"], samples=["FILTER_BY_VALUE 1 30", "FILTER_BY_TS <time> <time> 1000 1001"],
         buckets=["[ ALIGN 3|start|end ] AGGREGATION <aggregator> 10|50|200 [ BUCKETTIMESTAMP -|+|~ ] [ EMPTY ]"],
         shown=["WITHLABELS", "SELECTED_LABELS room other"], filter=["kind=x|kind=(x,y) [ room=|room!=|room!=1|room=2|room!=(1,2) ]"],
     )
+    # After a late sample or a deletion, Redis leaves the neighboring buckets of a twa rule stale, and at times the reply of TS.GET for
+    # a destination. So an episode has either those writes or these reads.
+    if random.random() < 0.5:
+        templates.values |= {"late": ["<time>"], "rule": [AGGREGATORS], "newest": ["<key>"], "sources": ["rule="], "edited": ["<key>"]}
+    else:
+        steps.remove(0)
+        templates.values |= {"late": ["<now>"], "rule": ["<aggregator>|twa"], "newest": ["<key>|a:rule"], "sources": [""], "edited": ["none"]}
     # Rules come before samples: otherwise Redis adds a late sample's bucket to the next one.
     setup = """
         TS.CREATE <key> <encoding> <settings> <labels>
-        TS.CREATE <key>:rule LABELS kind x
-        TS.CREATERULE <key> <key>:rule AGGREGATION <aggregator> 20|100 [ 7 ]
+        TS.CREATE <key>:rule LABELS kind x rule 1
+        TS.CREATERULE <key> <key>:rule AGGREGATION <rule> 20|100 [ 7 ]
         TS.ADD <key> 980 <value>
     """
-    return episode(templates, setup, """
+    drawn = episode(templates, setup, """
         TS.CREATE <key> <encoding> <settings> [ <labels> ]
         TS.ALTER <key> [ CHUNK_SIZE 64 ] [ DUPLICATE_POLICY <policy> ] [ IGNORE 5 1 ] [ <labels> ]
         TS.ADD <key> <now> <value>
-        TS.ADD <key> <now>|<time> <value> <encoding> <settings> [ ON_DUPLICATE <policy> ] [ <labels> ]
-        TS.MADD a <now> <value> b <now> <value> <key> <now>|<time> <value>
+        TS.ADD <key> <now>|<late> <value> <encoding> <settings> [ ON_DUPLICATE <policy> ] [ <labels> ]
+        TS.MADD a <now> <value> b <now> <value> <key> <now>|<late> <value>
         TS.MADD a <now> <value> a <now> <value>
-        TS.INCRBY|TS.DECRBY <key> <value> TIMESTAMP <now>|<now>|<time> <settings> [ <labels> ]
-        TS.DEL <key> <time> <time>
+        TS.INCRBY|TS.DECRBY <key> <value> TIMESTAMP <now>|<now>|<late> <settings> [ <labels> ]
+        TS.DEL <edited> <time> <time>
         TS.DELETERULE <key> b:rule
-        TS.GET <key>|a:rule [ LATEST ]
+        TS.GET <newest> [ LATEST ]
         TS.RANGE|TS.REVRANGE <key>|a:rule <range> [ <buckets> ]
         TS.RANGE|TS.REVRANGE a <range> <buckets>
         TS.MRANGE|TS.MREVRANGE <range> [ <buckets> ] [ <shown> ] FILTER <filter> [ GROUPBY kind|room REDUCE sum|min|max|avg|count|range ]
-        TS.MGET [ LATEST ] [ <shown> ] FILTER <filter>
+        TS.MGET [ LATEST ] [ <shown> ] FILTER <filter> <sources>
         TS.QUERYINDEX <filter>
     """, "TS.RANGE <key> - + \n TS.INFO <key> \n TS.RANGE <key>:rule - + LATEST")
+    # This combination can crash Redis 8.8.0.
+    drawn.commands = [it for it in drawn.commands if not re.search("FILTER_BY.* twa .*EMPTY", " ".join(it))]
+    return drawn
 
 
 def suggestions(random):
@@ -174,10 +186,12 @@ def suggestions(random):
         random, text=one_of("hello", "help", "Hello world", "helmet", "held", "café", "cafés au lait", "cake", "über", "he"),
         score=lambda random: round(random.uniform(0.5, 9), 3),
     )
+    # A score of 0 has its own key, because Redis creates an empty dictionary for it.
     return episode(templates, "FT.SUGADD <key> <text> <score>", """
         FT.SUGADD <key> <text> <score> [ INCR ] [ PAYLOAD p|q ]
-        FT.SUGADD <key> <text> <score>|<score>|<score>|0
-        FT.SUGGET <key> h|he|hel|HELL|caf|café|üb|cak [ FUZZY ] [ MAX 2|10 ] [ WITHSCORES ] [ WITHPAYLOADS ]
+        FT.SUGADD <key> <text> <score>
+        FT.SUGADD zero <text> <score>|0
+        FT.SUGGET <key>|<key>|zero h|he|hel|HELL|caf|café|üb|cak [ FUZZY ] [ MAX 2|10 ] [ WITHSCORES ] [ WITHPAYLOADS ]
         FT.SUGDEL <key> <text>
         FT.SUGLEN <key>
     """, "FT.SUGLEN <key> \n FT.SUGGET <key> h MAX 20 WITHSCORES WITHPAYLOADS")

@@ -4,7 +4,7 @@ import json
 import lzma
 
 import pytest
-from compare_modules import FAMILIES, RECORDING
+from compare_modules import FAMILIES, RECORDING, replies
 from module_replies import difference
 from support import parse
 
@@ -23,5 +23,5 @@ def test_replies_agree_with_those_of_redis(servers, recording, family):
         commands = [[it if isinstance(it, str) else bytes.fromhex(it["hex"]) for it in command] for command, _ in episode["exchanges"]]
         expected = [parse(raw.encode("latin-1"), 0)[0].value() for _, raw in episode["exchanges"]]
         with server.client(episode["resp"]) as client:
-            found += filter(None, map(difference, commands, client.pipeline(commands), expected))
+            found += filter(None, map(difference, commands, (reply for reply, _ in replies(client, commands)), expected))
     assert not found, "\n".join(found)
