@@ -42,9 +42,11 @@ release_pytest() {
 # RUSTC_BOOTSTRAP enables the unstable flag on a stable compiler; an explicit target keeps it away from build scripts.
 asan() (
     host=$(rustc --print host-tuple)
+    # shellcheck disable=SC2030,SC2031 # each stage has its own environment
     export RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zsanitizer=address --cfg asan" CARGO_INCREMENTAL=0
     export CARGO_BUILD_TARGET="$host" CARGO_TARGET_DIR=target/asan CARGO_PROFILE_DEV_DEBUG=line-tables-only
     # Instrumented stack frames are larger, and Lua's pattern depth limit (src/script/build.rs) needs local variables on the real stack.
+    # shellcheck disable=SC2030,SC2031 # each stage has its own environment
     export RUST_MIN_STACK=33554432 ASAN_OPTIONS=detect_stack_use_after_return=0
     step asan-unit env LSAN_OPTIONS="suppressions=$PWD/tests/leaks.supp" cargo test --locked --lib
     ASAN_OPTIONS="$ASAN_OPTIONS:detect_leaks=0" # the server does not free its data before it exits
@@ -61,7 +63,9 @@ tsan() (
         return
     fi
     host=$(rustc --print host-tuple)
+    # shellcheck disable=SC2030,SC2031 # each stage has its own environment
     export RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zsanitizer=thread -Copt-level=0 --cfg asan" CARGO_INCREMENTAL=0
+    # shellcheck disable=SC2030,SC2031 # each stage has its own environment
     export RUST_MIN_STACK=33554432 TSAN_OPTIONS=halt_on_error=1
     step tsan-build cargo build --locked --bin slotwise -Zbuild-std --target "$host" --target-dir target/tsan &&
         step tsan-client env SLOTWISE_OPTIONS="--io-backend epoll" pytest -q --slotwise "target/tsan/$host/debug/slotwise" "$shared_values" -k whole_values
