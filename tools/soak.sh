@@ -56,7 +56,7 @@ asan() (
 )
 
 # ThreadSanitizer has to see all synchronization, so it needs an instrumented standard library, and epoll in place of io_uring.
-# It also replaces the allocator, like AddressSanitizer.
+# It also replaces the allocator, like AddressSanitizer, and crashes in threads that jemalloc starts.
 tsan() (
     if [ ! -d "$(rustc --print sysroot)/lib/rustlib/src" ]; then
         record tsan "not run: it needs the component rust-src"
@@ -68,7 +68,8 @@ tsan() (
     # shellcheck disable=SC2030,SC2031 # each stage has its own environment
     export RUST_MIN_STACK=33554432 TSAN_OPTIONS=halt_on_error=1
     step tsan-build cargo build --locked --bin slotwise -Zbuild-std --target "$host" --target-dir target/tsan &&
-        step tsan-client env SLOTWISE_OPTIONS="--io-backend epoll" pytest -q --slotwise "target/tsan/$host/debug/slotwise" "$shared_values" -k whole_values
+        step tsan-client env SLOTWISE_OPTIONS="--io-backend epoll --jemalloc-bg-thread no" \
+            pytest -q --slotwise "target/tsan/$host/debug/slotwise" "$shared_values" -k whole_values
 )
 
 miri() {

@@ -5,8 +5,6 @@
 
 use crate::base::clock::ticks;
 use crate::command::query::Slice;
-use crate::mesh::locks::Lock;
-use crate::mesh::message::CoreMessage;
 use crate::net::Awaited;
 use crate::shard::TRACKING_EVICTION_BATCH;
 
@@ -231,6 +229,7 @@ impl Core {
             self.cx.counters().cron_ns.add(ns);
             self.schedule_tick();
             tick_at_end_of_pause(&mut self.cx);
+            super::claims::tick(&mut self.cx);
         }
         self.clients.update_backpressure(&mut self.cx);
         if self.tiering.is_on {
@@ -260,14 +259,6 @@ impl Core {
         let cx = &mut self.cx;
         let (shard, may_delete) = (cx.shard.as_deref_mut(), !cx.gates.snapshot_memory_full);
         self.expiry.expire_some(shard, &cx.observatory, may_delete);
-        // As a waiter, expiry gets a turn between reads that overlap.
-        if let Some(lock) = self.expiry.skipped.map(Lock::against_writes)
-            && cx.links.locks.waiters(lock) == Some(0)
-        {
-            cx.links
-                .locks
-                .wait(lock, cx.callback(CoreMessage::Unlocked(lock)));
-        }
     }
 
     fn tick(&mut self) {

@@ -82,6 +82,8 @@ pub(crate) struct Context {
     pub due_tasks: Vec<AllShardsTask>,
     /// In the simulator, which has no other threads: their jobs.
     pub simulated_jobs: std::collections::VecDeque<Box<dyn FnOnce() + Send>>,
+    /// The keys that background work waits for.
+    pub claims: Vec<super::claims::Claim>,
     /// Tasks that start when the load in progress has ended.
     pub tasks_after_loading: Vec<AllShardsTask>,
     /// The core must not sleep before its next turn.
@@ -128,6 +130,7 @@ impl Context {
             gathered: Vec::new(),
             due_tasks: Vec::new(),
             simulated_jobs: Default::default(),
+            claims: Vec::new(),
             tasks_after_loading: Vec::new(),
             polls_again: false,
             stopping: false,

@@ -126,7 +126,7 @@ impl Core {
             CoreMessage::Preloaded(place) => self.clients.on_preloaded(&mut self.cx, place),
             CoreMessage::Watched(place) => self.clients.on_watched(&mut self.cx, place),
             CoreMessage::Unlocked(hash) => {
-                self.expiry.on_unlocked();
+                super::claims::on_unlocked(&mut self.cx, hash);
                 self.long.on_unlocked(&mut self.cx, &mut self.clients, hash)
             }
             // The transaction may have been given up since this turn began.

@@ -12,10 +12,12 @@
 //! - `idle.rs`: slower ticks and less memory while there is no traffic
 //! - `messages.rs`: handles messages from other cores; `questions.rs` sends those that a command has to wait for
 //! - `background.rs`: incremental work between requests; `sleep.rs`: parking and waking; `clock.rs`: the core's time
+//! - `claims.rs`: turns for background work on values that workers use
 //! - `search.rs`: backpressure and periodic work for search indexes
 //! - `simulation.rs`: the deterministic simulator, compiled for tests only
 
 mod background;
+mod claims;
 mod clients;
 mod clock;
 mod cluster;

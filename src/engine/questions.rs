@@ -96,8 +96,7 @@ impl Questions {
         clients: &mut Clients,
         aof: &mut Aof,
         connection: &mut Connection,
-        mut ask: Ask,
-        requests: Vec<Asked>,
+        (mut ask, requests): (Ask, Vec<Asked>),
         mut exec: Option<Box<Exec>>,
     ) {
         let barrier = match &mut ask {
@@ -159,7 +158,14 @@ impl Questions {
         mut asks: Vec<Ask>,
         requests: Vec<Asked>,
     ) {
-        self.ask(cx, clients, aof, connection, asks.remove(0), requests, None);
+        self.ask(
+            cx,
+            clients,
+            aof,
+            connection,
+            (asks.remove(0), requests),
+            None,
+        );
         let (shards, place, cx) = (cx.shards, connection.place, cx);
         for (index, ask) in (1..).zip(asks) {
             match ask {

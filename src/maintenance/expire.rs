@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use crate::base::clock::ticks;
 use crate::observe::{CoreCounters, Observatory};
-use crate::resp::request::{Key, KeyHash};
+use crate::resp::request::Key;
 use crate::shard::Shard;
 
 use super::fields;
@@ -50,8 +50,6 @@ pub(crate) struct Expiry {
     /// The last time at which the shard was a replica's, in Unix milliseconds. The index is not maintained until then.
     replica_until: i64,
     due: Names,
-    /// A key whose expired fields were skipped, because a worker uses its value.
-    pub skipped: Option<KeyHash>,
 }
 
 /// The keys or the fields of one database.
@@ -107,13 +105,6 @@ impl Expiry {
     /// Whether expiry continues in the next iteration.
     pub fn is_pressing(&self) -> bool {
         self.pressing
-    }
-
-    /// Begins a new cycle at once if a key was skipped, since workers have just released one.
-    pub fn on_unlocked(&mut self) {
-        if self.skipped.take().is_some() {
-            (self.cycle, self.pressing) = (None, true);
-        }
     }
 
     /// Begins a tick of `length_ms`, in which expiry may use its share of the time again.
@@ -183,13 +174,7 @@ impl Expiry {
             self.last = sweep;
             let mut is_deferred = false;
             let has_more = if sweep.is_fields {
-                fields::drop_due(
-                    shard,
-                    sweep.db,
-                    cycle.cutoff,
-                    &mut self.skipped,
-                    &mut has_time,
-                )
+                fields::drop_due(shard, sweep.db, cycle.cutoff, &mut has_time)
             } else {
                 let scanned = self.delete_due(shard, sweep.db, cycle.cutoff, &mut has_time);
                 if scanned.has_more {

@@ -5,7 +5,7 @@
 //! there are more expired fields than active expiry can remove in its share of the time (`expire.rs`): some million fields a
 //! second for one core.
 
-use crate::resp::request::{Key, KeyHash};
+use crate::resp::request::Key;
 use crate::shard::Shard;
 
 /// Fields visited between two reads of the clock.
@@ -16,7 +16,7 @@ pub(super) fn drop_due(
     shard: &mut Shard,
     db: usize,
     cutoff: i64,
-    skipped: &mut Option<KeyHash>,
+
     more: &mut dyn FnMut() -> bool,
 ) -> bool {
     let cutoff = cutoff.min(shard.fields_now());
@@ -29,7 +29,7 @@ pub(super) fn drop_due(
             let key = Key::new(&name);
             let is_in_use = shard.is_in_use(db, &key);
             if is_in_use {
-                *skipped = Some(key.hashed());
+                shard.skipped = Some(key.hashed());
             }
             while goes_on && !is_in_use {
                 let is_through = shard.expire_some_fields(db, &key, STEP_FIELDS);
@@ -90,7 +90,7 @@ mod tests {
             (999, 50_300),
         ] {
             shard.set_now(now);
-            while drop_due(&mut shard, 0, now, &mut None, &mut || false) {
+            while drop_due(&mut shard, 0, now, &mut || false) {
                 steps += 1;
                 assert!(steps < 10_000, "it comes to an end");
             }
@@ -100,7 +100,7 @@ mod tests {
         assert!(steps > 100, "{steps} steps");
         assert_eq!(shard.keyspace.db(0).keys(), 301, "the big one has gone");
         shard.set_now(1000);
-        while drop_due(&mut shard, 0, 1000, &mut None, &mut || false) {}
+        while drop_due(&mut shard, 0, 1000, &mut || false) {}
         assert_eq!(shard.stats.expired_fields, 50_600);
         assert_eq!(shard.keyspace.db(0).keys(), 301);
         assert!(!shard.keyspace.has_field_times());

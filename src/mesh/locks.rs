@@ -34,6 +34,11 @@ impl Lock {
     pub fn against_reads(key: KeyHash) -> Lock {
         Lock::new(!key.hash, key.slot)
     }
+
+    /// The lock for which commands that may start a job on a key wait.
+    pub fn against_jobs(key: KeyHash) -> Lock {
+        Lock::new(key.hash ^ 1, key.slot)
+    }
 }
 
 /// The locks of all shards.
@@ -99,13 +104,6 @@ impl Locks {
     /// Calls `then` when a lock is released. False if it is not held.
     pub fn wait(&self, name: Lock, then: Callback) -> bool {
         self.with_waiters(name, |it| it.push(then)).is_some()
-    }
-
-    /// Counts background work as waiting for a lock, so that new readers give it a turn.
-    pub fn contend(&self, name: Lock) {
-        if self.waiters(name) == Some(0) {
-            self.wait(name, Box::new(|| {}));
-        }
     }
 
     fn with_waiters<T>(

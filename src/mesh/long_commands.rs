@@ -1,5 +1,6 @@
 //! A command that a worker thread runs, as its fragment carries it (`engine/request/long_command.rs`).
 
+use std::any::Any;
 use std::sync::{Arc, Mutex};
 
 use super::locks::{Guard, Lock};
@@ -8,9 +9,11 @@ use crate::base::in_flight::Reserved;
 use crate::keyspace::KeyEntry;
 use crate::persistence::rdb;
 use crate::resp::request::OwnedArgs;
-use crate::shard::job::Computed;
 use crate::structures::entry::Text;
 use crate::structures::thin::Packed;
+
+/// A worker's result, which only the engine opens, and the clock ticks that it took.
+pub type Outcome = (Box<dyn Any + Send>, u64);
 
 /// A command of a fragment that has been passed to a worker.
 pub struct LongCommand {
@@ -20,8 +23,8 @@ pub struct LongCommand {
     pub command: u16,
     /// Its arguments.
     pub args: Arc<OwnedArgs>,
-    /// The worker's result, and the clock ticks that it took.
-    pub outcome: Arc<Mutex<Option<(Computed, u64)>>>,
+    /// Set by the worker.
+    pub outcome: Arc<Mutex<Option<Outcome>>>,
     /// The memory of its work and its result.
     pub memory: Arc<InFlight>,
     /// Its share of the allowance.

@@ -282,12 +282,14 @@ impl Shard {
         while let Some(best) = self.evictor.pool.best() {
             let key = Key::new(&best.key);
             let found = self.keyspace.find(best.db as usize, &key);
-            let found = found.filter(|it| {
-                !it.is_in_use() && !self.keyspace.is_hidden(self.keyspace.table_index(key.slot))
-            });
+            let found =
+                found.filter(|_| !self.keyspace.is_hidden(self.keyspace.table_index(key.slot)));
             let score = found.map_or(0, |entry| score(&self.config, self.now, entry, best.score));
             if score >= best.score {
-                return Some(score);
+                if !found.is_some_and(KeyEntry::is_in_use) {
+                    return Some(score);
+                }
+                self.skipped = Some(key.hashed());
             }
             if let Some(stale) = self.evictor.pool.pop_best() {
                 self.evictor.pool.recycle(stale);

@@ -164,6 +164,8 @@ pub struct Shard {
     pub scripts: Arc<Scripts>,
     /// Only writes delete expired keys: the server is paused or loading. A write can arrive from a core that has already resumed.
     pub expiry_paused: bool,
+    /// A key that eviction or expiry has skipped, because a worker uses its value.
+    pub skipped: Option<crate::resp::request::KeyHash>,
     /// The AOF or a replication stream is being replayed. No key counts as expired, because the deletions are replayed too.
     pub replaying: bool,
     /// What is replayed is an AOF of Slotwise, whose records are outcomes. Redis also logs some requests that had no effect.
@@ -387,6 +389,7 @@ impl Shard {
             shared_strings: Vec::new(),
             job: None,
             remover: None,
+            skipped: None,
             now: 0,
             steady_ms: 0,
             random: Random::new(seed ^ (index as u64) << 32),

@@ -53,8 +53,7 @@ impl Core {
                     &mut self.clients,
                     &mut self.aof,
                     connection,
-                    ask,
-                    vec![Asked::new(command, args, then)],
+                    (ask, vec![Asked::new(command, args, then)]),
                     None,
                 );
             }
@@ -152,8 +151,7 @@ impl Core {
                     &mut self.clients,
                     &mut self.aof,
                     connection,
-                    ask,
-                    requests,
+                    (ask, requests),
                     Some(exec),
                 );
                 return None;
@@ -257,8 +255,7 @@ impl Core {
             &mut self.cx,
             &mut self.command_log,
             connection,
-            command,
-            args,
+            (command, args),
             &mut out,
             handler,
         );
@@ -297,8 +294,7 @@ impl Clients {
         cx: &mut Context,
         command_log: &mut CommandLog,
         connection: &mut Connection,
-        command: &'static Registered,
-        args: &Args<'_>,
+        (command, args): (&'static Registered, &Args<'_>),
         out: &mut Vec<u8>,
         handler: ClientFn,
     ) -> Step {

@@ -21,7 +21,6 @@ use crate::command::server::save_here;
 use crate::command::spec::Group;
 use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
-use crate::mesh::locks::Lock;
 use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
 use crate::persistence::snapshot::StreamPlace;
 use crate::persistence::status::Purpose;
@@ -125,7 +124,7 @@ impl Saving {
         let awaited = shard.snapshot_scan().and_then(|it| it.awaited);
         (self.worked, self.awaits_worker) = (0, awaited.is_some());
         if let Some(key) = awaited {
-            cx.links.locks.contend(Lock::against_writes(key));
+            crate::engine::claims::claim(cx, key);
             self.paused_at = Some(ticks());
         } else if least > 0 {
             let is_paced =

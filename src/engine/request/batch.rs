@@ -44,8 +44,7 @@ impl Core {
                 &mut self.cx,
                 &mut self.command_log,
                 connection,
-                command,
-                args,
+                (command, args),
                 &mut out,
                 handler,
             );
@@ -113,8 +112,7 @@ impl Core {
                     connection,
                     plan,
                     owner,
-                    command,
-                    args,
+                    (command, args),
                 );
             }
         }
@@ -156,8 +154,7 @@ impl Core {
                     connection,
                     plan,
                     owner,
-                    command,
-                    &args,
+                    (command, &args),
                 ),
                 None => self.add_to_batch(connection, (plan, owners), command, &args),
             }
@@ -315,8 +312,7 @@ impl Exchange {
         connection: &mut Connection,
         plan: &Plan,
         owner: usize,
-        command: &'static Registered,
-        args: &Args<'_>,
+        (command, args): (&'static Registered, &Args<'_>),
     ) {
         if plan.order() >= Order::Sequential {
             let mut owners = Owners::from_slice(&[owner as u16]);

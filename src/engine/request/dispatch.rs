@@ -95,8 +95,7 @@ impl Core {
                     connection,
                     plan,
                     owner,
-                    command,
-                    args,
+                    (command, args),
                 );
                 return if is_alone { Flow::Stop } else { Flow::Next };
             };
@@ -119,8 +118,7 @@ impl Core {
                 &mut self.exchange,
                 connection,
                 owner,
-                command,
-                args,
+                (command, args),
             );
         } else {
             if !shard.shared_strings.is_empty() {

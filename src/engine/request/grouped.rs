@@ -99,8 +99,7 @@ impl Core {
                 &mut self.clients,
                 &mut self.aof,
                 connection,
-                ask,
-                asked,
+                (ask, asked),
                 None,
             );
         } else {

@@ -140,7 +140,7 @@ impl LongCommands {
         reader.assign(move || {
             let begun = ticks();
             let computed = memory.measure(|| job.run(&shared, &owned.args(caller), first));
-            *lock(&outcome) = Some((computed, ticks().wrapping_sub(begun)));
+            *lock(&outcome) = Some((Box::new(computed), ticks().wrapping_sub(begun)));
         });
         let running = cx.links.locks.acquire(vec![long.running]);
         let work = move || {
@@ -170,8 +170,7 @@ impl LongCommands {
         exchange: &mut Exchange,
         connection: &mut Connection,
         shard: usize,
-        command: &Registered,
-        args: &Args<'_>,
+        (command, args): (&Registered, &Args<'_>),
     ) {
         let long = self.started.take().expect("the command is long");
         let mut batch = exchange.new_batch(cx, clients, connection, false);
@@ -204,9 +203,16 @@ impl LongCommands {
         };
         let is_contended = |name: &Lock| cx.links.locks.waiters(*name) > Some(0);
         let is_short = (flags.has(Flags::FAST) || command.quick) && args.len() < job::LONG_ELEMENTS;
-        let (name, reason) = match written {
+        let may_wait = !is_short && !cx.holds_writes();
+        let claimed = || {
+            let keys = command.distinct_keys(args);
+            keys.iter()
+                .map(|key| Lock::against_jobs(key.hashed()))
+                .find(|name| cx.links.locks.waiters(*name).is_some())
+        };
+        let (name, reason) = match written.or_else(|| may_wait.then(claimed)?) {
             Some(name) => (name, Awaited::Key(name)),
-            None if is_short || cx.holds_writes() => return None,
+            None if !may_wait => return None,
             None if self.has_turn(connection.place.index, cx.clock.steady_ms()) => {
                 return None;
             }
@@ -287,6 +293,12 @@ pub(super) fn locked_key(
     locked
 }
 
+/// The result of a worker that has finished, and the clock ticks that it took.
+fn take_outcome(long: &LongCommand) -> Option<(Computed, u64)> {
+    let (computed, spent) = lock(&long.outcome).take()?;
+    Some((*computed.downcast().expect("it is a job's result"), spent))
+}
+
 /// The last step of a write whose worker has finished. `None` if a key has changed in spite of its lock; the handler then runs again.
 #[cold]
 pub(super) fn take_store(
@@ -296,7 +308,7 @@ pub(super) fn take_store(
     args: &Args<'_>,
 ) -> Option<Store> {
     let ((_, versions), (Computed::Store(store), spent)) =
-        (long.inputs.take()?, lock(&long.outcome).take()?)
+        (long.inputs.take()?, take_outcome(long)?)
     else {
         unreachable!("the command writes")
     };
@@ -408,7 +420,7 @@ impl CommandLog {
             .unwrap_or(0);
         for long in extras.long.extract_if(.., |it| it.inputs.is_none()) {
             let (command, at) = (cx.table.by_id(long.command), long.at);
-            let (outcome, spent) = lock(&long.outcome).take().expect("the worker has finished");
+            let (outcome, spent) = take_outcome(&long).expect("the worker has finished");
             in_flight.push((long.memory, long.reserved));
             let Computed::Reply(reply) = outcome else {
                 unreachable!("{} only reads", command.name)

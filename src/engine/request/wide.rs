@@ -111,8 +111,7 @@ impl Core {
                 &mut self.exchange,
                 connection,
                 shard.index,
-                command,
-                args,
+                (command, args),
             );
         } else {
             connection.end_reply(start);

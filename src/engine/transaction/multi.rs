@@ -361,8 +361,7 @@ impl Core {
                 &mut self.cx,
                 &mut self.command_log,
                 connection,
-                queued.command,
-                &args,
+                (queued.command, &args),
                 &mut exec.out,
                 handler,
             );

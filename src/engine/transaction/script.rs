@@ -131,8 +131,7 @@ impl Core {
                         connection,
                         &plan,
                         owner.into(),
-                        command,
-                        args,
+                        (command, args),
                     );
                 }
                 // The deletion of the function may be uncommitted, which only a shard knows.

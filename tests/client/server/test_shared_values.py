@@ -55,13 +55,23 @@ def test_overlapping_reads_starve_neither_a_snapshot_nor_the_expiry_of_fields(se
         client.must("ZADD", "z", *PAIRS)
         client.must("HSET", "h", *PAIRS)
         with repeating(server, *[("ZINTERCARD", 4, *"zzzz"), ("MEMORY", "USAGE", "h", "SAMPLES", 0)] * 4):
-            client.must("HPEXPIRE", "h", 100, "FIELDS", 1, 7)
-            wait_until(lambda: client.must("HLEN", "h") == SIZE - 1, 60, "the field to expire")
+            client.must("HPEXPIRE", "h", 100, "FIELDS", SIZE // 2, *range(SIZE // 2))
+            wait_until(lambda: client.must("HLEN", "h") == SIZE // 2, 60, "the fields to expire")
             client.must("BGSAVE")
             wait_until(lambda: field(server, "rdb_bgsave_in_progress") == 0, 60, "the snapshot")
         digest = client.must("DEBUG", "DIGEST")
         client.must("DEBUG", "RELOAD", "NOSAVE")
         assert client.must("DEBUG", "DIGEST") == digest
+
+
+def test_overlapping_reads_do_not_starve_eviction(servers):
+    with servers.slotwise("--shards", "2", "--maxmemory-policy", "allkeys-lru") as server, server.client() as client:
+        client.must("SADD", "s", *(f"{n:0500}" for n in range(SIZE)))
+        used = field(server, "used_memory")
+        with repeating(server, *[("SINTERCARD", 8, *"ssssssss")] * 8):
+            client.must("CONFIG", "SET", "maxmemory", used - 2_000_000)
+            client.must("SET", "small", "value")
+            wait_until(lambda: not client.must("EXISTS", "s"), 60, "the eviction")
 
 
 def test_a_short_job_overtakes_long_ones(servers):
