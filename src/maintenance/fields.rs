@@ -21,15 +21,20 @@ pub(super) fn drop_due(
 ) -> bool {
     let cutoff = cutoff.min(shard.fields_now());
     let (mut due, mut goes_on): (Vec<Box<[u8]>>, _) = (Vec::new(), true);
-    while shard
-        .keyspace
-        .scan_due_fields(db, cutoff, |key| due.push(key.into()))
+    // A skipped key stays due, so the sweep is complete when it meets that key again.
+    let (mut first_skipped, mut is_complete) = (None, false);
+    while !is_complete
+        && shard
+            .keyspace
+            .scan_due_fields(db, cutoff, |key| due.push(key.into()))
     {
         for name in due.drain(..) {
             let key = Key::new(&name);
             let is_in_use = shard.is_in_use(db, &key);
             if is_in_use {
                 shard.skipped = Some(key.hashed());
+                is_complete |= first_skipped.as_ref() == Some(&name);
+                first_skipped.get_or_insert_with(|| name.clone());
             }
             while goes_on && !is_in_use {
                 let is_through = shard.expire_some_fields(db, &key, STEP_FIELDS);
@@ -41,7 +46,7 @@ pub(super) fn drop_due(
             // The scan has removed this key from the index. The next sweep finds the fields that are left.
             shard.schedule_field_expiry(db, &key);
         }
-        if !goes_on || !more() {
+        if !goes_on || !is_complete && !more() {
             return true;
         }
     }

@@ -329,10 +329,10 @@ pub(super) fn admits_all(cx: &Context, memory: &Memory, client: &Client, items: 
         })
     };
     let is_locked = |&Item { hash, slot, .. }: &Item| {
-        cx.links
-            .locks
-            .waiters(Lock::against_writes(KeyHash { hash, slot }))
-            .is_some()
+        let key = KeyHash { hash, slot };
+        [Lock::against_writes(key), Lock::against_jobs(key)]
+            .into_iter()
+            .any(|name| cx.links.locks.waiters(name).is_some())
     };
     (client.is_plain() || client.primary)
         && !(cx.has_gates() || memory.is_short())

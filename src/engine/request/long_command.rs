@@ -202,7 +202,7 @@ impl LongCommands {
             None => locked_key(cx, command, args),
         };
         let is_contended = |name: &Lock| cx.links.locks.waiters(*name) > Some(0);
-        let is_short = (flags.has(Flags::FAST) || command.quick) && args.len() < job::LONG_ELEMENTS;
+        let is_short = flags.has(Flags::FAST) && args.len() < job::LONG_ELEMENTS;
         let may_wait = !is_short && !cx.holds_writes();
         let claimed = || {
             let keys = command.distinct_keys(args);

@@ -50,11 +50,12 @@ def test_readers_see_whole_values_while_keys_are_changed_flushed_and_saved(serve
         assert sizes == {size}
 
 
-def test_overlapping_reads_starve_neither_a_snapshot_nor_the_expiry_of_fields(servers):
+@pytest.mark.parametrize("read", ["MEMORY USAGE h SAMPLES 0", f"HSCAN h 0 COUNT {SIZE} MATCH *x*y"])
+def test_overlapping_reads_starve_neither_a_snapshot_nor_the_expiry_of_fields(servers, read):
     with servers.slotwise("--shards", "2", "--enable-debug-command", "yes") as server, server.client() as client:
         client.must("ZADD", "z", *PAIRS)
         client.must("HSET", "h", *PAIRS)
-        with repeating(server, *[("ZINTERCARD", 4, *"zzzz"), ("MEMORY", "USAGE", "h", "SAMPLES", 0)] * 4):
+        with repeating(server, *[("ZINTERCARD", 4, *"zzzz"), read.split()] * 4):
             client.must("HPEXPIRE", "h", 100, "FIELDS", SIZE // 2, *range(SIZE // 2))
             wait_until(lambda: client.must("HLEN", "h") == SIZE // 2, 60, "the fields to expire")
             client.must("BGSAVE")
