@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use crate::base::in_flight::{Buffered, allocated};
 use crate::keyspace::watch::WatchToken;
 use crate::resp::ErrorReply;
-use crate::resp::request::{APART_FROM, Args, Caller, Key, KeyHash, Span};
+use crate::resp::request::{APART_FROM, Args, Caller, KeyHash, Span};
 use crate::structures::entry::Text;
 use crate::structures::table::{prefetch, prefetch_spare};
 
@@ -128,7 +128,7 @@ pub struct SlowRun {
 /// The commands of one EXEC within a fragment.
 #[derive(Clone, Debug, Default)]
 pub struct ExecUnit {
-    /// Identifies the EXEC within its group.
+    /// Identifies the EXEC within its group; zero for transactions of a primary.
     pub number: u32,
     /// Indexes of its requests.
     pub requests: Range<usize>,
@@ -469,6 +469,7 @@ impl Fragment {
         for line in 1..((self.bytes.len() - bytes_from) / LINE).min(LINES_AHEAD) {
             prefetch_spare(&self.bytes, line * LINE);
         }
+        let caller = self.callers.len() as u16 - 1;
         for (command, arguments, hashed) in requests {
             self.prefetch_room();
             let (spans_from, keys_from) = (spans_to, self.keys.len() as u32);
@@ -479,7 +480,7 @@ impl Fragment {
                 key: hashed.map_or(0, |(index, _)| index as u8),
                 step: 0,
                 shard: ANY_SHARD,
-                caller: self.callers.len() as u16 - 1,
+                caller,
                 keys_from,
                 spans_from,
                 spans_to,
@@ -520,10 +521,10 @@ impl Fragment {
 
     /// Adds a key, the first of these `arguments`, to the last share.
     #[inline]
-    pub fn extend_share(&mut self, args: &Args<'_>, arguments: Range<usize>, key: &Key<'_>) {
+    pub fn extend_share(&mut self, args: &Args<'_>, arguments: Range<usize>, key: KeyHash) {
         self.prefetch_room();
         self.copy(args, arguments);
-        self.keys.push(key.hashed());
+        self.keys.push(key);
         if let Some(share) = self.requests.last_mut() {
             share.spans_to = self.spans.len() as u32;
         }
@@ -565,11 +566,17 @@ impl Fragment {
         let base = self.bytes.len() as u32;
         self.bytes
             .extend_from_slice(&bytes[start as usize..end as usize]);
-        for span in spans {
-            self.spans.push(Span {
-                start: span.start - start + base,
-                length: span.length,
-            });
+        let moved = |span: &Span| Span {
+            start: span.start - start + base,
+            length: span.length,
+        };
+        // Arrays are appended with one capacity check and without a call.
+        let (pairs, odd) = spans.as_chunks();
+        for [one, two] in pairs {
+            self.spans.extend_from_slice(&[moved(one), moved(two)]);
+        }
+        if let [last] = odd {
+            self.spans.push(moved(last));
         }
     }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use crate::base::accounting::InFlight;
 use crate::base::in_flight::{Buffered, Reserved};
+use crate::base::slot::shard_of;
 use crate::command::client::Watching;
 use crate::command::merge::merge_by_key;
 use crate::command::query::Query;
@@ -22,7 +23,7 @@ use crate::mesh::large_queries::Ticket;
 use crate::mesh::section::Section;
 use crate::mesh::{Fragment, Place};
 use crate::replication::commit::Dependency;
-use crate::resp::request::{Args, Caller, OwnedArgs};
+use crate::resp::request::{Args, Caller, KeyHash, OwnedArgs};
 use crate::resp::{Lent, Reply};
 use crate::structures::table::{prefetch, prefetch_all, prefetch_spare};
 use crate::transaction::plan::Order;
@@ -49,8 +50,6 @@ enum Source {
 struct Part {
     fragment: u16,
     section: u16,
-    /// One more than the index in `Group::divided` of the last request in which it has a share.
-    last_share: u32,
     writes: bool,
 }
 
@@ -149,6 +148,9 @@ pub struct Batch {
     /// The query of which it is one round. It then has no other requests.
     pub query: Option<Box<RunningQuery>>,
 }
+
+/// The keys of a divided request are hashed in chunks of this size.
+const HASHED_TOGETHER: usize = 16;
 
 const HAS_GROUP: &str = "the batch has taken its group";
 
@@ -311,14 +313,18 @@ impl Batch {
         let fragment = self.fragment(index);
         if let Some(number) = exec {
             let at = fragment.requests.len();
-            prefetch_spare(&fragment.execs, size_of::<ExecUnit>());
             match fragment.execs.last_mut() {
-                Some(unit) if unit.number == number => unit.requests.end += count,
-                _ => fragment.execs.push(ExecUnit {
-                    number,
-                    requests: at..at + count,
-                    ..ExecUnit::default()
-                }),
+                Some(unit) if unit.number == number && unit.requests.end == at => {
+                    unit.requests.end += count
+                }
+                _ => {
+                    prefetch_spare(&fragment.execs, 2 * size_of::<ExecUnit>());
+                    fragment.execs.push(ExecUnit {
+                        number,
+                        requests: at..at + count,
+                        ..ExecUnit::default()
+                    });
+                }
             }
         }
         fragment
@@ -379,20 +385,35 @@ impl Batch {
         pool: &mut Pool,
     ) {
         let shards = self.keep_whole(command.id, args);
-        let (number, first) = (self.divided.end as u32, self.share_keys.len());
-        for at in (1..args.len()).step_by(step.into()) {
-            let key = args.key(at);
-            let index = self.index_of(key.shard(shards), pool);
-            if std::mem::replace(&mut self.parts[index].last_share, number) != number {
-                let fragment = self.prepare(index, 1, command.spec.flags);
-                fragment.begin_share(command.id, args, step);
+        let (number, distance) = (self.divided.end as u32, usize::from(step));
+        let count = (args.len() - 1).div_ceil(distance);
+        // Hashing several keys before copying any lets the CPU overlap their checksums.
+        let mut keys = [KeyHash { hash: 0, slot: 0 }; HASHED_TOGETHER];
+        let mut parts = [0; HASHED_TOGETHER];
+        for first in (0..count).step_by(HASHED_TOGETHER) {
+            let keys = &mut keys[..HASHED_TOGETHER.min(count - first)];
+            let position = |index: usize| 1 + (first + index) * distance;
+            for (index, key) in keys.iter_mut().enumerate() {
+                *key = args.key(position(index)).hashed();
             }
-            let fragment = self.fragment(index);
-            fragment.extend_share(args, at..at + usize::from(step), &key);
-            self.share_keys.push(index as u16);
+            for (index, key) in keys.iter().enumerate() {
+                let (shard, at) = (shard_of(key.slot, shards), position(index));
+                if self.group().routes[shard].last_share != number {
+                    let part = self.index_of(shard, pool);
+                    self.prepare(part, 1, command.spec.flags)
+                        .begin_share(command.id, args, step);
+                    self.group().routes[shard].last_share = number;
+                }
+                let group = self.group();
+                let route = group.routes[shard];
+                group
+                    .fragment(route.fragment - 1)
+                    .extend_share(args, at..at + distance, *key);
+                parts[index] = route.part;
+            }
+            self.share_keys.extend_from_slice(&parts[..keys.len()]);
         }
-        let keys = self.share_keys.len() - first;
-        self.sources.push(Source::Shares(keys as u32));
+        self.sources.push(Source::Shares(count as u32));
     }
 
     /// Adds a request without keys that every shard answers for itself.
@@ -428,6 +449,11 @@ impl Batch {
             .extend(header.map(|it| Source::ExecBegin(it as u32)));
         self.group().execs += 1;
         self.exec = Some(self.group().execs);
+    }
+
+    /// The same for a transaction of a primary. Those have no replies, so adjacent ones in a fragment run as one.
+    pub fn begin_replayed_exec(&mut self) {
+        self.exec = Some(0);
     }
 
     /// Ends the commands of an EXEC.

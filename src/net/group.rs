@@ -27,6 +27,8 @@ pub(super) struct Route {
     pub part: u16,
     /// The value of [`Group::callers`] when the fragment got its last caller.
     pub caller: u32,
+    /// One more than the index in [`Group::divided`] of the last request in which the fragment has a share.
+    pub last_share: u32,
 }
 
 /// A batch within its group.

@@ -4,6 +4,7 @@
 
 use std::cell::RefCell;
 
+use crate::base::bytes::equal;
 use crate::base::seldom::Seldom;
 use crate::base::slot::{Slot, shard_of};
 use crate::command::admit;
@@ -46,6 +47,8 @@ pub(crate) struct Item {
     pub end: u32,
     /// Index of the argument that `slot` and `hash` belong to; zero for none.
     pub(super) key: u8,
+    /// It is well-formed, and needs only the shard of its one key.
+    pub(super) is_simple: bool,
     pub(super) slot: u16,
     pub(super) hash: u64,
 }
@@ -211,6 +214,9 @@ impl Reading {
             connection.client.caller(),
             connection.client.primary && cx.shards > 1,
         );
+        // Pipelines mostly repeat one command, which is then looked up once.
+        let (mut name, mut arguments) = (&b""[..], 0);
+        let (mut command, mut key, mut is_simple) = (None, 0, false);
         while items.len() < most {
             let known = spans.len();
             if is_stream {
@@ -247,9 +253,25 @@ impl Reading {
                         continue; // an empty line
                     }
                     let args = Args::new(bytes, &spans[known..], caller).with_apart(apart);
-                    let command = cx.table.find(args.get(0));
+                    let Span {
+                        start,
+                        length: name_length,
+                    } = spans[known];
+                    // A long argument is outside of the input, and is no command's name.
+                    let first = bytes
+                        .get(start as usize..start as usize + name_length as usize)
+                        .unwrap_or_default();
+                    if !(is_simple && args.len() == arguments && equal(first, name)) {
+                        (name, arguments) = (first, args.len());
+                        command = cx.table.find(name);
+                        key = command.map_or(0, |command| routing_key(command, &args));
+                        is_simple = command.is_some_and(|it| {
+                            it.has_one_key()
+                                && !it.follows_links
+                                && it.spec.arity.accepts(arguments)
+                        });
+                    }
                     let (mut slot, mut hash) = (0, 0);
-                    let key = command.map_or(0, |command| routing_key(command, &args));
                     if key > 0 {
                         let key = args.get(key);
                         let key = Key::new(key);
@@ -270,6 +292,7 @@ impl Reading {
                         spans_to: spans.len() as u32,
                         end: at as u32,
                         key: key as u8,
+                        is_simple,
                         slot,
                         hash,
                     });

@@ -77,9 +77,13 @@ impl Cursor {
     }
 
     #[inline]
-    pub fn advance(&mut self, item: &Item) {
-        let weight = item.command.map_or(1, |it| it.weight.into());
-        (self.bytes, self.requests) = (item.end as usize, self.requests + 1);
+    pub fn advance(&mut self, items: &[Item]) {
+        let mut weight = 0;
+        for item in items {
+            weight += item.command.map_or(1, |it| u32::from(it.weight));
+        }
+        self.bytes = items.last().map_or(self.bytes, |it| it.end as usize);
+        self.requests += items.len();
         self.budget = self.budget.saturating_sub(weight);
         self.weight += weight as usize;
     }
@@ -154,9 +158,7 @@ impl Core {
         if items.len() > 1 && items[0].names_subcommand() && cursor.long.is_none() {
             let most = cursor.budget as usize;
             grouped = self.begin_grouped(connection, bytes, (spans, items, &mut stop), most);
-            items[..grouped]
-                .iter()
-                .for_each(|item| cursor.advance(item));
+            cursor.advance(&items[..grouped]);
         }
         let flow = match grouped {
             0 => self.run_requests(connection, bytes, requests, cursor),
@@ -247,7 +249,7 @@ impl Core {
                         &all,
                         items,
                     );
-                    items.iter().for_each(|item| cursor.advance(item));
+                    cursor.advance(items);
                     Flow::Next
                 }
                 Ok(plan) => {
@@ -283,7 +285,10 @@ impl Core {
             if cursor.budget == 0 {
                 return Flow::Yield;
             }
-            self.cx.refresh_clock();
+            // Requests in a batch get their time when they run. A stopped clock would cost a lock for each of them here.
+            if index == 0 || plan.order() == Order::Alone {
+                self.cx.refresh_clock();
+            }
             let all = Args::new(bytes, &requests.spans, connection.client.caller());
             let args = item.args(&all.with_apart(cursor.long_arguments()));
             let written = connection.output.written();
@@ -292,7 +297,7 @@ impl Core {
                 connection.needs_shard = self.cx.shard.is_none();
                 return flow;
             }
-            cursor.advance(item);
+            cursor.advance(std::slice::from_ref(item));
             if let Some(command) = item.command {
                 self.cx.note_request_size(
                     command.id,

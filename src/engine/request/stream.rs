@@ -68,7 +68,7 @@ impl Core {
                     .count_run(&self.cx, command, &item.args(&all), 0, 0);
             }
             connection.client.last_command = last.command;
-            items.iter().for_each(|item| cursor.advance(item));
+            cursor.advance(items);
             return Some(if cursor.weight < 2 * early_requests(self) {
                 Flow::Next
             } else {
@@ -116,18 +116,11 @@ fn may_skip_queue(core: &Core, connection: &Connection) -> bool {
             || core.aof.awaits_disk(cx, connection))
 }
 
-/// Whether a request is well-formed, and needs only the shard of its one key.
-#[inline]
-fn is_simple(item: &Item) -> bool {
-    item.command.is_some_and(|it| {
-        it.has_one_key() && !it.follows_links && it.spec.arity.accepts(item.len())
-    })
-}
-
 /// Whether the commands of a transaction can run on their shards in parallel.
 fn may_split(core: &Core, connection: &Connection, all: &Args<'_>, commands: &[Item]) -> bool {
     let (client, observed) = (&connection.client, observed_flags(core));
     let is_unobserved = observed == Some(Flags::NONE);
+    let accepts_simple = is_unobserved && !client.heavy;
     let fits = |item: &Item| {
         let (open, home, needs) = (None, None, [OnceCell::new()]);
         let window = Window::new(
@@ -156,7 +149,7 @@ fn may_split(core: &Core, connection: &Connection, all: &Args<'_>, commands: &[I
     commands.iter().any(has_data)
         && commands
             .iter()
-            .all(|it| is_unobserved && !client.heavy && is_simple(it) || fits(it))
+            .all(|it| accepts_simple && it.is_simple || fits(it))
 }
 
 /// Adds the commands of a transaction that `may_split` to the stream's batch.
@@ -171,10 +164,10 @@ fn add_transaction(
         .exchange
         .open_batch(&core.cx, &core.clients, connection, &plan);
     let requests = batch.requests + commands.len() as u64 + 2;
-    batch.begin_exec(None);
+    batch.begin_replayed_exec();
     loop {
         let (simple, rest) =
-            commands.split_at(commands.iter().take_while(|it| is_simple(it)).count());
+            commands.split_at(commands.iter().take_while(|it| it.is_simple).count());
         core.exchange
             .add_admitted(&core.cx, &core.clients, connection, &plan, all, simple);
         let [item, rest @ ..] = rest else {

@@ -108,8 +108,25 @@ impl Parser {
     }
 
     /// Reads the request that starts at `from` in `bytes`, and appends its spans (relative to `bytes`) to `spans`.
-    #[inline]
+    #[inline(always)]
     pub fn next(
+        &mut self,
+        bytes: &[u8],
+        from: usize,
+        limits: Limits,
+        spans: &mut Vec<Span>,
+    ) -> Parsed {
+        if self.at == 0
+            && limits.authenticated
+            && let Some(end) = complete_request(bytes, from, limits.bulk_max, spans)
+        {
+            return Parsed::Request(end - from);
+        }
+        self.next_in_steps(bytes, from, limits, spans)
+    }
+
+    /// Handles any input: inline, incomplete and invalid requests too.
+    fn next_in_steps(
         &mut self,
         bytes: &[u8],
         from: usize,
@@ -346,26 +363,69 @@ enum Line {
     Invalid,
 }
 
+/// The end of a valid multibulk request that has fully arrived, whose spans are appended. `None` leaves `spans` unchanged.
+fn complete_request(
+    bytes: &[u8],
+    from: usize,
+    bulk_max: u64,
+    spans: &mut Vec<Span>,
+) -> Option<usize> {
+    let (count, mut rest) = short_number(bytes.get(from..)?.strip_prefix(b"*")?)?;
+    if count > SPANS_RESERVE_MAX {
+        return None;
+    }
+    let (known, mut is_complete) = (spans.len(), true);
+    let mut next_span = || {
+        let (length, content) = short_number(rest.strip_prefix(b"$")?)?;
+        rest = content
+            .get(length + 2..)
+            .filter(|_| length as u64 <= bulk_max)?;
+        Some(Span {
+            start: (bytes.len() - content.len()) as u32,
+            length: length as u32,
+        })
+    };
+    // A loop without an early exit needs one capacity check, and keeps the vector's length in a register.
+    spans.extend((0..count).map(|_| {
+        next_span().unwrap_or_else(|| {
+            is_complete = false;
+            Span {
+                start: 0,
+                length: 0,
+            }
+        })
+    }));
+    if !is_complete {
+        spans.truncate(known);
+    }
+    is_complete.then_some(bytes.len() - rest.len())
+}
+
+/// A number of up to five digits that ends its line, and the input after that line. As in Redis, the byte after CR is ignored.
+#[inline(always)]
+fn short_number(input: &[u8]) -> Option<(usize, &[u8])> {
+    let (mut number, mut input) = match input {
+        [digit @ b'0'..=b'9', b'\r', _, rest @ ..] => return Some(((digit - b'0').into(), rest)),
+        [digit @ b'1'..=b'9', rest @ ..] => (usize::from(digit - b'0'), rest),
+        _ => return None,
+    };
+    for _ in 0..4 {
+        let [digit @ b'0'..=b'9', rest @ ..] = input else {
+            return None;
+        };
+        (number, input) = (10 * number + usize::from(digit - b'0'), rest);
+        if let [b'\r', _, rest @ ..] = input {
+            return Some((number, rest));
+        }
+    }
+    None
+}
+
 /// Reads digits up to CR LF at `at`.
 #[inline]
 fn line_number(input: &[u8], at: usize) -> Line {
-    // One or two digits, the usual case, without a loop.
-    if let Some(&[first, second, third, fourth]) =
-        input.get(at..at + 4).and_then(|four| four.first_chunk())
-        && first.is_ascii_digit()
-    {
-        // The byte after CR is not looked at, as in Redis.
-        if second == b'\r' {
-            if first != b'0' || third == b'\n' {
-                return Line::Number(i64::from(first - b'0'), at + 3);
-            }
-        } else if second.is_ascii_digit() && third == b'\r' && first != b'0' {
-            let _ = fourth;
-            return Line::Number(
-                i64::from(first - b'0') * 10 + i64::from(second - b'0'),
-                at + 4,
-            );
-        }
+    if let Some((number, rest)) = input.get(at..).and_then(short_number) {
+        return Line::Number(number as i64, input.len() - rest.len());
     }
     let window = &input[at.min(input.len())..input.len().min(at + INLINE_MAX + 2)];
     let Some(end) = memchr::memchr(b'\r', window) else {

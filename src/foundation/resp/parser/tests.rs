@@ -206,3 +206,40 @@ fn a_request_half_read_may_be_handed_in_again_behind_others() {
         [b"SET".to_vec(), b"b".to_vec(), b"hello".to_vec()]
     );
 }
+
+#[test]
+fn damaged_requests_have_the_same_outcome_whole_and_byte_by_byte() {
+    let mut random = Random::new(3);
+    let limits = Limits {
+        bulk_max: 500,
+        ..LIMITS
+    };
+    for _ in 0..3000 {
+        let mut input = b"*3\r\n".to_vec();
+        for _ in 0..3 {
+            let length = [0, 1, 9, 10, 99, 100, 500, 501][random.below(8) as usize];
+            input.extend(format!("${length}\r\n{}\r\n", "7".repeat(length)).bytes());
+        }
+        input[random.below(20) as usize] = b"019-$*\r\nx"[random.below(9) as usize];
+        assert_eq!(
+            read(&input, input.len(), limits),
+            read(&input, 1, limits),
+            "{}",
+            input.escape_ascii()
+        );
+    }
+}
+
+#[test]
+fn lengths_are_canonical_numbers() {
+    for number in [0, 7, 10, 999, 1024, 99_999, 100_000] {
+        let line = format!("{number}\r\n");
+        assert!(
+            matches!(line_number(line.as_bytes(), 0), Line::Number(found, end) if (found, end) == (number, line.len()))
+        );
+        assert!(matches!(
+            line_number(format!("0{line}").as_bytes(), 0),
+            Line::Invalid
+        ));
+    }
+}
