@@ -171,7 +171,10 @@ impl Core {
         self.flush_pushes();
         let new = std::mem::take(&mut self.transactions.to_schedule);
         self.transactions.under_way.extend(new.iter().cloned());
-        let scheduled = self.cx.links.schedule(new.clone());
+        let mut scheduled = self.cx.links.schedule(new.clone());
+        // The participant that is woken last usually completes the transaction, which is extra work. So each core has its own order.
+        let lower = scheduled.partition_point(|it| usize::from(*it) <= self.cx.index);
+        scheduled.rotate_left(lower);
         for transaction in new.iter().filter(|_| may_borrow) {
             self.fetch_shards(transaction);
         }
