@@ -4,6 +4,8 @@ use std::io;
 use std::os::fd::RawFd;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use crate::base::in_flight::allocated;
 use crate::command::client::{Await, Client, ReplyMode};
 use crate::command::connection::ConnectionFacts;
@@ -616,6 +618,22 @@ impl Connection {
             + self.parser.held_bytes()
             + self.client.memory()
             + self.tls.as_ref().map_or(0, |channel| channel.memory())
+    }
+
+    /// Removes the next `count` bytes of the kept input and returns them. Of a large buffer, it copies the shorter side.
+    pub fn split_input(&mut self, count: usize) -> Bytes {
+        let (start, end) = (self.input_at, self.input_at + count);
+        let rest = &self.input[end..];
+        if count < rest.len().max(self.input.capacity() / 8).max(INPUT_EXACT) {
+            let bytes = Bytes::copy_from_slice(&self.input[start..end]);
+            self.consumed(count);
+            return bytes;
+        }
+        let mut next = Vec::with_capacity(self.input.capacity().min(INPUT_STREAM));
+        next.extend_from_slice(rest);
+        self.input_at = 0;
+        self.drained_input = self.drained_input.saturating_sub(count);
+        Bytes::from(std::mem::replace(&mut self.input, next)).slice(start..end)
     }
 
     /// Notes that `bytes` more bytes of the kept input have been executed. Returns its memory if that is so large that it has

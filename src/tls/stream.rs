@@ -135,6 +135,16 @@ impl Stream {
         done
     }
 
+    /// Like `receive`, but returns the bytes, which are not copied without TLS.
+    pub fn plaintext<'a>(&self, bytes: &'a mut [u8]) -> (Cow<'a, [u8]>, bool) {
+        if self.tunnel.is_none() {
+            return (Cow::Borrowed(bytes), true);
+        }
+        let mut plain = Vec::new();
+        let is_open = self.receive(bytes, &mut plain);
+        (plain.into(), is_open)
+    }
+
     /// Adds what the ring has received to `into`. False if nothing follows it.
     pub fn receive(&self, bytes: &mut [u8], into: &mut Vec<u8>) -> bool {
         let Some(tunnel) = &self.tunnel else {

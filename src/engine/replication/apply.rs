@@ -5,10 +5,13 @@
 //! transaction is open there, the bytes up to that offset are *applied*: they are sent to the control core, which appends them
 //! to its own stream, and they are acknowledged. So a replica never reports an offset within a transaction.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::os::fd::IntoRawFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, Release};
+
+use bytes::Bytes;
 
 use crate::command::client::Client;
 use crate::command::spec::{Behavior, Flags};
@@ -64,7 +67,7 @@ pub(crate) struct Feed {
     multi_from: Option<u64>,
     /// Bytes applied so far.
     applied: u64,
-    /// Received bytes that have not been reported as applied yet.
+    /// The bytes of the commands that have begun, until they are reported as applied.
     kept: ChunkQueue,
     /// The stream ends as soon as nothing of it is running or ready to run.
     ending: bool,
@@ -149,6 +152,7 @@ impl Feed {
         last: Option<&mut ControlMessage>,
     ) -> Option<ControlMessage> {
         let count = (applied - std::mem::replace(&mut self.applied, applied)) as usize;
+        assert!(count <= self.kept.len(), "applied commands have begun");
         let chunks = self.kept.drain(count);
         if let Some(ControlMessage::Applied(link, bytes)) = last
             && *link == self.link.generation
@@ -227,6 +231,13 @@ impl Following {
         connections.put(connection);
         feed.place = place;
         self.feed = Some(Box::new(feed));
+    }
+
+    /// Keeps the bytes of commands that have begun, for the backlog.
+    pub fn keep(&mut self, bytes: Bytes) {
+        if let Some(feed) = &mut self.feed {
+            feed.kept.push(bytes);
+        }
     }
 
     fn replay_here(&mut self, cx: &mut Context, on: bool) {
@@ -608,7 +619,7 @@ impl Core {
                     let fd = socket.into_raw_fd();
                     (connection.fd, connection.client.fd, connection.receiving) = (fd, fd, false);
                     feed.stream = Some(stream);
-                    self.give_to_feed(&mut connection, first, false);
+                    self.give_to_feed(&mut connection, &first, false);
                     resume_reading(&mut self.cx, &mut connection);
                     self.clients.put_back(&mut self.cx, connection);
                 }
@@ -640,12 +651,15 @@ impl Core {
         else {
             return;
         };
-        let (mut bytes, status) = (Vec::new(), &self.cx.observatory.replication);
-        let is_open = match completion.received.as_deref_mut() {
-            Some(received) if !received.is_empty() => stream.receive(received, &mut bytes),
-            _ => matches!(
-                -completion.result,
-                libc::ENOBUFS | libc::EINTR | libc::EAGAIN | libc::ECANCELED
+        let status = &self.cx.observatory.replication;
+        let (bytes, is_open) = match completion.received.as_deref_mut() {
+            Some(received) if !received.is_empty() => stream.plaintext(received),
+            _ => (
+                Cow::default(),
+                matches!(
+                    -completion.result,
+                    libc::ENOBUFS | libc::EINTR | libc::EAGAIN | libc::ECANCELED
+                ),
             ),
         };
         if !is_open {
@@ -665,11 +679,11 @@ impl Core {
         {
             (feed.stream, connection.receiving) = (None, true);
         }
-        self.give_to_feed(connection, bytes, continues);
+        self.give_to_feed(connection, &bytes, continues);
     }
 
     /// Executes the next bytes of the stream if that is possible now and no more follow, or else keeps them.
-    fn give_to_feed(&mut self, connection: &mut Connection, bytes: Vec<u8>, continues: bool) {
+    fn give_to_feed(&mut self, connection: &mut Connection, bytes: &[u8], continues: bool) {
         let is_blocked = is_stream_blocked(&self.cx) || continues && self.cx.shards > 1;
         let Some(feed) = self
             .following
@@ -696,15 +710,14 @@ impl Core {
             feed.set_checkpoint(connection);
             connection.client.active_ms = self.cx.clock.steady_ms();
             self.following.replay_here(&mut self.cx, true);
-            self.on_bytes(connection, &bytes);
+            self.on_bytes(connection, bytes);
+            let used = bytes.len() - connection.pending_input();
+            self.following.keep(Bytes::copy_from_slice(&bytes[..used]));
             self.following.replay_here(&mut self.cx, false);
             connection.output.clear();
         } else if connection.state.is_open() {
-            connection.keep_input(&bytes);
+            connection.keep_input(bytes);
             self.clients.after_keeping(&mut self.cx, connection);
-        }
-        if let Some(feed) = &mut self.following.feed {
-            feed.kept.push(bytes.into());
         }
     }
 

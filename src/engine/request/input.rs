@@ -117,7 +117,11 @@ impl Core {
             return;
         }
         (connection.input, connection.input_at) = (input, at);
-        self.cx.free_texts(connection.consumed(used).into_iter());
+        if connection.client.primary {
+            self.following.keep(connection.split_input(used));
+        } else {
+            self.cx.free_texts(connection.consumed(used).into_iter());
+        }
         begin_long(&mut self.cx, connection);
         self.clients.continue_later(&mut self.cx, connection, flow);
         self.clients.limit_input(&mut self.cx, connection);
