@@ -61,6 +61,7 @@ pub struct State {
     lifecycle: Lifecycle,
     wait: Option<Awaited>,
     is_half_closed: bool,
+    is_detached: bool,
 }
 
 impl State {
@@ -107,6 +108,16 @@ impl State {
     #[inline]
     pub fn is_half_closed(&self) -> bool {
         self.is_half_closed
+    }
+
+    /// The socket has been closed before the connection's work has ended. Its requests still run, and its replies are dropped.
+    pub fn detach(&mut self) {
+        self.is_detached = true;
+    }
+
+    /// Whether it has given up its socket.
+    pub fn is_detached(&self) -> bool {
+        self.is_detached
     }
 
     /// Stops running requests. The replies so far are still sent.

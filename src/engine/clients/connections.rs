@@ -20,9 +20,13 @@ use crate::engine::clients::monitor::monitor_ended;
 use crate::engine::clients::tls::send_close_notify;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
+use crate::engine::persistence::slow_disk::DiskStall;
 use crate::engine::request::backpressure::note_replies;
 use crate::engine::request::long_input::{free_orphans, resume_reading};
 use crate::engine::transaction::multi::forget_watches;
+
+/// Bounds the memory of a core's detached connections. Further ones keep their sockets, and count against `maxclients`.
+const DETACHED_MAX: usize = 4096;
 
 /// All connections of a core.
 #[derive(Default)]
@@ -36,6 +40,10 @@ pub(crate) struct Connections {
     dirty: Vec<Place>,
     /// Connections with kept input to execute.
     ready: VecDeque<u32>,
+    /// How many have given up their sockets.
+    detached: usize,
+    /// Tells whether those that wait are held up by the AOF.
+    pub disk_stall: DiskStall,
 
     spare_buffers: SpareBuffers,
     /// The sockets of replicas that this core watches, each with a place for its token.
@@ -223,6 +231,15 @@ impl Connections {
                 cx.poll_again(true);
             }
             let mut sends = connection.output.can_send() && !connection.state.is_closed();
+            if sends && connection.state.is_detached() {
+                sends = false;
+                self.spare_buffers.put(connection.output.take(true));
+                connection.output.sent(0);
+                if connection.output.can_send() && !std::mem::replace(&mut connection.dirty, true) {
+                    self.dirty.push(place);
+                    cx.poll_again(true);
+                }
+            }
             if sends && !cx.stopping && connection.is_corked(cx.clock.steady_ms()) {
                 sends = false;
                 if !std::mem::replace(&mut connection.dirty, true) {
@@ -407,7 +424,10 @@ impl Clients {
         if !connection.state.close() {
             return;
         }
-        send_close_notify(connection);
+        let has_socket = !connection.state.is_detached();
+        if has_socket {
+            send_close_notify(connection);
+        }
         connection.output.clear();
         connection.input = Vec::new();
         connection.input_at = 0;
@@ -415,16 +435,38 @@ impl Clients {
         measure(cx, connection);
         cx.publish_memory();
         self.deregister_client(cx, connection);
-        sys::shutdown_socket(connection.fd);
+        if has_socket {
+            sys::shutdown_socket(connection.fd);
+        }
+    }
+
+    /// Frees the socket of a client that sends no more, and its share of `maxclients`. The requests that it has sent still run.
+    pub fn detach(&mut self, cx: &mut Context, connection: &mut Connection) {
+        let state = connection.state;
+        if !state.is_waiting() && connection.batch.is_none() && connection.pending_input() == 0 {
+            return self.shut_down(cx, connection);
+        }
+        let is_in_ring = connection.receiving || connection.output.is_sending();
+        if is_in_ring || state.is_detached() || self.connections.detached >= DETACHED_MAX {
+            return;
+        }
+        if !state.is_closed() {
+            send_close_notify(connection);
+            sys::shutdown_socket(connection.fd);
+            count_disconnection(cx);
+        }
+        sys::close(connection.fd);
+        (connection.fd, connection.client.fd) = (-1, -1);
+        connection.state.detach();
+        self.connections.detached += 1;
     }
 
     /// Removes everything that is kept elsewhere about a connection. It stops counting against `maxclients`, so that a client
     /// that sees the end can reconnect.
     pub fn deregister_client(&mut self, cx: &mut Context, connection: &mut Connection) {
-        cx.counters().connected.subtract(1);
-        cx.link()
-            .connections
-            .fetch_sub(1, std::sync::atomic::Ordering::Relaxed);
+        if !connection.state.is_detached() {
+            count_disconnection(cx);
+        }
         forget_watches(cx, connection);
         self.blocked.cancel_on_close(cx, connection);
         connection.late.clear();
@@ -439,7 +481,10 @@ impl Clients {
         forget_watches(cx, &mut connection);
         self.subscribers.forget_subscriptions(cx, &mut connection);
         self.subscribers.forget_tracking(cx, &mut connection);
-        sys::close(connection.fd);
+        match connection.state.is_detached() {
+            true => self.connections.detached -= 1,
+            false => sys::close(connection.fd),
+        }
         self.connections.free_place(connection.place);
         if connection.client.monitor {
             monitor_ended(cx, connection.client.id);
@@ -599,6 +644,13 @@ impl Core {
             false => self.run_kept_input(connection),
         }
     }
+}
+
+fn count_disconnection(cx: &Context) {
+    cx.counters().connected.subtract(1);
+    cx.link()
+        .connections
+        .fetch_sub(1, std::sync::atomic::Ordering::Relaxed);
 }
 
 /// Cancels the receive operation of a connection, if there is one.

@@ -1,8 +1,10 @@
-//! Closes clients that exceed `timeout` or `client-output-buffer-limit`.
+//! Closes clients that exceed `timeout` or `client-output-buffer-limit`, or have probably gone.
+
+use std::sync::atomic::Ordering::Relaxed;
 
 use crate::config::BufferLimits;
 use crate::mesh::message::ClientKind;
-use crate::net::{Connection, Hold};
+use crate::net::{Connection, Held, Hold};
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::in_flight::check_progress;
@@ -14,7 +16,8 @@ use crate::engine::request::long_input::free_orphans;
 const INPUT_IDLE_MS: i64 = 2000;
 /// Time without progress after which a client is closed that has ended its side and does not read its replies.
 const FAREWELL_MS: i64 = 10_000;
-/// The time for which such a client waits for a majority in lossless mode. Clients that have given up must not fill `maxclients`.
+/// The time for which such a client waits for a majority in lossless mode, and at least for the AOF. Clients that have given up
+/// must not fill `maxclients`.
 const ABANDONED_COMMIT_MS: i64 = 1000;
 /// Connections checked in one tick.
 const CRON_CONNECTIONS: usize = 256;
@@ -31,6 +34,7 @@ impl Clients {
             true => IDLE_CRON_CONNECTIONS,
             false => CRON_CONNECTIONS,
         };
+        let stalled_ms = self.connections.disk_stall.duration_ms(cx);
         for _ in 0..most.min(count) {
             cx.cron.from = (cx.cron.from + 1) % count;
             let Some(mut connection) = self.connections.take_at(cx.cron.from) else {
@@ -57,6 +61,9 @@ impl Clients {
                     || idle > ABANDONED_COMMIT_MS && connection.output.has_hold(Hold::Replicas))
             {
                 self.shut_down(cx, &mut connection);
+            }
+            if has_given_up_on_disk(cx, &connection, idle, stalled_ms) {
+                self.detach(cx, &mut connection);
             }
             self.limit_output(cx, &mut connection);
             free_orphans(cx, &mut connection);
@@ -102,6 +109,31 @@ impl Clients {
             self.shut_down(cx, connection);
         }
     }
+}
+
+/// Whether a client that sends no more has waited too long for the AOF. A half-close looks like a disconnection, so the client gets
+/// more time to receive its replies while less than half of `maxclients` is used.
+fn has_given_up_on_disk(
+    cx: &Context,
+    connection: &Connection,
+    idle_ms: i64,
+    stalled_ms: i64,
+) -> bool {
+    let has_ended = connection.state.is_half_closed() || connection.state.is_closed();
+    if !has_ended || connection.client.primary || !connection.awaits_server() {
+        return false;
+    }
+    let waited_ms = match connection.held.has(Held::DISK) {
+        true => idle_ms,
+        false => idle_ms.min(stalled_ms), // it may wait for the log of another core
+    };
+    let is_crowded = || {
+        let cores = cx.links.shard_cores().iter();
+        let clients: u64 = cores.map(|it| it.connections.load(Relaxed) as u64).sum();
+        2 * clients >= u64::from(cx.config.maxclients)
+    };
+    waited_ms > FAREWELL_MS
+        || waited_ms > ABANDONED_COMMIT_MS && (connection.state.is_closed() || is_crowded())
 }
 
 /// The `client-output-buffer-limit` of a client.

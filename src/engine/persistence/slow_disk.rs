@@ -33,6 +33,34 @@ use crate::engine::persistence::log::Aof;
 /// Slots that recorded commands have changed; `None` means any.
 type Slots = Option<SmallVec<[Slot; 32]>>;
 
+/// Measures for how long the AOF's disk has completed nothing that replies wait for.
+#[derive(Default)]
+pub struct DiskStall {
+    /// The number of completed operations at the last check, if another was pending.
+    completed: Option<u64>,
+    since_ms: i64,
+}
+
+impl DiskStall {
+    /// Called in each tick. Zero if the disk makes progress or has no work.
+    pub fn duration_ms(&mut self, cx: &Context) -> i64 {
+        let log = &cx.observatory.snapshots.log;
+        let always = log.always.load(Relaxed);
+        let completed = if always && log.trouble().is_some() {
+            Some(u64::MAX) // the disk is full, and failed retries are no progress
+        } else if log.queued_memory.load(Relaxed) > 0 {
+            Some(log.background_writes.load(Relaxed))
+        } else {
+            (always && log.pending_syncs.load(Relaxed) > 0)
+                .then(|| log.completed_syncs.load(Relaxed))
+        };
+        if completed.is_none() || completed != self.completed {
+            (self.completed, self.since_ms) = (completed, cx.clock.steady_ms());
+        }
+        cx.clock.steady_ms() - self.since_ms
+    }
+}
+
 impl Aof {
     /// Passes what was recorded to the thread that writes this slow log. Returns true if there is no such thread, or none any
     /// more: then the caller writes the log itself.

@@ -153,9 +153,13 @@ impl Writer {
             queue.busy = true;
             drop(queue);
             let (begun, waits) = (Instant::now(), voluntary_waits());
-            let delay_us = self.status.log.write_delay_us.load(Relaxed);
-            if delay_us > 0 {
-                std::thread::sleep(Duration::from_micros(delay_us));
+            // Setting the delay to zero ends a simulated stall.
+            let delay_us = &self.status.log.write_delay_us;
+            let mut left_us = delay_us.load(Relaxed);
+            while left_us > 0 && delay_us.load(Relaxed) > 0 {
+                let step_us = left_us.min(500_000);
+                std::thread::sleep(Duration::from_micros(step_us));
+                left_us -= step_us;
             }
             let written = chunk.file.append(&chunk.bytes, chunk.from);
             let ns = begun.elapsed().as_nanos() as u64;

@@ -3,13 +3,17 @@
 import binascii
 import itertools
 import re
+import socket
+import struct
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
+from pathlib import Path
 
 import pytest
 import support
 from persistence_kit import AOF, DEBUG, HOLD_US, files, info, kill, rewritten
-from support import ErrorReply, of_threads, readable, wait_until
+from process_kit import info_number, read_to_end
+from support import ErrorReply, encode, of_threads, readable, wait_until
 
 pytestmark = pytest.mark.shards(1, 4, "2-epoll", soak=(2,))
 
@@ -127,6 +131,59 @@ def test_a_stalled_disk_holds_up_only_replies_that_depend_on_it(servers, directo
     assert not readable(other), "a write was seen before it was written"
     del disk.kept[disk.hot]
     assert disk.survives_a_kill().call("GET", disk.hot) in (b"acknowledged", b"never acknowledged")
+
+
+def sockets_of(server):
+    count = 0
+    for path in Path(f"/proc/{server.pid}/fd").iterdir():
+        with suppress(FileNotFoundError):
+            count += path.readlink().name.startswith("socket:")
+    return count
+
+
+@pytest.mark.parametrize("policy", ["everysec", "always"])
+def test_clients_that_leave_during_a_stall_free_their_sockets_and_their_requests_still_run(servers, directory, policy):
+    disk = SlowDisk(servers, directory, "--maxclients", "40")
+    disk.client.must("CONFIG", "SET", "appendfsync", policy)
+    server, keys = disk.server, [key_of(shard, servers.shards, 4) for shard in range(servers.shards)]
+    increments = b"".join(encode("INCR", key) for key in keys)
+    script = encode("EVAL", "for _, key in ipairs(KEYS) do redis.call('INCR', key) end", len(keys), *keys)
+    requests = [increments, encode("MULTI") + increments + encode("EXEC"), script] * 4
+    disk.put("long", "." * 500_000)
+    staller, patient, releaser, *idle = (server.client() for _ in range(20))
+    for client in idle:
+        client.must("PING")
+    sockets = sockets_of(server)
+    staller.send_raw(encode("DEBUG", "AOF-FLUSH-SLEEP", HOLD_US) + encode("DEBUG", "LOG", "stall begins"))
+    wait_until(lambda: "stall begins" in Path(server.log_path).read_text(), 10, "the stall")  # under `always`, INFO would wait too
+    patient.send("SET", disk.hot, 1)
+    for _ in range(3):  # more clients in all than maxclients allows
+        with ExitStack() as stack:
+            resetter, *leaving = (stack.enter_context(server.client()) for _ in range(1 + len(requests)))
+            resetter.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            resetter.send("DEL", *disk.every)
+            for client, request in zip(leaving, requests):
+                client.send_raw(request)
+            for client in leaving:
+                client.send_raw(encode("GET", "long") + encode("DBSIZE") + increments)
+                client.socket.shutdown(socket.SHUT_WR)
+            for client in leaving:
+                assert b":" not in read_to_end(client.socket), "a write was acknowledged before it was written"
+        wait_until(lambda: sockets_of(server) <= sockets, 30, "the sockets to be closed")
+    releaser.must("DEBUG", "AOF-FLUSH-SLEEP", 0)
+    assert answer(patient) == b"OK"
+    wait_until(lambda: set(patient.call("MGET", *keys)) == {b"%d" % (6 * len(requests))}, 30, "all requests to run")
+    wait_until(lambda: patient.call("CLIENT", "LIST").count(b"\n") == 21, 30, "the connections to be freed")
+    assert info_number(patient, "clients", "connected_clients") == 21
+
+
+def test_a_half_closed_client_gets_its_reply_from_a_slow_disk(servers, directory):
+    disk = SlowDisk(servers, directory)
+    disk.client.must("DEBUG", "AOF-FLUSH-SLEEP", 1_500_000)
+    disk.client.send("INCR", disk.hot)
+    disk.client.socket.shutdown(socket.SHUT_WR)
+    assert read_to_end(disk.client.socket) == b":1\r\n"
+    kill(disk.server)
 
 
 def test_a_value_is_in_the_log_before_a_reader_sees_it(servers, directory):
