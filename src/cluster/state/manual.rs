@@ -15,6 +15,8 @@ pub(super) struct Manual {
     ends_ms: Option<i64>,
     /// On the primary: the replica that has asked.
     replica: Option<NodeKey>,
+    /// On the replica: the primary has yet to be asked.
+    owes_request: bool,
     /// On the replica: the offset at which the primary has paused writes.
     offset: Option<u64>,
     /// On the replica: the election may begin.
@@ -101,19 +103,34 @@ impl Cluster {
             self.manual.can_start = true;
             self.env.todo.election = true;
         } else {
-            // The primary may not know yet that this node is its replica.
-            if let Some(link) = self.members.nodes[primary].outbound {
-                self.send_gossip(link, Kind::Ping);
+            self.manual.owes_request = true;
+            self.request_pause(primary);
+            if self.manual.owes_request {
+                let text = "Manual failover waits for this replica to join the in-sync set.";
+                self.env.note(log::Level::Info, text.to_owned());
             }
-            let packet = packet::plain(Kind::MfStart, &self.header());
-            self.members
-                .send_to(&mut self.env, primary, Kind::MfStart, packet);
         }
+    }
+
+    /// Asks the primary to pause writes. A lossless replica must be in sync first, because it cannot join the set during the pause.
+    fn request_pause(&mut self, primary: NodeKey) {
+        if self.is_lossless() && self.lossless.promotable_group(&self.env).is_none() {
+            return;
+        }
+        self.manual.owes_request = false;
+        self.manual.ends_ms = Some(self.env.now_ms + self.env.settings.manual_failover_timeout_ms);
+        // The primary may not know yet that this node is its replica.
+        if let Some(link) = self.members.nodes[primary].outbound {
+            self.send_gossip(link, Kind::Ping);
+        }
+        let packet = packet::plain(Kind::MfStart, &self.header());
+        self.members
+            .send_to(&mut self.env, primary, Kind::MfStart, packet);
     }
 
     /// The primary has paused writes at `offset`.
     pub(super) fn on_paused_offset(&mut self, offset: u64) {
-        if !self.manual.is_running() || self.manual.offset.is_some() {
+        if !self.manual.is_running() || self.manual.owes_request || self.manual.offset.is_some() {
             return;
         }
         self.manual.offset = Some(offset);
@@ -126,6 +143,9 @@ impl Cluster {
 
     /// Lets the election begin when this replica has processed the whole stream.
     pub(super) fn manual_step(&mut self) {
+        if let Some(primary) = self.me().primary.filter(|_| self.manual.owes_request) {
+            self.request_pause(primary);
+        }
         // Without a link the two offsets may be equal and count different bytes, or none.
         if self.manual.waits_for_offset()
             && self.env.observed.is_linked

@@ -3,7 +3,7 @@
 import time
 
 import pytest
-from cluster_kit import ask, configure, is_primary, key_in, kill, node_id, shut_down
+from cluster_kit import ask, configure, is_primary, key_in, kill, know_each_other, node_id, shut_down
 from history_kit import History
 from lossless_kit import AOF, delete_data, in_sync, lossless_cluster, primary_first, status, wait_for_reply, wait_until_in_sync
 from support import ErrorReply, readable, wait_until
@@ -152,6 +152,18 @@ def test_without_an_in_sync_copy_the_slots_stay_down_until_a_takeover(clusters):
     assert ask(replica, "CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
     wait_for_reply(replica, ("GET", KEY), b"both copies")
     wait_until_in_sync(nodes)
+
+
+def test_a_manual_failover_waits_for_its_replica_to_be_in_sync_without_pausing_writes(clusters):
+    primary, replica, _ = nodes = primary_first(lossless_cluster(clusters, extra=("--cluster-manual-failover-timeout", "600000")))
+    shut_down(replica)
+    ask(primary, "ACL", "SETUSER", "default", "-psync", "-sync")
+    replica.start()
+    wait_until(lambda: status(replica).get("in_sync") == "0" and know_each_other(nodes), 20, "the replica to return")
+    assert ask(replica, "CLUSTER", "FAILOVER") == b"OK"
+    assert ask(primary, "SET", KEY, "before") == b"OK"
+    ask(primary, "ACL", "SETUSER", "default", "+psync")
+    wait_for_reply(replica, ("GET", KEY), b"before")
 
 
 def test_min_replicas_to_write_keeps_a_second_copy(clusters):

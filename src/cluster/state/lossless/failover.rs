@@ -324,7 +324,7 @@ impl Lossless {
     }
 
     /// The group in which this node is in sync and could be promoted.
-    pub(super) fn promotable_group(&self, env: &Env) -> Option<&Group> {
+    pub(in crate::cluster::state) fn promotable_group(&self, env: &Env) -> Option<&Group> {
         self.record()?
             .group_of(&self.identity().member)
             .filter(|_| !env.observed.is_loading && !env.observed.has_diverged)
