@@ -75,6 +75,25 @@ fn current_summary<'a>(cluster: &'a Cluster, node: &Node, now_ms: i64) -> Option
         .filter(|_| responds)
 }
 
+/// The reachable replica with the most data, if this primary has slots and is lost.
+fn best_replica(cluster: &Cluster, primary: &Node, now_ms: i64) -> Option<NodeId> {
+    // A primary that has returned stays marked as failed for a while.
+    let is_silent = primary.ping_sent_ms != 0 && now_ms - primary.data_received_ms > SILENT_MS;
+    let is_lost = primary.flags.has(NodeFlags::NO_ADDRESS)
+        || is_silent && primary.flags.has(NodeFlags::PFAIL | NodeFlags::FAIL);
+    if !primary.is_voter() || !is_lost {
+        return None;
+    }
+    let replicas = primary.replicas.iter().map(|key| &cluster.nodes()[*key]);
+    let copies = replicas
+        .filter(|it| Health::of(cluster, it, now_ms).responds())
+        .map(|it| match it.id == cluster.my_id() {
+            true => (cluster.observed().repl_offset, it.id),
+            false => (it.repl_offset, it.id),
+        });
+    copies.max().filter(|it| it.0 > 0).map(|it| it.1)
+}
+
 /// One node.
 #[derive(Debug)]
 pub struct NodeView {
@@ -94,6 +113,8 @@ pub struct NodeView {
     pub slots: Vec<(Slot, Slot)>,
     /// It has slots, but no healthy replica.
     pub lacks_replica: bool,
+    /// If it does not serve its slots: the reachable node with most of their data. Only valid outside lossless mode.
+    pub best_copy: Option<NodeId>,
     /// Known of reachable Slotwise nodes.
     pub resources: Option<Resources>,
     /// The bytes that a replica has not acknowledged. Known if its primary is a Slotwise node.
@@ -123,6 +144,10 @@ impl NodeView {
             primary: primary.map(|it| it.id),
             slots: node.slots.ranges(),
             lacks_replica: node.is_voter() && !replicas.any(can_take_over),
+            best_copy: match node.id == cluster.my_id() {
+                true => cluster.best_copy_after_restart(),
+                false => best_replica(cluster, node, now_ms),
+            },
             resources: current_summary(cluster, node, now_ms).map(|it| it.resources),
             lag_bytes: lag.map(|it| it.1),
         }

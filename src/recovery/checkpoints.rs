@@ -57,6 +57,17 @@ pub fn estimate(config: &Config, is_lossless: bool) -> DataPosition {
     position
 }
 
+/// Outside lossless mode, after recovery has truncated what a power failure left incomplete: an offset that the AOF has reached, or zero.
+/// Growth after the last checkpoint does not count, so that a replica that was in sync outranks this copy.
+pub fn recovered_offset(config: &Config) -> u64 {
+    let position =
+        Extent::measure(config, false).map(|it| Checkpoints::read(config).position_at(it));
+    position
+        .ok()
+        .filter(|it| it.epoch == 0)
+        .map_or(0, |it| it.offset)
+}
+
 fn path(config: &Config) -> PathBuf {
     config
         .dir

@@ -115,6 +115,7 @@ pub(super) fn start(
     };
     Skipped::with_aof(config, &choice).preserve();
     let mut data = startup_data(&choice);
+    let has_rebooted = matches!(choice, Choice::Own { .. }) && data != StartupData::Complete;
     let Some(recovered) = recover::bring_back(choice, config, shards, observatory)? else {
         return Ok(()); // told to stop meanwhile
     };
@@ -128,6 +129,8 @@ pub(super) fn start(
     } else if data == StartupData::Complete && recovered.keys == 0 {
         // An empty AOF may have been created by a previous start that had lost the data.
         data = StartupData::UpTo(0);
+    } else if has_rebooted && recovered.keys > 0 {
+        data = StartupData::UpTo(recovery::checkpoints::recovered_offset(config));
     }
     observatory.snapshots.set_startup_data(data);
     let Recovered {

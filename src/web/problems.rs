@@ -74,6 +74,7 @@ pub(super) fn find(
         problems.check_failure_domains(&lossless);
         if lossless.state() != "on" {
             problems.check_silent_primaries(view);
+            problems.name_best_copies(view);
             problems.check_groups(view); // otherwise the in-sync sets decide
         }
         problems.check_open_slots(view);
@@ -178,7 +179,7 @@ impl Problems {
         let (cause, remedy) = if failed > 0 {
             (
                 format!("{failed} slots belong to a failed primary"),
-                "Restart that primary, or run CLUSTER FAILOVER FORCE on one of its replicas.",
+                "Restart that primary, or run CLUSTER FAILOVER FORCE on its replica with the best copy.",
             )
         } else if is_down && count("cluster_slots_pfail") > 0 {
             (
@@ -237,6 +238,18 @@ impl Problems {
                 ),
                 "Check the primaries of these slots.",
             );
+        }
+    }
+
+    fn name_best_copies(&mut self, view: &ClusterView) {
+        for node in &view.nodes {
+            if let Some(best) = node.best_copy {
+                self.symptom(
+                    Warning,
+                    format!("The best reachable copy of the data of {} is on {best}.", node.id),
+                    "Start all nodes of the group. If its slots stay down and a replica is named, run CLUSTER FAILOVER FORCE there.",
+                );
+            }
         }
     }
 

@@ -60,6 +60,22 @@ impl Cluster {
         self.may_be_stale() && self.restart.as_ref().is_some_and(|it| it.is_yielding)
     }
 
+    /// While this primary compares its data after a restart: the node with the best copy among those that have reported.
+    pub fn best_copy_after_restart(&self) -> Option<NodeId> {
+        let restart = self.restart.as_ref().filter(|_| self.checks_restart())?;
+        let own = match self.env.observed.startup {
+            StartupData::Loading | StartupData::Complete => return None,
+            StartupData::Nothing => None,
+            StartupData::Repaired | StartupData::UpTo(_) => Some(self.my_id()),
+        };
+        let replicas = self.me().replicas.iter();
+        let newer = replicas.filter(|key| self.has_newer_data(restart, **key));
+        let best = newer
+            .map(|key| &self.members.nodes[*key])
+            .max_by_key(|node| node.repl_offset);
+        best.map(|node| node.id).or(own)
+    }
+
     /// Records what a ping says about the data of a replica.
     pub(super) fn on_replica_report(&mut self, sender: NodeKey, header: &Header) {
         let node = &self.members.nodes[sender];
@@ -138,6 +154,11 @@ impl Cluster {
                 self.env.note(
                     log::Level::Warn,
                     format!("The repaired AOF, which ends near offset {offset}, is the best reachable copy. This node remains the primary."),
+                );
+            } else if let StartupData::UpTo(offset @ 1..) = self.env.observed.startup {
+                self.env.note(
+                    log::Level::Info,
+                    format!("No replica that kept running has data beyond offset {offset}. This node remains the primary."),
                 );
             }
             return false;

@@ -1,8 +1,11 @@
-"""After the repair of a primary's AOF in the default mode, the node with the most data serves."""
+"""After the repair of a primary's AOF or a power failure in the default mode, the node with the most data serves."""
+
+import os
 
 import pytest
 from cluster_kit import ask, field, has_data, is_primary, kill, log_of, node_id, ready, shut_down
-from lossless_kit import AOF, corrupt_and_repair, join, wait_for_reply
+from lossless_kit import AOF, corrupt_and_repair, join, log_with, wait_for_reply
+from power_kit import lose_power
 from support import wait_until
 
 pytestmark = pytest.mark.shards(1, 4)
@@ -24,7 +27,7 @@ def write(primary, name, replicas):
 
 
 def assert_serves(winner, nodes, name):
-    wait_for_reply(winner, ("GET", name), b".")
+    wait_for_reply(winner, ("GET", name), b"...")
     wait_until(lambda: all(node is winner or not is_primary(node) and has_data(node) for node in nodes), 30, "the others to follow")
 
 
@@ -51,6 +54,26 @@ def test_the_better_of_a_repaired_primary_and_a_stale_replica_serves(clusters, e
     primary.start()
     assert_serves(nodes[best], nodes, kept)
     assert ("less data than its replica" if best else "is the best reachable copy") in log_of(primary)
+
+
+@pytest.mark.parametrize("lost, best, kept", [(b"second", 1, "second"), (b"fourth", 0, "third"), (None, 0, "fourth")])
+def test_the_better_of_a_rebooted_primary_and_a_running_replica_serves(clusters, lost, best, kept):
+    primary, replica = nodes = group(clusters, 2)
+    write(primary, "first", 1)
+    write(primary, "second", 1)
+    ask(primary, "ACL", "SETUSER", "default", "-psync", "-sync")
+    ask(primary, "CLIENT", "KILL", "TYPE", "replica")
+    write(primary, "third", 0)
+    write(primary, "fourth", 0)
+    uptime = field(primary, "uptime_in_seconds")
+    wait_until(lambda: field(primary, "uptime_in_seconds") > uptime + 1, 20, "a checkpoint")
+    lose_power(primary)
+    if lost:  # the file keeps its length, but its last blocks were never written
+        path, offset = log_with(primary, lost)
+        for length in (offset, path.stat().st_size):
+            os.truncate(path, length)
+    primary.start()
+    assert_serves(nodes[best], nodes, kept)
 
 
 def test_the_best_replica_takes_over_although_it_starts_last_and_the_primary_restarts_twice(clusters):

@@ -100,3 +100,34 @@ def test_the_banner_names_the_best_copy_of_a_group_that_is_down(clusters):
         site.wait_for_problem("critical", rf"best reachable copy of this group's data is on \D*({address(best)}|{node_id(best)}).*TAKEOVER")
     assert ask(replica, "CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
     wait_until(lambda: not any("best reachable copy" in text for text in site.problems()), 20, "the line to disappear")
+
+
+def test_the_banner_names_the_best_copy_in_the_default_mode(clusters):
+    site = ClusterSite(clusters, "sss", 1, *AOF, index=1)
+    primary, stale, best = site.nodes
+    for value, replica in enumerate((stale, best)):
+        with primary.client() as client:
+            client.must("SET", "key", str(value) * 5000)
+            assert client.call("WAIT", 2 - value, 0) == 2 - value
+        shut_down(replica)
+    kill(primary)
+    for replica in (stale, best):
+        replica.start()
+        detect_failures([replica])
+        site.wait_for_problem("critical", rf"best reachable copy of the data of {address(primary)} is on {address(replica)}")
+    assert ask(best, "CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    wait_until(lambda: not any("best reachable copy" in text for text in site.problems()), 20, "the line to disappear")
+
+
+def test_a_primary_without_its_data_names_the_best_copy_while_it_waits_for_a_replica(clusters):
+    site = ClusterSite(clusters, "sss", 1, *AOF, "--cluster-node-timeout", "600000")
+    primary, replica, _ = site.nodes
+    with primary.client() as client:
+        client.must("SET", "key", 1)
+        assert client.call("WAIT", 2, 0) == 2
+    for node in site.nodes:
+        shut_down(node)
+    delete_data(primary)
+    replica.start()
+    primary.start()
+    site.wait_for_problem("critical", rf"best reachable copy of the data of {address(primary)} is on {address(replica)}")
