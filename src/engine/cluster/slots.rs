@@ -19,6 +19,7 @@ use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
 use crate::keyspace::blocked::Waiter;
 use crate::mesh::Place;
+use crate::mesh::fragment::{Fragment, FragmentRequest};
 use crate::net::Awaited;
 use crate::net::Connection;
 use crate::resp::ErrorReply;
@@ -288,6 +289,22 @@ pub fn redirection_of_waiter(
         waiter.args.args(waiter.caller),
     );
     redirection_on_shard(cx, shard, command, &args)
+}
+
+/// The same for `requests` of a fragment whose shard is taken by the final snapshot of a replica. `None` at any other time.
+pub fn redirection_at_exit(
+    cx: &Context,
+    fragment: &Fragment,
+    requests: &[FragmentRequest],
+) -> Option<ErrorReply> {
+    let map = cx.slots.map().filter(|map| map.facts().is_exiting)?;
+    let redirection = requests.iter().find_map(|it| {
+        let (command, args) = (cx.table.by_id(it.command), fragment.args(it));
+        let (keys, request) =
+            routing_of(cx.scripting.scripts(), &args.caller, once((command, args)));
+        route::decide_slot(map, key_slot(keys.first()?), &request).err()
+    });
+    Some(redirection.unwrap_or(ErrorReply::LOSSLESS_OUTDATED))
 }
 
 /// The same for one command and its shard.

@@ -9,6 +9,7 @@ use crate::net::Connection;
 use crate::resp::{ErrorReply, Reply};
 
 use crate::engine::clients::Clients;
+use crate::engine::cluster::slots::redirection_at_exit;
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::messages::has_mail;
@@ -107,7 +108,7 @@ impl Core {
     }
 }
 
-/// Refuses what has not run of a fragment: a script over its time limit holds the shard, or the server loads its data.
+/// Refuses what has not run of a fragment: a script over its time limit or the final snapshot holds the shard, or the server loads its data.
 #[cold]
 pub fn refuse_fragment(cx: &mut Context, fragment: &mut Fragment) {
     let error = &busy_error(cx);
@@ -118,16 +119,22 @@ pub fn refuse_fragment(cx: &mut Context, fragment: &mut Fragment) {
             fragment.ends.push(fragment.out.len());
             continue;
         }
-        let mut reply = Reply::new(&mut fragment.out, false);
         let mut units = execs.iter_mut();
+        let unit = units.find(|unit| unit.is_whole && unit.requests.start == index);
+        let end = unit.as_ref().map_or(index + 1, |unit| unit.requests.end);
+        let redirection = redirection_at_exit(cx, fragment, &fragment.requests[index..end]);
+        let error = redirection.as_ref().unwrap_or(error);
+        let mut reply = Reply::new(&mut fragment.out, false);
         let watch = fragment.watches.iter().find(|(at, _)| *at == index);
-        let end = match units.find(|unit| unit.is_whole && unit.requests.start == index) {
+        match unit {
             Some(unit) => {
                 if let Some(watch) = unit.watch.take() {
                     forget_watch(cx, watch.token, watch.keys);
                 }
-                reply.error(&ErrorReply::exec_abort(error));
-                unit.requests.end
+                match redirection {
+                    Some(_) => reply.error(error),
+                    None => reply.error(&ErrorReply::exec_abort(error)),
+                }
             }
             // A busy server allows WATCH. The script may change the keys unnoticed, so the watch counts as broken.
             None if watch.is_some() => {
@@ -140,9 +147,8 @@ pub fn refuse_fragment(cx: &mut Context, fragment: &mut Fragment) {
                 let counters = &cx.counters().commands[usize::from(request.command)];
                 counters.rejected.add(1);
                 reply.error(error);
-                index + 1
             }
-        };
+        }
         cx.count_error(error);
         fragment.ends.resize(end, fragment.out.len());
     }

@@ -1,5 +1,6 @@
 """Valkey's shutdown options `failover` and `safe`."""
 
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -53,6 +54,32 @@ def test_a_primary_that_has_handed_over_redirects_while_it_saves(clusters):
         assert writer.call("SET", key_in(0), 2) == reader.call("GET", key_in(0)) == ask(primary, "GET", key_in(0)) == moved
         assert b"role:slave" in writer.call("INFO")
     kill(primary)
+
+
+@pytest.mark.shards(4, 16)
+def test_requests_in_flight_between_cores_are_redirected_when_the_final_save_begins(clusters):
+    primary, replica = form(clusters, "s", ("--move-clients", "no"), replicas=[("s", 0)])
+    assert ask(replica, "CONFIG", "SET", "save", "") == b"OK"
+    Path(replica.dir, "dump.rdb").unlink(missing_ok=True)
+    Path(replica.dir, "dump.rdb").mkdir()  # each save fails, so that the shutdown can be repeated
+    done = []
+
+    def read(slot):
+        get, moved = ("GET", key_in(slot)), f"MOVED {slot} {address(primary)}".encode()
+        with replica.client() as client:
+            client.must("READONLY")
+            while not done:
+                assert client.call(*get) in (None, moved)
+
+    with ThreadPoolExecutor(16) as pool:
+        readers = [pool.submit(read, 3 * slot) for slot in range(16)]
+        try:
+            for _ in range(30):
+                assert isinstance(ask(replica, "SHUTDOWN", "SAVE"), ErrorReply)
+        finally:
+            done.append(True)
+    for reader in readers:
+        reader.result()
 
 
 def test_a_replica_whose_final_snapshot_fails_keeps_replicating(clusters):
