@@ -25,6 +25,18 @@ def test_an_embedding_takes_about_the_memory_of_its_floats(client, dimensions, c
         assert client.must("MEMORY", "USAGE", key) <= dimensions * element_bytes + 450
 
 
+@pytest.mark.parametrize("options", [[], ["FPHA", "FP32"], ["FPHA", "FP16"]])
+def test_whitespace_does_not_change_the_numbers(client, seed, options):
+    draw = random.Random(seed)
+    numbers = [f"{draw.gauss(0, 10 ** -draw.randrange(8)):.{draw.randrange(27)}{draw.choice('ffffe')}}" for _ in range(5000)]
+    replies = set()
+    # Line breaks rule out the parser's shortcuts.
+    for separator in ",", ", ", ",\n":
+        client.must("JSON.SET", "k", "$", f"[{separator.join(['0.5', *numbers])}]", *options)
+        replies.add(client.must("JSON.GET", "k"))
+    assert len(replies) == 1
+
+
 def test_an_embedding_can_be_searched_and_edited(client):
     vector = embedding(768)
     client.must(*"FT.CREATE i ON JSON SCHEMA $.v AS v VECTOR FLAT 6 TYPE FLOAT64 DIM 768 DISTANCE_METRIC L2".split())

@@ -10,6 +10,8 @@ const DIGITS_BITS: u32 = 57;
 const SCALE_MAX: u32 = 63;
 /// A number with more zeros after the point is written with an exponent.
 pub(super) const LEADING_ZEROS_MAX: usize = 4;
+/// A decimal of up to this many digits is the shortest text of its nearest float, unless it ends in a zero.
+pub(super) const DECIMAL_DIGITS_MAX: usize = 15;
 /// An upper bound of the error of [`Nearest::offset`].
 const OFFSET_ERROR: f64 = 2.5;
 
@@ -48,8 +50,8 @@ struct Nearest {
     magnitude: f64,
     /// From the double to the decimal.
     offset: f64,
-    /// From zero to the decimal.
-    position: f64,
+    /// From the decimal to the next one with its scale.
+    step: f64,
     /// From the double to the midpoints between it and its neighbors.
     radius: f64,
 }
@@ -77,29 +79,75 @@ pub(super) fn digits_end(text: &[u8], mut at: usize) -> usize {
     }
 }
 
+/// Appends the first `count` digits of a result of [`next_digits`] to `value`.
+#[inline(always)]
+fn append_digits(value: u64, word: u64, count: u32) -> Option<u64> {
+    let digits = word.unbounded_shl(64 - 8 * count);
+    let pairs = digits.wrapping_mul(10 << 8 | 1) >> 8 & 0x00ff_00ff_00ff_00ff;
+    let quads = pairs.wrapping_mul(100 << 16 | 1) >> 16 & 0x0000_ffff_0000_ffff;
+    let all = quads.wrapping_mul(10_000 << 32 | 1) >> 32;
+    value
+        .checked_mul(POWERS_OF_TEN[count as usize])?
+        .checked_add(all)
+}
+
 /// Appends the digits at `at` to `value`, eight at a time. Also returns their end.
 #[inline(always)]
 fn read_digits(text: &[u8], mut at: usize, mut value: u64) -> Option<(u64, usize)> {
     loop {
         let (word, count) = next_digits(&text[at..]);
-        let digits = word.unbounded_shl(64 - 8 * count);
-        let pairs = digits.wrapping_mul(10 << 8 | 1) >> 8 & 0x00ff_00ff_00ff_00ff;
-        let quads = pairs.wrapping_mul(100 << 16 | 1) >> 16 & 0x0000_ffff_0000_ffff;
-        let all = quads.wrapping_mul(10_000 << 32 | 1) >> 32;
-        value = value
-            .checked_mul(POWERS_OF_TEN[count as usize])?
-            .checked_add(all)?;
-        at += count as usize;
         if count < 8 {
-            return Some((value, at));
+            return Some((append_digits(value, word, count)?, at + count as usize));
         }
+        // With a constant step, the next load does not wait for the count.
+        (value, at) = (append_digits(value, word, 8)?, at + 8);
     }
 }
 
 impl Decimal {
+    /// A shortcut of [`Decimal::read_fixed`] for the usual element of an embedding: `0.` and up to 23 digits, with more text after it.
+    #[inline(always)]
+    pub fn read_fraction(text: &[u8], start: usize) -> Option<(Decimal, usize)> {
+        let window: &[u8; 27] = text.get(start..)?.first_chunk()?;
+        let is_negative = window[0] == b'-';
+        let sign = usize::from(is_negative);
+        let fraction = window[sign..].strip_prefix(b"0.")?;
+        let (word, mut scale) = next_digits(fraction);
+        let mut digits = append_digits(0, word, scale)?;
+        for at in [8, 16] {
+            if scale == at {
+                let (word, count) = next_digits(&fraction[at as usize..]);
+                (digits, scale) = (append_digits(digits, word, count)?, at + count);
+            }
+        }
+        let decimal = Decimal {
+            is_negative,
+            digits,
+            scale,
+        };
+        (digits >> DIGITS_BITS == 0 && (1..24).contains(&scale))
+            .then_some((decimal, start + sign + 2 + scale as usize))
+    }
+
+    /// Whether its text without an exponent is known to be canonical.
+    #[inline(always)]
+    pub fn is_canonical_fraction(self) -> bool {
+        let least = (self.scale as usize).saturating_sub(LEADING_ZEROS_MAX + 1);
+        POWERS_OF_TEN
+            .get(least)
+            .is_some_and(|it| self.digits >= *it)
+            && match self.scale as usize <= DECIMAL_DIGITS_MAX {
+                true => !self.digits.is_multiple_of(10),
+                false => self.is_shortest(),
+            }
+    }
+
     /// Reads a JSON number up to its exponent, and returns that offset too. `None` if it is invalid or has too many digits.
     #[inline(always)]
     pub fn read_fixed(text: &[u8], start: usize) -> Option<(Decimal, usize)> {
+        if let Some(found) = Decimal::read_fraction(text, start) {
+            return Some(found);
+        }
         let is_negative = *text.get(start)? == b'-';
         let first = start + usize::from(is_negative);
         let (integer, point) = match text.get(first)? {
@@ -197,10 +245,7 @@ impl Decimal {
     #[inline(always)]
     pub fn is_shortest(self) -> bool {
         self.nearest().is_some_and(|nearest| {
-            let (step, last_digit) = (
-                nearest.position / self.digits as f64,
-                (self.digits % 10) as f64,
-            );
+            let (step, last_digit) = (nearest.step, (self.digits % 10) as f64);
             let reach = nearest.radius + OFFSET_ERROR;
             // The neighbors of a power of two are at different distances.
             (nearest.magnitude.to_bits() << 12 != 0)
@@ -222,10 +267,10 @@ impl Decimal {
         let offset = product.wrapping_sub(significand << extra_bits) as i64 as f64;
         let radius = f64::from(1u32 << (extra_bits - 1));
         (offset.abs() + OFFSET_ERROR < radius).then(|| Nearest {
-            magnitude: significand as f64
+            magnitude: significand as i64 as f64
                 * power_of_two(exponent + (64 + extra_bits - zeros) as i32),
             offset,
-            position: significand as f64 * 2.0 * radius,
+            step: (reciprocal >> 11) as f64 * power_of_two(zeros as i32 - 53),
             radius,
         })
     }

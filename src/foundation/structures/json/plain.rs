@@ -6,15 +6,13 @@
 
 use smallvec::SmallVec;
 
-use super::decimal::{Decimal, LEADING_ZEROS_MAX, digits_end};
+use super::decimal::{DECIMAL_DIGITS_MAX, Decimal, LEADING_ZEROS_MAX, digits_end};
 use super::number::{Number, Precision};
 use super::parse::{DEPTH_MAX, convert, has_duplicates};
 use crate::base::hash::hash;
 
 /// Integers of up to this many digits fit `i64`.
 const INTEGER_DIGITS_MAX: usize = 18;
-/// A decimal of up to this many digits is the shortest text of its nearest float, unless it ends in a zero.
-const DECIMAL_DIGITS_MAX: usize = 15;
 
 /// Appends the canonical text of `source`, and returns its depth. If that is `None`, `out` may have grown.
 #[inline]
@@ -54,7 +52,12 @@ impl Copier<'_> {
     /// Copies the source up to `start`, and leaves out what follows up to `end`.
     #[inline]
     fn skip(&mut self, start: usize, end: usize) {
-        (self.out).extend_from_slice(&self.source.as_bytes()[self.copied..start]);
+        match &self.source.as_bytes()[self.copied..start] {
+            // Between rounded numbers there is at most a comma, which is not worth a call.
+            [] => {}
+            [byte] => self.out.push(*byte),
+            bytes => self.out.extend_from_slice(bytes),
+        }
         self.copied = end;
     }
 
@@ -99,7 +102,11 @@ impl Copier<'_> {
         self.depth_max = Some(self.depth_max.max(depth)).filter(|_| depth <= DEPTH_MAX)?;
         if self.byte(at) != b']' {
             let mut precision = self.precision;
+            let has_fractions = Decimal::read_fraction(self.source.as_bytes(), at).is_some();
             loop {
+                if has_fractions {
+                    at = self.fractions(at, precision)?;
+                }
                 at = match precision {
                     Some(to) if matches!(self.byte(at), b'-' | b'0'..=b'9') => {
                         self.rounded(at, to)?
@@ -116,6 +123,23 @@ impl Copier<'_> {
             }
         }
         (self.byte(at) == b']').then_some(at + 1)
+    }
+
+    /// Takes the usual elements of an embedding with their commas, up to the first other element or the last one.
+    #[inline(never)]
+    fn fractions(&mut self, mut at: usize, precision: Option<Precision>) -> Option<usize> {
+        while let Some((decimal, end)) = Decimal::read_fraction(self.source.as_bytes(), at)
+            && self.byte(end) == b','
+        {
+            if let Some(precision) = precision {
+                self.skip(at, end);
+                precision.write_shortened(decimal.to_f64(), self.out)?;
+            } else if !decimal.is_canonical_fraction() {
+                break;
+            }
+            at = self.space(end + 1);
+        }
+        Some(at)
     }
 
     #[inline(never)]
