@@ -13,11 +13,17 @@ INDEX_FIELDS = [b"index_name", b"index_options", b"index_definition", b"attribut
 INTENDED = {
     "beside some filters, Redis divides a word's score by its position": r"(@[np]:|@g:\{\w+[|*]).* SCORER (TFIDF\S*|BM25) .*\n(?!.*total)",
     "with INORDER, Redis lets one word stand for two words of the query": r"\b(([a-z]{3})\w* \2|coat jacket|jacket coat|coats jacket).*(inorder|INORDER)",
+    "with SLOP, Redis misses a pair whose first word matches both words of the query":
+        r"FT.SEARCH i (coats jacket|jacket coats|coat jackets|jackets coat) .*SLOP",
+    "despite a field modifier, Redis lets a phrase continue in the next field": r'FT.SEARCH i @t:"night run"',
     "Redis does not rank a filtered vector range by distance": r"FT.HYBRID.* RADIUS \S+ FILTER(?!.*LINEAR)",
     "with a field modifier, Redis scores a correction by all fields": r"FT.SPELLCHECK i @.*\n.*': \[0\] ",
+    "Redis does not always find the shortest text of a double": r"TDIGEST\..*\n.*has b'(-?\d+\.\d{,4})\d', Redis b'\1\d(9{6,}|0{6,})\d'$",
     "Redis mixes bytes and characters in the score of a suggestion": r"FT.SUGGET \w+ \S*[éü]",
     "Redis scores some fuzzy suggestions of the prefix's length as exact matches": r"FT.SUGGET \w+ HELL FUZZY",
     "with LATEST, Redis can omit all samples of a reverse range that ends before the open bucket": r"(MREVRANGE|REVRANGE a:rule) \S+ \d+ LATEST",
+    "with LATEST, Redis has no buckets in a reverse range of a series whose source was deleted": r"REVRANGE.* LATEST .*AGGREGATION.*\n.*Redis \[\]$",
+    "Redis omits the empty twa buckets before the sample that LATEST adds": r"(M(REV)?RANGE|RANGE a:rule) .* LATEST .* twa .*EMPTY",
     "first, last and EMPTY have the corrections of Redis 8.10": r"REVRANGE.* (first|last) |RANGE(?! (\S+ )?- \+).* EMPTY",
     "with a filter, Redis interpolates twa from other samples, at times far outside their range": r"RANGE.* FILTER_BY.* twa ",
 }

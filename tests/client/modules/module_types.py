@@ -138,8 +138,8 @@ def series(random):
     templates = Templates(
         random, now=now, time=lambda random: random.randint(990, clock[0] + 20) // 5 * 5,
         value=["0|1|2|5|-4|20.5|0.25|100|1200", "3|7|0.1|0.03|0.0005|12.75"], policy=["BLOCK|FIRST|LAST|MIN|MAX|SUM"],
-        settings=["[ RETENTION 0|200|5000 ] [ CHUNK_SIZE 48|128 ] [ DUPLICATE_POLICY <policy> ] [ IGNORE 5 1 ]"],
-        labels=["LABELS kind x|y [ room 1|2 ]"], encoding=["[ ENCODING COMPRESSED|UNCOMPRESSED ]"],
+        settings=["[ RETENTION <retention> ] [ CHUNK_SIZE 48|128 ] [ DUPLICATE_POLICY <policy> ] [ IGNORE 5 1 ]"],
+        retention=["0|200|5000"], labels=["LABELS kind x|y [ room 1|2 ]"], encoding=["[ ENCODING COMPRESSED|UNCOMPRESSED ]"],
         aggregator=[f"{AGGREGATORS}|twa"],
         range=["-|<time> +|+|<time> [ LATEST ] [ <samples> ] [ COUNT 1|4 ]"], samples=["FILTER_BY_VALUE 1 30", "FILTER_BY_TS <time> <time> 1000 1001"],
         buckets=["[ ALIGN 3|start|end ] AGGREGATION <aggregator> 10|50|200 [ BUCKETTIMESTAMP -|+|~ ] [ EMPTY ]"],
@@ -149,6 +149,8 @@ def series(random):
     # a destination. So an episode has either those writes or these reads.
     if random.random() < 0.5:
         templates.values |= {"late": ["<time>"], "rule": [AGGREGATORS], "newest": ["<key>"], "sources": ["rule="], "edited": ["<key>"]}
+        # Samples beyond retention count in TS.DEL and in a recomputed bucket depending on the layout of chunks.
+        templates.values |= random.choice([{"retention": ["0|5000"]}, {"rule": ["last"], "edited": ["none"]}])
     else:
         steps.remove(0)
         templates.values |= {"late": ["<now>"], "rule": ["<aggregator>|twa"], "newest": ["<key>|a:rule"], "sources": [""], "edited": ["none"]}
@@ -161,7 +163,7 @@ def series(random):
     """
     drawn = episode(templates, setup, """
         TS.CREATE <key> <encoding> <settings> [ <labels> ]
-        TS.ALTER <key> [ CHUNK_SIZE 64 ] [ DUPLICATE_POLICY <policy> ] [ IGNORE 5 1 ] [ <labels> ]
+        TS.ALTER <key> [ CHUNK_SIZE 4096 ] [ DUPLICATE_POLICY <policy> ] [ IGNORE 5 1 ] [ <labels> ]
         TS.ADD <key> <now> <value>
         TS.ADD <key> <now>|<late> <value> <encoding> <settings> [ ON_DUPLICATE <policy> ] [ <labels> ]
         TS.MADD a <now> <value> b <now> <value> <key> <now>|<late> <value>
@@ -176,6 +178,8 @@ def series(random):
         TS.MGET [ LATEST ] [ <shown> ] FILTER <filter> <sources>
         TS.QUERYINDEX <filter>
     """, "TS.RANGE <key> - + \n TS.INFO <key> \n TS.RANGE <key>:rule - + LATEST")
+    # After a smaller CHUNK_SIZE, Redis can lose a sample with the next late write.
+    drawn.commands += templates.each("TS.ALTER <key> CHUNK_SIZE 64")
     # This combination can crash Redis 8.8.0.
     drawn.commands = [it for it in drawn.commands if not re.search("FILTER_BY.* twa .*EMPTY", " ".join(it))]
     return drawn
