@@ -6,6 +6,7 @@
 
 use std::any::Any;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use crate::acl::{Need, User};
@@ -254,14 +255,24 @@ pub(super) enum Reach {
     Participant,
 }
 
+/// What a query does with a cursor.
+pub enum CursorUse {
+    /// It opens one when it has its rows, and then sets the flag.
+    Opens(Arc<AtomicBool>),
+    /// It has taken a page from one.
+    Reads,
+}
+
 /// What a query knows when it begins.
 pub struct Origin<'a> {
     /// Any shard, for what all of them know: the configuration, the time and the definitions of indexes.
     pub shard: &'a mut Shard,
     /// The client's permissions.
     pub reader: Reader,
-    /// The query opens or advances a cursor, so it must not run twice.
-    pub uses_cursor: bool,
+    /// Set by the command.
+    pub cursor: Option<CursorUse>,
+    /// The query's clock, which keeps running if it begins again.
+    pub clock: Slice,
     caller: Caller,
     coverage: Option<Coverage>,
     pub(super) reach: Reach,
@@ -274,7 +285,8 @@ impl<'a> Origin<'a> {
         Origin {
             shard,
             reader,
-            uses_cursor: false,
+            cursor: None,
+            clock: *slice,
             caller,
             coverage: None,
             reach: if slice.can_yield() {
@@ -496,8 +508,8 @@ pub struct Query {
     pub phase: usize,
     /// What the current phase waits for instead of jobs. The core takes it, and merges after the signal.
     pub awaited: Option<Arc<Signal>>,
-    /// See [`Origin::uses_cursor`].
-    pub uses_cursor: bool,
+    /// What it does with a cursor.
+    pub cursor: Option<CursorUse>,
     /// Its only job yields the query that replaces it.
     is_restarting: bool,
     then: Option<Merge>,
@@ -540,14 +552,14 @@ impl Query {
         let (caller, mut out) = (args.caller, Vec::new());
         let mut origin = Origin::new(shard, reader, caller, &clock);
         let mut outcome = begin(&mut origin, args, &mut Reply::new(&mut out, caller.resp3));
-        let (coverage, uses_cursor) = (origin.coverage, origin.uses_cursor);
+        let (coverage, cursor) = (origin.coverage, origin.cursor.take());
         if origin.reach == Reach::Coordinator {
             outcome = outcome.map(|phase| distribute(phase, origin, args));
         }
         let mut query = Query {
             jobs: Vec::new(),
             phase: 0,
-            uses_cursor,
+            cursor,
             is_restarting: false,
             then: None,
             out,
@@ -562,6 +574,15 @@ impl Query {
         };
         query.enter(outcome);
         query
+    }
+
+    /// False once it has opened or advanced a cursor. No job may be on its way.
+    pub fn can_restart(&self) -> bool {
+        match &self.cursor {
+            None => true,
+            Some(CursorUse::Opens(is_open)) => !is_open.load(Relaxed),
+            Some(CursorUse::Reads) => false,
+        }
     }
 
     /// Discards all results. The next job parses the request again.

@@ -9,7 +9,8 @@ use crate::command::client::PlanFn;
 use crate::command::distributed::{self, Network, is_shared_change};
 use crate::command::query::Reader;
 use crate::command::search::{
-    MERGE_WORDS, drop_index, is_permitted, purge_batch, purged_by_merge, will_delete_documents,
+    MERGE_WORDS, active_cursors, drop_index, is_permitted, purge_batch, purged_by_merge,
+    will_delete_documents,
 };
 use crate::command::table::Registered;
 use crate::mesh::Place;
@@ -50,6 +51,12 @@ impl Context {
             }
             .publish();
         }
+    }
+
+    /// Resumes the queries that wait for cursors that have ended or are no longer read.
+    pub(super) fn end_cursor_waits(&self) {
+        let oldest_active = || active_cursors(self.clock.steady_ms()).map(|it| *it.start());
+        self.links.allowance.queries.end_cursor_waits(oldest_active);
     }
 
     /// Whether the documents of an index are deleted incrementally.
@@ -106,6 +113,9 @@ impl Core {
 
         let cx = &mut self.cx;
         cx.publish_network();
+        if cx.index == 0 {
+            cx.end_cursor_waits();
+        }
         if !self.migrations.is_idle() {
             distributed::expire_holds();
         }

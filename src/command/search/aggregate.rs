@@ -127,7 +127,7 @@ impl Request {
             }
         }
         if let Some(paging) = &mut request.paging {
-            origin.uses_cursor = true;
+            paging.attach_to(origin);
             paging.timeout = request.options.timeout();
             request.options.page_rows = paging.page_rows();
         }

@@ -3,9 +3,10 @@
 //! A cursor holds the final rows of an aggregation. It lacks the fields that no step used: those are loaded for each page.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use super::large_cursors::LargeCursor;
 use super::matching::open;
 use super::meter::Meter;
 use super::pipeline::{Fetch, Input, Rows, Then};
@@ -14,7 +15,7 @@ use super::{INDEX, command, docs};
 use crate::base::budget::Budget;
 use crate::base::number::parse_u64;
 use crate::command::client::{Context, Step};
-use crate::command::query::{Origin, Outcome, Phase, Slice, Task};
+use crate::command::query::{CursorUse, Origin, Outcome, Phase, Slice, Task};
 use crate::command::routing::require_whole_slots;
 use crate::command::spec::{Argument, Arity, Command, Docs, Flags, Run};
 use crate::resp::request::{Args, Caller, Key};
@@ -105,11 +106,13 @@ pub(super) struct Paging {
     pub timeout: Duration,
     /// The columns that are loaded for each page.
     late: Arc<[(usize, Fetch)]>,
+    is_open: Arc<AtomicBool>,
 }
 
 struct State {
     paging: Paging,
     rows: Rows,
+    large: Option<LargeCursor>,
 }
 
 impl Paging {
@@ -132,9 +135,16 @@ impl Paging {
                     budget: shard.budget(),
                     timeout: Duration::MAX,
                     late: Arc::default(),
+                    is_open: Arc::default(),
                 });
             }
         }
+    }
+
+    /// Declares that the query opens this cursor.
+    pub fn attach_to(&mut self, origin: &mut Origin<'_>) {
+        origin.cursor = Some(CursorUse::Opens(self.is_open.clone()));
+        self.begun_ms -= origin.clock.elapsed().as_millis() as i64;
     }
 
     /// Takes over the inputs that [`Plan::defer_loading`] has named.
@@ -158,9 +168,15 @@ impl Paging {
             self.max_idle_ms,
             self.begun_ms + slice.elapsed().as_millis() as i64,
         );
+        self.is_open.store(true, Relaxed);
+        let state = State {
+            large: LargeCursor::register(rows.bytes(), now_ms),
+            paging: self,
+            rows,
+        };
         definition
             .cursors
-            .insert(Box::new(State { paging: self, rows }), max_idle_ms, now_ms)
+            .insert(Box::new(state), max_idle_ms, now_ms)
     }
 
     pub fn reply_first_page(
@@ -221,14 +237,18 @@ fn read(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome 
             None => error,
         })?;
     words.end()?;
-    origin.uses_cursor = true;
+    origin.cursor = Some(CursorUse::Reads);
     let (definition, now_ms) = (open(origin, args, args.get(2))?, origin.shard.steady_ms);
     let mut cursor = definition
         .cursors
         .take(id, now_ms)
         .ok_or_else(|| ErrorReply::cursor_not_found(id))?;
     definition.usage.cursor_reads.fetch_add(1, Relaxed);
-    let State { paging, rows } = cursor
+    let State {
+        paging,
+        rows,
+        large,
+    } = cursor
         .state
         .downcast_mut()
         .expect("only this file opens cursors");
@@ -240,6 +260,9 @@ fn read(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome 
     }
     if page.rows.len() == paging.page_rows() {
         page.next_id = id;
+        if let Some(large) = large {
+            large.note_read(now_ms);
+        }
         definition.cursors.put_back(id, cursor, now_ms);
     }
     Ok(if page.late.is_empty() {

@@ -12,7 +12,7 @@ use crate::base::clock::ticks;
 use crate::base::in_flight::Buffered;
 use crate::command::client::{Client, ReplyMode};
 use crate::command::query::{BeginFn, Job, Query, Reader, Slice};
-use crate::command::search::{guarded, memory_limit};
+use crate::command::search::{active_cursors, guarded, memory_limit};
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::mesh::message::CoreMessage;
@@ -43,8 +43,8 @@ const COPIED_BYTES_MAX: usize = 64 * 1024;
 const LARGE_DIVISOR: usize = 2;
 /// One round may allocate this fraction of the free allowance, or of what the query already holds.
 const GROWTH_DIVISOR: usize = 4;
-/// How often a query begins again if it lacks memory that other aggregations may hold.
-const RETRIES_MAX: u8 = 2;
+/// How often a query begins again if it lacks memory that other aggregations or cursors may hold.
+const RETRIES_MAX: u8 = 3;
 
 /// A core's share of the running queries.
 #[derive(Default)]
@@ -301,6 +301,9 @@ impl Core {
         args: &Args<'_>,
         begun: u64,
     ) {
+        if query.cursor.is_some() {
+            self.cx.end_cursor_waits();
+        }
         connection
             .output
             .lend(self.clients.connections.spare_buffers());
@@ -356,6 +359,23 @@ fn lacks_shared_memory(cx: &Context, query: &Query) -> bool {
         .is_some_and(|it| *it == memory_limit(&cx.config).error())
 }
 
+/// In the turn of a query that has lacked memory: lets it wait for the cursors that are being read. False if there are none.
+fn await_cursors(cx: &Context, connection: &Connection, running: &mut RunningQuery) -> bool {
+    if let Some(ticket) = &mut running.ticket
+        && std::mem::take(&mut ticket.lacks_memory)
+        && let Some(cursors) = active_cursors(cx.clock.steady_ms())
+    {
+        ticket.await_cursors(
+            *cursors.end(),
+            cx.callback(CoreMessage::Resume(connection.place)),
+        );
+        running.needs_grant = true;
+        cx.counters().in_flight_waits.add(1);
+        return true;
+    }
+    false
+}
+
 /// Whether a query may continue now. If not, `CoreMessage::Resume` follows.
 fn take_turn(cx: &Context, connection: &Connection, running: &mut RunningQuery) -> bool {
     let (bytes, client, command) = (
@@ -363,6 +383,9 @@ fn take_turn(cx: &Context, connection: &Connection, running: &mut RunningQuery) 
         &connection.client,
         running.command,
     );
+    if await_cursors(cx, connection, running) {
+        return false;
+    }
     if std::mem::take(&mut running.needs_grant) && cx.has_backpressure() {
         cx.await_allowance(connection, small_bytes_max(cx), false);
         return false;
@@ -379,18 +402,21 @@ fn take_turn(cx: &Context, connection: &Connection, running: &mut RunningQuery) 
     else {
         return true;
     };
-    let is_repeatable = !running.query.uses_cursor;
+    let is_repeatable = running.query.can_restart();
+    let opens_cursor = is_repeatable && running.query.cursor.is_some();
     let ticket = running
         .ticket
         .get_or_insert_with(|| cx.links.allowance.queries.join());
-    if has_failed && !(is_repeatable && running.retries < RETRIES_MAX && ticket.was_contended()) {
+    let has_rivals = || ticket.was_contended() || active_cursors(cx.clock.steady_ms()).is_some();
+    if has_failed && !(is_repeatable && running.retries < RETRIES_MAX && has_rivals()) {
         return true;
     }
+    ticket.lacks_memory = has_failed;
     running.retries += u8::from(has_failed);
     let limit = cx.allowance.limit.min(memory_limit(&cx.config).bytes_max) / LARGE_DIVISOR;
     // After a failure it runs alone.
     let bytes = if has_failed { usize::MAX } else { bytes };
-    let may_run = ticket.may_run(bytes, limit, || {
+    let may_run = ticket.may_run(bytes, limit, opens_cursor, || {
         cx.callback(CoreMessage::Resume(connection.place))
     });
     if has_failed || !may_run && is_repeatable {
@@ -401,7 +427,7 @@ fn take_turn(cx: &Context, connection: &Connection, running: &mut RunningQuery) 
         running.needs_grant = !may_run;
     }
     cx.counters().in_flight_waits.add((!may_run).into());
-    may_run
+    may_run && !await_cursors(cx, connection, running)
 }
 
 /// Runs the job of a fragment for one slice. True if the fragment should return home.

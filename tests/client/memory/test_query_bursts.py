@@ -1,10 +1,12 @@
 """Queries with large results take turns, so a burst of them takes a bounded amount of memory and none fails."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import burst_kit
 import pytest
 from burst_kit import LIMIT, MIB
 from cluster_kit import DEBUG, field
-from support import encode, wait_until
+from support import ErrorReply, encode, wait_until
 
 pytestmark = pytest.mark.jemalloc
 
@@ -15,6 +17,8 @@ QUERIES = [
     "FT.AGGREGATE idx * LOAD 1 @body GROUPBY 1 @body REDUCE COUNT 0 SORTBY 1 @body MAX 1",
     f"FT.AGGREGATE idx * LOAD 1 @body WITHCURSOR COUNT {DOCUMENTS + 1}",
 ]
+# The cursor holds all bodies, because a step uses them.
+LARGE_CURSOR = f"FT.AGGREGATE idx * LOAD 1 @body SORTBY 1 @body MAX {DOCUMENTS} WITHCURSOR COUNT".split()
 
 
 def add_documents(client):
@@ -33,6 +37,41 @@ def test_a_burst_of_large_queries_is_bounded(servers, query):
         assert (field(server, "evicted_keys"), field(server, "total_error_replies")) == (0, 0)
         assert peak < 1.25 * LIMIT + 32 * MIB
         wait_until(lambda: field(server, "mem_in_flight") < MIB // 8, 20, "the results to be freed")
+
+
+def read_cursor(client, reply):
+    numbers = []
+    while True:
+        assert not isinstance(reply, ErrorReply), reply
+        (_, *rows), cursor = reply
+        numbers += [int(body[-9:]) for _, body in rows]
+        if cursor == 0:
+            return numbers
+        reply = client.call("FT.CURSOR", "READ", "idx", cursor)
+
+
+@pytest.mark.shards(1, 16)
+def test_a_burst_of_large_cursors_waits_for_their_readers(servers, size):
+    with servers.slotwise(*DEBUG, "--save", "", "--maxmemory", str(LIMIT), "--maxmemory-policy", "allkeys-lru") as server, server.client() as client:
+        burst_kit.fill(server, 0.5)
+        add_documents(client)
+        clients = [server.client(timeout=300) for _ in range(size(40, 300))]
+        with ThreadPoolExecutor(len(clients)) as pool:
+            with server.suspended():
+                for number, each in enumerate(clients):
+                    each.send(*LARGE_CURSOR, (10, 100)[number % 2])
+                results = pool.map(lambda it: read_cursor(it, it.read()[0].value()), clients)
+            assert all(it == list(range(DOCUMENTS)) for it in results)
+        assert field(server, "evicted_keys") == 0
+
+
+@pytest.mark.shards(1, 4)
+def test_a_client_does_not_wait_forever_for_its_own_cursors(client):
+    add_documents(client)
+    client.must("CONFIG", "SET", "maxmemory", "64mb")
+    first, *_, last = [client.call(*LARGE_CURSOR, 10) for _ in range(4)]
+    assert last.startswith(b"SEARCH_LIMIT_OVER")
+    assert read_cursor(client, first) == list(range(DOCUMENTS))
 
 
 @pytest.mark.shards(1, 4)
