@@ -46,6 +46,10 @@ impl Reply {
 
     /// Returns `None` if the input is incomplete.
     fn parse(input: &mut &[u8]) -> Option<Reply> {
+        // A primary sends newlines while it prepares its reply to PSYNC.
+        while let [b'\n', rest @ ..] = *input {
+            *input = rest;
+        }
         let end = input.iter().position(|&byte| byte == b'\n')?;
         let line = String::from_utf8_lossy(&input.split_off(..end + 1)?[..end - 1]);
         let (kind, rest) = line.split_at(1);

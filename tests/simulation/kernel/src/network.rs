@@ -55,11 +55,11 @@ pub struct Socket {
     /// Connections that a listener has not accepted yet.
     pub backlog: VecDeque<usize>,
     peer: Option<usize>,
-    received: Vec<u8>,
+    pub received: Vec<u8>,
     /// Segments with their earliest arrival.
     in_flight: VecDeque<(Time, Segment)>,
     /// Bytes sent that the peer has not read.
-    unread: usize,
+    pub unread: usize,
     is_read_closed: bool,
     is_write_closed: bool,
 }

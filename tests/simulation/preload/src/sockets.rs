@@ -146,6 +146,12 @@ unsafe fn control(
         (libc::SYS_ioctl, ..) if a as u64 == libc::FIONBIO => {
             kernel.object(id).is_nonblocking = *(b as *const i32) != 0
         }
+        (libc::SYS_ioctl, ..) if a as u64 == libc::FIONREAD => {
+            *(b as *mut i32) = kernel.socket(id).received.len() as i32
+        }
+        (libc::SYS_ioctl, ..) if a as u64 == libc::TIOCOUTQ => {
+            *(b as *mut i32) = kernel.socket(id).unread as i32
+        }
         call => panic!("system call {call:?} is not simulated"),
     }
     Ok(0)
