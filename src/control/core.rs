@@ -292,6 +292,8 @@ impl Control {
         self.cx
             .observatory
             .set_allocated(self.cx.links.shards(), held);
+        let replication = &self.cx.observatory.replication;
+        replication.update_backlog_excess(self.cx.config.repl_backlog_size);
         if self.terminate.load(Ordering::Relaxed) {
             stop(&mut self.cx, &self.acceptor, &mut self.replication);
         }

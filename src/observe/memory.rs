@@ -52,8 +52,7 @@ impl MemoryFacts {
             peak: observatory.memory_peak(),
             clients: observatory.client_bytes.get(),
             backlog: observatory.replication.backlog_bytes.load(Relaxed),
-            replicas: observatory.replication.uncounted_bytes()
-                + observatory.replication.replica_bytes.load(Relaxed),
+            replicas: observatory.replication.replica_memory(),
             tables: observatory.sum(|core| core.table_bytes.get()),
             resident: sample.resident_bytes,
             files: sample.file_bytes,

@@ -36,6 +36,8 @@ pub struct Status {
     pub backlog_bytes: AtomicU64,
     /// Bytes that only slow replicas still need, which are kept beyond the backlog's size.
     pub beyond_backlog_bytes: AtomicU64,
+    /// Bytes beyond the backlog's size, also those that are being freed because their replica has gone.
+    pub excess_backlog_bytes: AtomicU64,
     /// Bytes on their way from the shards to the backlog, which `used_memory` leaves out.
     pub unmerged_bytes: AtomicU64,
     /// Bytes of the buffers from which replicas are sent the stream.
@@ -112,7 +114,21 @@ impl Status {
     /// Memory that is used because of slow replicas. No keys are evicted for it: the deletions would add to what has to
     /// be sent.
     pub fn uncounted_bytes(&self) -> u64 {
-        self.beyond_backlog_bytes.load(Relaxed) + self.replica_buffer_bytes.load(Relaxed)
+        self.excess_backlog_bytes.load(Relaxed) + self.replica_buffer_bytes.load(Relaxed)
+    }
+
+    /// The memory of the connected replicas: `mem_clients_slaves`.
+    pub fn replica_memory(&self) -> u64 {
+        self.beyond_backlog_bytes.load(Relaxed)
+            + self.replica_buffer_bytes.load(Relaxed)
+            + self.replica_bytes.load(Relaxed)
+    }
+
+    /// Lowers the excess over a backlog of `size` bytes. The freed memory must have been published, or it would count as data.
+    pub fn update_backlog_excess(&self, size: u64) {
+        let bytes = self.backlog_bytes.load(Relaxed) + self.beyond_backlog_bytes.load(Relaxed);
+        self.excess_backlog_bytes
+            .store(bytes.saturating_sub(size), Relaxed);
     }
 
     /// The last report; `None` before the control core has begun.

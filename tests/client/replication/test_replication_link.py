@@ -509,6 +509,24 @@ def test_a_slow_replica_beyond_its_buffer_limit_is_closed_and_synced_again(topol
 
 
 @pytest.mark.ends("primary")
+@pytest.mark.jemalloc
+def test_closing_a_lagging_replica_evicts_no_keys(topology):
+    primary = topology.primary("--maxmemory", "16mb", "--maxmemory-policy", "allkeys-lru", "--repl-backlog-size", "1mb")
+    replica = topology.replica(primary)
+    replica.stop_running()
+    try:
+        with primary.client() as client:
+            for n in range(4000):
+                client.must("SET", f"k:{n % 100}", b"v" * 20_000)
+            assert int(primary.info("memory")["mem_clients_slaves"]) > 40 << 20
+            client.pipeline([("CLIENT", "KILL", "TYPE", "replica"), *[("SET", "counter", n) for n in range(100)]])
+        wait_until(lambda: int(primary.info("memory")["mem_not_counted_for_evict"]) < 1 << 20, 10, "the buffers to be freed")
+        assert (primary.must("DBSIZE"), primary.info("stats")["evicted_keys"]) == (101, "0")
+    finally:
+        replica.go_on()
+
+
+@pytest.mark.ends("primary")
 def test_a_replica_may_lag_for_a_while_and_no_longer(topology):
     primary = topology.primary("--client-output-buffer-limit", "replica 0 4mb 3600", "--repl-backlog-size", "1mb",
                             *NO_PINGS)

@@ -61,6 +61,9 @@ impl Replicas {
             0 => bytes,
             _ => bytes.min(size),
         };
+        status
+            .excess_backlog_bytes
+            .fetch_max(bytes.saturating_sub(size), Relaxed);
         status.backlog_bytes.store(within, Relaxed);
         status.beyond_backlog_bytes.store(bytes - within, Relaxed);
         let unmerged = stream.unmerged_bytes();
