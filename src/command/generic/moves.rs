@@ -274,6 +274,7 @@ fn copy(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Hand
         None | Some(Module::Json | Module::TimeSeries)
     );
     let clock = source.fresh_clock();
+    let hashes = [from.hashed(), to.hashed()];
     job::write(
         shards,
         args,
@@ -287,6 +288,7 @@ fn copy(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Hand
                 .then(|| copied(found, args.get(2), clock))
         },
         move |shards, args, reply, entry| {
+            let args = &args.with_keys(&hashes, 1);
             // A destination in another database is not among the values that a job has seen.
             let to = args.key(2);
             let is_free = replace || shards.of(&to).peek(to_db, &to).is_none();
