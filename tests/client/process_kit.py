@@ -148,6 +148,12 @@ def resident_bytes(pid):
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * resource.getpagesize()
 
 
+def anonymous_bytes(pid):
+    """Resident memory without mapped code, whose amount depends on the page cache."""
+    _, resident, mapped, *_ = map(int, Path(f"/proc/{pid}/statm").read_text().split())
+    return (resident - mapped) * resource.getpagesize()
+
+
 def open_files(pid):
     return len(os.listdir(f"/proc/{pid}/fd"))
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import programs
 import pytest
 import support
-from process_kit import answers, connect, exchange, open_files, read_to_end, resident_bytes, terminate, wait_for_clients, wait_until_idle
+from process_kit import anonymous_bytes, answers, connect, exchange, open_files, read_to_end, terminate, wait_for_clients, wait_until_idle
 from support import WAIT_SECONDS_MIN, encode, wait_until
 
 pytestmark = pytest.mark.shards(1, 4, "2-epoll")
@@ -152,12 +152,12 @@ def test_idle_connections_cost_little(servers, size):
         for sock in warm:
             sock.sendall(b"PING\r\n")
             sock.recv(10)
-        before = resident_bytes(server.pid)
+        before = anonymous_bytes(server.pid)
         for _ in range(count):
             sock = sockets.enter_context(connect(server))
             sock.sendall(encode("SET", "k", "v"))
             assert sock.recv(10) == b"+OK\r\n"
-        each = (resident_bytes(server.pid) - before) / count
+        each = (anonymous_bytes(server.pid) - before) / count
         assert each < 2048, f"an idle connection costs {each:.0f} bytes"
         wait_until_idle(server.pid)
         sockets.close()
