@@ -121,7 +121,7 @@ def snapshots(options: Namespace) -> Section:
                             for kind, saver, logger in zip(KINDS, saving, logging)] for _ in range(options.rounds)])
     titles = ("BGSAVE, s", "Longest write during it, ms", "Extra memory during it, %", "Full sync, s", "Startup from a snapshot, s", "Startup from the AOF, s")
     return Section(f"{keys:,} strings of 64 bytes. During BGSAVE and the sync, a client overwrites {persistence.WRITES_PER_SECOND:,} random keys per second.\n"
-                   "The AOF has one SET per key, and the files are in the page cache. A sync is timed from REPLICAOF, so it includes any delay in connecting.",
+                   "The AOF has one SET per key, and the files are in the page cache. A full sync is timed from REPLICAOF, including the time to connect.",
                    [Row(*row) for row in zip(titles, figures)])
 
 
