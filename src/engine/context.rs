@@ -2,7 +2,7 @@
 //!
 //! The parts (`Clients`, `Aof`, `Transactions` and so on) own their state and get the context as an argument. Nothing here calls them.
 
-mod allowance;
+pub(crate) mod allowance;
 mod counters;
 mod gates;
 mod round;

@@ -459,6 +459,8 @@ pub struct Keyspace {
     shards: usize,
     /// `floor(2^32 / shards) + 1`: turns the division by `shards` on every request into a multiplication.
     reciprocal: u64,
+    /// The number of slots that this shard owns.
+    slots: usize,
     /// The stamp for new entries: the number of the last snapshot scan, modulo the number of stamps. An entry with another stamp
     /// existed when that scan began, and has not been written.
     stamp: u8,
@@ -487,6 +489,7 @@ impl Keyspace {
             index,
             shards,
             reciprocal: (1u64 << 32) / shards as u64 + 1,
+            slots: (SLOTS - index).div_ceil(shards),
             stamp: 0,
             hidden: Vec::new(),
             catalog: Arc::default(),
@@ -572,8 +575,9 @@ impl Keyspace {
     }
 
     /// How many slots this shard owns.
+    #[inline]
     pub fn slots(&self) -> usize {
-        (SLOTS - self.index).div_ceil(self.shards)
+        self.slots
     }
 
     /// The slot of a table.

@@ -94,6 +94,7 @@ impl<'a> Shards<'a> {
     }
 
     /// The same for reading: several shards can be borrowed together.
+    #[inline]
     pub fn at(&self, key: &Key<'_>) -> &Shard {
         let index = key.shard(self.total);
         self.held
@@ -192,6 +193,6 @@ impl<'a> Shards<'a> {
 
     /// Whether two keys are on the same shard.
     pub fn together(&self, a: &Key<'_>, b: &Key<'_>) -> bool {
-        usize::from(a.slot) % self.total == usize::from(b.slot) % self.total
+        a.shard(self.total) == b.shard(self.total)
     }
 }

@@ -252,8 +252,9 @@ fn copy(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Hand
         ..args.caller
     };
     let has_source = shards.of(&from).read(&args.caller, &from).is_some();
-    let is_taken = has_source && shards.of(&to).write(&there, &to).is_some();
-    if !has_source || is_taken && !replace {
+    if has_source && replace {
+        shards.of(&to).peek(to_db, &to); // an expired destination is deleted first, also on replicas
+    } else if !has_source || shards.of(&to).write(&there, &to).is_some() {
         reply.integer(0);
         return Ok(None);
     }

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use crate::base::budget::process_bytes_max;
-use crate::base::in_flight::{Buffered, Reserved};
+use crate::base::in_flight::{Reserved, thread_sums};
 use crate::base::system::address_space_bytes;
 use crate::config::Config;
 use crate::mesh::Place;
@@ -23,7 +23,7 @@ const REPLY_OVERHEAD: u64 = 4;
 /// The same for address space, of which the allocator also keeps what the smaller buffers had.
 const ADDRESS_OVERHEAD: u64 = 12;
 /// A transaction or pipeline with fewer bytes of replies is never refused.
-const HARMLESS_BYTES: usize = 1 << 20;
+pub(crate) const HARMLESS_BYTES: usize = 1 << 20;
 
 /// The sizes that follow from the configuration, and what the core has reported.
 #[derive(Default)]
@@ -61,7 +61,8 @@ impl Context {
     #[inline]
     pub fn free_allowance(&self) -> usize {
         let (view, shared) = (&self.allowance, &self.links.allowance);
-        let own = Buffered::of_this_thread().wrapping_add(Reserved::of_this_thread());
+        let (buffered, reserved) = thread_sums();
+        let own = buffered.wrapping_add(reserved);
         let change = own.wrapping_sub(view.reported.get()) as i64;
         if change.unsigned_abs() > view.unreported_max {
             view.reported.set(own);

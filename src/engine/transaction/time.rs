@@ -16,13 +16,18 @@ use crate::engine::context::Context;
 
 impl Context {
     /// Brings the time of the core and of its shard up to date. Within EXEC or a script, time stands still.
-    #[inline]
+    #[inline(always)]
     pub fn refresh_clock(&mut self) {
         let now = self.clock.refresh(self.observatory.scale);
         if self.shard.as_ref().is_some_and(|shard| shard.time() < now) {
-            let now = self.limit_time(self.index, now);
-            self.shard.iter_mut().for_each(|shard| shard.set_clock(now));
+            self.advance_home_clock(now);
         }
+    }
+
+    #[inline(never)]
+    fn advance_home_clock(&mut self, now: Moment) {
+        let now = self.limit_time(self.index, now);
+        self.shard.iter_mut().for_each(|shard| shard.set_clock(now));
     }
 
     /// Advances the clock of a held shard towards the core's.

@@ -12,6 +12,17 @@ thread_local! {
     static SUMS: [Cell<u64>; 2] = const { [Cell::new(0), Cell::new(0)] };
 }
 
+/// The calling thread's changes to [`Buffered`] and [`Reserved`], modulo 2^64.
+#[inline(never)] // in another crate, each access to a thread-local takes two calls
+pub fn thread_sums() -> (u64, u64) {
+    SUMS.with(|[buffered, reserved]| (buffered.get(), reserved.get()))
+}
+
+#[inline(never)]
+fn add_to_thread(kind: usize, change: u64) {
+    SUMS.with(|sums| sums[kind].update(|sum| sum.wrapping_add(change)));
+}
+
 /// Bytes that count until this is dropped.
 #[derive(Debug, Default)]
 pub struct Count<const KIND: usize>(AtomicUsize);
@@ -55,12 +66,14 @@ impl<const KIND: usize> Count<KIND> {
     /// The sum of the calling thread's changes, modulo 2^64.
     #[inline]
     pub fn of_this_thread() -> u64 {
-        SUMS.with(|sums| sums[KIND].get())
+        <[u64; 2]>::from(thread_sums())[KIND]
     }
 
     #[inline]
     fn replace(old: usize, new: usize) {
-        SUMS.with(|sums| sums[KIND].update(|sum| sum.wrapping_add(new.wrapping_sub(old) as u64)));
+        if new != old {
+            add_to_thread(KIND, new.wrapping_sub(old) as u64);
+        }
     }
 }
 
