@@ -385,9 +385,13 @@ impl Core {
             }
             match completion.operation {
                 Operation::Receive => {
-                    let continues = self.completions.front().is_some_and(|next| {
-                        next.token == completion.token && next.received.is_some()
-                    });
+                    let next = self.completions.front().filter(|it| it.received.is_some());
+                    let continues = next.is_some_and(|it| it.token == completion.token);
+                    if let Some(next) = next {
+                        self.clients
+                            .connections
+                            .prefetch(Place::of_token(next.token));
+                    }
                     self.on_receive(completion, continues);
                     self.between_inputs();
                 }

@@ -13,6 +13,7 @@ use crate::net::{Awaited, Connection, Hold, Output, Sent, SpareBuffers};
 use crate::replication::relay::ReplicaSocket;
 use crate::resp::{ErrorReply, Reply};
 use crate::ring::Completion;
+use crate::structures::table::prefetch_all;
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::in_flight::measure;
@@ -194,6 +195,14 @@ impl Connections {
         found.map(|it| it.place).collect()
     }
 
+    /// Prefetches a connection that is served soon. With many clients, each leaves the cache between two of its requests.
+    #[inline]
+    pub fn prefetch(&self, place: Place) {
+        if let Some(connection) = self.get(place.index as usize) {
+            prefetch_all(std::slice::from_ref(connection));
+        }
+    }
+
     /// Passes every connection's output to the ring.
     pub fn send_dirty(&mut self, cx: &mut Context) {
         self.send_stream(cx);
@@ -207,6 +216,9 @@ impl Connections {
             let Some(&place) = dirty.get(index) else {
                 break;
             };
+            if let Some(&next) = dirty.get(index + 1) {
+                self.prefetch(next);
+            }
             let Some(mut connection) = self.take(place) else {
                 if self.is_being_served(place) {
                     self.dirty.push(place); // sent when its script has ended

@@ -8,7 +8,7 @@ use crate::mesh::{Fragment, Place};
 use crate::net::{Awaited, Batch, Connection, Summary};
 use crate::pubsub::Outgoing;
 use crate::resp::Lent;
-use crate::structures::table::prefetch_all;
+
 use crate::transaction::plan::Order;
 
 use crate::engine::clients::monitor::CommandLog;
@@ -56,15 +56,14 @@ impl Core {
             .pool
             .take_back(fragment, |place| complete.push(place));
         for (index, &place) in complete.iter().enumerate() {
-            // The connections have left the cache since they were read.
-            let later = |distance: usize| {
-                self.clients
-                    .connections
-                    .get(complete.get(index + distance)?.index as usize)
-            };
-            later(2).inspect(|it| prefetch_all(std::slice::from_ref(*it)));
-            later(1)
-                .and_then(|it| it.batch.as_deref())
+            let connections = &self.clients.connections;
+            if let Some(&later) = complete.get(index + 2) {
+                connections.prefetch(later);
+            }
+            let next = complete
+                .get(index + 1)
+                .and_then(|it| connections.get(it.index as usize));
+            next.and_then(|it| it.batch.as_deref())
                 .inspect(|it| it.prefetch());
             self.continue_batch(place);
         }
