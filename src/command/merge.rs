@@ -1,5 +1,6 @@
 //! Replies of parts made into the reply of the whole.
 
+use crate::base::bytes::append;
 use crate::base::number::parse_i64;
 use crate::command::spec::{Merge, MergeFn};
 use crate::resp::Reply;
@@ -78,7 +79,7 @@ pub fn merge_by_key<'a>(
                 (bytes @ 0.., line) if rest[0] == b'$' => line + bytes as usize + 2,
                 (_, line) => line,
             };
-            reply.buffer().extend_from_slice(&rest[..length]);
+            append(reply.buffer(), rest, length);
             *rest = &rest[length..];
         }
     }

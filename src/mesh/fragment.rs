@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use crate::base::bytes::append;
 use crate::base::in_flight::{Buffered, allocated};
 use crate::keyspace::watch::WatchToken;
 use crate::resp::ErrorReply;
@@ -519,12 +520,23 @@ impl Fragment {
         });
     }
 
-    /// Adds a key, the first of these `arguments`, to the last share.
-    #[inline]
-    pub fn extend_share(&mut self, args: &Args<'_>, arguments: Range<usize>, key: KeyHash) {
+    /// Adds keys to the last share, each with its argument index. A key has `step` arguments, including itself.
+    #[inline(always)]
+    pub fn extend_share(
+        &mut self,
+        args: &Args<'_>,
+        step: usize,
+        keys: impl Iterator<Item = (usize, KeyHash)>,
+    ) {
         self.prefetch_room();
-        self.copy(args, arguments);
-        self.keys.push(key);
+        for (at, key) in keys {
+            prefetch_spare(&self.bytes, 5 * LINE);
+            match step {
+                1 => self.copy(args, at..at + 1),
+                _ => self.copy(args, at..at + step),
+            }
+            self.keys.push(key);
+        }
         if let Some(share) = self.requests.last_mut() {
             share.spans_to = self.spans.len() as u32;
         }
@@ -564,8 +576,11 @@ impl Fragment {
         };
         let (start, end) = (first.start, last.start + last.length);
         let base = self.bytes.len() as u32;
-        self.bytes
-            .extend_from_slice(&bytes[start as usize..end as usize]);
+        append(
+            &mut self.bytes,
+            &bytes[start as usize..],
+            (end - start) as usize,
+        );
         let moved = |span: &Span| Span {
             start: span.start - start + base,
             length: span.length,
@@ -634,6 +649,14 @@ impl Fragment {
     pub fn keys_before(&self, index: usize) -> usize {
         let request = self.requests.get(index);
         request.map_or(self.keys.len(), |request| request.keys_from as usize)
+    }
+
+    /// Those of these requests whose keys begin before index `key` of `keys`.
+    #[inline]
+    pub fn requests_before_key(&self, requests: Range<usize>, key: usize) -> &[FragmentRequest] {
+        let requests = &self.requests[requests];
+        let end = requests.iter().position(|it| it.keys_from as usize >= key);
+        &requests[..end.unwrap_or(requests.len())]
     }
 
     /// The number of key accesses, as an estimate of the work.

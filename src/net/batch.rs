@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 use std::sync::Arc;
 
 use crate::base::accounting::InFlight;
+use crate::base::bytes::append;
 use crate::base::in_flight::{Buffered, Reserved};
 use crate::base::slot::shard_of;
 use crate::command::client::Watching;
@@ -354,10 +355,10 @@ impl Batch {
         pool: &mut Pool,
     ) -> &mut Fragment {
         let index = self.index_of(shard, pool);
+        // With several parts, a test for the previous one would be mispredicted too often to pay.
+        let is_only_part = self.parts.len() == 1;
         match self.sources.last_mut() {
-            Some(Source::Part(last, earlier)) if usize::from(*last) == index => {
-                *earlier += count as u32
-            }
+            Some(Source::Part(_, earlier)) if is_only_part => *earlier += count as u32,
             _ => self.sources.push(Source::Part(index as u16, count as u32)),
         }
         self.prepare(index, count, flags)
@@ -386,34 +387,42 @@ impl Batch {
     ) {
         let shards = self.keep_whole(command.id, args);
         let (number, distance) = (self.divided.end as u32, usize::from(step));
-        let count = (args.len() - 1).div_ceil(distance);
-        // Hashing several keys before copying any lets the CPU overlap their checksums.
+        let known = self.share_keys.len();
         let mut keys = [KeyHash { hash: 0, slot: 0 }; HASHED_TOGETHER];
-        let mut parts = [0; HASHED_TOGETHER];
-        for first in (0..count).step_by(HASHED_TOGETHER) {
-            let keys = &mut keys[..HASHED_TOGETHER.min(count - first)];
-            let position = |index: usize| 1 + (first + index) * distance;
-            for (index, key) in keys.iter_mut().enumerate() {
-                *key = args.key(position(index)).hashed();
+        let (mut parts, mut at) = ([0; HASHED_TOGETHER], 1);
+        while at < args.len() {
+            // The keys are sorted by shard before any is copied, so that their checksums overlap and each share is written at once.
+            let (first, mut count, routes) = (at, 0, &mut self.group().routes[..]);
+            while count < HASHED_TOGETHER && at < args.len() {
+                keys[count] = args.key(at).hashed();
+                (count, at) = (count + 1, at + distance);
             }
-            for (index, key) in keys.iter().enumerate() {
-                let (shard, at) = (shard_of(key.slot, shards), position(index));
-                if self.group().routes[shard].last_share != number {
-                    let part = self.index_of(shard, pool);
+            for (index, key) in keys[..count].iter().enumerate() {
+                routes[shard_of(key.slot, shards)].keys |= 1 << index;
+            }
+            let mut left = (1u32 << count) - 1;
+            while left != 0 {
+                let shard = shard_of(keys[left.trailing_zeros() as usize].slot, shards);
+                let part = self.index_of(shard, pool);
+                let route = &mut self.group().routes[shard];
+                let mut own = std::mem::take(&mut route.keys);
+                left ^= own;
+                if std::mem::replace(&mut route.last_share, number) != number {
                     self.prepare(part, 1, command.spec.flags)
                         .begin_share(command.id, args, step);
-                    self.group().routes[shard].last_share = number;
                 }
-                let group = self.group();
-                let route = group.routes[shard];
-                group
-                    .fragment(route.fragment - 1)
-                    .extend_share(args, at..at + distance, *key);
-                parts[index] = route.part;
+                let next_key = || {
+                    let index = (own != 0).then_some(own.trailing_zeros() as usize)?;
+                    (own, parts[index]) = (own & (own - 1), part as u16);
+                    Some((first + index * distance, keys[index]))
+                };
+                self.fragment(part)
+                    .extend_share(args, distance, std::iter::from_fn(next_key));
             }
-            self.share_keys.extend_from_slice(&parts[..keys.len()]);
+            self.share_keys.extend_from_slice(&parts[..count]);
         }
-        self.sources.push(Source::Shares(count as u32));
+        self.sources
+            .push(Source::Shares((self.share_keys.len() - known) as u32));
     }
 
     /// Adds a request without keys that every shard answers for itself.
@@ -687,7 +696,7 @@ impl Batch {
                     if let Some(strings) = strings.get_mut(usize::from(index)) {
                         move_lent(strings, &range, out.len(), &mut lent);
                     }
-                    out.extend_from_slice(&fragment.out[range]);
+                    append(out, &fragment.out[range.start..], range.len());
                 }
                 Source::ExecBegin(length) => {
                     exec_start = out.len();

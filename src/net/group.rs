@@ -29,6 +29,8 @@ pub(super) struct Route {
     pub caller: u32,
     /// One more than the index in [`Group::divided`] of the last request in which the fragment has a share.
     pub last_share: u32,
+    /// While a request is divided: one bit for each of its next keys that belongs to the shard.
+    pub keys: u32,
 }
 
 /// A batch within its group.

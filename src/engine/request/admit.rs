@@ -25,7 +25,7 @@ use crate::engine::persistence::load::check_loading;
 use crate::engine::persistence::slow_disk::{note_read, note_refusal};
 use crate::engine::request::backpressure;
 use crate::engine::request::gate::{self, Obstacle};
-use crate::engine::request::parse::{Found, Item};
+use crate::engine::request::parse::{Found, Item, distinct};
 use crate::engine::request::pipeline::Flow;
 
 impl Clients {
@@ -318,14 +318,12 @@ pub fn queue(multi: &mut Multi, command: &'static Registered, args: &Args<'_>) {
 /// Whether all these requests, which have one key at most, pass admission without any effect.
 #[inline]
 pub(super) fn admits_all(cx: &Context, memory: &Memory, client: &Client, items: &[Item]) -> bool {
-    let map = cx.slots.map();
+    let map = cx.slots.map().filter(|_| !client.primary);
     let is_admitted = |item: &Item| {
         item.command.is_some_and(|it| {
             it.spec.arity.accepts(item.len())
                 && it.weight == 1
-                && (client.primary
-                    || !it.spec.flags.any(cx.gates.refused)
-                        && map.is_none_or(|map| map.serves(item.slot)))
+                && (client.primary || !it.spec.flags.any(cx.gates.refused))
         })
     };
     let is_locked = |&Item { hash, slot, .. }: &Item| {
@@ -337,6 +335,7 @@ pub(super) fn admits_all(cx: &Context, memory: &Memory, client: &Client, items: 
     (client.is_plain() || client.primary)
         && !(cx.has_gates() || memory.is_short())
         && (client.primary || !cx.has_backpressure())
-        && items.iter().all(is_admitted)
+        && distinct(items).all(is_admitted)
+        && map.is_none_or(|map| items.iter().all(|it| map.serves(it.slot)))
         && !(cx.links.locks.has_any() && items.iter().any(is_locked))
 }

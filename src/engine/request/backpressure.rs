@@ -19,7 +19,7 @@ use crate::shard::{Shard, stored_bytes};
 use crate::engine::clients::in_flight::awaits_output;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
-use crate::engine::request::parse::{Found, Item};
+use crate::engine::request::parse::{Found, Item, Shape};
 use crate::engine::request::pipeline::Flow;
 use crate::engine::request::suspend::Suspended;
 
@@ -149,8 +149,9 @@ pub(super) fn reserve_replies(
     let (before, mut count) = (pacing.reserved.get(), 0);
     let (most, mut total) = ((free / BATCH_DIVISOR).max(cx.allowance.step), before);
     let is_alike = |one: &Item, next: &Item| {
-        one.command.map(std::ptr::from_ref) == next.command.map(std::ptr::from_ref)
-            && one.len() == next.len()
+        next.shape == Shape::Repeated
+            || one.command.map(std::ptr::from_ref) == next.command.map(std::ptr::from_ref)
+                && one.len() == next.len()
     };
     for run in items.chunk_by(is_alike) {
         // A write that adds data has a short reply.

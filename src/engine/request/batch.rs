@@ -343,9 +343,13 @@ impl Exchange {
         let shard = |item: &Item| {
             (item.key > 0 || !command(item).publishes()).then(|| shard_of(item.slot, shards))
         };
+        let request = |it: &Item| (command(it).id, it.len(), it.hashed_key());
         // The transactions of a primary with as many shards, and pipelines with hash tags, have long runs for one shard.
+        // Looking for the ends of the short runs among random keys would cost more than it saves.
         let mut rest = items;
-        while let [first, later @ ..] = rest {
+        while let [first, later @ ..] = rest
+            && (all.caller.primary || later.last().is_some_and(|it| it.slot == first.slot))
+        {
             let (owner, mut flags, mut count) = (shard(first), command(first).spec.flags, 1);
             for item in later.iter().take_while(|it| shard(it) == owner) {
                 (flags, count) = (flags.and(command(item).spec.flags), count + 1);
@@ -353,12 +357,14 @@ impl Exchange {
             let run;
             (run, rest) = rest.split_at(count);
             let owner = owner.or_else(|| batch.first_shard()).unwrap_or(home);
-            let requests = run
-                .iter()
-                .map(|it| (command(it).id, it.len(), it.hashed_key()));
-            batch
-                .reserve(owner, count, flags, pool)
-                .push_all(&first.args_through(&run[count - 1], all), requests);
+            batch.reserve(owner, count, flags, pool).push_all(
+                &first.args_through(&run[count - 1], all),
+                run.iter().map(request),
+            );
+        }
+        for item in rest {
+            let owner = shard(item).or_else(|| batch.first_shard()).unwrap_or(home);
+            batch.push(owner, command(item), &item.hashed_args(all), pool);
         }
         batch.requests += items.len() as u64;
         let writes = batch.writes();

@@ -1,6 +1,6 @@
 //! Executes a fragment with the shards that this core holds. All paths but the local one end here.
 
-use crate::base::clock::{ticks, unix_us};
+use crate::base::clock::{Moment, ticks, unix_us};
 use crate::base::in_flight::{Buffered, allocated, size_class};
 use crate::base::slot::shard_of;
 use crate::command::client::{Client, Context as Invocation};
@@ -19,6 +19,7 @@ use crate::transaction::plan::merge;
 use crate::engine::clients::blocked::register;
 use crate::engine::clients::monitor::send_to_monitors;
 use crate::engine::cluster::slots::redirection_on_held;
+use crate::engine::context::allowance::HARMLESS_BYTES;
 use crate::engine::context::{Held, begin_unit_on, shard_for, shard_refs};
 use crate::engine::core::Core;
 use crate::engine::persistence::log::{end_unit_on, replicate};
@@ -50,6 +51,10 @@ struct Execution<'a> {
     fragment: &'a Fragment,
     /// It belongs to a split transaction, so it cannot be suspended.
     is_split: bool,
+    /// It is not sequential, and has no EXEC, refusal or monitor.
+    is_plain: bool,
+    /// In addition, the current section need not wait for the allowance.
+    is_section_plain: bool,
     out: Vec<u8>,
     ends: Vec<usize>,
     /// The capacity of `out` at its last measurement, and its growth during this execution.
@@ -113,6 +118,11 @@ impl Core {
             held,
             at: 0,
             is_split,
+            is_plain: !fragment.is_sequential
+                && fragment.execs.is_empty()
+                && fragment.refusals.is_empty()
+                && fragment.shown.is_none(),
+            is_section_plain: false,
             capacity: fragment.out.capacity(),
             growth: Buffered::default(),
             out: std::mem::take(&mut fragment.out),
@@ -226,6 +236,7 @@ impl<'a> Execution<'a> {
         let previous = (self.section.first as usize).checked_sub(1);
         self.replies_from = previous.map_or(0, |it| self.ends[it]);
         (self.begun, self.lent_bytes) = (core.cx.clock.last(), 0);
+        self.is_section_plain = self.is_plain && !(self.may_stop() && core.cx.has_backpressure());
         if self.section.has_moved {
             self.ends.resize(self.section_end, self.out.len());
         } else if self.section.is_tracked {
@@ -278,10 +289,43 @@ impl<'a> Execution<'a> {
     /// Runs the next request or EXEC. False if the section has to stop.
     #[inline(always)]
     fn run_next(&mut self, core: &mut Core) -> bool {
+        self.prefetch(core);
+        let (fragment, start) = (self.fragment, self.out.len());
+        let request = &fragment.requests[self.ends.len()];
+        let command = core.cx.table.by_id(request.command);
+        let now = core.cx.clock.refresh(core.cx.observatory.scale);
+        // Most requests have one key, and nothing that could refuse or delay them.
+        if let Run::Shard(handler) = command.spec.run
+            && let may_wait = self.may_stop() | command.spec.flags.has(Flags::READONLY)
+            && let [shard] = &mut self.held[..]
+            && self.is_section_plain
+            && self.section.extras.is_none()
+            && start - self.replies_from < HARMLESS_BYTES
+            && !(core.cx.links.locks.has_any() | core.memory.is_short() | shard.blocked.has_ready())
+            && (shard.slot_map.is_none()
+                || fragment
+                    .key(request)
+                    .is_some_and(|key| shard.serves(key.slot)))
+        {
+            core.cx.advance_clock(shard);
+            let mut args = fragment.args(request);
+            args.caller.waits = may_wait & (args.caller.borrows | args.caller.primary);
+            core.execute(shard, command, handler, &args, &mut self.out);
+            self.end_reply(core);
+            self.measure();
+            core.cx
+                .note_request_size(request.command, self.out.len().saturating_sub(start));
+        } else if !self.run_checked(core, now) {
+            return false;
+        }
+        self.follow_up(core, request)
+    }
+
+    /// Runs any request or EXEC, unless it has to wait. False if the section has to stop.
+    #[inline(never)]
+    fn run_checked(&mut self, core: &mut Core, now: Moment) -> bool {
         let (fragment, index, is_exclusive) = (self.fragment, self.ends.len(), self.held.len() > 1);
         let request = &fragment.requests[index];
-        self.prefetch(core);
-        let now = core.cx.clock.refresh(core.cx.observatory.scale);
         if is_exclusive {
             core.cx.advance_clocks(self.held, now);
             let found = self
@@ -342,6 +386,14 @@ impl<'a> Execution<'a> {
         if self.ends.len() == index || core.cx.stopping || self.needs_all {
             return false;
         }
+        self.follows_slow_script =
+            fragment.is_sequential && fragment.scripts > 0 && core.cx.scripting.was_slow();
+        true
+    }
+
+    /// Completes the reply to a request, and serves the clients that it has unblocked. False if the section has to stop.
+    #[inline(always)]
+    fn follow_up(&mut self, core: &mut Core, request: &FragmentRequest) -> bool {
         let strings = &mut self.held[self.at].shared_strings;
         if !strings.is_empty() {
             self.lent_bytes += strings.iter().map(|it| it.text.len()).sum::<usize>();
@@ -355,8 +407,7 @@ impl<'a> Execution<'a> {
         {
             self.drop_replies();
         }
-        self.follows_slow_script =
-            fragment.is_sequential && fragment.scripts > 0 && core.cx.scripting.was_slow();
+
         if self.held.iter().any(|shard| shard.blocked.has_ready()) {
             let is_served = core.unblock_held(self.held);
             self.commit = self.commit.max(self.held[0].uncommitted);
@@ -425,9 +476,10 @@ impl<'a> Execution<'a> {
         core.reading
             .prefetch_held(self.held, db, &fragment.keys()[first..self.prefetched]);
         if self.held.len() == 1 {
-            let covered =
-                (index..self.end).take_while(|at| fragment.keys_before(*at) < self.prefetched);
-            self.prefetch_elements(core, &fragment.requests[index..index + covered.count()]);
+            self.prefetch_elements(
+                core,
+                fragment.requests_before_key(index..self.end, self.prefetched),
+            );
         }
     }
 
@@ -476,9 +528,12 @@ impl<'a> Execution<'a> {
             let is_here = |key: KeyHash| shard_of(key.slot, core.cx.shards) == shard.index;
             reads(request) != Reads::Nothing && fragment.key(request).is_some_and(is_here)
         };
-        let mut wanted = requests.iter().filter(is_wanted).peekable();
-        if wanted.peek().is_some() {
-            let wanted = wanted.map(|request| (reads(request), fragment.args(request)));
+        let mut runs = requests.chunk_by(|one, next| one.command == next.command);
+        if runs.any(|run| reads(&run[0]) != Reads::Nothing) {
+            let wanted = requests
+                .iter()
+                .filter(is_wanted)
+                .map(|request| (reads(request), fragment.args(request)));
             prefetch_elements(&shard.keyspace, wanted);
         }
     }
@@ -573,18 +628,7 @@ impl<'a> Execution<'a> {
                 &mut self.out,
             );
         } else if !(self.section.has(|it| it.is_over_budget) && flags.has(Flags::READONLY)) {
-            match command.spec.run {
-                Run::Shard(handler) if fragment.shown.is_none() && !command.follows_links => {
-                    core.execute(
-                        &mut self.held[self.at],
-                        command,
-                        handler,
-                        &args,
-                        &mut self.out,
-                    );
-                }
-                _ => self.execute(core, command, request, args),
-            }
+            self.execute(core, command, request, args);
         }
         if request.shard == SEVERAL_SHARDS && !self.needs_all && !is_resumed {
             core.cx.counters_of(command).cross_shard.add(1);
@@ -598,6 +642,12 @@ impl<'a> Execution<'a> {
             core.memory.check_before_next_write();
             self.shown.clear(); // monitors have seen its first run
         }
+        self.end_reply(core);
+    }
+
+    /// Notes the end of the last reply, or reserves its place if a worker will write it.
+    #[inline(always)]
+    fn end_reply(&mut self, core: &mut Core) {
         if core.long.started.is_some()
             && let Some(long) = core.long.started.take()
         {

@@ -37,6 +37,40 @@ const HELLO_OF_TLS: &[u8] = &[22, 3];
 /// Limits the log lines that clients can cause without a password.
 static TLS_IN_PLAIN_TEXT: Seldom = Seldom::new();
 
+/// What the parser has found out about a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Shape {
+    Other,
+    /// It is well-formed, and needs only the shard of its one key.
+    Simple,
+    /// Like `Simple`, and it has the command and the number of arguments of the previous request.
+    Repeated,
+}
+
+/// The requests that do not repeat the previous one. A check of their commands covers all.
+#[inline(always)]
+pub(super) fn distinct(items: &[Item]) -> impl Iterator<Item = &Item> {
+    let mut rest = items;
+    std::iter::from_fn(
+        #[inline(always)]
+        move || {
+            let (first, later) = rest.split_first()?;
+            rest = later;
+            while let [
+                Item {
+                    shape: Shape::Repeated,
+                    ..
+                },
+                later @ ..,
+            ] = rest
+            {
+                rest = later;
+            }
+            Some(first)
+        },
+    )
+}
+
 /// A parsed request.
 #[derive(Clone, Copy)]
 pub(crate) struct Item {
@@ -47,13 +81,18 @@ pub(crate) struct Item {
     pub end: u32,
     /// Index of the argument that `slot` and `hash` belong to; zero for none.
     pub(super) key: u8,
-    /// It is well-formed, and needs only the shard of its one key.
-    pub(super) is_simple: bool,
+    pub(super) shape: Shape,
     pub(super) slot: u16,
     pub(super) hash: u64,
 }
 
 impl Item {
+    /// Whether it is well-formed, and needs only the shard of its one key.
+    #[inline(always)]
+    pub(super) fn is_simple(&self) -> bool {
+        self.shape != Shape::Other
+    }
+
     /// Whether its command is one of a container's: CLUSTER SETSLOT, CLIENT ID.
     #[inline]
     pub fn names_subcommand(&self) -> bool {
@@ -181,8 +220,8 @@ impl Reading {
         let reads = |item: &Item| item.command.map_or(Reads::Nothing, |command| command.reads);
         let is_own = |item: &Item| item.key == 1 && shard_of(item.slot, cx.shards) == cx.index;
         let is_wanted = |item: &&Item| reads(item) != Reads::Nothing && is_own(item);
-        if let Some(first) = items.iter().position(|item| is_wanted(&item)) {
-            let wanted = items[first..].iter().filter(is_wanted);
+        if distinct(items).any(|item| reads(item) != Reads::Nothing) {
+            let wanted = items.iter().filter(is_wanted);
             let requests = wanted.map(|item| (reads(item), item.hashed_args(all)));
             prefetch_elements(&shard.keyspace, requests);
         }
@@ -216,7 +255,7 @@ impl Reading {
         );
         // Pipelines mostly repeat one command, which is then looked up once.
         let (mut name, mut arguments) = (&b""[..], 0);
-        let (mut command, mut key, mut is_simple) = (None, 0, false);
+        let (mut command, mut key, mut may_repeat) = (None, 0, false);
         while items.len() < most {
             let known = spans.len();
             if is_stream {
@@ -261,15 +300,24 @@ impl Reading {
                     let first = bytes
                         .get(start as usize..start as usize + name_length as usize)
                         .unwrap_or_default();
-                    if !(is_simple && args.len() == arguments && equal(first, name)) {
+                    let mut shape = Shape::Repeated;
+                    if !(may_repeat && args.len() == arguments && equal(first, name)) {
                         (name, arguments) = (first, args.len());
                         command = cx.table.find(name);
                         key = command.map_or(0, |command| routing_key(command, &args));
-                        is_simple = command.is_some_and(|it| {
+                        let is_simple = command.is_some_and(|it| {
                             it.has_one_key()
                                 && !it.follows_links
                                 && it.spec.arity.accepts(arguments)
                         });
+                        shape = if is_simple {
+                            Shape::Simple
+                        } else {
+                            Shape::Other
+                        };
+                        // The plan of such a write depends on its arguments.
+                        may_repeat = is_simple
+                            && command.is_some_and(|it| !it.is(Behavior::LongWriteByPath));
                     }
                     let (mut slot, mut hash) = (0, 0);
                     if key > 0 {
@@ -292,7 +340,7 @@ impl Reading {
                         spans_to: spans.len() as u32,
                         end: at as u32,
                         key: key as u8,
-                        is_simple,
+                        shape,
                         slot,
                         hash,
                     });
@@ -351,11 +399,11 @@ impl Reading {
 }
 
 /// Finds the command of a request, and the slot of its key.
-#[inline]
+#[inline(always)]
 pub fn resolve_command(cx: &Context, args: &Args<'_>, item: &Item) -> Result<Found, ErrorReply> {
     if let Some(command) = item.command
         && command.subcommands.is_empty()
-        && command.spec.arity.accepts(args.len())
+        && (item.is_simple() || command.spec.arity.accepts(args.len()))
     {
         return Ok(Found {
             command,
@@ -364,6 +412,11 @@ pub fn resolve_command(cx: &Context, args: &Args<'_>, item: &Item) -> Result<Fou
             key: item.key.into(),
         });
     }
+    resolve_subcommand(cx, args, item)
+}
+
+#[inline(never)]
+fn resolve_subcommand(cx: &Context, args: &Args<'_>, item: &Item) -> Result<Found, ErrorReply> {
     let command = admit::find(cx.table, args)?;
     let (mut hash, mut slot) = (item.hash, item.slot);
     if command.first_key > 0 {

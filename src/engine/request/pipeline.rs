@@ -281,15 +281,17 @@ impl Core {
         (bytes, requests, first): (&[u8], &Requests, usize),
         cursor: &mut Cursor,
     ) -> Flow {
+        let (mut caller, is_alone) = (connection.client.caller(), plan.order() == Order::Alone);
         for (index, item) in requests.items[first..][..plan.count()].iter().enumerate() {
             if cursor.budget == 0 {
                 return Flow::Yield;
             }
             // Requests in a batch get their time when they run. A stopped clock would cost a lock for each of them here.
-            if index == 0 || plan.order() == Order::Alone {
+            if index == 0 || is_alone {
                 self.cx.refresh_clock();
             }
-            let all = Args::new(bytes, &requests.spans, connection.client.caller());
+            let may_change_client = !(item.is_simple() && connection.client.is_plain());
+            let all = Args::new(bytes, &requests.spans, caller);
             let args = item.args(&all.with_apart(cursor.long_arguments()));
             let written = connection.output.written();
             let flow = self.dispatch(connection, (plan, requests.needs.get(index)), args, item);
@@ -298,6 +300,9 @@ impl Core {
                 return flow;
             }
             cursor.advance(std::slice::from_ref(item));
+            if may_change_client {
+                caller = connection.client.caller();
+            }
             if let Some(command) = item.command {
                 self.cx.note_request_size(
                     command.id,
@@ -316,7 +321,9 @@ impl Core {
             {
                 connection.pacing.reserved.add(grant.get());
             }
-            if let Some(long) = cursor.long.take() {
+            if cursor.long.is_some()
+                && let Some(long) = cursor.long.take()
+            {
                 self.cx.free_texts(long.into_orphans()); // before the next command changes the values that it has brought
             }
             let mut yields = false;
@@ -347,7 +354,7 @@ impl Core {
                 _ if !connection.state.is_open() => return Flow::Stop,
                 _ if yields => return Flow::Yield,
                 Flow::Stop => return flow,
-                Flow::Refused if plan.order() != Order::Alone => break, // the plan has assumed that a MULTI or EXEC succeeds
+                Flow::Refused if !is_alone => break, // the plan has assumed that a MULTI or EXEC succeeds
                 _ => {}
             }
         }
@@ -401,7 +408,7 @@ impl Clients {
     fn may_continue(&mut self, cx: &mut Context, connection: &mut Connection) -> bool {
         let client = &connection.client;
         let is_script = |it: &Registered| matches!(it.spec.run, Run::Script { .. });
-        if client.last_command.is_some_and(is_script) && cx.shards > 1 {
+        if cx.shards > 1 && client.last_command.is_some_and(is_script) {
             cx.refresh_clock();
             let now = cx.clock.moment();
             if cx.scripting.was_slow() && cx.shard.as_ref().is_some_and(|it| it.time() < now) {

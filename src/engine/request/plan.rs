@@ -18,7 +18,7 @@ use crate::transaction::plan::{self, Need, Order};
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::request::admit::admits_all;
-use crate::engine::request::parse::Item;
+use crate::engine::request::parse::{Item, distinct};
 use crate::engine::request::pipeline::Flow;
 use crate::engine::request::window::{Window, need_of, observed_flags};
 
@@ -127,7 +127,7 @@ impl Core {
         let cx = &self.cx;
         if cx.shards == 1 {
             let may_publish = |it: &Item| it.command.is_some_and(|it| !it.has_one_key());
-            if items.iter().any(may_publish)
+            if distinct(items).any(may_publish)
                 && !self.clients.barrier.is_clear(cx)
                 && publishes(cx, &connection.client, all, items)
             {
@@ -142,7 +142,7 @@ impl Core {
             observed: observed_flags(self),
         };
         let plan = match self.plan_single_keys(connection, (all, items), conditions) {
-            Some(plan) if items.iter().any(is_publish) && !connection.client.primary => {
+            Some(plan) if distinct(items).any(is_publish) && !connection.client.primary => {
                 self.await_subscribers(connection, items).map(|()| plan)
             }
             Some(plan) => Ok(plan),
@@ -177,7 +177,7 @@ impl Core {
                     && !cx.crosses_link(command, || item.hashed_args(all))
             })
         };
-        let applies = items.iter().all(fits)
+        let applies = distinct(items).all(fits)
             && client.multi.is_none()
             && may_batch(cx, client)
             && !(client.heavy | client.subscribed | connection.tracks)

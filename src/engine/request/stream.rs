@@ -149,7 +149,7 @@ fn may_split(core: &Core, connection: &Connection, all: &Args<'_>, commands: &[I
     commands.iter().any(has_data)
         && commands
             .iter()
-            .all(|it| accepts_simple && it.is_simple || fits(it))
+            .all(|it| accepts_simple && it.is_simple() || fits(it))
 }
 
 /// Adds the commands of a transaction that `may_split` to the stream's batch.
@@ -167,7 +167,7 @@ fn add_transaction(
     batch.begin_replayed_exec();
     loop {
         let (simple, rest) =
-            commands.split_at(commands.iter().take_while(|it| it.is_simple).count());
+            commands.split_at(commands.iter().take_while(|it| it.is_simple()).count());
         core.exchange
             .add_admitted(&core.cx, &core.clients, connection, &plan, all, simple);
         let [item, rest @ ..] = rest else {

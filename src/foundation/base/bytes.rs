@@ -34,6 +34,21 @@ pub fn copy<T: Copy>(to: &mut [T], from: &[T]) {
     }
 }
 
+/// Appends the first `len` bytes of `from`. If both sides have room, a block of a fixed size is copied and its excess is dropped,
+/// so that no branch depends on a short length.
+#[inline(always)]
+pub fn append(to: &mut Vec<u8>, from: &[u8], len: usize) {
+    const BLOCK: usize = 48;
+    let start = to.len();
+    match from.first_chunk::<BLOCK>() {
+        Some(block) if len <= BLOCK && to.capacity() - start >= BLOCK => {
+            to.extend_from_slice(block);
+            to.truncate(start + len);
+        }
+        _ => to.extend_from_slice(&from[..len]),
+    }
+}
+
 /// The first eight bytes as a little-endian word. Missing bytes are zero.
 #[inline(always)]
 pub fn first_word(bytes: &[u8]) -> u64 {
@@ -68,6 +83,18 @@ pub fn equal(one: &[u8], other: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn appending_takes_only_the_requested_bytes_and_uses_reserved_room() {
+        let from: Vec<u8> = (1..=70).collect();
+        for (len, excess) in (0..70).flat_map(|len| [(len, 0), (len, 100)]) {
+            let mut to = Vec::with_capacity(2 * len + excess);
+            append(&mut to, &from, len);
+            append(&mut to, &from[..len], len);
+            assert_eq!(to, from[..len].repeat(2));
+            assert_eq!(to.capacity(), 2 * len + excess);
+        }
+    }
 
     #[test]
     fn every_length_is_copied_loaded_and_compared_whole() {
