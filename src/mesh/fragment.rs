@@ -450,42 +450,71 @@ impl Fragment {
     /// Appends a request, copying its arguments and keeping the hash of its key.
     #[inline(always)]
     pub fn push(&mut self, command: u16, args: &Args<'_>) {
-        self.push_all(args, [(command, args.len(), args.hashed_key())]);
+        self.prefetch_room();
+        let (spans_from, keys_from) = (self.spans.len() as u32, self.keys.len() as u32);
+        self.copy_all(args);
+        let hashed = args.hashed_key();
+        self.keys.extend(hashed.map(|(_, key)| key));
+        self.requests.push(FragmentRequest {
+            command,
+            key: hashed.map_or(0, |(index, _)| index as u8),
+            step: 0,
+            shard: ANY_SHARD,
+            caller: self.callers.len() as u16 - 1,
+            keys_from,
+            spans_from,
+            spans_to: spans_from + args.len() as u32,
+        });
     }
 
-    /// Appends requests that are adjacent in the input, with one copy. `args` has the arguments of all, and `requests` the command,
-    /// the number of arguments and the hashed key of each.
+    /// Appends requests with one key each that are adjacent in the input, with one copy. `args` has the arguments of all, and
+    /// `requests` the command, the number of arguments, and the index and hash of the key of each.
     #[inline(always)]
     pub fn push_all(
         &mut self,
         args: &Args<'_>,
-        requests: impl IntoIterator<Item = (u16, usize, Option<(usize, KeyHash)>)>,
+        requests: impl Iterator<Item = (u16, usize, u8, KeyHash)> + Clone,
     ) {
-        let (mut spans_to, bytes_from) = (self.spans.len() as u32, self.bytes.len());
+        let (mut spans_to, mut keys_to) = (self.spans.len() as u32, self.keys.len() as u32);
+        let (caller, bytes_from) = (self.callers.len() as u16 - 1, self.bytes.len());
+        self.copy_all(args);
+        self.keys.extend(requests.clone().map(|it| it.3));
+        self.requests
+            .extend(requests.map(move |(command, arguments, key, _)| {
+                let (spans_from, keys_from) = (spans_to, keys_to);
+                (spans_to, keys_to) = (spans_to + arguments as u32, keys_to + 1);
+                FragmentRequest {
+                    command,
+                    key,
+                    step: 0,
+                    shard: ANY_SHARD,
+                    caller,
+                    keys_from,
+                    spans_from,
+                    spans_to,
+                }
+            }));
+        // The next run is likely to be as long. Each table takes about a quarter of the bytes of short requests.
+        for line in 1..=((self.bytes.len() - bytes_from) / LINE)
+            .min(LINES_AHEAD)
+            .div_ceil(4)
+        {
+            prefetch_spare(&self.spans, line * LINE);
+            prefetch_spare(&self.keys, line * LINE);
+            prefetch_spare(&self.requests, line * LINE);
+        }
+    }
+
+    #[inline(always)]
+    fn copy_all(&mut self, args: &Args<'_>) {
+        let start = self.bytes.len();
         match args.apart() {
             [] => self.copy(args, 0..args.len()),
             _ => self.copy_apart(args.parts(), args.apart()),
         }
         // The next copy is likely to be as long.
-        for line in 1..((self.bytes.len() - bytes_from) / LINE).min(LINES_AHEAD) {
+        for line in 1..((self.bytes.len() - start) / LINE).min(LINES_AHEAD) {
             prefetch_spare(&self.bytes, line * LINE);
-        }
-        let caller = self.callers.len() as u16 - 1;
-        for (command, arguments, hashed) in requests {
-            self.prefetch_room();
-            let (spans_from, keys_from) = (spans_to, self.keys.len() as u32);
-            spans_to += arguments as u32;
-            self.keys.extend(hashed.map(|(_, key)| key));
-            self.requests.push(FragmentRequest {
-                command,
-                key: hashed.map_or(0, |(index, _)| index as u8),
-                step: 0,
-                shard: ANY_SHARD,
-                caller,
-                keys_from,
-                spans_from,
-                spans_to,
-            });
         }
     }
 
@@ -581,17 +610,19 @@ impl Fragment {
             &bytes[start as usize..],
             (end - start) as usize,
         );
-        let moved = |span: &Span| Span {
+        let moved = move |span: &Span| Span {
             start: span.start - start + base,
             length: span.length,
         };
         // Arrays are appended with one capacity check and without a call.
-        let (pairs, odd) = spans.as_chunks();
-        for [one, two] in pairs {
-            self.spans.extend_from_slice(&[moved(one), moved(two)]);
-        }
-        if let [last] = odd {
-            self.spans.push(moved(last));
+        match spans {
+            [one] => self.spans.push(moved(one)),
+            [one, two] => self.spans.extend_from_slice(&[moved(one), moved(two)]),
+            [one, two, three] => {
+                self.spans
+                    .extend_from_slice(&[moved(one), moved(two), moved(three)])
+            }
+            _ => self.spans.extend(spans.iter().map(moved)),
         }
     }
 

@@ -395,10 +395,8 @@ impl Batch {
             let (first, mut count, routes) = (at, 0, &mut self.group().routes[..]);
             while count < HASHED_TOGETHER && at < args.len() {
                 keys[count] = args.key(at).hashed();
+                routes[shard_of(keys[count].slot, shards)].keys |= 1 << count;
                 (count, at) = (count + 1, at + distance);
-            }
-            for (index, key) in keys[..count].iter().enumerate() {
-                routes[shard_of(key.slot, shards)].keys |= 1 << index;
             }
             let mut left = (1u32 << count) - 1;
             while left != 0 {
@@ -715,7 +713,10 @@ impl Batch {
                         let (fragment, next) = &mut fragments[index];
                         let fragment: &Fragment = fragment;
                         *next += 1;
-                        &fragment.out[fragment.replies(*next - 1..*next)]
+                        let range = fragment.replies(*next - 1..*next);
+                        prefetch(fragment.out.as_ptr().wrapping_add(range.end + 192));
+                        prefetch(fragment.out.as_ptr().wrapping_add(range.end + 256));
+                        &fragment.out[range]
                     };
                     let start = out.len();
                     let mut reply = Reply::new(out, self.origin.caller.resp3);

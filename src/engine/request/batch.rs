@@ -10,7 +10,7 @@ use crate::command::table::Registered;
 use crate::command::trace;
 use crate::mesh::fragment::{ANY_SHARD, SEVERAL_SHARDS, StandIn, Watch};
 use crate::net::{Batch, Connection, Origin, Pool};
-use crate::resp::request::Args;
+use crate::resp::request::{Args, KeyHash};
 use crate::script::Length;
 use crate::transaction::Owners;
 use crate::transaction::plan::{self, Order};
@@ -340,23 +340,32 @@ impl Exchange {
         let (shards, home) = (cx.shards, cx.index);
         let (batch, pool) = self.open_batch(cx, clients, connection, plan);
         let command = |item: &Item| item.command.expect("it was admitted");
-        let shard = |item: &Item| {
-            (item.key > 0 || !command(item).publishes()).then(|| shard_of(item.slot, shards))
+        let shard = |item: &Item| (item.key > 0).then(|| shard_of(item.slot, shards));
+        let request = |it: &Item| {
+            (
+                command(it).id,
+                it.len(),
+                it.key,
+                KeyHash {
+                    hash: it.hash,
+                    slot: it.slot,
+                },
+            )
         };
-        let request = |it: &Item| (command(it).id, it.len(), it.hashed_key());
         // The transactions of a primary with as many shards, and pipelines with hash tags, have long runs for one shard.
         // Looking for the ends of the short runs among random keys would cost more than it saves.
         let mut rest = items;
         while let [first, later @ ..] = rest
+            && let Some(owner) = shard(first)
             && (all.caller.primary || later.last().is_some_and(|it| it.slot == first.slot))
         {
-            let (owner, mut flags, mut count) = (shard(first), command(first).spec.flags, 1);
-            for item in later.iter().take_while(|it| shard(it) == owner) {
+            let (mut flags, mut count) = (command(first).spec.flags, 1);
+            for item in later.iter().take_while(|it| shard(it) == Some(owner)) {
                 (flags, count) = (flags.and(command(item).spec.flags), count + 1);
             }
             let run;
             (run, rest) = rest.split_at(count);
-            let owner = owner.or_else(|| batch.first_shard()).unwrap_or(home);
+
             batch.reserve(owner, count, flags, pool).push_all(
                 &first.args_through(&run[count - 1], all),
                 run.iter().map(request),

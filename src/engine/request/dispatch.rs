@@ -20,41 +20,43 @@ use crate::engine::request::plan::{Plan, needs_home_shard};
 type Planned<'a> = (&'a Plan, Option<&'a OnceCell<Need>>);
 
 impl Core {
-    /// Runs one request, or sends it to the core that can.
+    /// Runs one request, or sends it to the core that can. `args` are its [`Item::hashed_args`].
     #[inline]
     pub(super) fn dispatch(
         &mut self,
         connection: &mut Connection,
         planned: Planned<'_>,
-        mut args: Args<'_>,
+        args: &mut Args<'_>,
         item: &Item,
     ) -> Flow {
-        let found = match resolve_command(&self.cx, &args, item) {
+        let found = match resolve_command(&self.cx, args, item) {
             Ok(found) => found,
             Err(error) => {
                 return self.clients.refuse_unknown(
                     &mut self.cx,
                     connection,
                     item.command,
-                    &args,
+                    args,
                     &error,
                 );
             }
         };
         let command = found.command;
-        args = args.with_key(found.key, found.hash, found.slot);
+        if item.names_subcommand() {
+            *args = args.with_key(found.key, found.hash, found.slot);
+        }
         let previous = connection.client.last_command.replace(command);
         let is_alone = planned.0.order() == Order::Alone;
-        let flow = match self.admit(connection, &found, &mut args, previous, is_alone) {
+        let flow = match self.admit(connection, &found, args, previous, is_alone) {
             Ok(muted) => {
                 connection.commands += 1;
                 connection.has_written |= command.spec.flags.any(Flags::CHANGES);
                 if let Run::Shard(handler) = command.spec.run {
                     args.caller.borrows = !muted;
                     args.caller.waits = !muted;
-                    self.route(connection, planned.0, &found, handler, &args, muted)
+                    self.route(connection, planned.0, &found, handler, args, muted)
                 } else {
-                    self.dispatch_wide(connection, planned, command, &args, item.end)
+                    self.dispatch_wide(connection, planned, command, args, item.end)
                 }
             }
             Err(flow) => flow,

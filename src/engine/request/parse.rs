@@ -117,15 +117,6 @@ impl Item {
         all.part(self.spans_from as usize..last.spans_to as usize)
     }
 
-    /// The argument index and the hash of its first key.
-    #[inline(always)]
-    pub(super) fn hashed_key(&self) -> Option<(usize, KeyHash)> {
-        let Item {
-            key, hash, slot, ..
-        } = *self;
-        (key > 0).then_some((key.into(), KeyHash { hash, slot }))
-    }
-
     /// Its arguments with the hash of its first key.
     #[inline(always)]
     pub(super) fn hashed_args<'a>(&self, all: &Args<'a>) -> Args<'a> {

@@ -292,7 +292,7 @@ impl Core {
             }
             let may_change_client = !(item.is_simple() && connection.client.is_plain());
             let all = Args::new(bytes, &requests.spans, caller);
-            let args = item.args(&all.with_apart(cursor.long_arguments()));
+            let args = &mut item.hashed_args(&all.with_apart(cursor.long_arguments()));
             let written = connection.output.written();
             let flow = self.dispatch(connection, (plan, requests.needs.get(index)), args, item);
             if matches!(flow, Flow::Hold | Flow::Yield) {
