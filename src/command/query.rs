@@ -5,8 +5,8 @@
 //! other nodes can contribute some (`distributed/`). `engine/request/query.rs` takes the tasks to the shards.
 
 use std::any::Any;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::acl::{Need, User};
@@ -255,12 +255,13 @@ pub(super) enum Reach {
     Participant,
 }
 
-/// What a query does with a cursor.
-pub enum CursorUse {
-    /// It opens one when it has its rows, and then sets the flag.
-    Opens(Arc<AtomicBool>),
-    /// It has taken a page from one.
-    Reads,
+/// Connects a cursor with the queries that open and read it, so that the engine can count its memory.
+#[derive(Default)]
+pub struct CursorAccount {
+    /// The estimated size of its rows when it was opened, and zero until then.
+    pub opened_bytes: AtomicUsize,
+    /// Its place among the large queries (`mesh/large_queries.rs`).
+    pub ticket: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
 /// What a query knows when it begins.
@@ -269,8 +270,8 @@ pub struct Origin<'a> {
     pub shard: &'a mut Shard,
     /// The client's permissions.
     pub reader: Reader,
-    /// Set by the command.
-    pub cursor: Option<CursorUse>,
+    /// The cursor that the query opens, reads or deletes. Set by the command.
+    pub cursor: Option<Arc<CursorAccount>>,
     /// The query's clock, which keeps running if it begins again.
     pub clock: Slice,
     caller: Caller,
@@ -508,8 +509,10 @@ pub struct Query {
     pub phase: usize,
     /// What the current phase waits for instead of jobs. The core takes it, and merges after the signal.
     pub awaited: Option<Arc<Signal>>,
-    /// What it does with a cursor.
-    pub cursor: Option<CursorUse>,
+    /// See [`Origin::cursor`].
+    pub cursor: Option<Arc<CursorAccount>>,
+    /// Other nodes contribute to it.
+    pub is_distributed: bool,
     /// Its only job yields the query that replaces it.
     is_restarting: bool,
     then: Option<Merge>,
@@ -553,13 +556,15 @@ impl Query {
         let mut origin = Origin::new(shard, reader, caller, &clock);
         let mut outcome = begin(&mut origin, args, &mut Reply::new(&mut out, caller.resp3));
         let (coverage, cursor) = (origin.coverage, origin.cursor.take());
-        if origin.reach == Reach::Coordinator {
+        let is_distributed = origin.reach == Reach::Coordinator;
+        if is_distributed {
             outcome = outcome.map(|phase| distribute(phase, origin, args));
         }
         let mut query = Query {
             jobs: Vec::new(),
             phase: 0,
             cursor,
+            is_distributed,
             is_restarting: false,
             then: None,
             out,
@@ -576,13 +581,11 @@ impl Query {
         query
     }
 
-    /// False once it has opened or advanced a cursor. No job may be on its way.
-    pub fn can_restart(&self) -> bool {
-        match &self.cursor {
-            None => true,
-            Some(CursorUse::Opens(is_open)) => !is_open.load(Relaxed),
-            Some(CursorUse::Reads) => false,
-        }
+    /// The cursor that it has opened or advanced. With one, it cannot begin again.
+    pub fn open_cursor(&self) -> Option<&Arc<CursorAccount>> {
+        self.cursor
+            .as_ref()
+            .filter(|it| it.opened_bytes.load(Relaxed) > 0)
     }
 
     /// Discards all results. The next job parses the request again.
@@ -604,13 +607,11 @@ impl Query {
         held: &mut [&mut Shard],
         reader: Reader,
         args: &Args<'_>,
-        reply: &mut Reply<'_>,
-    ) -> Result<(), ErrorReply> {
+    ) -> Query {
         let slice = Slice::unlimited(TickScale::measured());
         let mut query = Query::begin(begin, held[0], reader, args, slice);
         query.run_on(held, &slice);
-        reply.buffer().extend_from_slice(&query.into_reply()?);
-        Ok(())
+        query
     }
 
     /// Runs phases until the reply is complete or the slice is over. `held` are all shards, in order.

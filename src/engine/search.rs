@@ -9,8 +9,7 @@ use crate::command::client::PlanFn;
 use crate::command::distributed::{self, Network, is_shared_change};
 use crate::command::query::Reader;
 use crate::command::search::{
-    MERGE_WORDS, active_cursors, drop_index, is_permitted, purge_batch, purged_by_merge,
-    will_delete_documents,
+    MERGE_WORDS, drop_index, is_permitted, purge_batch, purged_by_merge, will_delete_documents,
 };
 use crate::command::table::Registered;
 use crate::mesh::Place;
@@ -51,12 +50,6 @@ impl Context {
             }
             .publish();
         }
-    }
-
-    /// Resumes the queries that wait for cursors that have ended or are no longer read.
-    pub(super) fn end_cursor_waits(&self) {
-        let oldest_active = || active_cursors(self.clock.steady_ms()).map(|it| *it.start());
-        self.links.allowance.queries.end_cursor_waits(oldest_active);
     }
 
     /// Whether the documents of an index are deleted incrementally.
@@ -114,7 +107,12 @@ impl Core {
         let cx = &mut self.cx;
         cx.publish_network();
         if cx.index == 0 {
-            cx.end_cursor_waits();
+            let change = cx
+                .links
+                .allowance
+                .queries
+                .check_cursors(cx.clock.steady_ms());
+            cx.observatory.stalled_bytes.add(cx.index, change);
         }
         if !self.migrations.is_idle() {
             distributed::expire_holds();

@@ -243,13 +243,11 @@ impl Executor {
             Run::Any(handler) => handler(&mut self.shard, args, &mut reply),
             Run::Every { part, .. } => part(&mut self.shard, args, &mut reply),
             Run::Script { source, .. } => return self.run_script(command, args, source),
-            Run::Query(begin) if self.holds_all() => Query::run_atomically(
-                begin,
-                &mut [&mut *self.shard],
-                Reader::default(),
-                args,
-                &mut reply,
-            ),
+            Run::Query(begin) if self.holds_all() => {
+                Query::run_atomically(begin, &mut [&mut *self.shard], Reader::default(), args)
+                    .into_reply()
+                    .map(|it| reply.buffer().extend(it))
+            }
             Run::Client(_) | Run::Query(_) => Ok(()),
         };
         Ok(outcome)

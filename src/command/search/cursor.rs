@@ -3,27 +3,28 @@
 //! A cursor holds the final rows of an aggregation. It lacks the fields that no step used: those are loaded for each page.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::large_cursors::LargeCursor;
 use super::matching::open;
 use super::meter::Meter;
 use super::pipeline::{Fetch, Input, Rows, Then};
 use super::rows::Page;
 use super::{INDEX, command, docs};
+use crate::base::background_drop::BackgroundDrop;
 use crate::base::budget::Budget;
 use crate::base::number::parse_u64;
 use crate::command::client::{Context, Step};
-use crate::command::query::{CursorUse, Origin, Outcome, Phase, Slice, Task};
+use crate::command::query::{CursorAccount, Origin, Outcome, Phase, Slice, Task};
 use crate::command::routing::require_whole_slots;
 use crate::command::spec::{Argument, Arity, Command, Docs, Flags, Run};
 use crate::resp::request::{Args, Caller, Key};
 use crate::resp::{ErrorReply, Reply};
 use crate::search::Source;
-use crate::search::aggregate::Plan;
+use crate::search::aggregate::{Plan, Results};
 use crate::search::arguments::Arguments;
 use crate::search::catalog::{Definition, Usage};
+use crate::search::cursors::Cursor;
 use crate::search::value::Value;
 use crate::shard::Shard;
 
@@ -106,13 +107,23 @@ pub(super) struct Paging {
     pub timeout: Duration,
     /// The columns that are loaded for each page.
     late: Arc<[(usize, Fetch)]>,
-    is_open: Arc<AtomicBool>,
+    account: Arc<CursorAccount>,
 }
 
 struct State {
+    /// Comes first, so that the rows are freed before their account ends.
+    rows: Results,
     paging: Paging,
-    rows: Rows,
-    large: Option<LargeCursor>,
+}
+
+impl State {
+    /// The state of a cursor that a query has taken. The query then shares its account.
+    fn attach<'a>(cursor: &'a mut Cursor, origin: &mut Origin<'_>) -> &'a mut State {
+        let state = cursor.state.downcast_mut::<BackgroundDrop<State>>();
+        let state = state.expect("only this file opens cursors");
+        origin.cursor = Some(state.paging.account.clone());
+        state
+    }
 }
 
 impl Paging {
@@ -135,7 +146,7 @@ impl Paging {
                     budget: shard.budget(),
                     timeout: Duration::MAX,
                     late: Arc::default(),
-                    is_open: Arc::default(),
+                    account: Arc::default(),
                 });
             }
         }
@@ -143,7 +154,7 @@ impl Paging {
 
     /// Declares that the query opens this cursor.
     pub fn attach_to(&mut self, origin: &mut Origin<'_>) {
-        origin.cursor = Some(CursorUse::Opens(self.is_open.clone()));
+        origin.cursor = Some(self.account.clone());
         self.begun_ms -= origin.clock.elapsed().as_millis() as i64;
     }
 
@@ -168,12 +179,14 @@ impl Paging {
             self.max_idle_ms,
             self.begun_ms + slice.elapsed().as_millis() as i64,
         );
-        self.is_open.store(true, Relaxed);
+        self.account
+            .opened_bytes
+            .fetch_add(rows.bytes().max(1), Relaxed);
         let state = State {
-            large: LargeCursor::register(rows.bytes(), now_ms),
+            rows: rows.into_inner(),
             paging: self,
-            rows,
         };
+        let state = BackgroundDrop::new(state, |it| it.rows.bytes());
         definition
             .cursors
             .insert(Box::new(state), max_idle_ms, now_ms)
@@ -206,7 +219,7 @@ impl Paging {
         self.count.clamp(1, PAGE_ROWS_MAX)
     }
 
-    fn take_page(&self, rows: &mut Rows) -> CursorPage {
+    fn take_page(&self, rows: &mut Results) -> CursorPage {
         CursorPage {
             rows: std::iter::from_fn(|| rows.take_row())
                 .take(self.page_rows())
@@ -237,21 +250,13 @@ fn read(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome 
             None => error,
         })?;
     words.end()?;
-    origin.cursor = Some(CursorUse::Reads);
     let (definition, now_ms) = (open(origin, args, args.get(2))?, origin.shard.steady_ms);
     let mut cursor = definition
         .cursors
         .take(id, now_ms)
         .ok_or_else(|| ErrorReply::cursor_not_found(id))?;
     definition.usage.cursor_reads.fetch_add(1, Relaxed);
-    let State {
-        paging,
-        rows,
-        large,
-    } = cursor
-        .state
-        .downcast_mut()
-        .expect("only this file opens cursors");
+    let State { paging, rows } = State::attach(&mut cursor, origin);
     paging.count = count.filter(|count| *count > 0).unwrap_or(paging.count);
     let mut page = paging.take_page(rows);
     page.usage = Some(definition.usage.clone());
@@ -260,9 +265,6 @@ fn read(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome 
     }
     if page.rows.len() == paging.page_rows() {
         page.next_id = id;
-        if let Some(large) = large {
-            large.note_read(now_ms);
-        }
         definition.cursors.put_back(id, cursor, now_ms);
     }
     Ok(if page.late.is_empty() {
@@ -275,10 +277,11 @@ fn read(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome 
 fn del(origin: &mut Origin<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let id = parse_u64(args.get(3)).ok_or(ErrorReply::CURSOR_ID)?;
     let definition = open(origin, args, args.get(2))?;
-    definition
+    let mut cursor = definition
         .cursors
         .take(id, origin.shard.steady_ms)
         .ok_or(ErrorReply::CURSOR_UNKNOWN)?;
+    State::attach(&mut cursor, origin);
     reply.ok();
     Ok(Phase::DONE)
 }

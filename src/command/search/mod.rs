@@ -13,7 +13,6 @@
 //! - `hybrid.rs`: FT.HYBRID; `hybrid_options.rs` has its syntax
 //! - `info.rs`: FT.INFO; `describe.rs` has its part about the schema
 //! - `inspect.rs`: FT._LIST, FT.TAGVALS, FT.SYNDUMP and FT.EXPLAIN
-//! - `large_cursors.rs`: the cursors that a query waits for if it lacks memory
 //! - `matching.rs`: what all queries share: opening an index, their options, and evaluation on all shards
 //! - `meter.rs`: the time and memory of a query's task
 //! - `profile.rs`: FT.PROFILE
@@ -39,7 +38,6 @@ mod hybrid;
 mod hybrid_options;
 mod info;
 mod inspect;
-mod large_cursors;
 mod matching;
 mod meter;
 mod pipeline;
@@ -57,7 +55,6 @@ use super::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 pub(crate) use define::{
     drop_index, guarded, is_guarded, is_permitted, purge_batch, will_delete_documents,
 };
-pub(crate) use large_cursors::active_cursors;
 pub(crate) use pipeline::memory_limit;
 pub(crate) use restore::check_definition;
 pub(crate) use sharing::{Entry, MERGE_WORDS, note_flush, purged_by_merge};

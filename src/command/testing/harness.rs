@@ -109,7 +109,9 @@ impl Harness {
                 }
                 Run::Query(begin) => {
                     let mut held: Vec<&mut Shard> = self.shards.iter_mut().collect();
-                    Query::run_atomically(begin, &mut held, Reader::default(), &args, &mut reply)
+                    Query::run_atomically(begin, &mut held, Reader::default(), &args)
+                        .into_reply()
+                        .map(|it| reply.buffer().extend(it))
                 }
                 Run::Any(handler) => handler(&mut self.shards[0], &args, &mut reply),
                 _ => panic!("{} needs a server", command.name),

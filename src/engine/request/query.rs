@@ -7,19 +7,21 @@
 //! older ones (`mesh/large_queries.rs`). It then discards its results, so that any number can wait, and begins again in its turn.
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::clock::ticks;
-use crate::base::in_flight::Buffered;
+use crate::base::in_flight::{Buffered, allocated};
 use crate::command::client::{Client, ReplyMode};
-use crate::command::query::{BeginFn, Job, Query, Reader, Slice};
-use crate::command::search::{active_cursors, guarded, memory_limit};
+use crate::command::query::{BeginFn, CursorAccount, Job, Query, Reader, Slice};
+use crate::command::search::{guarded, memory_limit};
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
+use crate::mesh::large_queries::Ticket;
 use crate::mesh::message::CoreMessage;
 use crate::mesh::{Fragment, Place};
 use crate::net::{Awaited, Batch, Connection, RunningQuery};
 use crate::resp::request::{Args, OwnedArgs};
-use crate::resp::{Lent, Reply};
+use crate::resp::{ErrorReply, Lent};
 use crate::shard::Shard;
 use crate::structures::entry::Text;
 
@@ -45,6 +47,8 @@ const LARGE_DIVISOR: usize = 2;
 const GROWTH_DIVISOR: usize = 4;
 /// How often a query begins again if it lacks memory that other aggregations or cursors may hold.
 const RETRIES_MAX: u8 = 3;
+/// A cursor counts with at most this multiple of its estimated size, because its queries can also allocate memory that it does not own.
+const CURSOR_OVERHEAD: usize = 4;
 
 /// A core's share of the running queries.
 #[derive(Default)]
@@ -91,10 +95,13 @@ impl Core {
         out: &mut Vec<u8>,
     ) {
         let (start, reader) = (out.len(), Reader::of(client, command, args));
-        let reply = &mut Reply::new(out, args.caller.resp3);
-        if let Err(error) = Query::run_atomically(begin, &mut shard_refs(held), reader, args, reply)
-        {
-            self.cx.failed(command, &error, out, start);
+        let mut memory = Buffered::default();
+        let query = self.cx.count_in(&mut memory, || {
+            Query::run_atomically(begin, &mut shard_refs(held), reader, args)
+        });
+        match finish(&self.cx, query, &mut memory) {
+            Ok(reply) => out.extend_from_slice(&reply),
+            Err(error) => self.cx.failed(command, &error, out, start),
         }
         held.iter().for_each(|shard| self.cx.depend_on_shard(shard));
         self.command_log
@@ -136,7 +143,7 @@ impl Core {
         }
         self.restore_home(shard);
         if query.is_done() && !lacks_shared_memory(&self.cx, &query) {
-            return self.answer_query(connection, query, command, args, begun);
+            return self.answer_query(connection, (query, memory), command, args, begun);
         }
         if !connection.pacing.is_granted() {
             connection
@@ -283,7 +290,7 @@ impl Core {
             let args = running.args.args(connection.client.caller());
             self.answer_query(
                 connection,
-                running.query,
+                (running.query, running.memory),
                 running.command,
                 &args,
                 running.begun,
@@ -296,20 +303,17 @@ impl Core {
     fn answer_query(
         &mut self,
         connection: &mut Connection,
-        query: Query,
+        (query, mut memory): (Query, Buffered),
         command: &'static Registered,
         args: &Args<'_>,
         begun: u64,
     ) {
-        if query.cursor.is_some() {
-            self.cx.end_cursor_waits();
-        }
         connection
             .output
             .lend(self.clients.connections.spare_buffers());
         let (out, bytes) = (connection.output.buffer(), query.reply_bytes());
         let at = out.len();
-        match query.into_reply() {
+        match finish(&self.cx, query, &mut memory) {
             Err(error) => self.cx.failed(command, &error, out, at),
             Ok(mut reply)
                 if bytes > COPIED_BYTES_MAX && connection.client.reply_mode == ReplyMode::On =>
@@ -342,6 +346,38 @@ impl Core {
     }
 }
 
+/// Takes the reply of a query that is done. The rest of its `memory` is what it has added to its cursor, or has freed of it.
+fn finish(cx: &Context, query: Query, memory: &mut Buffered) -> Result<Vec<u8>, ErrorReply> {
+    let Some(cursor) = query.open_cursor().cloned() else {
+        return query.into_reply();
+    };
+    let is_distributed = query.is_distributed;
+    let reply = cx.count_in(memory, || query.into_reply());
+    let rest = memory
+        .get()
+        .wrapping_sub(reply.as_ref().map_or(0, allocated));
+    let change = match is_distributed {
+        true => cursor.opened_bytes.load(Relaxed), // workers have received the rows, so `memory` lacks them
+        false => rest,
+    } as isize;
+    // In this order, other cores never take the rows for stored data.
+    note_cursor_read(cx, &cursor, change.max(0));
+    memory.add(rest.wrapping_neg());
+    cx.publish_memory();
+    note_cursor_read(cx, &cursor, change.min(0));
+    reply
+}
+
+/// Keeps a cursor in flight, and changes its size.
+fn note_cursor_read(cx: &Context, cursor: &CursorAccount, change: isize) {
+    let (bytes, now_ms) = (cursor.opened_bytes.load(Relaxed), cx.clock.steady_ms());
+    let ticket = cursor
+        .ticket
+        .get_or_init(|| Box::new(cx.links.allowance.queries.open_cursor(bytes, now_ms)));
+    let ticket: &Ticket = ticket.downcast_ref().expect("only this function sets it");
+    ticket.note_read(change, CURSOR_OVERHEAD * bytes, now_ms);
+}
+
 /// A query that holds less never waits for others.
 fn small_bytes_max(cx: &Context) -> usize {
     QUERY_STEPS * cx.allowance.step
@@ -363,12 +399,8 @@ fn lacks_shared_memory(cx: &Context, query: &Query) -> bool {
 fn await_cursors(cx: &Context, connection: &Connection, running: &mut RunningQuery) -> bool {
     if let Some(ticket) = &mut running.ticket
         && std::mem::take(&mut ticket.lacks_memory)
-        && let Some(cursors) = active_cursors(cx.clock.steady_ms())
+        && ticket.await_cursors(|| cx.callback(CoreMessage::Resume(connection.place)))
     {
-        ticket.await_cursors(
-            *cursors.end(),
-            cx.callback(CoreMessage::Resume(connection.place)),
-        );
         running.needs_grant = true;
         cx.counters().in_flight_waits.add(1);
         return true;
@@ -402,13 +434,17 @@ fn take_turn(cx: &Context, connection: &Connection, running: &mut RunningQuery) 
     else {
         return true;
     };
-    let is_repeatable = running.query.can_restart();
+    // An older query may need the memory of this one's cursor, and then has to step aside.
+    let cursor = running
+        .query
+        .open_cursor()
+        .inspect(|it| note_cursor_read(cx, it, 0));
+    let is_repeatable = cursor.is_none();
     let opens_cursor = is_repeatable && running.query.cursor.is_some();
     let ticket = running
         .ticket
         .get_or_insert_with(|| cx.links.allowance.queries.join());
-    let has_rivals = || ticket.was_contended() || active_cursors(cx.clock.steady_ms()).is_some();
-    if has_failed && !(is_repeatable && running.retries < RETRIES_MAX && has_rivals()) {
+    if has_failed && !(is_repeatable && running.retries < RETRIES_MAX && ticket.was_contended()) {
         return true;
     }
     ticket.lacks_memory = has_failed;

@@ -53,7 +53,7 @@ def read_cursor(client, reply):
 @pytest.mark.shards(1, 16)
 def test_a_burst_of_large_cursors_waits_for_their_readers(servers, size):
     with servers.slotwise(*DEBUG, "--save", "", "--maxmemory", str(LIMIT), "--maxmemory-policy", "allkeys-lru") as server, server.client() as client:
-        burst_kit.fill(server, 0.5)
+        burst_kit.fill(server, 0.9)
         add_documents(client)
         clients = [server.client(timeout=300) for _ in range(size(40, 300))]
         with ThreadPoolExecutor(len(clients)) as pool:
@@ -63,6 +63,26 @@ def test_a_burst_of_large_cursors_waits_for_their_readers(servers, size):
                 results = pool.map(lambda it: read_cursor(it, it.read()[0].value()), clients)
             assert all(it == list(range(DOCUMENTS)) for it in results)
         assert field(server, "evicted_keys") == 0
+
+
+@pytest.mark.shards(1, 4)
+@pytest.mark.parametrize("is_atomic", [False, True], ids=["alone", "in MULTI"])
+def test_a_cursor_counts_as_stored_only_while_it_is_not_read(server, client, is_atomic):
+    def call(*words):
+        return client.pipeline([("MULTI",), words, ("EXEC",)])[2][0] if is_atomic else client.must(*words)
+
+    def is_in_flight():
+        call("FT.CURSOR", "READ", "idx", cursor, "COUNT", 20)
+        return abs(field(server, "mem_stored") - stored) < MIB // 4 and field(server, "mem_in_flight") > MIB
+
+    add_documents(client)
+    stored = field(server, "mem_stored")
+    _, cursor = call(*LARGE_CURSOR, 100)
+    wait_until(is_in_flight, 20, "the rows to be in flight")
+    wait_until(lambda: field(server, "mem_stored") > stored + 2 * MIB, 20, "the rows to count")
+    wait_until(is_in_flight, 20, "the rows to be in flight again")
+    call("FT.CURSOR", "DEL", "idx", cursor)
+    wait_until(lambda: field(server, "mem_in_flight") + abs(field(server, "mem_stored") - stored) < MIB // 2, 20, "the rows to be freed")
 
 
 @pytest.mark.shards(1, 4)
