@@ -105,6 +105,7 @@ pub struct Core {
 impl Core {
     /// Builds the core on its own thread, which has set up `ring`.
     pub fn new(mut parts: CoreParts, ring: Ring) -> Self {
+        parts.observatory.freeing.register(&parts.shard);
         parts.shard.remover = Some(Box::new(remover(
             parts.links.locks.clone(),
             parts.observatory.clone(),

@@ -9,6 +9,7 @@
 //! An excess that removed values may account for evicts nothing and refuses nothing, whichever thread frees them.
 
 use std::ops::DerefMut;
+use std::sync::atomic::Ordering::SeqCst;
 
 use crate::base::allocator::Allocation;
 use crate::base::clock::ticks;
@@ -123,6 +124,8 @@ pub(crate) struct Memory {
     is_limited: bool,
     /// The sum is read again when the thread's own counter exceeds this.
     recheck_at: u64,
+    /// That counter at the last decision.
+    checked_at: u64,
     /// The last decision. Unless there was enough, every command checks again.
     room: Room,
     /// At the last decision, values that are being freed may have accounted for the whole excess.
@@ -148,6 +151,7 @@ impl Default for Memory {
             allocation: Allocation::of_this_thread(),
             is_limited: false,
             recheck_at: 0,
+            checked_at: 0,
             room: Room::Enough,
             awaits_freeing: false,
             tolerance: Tolerance::default(),
@@ -260,7 +264,7 @@ impl Memory {
             cx.publish_shard(shard);
             let evicted = shard.stats.evicted;
             let was_paused = std::mem::take(&mut shard.expiry_paused);
-            let expected = cx.observatory.freeing.get().expected;
+            let expected = self.free_in_advance(cx);
             let excess = self.enforce(cx, clients, Some(shard), emergency);
             shard.expiry_paused = was_paused;
             fruitless = if shard.stats.evicted == evicted {
@@ -272,12 +276,37 @@ impl Memory {
             if self.room == Room::Enough || fruitless == count {
                 // Without eviction, nothing would take back what is written beyond the memory that is being freed.
                 let evicts = cx.config.maxmemory_policy != MaxmemoryPolicy::Noeviction;
-                let expected = expected.max(cx.observatory.freeing.get().expected);
+                let expected = || expected.max(self.free_in_advance(cx));
                 return self.room == Room::Enough
                     || self.room == Room::Later
-                        && (evicts || excess <= expected + self.tolerance.bytes_min);
+                        && (evicts
+                            || excess <= expected().saturating_add(self.tolerance.bytes_min));
             }
         }
+    }
+
+    /// Returns the memory of removed values that writes which cannot wait may use.
+    ///
+    /// The size of a large value is unknown. So while other writes wait, this core frees as much of such values as it has allocated
+    /// since the last decision. As long as any are left, its writes therefore add no memory, and need no limit.
+    fn free_in_advance(&self, cx: &Context) -> u64 {
+        let freeing = &cx.observatory.freeing;
+        let mut known = freeing.get();
+        if known.most == 0 {
+            return 0;
+        }
+        let is_in_debt = || {
+            self.room == Room::Later && cx.stored_balance().wrapping_sub(self.checked_at) as i64 > 0
+        };
+        let shards = (0..cx.shards).filter(|it| cx.observatory.core(*it).freeing_most.get() > 0);
+        for values in shards.filter_map(|it| freeing.large_values(it)) {
+            while is_in_debt() && values.free_some(FREE_ELEMENTS, |_| cx.publish_memory()) > 0 {}
+            if !values.is_empty() {
+                return u64::MAX;
+            }
+            known.expected += values.unpublished_bytes.load(SeqCst);
+        }
+        known.expected
     }
 
     /// Once per iteration: evicts for a limited time if memory is used up, and resumes the commands that waited for that.
@@ -360,7 +389,8 @@ impl Memory {
         let unchecked = limit
             .checked_sub(used)
             .map_or(RECHECK_BYTES.1, |free| free.min(RECHECK_BYTES.0));
-        self.recheck_at = cx.stored_balance().wrapping_add(unchecked);
+        self.checked_at = cx.stored_balance();
+        self.recheck_at = self.checked_at.wrapping_add(unchecked);
         excess
     }
 
@@ -545,7 +575,7 @@ fn time_limit_ns(tenacity: u8) -> u64 {
     }
 }
 
-/// An estimate of the memory that workers and the shards other than `held` are about to release.
+/// An upper bound of the memory that workers and the shards other than `held` are about to release.
 fn freeing_bytes(cx: &Context, held: Option<&Shard>) -> u64 {
     let own = held.map_or(0, |it| cx.observatory.core(it.index).freeing_most.get());
     cx.observatory.freeing.get().most - own

@@ -475,7 +475,7 @@ impl Observatory {
             allocated: StripedSum::new(shards + 1),
             client_bytes: StripedSum::new(shards + 1),
             stalled_bytes: StripedSum::new(shards + 1),
-            freeing: FreeingSum::default(),
+            freeing: FreeingSum::new(shards),
             allocator: AllocatorSampler::default(),
             scale: TickScale::measured(),
             started_ms: now,

@@ -68,7 +68,7 @@ pub use access::{ExpiryChange, Ttl, usage};
 pub use evict::{Eviction, QUANTILES, threshold};
 pub use field_expiry::FieldAccess;
 pub use key_size::{key_bytes, stored_bytes};
-pub use lazy_free::Freeing;
+pub use lazy_free::{Freeing, LargeValues};
 pub(crate) use load::Popular;
 pub use load::{Cost, Hot, HotKeys, HotKeysOptions, Hottest};
 pub use shards::Shards;

@@ -28,7 +28,7 @@ use super::demotion::Demoter;
 use super::evict::Evictor;
 use super::job::Job;
 use super::key_size::MeanKeySize;
-use super::lazy_free::{Freeing, Garbage, LazyFreeQueue};
+use super::lazy_free::{Freeing, Garbage, LargeValues, LazyFreeQueue};
 use super::load::{HotKeys, Hottest, LoadMeter, SlotCosts};
 use super::migrating::MigrationFence;
 use super::search::{Indexes, LocalIndex};
@@ -756,6 +756,11 @@ impl Shard {
     /// The memory that the lazy-free queue will release.
     pub fn freeing(&self) -> Freeing {
         self.garbage.freeing()
+    }
+
+    /// The part of the lazy-free queue that other cores can free too.
+    pub fn large_garbage(&self) -> &Arc<LargeValues> {
+        &self.garbage.large
     }
 
     /// Does one event-loop iteration's share of lazy freeing. The share grows with the queue, to keep up with the clients.

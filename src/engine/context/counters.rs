@@ -1,6 +1,6 @@
 //! Publishes a core's counters for INFO, metrics and the other cores.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use crate::base::clock::ticks;
 use crate::base::in_flight::Buffered;
@@ -174,6 +174,9 @@ impl Context {
         } else {
             self.publish_memory();
             self.observatory.freeing.replace(old, new);
+        }
+        if new.most > 0 {
+            shard.large_garbage().unpublished_bytes.store(0, SeqCst);
         }
         expected.set(new.expected);
         most.set(new.most);

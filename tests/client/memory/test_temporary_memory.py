@@ -60,6 +60,24 @@ def test_a_removal_admits_no_more_than_it_frees(server, client, shards, removal)
     wait_until(lambda: field(server, "used_memory") < limit, 10, "the members to be freed")
 
 
+@pytest.mark.parametrize("add", ["'HSET', KEYS[1], i", "'RPUSH', KEYS[1]", "'XADD', KEYS[1], i, 'field'"], ids=["hash", "list", "stream"])
+@pytest.mark.parametrize("first_huge", [1, MEMBERS // 2])
+def test_a_value_with_a_few_huge_elements_makes_room_for_its_size(cache, shards, add, first_huge):
+    script = f"for i = 1, {MEMBERS} do redis.call({add}, string.rep('x', i >= {first_huge} and i < {first_huge + 8} and 4e6 or 60)) end"
+    with cache.client() as client:
+        client.must("EVAL", script, 1, "large")
+        limit = field(cache, "mem_stored") + 300_000
+        client.must("CONFIG", "SET", "maxmemory", limit)
+        writes = [("SETRANGE", f"{{large}}{number}", 1_000_000, "x") for number in range(30)]
+        assert client.pipeline([("GET", "other"), ("UNLINK", "large"), *writes])[2:] == [1_000_001] * 30
+        assert field(cache, "evicted_keys") == 0
+
+        client.must("FLUSHALL", "SYNC")
+        client.must("EVAL", script, 1, "large")
+        client.pipeline([("UNLINK", "large"), *(("SETRANGE", number, 1_000_000, "x") for number in range(300))])
+        wait_until(lambda: field(cache, "mem_stored") < limit + (2 * shards + 3) * 2**20, 10, "the value to be freed")
+
+
 def test_a_stored_result_counts_toward_maxmemory(cache):
     with cache.client() as client:
         fill(cache, client, "zset", 1_000_000)
