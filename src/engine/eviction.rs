@@ -445,12 +445,16 @@ impl Memory {
                         self.delegate(cx, [core].into_iter());
                         break 'cycle;
                     }
+                    #[cfg(test)]
+                    super::simulation::eviction::check_eviction(cx);
                     shard.evict_resident();
                     if shard.coldest_resident_score() == 0 {
                         cx.tiers.end_shortage(); // the sweeps look for further such values
                     }
                     cx.publish_shard(shard);
                 } else {
+                    #[cfg(test)]
+                    super::simulation::eviction::check_eviction(cx);
                     match shard.evict_one(threshold) {
                         Eviction::Evicted | Eviction::Missed => {}
                         Eviction::BelowThreshold => spared += 1,
@@ -588,6 +592,8 @@ pub(super) fn used_memory(cx: &Context, clients: &ClientMemory) -> u64 {
     // Other threads change both sums meanwhile. Use the larger reading, so that freed buffers are not taken for data.
     let uncounted = || cx.observatory.uncounted_memory() + clients.excess_of_clients(cx);
     let before = uncounted();
+    #[cfg(test)]
+    super::simulation::eviction::note_accounts(cx);
     let used = cx.observatory.settled_memory();
     used.saturating_sub(before.max(uncounted()))
 }

@@ -6,6 +6,7 @@
 //! - `workload.rs`: the operations that clients send, and what their replies mean
 //! - `client.rs`: a connection as its client sees it
 //! - `history.rs`: checks the order of operations, also in recovered and replicated data
+//! - `eviction.rs`: checks that only stored memory evicts keys
 //! - `pushes.rs`: checks the order of messages, keyspace events and invalidations
 //! - `saturation.rs`: checks background work, `maxmemory` and waiting times while the cores are never idle
 //! - `search.rs`: checks that indexes follow the keys
@@ -18,6 +19,8 @@
 mod client;
 #[cfg(test)]
 mod disk;
+#[cfg(test)]
+pub(super) mod eviction;
 #[cfg(test)]
 mod history;
 #[cfg(test)]
