@@ -372,6 +372,7 @@ impl Memory {
             None if used <= limit.saturating_add(freeing) => {}
             Some(shard) if !has_same_settings(cx, shard) => {}
             Some(shard) => {
+                clients.connections.spare_buffers().free_if_few();
                 used = self.evict(cx, &clients.memory, shard, (used, freeing), emergency)
             }
             None => {
@@ -408,8 +409,6 @@ impl Memory {
         let goal = limit - (limit / HEADROOM_DIVISOR).min(HEADROOM_MAX);
         let time = scale.ticks(time_limit_ns(cx.config.maxmemory_eviction_tenacity));
         let (start, evicted_before) = (ticks(), shard.stats.evicted);
-        // Messages about evicted keys are sent at the end of the iteration. Their memory must not cause more evictions.
-        let messages_before = shard.pushes.outbox_bytes();
         'cycle: loop {
             if used <= goal.saturating_add(freeing) && !shard.has_garbage() {
                 break;
@@ -461,8 +460,7 @@ impl Memory {
                         Eviction::Nothing => break 'cycle,
                     }
                 }
-                let messages = shard.pushes.outbox_bytes().saturating_sub(messages_before);
-                used = data_memory(cx, used_memory(cx, clients)).saturating_sub(messages as u64);
+                used = data_memory(cx, used_memory(cx, clients));
                 freeing = freeing.max(freeing_bytes(cx, Some(shard)));
                 if used <= goal || cx.tiers.disk.get().is_some() && can_demote(cx) {
                     break 'cycle;

@@ -71,6 +71,12 @@ impl SpareBuffers {
         }
     }
 
+    /// Frees those of a quiet core, so that its `used_memory` stays within `maxmemory`. A busy core needs its buffers again at once.
+    pub fn free_if_few(&mut self) {
+        const FEW: usize = 4;
+        while self.buffers.len() <= FEW && self.take().is_some() {}
+    }
+
     /// Frees most of them.
     pub fn trim(&mut self) {
         (self.buffers.len() / 4..self.buffers.len()).for_each(|_| drop(self.take()));

@@ -11,6 +11,10 @@ use super::message::Publication;
 use super::notifications::{ON_EVENT_CHANNEL, ON_KEY_CHANNEL, ON_SUBKEY_CHANNELS};
 use super::subscriptions::Topic;
 use super::tracking::{Group, Readers, Tracker, Tracking};
+use crate::base::in_flight::{Buffered, allocated, size_class};
+
+/// An outbox with room for more messages is in flight, and is freed when they are taken.
+const OUTBOX_KEPT_MAX: usize = 128;
 
 /// Something to be delivered.
 #[derive(Debug)]
@@ -55,8 +59,8 @@ pub struct PendingPushes {
     attention: u32,
     /// Messages, each with its number among those of all shards in one step.
     outbox: Vec<(u64, Outgoing)>,
-    /// Bytes of memory that the names of keys in `outbox` take.
-    outbox_bytes: usize,
+    /// The memory of the keys in `outbox`, and its own if it is large.
+    memory: Buffered,
     /// Numbers the messages of several shards in one step.
     numbers: Option<Arc<AtomicU64>>,
     /// A reused buffer for names of channels.
@@ -157,11 +161,14 @@ impl PendingPushes {
     fn say(&mut self, outgoing: Outgoing) {
         let numbers = self.numbers.as_ref();
         let number = numbers.map_or(0, |numbers| numbers.fetch_add(1, Ordering::Relaxed));
-        self.outbox_bytes += match &outgoing {
-            Outgoing::Publication(..) | Outgoing::ToNodes(..) => 0,
-            Outgoing::Invalid(_, key) => key.as_ref().map_or(0, |key| key.len()),
-            Outgoing::Changed { key, .. } => key.len(),
-        };
+        if let Outgoing::Invalid(_, Some(key)) | Outgoing::Changed { key, .. } = &outgoing {
+            self.memory.add(size_class(key.len()));
+        }
+        if self.outbox.len() == self.outbox.capacity() && self.outbox.len() >= OUTBOX_KEPT_MAX {
+            let before = allocated(&self.outbox);
+            self.outbox.reserve(1);
+            self.memory.add(allocated(&self.outbox) - before);
+        }
         self.outbox.push((number, outgoing));
     }
 
@@ -185,15 +192,14 @@ impl PendingPushes {
         !self.outbox.is_empty()
     }
 
-    /// Bytes of memory that the names of changed keys take until the clients are told.
-    pub fn outbox_bytes(&self) -> usize {
-        self.outbox_bytes
-    }
-
     /// Takes the messages that wait to be delivered, in order, with their numbers.
-    pub fn take(&mut self) -> std::vec::Drain<'_, (u64, Outgoing)> {
-        self.outbox_bytes = 0;
-        self.outbox.drain(..)
+    pub fn take(&mut self) -> impl Iterator<Item = (u64, Outgoing)> {
+        self.memory.set(0);
+        let large = match self.outbox.capacity() > OUTBOX_KEPT_MAX {
+            true => std::mem::take(&mut self.outbox),
+            false => Vec::new(),
+        };
+        large.into_iter().chain(self.outbox.drain(..))
     }
 }
 

@@ -12,6 +12,7 @@ use hashbrown::{HashMap, HashTable};
 use smallvec::SmallVec;
 
 use crate::base::hash::hash;
+use crate::base::in_flight::{Buffered, size_class};
 use crate::base::maps::is_sparse;
 use crate::resp::Reply;
 
@@ -257,13 +258,21 @@ pub enum Form {
 #[derive(Debug)]
 pub struct Invalidation {
     keys: Option<Box<[Box<[u8]>]>>,
-    encoded: [OnceLock<Box<[u8]>>; 2],
+    encoded: [OnceLock<(Buffered, Box<[u8]>)>; 2],
+    memory: Buffered,
 }
 
 impl Invalidation {
     /// Of these keys, or of all.
     pub fn new(keys: Option<Vec<Box<[u8]>>>) -> Self {
+        /// Its reference counts, and its entry in a queue.
+        const OVERHEAD: usize = 96;
+        let names = keys
+            .iter()
+            .flatten()
+            .map(|key| size_class(key.len()) + size_of_val(key));
         Invalidation {
+            memory: Buffered::new(size_of::<Self>() + OVERHEAD + names.sum::<usize>()),
             keys: keys.map(Vec::into_boxed_slice),
             encoded: Default::default(),
         }
@@ -271,7 +280,7 @@ impl Invalidation {
 
     /// Its bytes.
     pub fn bytes(&self, form: Form) -> &[u8] {
-        self.encoded[form as usize].get_or_init(|| {
+        let (_, bytes) = self.encoded[form as usize].get_or_init(|| {
             let mut out = Vec::new();
             let mut reply = Reply::new(&mut out, form == Form::Push);
             match form {
@@ -292,15 +301,14 @@ impl Invalidation {
                     keys.iter().for_each(|key| reply.bulk(key));
                 }
             }
-            out.into()
-        })
+            (Buffered::new(size_class(out.len())), out.into())
+        });
+        bytes
     }
 
     /// Bytes of memory it takes, about.
     pub fn size(&self) -> usize {
-        const EACH: usize = 32;
-        let keys = self.keys.iter().flatten();
-        size_of::<Invalidation>() + keys.map(|key| key.len() + EACH).sum::<usize>()
+        self.memory.get()
     }
 }
 

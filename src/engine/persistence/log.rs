@@ -467,7 +467,7 @@ impl Aof {
         for shard in held.iter_mut() {
             shard.effects.forsake_unit();
             shard.blocked = Blocked::default();
-            shard.pushes.take();
+            drop(shard.pushes.take());
             self.sync_log(cx, shard);
         }
     }

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 import support
+from cluster_kit import field
 from process_kit import repeating
 from support import ErrorReply
 
@@ -403,3 +404,19 @@ def test_a_new_limit_is_never_applied_with_the_previous_policy(servers):
             time.sleep(0.001)  # the cores go to sleep
             client.must("CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", low)
             assert client.must("DBSIZE") == 4
+
+
+@pytest.mark.jemalloc
+@pytest.mark.shards(1, 4)
+def test_invalidations_of_evicted_keys_evict_no_further_keys(server, client):
+    keys = [f"{number:01000}" for number in range(600)]
+    client.pipeline([("SET", key, 1) for key in keys])
+    trackers = [server.client(resp=3) for _ in range(20)]
+    for tracker in trackers:
+        tracker.must("CLIENT", "TRACKING", "ON")
+        tracker.pipeline([("GET", key) for key in keys])
+    support.wait_until(lambda: field(server, "mem_in_flight") < 50_000, 20, "the buffers to be freed")
+    limit = field(server, "mem_stored") - 200_000
+    client.must("CONFIG", "SET", "maxmemory-policy", "allkeys-lru", "maxmemory-eviction-tenacity", 100, "maxmemory", limit)
+    support.wait_until(lambda: field(server, "mem_stored") < limit + 50_000, 20, "the eviction")
+    assert 400 < client.call("DBSIZE") < 600
