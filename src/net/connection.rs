@@ -413,6 +413,9 @@ impl Connection {
         let long = self.long.get_or_insert_default();
         if !long.is_coming() && long.begin(length) {
             let there = self.input.split_off(from);
+            if length >= 1 << 20 {
+                self.input.shrink_to(2 * from); // it stays unused for many reads
+            }
             self.take_long(&there);
         }
         self.receives_apart()
@@ -612,7 +615,7 @@ impl Connection {
     pub fn memory(&self) -> usize {
         size_of::<Connection>()
             + self.input.capacity()
-            + self.long.as_ref().map_or(0, |long| long.bytes())
+            + self.long.as_ref().map_or(0, |it| it.bytes() + it.missing())
             + self.output.memory()
             + self.batch.as_ref().map_or(0, |batch| batch.memory())
             + self.parser.held_bytes()
