@@ -264,6 +264,13 @@ impl Ring {
         }
     }
 
+    /// The same, if no more buffers may be provided.
+    pub fn note_behind(&mut self) {
+        if let Ring::Uring(ring) = self {
+            ring.note_behind();
+        }
+    }
+
     /// System calls made so far.
     pub fn enters(&self) -> u64 {
         either!(self, ring => ring.enters())

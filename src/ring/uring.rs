@@ -584,6 +584,11 @@ impl Ring {
     /// The kernel ran out of buffers (a receive ended with ENOBUFS): provides more if many connections need them.
     pub fn grow_buffers(&mut self) {
         self.buffers.grow();
+        self.note_behind();
+    }
+
+    /// Notes that input has stayed in a socket for lack of buffers.
+    pub fn note_behind(&mut self) {
         self.is_behind = true;
     }
 

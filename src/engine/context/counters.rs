@@ -111,12 +111,14 @@ impl Context {
     /// Provides more receive buffers if they are needed. Like the first ones they are never freed, and must not displace keys.
     ///
     /// A short request touches one page of its buffer. If most requests fill theirs, the buffers stay within a share of the allowance.
+    /// Otherwise a core may use a quarter of it, because a later burst can still fill them all.
     pub fn grow_buffers(&mut self) {
-        let share = (self.allowance.limit / self.shards / 2) as u64;
-        if self.allowance.read_bytes > page_bytes()
-            && self.counters().receive_buffer_bytes.get() >= share
-        {
-            return;
+        let cores = match self.allowance.read_bytes > page_bytes() {
+            true => self.shards,
+            false => self.shards.min(2),
+        };
+        if self.counters().receive_buffer_bytes.get() >= (self.allowance.limit / cores / 2) as u64 {
+            return self.ring.note_behind();
         }
         let before = self.allocation.balance();
         self.ring.grow_buffers();
