@@ -298,6 +298,7 @@ pub fn reload_snapshot(
     for shard in shards.iter_mut() {
         while !shard.free_some(1 << 16) {}
     }
+    crate::base::allocator::purge(); // this thread cannot reuse the pages of the cores' arenas
     let (mut keys, mut turn) = (0, 0);
     let mut take = |loaded: Box<Loaded>| {
         if status.stopping.load(Relaxed) {
