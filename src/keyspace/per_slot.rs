@@ -103,7 +103,8 @@ impl<T: Vacant> PerSlot<T> {
                 self.make_dense(slots);
                 return &mut self.dense[index];
             }
-            self.sparse.reserve(self.sparse.len()); // amortizes the pass above
+            // This amortizes the pass above. The step is small because evicting keys does not give it back.
+            self.sparse.reserve_exact(4 + self.sparse.len() / 16);
         }
         let at = self.search(index).unwrap_or_else(|at| at);
         self.sparse.insert(at, (index as u16, T::vacant()));

@@ -585,6 +585,7 @@ fn run(
         let _ = hand_over.send(control.run());
     })?;
     let _ = started.recv();
+    crate::base::allocator::size_classes(); // otherwise the first INFO would add them to `used_memory`
     accounting::begin(shards);
     let mut outcome = Ok(());
     log::info!("Server initialized");

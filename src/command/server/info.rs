@@ -1,8 +1,6 @@
 //! INFO. The text is made in `observe/info.rs`; this gathers what it is made of. How replication stands is asked of the
 //! control core, so that it is exact, unless it cannot have changed; a script, which cannot wait, sees what was reported last.
 
-use std::sync::LazyLock;
-
 use crate::base::clock::unix_us;
 use crate::command::client::{Client, Context, Step};
 use crate::command::permit;
@@ -80,15 +78,9 @@ fn write(
         return;
     }
     let core = context.core;
-    static NAMES: LazyLock<Vec<&str>> = LazyLock::new(|| {
-        commands()
-            .all()
-            .iter()
-            .map(|command| command.name.as_str())
-            .collect()
-    });
+    let names: Vec<_> = commands().all().iter().map(|it| it.name.as_str()).collect();
     let now = (unix_us(), core.steady_ms);
-    let mut facts = Facts::now(core.observatory, core.config, &NAMES, now);
+    let mut facts = Facts::now(core.observatory, core.config, &names, now);
     facts.replication = report;
     facts.shows_tags = sections.contains(&Section::Execution) && may_see_hot_keys(context.client);
     let text = render(sections, &facts);
