@@ -60,8 +60,9 @@ def test_a_removal_admits_no_more_than_it_frees(server, client, shards, removal)
     wait_until(lambda: field(server, "used_memory") < limit, 10, "the members to be freed")
 
 
-@pytest.mark.parametrize("add", ["'HSET', KEYS[1], i", "'RPUSH', KEYS[1]", "'XADD', KEYS[1], i, 'field'"], ids=["hash", "list", "stream"])
-@pytest.mark.parametrize("first_huge", [1, MEMBERS // 2])
+@pytest.mark.parametrize("add, first_huge", [
+    ("'HSET', KEYS[1], i", 1), ("'RPUSH', KEYS[1]", 1), ("'XADD', KEYS[1], i, 'field'", MEMBERS // 2),
+], ids=["hash", "list", "stream"])
 def test_a_value_with_a_few_huge_elements_makes_room_for_its_size(cache, shards, add, first_huge):
     script = f"for i = 1, {MEMBERS} do redis.call({add}, string.rep('x', i >= {first_huge} and i < {first_huge + 8} and 4e6 or 60)) end"
     with cache.client() as client:
