@@ -615,7 +615,7 @@ impl Connection {
     pub fn memory(&self) -> usize {
         size_of::<Connection>()
             + self.input.capacity()
-            + self.long.as_ref().map_or(0, |it| it.bytes() + it.missing())
+            + self.long.as_ref().map_or(0, |long| long.bytes())
             + self.output.memory()
             + self.batch.as_ref().map_or(0, |batch| batch.memory())
             + self.parser.held_bytes()

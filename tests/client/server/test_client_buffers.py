@@ -127,13 +127,6 @@ def test_an_announced_value_is_no_used_memory_until_it_comes(server):
         wait_until(lambda: used(client) < before + 4 * MEGABYTE, 10, "the memory of a request that ended is free")
 
 
-def test_an_announced_value_counts_toward_maxmemory_clients(server, client):
-    client.must("CONFIG", "SET", "maxmemory-clients", "3mb")
-    with connect(server) as sock:
-        sock.sendall(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$4000000\r\nabc")
-        wait_until(lambda: info_number(client, "stats", "evicted_clients") == 1, 10, "the client to be closed")
-
-
 def test_a_request_of_very_many_arguments_is_answered(client, size):
     assert client.call("DEL", *(f"a:{n}" for n in range(size(70_000, 1_000_000)))) == 0
 
