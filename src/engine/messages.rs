@@ -156,12 +156,18 @@ impl Core {
             ),
             CoreMessage::InputDrained { number } => self.clients.on_drained(&mut self.cx, number),
             CoreMessage::Monitor {
-                client,
+                monitors,
                 lines,
                 hold,
-            } => self
-                .clients
-                .write_monitor(&mut self.cx, client, lines, hold),
+            } => {
+                self.cx.monitor_queue.push(monitors, lines, hold);
+                if !matches!(
+                    self.cx.mail.inbox.front(),
+                    Some(CoreMessage::Monitor { .. })
+                ) {
+                    self.clients.write_monitor_lines(&mut self.cx);
+                }
+            }
             CoreMessage::Stall { until } => {
                 std::thread::sleep(until.saturating_duration_since(std::time::Instant::now()));
             }

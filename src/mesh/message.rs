@@ -147,12 +147,12 @@ pub enum CoreMessage {
         /// The number of the question.
         number: u64,
     },
-    /// Lines for a MONITOR client of this core.
+    /// Lines for the MONITOR clients of this core.
     Monitor {
-        /// The client.
-        client: u64,
+        /// The core and ID of all clients that were monitoring when the commands ran.
+        monitors: Arc<Vec<(u16, u64)>>,
         /// The lines, as RESP.
-        lines: Vec<u8>,
+        lines: Arc<SharedReply>,
         /// In lossless mode: what they need, and a token that lives until the writes of their commands have stamps.
         hold: (Dependency, std::sync::Weak<()>),
     },
@@ -542,7 +542,7 @@ pub enum CoreAnswer {
     Each(Vec<CoreAnswer>),
 }
 
-/// A reply that several blocked clients may get, such as the readers of one stream.
+/// Output that several clients may get, such as monitors or the blocked readers of one stream.
 #[derive(Debug)]
 pub struct SharedReply {
     /// The reply.

@@ -6,6 +6,7 @@ use std::sync::atomic::fence;
 use std::sync::{Arc, Weak};
 
 use crate::base::clock::{TickScale, ticks, unix_us};
+use crate::base::in_flight::{Buffered, allocated};
 use crate::command::client::Client;
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
@@ -13,10 +14,12 @@ use crate::command::trace;
 use crate::config::Config;
 use crate::mesh::control_message::{ControlAsk, ControlMessage};
 use crate::mesh::fragment::{Cause, SlowRun};
-use crate::mesh::message::CoreMessage;
-use crate::net::Connection;
+use crate::mesh::message::{CoreMessage, SharedReply};
+use crate::net::{Connection, Shared};
 use crate::replication::commit::Dependency;
 use crate::resp::request::Args;
+use crate::transaction::Owners;
+use crate::transaction::plan::merge;
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::connections::Connections;
@@ -245,24 +248,54 @@ fn on_all_writes(cx: &Context) -> Dependency {
 pub(crate) struct MonitorQueue {
     /// The token of the lines that this core has sent in this turn.
     turn: Option<Arc<()>>,
-    /// Received lines with their client, oldest first.
-    lines: VecDeque<(u64, Vec<u8>, Dependency, Weak<()>)>,
+    /// Received lines with their clients, oldest first.
+    lines: VecDeque<(Monitors, Arc<SharedReply>, Dependency, Weak<()>)>,
+}
+
+/// The core and ID of each monitor.
+type Monitors = Arc<Vec<(u16, u64)>>;
+
+/// Lines are combined up to this size. The monitors of a core then share them instead of getting copies.
+const SHARED_BYTES: usize = 16 << 10;
+
+impl MonitorQueue {
+    pub fn push(
+        &mut self,
+        monitors: Monitors,
+        lines: Arc<SharedReply>,
+        (dependency, turn): (Dependency, Weak<()>),
+    ) {
+        self.lines.push_back((monitors, lines, dependency, turn));
+    }
+
+    /// Takes the next released lines that go to the same monitors.
+    fn take_released(&mut self) -> Option<(Monitors, Arc<SharedReply>, Dependency)> {
+        let monitors = self.lines.front()?.0.clone();
+        let (mut bytes, mut all) = (Vec::new(), Dependency::default());
+        while bytes.len() < SHARED_BYTES
+            && self
+                .lines
+                .front()
+                .is_some_and(|(to, .., turn)| *to == monitors && turn.strong_count() == 0)
+            && let Some((_, lines, dependency, _)) = self.lines.pop_front()
+        {
+            fence(Acquire); // pairs with the drop of the token
+            bytes.extend_from_slice(&lines.bytes);
+            all.merge(dependency);
+        }
+        (!bytes.is_empty()).then(|| (monitors, in_flight(bytes), all))
+    }
+}
+
+fn in_flight(mut bytes: Vec<u8>) -> Arc<SharedReply> {
+    /// The reference counts, and an entry in a queue.
+    const OVERHEAD: usize = 128;
+    bytes.shrink_to_fit();
+    let memory = Buffered::new(allocated(&bytes) + OVERHEAD);
+    Arc::new(SharedReply { bytes, memory })
 }
 
 impl Clients {
-    pub fn write_monitor(
-        &mut self,
-        cx: &mut Context,
-        client: u64,
-        lines: Vec<u8>,
-        (dependency, turn): (Dependency, Weak<()>),
-    ) {
-        cx.monitor_queue
-            .lines
-            .push_back((client, lines, dependency, turn));
-        self.write_queued_lines(cx);
-    }
-
     /// Releases the lines of this turn, and writes those that other cores have released.
     #[inline]
     pub fn flush_monitors(&mut self, cx: &mut Context) {
@@ -274,27 +307,28 @@ impl Clients {
             }
         }
         if !cx.monitor_queue.lines.is_empty() {
-            self.write_queued_lines(cx);
+            self.write_monitor_lines(cx);
         }
     }
 
-    fn write_queued_lines(&mut self, cx: &mut Context) {
-        while cx
-            .monitor_queue
-            .lines
-            .front()
-            .is_some_and(|(.., turn)| turn.strong_count() == 0)
-            && let Some((client, lines, dependency, _)) = cx.monitor_queue.lines.pop_front()
-        {
-            fence(Acquire); // pairs with the drop of the token
+    /// Writes the released lines to this core's monitors.
+    pub fn write_monitor_lines(&mut self, cx: &mut Context) {
+        while let Some((monitors, lines, dependency)) = cx.monitor_queue.take_released() {
             // Lines may still arrive after the client has stopped monitoring (RESET).
-            let places = self
-                .connections
-                .find(|it| it.client.id == client && it.client.monitor);
-            if let Some(mut connection) = places.first().and_then(|it| self.connections.take(*it)) {
+            let is_wanted =
+                |client: &Client| client.monitor && monitors.iter().any(|it| it.1 == client.id);
+            for place in self.connections.find(|it| is_wanted(&it.client)) {
+                let Some(mut connection) = self.connections.take(place) else {
+                    continue;
+                };
                 connection.dependency.merge(dependency);
-                connection.output.buffer().extend_from_slice(&lines);
-                connection.output.close_reply();
+                let (output, mut rest) = (&mut connection.output, &lines.bytes[..]);
+                if rest.len() >= SHARED_BYTES {
+                    output.append_shared(Shared::Reply(lines.clone()));
+                    rest = b"\r\n";
+                }
+                output.buffer().extend_from_slice(rest);
+                output.close_reply();
                 self.put_back(cx, connection);
             }
         }
@@ -345,12 +379,14 @@ pub fn send_to_monitors(cx: &mut Context, lines: Vec<u8>) {
         true => Arc::downgrade(cx.monitor_queue.turn.get_or_insert_default()),
         false => Weak::new(),
     };
-    for &(core, client) in cx.monitors.clone().iter() {
+    let (lines, mut cores) = (in_flight(lines), Owners::new());
+    cx.monitors.iter().for_each(|it| merge(&mut cores, &[it.0]));
+    for core in cores {
         let (lines, hold) = (lines.clone(), (dependency, turn.clone()));
         cx.send(
             core.into(),
             CoreMessage::Monitor {
-                client,
+                monitors: cx.monitors.clone(),
                 lines,
                 hold,
             },
