@@ -10,17 +10,18 @@ use crate::engine::clients::Clients;
 use crate::engine::clients::connections::stop_reading;
 use crate::engine::context::Context;
 use crate::engine::core::TICK_MS;
+use crate::engine::request::long_input::resume_reading;
 
 /// A client stalls after this time without progress.
 const STALL_MS: i64 = 1000;
-/// After this time its further requests run although it has not read the earlier replies.
+/// After this time its further requests run although it has not read the earlier replies. A blocked client stalls only then.
 const UNREAD_MS: i64 = 5000;
 /// With this many bytes waiting in its socket, a client may be unable to read before it has sent the rest of its pipeline.
 const BLOCKED_WRITER_BYTES: usize = 32 << 10;
 /// For how long sockets are read one buffer at a time after input has piled up.
 const SLOW_READS_MS: i64 = 1000;
-/// Under backpressure, this much is read behind a paused request.
-const PAUSED_INPUT_MAX: usize = 64 << 10;
+/// Under backpressure, this much is read behind a paused or blocked request.
+const WAITING_INPUT_MAX: usize = 64 << 10;
 /// An incomplete request of unknown length is expected to need this many steps more.
 const INCOMPLETE_STEPS: usize = 64;
 
@@ -129,6 +130,7 @@ fn measure_stalled(cx: &Context, connection: &mut Connection) -> bool {
 /// Finds out whether a client has stalled. Called in each tick.
 pub(super) fn check_progress(cx: &mut Context, connection: &mut Connection) {
     let (now_ms, step) = (cx.clock.steady_ms(), cx.allowance.step);
+    let mut stall_ms = STALL_MS;
     let (progress, unread_input) =
         if connection.output.is_sending() && connection.output.owed() >= step {
             // A send completes only as a whole, but the socket's queue changes with each read of the client.
@@ -138,6 +140,10 @@ pub(super) fn check_progress(cx: &mut Context, connection: &mut Connection) {
             && (!connection.has_work() || connection.blocked.is_some())
             && unfinished_bytes(connection) >= step
         {
+            if connection.blocked.is_some() {
+                stall_ms = UNREAD_MS;
+                resume_reading(cx, connection); // no event reports the end of backpressure
+            }
             (connection.bytes_in, 0)
         } else {
             connection.pacing.progress = (u64::MAX, now_ms);
@@ -148,11 +154,11 @@ pub(super) fn check_progress(cx: &mut Context, connection: &mut Connection) {
         pacing.progress = (progress, now_ms);
     }
     let waited_ms = now_ms - pacing.progress.1;
-    if waited_ms >= STALL_MS {
+    if waited_ms >= stall_ms {
         pacing.stalled_bytes.get_or_insert(0);
         pacing.ignores_output |= waited_ms >= UNREAD_MS || unread_input >= BLOCKED_WRITER_BYTES;
     }
-    cx.cron.has_idle_client |= waited_ms < UNREAD_MS + TICK_MS;
+    cx.cron.has_idle_client |= waited_ms < UNREAD_MS + 2 * TICK_MS;
 }
 
 /// The bytes of the requests that have not run, with those that they have announced.
@@ -167,13 +173,15 @@ pub fn awaits_output(cx: &Context, connection: &Connection) -> bool {
         && connection.state.is_open()
 }
 
-/// Under backpressure: whether further input stays in the socket. Blocked and paused clients are read, to notice their disconnection.
+/// Under backpressure: whether further input stays in the socket. Blocked and paused clients are read further,
+/// to notice their disconnection.
 pub fn has_enough_input(cx: &Context, connection: &Connection) -> bool {
     connection.has_work()
         && unfinished_bytes(connection) >= cx.allowance.step
         && !(connection.client.primary
-            || connection.blocked.is_some()
-            || connection.is_paused && connection.pending_input() < PAUSED_INPUT_MAX)
+            || connection.blocked.is_some() && connection.pacing.stalled_bytes.is_some()
+            || (connection.is_paused || connection.blocked.is_some())
+                && connection.pending_input() < WAITING_INPUT_MAX)
 }
 
 /// Under backpressure: whether the rest of a large request or transaction is read only in its turn.
