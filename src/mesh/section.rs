@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use crate::base::in_flight::{Buffered, allocated};
 use crate::keyspace::blocked::Waiter;
 use crate::pubsub::Outgoing;
 use crate::replication::commit::Dependency;
@@ -49,6 +50,8 @@ const _: () = assert!(size_of::<Section>() <= 64);
 pub struct Extras {
     /// Long strings that belong into the replies, with their offsets in the fragment's output.
     pub lent: Vec<Lent>,
+    /// The memory of those that no key holds any more.
+    pub lent_memory: Buffered,
     /// The replies exceeded the budget and were dropped.
     pub is_over_budget: bool,
     /// Published messages, which are sent when the batch has committed.
@@ -68,6 +71,16 @@ pub struct Extras {
 }
 
 impl Extras {
+    /// Counts the strings that only these replies hold as in flight.
+    pub fn measure(&mut self) {
+        let owned = self
+            .lent
+            .iter()
+            .filter(|it| Arc::strong_count(&it.text) == 1);
+        self.lent_memory
+            .set(owned.map(|it| allocated(&it.text)).sum());
+    }
+
     /// Follows replies that have moved this many bytes towards the start of the output. Dropped replies have no valid offsets.
     pub(super) fn shift_back(&mut self, bytes: usize) {
         let reserved = self.long.iter_mut().map(|it| &mut it.at);

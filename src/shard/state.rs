@@ -18,8 +18,8 @@ use crate::persistence::Status;
 use crate::persistence::aof::log::Log;
 use crate::persistence::rdb::Restoring;
 use crate::pubsub::{PendingPushes, Topic};
-use crate::resp::Lent;
 use crate::resp::request::Key;
+use crate::resp::{LENT_MIN, Lent};
 use crate::script::Scripts;
 use crate::structures::quicklist;
 
@@ -139,6 +139,8 @@ pub struct Shard {
     pub pushes: PendingPushes,
     /// Long strings that the running command's reply refers to instead of copying them.
     pub shared_strings: Vec<Lent>,
+    /// The length from which strings are shared with replies.
+    pub shared_string_min: usize,
     /// What the last handler has returned for a worker thread, until the engine takes it.
     pub job: Option<Box<Job>>,
     /// Runs a removal on a worker thread. It gets the key, whose requests wait, and the memory that the removal frees.
@@ -387,6 +389,7 @@ impl Shard {
             uncommitted: 0,
             pushes: PendingPushes::default(),
             shared_strings: Vec::new(),
+            shared_string_min: LENT_MIN,
             job: None,
             remover: None,
             skipped: None,

@@ -15,7 +15,7 @@
 
 use crate::base::number::{format_i64, parse_i64};
 use crate::keyspace::{KeyEntry, Value};
-use crate::resp::{Args, ErrorReply, Key, LENT_MIN, Lent, Reply};
+use crate::resp::{Args, ErrorReply, Key, Lent, Reply};
 use crate::shard::Shard;
 use crate::structures::entry::{INLINE_MAX, NewValue, Payload};
 
@@ -95,11 +95,12 @@ pub(super) fn reply_entry(
     key: &Key<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<bool, ErrorReply> {
+    let shared_min = shard.shared_string_min;
     let Some(entry) = shard.read(&args.caller, key) else {
         reply.null();
         return Ok(false);
     };
-    if let Some(lent) = reply_or_lend(entry, args, reply)? {
+    if let Some(lent) = reply_or_lend(entry, shared_min, args, reply)? {
         shard.shared_strings.push(lent);
     }
     Ok(true)
@@ -109,12 +110,13 @@ pub(super) fn reply_entry(
 #[inline(always)]
 fn reply_or_lend(
     entry: &KeyEntry,
+    shared_min: usize,
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<Option<Lent>, ErrorReply> {
     let payload = entry.payload();
     if let Payload::Bytes(bytes) = payload
-        && bytes.len() >= LENT_MIN
+        && bytes.len() >= shared_min
         && args.caller.borrows
         && let Some(text) = entry.text()
     {

@@ -80,6 +80,11 @@ impl Context {
         self.free_allowance() == 0
     }
 
+    /// Whether requests that cannot wait have taken the load far beyond the allowance.
+    pub fn is_overloaded(&self) -> bool {
+        self.has_backpressure() && self.links.allowance.load() / 3 >= self.allowance.limit / 2
+    }
+
     /// Notes the memory that a request has needed, if it is large.
     #[inline]
     pub fn note_request_size(&self, command: u16, bytes: usize) {

@@ -7,7 +7,7 @@
 
 use crate::base::in_flight::Reserved;
 use crate::base::slot::shard_of;
-use crate::command::spec::{Flags, Run};
+use crate::command::spec::{Acl, Flags, Run};
 use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
 use crate::mesh::Place;
@@ -109,9 +109,11 @@ pub(super) fn expected_if_large(
     let of_query = || command.query(args).map(|_| QUERY_STEPS * cx.allowance.step);
     let bytes = cx
         .recent_request_size(command.id)
-        .filter(|_| may_wait(command))
+        .filter(|_| may_wait(command) || is_discovery(command))
         .or_else(of_query)?;
-    let Some(shard) = shard.filter(|_| command.has_one_key() && command.first_key > 0) else {
+    // The keyspace events of a small key can have many receivers.
+    let has_events = cx.config.notify_keyspace_events != 0 && command.spec.flags.has(Flags::WRITE);
+    let Some(shard) = shard.filter(|_| command.has_one_key() && !has_events) else {
         return Some(bytes);
     };
     let entry = shard
@@ -124,6 +126,12 @@ pub(super) fn expected_if_large(
 /// Commands about the connection or the server, such as PING and INFO, never wait for other clients.
 fn may_wait(command: &'static Registered) -> bool {
     !matches!(command.spec.run, Run::Client(_)) || is_exec(command)
+}
+
+/// Whether clients send a command when they connect, as with COMMAND DOCS. Health probes and operators do not depend on those.
+fn is_discovery(command: &Registered) -> bool {
+    let spec = command.spec;
+    spec.acl.has(Acl::CONNECTION) && !spec.flags.any(Flags::FAST.and(Flags::ADMIN))
 }
 
 /// Reserves memory for the replies of requests that are about to join the connection's batch. Returns how many may.

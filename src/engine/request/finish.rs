@@ -7,7 +7,7 @@ use crate::command::client::ReplyMode;
 use crate::mesh::{Fragment, Place};
 use crate::net::{Awaited, Batch, Connection, Summary};
 use crate::pubsub::Outgoing;
-use crate::resp::Lent;
+use crate::resp::{LENT_MIN, Lent};
 
 use crate::transaction::plan::Order;
 
@@ -182,20 +182,23 @@ impl Core {
             forget_watch(&mut self.cx, watching.token, watching.keys);
         }
         let (mut strings, mut blocked, mut is_over_budget) = (Vec::new(), None, false);
-        let mut published_bytes = 0;
+        let mut other_bytes = 0;
         if summary.has_extras {
             let client = connection.client.caller().client;
             batch.for_each_section(|section| {
                 let extras = section.extras.take().map(|it| *it).unwrap_or_default();
                 for message in extras.published {
                     if let Outgoing::Publication(_, publication) = &message {
-                        published_bytes += publication.delivery_bytes();
+                        other_bytes += publication.delivery_bytes();
                     }
                     self.clients
                         .outbox
                         .publish(&self.cx, message, client, connection.dependency);
                 }
                 summary.spent = summary.spent.max(section.spent); // it now includes the time of workers
+                // The next batch may copy the strings that were shared only because of overload.
+                let lengths = extras.lent.iter().map(|it| it.text.len());
+                other_bytes += lengths.filter(|it| *it < LENT_MIN).sum::<usize>();
                 strings.push(extras.lent);
                 blocked = blocked.take().or(extras.blocked);
                 is_over_budget |= extras.is_over_budget;
@@ -230,7 +233,7 @@ impl Core {
                 .write_replies(&mut self.cx, connection, &batch, &mut strings);
         }
         drop(strings);
-        let bytes = published_bytes + note_replies(&self.cx, connection, batch.weight);
+        let bytes = other_bytes + note_replies(&self.cx, connection, batch.weight);
         connection
             .pacing
             .estimate

@@ -12,7 +12,7 @@ use crate::mesh::Fragment;
 use crate::mesh::fragment::{ExecUnit, FragmentRequest, SEVERAL_SHARDS};
 use crate::mesh::section::Section;
 use crate::resp::request::{Args, KeyHash};
-use crate::resp::{ErrorReply, Reply};
+use crate::resp::{ErrorReply, LENT_MIN, Reply};
 use crate::structures::table::prefetch_spare;
 use crate::transaction::plan::merge;
 
@@ -30,6 +30,9 @@ use crate::engine::request::parse::LOOKAHEAD;
 use crate::engine::request::query::run_job;
 use crate::engine::transaction::multi::end_watch_on;
 use crate::engine::transaction::script::show_script;
+
+/// If replies are far larger than was reserved for them, strings are shared from this length on, although copying them is faster.
+const OVERLOADED_SHARED_MIN: usize = 4096;
 
 /// How far a fragment has got.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -156,6 +159,9 @@ impl Core {
         if fragment.remaining().is_empty() {
             fragment.free_orphans(|text| held[0].discard_string(text));
         }
+        for extras in fragment.sections.iter_mut().flat_map(|it| &mut it.extras) {
+            extras.measure();
+        }
         fragment.measure();
         fragment.ended = self.cx.clock.last();
         self.cx.dependency.set(outer);
@@ -171,7 +177,7 @@ impl Core {
             merge(&mut fragment.shards, &self.cx.everyone());
         }
         for shard in held.iter_mut() {
-            shard.replaying = false;
+            (shard.replaying, shard.shared_string_min) = (false, LENT_MIN);
             // A split transaction that writes cannot have committed yet, which saves reading global state.
             let commit = match fragment.is_atomic {
                 true => shard.uncommitted,
@@ -312,7 +318,7 @@ impl<'a> Execution<'a> {
             args.caller.waits = may_wait & (args.caller.borrows | args.caller.primary);
             core.execute(shard, command, handler, &args, &mut self.out);
             self.end_reply(core);
-            self.measure();
+            self.measure(core);
             core.cx
                 .note_request_size(request.command, self.out.len().saturating_sub(start));
         } else if !self.run_checked(core, now) {
@@ -377,7 +383,7 @@ impl<'a> Execution<'a> {
             Some(unit) => self.run_exec(core, unit),
             None => self.run_alone(core, request),
         }
-        self.measure();
+        self.measure(core);
         core.cx
             .note_request_size(command, self.out.len().saturating_sub(start));
         if !self.shown.is_empty() {
@@ -420,11 +426,14 @@ impl<'a> Execution<'a> {
 
     /// Counts the growth of the replies as in flight.
     #[inline(always)]
-    fn measure(&mut self) {
+    fn measure(&mut self, core: &Core) {
         if self.out.capacity() != self.capacity {
             let before = size_class(std::mem::replace(&mut self.capacity, self.out.capacity()));
             self.growth
                 .set((self.growth.get() + allocated(&self.out)).saturating_sub(before));
+            if self.capacity > core.cx.allowance.step && core.cx.is_overloaded() {
+                self.held[self.at].shared_string_min = OVERLOADED_SHARED_MIN;
+            }
         }
     }
 
@@ -732,7 +741,7 @@ impl<'a> Execution<'a> {
                 true => self.refuse(core, &ErrorReply::REPLIES_OVER_BUDGET),
                 false => self.execute(core, command, request, args),
             }
-            self.measure();
+            self.measure(core);
             self.ends.push(self.out.len());
         }
         self.shown.extend_from_slice(&unit.shown);

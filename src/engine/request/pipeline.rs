@@ -303,7 +303,7 @@ impl Core {
             if may_change_client {
                 caller = connection.client.caller();
             }
-            if let Some(command) = item.command {
+            if let Some(command) = connection.client.last_command {
                 self.cx.note_request_size(
                     command.id,
                     connection.output.written().saturating_sub(written),

@@ -75,6 +75,7 @@ BURSTS = {
     "SET pipelines": lambda _: b"".join(encode("SET", f"key:{n}", bytes(VALUE_BYTES)) for n in range(100)),
     "SET in MULTI": lambda number: encode("MULTI") + BURSTS["SET pipelines"](number) + encode("EXEC"),
     "MSET": lambda _: encode("MSET", *(word for n in range(100) for word in (f"key:{n}", bytes(VALUE_BYTES)))),
+    "SET with GET": lambda _: encode("SET", "string", bytes(MIB), "GET"),
     "large SET": lambda _: encode("SET", "string", bytes(MIB)) + encode("GET", "string"),
 }
 
@@ -128,5 +129,6 @@ def fan_out(server, listen, requests, clients=200):
 FAN_OUTS = {
     "small messages": (("SUBSCRIBE", "news"), encode("PUBLISH", "news", bytes(2000)) * 500 + encode("PUBLISH", "news", "end")),
     "large messages": (("PSUBSCRIBE", "n*"), encode("PUBLISH", "news", bytes(MIB)) + encode("PUBLISH", "news", "end")),
+    "keyspace events": (("PSUBSCRIBE", "*"), encode("CONFIG", "SET", "notify-keyspace-events", "KE$") + encode("INCR", "n" * 500) * 500 + encode("PUBLISH", "news", "end")),
     "stream readers": (("XREAD", "BLOCK", 0, "STREAMS", "events", "$"), encode("XADD", "events", "*", "f", bytes(MIB), "g", "end")),
 }

@@ -53,6 +53,45 @@ def test_messages_to_many_clients_cost_no_keys(cache):
         assert field(cache, "evicted_keys") == 0, name
 
 
+@pytest.mark.shards(4)
+@pytest.mark.parametrize("request_bytes", [encode("BLPOP", "none", 1.5) + BURSTS["SET pipelines"](0), encode("COMMAND", "DOCS") * 2],
+                         ids=["behind a blocked command", "COMMAND DOCS"])
+def test_other_bursts_cost_no_keys(cache, request_bytes):
+    assert burst_kit.burst(cache, lambda _: request_bytes, 400) < 1.25 * LIMIT + 32 * MIB
+    assert field(cache, "evicted_keys") == 0
+
+
+@pytest.mark.shards(4)
+def test_pipelines_that_switch_to_large_values_take_bounded_memory(cache):
+    sockets = burst_kit.connect_all(cache, 200)
+    requests = {sock: BURSTS["GET pipelines"](number) + encode("ECHO", "end") for number, sock in enumerate(sockets)}
+    for sock in sockets:
+        sock.sendall(encode("GET", "a") + encode("GET", "b"))
+    assert all(sock.makefile("rb").read(10) == b"$-1\r\n" * 2 for sock in sockets)
+    assert burst_kit.run(cache, requests) < 1.25 * LIMIT + 32 * MIB
+    assert field(cache, "evicted_keys") == 0
+
+
+@pytest.mark.shards(1, 4)
+def test_monitors_cost_no_keys_and_get_every_line(cache):
+    with cache.client() as writer:
+        monitors = [cache.client() for _ in range(100)]
+        assert all(monitor.call("MONITOR") == b"OK" for monitor in monitors)
+        writer.pipeline([("SET", "text", "x" * 5000 + str(n)) for n in range(100)])
+        for monitor in monitors:
+            assert all(monitor.read()[0].value().endswith(b'x%d"' % n) for n in range(100))
+    assert field(cache, "evicted_keys") == 0
+
+
+@pytest.mark.shards(2)
+def test_a_blocked_client_that_disconnects_under_backpressure_is_noticed(servers):
+    with servers.slotwise("--in-flight-memory-limit", "256kb") as server:
+        with server.client(timeout=120) as client:
+            client.send_raw(encode("BLPOP", "none", 0) + BURSTS["SET pipelines"](0) * 3)
+            wait_until(lambda: field(server, "blocked_clients") == 1, 20, "the client to block")
+        wait_until(lambda: field(server, "blocked_clients") == 0, 60, "its disconnection")
+
+
 @pytest.mark.shards(2)
 @pytest.mark.parametrize("resp", [2, 3])
 def test_shared_messages_arrive_whole_and_in_order(server, client, resp):
