@@ -28,6 +28,7 @@ use crate::engine::messages::has_mail;
 use crate::engine::persistence::log::Aof;
 use crate::engine::persistence::rewrite::Rewriting;
 use crate::engine::persistence::snapshot::Saving;
+use crate::engine::purge::purge_if_due;
 use crate::engine::questions::Questions;
 use crate::engine::replication::apply::Following;
 use crate::engine::replication::cuts::StreamCuts;
@@ -177,6 +178,7 @@ impl Core {
             self.exchange.pool.release_memory();
             self.clients.connections.spare_buffers().trim();
             self.cx.grant_allowance();
+            purge_if_due(self.cx.config.maxmemory, self.cx.clock.steady_ms());
         }
         self.count_turn();
     }

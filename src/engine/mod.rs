@@ -6,7 +6,7 @@
 //! - `request/`: a request from its bytes to its reply, and the forward path
 //! - `transaction/`: the split and exclusive paths, EXEC and scripts
 //! - `clients/`: connections, blocking, pub/sub, tracking and client limits
-//! - `eviction.rs`: enforces `maxmemory`
+//! - `eviction.rs`: enforces `maxmemory`; `purge.rs` returns freed pages during a burst
 //! - `tiering.rs`: decides when values are compressed or moved to disk
 //! - `persistence/`, `replication/`, `cluster/`: a core's share of each
 //! - `idle.rs`: slower ticks and less memory while there is no traffic
@@ -27,6 +27,7 @@ mod eviction;
 mod idle;
 mod messages;
 mod persistence;
+mod purge;
 mod questions;
 mod replication;
 mod request;
