@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::background::Consumer;
 use super::file::{Output, Syncing};
 use super::rdb::{Dialect, Newer, Usage, Writer};
+use crate::base::accounting::count_at_once;
 use crate::base::crc64;
 use crate::base::number::{format_i64, format_u64};
 use crate::codec::code::AUX_MIGRATE_INTENT;
@@ -64,7 +65,7 @@ pub fn save(
     keyspaces: &[&[&Keyspace]],
     about: &About<'_>,
 ) -> io::Result<u64> {
-    let written = (|| {
+    let written = count_at_once(|| {
         let mut keys = 0;
         for (number, keyspaces) in keyspaces.iter().enumerate() {
             let mut output = Syncing::new(files.open(number)?, about.incremental_sync);
@@ -73,7 +74,7 @@ pub fn save(
         }
         files.commit()?;
         Ok(keys)
-    })();
+    });
     if written.is_err() {
         files.abandon();
     }

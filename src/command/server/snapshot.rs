@@ -299,6 +299,12 @@ pub fn reload_snapshot(
         while !shard.free_some(1 << 16) {}
     }
     crate::base::allocator::purge(); // this thread cannot reuse the pages of the cores' arenas
+    // Nor does a core defragment. Values that first filled the memory and then gave way to later keys would leave holes.
+    let file_bytes: u64 = files
+        .iter()
+        .filter_map(|it| Some(it.metadata().ok()?.len()))
+        .sum();
+    let spills = shards.any().has_tiers() && (1..file_bytes).contains(&config.maxmemory);
     let (mut keys, mut turn) = (0, 0);
     let mut take = |loaded: Box<Loaded>| {
         if status.stopping.load(Relaxed) {
@@ -308,7 +314,12 @@ pub fn reload_snapshot(
         turn = (turn + 1) % shards.held();
         shards.all()[turn].demote_while_loading();
         let shard = shards.of(&Key::new(&loaded.key));
-        shard.load(*loaded, merges)
+        let (db, spilled) = (loaded.db as usize, spills.then(|| loaded.key.clone()));
+        shard.load(*loaded, merges)?;
+        if let Some(key) = spilled {
+            shard.demote_key(db, &Key::new(&key), true);
+        }
+        Ok(())
     };
     let (mut functions, mut catalog) = Default::default();
     let loaded = files.iter().try_for_each(|path| {

@@ -177,6 +177,20 @@ pub fn count_at_end(work: impl FnOnce()) {
     exclude(before.wrapping_sub(super::allocator::thread_balance()));
 }
 
+/// Counts what `work` allocates and frees at once, also on a core. Otherwise, blocking work that frees the buffers of other threads
+/// would seem to keep them all until the core publishes its allocations.
+pub fn count_at_once<T>(work: impl FnOnce() -> T) -> T {
+    if COUNTER.get() != SEPARATE || COUNTERS_USED.load(Relaxed) == 0 {
+        return work();
+    }
+    let before = COUNTED.get();
+    COUNTER.set(0);
+    let result = work();
+    COUNTER.set(SEPARATE);
+    super::allocator::exclude_from_balance(COUNTED.get().wrapping_sub(before));
+    result
+}
+
 fn add(bytes: u64) {
     if COUNTER.get() == UNASSIGNED {
         let used = COUNTERS_USED.load(Relaxed);

@@ -251,7 +251,7 @@ impl Uncounted {
     #[inline]
     pub fn set(&mut self, bytes: usize) {
         let change = (bytes as u64).wrapping_sub(self.0 as u64);
-        UNCOUNTED.set(UNCOUNTED.get().wrapping_add(change));
+        exclude_from_balance(change);
         super::accounting::exclude(change);
         self.0 = bytes;
     }
@@ -260,6 +260,12 @@ impl Uncounted {
     pub fn reduce(&mut self, bytes: usize) {
         self.set(self.0.saturating_sub(bytes));
     }
+}
+
+/// Subtracts bytes, modulo 2^64, from the calling thread's [`Allocation::balance`].
+#[inline]
+pub(super) fn exclude_from_balance(bytes: u64) {
+    UNCOUNTED.set(UNCOUNTED.get().wrapping_add(bytes));
 }
 
 impl Drop for Uncounted {

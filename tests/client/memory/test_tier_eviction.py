@@ -68,3 +68,12 @@ def test_a_reload_frees_the_old_keys_before_it_reads_the_new_ones(servers):
         client.pipeline([("MULTI",), ("DEBUG", "RELOAD"), ("INFO", "memory")])
         _, info = client.must("EXEC")
         assert b"lazyfree_pending_objects:0\r" in info and client.call("DBSIZE") == 4000
+
+
+def test_saving_and_reloading_cold_values_does_not_raise_the_peak(servers):
+    with servers.slotwise(*CACHE, "--enable-debug-command", "yes") as server, server.client(timeout=120) as client:
+        store(client, 4000)
+        digest, peak = client.must("DEBUG", "DIGEST"), field(server, "used_memory_peak")
+        client.must("DEBUG", "RELOAD")
+        assert field(server, "used_memory_peak") < peak + field(server, "maxmemory") // 2
+        assert client.call("DEBUG", "DIGEST") == digest
