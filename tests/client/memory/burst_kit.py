@@ -129,6 +129,7 @@ def fan_out(server, listen, requests, clients=200):
 FAN_OUTS = {
     "small messages": (("SUBSCRIBE", "news"), encode("PUBLISH", "news", bytes(2000)) * 500 + encode("PUBLISH", "news", "end")),
     "large messages": (("PSUBSCRIBE", "n*"), encode("PUBLISH", "news", bytes(MIB)) + encode("PUBLISH", "news", "end")),
-    "keyspace events": (("PSUBSCRIBE", "*"), encode("CONFIG", "SET", "notify-keyspace-events", "KE$") + encode("INCR", "n" * 500) * 500 + encode("PUBLISH", "news", "end")),
+    "keyspace events": (("PSUBSCRIBE", "*"), encode("CONFIG", "SET", "notify-keyspace-events", "KE$")
+                        + encode("INCR", "n" * 500) * 500 + encode("PUBLISH", "news", "end")),
     "stream readers": (("XREAD", "BLOCK", 0, "STREAMS", "events", "$"), encode("XADD", "events", "*", "f", bytes(MIB), "g", "end")),
 }
