@@ -111,9 +111,8 @@ pub(super) fn expected_if_large(
         .recent_request_size(command.id)
         .filter(|_| may_wait(command) || is_discovery(command))
         .or_else(of_query)?;
-    // The keyspace events of a small key can have many receivers.
-    let has_events = cx.config.notify_keyspace_events != 0 && command.spec.flags.has(Flags::WRITE);
-    let Some(shard) = shard.filter(|_| command.has_one_key() && !has_events) else {
+
+    let Some(shard) = shard.filter(|_| command.has_one_key() && !has_events(cx, command)) else {
         return Some(bytes);
     };
     let entry = shard
@@ -126,6 +125,12 @@ pub(super) fn expected_if_large(
 /// Commands about the connection or the server, such as PING and INFO, never wait for other clients.
 fn may_wait(command: &'static Registered) -> bool {
     !matches!(command.spec.run, Run::Client(_)) || is_exec(command)
+}
+
+/// Whether a command causes keyspace events. With many receivers, those of a small key take much memory too.
+#[inline]
+fn has_events(cx: &Context, command: &Registered) -> bool {
+    cx.config.notify_keyspace_events != 0 && command.spec.flags.has(Flags::WRITE)
 }
 
 /// Whether clients send a command when they connect, as with COMMAND DOCS. Health probes and operators do not depend on those.
@@ -163,14 +168,14 @@ pub(super) fn reserve_replies(
     };
     for run in items.chunk_by(is_alike) {
         // A write that adds data has a short reply.
-        let Some(command) = run[0]
-            .command
-            .filter(|it| may_wait(it) && !it.spec.flags.has(Flags::DENYOOM))
-        else {
+        let Some(command) = run[0].command.filter(|it| {
+            may_wait(it) && (!it.spec.flags.has(Flags::DENYOOM) || has_events(cx, it))
+        }) else {
             count += run.len();
             continue;
         };
         let (units, least) = match command.has_one_key() {
+            true if has_events(cx, command) => (1, cx.recent_request_size(command.id).unwrap_or(0)),
             true => (1, 0),
             false => (
                 run[0].len() + queued,
