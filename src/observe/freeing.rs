@@ -3,7 +3,11 @@
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 
+use crate::base::background_drop::pending_bytes;
 use crate::shard::{Freeing, LargeValues, Shard};
+
+/// The discarded results of a query take at most this multiple of their estimated size.
+const RESULT_OVERHEAD: u64 = 4;
 
 /// See the module documentation.
 #[repr(align(128))]
@@ -53,9 +57,10 @@ impl FreeingSum {
     /// The sum.
     #[inline]
     pub fn get(&self) -> Freeing {
+        let results = pending_bytes();
         Freeing {
-            expected: self.expected.load(SeqCst),
-            most: self.most.load(SeqCst),
+            expected: self.expected.load(SeqCst) + results,
+            most: self.most.load(SeqCst) + RESULT_OVERHEAD * results,
         }
     }
 }

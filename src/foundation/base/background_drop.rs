@@ -2,6 +2,7 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use super::pool::{Fallback, Pool};
@@ -68,6 +69,23 @@ pub fn free(value: Box<dyn Send>) {
 /// Frees a value of about this size, on another thread if it is large.
 pub fn drop_sized(bytes: usize, value: impl Send + 'static) {
     if bytes > INLINE_BYTES_MAX {
-        free(Box::new(value));
+        PENDING_BYTES.fetch_add(bytes, SeqCst);
+        free(Box::new((value, Pending(bytes))));
+    }
+}
+
+static PENDING_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// The estimated size of the values that [`drop_sized`] has not freed yet.
+pub fn pending_bytes() -> u64 {
+    PENDING_BYTES.load(SeqCst) as u64
+}
+
+/// A part of that, which ends after its value has been dropped.
+struct Pending(usize);
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        PENDING_BYTES.fetch_sub(self.0, SeqCst);
     }
 }
