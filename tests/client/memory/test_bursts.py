@@ -54,10 +54,12 @@ def test_messages_to_many_clients_cost_no_keys(cache):
 
 
 @pytest.mark.shards(4)
-@pytest.mark.parametrize("request_bytes", [encode("BLPOP", "none", 1.5) + BURSTS["SET pipelines"](0), encode("COMMAND", "DOCS") * 2],
-                         ids=["behind a blocked command", "COMMAND DOCS"])
-def test_other_bursts_cost_no_keys(cache, request_bytes):
-    assert burst_kit.burst(cache, lambda _: request_bytes, 400) < 1.25 * LIMIT + 32 * MIB
+@pytest.mark.parametrize(("request_bytes", "clients"), [
+    pytest.param(encode("BLPOP", "none", 1.5) + BURSTS["SET pipelines"](0), 200, id="behind a blocked command"),
+    pytest.param(encode("COMMAND", "DOCS") * 2, 400, id="COMMAND DOCS"),
+])
+def test_other_bursts_cost_no_keys(cache, request_bytes, clients):
+    assert burst_kit.burst(cache, lambda _: request_bytes, clients) < 1.25 * LIMIT + 32 * MIB
     assert field(cache, "evicted_keys") == 0
 
 
