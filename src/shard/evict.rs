@@ -109,10 +109,16 @@ pub(super) fn score(config: &Config, now: i64, entry: &KeyEntry, random_score: u
             SCORE_EPOCH.saturating_add_signed(-used_s)
         }
         AllkeysLfu | VolatileLfu => {
-            // Of keys used equally often, the one that was used longest ago.
-            let counter = lfu_counter(entry.clock(), now, config.lfu_decay_minutes);
+            // The minute in which the counter will have decayed to zero orders keys like the counter, but does not change with time.
+            let counter = lfu_counter(entry.clock(), now, 0);
             let used_minute = now / 60_000 - lfu_idle_minutes(entry.clock(), now);
-            u64::from(256 - counter) << 40 | (1u64 << 40).saturating_add_signed(-used_minute) >> 1
+            let decay_minutes = match config.lfu_decay_minutes {
+                0 => u32::MAX,
+                minutes => minutes,
+            };
+            let zero_minute = used_minute + i64::from(counter) * i64::from(decay_minutes);
+            // Of keys with the same minute, the one with the higher counter was used longer ago.
+            SCORE_EPOCH.saturating_add_signed(i64::from(counter) - (zero_minute << 8))
         }
         VolatileTtl => {
             SCORE_EPOCH.saturating_add_signed(-entry.expire_at().unwrap_or(i64::MAX >> 2))
@@ -384,6 +390,24 @@ mod tests {
             shards.map(|mut shard| shard.evict_one(threshold)),
             [Eviction::Evicted, Eviction::BelowThreshold]
         );
+    }
+
+    #[test]
+    fn a_shard_spares_its_used_keys_after_the_published_counters_of_another_have_decayed() {
+        let [mut idle, mut busy] = [(); 2].map(|()| shard(MaxmemoryPolicy::AllkeysLfu));
+        for n in 0..100 {
+            set(&mut idle, n, None);
+            set(&mut busy, n, None);
+            set(&mut busy, n, None);
+        }
+        let best = idle.best_eviction_score();
+        let threshold = threshold([(100, idle.score_quantiles(best))].into_iter());
+        for minutes in [1, 2, 60] {
+            busy.set_now(START_MS + minutes * 60_000);
+            assert_eq!(busy.evict_one(threshold), Eviction::BelowThreshold);
+        }
+        idle.set_now(START_MS + 60 * 60_000);
+        assert_eq!(idle.evict_one(threshold), Eviction::Evicted);
     }
 
     #[test]
