@@ -112,12 +112,10 @@ impl Feed {
         self.start + self.applied
     }
 
-    /// Called before more commands begin. Under constant load no turn ends without running ones, and acknowledgements must not wait for that.
+    /// Called before more commands begin. Under constant load no turn ends without running ones. Acknowledgements, sub-replicas
+    /// and the freeing of `kept` must not wait for that.
     fn set_checkpoint(&mut self, connection: &Connection) {
-        if self.link.token.is_some()
-            && connection.client.multi.is_none()
-            && connection.batch.is_none()
-        {
+        if connection.client.multi.is_none() && connection.batch.is_none() {
             self.checkpoint = self.base;
         }
     }

@@ -58,3 +58,27 @@ def test_a_burst_of_transactions_has_the_same_effects_as_on_a_primary(topology):
         for start in range(0, len(commands), 1000):
             reader.pipeline(commands[start:start + 1000])
         assert replicated == data()
+
+
+def test_the_offset_follows_the_data_while_a_replica_catches_up(topology):
+    """Otherwise WAIT and sub-replicas would stall, and the replica would keep the whole stream in memory."""
+    writes = [("SET", f"key:{number}", "v" * 64) for number in range(100)]
+    unit = b"".join(encode(*it) for it in [("MULTI",), *writes, ("INCR", "count"), ("EXEC",)])
+    units, lags = 10_000, []
+    _, replica, link = fed(topology)
+    with replica.client() as reader:
+        def executed():
+            return len(unit) * int(reader.must("GET", "count") or 0)
+
+        def applied():
+            return int(replica.info()["slave_repl_offset"]) - 100
+
+        def sample(*_):
+            before, offset, after = executed(), applied(), executed()
+            assert offset <= after, "the offset covers only what has run"
+            lags.append(before - offset)
+
+        with repeating(sample):
+            link.raw(unit * units)
+            wait_until(lambda: applied() == len(unit) * units, 60, "the whole stream")
+    assert max(lags) < 3 << 20
