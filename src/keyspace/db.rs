@@ -513,14 +513,19 @@ impl Keyspace {
     #[inline]
     pub(super) fn prepare(&mut self, number: usize) {
         if self.dbs[number].counts.used.is_empty() {
-            let (slots, db) = (self.slots(), &mut self.dbs[number]);
-            if number == 0 {
-                db.tables.make_dense(slots);
-            }
-            db.counts.used.resize(slots.div_ceil(64), 0);
-            db.counts.sizes = Sizes::new();
-            self.databases_used = self.databases_used.max(number + 1);
+            self.create_tables(number);
         }
+    }
+
+    #[cold]
+    fn create_tables(&mut self, number: usize) {
+        let (slots, db) = (self.slots(), &mut self.dbs[number]);
+        if number == 0 {
+            db.tables.make_dense(slots);
+        }
+        db.counts.used.resize(slots.div_ceil(64), 0);
+        db.counts.sizes = Sizes::new();
+        self.databases_used = self.databases_used.max(number + 1);
     }
 
     /// Clears the flags for features of newer RDB versions that no value uses any more, visiting about `budget` keys. Deleting a

@@ -48,7 +48,7 @@ pub enum Group {
 pub(super) struct SizeClass(pub usize);
 
 impl SizeClass {
-    #[inline]
+    #[inline(always)]
     pub(super) fn of(entry: &KeyEntry) -> Self {
         if entry.is_cold() {
             return SizeClass::of_cold(entry);

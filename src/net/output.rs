@@ -11,6 +11,7 @@ use std::sync::Arc;
 use crate::base::in_flight::{Buffered, allocated};
 use crate::resp::Lent;
 use crate::structures::entry::Text;
+use crate::structures::table::prefetch_spare;
 
 use super::shared::Shared;
 use super::spares::SpareBuffers;
@@ -561,6 +562,10 @@ impl Output {
         if self.current.capacity() == 0
             && let Some(buffer) = spare.take()
         {
+            // It was last used long ago, and a write that misses the cache stalls all later ones.
+            prefetch_spare(&buffer, 0);
+            prefetch_spare(&buffer, 64);
+            prefetch_spare(&buffer, 128);
             self.current = buffer;
         }
     }

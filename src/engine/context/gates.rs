@@ -16,15 +16,17 @@ impl Context {
     /// Whether any gate of the server is closed, or commands need further checks.
     #[inline]
     pub fn has_gates(&self) -> bool {
-        self.gates.loading
-            || self.gates.loading_beside
-            || self.gates.busy
-            || self.gates.stale
-            || self.gates.trouble.is_some()
-            || self.gates.lacks_replicas
-            || self.gates.stream_backpressure
-            || self.pause.is_on()
-            || self.has_monitors()
+        let gates = &self.gates;
+        // All are usually open, so branches would only add instructions.
+        gates.loading
+            | gates.loading_beside
+            | gates.busy
+            | gates.stale
+            | gates.trouble.is_some()
+            | gates.lacks_replicas
+            | gates.stream_backpressure
+            | self.pause.is_on()
+            | self.has_monitors()
     }
 
     /// Whether a pause or a slot migration makes some writes wait.

@@ -364,6 +364,7 @@ enum Line {
 }
 
 /// The end of a valid multibulk request that has fully arrived, whose spans are appended. `None` leaves `spans` unchanged.
+#[inline(always)]
 fn complete_request(
     bytes: &[u8],
     from: usize,
@@ -371,34 +372,22 @@ fn complete_request(
     spans: &mut Vec<Span>,
 ) -> Option<usize> {
     let (count, mut rest) = short_number(bytes.get(from..)?.strip_prefix(b"*")?)?;
-    if count > SPANS_RESERVE_MAX {
-        return None;
-    }
-    let (known, mut is_complete) = (spans.len(), true);
-    let mut next_span = || {
-        let (length, content) = short_number(rest.strip_prefix(b"$")?)?;
-        rest = content
-            .get(length + 2..)
-            .filter(|_| length as u64 <= bulk_max)?;
-        Some(Span {
+    let known = spans.len();
+    for _ in 0..count {
+        let header = rest.strip_prefix(b"$").and_then(short_number);
+        let Some((length, content)) = header
+            .filter(|(length, content)| *length as u64 <= bulk_max && length + 2 <= content.len())
+        else {
+            spans.truncate(known);
+            return None;
+        };
+        spans.push(Span {
             start: (bytes.len() - content.len()) as u32,
             length: length as u32,
-        })
-    };
-    // A loop without an early exit needs one capacity check, and keeps the vector's length in a register.
-    spans.extend((0..count).map(|_| {
-        next_span().unwrap_or_else(|| {
-            is_complete = false;
-            Span {
-                start: 0,
-                length: 0,
-            }
-        })
-    }));
-    if !is_complete {
-        spans.truncate(known);
+        });
+        rest = &content[length + 2..];
     }
-    is_complete.then_some(bytes.len() - rest.len())
+    Some(bytes.len() - rest.len())
 }
 
 /// A number of up to five digits that ends its line, and the input after that line. As in Redis, the byte after CR is ignored.

@@ -466,13 +466,12 @@ impl<V: Held> Entry<V> {
     }
 
     /// Replaces the value, in place when it fits the allocation; key, clock and expiry stay. Clears `raw`.
-    #[inline]
+    #[inline(always)]
     pub fn set_value(&mut self, value: NewValue<'_, V>) {
         self.set_raw(false);
         let offset = self.value_offset();
-        if self.kind() <= KIND_INLINE
-            && class_size(offset + value.tail()) == class_size(self.size())
-        {
+        let (old, new) = (self.size(), offset + value.tail());
+        if self.kind() <= KIND_INLINE && (new == old || class_size(new) == class_size(old)) {
             // SAFETY: the class of the new size is the class of the allocation, so the value fits behind the key; what
             // was there (an integer or bytes) needs no drop.
             unsafe {
@@ -695,7 +694,7 @@ impl<V: Held> Entry<V> {
     ///
     /// # Safety
     /// The allocation has room for the value's tail at `offset`, and the kind byte is already the value's.
-    #[inline]
+    #[inline(always)]
     unsafe fn put_value(&mut self, offset: usize, value: NewValue<'_, V>) {
         // SAFETY: the caller has made the room.
         unsafe {
@@ -739,6 +738,7 @@ impl<V: Held> Entry<V> {
         offset + length
     }
 
+    #[inline]
     fn size(&self) -> usize {
         self.value_offset()
             + match self.kind() {
