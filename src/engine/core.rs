@@ -197,6 +197,7 @@ impl Core {
         // Messages first: one that was sent before a client wrote its request must precede the reply.
         if has_mail(&self.cx) {
             self.take_mail();
+            self.answer_publishers();
         }
         self.open_commit_gates();
         if self.cx.shards > 1 {
@@ -231,6 +232,7 @@ impl Core {
         if has_mail(&self.cx) {
             self.take_mail();
         }
+        self.answer_publishers();
         self.open_commit_gates();
         self.schedule();
         self.take_from_cores();
@@ -313,7 +315,7 @@ impl Core {
         }
         self.flush_pushes();
         self.clients.flush_monitors(&mut self.cx);
-        self.clients.end_input(&mut self.cx);
+        self.clients.end_input(&mut self.cx, &self.completions);
         if self.following.is_on() {
             self.following.settle_feed(&mut self.cx, &mut self.clients);
             self.following
@@ -353,9 +355,9 @@ impl Core {
         self.processed = processed;
     }
 
-    /// Handles the ring's completions in order. A script over its time limit calls this reentrantly; completions for the script's own
-    /// connection then stay at the front of the queue.
-    pub(crate) fn take_completions(&mut self) {
+    /// Moves the ring's completions to the queue.
+    #[inline]
+    pub(super) fn collect_completions(&mut self) {
         let mut fresh = std::mem::take(&mut self.fresh_completions);
         self.cx.ring.completions(&mut fresh);
         if fresh.iter().filter(|it| it.received.is_some()).count() > 1 {
@@ -366,6 +368,12 @@ impl Core {
             false => self.completions.extend(fresh.drain(..)),
         }
         self.fresh_completions = fresh;
+    }
+
+    /// Handles the ring's completions in order. A script over its time limit calls this reentrantly; completions for the script's own
+    /// connection then stay at the front of the queue.
+    pub(crate) fn take_completions(&mut self) {
+        self.collect_completions();
         let mut postponed = Vec::new();
         // Bounded, because nested calls refill the queue for as long as a client keeps sending scripts.
         for _ in 0..self.completions.len() {

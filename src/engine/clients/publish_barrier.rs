@@ -6,6 +6,8 @@
 //! others: each reads its pending input, announces new subscriptions and answers. A core that sleeps without input is
 //! not asked (`mesh/probes.rs`), so a PUBLISH on a quiet server wakes no core.
 //!
+//! A busy core does not make the publisher wait until all that input has run. If none of it may subscribe, it answers at once.
+//!
 //! The core also asks itself if its other input may subscribe, because the kernel does not always report sockets in arrival order.
 //!
 //! A client may be on its way from one core to another (`migration.rs`). The core that it leaves answers when the client has
@@ -14,19 +16,27 @@
 //!
 //! One question in a turn serves all connections that were read before it (`Connection::drained_input`).
 
+use std::cell::Cell;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::atomic::Ordering::SeqCst;
 
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
-use crate::ring::Completion;
+use crate::ring::{Completion, Operation};
 
 use crate::engine::clients::Clients;
 use crate::engine::context::Context;
+use crate::engine::core::Core;
+use crate::engine::messages::has_mail;
 
 /// Fewest connections that one turn reads while more have input (Linux: IO_LOCAL_TW_DEFAULT_MAX).
 const READ_MIN: u64 = 20;
+/// The most calls that fetch input for an early answer, and the most bytes that are searched for subscriptions at a time.
+const POLLS_MAX: usize = 4;
+const SEARCHED_BYTES_MAX: usize = 1 << 20;
+const SEARCH_BLOCK_BYTES: usize = 512;
 
 /// Questions of this core, and answers that it owes to others.
 #[derive(Default)]
@@ -43,6 +53,8 @@ pub(crate) struct PublishBarrier {
     fresh: Vec<Place>,
     /// Answers to send when the input that there was has run.
     owed: Vec<Owed>,
+    /// A question has come since the last attempt to answer early.
+    has_new_question: bool,
 }
 
 /// An answer that is due.
@@ -53,6 +65,12 @@ struct Owed {
     since: u64,
     /// This turn brings the last of the input that there was, however much comes meanwhile.
     until: u64,
+}
+
+impl Owed {
+    fn is_for_publisher(&self) -> bool {
+        matches!(self.answer, CoreMessage::InputDrained { .. })
+    }
 }
 
 impl PublishBarrier {
@@ -135,27 +153,36 @@ impl Clients {
         is_open
     }
 
-    /// Whether input of this core that has not run may contain a subscription.
+    /// Whether input of this core that has not run may change a subscription.
     fn may_subscribe(&self, cx: &Context, unhandled: &VecDeque<Completion>) -> bool {
-        let may_subscribe = |completion: &Completion| {
+        let searched = Cell::new(0);
+        let may_name = |bytes: &[u8]| {
+            searched.update(|it| it + bytes.len());
+            searched.get() > SEARCHED_BYTES_MAX || may_name_subscribe(bytes)
+        };
+        let is_candidate = |it: &Connection| {
+            it.client.subscribed
+                || it.client.multi.is_some()
+                || !cx.config.renamed_commands.is_empty()
+                || it.input.get(it.input_at..).is_some_and(may_name)
+        };
+        let brings_candidate = |completion: &Completion| {
             let connection = self
                 .connections
                 .get(Place::of_token(completion.token).index as usize);
-            completion.received.as_deref().is_some_and(|bytes| {
-                let is_opaque = |it: &Connection| {
-                    it.tls.is_some() || it.pending_input() > 0 || it.client.multi.is_some()
-                };
-                connection.is_some_and(is_opaque)
-                    || !cx.config.renamed_commands.is_empty()
-                    || may_name_subscribe(bytes)
-            })
+            match completion.received.as_deref() {
+                Some(bytes) if completion.more => {
+                    connection.is_some_and(|it| it.tls.is_some() || is_candidate(it))
+                        || may_name(bytes)
+                }
+                // The connection has ended, or its input is still in the socket.
+                _ => [Operation::Receive, Operation::Readable].contains(&completion.operation),
+            }
         };
+        let mut queued = self.connections.queued();
         cx.ring.is_behind()
-            || self
-                .connections
-                .queued()
-                .any(|it| it.pending_input() > it.drained_input)
-            || unhandled.iter().any(may_subscribe)
+            || queued.any(|it| it.pending_input() > it.drained_input && is_candidate(it))
+            || unhandled.iter().any(brings_candidate)
     }
 
     /// Sends an answer when the input has run that this core has or that lies in the kernel.
@@ -168,21 +195,22 @@ impl Clients {
             since,
             until,
         };
+        self.barrier.has_new_question |= owed.is_for_publisher();
         self.barrier.owed.push(owed);
         cx.poll_again(true);
     }
 
-    /// Ends a turn: the input that was read in it has run, and its subscriptions are announced.
+    /// Ends a turn: its subscriptions are announced, and the input that was read in it has run, except for what is `unhandled`.
     #[inline]
-    pub fn end_input(&mut self, cx: &mut Context) {
+    pub fn end_input(&mut self, cx: &mut Context, unhandled: &VecDeque<Completion>) {
         if !self.barrier.owed.is_empty() || !self.barrier.fresh.is_empty() {
-            self.answer_drained(cx);
+            self.answer_drained(cx, cx.ring.is_behind() || !unhandled.is_empty());
         }
         cx.clock.next_turn();
     }
 
     #[cold]
-    fn answer_drained(&mut self, cx: &mut Context) {
+    fn answer_drained(&mut self, cx: &mut Context, has_input_left: bool) {
         for place in std::mem::take(&mut self.barrier.fresh) {
             if let Some(mut connection) = self.connections.take(place) {
                 connection.drained_input = connection.pending_input(); // all of this input came before the question
@@ -195,13 +223,14 @@ impl Clients {
         }
         let turn = cx.clock.turn();
         for mut owed in std::mem::take(&mut self.barrier.owed) {
-            let is_question = matches!(owed.answer, CoreMessage::InputDrained { .. });
-            if cx.ring.is_behind() && turn < owed.until {
+            if has_input_left && turn < owed.until {
                 owed.since = turn;
                 cx.poll_again(true);
             }
             // Input that was in the kernel when the question came has been read in the turn after it.
-            if owed.since == turn || is_question && self.has_departures(cx, owed.since + 1) {
+            if owed.since == turn
+                || owed.is_for_publisher() && self.has_departures(cx, owed.since + 1)
+            {
                 self.barrier.owed.push(owed);
                 continue;
             }
@@ -232,12 +261,82 @@ impl Clients {
     }
 }
 
-/// Whether received bytes contain the word SUBSCRIBE, or may end within it.
+impl Core {
+    /// Answers the publishers' questions without running the input, if none of it may subscribe. Called between two inputs.
+    #[inline]
+    pub(crate) fn answer_publishers(&mut self) {
+        if std::mem::take(&mut self.clients.barrier.has_new_question) {
+            self.answer_publishers_early();
+        }
+    }
+
+    fn answer_publishers_early(&mut self) {
+        let received = self
+            .completions
+            .iter()
+            .filter_map(|it| it.received.as_deref());
+        if self.clients.subscribers.is_due()
+            || self.cx.link().departures.load(SeqCst) > 0
+            || self.cx.scripting.runs()
+            || self.cx.has_backpressure()
+            || received.map(<[u8]>::len).sum::<usize>() > SEARCHED_BYTES_MAX
+        {
+            return;
+        }
+        for _ in 0..POLLS_MAX {
+            self.cx.ring.turn(None);
+            self.collect_completions();
+            if !self.cx.ring.is_behind() {
+                break;
+            }
+        }
+        if !self.clients.may_subscribe(&self.cx, &self.completions) {
+            let owed = &mut self.clients.barrier.owed;
+            for owed in owed.extract_if(.., |it| it.is_for_publisher()) {
+                self.cx.send(owed.to.into(), owed.answer);
+            }
+        }
+        // A message that was sent before the new input must precede the reply to it.
+        if has_mail(&self.cx) {
+            self.take_mail();
+        }
+    }
+}
+
+/// Whether received bytes contain the word SUBSCRIBE from its third letter on, or may end within that.
 fn may_name_subscribe(bytes: &[u8]) -> bool {
     let is_word = |at: usize| {
-        bytes[at..]
-            .first_chunk::<7>()
-            .is_some_and(|it| it.eq_ignore_ascii_case(b"bscribe"))
+        let mut letters = bytes[at..].iter().zip(b"bscribe");
+        letters.all(|(byte, letter)| byte.eq_ignore_ascii_case(letter))
     };
-    !bytes.ends_with(b"\n") || memchr::memchr2_iter(b'b', b'B', bytes).any(is_word)
+    // A single letter is too frequent to stop at. The compiler vectorizes this test for the first two.
+    let has_pair = |block: Range<usize>| {
+        let pairs = bytes[block.clone()].iter().zip(&bytes[block.start + 1..]);
+        pairs.fold(false, |found, (first, second)| {
+            found | (first | 0x20 == b'b') & (second | 0x20 == b's')
+        })
+    };
+    let starts = (0..bytes.len()).step_by(SEARCH_BLOCK_BYTES);
+    let mut blocks = starts.map(|it| it..bytes.len().min(it + SEARCH_BLOCK_BYTES));
+    blocks.any(|mut block| has_pair(block.clone()) && block.any(is_word))
+        || bytes.len().checked_sub(1).is_some_and(is_word)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_subscription_is_found_wherever_its_request_is_divided() {
+        let request = b"*2\r\n$10\r\nPsubScribe\r\n$1\r\n*\r\n";
+        for (first, second) in (0..request.len()).map(|at| request.split_at(at)) {
+            assert!(may_name_subscribe(first) || may_name_subscribe(second));
+        }
+        for offset in 0..2 * SEARCH_BLOCK_BYTES {
+            assert!(may_name_subscribe(
+                &[&vec![b'b'; offset], &request[..]].concat()
+            ));
+        }
+        assert!(!may_name_subscribe(b"PUBLISH subs describe\r\nGET"));
+    }
 }

@@ -11,6 +11,7 @@ from contextlib import ExitStack
 
 import pytest
 import support
+from process_kit import repeating
 from support import ErrorReply, encode, readable, wait_until
 
 pytestmark = pytest.mark.shards(4, soak=(1,))
@@ -184,6 +185,32 @@ def test_an_unconfirmed_subscription_comes_first_even_if_the_kernel_reports_the_
             subscriber.send("SUBSCRIBE", channel)
             publisher.send_raw(request[1:])
         assert read(publisher) == 1
+
+
+@pytest.mark.shards(1, 2, 16)
+@pytest.mark.parametrize("backend", ["auto", "epoll"])
+def test_an_unconfirmed_subscription_comes_first_while_all_cores_are_busy(servers, shards, backend):
+    with servers.slotwise("--io-backend", backend) as server, ExitStack() as stack:
+        publishers, loads = ([stack.enter_context(server.client()) for _ in range(count)] for count in (shards, 40))
+        pipeline = b"".join(encode("SET", f"key:{n}", "v") + encode("PUBLISH", "other", "m") for n in range(100))
+
+        def load(*_):
+            for client in loads:
+                client.send_raw(pipeline)
+            for client in loads:
+                assert [read(client) for _ in range(200)] == [b"OK", 0] * 100
+
+        with repeating(load) as rounds:
+            for turn in range(120):
+                with server.client() as subscriber:
+                    subscriber.must("PING")  # ordering holds only for connections that the server has accepted
+                    request = encode("SUBSCRIBE", turn)
+                    subscriber.send_raw(request[:turn % len(request)])
+                    subscriber.send_raw(request[turn % len(request):])
+                    commands = [("PUBLISH", turn, "m"), ("PING",)][:1 + turn % 2]
+                    assert publishers[turn // 2 % shards].pipeline(commands)[0] == 1, f"turn {turn}"
+                    assert [read(subscriber)[0] for _ in range(2)] == [b"subscribe", b"message"]
+            wait_until(lambda: rounds() > 0, 30, "the load")
 
 
 def test_a_script_publishes_to_an_unconfirmed_subscription_and_counts_it(server, shards):
