@@ -89,7 +89,7 @@ impl Core {
     pub(crate) fn admit(
         &mut self,
         connection: &mut Connection,
-        found: &Found,
+        found: Found,
         args: &mut Args<'_>,
         previous: Option<&'static Registered>,
         is_alone: bool,

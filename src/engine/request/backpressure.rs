@@ -54,7 +54,7 @@ impl Core {
 pub(super) fn hold(
     cx: &Context,
     connection: &mut Connection,
-    found: &Found,
+    found: Found,
     args: &Args<'_>,
 ) -> Option<Flow> {
     let (client, command) = (&connection.client, found.command);

@@ -100,7 +100,7 @@ impl Core {
             } else {
                 refuse_fragment(&mut self.cx, &mut fragment);
                 match usize::from(fragment.home) == self.cx.index {
-                    true => self.on_fragment(fragment),
+                    true => self.on_fragments([fragment]),
                     false => self.exchange.reply(fragment),
                 }
             }

@@ -9,6 +9,7 @@ use crate::command::table::Registered;
 use crate::command::transactions;
 use crate::net::Connection;
 use crate::resp::request::Args;
+use crate::structures::table::prefetch_spare;
 use crate::transaction::plan::{Need, Order};
 
 use crate::engine::core::Core;
@@ -42,19 +43,16 @@ impl Core {
             }
         };
         let command = found.command;
-        if item.names_subcommand() {
-            *args = args.with_key(found.key, found.hash, found.slot);
-        }
         let previous = connection.client.last_command.replace(command);
         let is_alone = planned.0.order() == Order::Alone;
-        let flow = match self.admit(connection, &found, args, previous, is_alone) {
+        let flow = match self.admit(connection, found, args, previous, is_alone) {
             Ok(muted) => {
                 connection.commands += 1;
                 connection.has_written |= command.spec.flags.any(Flags::CHANGES);
                 if let Run::Shard(handler) = command.spec.run {
                     args.caller.borrows = !muted;
                     args.caller.waits = !muted;
-                    self.route(connection, planned.0, &found, handler, args, muted)
+                    self.route(connection, planned.0, found, handler, args, muted)
                 } else {
                     self.dispatch_wide(connection, planned, command, args, item.end)
                 }
@@ -73,7 +71,7 @@ impl Core {
         &mut self,
         connection: &mut Connection,
         plan: &Plan,
-        found: &Found,
+        found: Found,
         handler: ShardFn,
         args: &Args<'_>,
         muted: bool,
@@ -111,6 +109,7 @@ impl Core {
         }
         let out = connection.output.buffer();
         let start = out.len();
+        prefetch_spare(out, 192);
         self.execute(&mut shard, command, handler, args, out);
         let is_long = self.long.started.is_some();
         if is_long {

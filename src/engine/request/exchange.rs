@@ -9,6 +9,7 @@ use std::collections::{BinaryHeap, VecDeque};
 use crate::base::clock::ticks;
 use crate::mesh::{Commits, Envelope, Fragment, Inbox, Node, Place};
 use crate::net::Pool;
+use crate::structures::table::prefetch;
 
 use crate::engine::context::Context;
 
@@ -199,8 +200,9 @@ impl Exchange {
 
     /// Takes the replies for this core's own connections.
     pub(super) fn take_own_replies(&mut self) -> Option<Fragments> {
-        let node = self.peers[self.own].outgoing.take()?;
-        self.unpack(node)
+        let (node, mut replies) = (self.peers[self.own].outgoing.take()?, None);
+        self.unpack(node, &mut replies);
+        replies
     }
 
     /// Sends what waits for another core to its `inbox`. Returns whether anything was sent.
@@ -210,40 +212,40 @@ impl Exchange {
         };
         let is_empty = node.value.requests.is_empty() && node.value.replies.is_empty();
         match is_empty {
-            true => _ = self.unpack(node),
+            true => self.unpack(node, &mut None),
             false => inbox.push(node),
         }
         !is_empty
     }
 
-    /// Empties this core's `inbox`. `next_replies` must then be called until it returns `None`.
+    /// Empties this core's `inbox`: queues the requests, and returns the replies if there are any.
     #[inline]
-    pub(super) fn receive(&mut self, inbox: &Inbox<Envelope>) {
+    pub(super) fn receive(&mut self, inbox: &Inbox<Envelope>) -> Option<Fragments> {
         inbox.take_all(&mut self.received);
-    }
-
-    /// Queues received requests up to the next replies, and returns those.
-    #[inline]
-    pub(super) fn next_replies(&mut self) -> Option<Fragments> {
-        loop {
-            let node = self.received.pop_front()?;
-            if let Some(replies) = self.unpack(node) {
-                return Some(replies);
-            }
+        for Envelope { requests, replies } in self.received.iter().map(|node| &node.value) {
+            prefetch(requests.as_ptr().cast());
+            prefetch(replies.as_ptr().cast());
         }
+        let mut replies = None;
+        while let Some(node) = self.received.pop_front() {
+            self.unpack(node, &mut replies);
+        }
+        replies
     }
 
-    /// Queues the requests of an envelope, keeps it for reuse, and returns its replies if it has any.
-    fn unpack(&mut self, mut node: Box<Node<Envelope>>) -> Option<Fragments> {
+    /// Queues the requests of an envelope, appends its replies to `all_replies`, and keeps it for reuse.
+    fn unpack(&mut self, mut node: Box<Node<Envelope>>, all_replies: &mut Option<Fragments>) {
         let Envelope { requests, replies } = &mut node.value;
         requests.iter().for_each(|fragment| fragment.prefetch());
+        replies.iter().for_each(|fragment| fragment.prefetch());
         self.inbound.extend(requests.drain(..));
-        let replies = (!replies.is_empty())
-            .then(|| std::mem::replace(replies, self.spare_lists.pop().unwrap_or_default()));
+        if !replies.is_empty() {
+            let spare = || self.spare_lists.pop().unwrap_or_default();
+            all_replies.get_or_insert_with(spare).append(replies);
+        }
         if self.spare_envelopes.len() < SPARE_MAX {
             self.spare_envelopes.push(node);
         }
-        replies
     }
 
     /// Whether fragments wait for this core's shard.
@@ -334,8 +336,7 @@ mod tests {
         fragment.home = 1;
         zero.reply(fragment);
         assert!(zero.send(1, &inbox));
-        one.receive(&inbox);
-        assert_eq!(one.next_replies().map(|replies| replies.len()), Some(1));
+        assert_eq!(one.receive(&inbox).map(|replies| replies.len()), Some(1));
         assert!(one.has_inbound() && inbox.is_empty());
     }
 

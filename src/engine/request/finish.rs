@@ -47,14 +47,20 @@ impl CommandLog {
 }
 
 impl Core {
-    /// Handles a fragment that is back with its replies.
-    pub(crate) fn on_fragment(&mut self, mut fragment: Box<Fragment>) {
-        self.exchange.count_returned(&mut fragment);
-        self.command_log.add_slow_runs(&mut fragment.slow);
+    /// Handles fragments that are back with their replies. With many shards each has few connections, so their cache misses
+    /// overlap only across fragments.
+    pub(crate) fn on_fragments(&mut self, fragments: impl IntoIterator<Item = Box<Fragment>>) {
         let mut complete = SmallVec::<[Place; 32]>::new();
-        self.exchange
-            .pool
-            .take_back(fragment, |place| complete.push(place));
+        for mut fragment in fragments {
+            self.exchange.count_returned(&mut fragment);
+            self.command_log.add_slow_runs(&mut fragment.slow);
+            self.exchange.pool.take_back(fragment, |place| {
+                if complete.len() < 2 {
+                    self.clients.connections.prefetch(place);
+                }
+                complete.push(place);
+            });
+        }
         for (index, &place) in complete.iter().enumerate() {
             let connections = &self.clients.connections;
             if let Some(&later) = complete.get(index + 2) {

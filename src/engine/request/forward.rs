@@ -111,8 +111,7 @@ impl Reading {
 impl Core {
     /// Receives what the other cores have sent, and handles the replies among it.
     pub(crate) fn receive_fragments(&mut self) {
-        self.exchange.receive(self.cx.link().envelopes());
-        while let Some(replies) = self.exchange.next_replies() {
+        if let Some(replies) = self.exchange.receive(self.cx.link().envelopes()) {
             self.on_replies(replies);
         }
     }
@@ -122,11 +121,8 @@ impl Core {
         if !replies.is_empty() && self.cx.link().has_mail() {
             self.take_mail();
         }
-        replies.iter().for_each(|fragment| fragment.prefetch());
         replies.iter().for_each(|it| it.prefetch_replies());
-        for fragment in replies.drain(..) {
-            self.on_fragment(fragment);
-        }
+        self.on_fragments(replies.drain(..));
         self.exchange.reuse(replies);
     }
 
@@ -238,7 +234,7 @@ impl Core {
     pub(super) fn borrow_inline(
         &mut self,
         connection: &mut Connection,
-        found: &Found,
+        found: Found,
         args: &Args<'_>,
     ) -> Option<Box<Shard>> {
         let (cx, command) = (&self.cx, found.command);

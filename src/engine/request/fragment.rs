@@ -3,7 +3,7 @@
 use crate::base::clock::{Moment, ticks, unix_us};
 use crate::base::in_flight::{Buffered, allocated, size_class};
 use crate::base::slot::shard_of;
-use crate::command::client::{Client, Context as Invocation};
+use crate::command::client::{Client, Context as Invocation, ShardFn};
 use crate::command::prefetch::{Reads, prefetch_elements};
 use crate::command::spec::{Behavior, Flags, Run};
 use crate::command::table::Registered;
@@ -13,6 +13,7 @@ use crate::mesh::fragment::{ExecUnit, FragmentRequest, SEVERAL_SHARDS};
 use crate::mesh::section::Section;
 use crate::resp::request::{Args, KeyHash};
 use crate::resp::{ErrorReply, LENT_MIN, Reply};
+use crate::shard::Shard;
 use crate::structures::table::prefetch_spare;
 use crate::transaction::plan::merge;
 
@@ -203,6 +204,29 @@ impl Core {
         }
         Progress::Done
     }
+
+    /// Runs a handler for a section of a fragment that is not sequential.
+    #[inline(always)]
+    fn execute_in(
+        &mut self,
+        section: &mut Section,
+        shard: &mut Shard,
+        command: &'static Registered,
+        handler: ShardFn,
+        args: &Args<'_>,
+        out: &mut Vec<u8>,
+    ) {
+        // Other fragments may still run or be lost, so a message waits for the commit of the batch.
+        let outer = command
+            .publishes()
+            .then(|| self.clients.outbox.buffer_script(Some(Vec::new())));
+        self.execute(shard, command, handler, args, out);
+        if let Some(outer) = outer {
+            for (message, _) in self.clients.outbox.buffer_script(outer).unwrap_or_default() {
+                section.extras().published.push(message);
+            }
+        }
+    }
 }
 
 impl<'a> Execution<'a> {
@@ -300,8 +324,8 @@ impl<'a> Execution<'a> {
         let request = &fragment.requests[self.ends.len()];
         let command = core.cx.table.by_id(request.command);
         let now = core.cx.clock.refresh(core.cx.observatory.scale);
-        // Most requests have one key, and nothing that could refuse or delay them.
-        if let Run::Shard(handler) = command.spec.run
+        // Most requests have one key at most, and nothing that could refuse or delay them.
+        if let Run::Shard(handler) | Run::Any(handler) = command.spec.run
             && let may_wait = self.may_stop() | command.spec.flags.has(Flags::READONLY)
             && let [shard] = &mut self.held[..]
             && self.is_section_plain
@@ -316,7 +340,7 @@ impl<'a> Execution<'a> {
             core.cx.advance_clock(shard);
             let mut args = fragment.args(request);
             args.caller.waits = may_wait & (args.caller.borrows | args.caller.primary);
-            core.execute(shard, command, handler, &args, &mut self.out);
+            core.execute_in(self.section, shard, command, handler, &args, &mut self.out);
             self.end_reply(core);
             self.measure(core);
             core.cx
@@ -842,15 +866,8 @@ impl<'a> Execution<'a> {
                 }
                 return Reply::new(&mut self.out, false).ok();
             }
-            // Other fragments may still run or be lost, so the message waits for the commit of the batch.
             Run::Any(handler) if command.publishes() && !fragment.is_sequential => {
-                let outer = core.clients.outbox.buffer_script(Some(Vec::new()));
-                core.execute(shard, command, handler, &args, out);
-                let messages = core.clients.outbox.buffer_script(outer).unwrap_or_default();
-                for (message, _) in messages {
-                    self.section.extras().published.push(message);
-                }
-                return;
+                return core.execute_in(self.section, shard, command, handler, &args, out);
             }
             _ if command.publishes() => {
                 core.clients.outbox.is_publishing = true;

@@ -74,7 +74,14 @@ impl Core {
             {
                 break;
             }
-            *stop = Reading::parse(&self.cx, connection, bytes, &[], at, (spans, items));
+            *stop = Reading::parse(
+                &self.cx,
+                connection,
+                bytes,
+                &[],
+                (at, false),
+                (spans, items),
+            );
             if items.len() == begun {
                 break;
             }

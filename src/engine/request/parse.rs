@@ -137,13 +137,11 @@ impl Item {
 }
 
 /// The command of a request.
+#[derive(Clone, Copy)]
 pub(crate) struct Found {
     pub command: &'static Registered,
-    /// The hash of its first key, if it has one.
-    pub hash: u64,
+    /// The slot of its first key, if it has one.
     pub slot: Slot,
-    /// The argument index of that key; zero for none.
-    pub key: usize,
 }
 
 /// Buffers that are reused for each piece of input.
@@ -219,12 +217,13 @@ impl Reading {
     }
 
     /// Parses some more requests in `bytes`. With several shards, each transaction of a primary is parsed by itself, and whole.
+    /// If it `stops_at_publish`, the first request that publishes is the last.
     pub fn parse(
         cx: &Context,
         connection: &mut Connection,
         bytes: &[u8],
         apart: &[Text],
-        from: usize,
+        (from, stops_at_publish): (usize, bool),
         (spans, items): (&mut Vec<Span>, &mut Vec<Item>),
     ) -> Stop {
         let limits = Limits {
@@ -239,7 +238,7 @@ impl Reading {
             connection.client.heavy = false;
             connection.client.refresh();
         }
-        let mut most = items.len() + LOOKAHEAD;
+        let mut most = (items.len() + 1).next_multiple_of(LOOKAHEAD);
         let (caller, is_stream) = (
             connection.client.caller(),
             connection.client.primary && cx.shards > 1,
@@ -315,6 +314,8 @@ impl Reading {
                         let key = args.get(key);
                         let key = Key::new(key);
                         (slot, hash) = (key.slot, key.hash);
+                    } else if stops_at_publish && command.is_some_and(Registered::publishes) {
+                        most = 0;
                     } else if is_stream {
                         match command.map(|it| it.behavior) {
                             Some(Behavior::Multi) if items.is_empty() => {
@@ -389,38 +390,41 @@ impl Reading {
     }
 }
 
-/// Finds the command of a request, and the slot of its key.
+/// Finds the command of a request, and the slot of its key. `args` are its [`Item::hashed_args`], and get the key of a subcommand.
 #[inline(always)]
-pub fn resolve_command(cx: &Context, args: &Args<'_>, item: &Item) -> Result<Found, ErrorReply> {
-    if let Some(command) = item.command
-        && command.subcommands.is_empty()
-        && (item.is_simple() || command.spec.arity.accepts(args.len()))
-    {
-        return Ok(Found {
-            command,
-            hash: item.hash,
-            slot: item.slot,
-            key: item.key.into(),
-        });
+pub fn resolve_command(
+    cx: &Context,
+    args: &mut Args<'_>,
+    item: &Item,
+) -> Result<Found, ErrorReply> {
+    match item.command {
+        Some(command)
+            if command.subcommands.is_empty()
+                && (item.is_simple() || command.spec.arity.accepts(args.len())) =>
+        {
+            let slot = item.slot;
+            Ok(Found { command, slot })
+        }
+        _ => {
+            let command = resolve_subcommand(cx, args)?;
+            let slot = args.hashed_key().map_or(0, |(_, key)| key.slot);
+            Ok(Found { command, slot })
+        }
     }
-    resolve_subcommand(cx, args, item)
 }
 
 #[inline(never)]
-fn resolve_subcommand(cx: &Context, args: &Args<'_>, item: &Item) -> Result<Found, ErrorReply> {
+fn resolve_subcommand(
+    cx: &Context,
+    args: &mut Args<'_>,
+) -> Result<&'static Registered, ErrorReply> {
     let command = admit::find(cx.table, args)?;
-    let (mut hash, mut slot) = (item.hash, item.slot);
-    if command.first_key > 0 {
-        // A subcommand's key is not at its container's position (OBJECT ENCODING key).
-        let key = Key::new(args.get(usize::from(command.first_key)));
-        (hash, slot) = (key.hash, key.slot);
-    }
-    Ok(Found {
-        command,
-        hash,
-        slot,
-        key: command.first_key.into(),
-    })
+    // A subcommand's key is not at its container's position (OBJECT ENCODING key).
+    let index = usize::from(command.first_key);
+    let key = (index > 0).then(|| Key::new(args.get(index)));
+    let (hash, slot) = key.map_or((0, 0), |key| (key.hash, key.slot));
+    *args = args.with_key(index, hash, slot);
+    Ok(command)
 }
 
 /// How far parsing has got.

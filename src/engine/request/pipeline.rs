@@ -18,7 +18,7 @@ use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::net::{Connection, LongInput};
 use crate::observe::{ExclusiveCause, Path};
-use crate::resp::request::{Args, Span};
+use crate::resp::request::{Args, Caller, Span};
 use crate::resp::{ErrorReply, parser};
 use crate::structures::entry::Text;
 use crate::transaction::plan::{Need, Order};
@@ -27,7 +27,7 @@ use crate::engine::clients::Clients;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::request::backpressure::reserve_replies;
-use crate::engine::request::parse::{Item, Reading, Stop};
+use crate::engine::request::parse::{Item, LOOKAHEAD, Reading, Stop};
 use crate::engine::request::plan::Plan;
 
 /// The most requests of a batch after one that may block. If it does, planning them was wasted.
@@ -68,6 +68,8 @@ pub(super) struct Cursor {
     pub budget: u32,
     /// The long arguments of the first request, until it has begun.
     long: Option<Box<LongInput>>,
+    /// The client as of the next request of the running plan.
+    caller: Caller,
 }
 
 impl Cursor {
@@ -98,6 +100,7 @@ impl Core {
             weight: 0,
             budget: self.cx.request_budget(connection),
             long: connection.long.take_if(|long| !long.is_coming()),
+            caller: Caller::default(),
         };
         (connection.needs, connection.needs_shard) = (0, false);
         // A reply also acknowledges earlier writes that had none.
@@ -147,7 +150,32 @@ impl Core {
         spans.clear();
         items.clear();
         let (cx, long) = (&self.cx, cursor.long_arguments());
-        let mut stop = Reading::parse(cx, connection, bytes, long, cursor.bytes, (spans, items));
+        // Requests that wait for earlier subscriptions are parsed again, so that is decided after the first PUBLISH.
+        let may_wait = cursor.requests == 0
+            && connection.drained_input == 0
+            && connection.client.is_plain()
+            && long.is_empty()
+            && !(connection.client.primary
+                || self.clients.barrier.is_clear(cx)
+                || cx.refuses_most());
+        let from = (cursor.bytes, may_wait);
+        let mut stop = Reading::parse(cx, connection, bytes, long, from, (spans, items));
+        if let (true, Stop::More(at), 1..LOOKAHEAD) = (may_wait, &stop, items.len())
+            && !connection.client.heavy
+        {
+            if let Err(flow) = self.await_subscribers(connection, items) {
+                connection.parser.restart();
+                return flow;
+            }
+            stop = Reading::parse(
+                &self.cx,
+                connection,
+                bytes,
+                &[],
+                (*at, false),
+                (spans, items),
+            );
+        }
         if connection.client.primary
             && let Some(flow) =
                 self.batch_stream(connection, bytes, (spans, items, &mut stop), cursor)
@@ -273,7 +301,7 @@ impl Core {
     }
 
     /// Runs the requests of a plan, which begin at index `first`.
-    #[inline]
+    #[inline(never)]
     fn run_plan(
         &mut self,
         connection: &mut Connection,
@@ -281,7 +309,8 @@ impl Core {
         (bytes, requests, first): (&[u8], &Requests, usize),
         cursor: &mut Cursor,
     ) -> Flow {
-        let (mut caller, is_alone) = (connection.client.caller(), plan.order() == Order::Alone);
+        let is_alone = plan.order() == Order::Alone;
+        cursor.caller = connection.client.caller();
         for (index, item) in requests.items[first..][..plan.count()].iter().enumerate() {
             if cursor.budget == 0 {
                 return Flow::Yield;
@@ -291,7 +320,7 @@ impl Core {
                 self.cx.refresh_clock();
             }
             let may_change_client = !(item.is_simple() && connection.client.is_plain());
-            let all = Args::new(bytes, &requests.spans, caller);
+            let all = Args::new(bytes, &requests.spans, cursor.caller);
             let args = &mut item.hashed_args(&all.with_apart(cursor.long_arguments()));
             let written = connection.output.written();
             let flow = self.dispatch(connection, (plan, requests.needs.get(index)), args, item);
@@ -300,31 +329,17 @@ impl Core {
                 return flow;
             }
             cursor.advance(std::slice::from_ref(item));
-            if may_change_client {
-                caller = connection.client.caller();
-            }
             if let Some(command) = connection.client.last_command {
                 self.cx.note_request_size(
                     command.id,
                     connection.output.written().saturating_sub(written),
                 );
             }
-            if connection.pacing.decoded.get() != 0 {
-                // The value is left if its RESTORE was refused.
-                (connection.restoring, connection.pacing.decoded) = Default::default();
+            if may_change_client {
+                cursor.caller = connection.client.caller();
             }
-            // The grant for a transaction lasts until its EXEC.
-            if let Some(grant) = connection
-                .pacing
-                .grant
-                .take_if(|_| connection.client.multi.is_none())
-            {
-                connection.pacing.reserved.add(grant.get());
-            }
-            if cursor.long.is_some()
-                && let Some(long) = cursor.long.take()
-            {
-                self.cx.free_texts(long.into_orphans()); // before the next command changes the values that it has brought
+            if index == 0 || may_change_client {
+                end_waits(&mut self.cx, connection, cursor);
             }
             let mut yields = false;
             match &mut connection.batch {
@@ -382,12 +397,31 @@ impl Core {
         };
         let mut requests = Requests::default();
         let parsed = (&mut requests.spans, &mut requests.items);
-        Reading::parse(&self.cx, connection, &request, &[], 0, parsed);
+        Reading::parse(&self.cx, connection, &request, &[], (0, false), parsed);
         match requests.items.first_mut() {
             Some(item) => item.end = (at + length) as u32, // an offset in the received bytes, not in the converted request
             None => cursor.bytes = at + length,
         }
         self.run_requests(connection, &request, &mut requests, cursor)
+    }
+}
+
+/// Releases what a request has gathered while it waited to begin.
+#[inline]
+fn end_waits(cx: &mut Context, connection: &mut Connection, cursor: &mut Cursor) {
+    let (pacing, is_in_multi) = (&mut connection.pacing, connection.client.multi.is_some());
+    if pacing.decoded.get() != 0 {
+        // The value is left if its RESTORE was refused.
+        (connection.restoring, pacing.decoded) = Default::default();
+    }
+    // The grant for a transaction lasts until its EXEC.
+    if let Some(grant) = pacing.grant.take_if(|_| !is_in_multi) {
+        pacing.reserved.add(grant.get());
+    }
+    if cursor.long.is_some()
+        && let Some(long) = cursor.long.take()
+    {
+        cx.free_texts(long.into_orphans()); // before the next command changes the values that it has brought
     }
 }
 

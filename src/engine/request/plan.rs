@@ -289,7 +289,7 @@ impl Core {
     }
 
     /// Defers requests that publish until the subscriptions that arrived before them have run.
-    fn await_subscribers(
+    pub(super) fn await_subscribers(
         &mut self,
         connection: &mut Connection,
         items: &[Item],

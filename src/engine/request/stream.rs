@@ -173,9 +173,8 @@ fn add_transaction(
         let [item, rest @ ..] = rest else {
             break;
         };
-        let args = item.args(all);
-        let found = resolve_command(&core.cx, &args, item).expect("the planner has found it");
-        let args = args.with_key(found.key, found.hash, found.slot);
+        let mut args = item.hashed_args(all);
+        let found = resolve_command(&core.cx, &mut args, item).expect("the planner has found it");
         connection.client.last_command = Some(found.command);
         connection.commands += 1;
         core.cx.clock.restart(ticks());

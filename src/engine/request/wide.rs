@@ -43,7 +43,9 @@ impl Core {
                 let task = ShardsTask::Plan(command, plan, OwnedArgs::copy_of(args));
                 self.run_exclusive(connection, cx.everyone(), task);
             }
-            _ if cx.shards == 1 => self.run_here(connection, planned, command, args),
+            run if cx.shards == 1 || matches!(run, Run::Any(_)) && command.spec.keys.is_empty() => {
+                self.run_here(connection, planned, command, args)
+            }
             run => match (run, &need_of(cx, command, args, false).owners[..]) {
                 (Run::Keys { plan, .. } | Run::Plan(plan, _), owners @ [_, _, ..])
                     if prefers_home(cx, client, command) =>

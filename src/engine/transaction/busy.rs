@@ -218,7 +218,7 @@ impl Core {
             let mut fragment = transaction.take_fragment(shard.into());
             self.exchange.pool.get(fragment.group).exec_refusal = Some(error.clone());
             refuse_fragment(&mut self.cx, &mut fragment);
-            self.on_fragment(fragment);
+            self.on_fragments([fragment]);
         }
     }
 
@@ -264,7 +264,7 @@ impl Core {
         }
         if let Some(mut fragment) = batch {
             refuse_fragment(&mut self.cx, &mut fragment);
-            return self.on_fragment(fragment);
+            return self.on_fragments([fragment]);
         }
         let pending = self.clients.suspended.begun.remove(&place.index);
         let Some(mut connection) = self.clients.connections.take(place) else {

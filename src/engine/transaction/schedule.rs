@@ -309,9 +309,7 @@ impl Core {
         self.transactions.take_fragments(&self.cx, &mut fragments);
         fragments.iter().for_each(|it| it.prefetch());
         fragments.iter().for_each(|it| it.prefetch_replies());
-        for fragment in fragments.drain(..) {
-            self.on_fragment(fragment);
-        }
+        self.on_fragments(fragments.drain(..));
     }
 
     /// Runs the transactions that have all their shards. Returns whether there were batches among them.
