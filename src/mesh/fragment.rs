@@ -23,13 +23,13 @@ use super::section::Section;
 /// A copy of a client, for requests that need more than its [`Caller`]. Its type belongs to a higher module.
 pub type StandIn = Arc<dyn Any + Send + Sync>;
 
-/// The fragments that one core sends to another at once.
+/// The fragments that one core sends to another at once. The usual few are in the same cache line as the envelope.
 #[derive(Default)]
 pub struct Envelope {
     /// Fragments for the receiver's shard.
-    pub requests: Vec<Box<Fragment>>,
+    pub requests: SmallVec<[Box<Fragment>; 2]>,
     /// Fragments that return with their replies.
-    pub replies: Vec<Box<Fragment>>,
+    pub replies: SmallVec<[Box<Fragment>; 2]>,
 }
 
 /// See the module documentation.

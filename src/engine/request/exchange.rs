@@ -6,10 +6,11 @@
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
+use smallvec::SmallVec;
+
 use crate::base::clock::ticks;
 use crate::mesh::{Commits, Envelope, Fragment, Inbox, Node, Place};
 use crate::net::Pool;
-use crate::structures::table::prefetch;
 
 use crate::engine::context::Context;
 
@@ -45,7 +46,7 @@ pub(crate) struct Exchange {
     /// Envelopes that were taken from the inbox and are not handled yet.
     received: VecDeque<Box<Node<Envelope>>>,
     /// The peers with something to send.
-    pending: Vec<usize>,
+    pending: SmallVec<[u16; 32]>,
     /// Fragments for this core's shard.
     inbound: VecDeque<Box<Fragment>>,
     /// Sequential fragments that continue elsewhere, once their writes so far are logged.
@@ -71,7 +72,7 @@ impl Exchange {
             peers: (0..cores).map(|_| Peer::default()).collect(),
             received: VecDeque::new(),
             spare_envelopes: Vec::new(),
-            pending: Vec::new(),
+            pending: SmallVec::new(),
             inbound: VecDeque::new(),
             passing: Vec::new(),
             uncommitted: BinaryHeap::new(),
@@ -136,7 +137,7 @@ impl Exchange {
     fn envelope_for(&mut self, core: usize) -> &mut Envelope {
         let peer = &mut self.peers[core];
         if !std::mem::replace(&mut peer.is_pending, true) {
-            self.pending.push(core);
+            self.pending.push(core as u16);
         }
         let spare = || self.spare_envelopes.pop().unwrap_or_default();
         &mut peer.outgoing.get_or_insert_with(spare).value
@@ -170,9 +171,9 @@ impl Exchange {
     }
 
     /// Takes the cores for which something waits. `send` or `take_own_replies` must be called for each.
-    pub(super) fn take_pending(&mut self) -> Vec<usize> {
+    pub(super) fn take_pending(&mut self) -> SmallVec<[u16; 32]> {
         for &core in &self.pending {
-            self.peers[core].is_pending = false;
+            self.peers[usize::from(core)].is_pending = false;
         }
         std::mem::take(&mut self.pending)
     }
@@ -185,11 +186,11 @@ impl Exchange {
 
     /// Takes them, to run them here after all.
     pub(super) fn take_requests(&mut self, core: usize) -> Fragments {
-        let spare = self.spare_lists.pop().unwrap_or_default();
-        match &mut self.peers[core].outgoing {
-            Some(node) => std::mem::replace(&mut node.value.requests, spare),
-            None => spare,
+        let mut taken = self.spare_lists.pop().unwrap_or_default();
+        if let Some(node) = &mut self.peers[core].outgoing {
+            taken.extend(node.value.requests.drain(..));
         }
+        taken
     }
 
     /// Whether replies wait to be sent to a core.
@@ -222,10 +223,6 @@ impl Exchange {
     #[inline]
     pub(super) fn receive(&mut self, inbox: &Inbox<Envelope>) -> Option<Fragments> {
         inbox.take_all(&mut self.received);
-        for Envelope { requests, replies } in self.received.iter().map(|node| &node.value) {
-            prefetch(requests.as_ptr().cast());
-            prefetch(replies.as_ptr().cast());
-        }
         let mut replies = None;
         while let Some(node) = self.received.pop_front() {
             self.unpack(node, &mut replies);
@@ -241,7 +238,9 @@ impl Exchange {
         self.inbound.extend(requests.drain(..));
         if !replies.is_empty() {
             let spare = || self.spare_lists.pop().unwrap_or_default();
-            all_replies.get_or_insert_with(spare).append(replies);
+            all_replies
+                .get_or_insert_with(spare)
+                .extend(replies.drain(..));
         }
         if self.spare_envelopes.len() < SPARE_MAX {
             self.spare_envelopes.push(node);
@@ -274,8 +273,13 @@ impl Exchange {
     pub fn take_replies(&mut self, must_wait: impl Fn(&Fragment) -> bool) -> Fragments {
         let mut taken = Vec::new();
         for &core in &self.pending {
-            if let Some(node) = &mut self.peers[core].outgoing {
-                taken.extend(node.value.replies.extract_if(.., |it| must_wait(it)));
+            if let Some(node) = &mut self.peers[usize::from(core)].outgoing {
+                for reply in std::mem::take(&mut node.value.replies) {
+                    match must_wait(&reply) {
+                        true => taken.push(reply),
+                        false => node.value.replies.push(reply),
+                    }
+                }
             }
         }
         taken

@@ -189,7 +189,7 @@ impl Core {
     pub(crate) fn flush_outgoing(&mut self) {
         let pending = self.exchange.take_pending();
         let may_write = !self.cx.config.appendonly || pending.len() <= BORROWED_APPENDS_MAX;
-        for to in pending {
+        for to in pending.iter().copied().map(usize::from) {
             if to == self.cx.index {
                 if let Some(replies) = self.exchange.take_own_replies() {
                     self.on_replies(replies);
