@@ -67,6 +67,8 @@ pub struct Fragment {
     keys: Vec<KeyHash>,
     /// Long arguments, which are not copied.
     apart: Vec<Text>,
+    /// Some request is a share of a larger one.
+    has_shares: bool,
     /// The ranges of requests that belong to an EXEC.
     pub execs: Vec<ExecUnit>,
     /// The index of each WATCH, with the client's token.
@@ -219,7 +221,7 @@ impl Fragment {
         self.shards.clear();
         self.watches.clear();
         (self.shown, self.job) = (None, None);
-        (self.is_atomic, self.is_slow) = (false, false);
+        (self.is_atomic, self.is_slow, self.has_shares) = (false, false, false);
         (self.is_sequential, self.needs_several, self.stays_home) = (false, false, false);
         (self.commit, self.ended, self.scripts) = (0, 0, 0);
         self.measure();
@@ -358,6 +360,7 @@ impl Fragment {
             ..self.sections[index]
         });
         (into.is_slow, into.scripts, into.commit) = (self.is_slow, self.scripts, self.commit);
+        into.has_shares = self.has_shares;
         self.sections[index].has_moved = true;
     }
 
@@ -435,7 +438,12 @@ impl Fragment {
 
     /// The number of requests up to the last one that is part of a command or EXEC for several shards. They run at one time.
     pub fn shared_time_requests(&self) -> usize {
-        let share = self.requests.iter().rposition(FragmentRequest::is_share);
+        let searched = if self.has_shares {
+            &self.requests[..]
+        } else {
+            &[]
+        };
+        let share = searched.iter().rposition(FragmentRequest::is_share);
         let exec = self.execs.iter().rfind(|unit| !unit.is_whole);
         let after_share = share.map_or(0, |index| index + 1);
         after_share.max(exec.map_or(0, |unit| unit.requests.end))
@@ -527,12 +535,14 @@ impl Fragment {
     pub fn push_part(&mut self, command: u16, args: &Args<'_>) {
         self.push(command, args);
         self.requests.last_mut().expect("it was pushed").step = 1;
+        self.has_shares = true;
     }
 
     /// Appends an empty share of a request whose keys are `step` arguments apart, and which has no long arguments.
     #[inline]
     pub fn begin_share(&mut self, command: u16, args: &Args<'_>, step: u8) {
         let spans_from = self.spans.len() as u32;
+        self.has_shares = true;
         match self.requests.last().filter(|it| it.command == command) {
             Some(previous) => self.spans.push(self.spans[previous.spans_from as usize]),
             None => self.copy(args, 0..1),
@@ -684,10 +694,13 @@ impl Fragment {
 
     /// Those of these requests whose keys begin before index `key` of `keys`.
     #[inline]
-    pub fn requests_before_key(&self, requests: Range<usize>, key: usize) -> &[FragmentRequest] {
-        let requests = &self.requests[requests];
-        let end = requests.iter().position(|it| it.keys_from as usize >= key);
-        &requests[..end.unwrap_or(requests.len())]
+    pub fn requests_before_key(
+        &self,
+        requests: Range<usize>,
+        key: usize,
+    ) -> impl Iterator<Item = &FragmentRequest> + Clone {
+        let requests = self.requests[requests].iter();
+        requests.take_while(move |it| (it.keys_from as usize) < key)
     }
 
     /// The number of key accesses, as an estimate of the work.

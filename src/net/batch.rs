@@ -153,6 +153,9 @@ pub struct Batch {
 /// The keys of a divided request are hashed in chunks of this size.
 const HASHED_TOGETHER: usize = 16;
 
+/// The most requests for [`Batch::push_each`].
+pub const SORTED_TOGETHER: usize = u32::BITS as usize;
+
 const HAS_GROUP: &str = "the batch has taken its group";
 
 impl Batch {
@@ -194,6 +197,11 @@ impl Batch {
     #[inline]
     pub fn prefetch(&self) {
         prefetch_all(std::slice::from_ref(self));
+    }
+
+    /// The ID of its group.
+    pub fn group_id(&self) -> u32 {
+        self.group_id
     }
 
     /// The number of requests in its fragments that have not been launched.
@@ -355,13 +363,56 @@ impl Batch {
         pool: &mut Pool,
     ) -> &mut Fragment {
         let index = self.index_of(shard, pool);
+        self.add_source(index, count);
+        self.prepare(index, count, flags)
+    }
+
+    /// Notes that the next `count` replies come from the part with this index.
+    #[inline(always)]
+    fn add_source(&mut self, index: usize, count: usize) {
         // With several parts, a test for the previous one would be mispredicted too often to pay.
         let is_only_part = self.parts.len() == 1;
         match self.sources.last_mut() {
             Some(Source::Part(_, earlier)) if is_only_part => *earlier += count as u32,
             _ => self.sources.push(Source::Part(index as u16, count as u32)),
         }
-        self.prepare(index, count, flags)
+    }
+
+    /// Adds up to [`SORTED_TOGETHER`] requests, each for the shard at its index in `shards`. They are sorted by shard, so that each
+    /// fragment is looked up once. `push` appends the request with an index to its fragment, and returns the flags of its command.
+    #[inline(always)]
+    pub fn push_each(
+        &mut self,
+        shards: &[u16],
+        pool: &mut Pool,
+        mut push: impl FnMut(usize, &mut Fragment) -> Flags,
+    ) {
+        assert!(self.exec.is_none() && shards.len() <= SORTED_TOGETHER);
+        let routes = &mut self.group().routes[..];
+        for (index, &shard) in shards.iter().enumerate() {
+            routes[usize::from(shard)].keys |= 1 << index;
+        }
+        let (mut parts, mut left) = ([0; SORTED_TOGETHER], ((1u64 << shards.len()) - 1) as u32);
+        while left != 0 {
+            let shard = usize::from(shards[left.trailing_zeros() as usize]);
+            let part = self.index_of(shard, pool);
+            let mut own = std::mem::take(&mut self.group().routes[shard].keys);
+            left ^= own;
+            let (fragment, mut writes) = (self.fragment(part), false);
+            while own != 0 {
+                let index = own.trailing_zeros() as usize;
+                (own, parts[index]) = (own & (own - 1), part as u16);
+                writes |= push(index, fragment).any(Flags::CHANGES);
+            }
+            self.parts[part].writes |= writes;
+        }
+        match self.parts.len() {
+            1 => self.add_source(0, shards.len()),
+            _ => {
+                let parts = parts[..shards.len()].iter();
+                self.sources.extend(parts.map(|it| Source::Part(*it, 1)));
+            }
+        }
     }
 
     /// Keeps a request that is divided into shares. Returns the number of shards.

@@ -29,7 +29,7 @@ pub(super) struct Route {
     pub caller: u32,
     /// One more than the index in [`Group::divided`] of the last request in which the fragment has a share.
     pub last_share: u32,
-    /// While a request is divided: one bit for each of its next keys that belongs to the shard.
+    /// While keys or requests are sorted by shard: one bit for each that belongs to this one.
     pub keys: u32,
 }
 
@@ -201,6 +201,13 @@ impl Pool {
     pub fn get(&mut self, id: u32) -> &mut Group {
         let group = self.running[id as usize].as_deref_mut();
         group.expect("no batch is using the group")
+    }
+
+    /// Prefetches the replies of a group that has waited since its fragments came back.
+    pub fn prefetch_replies(&mut self, id: u32) {
+        let fragments = self.get(id).fragments.iter().flat_map(|(_, it)| it);
+        fragments.clone().for_each(|it| it.prefetch());
+        fragments.for_each(|it| it.prefetch_replies());
     }
 
     pub(super) fn take(&mut self, id: u32) -> Box<Group> {

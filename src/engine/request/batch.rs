@@ -9,7 +9,7 @@ use crate::command::spec::{Behavior, Run};
 use crate::command::table::Registered;
 use crate::command::trace;
 use crate::mesh::fragment::{ANY_SHARD, SEVERAL_SHARDS, StandIn, Watch};
-use crate::net::{Batch, Connection, Origin, Pool};
+use crate::net::{Batch, Connection, Origin, Pool, SORTED_TOGETHER};
 use crate::resp::request::{Args, KeyHash};
 use crate::script::Length;
 use crate::transaction::Owners;
@@ -371,9 +371,23 @@ impl Exchange {
                 run.iter().map(request),
             );
         }
-        for item in rest {
-            let owner = shard(item).or_else(|| batch.first_shard()).unwrap_or(home);
-            batch.push(owner, command(item), &item.hashed_args(all), pool);
+        for chunk in rest.chunks(SORTED_TOGETHER) {
+            // One fragment has all requests without keys, which keeps them in order.
+            let first = batch.first_shard().or(shard(&chunk[0])).unwrap_or(home);
+            let mut owners = [0; SORTED_TOGETHER];
+            for (owner, item) in owners.iter_mut().zip(chunk) {
+                *owner = shard(item).unwrap_or(first) as u16;
+            }
+            batch.push_each(
+                &owners[..chunk.len()],
+                pool,
+                #[inline(always)]
+                |index, fragment| {
+                    let item = &chunk[index];
+                    fragment.push(command(item).id, &item.hashed_args(all));
+                    command(item).spec.flags
+                },
+            );
         }
         batch.requests += items.len() as u64;
         let writes = batch.writes();

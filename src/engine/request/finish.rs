@@ -61,6 +61,11 @@ impl Core {
                 complete.push(place);
             });
         }
+        self.continue_batches(&complete);
+    }
+
+    /// Calls [`Core::continue_batch`] for each of these connections.
+    pub(crate) fn continue_batches(&mut self, complete: &[Place]) {
         for (index, &place) in complete.iter().enumerate() {
             let connections = &self.clients.connections;
             if let Some(&later) = complete.get(index + 2) {
@@ -77,8 +82,17 @@ impl Core {
 
     /// Finishes the batches whose replies have waited for a commit.
     pub(crate) fn finish_committed(&mut self) {
-        while let Some(place) = self.exchange.take_committed(&self.cx.links.commits) {
-            self.continue_batch(place);
+        while self.exchange.awaited_commit().is_some() {
+            let committed = || self.exchange.take_committed(&self.cx.links.commits);
+            let complete: SmallVec<[Place; 32]> = std::iter::from_fn(committed).collect();
+            let Some(first) = complete.first() else {
+                break;
+            };
+            let connection = self.clients.connections.get(first.index as usize);
+            if let Some(batch) = connection.and_then(|it| it.batch.as_deref()) {
+                self.exchange.pool.prefetch_replies(batch.group_id());
+            }
+            self.continue_batches(&complete);
         }
     }
 

@@ -554,17 +554,19 @@ impl<'a> Execution<'a> {
     }
 
     /// Prefetches what requests will read within collections, after their keys have been prefetched.
-    fn prefetch_elements(&self, core: &Core, requests: &[FragmentRequest]) {
+    fn prefetch_elements(
+        &self,
+        core: &Core,
+        requests: impl Iterator<Item = &'a FragmentRequest> + Clone,
+    ) {
         let (fragment, shard) = (self.fragment, &*self.held[0]);
         let reads = |request: &FragmentRequest| core.cx.table.by_id(request.command).reads;
         let is_wanted = |request: &&FragmentRequest| {
             let is_here = |key: KeyHash| shard_of(key.slot, core.cx.shards) == shard.index;
             reads(request) != Reads::Nothing && fragment.key(request).is_some_and(is_here)
         };
-        let mut runs = requests.chunk_by(|one, next| one.command == next.command);
-        if runs.any(|run| reads(&run[0]) != Reads::Nothing) {
+        if requests.clone().any(|it| reads(it) != Reads::Nothing) {
             let wanted = requests
-                .iter()
                 .filter(is_wanted)
                 .map(|request| (reads(request), fragment.args(request)));
             prefetch_elements(&shard.keyspace, wanted);
