@@ -248,7 +248,7 @@ impl Core {
         self.exchange.begin_turn();
         self.clients.update_gates(&mut self.cx);
         if self.cx.gates.busy {
-            self.clients.abandon_publish_barriers(&mut self.cx);
+            self.abandon_publish_barriers();
             self.abandon_stalled();
         }
         if self.cx.shard.is_none() {

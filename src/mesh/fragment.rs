@@ -405,6 +405,31 @@ impl Fragment {
         self.measure();
     }
 
+    /// Replaces these ascending ranges of `out`, each of which lies within one reply.
+    #[cold]
+    pub fn edit_replies(&mut self, edits: &[(Range<usize>, Vec<u8>)]) {
+        if edits.is_empty() {
+            return;
+        }
+        let (mut edited, mut from) = (Vec::with_capacity(self.out.capacity()), 0);
+        // The old and the new offset of each unchanged part.
+        let mut moves = vec![(0, 0)];
+        for (range, text) in edits {
+            edited.extend_from_slice(&self.out[from..range.start]);
+            edited.extend_from_slice(text);
+            from = range.end;
+            moves.push((from, edited.len()));
+        }
+        edited.extend_from_slice(&self.out[from..]);
+        self.out = edited;
+        let extras = self.sections.iter_mut().flat_map(|it| &mut it.extras);
+        for at in extras.flat_map(|it| it.offsets()).chain(&mut self.ends) {
+            let (old, new) = moves[moves.partition_point(|it| it.0 <= *at) - 1];
+            *at = *at - old + new;
+        }
+        self.measure();
+    }
+
     /// The requests that have not run.
     #[inline]
     pub fn remaining(&self) -> &[FragmentRequest] {

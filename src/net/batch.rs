@@ -82,6 +82,8 @@ pub struct Summary {
     pub ended: u64,
     /// Some section has [`Section::extras`].
     pub has_extras: bool,
+    /// Some section [`Section::has_published`].
+    pub has_published: bool,
 }
 
 /// A query whose jobs are in the fragments of a batch.
@@ -594,6 +596,7 @@ impl Batch {
             summary.spent = summary.spent.max(section.spent);
             summary.dependency.merge(section.dependency);
             summary.has_extras |= section.extras.is_some();
+            summary.has_published |= section.has_published;
         }
         self.group = Some(group);
         if self.is_unfinished() && self.group().is_shared() {
@@ -678,9 +681,14 @@ impl Batch {
 
     /// Visits its sections.
     pub fn for_each_section(&mut self, mut visit: impl FnMut(&mut Section)) {
+        self.for_each_part(|fragment, section| visit(&mut fragment.sections[section]));
+    }
+
+    /// Visits the fragment and the index of each of its sections.
+    pub fn for_each_part(&mut self, mut visit: impl FnMut(&mut Fragment, usize)) {
         let group = self.group.as_deref_mut().expect(HAS_GROUP);
         for part in &self.parts {
-            visit(&mut group.fragment(part.fragment).sections[usize::from(part.section)]);
+            visit(group.fragment(part.fragment), part.section.into());
         }
     }
 
@@ -902,6 +910,29 @@ mod tests {
             );
             assert_eq!(counted, [7, 4, 3]);
         }
+    }
+
+    #[test]
+    fn editing_replies_keeps_those_of_other_batches() {
+        let pool = &mut Pool::new(0, 2);
+        let [first, second] = [0, 1].map(|index| {
+            let mut batch = open(index, pool);
+            (0..2).for_each(|_| add(&mut batch, pool, "INCR a"));
+            pool.open = Some(batch.launch());
+            batch
+        });
+        let mut fragment = launch(pool).remove(0);
+        answer(&mut fragment, &[":9", ":10", "<>", "end"]);
+        let text = b"long".to_vec().into();
+        fragment.sections[1]
+            .extras()
+            .lent
+            .push(Lent { at: 6, text });
+        fragment.edit_replies(&[(0..2, b":1000".into()), (2..5, b":0".into())]);
+        assert_eq!(fragment.sections[1].extras().lent[0].at, 8);
+        assert_eq!(take_back(fragment, pool), [0, 1]);
+        assert_eq!(replies(first, pool).0, ":1000:0");
+        assert_eq!(replies(second, pool).0, "<>end");
     }
 
     #[test]

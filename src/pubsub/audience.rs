@@ -13,7 +13,9 @@ use std::sync::{Arc, OnceLock};
 use hashbrown::HashSet;
 use smallvec::SmallVec;
 
+use super::message::Publication;
 use super::patterns::{Signature, filter_for, signature_of};
+use super::pushes::Outgoing;
 use super::subscriptions::Topic;
 use crate::base::glob;
 use crate::base::maps::is_sparse;
@@ -84,11 +86,13 @@ impl Eq for Entry {}
 #[derive(Debug, Default)]
 pub struct Audience {
     topics: [HashSet<Entry>; 3],
+    changes: u32,
 }
 
 impl Audience {
     /// Applies a change on `core`.
     pub fn apply(&mut self, core: u16, change: &Subscription) {
+        self.changes = self.changes.wrapping_add(1);
         let names = &mut self.topics[change.topic as usize];
         let mut counts = names
             .get(&*change.name)
@@ -118,6 +122,31 @@ impl Audience {
             new()
         };
         names.replace(entry);
+    }
+
+    /// The number of changes that it has applied, modulo 2³². It is current if no more have been made.
+    #[inline]
+    pub fn changes(&self) -> u32 {
+        self.changes
+    }
+
+    /// A message to the subscribers of `channel`, and their number. `None` if there are none.
+    pub fn address(
+        &self,
+        topic: Topic,
+        channel: &[u8],
+        payload: &[u8],
+    ) -> Option<(Outgoing, usize)> {
+        let cores = self.cores(topic, channel);
+        if cores.is_empty() {
+            return None;
+        }
+        let receivers = self.receivers(topic, channel);
+        let publication = Publication::new(topic, channel, payload).in_flight_to(receivers);
+        Some((
+            Outgoing::Publication(cores, Arc::new(publication)),
+            receivers,
+        ))
     }
 
     /// Whether there is no subscription at all.

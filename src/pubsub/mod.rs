@@ -21,7 +21,7 @@ mod registry;
 mod subscriptions;
 mod tracking;
 
-pub use audience::Subscription;
+pub use audience::{Audience, Subscription};
 pub use listeners::EventListeners;
 pub use message::{Message, Publication, confirmation};
 pub use pushes::{Change, Outgoing, PendingPushes};

@@ -111,13 +111,10 @@ impl PendingPushes {
     /// Leaves a message for all subscribers. Returns the number of receivers: all whose subscription has been
     /// confirmed, and possibly some whose subscription is about to be.
     pub fn publish(&mut self, topic: Topic, channel: &[u8], payload: &[u8]) -> usize {
-        let cores = self.audience.cores(topic, channel);
-        if cores.is_empty() {
+        let Some((message, receivers)) = self.audience.address(topic, channel, payload) else {
             return 0;
-        }
-        let receivers = self.audience.receivers(topic, channel);
-        let publication = Publication::new(topic, channel, payload).in_flight_to(receivers);
-        self.say(Outgoing::Publication(cores, Arc::new(publication)));
+        };
+        self.say(message);
         receivers
     }
 

@@ -14,7 +14,8 @@
 //! settled on the other one, and is asked though it sleeps; the core that asks waits for its own such clients, too. This ends:
 //! only clients count that began to leave before the core had read its input, and a client settles whatever others wait for.
 //!
-//! One question in a turn serves all connections that were read before it (`Connection::drained_input`).
+//! One question in a turn serves all connections that were read before it (`Connection::drained_input`). A parallel batch runs
+//! while its question is open (`request/recipients.rs`).
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -30,6 +31,7 @@ use crate::engine::clients::Clients;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::messages::has_mail;
+use crate::engine::request::pipeline::Flow;
 
 /// Fewest connections that one turn reads while more have input (Linux: IO_LOCAL_TW_DEFAULT_MAX).
 const READ_MIN: u64 = 20;
@@ -105,12 +107,7 @@ impl PublishBarrier {
         if whom.is_empty() {
             return 0;
         }
-        self.asked += 1;
-        let number = self.asked;
-        self.open.push_back(Question {
-            number,
-            missing: whom.len(),
-        });
+        let number = self.open_question(whom.len());
         for core in whom {
             if core == own && !drains_own {
                 cx.link().mail(CoreMessage::InputDrained { number });
@@ -121,36 +118,68 @@ impl PublishBarrier {
         }
         number
     }
+
+    /// Returns the number of a question that is answered when the home shard is back and has applied all earlier announcements.
+    pub fn ask_for_shard(&mut self, cx: &Context) -> u64 {
+        let number = self.open_question(1);
+        cx.link().mail(CoreMessage::InputDrained { number });
+        number
+    }
+
+    fn open_question(&mut self, missing: usize) -> u64 {
+        self.asked += 1;
+        self.open.push_back(Question {
+            number: self.asked,
+            missing,
+            batches: Vec::new(),
+        });
+        self.asked
+    }
+
+    /// Whether the connection's question is open. Its batch, which has run, then continues after the last answer.
+    pub fn holds_batch(&mut self, connection: &Connection) -> bool {
+        let number = connection.publish_question;
+        let Some(question) = self.open.iter_mut().find(|it| it.number == number) else {
+            return false;
+        };
+        question.batches.push(connection.place);
+        true
+    }
 }
 
 struct Question {
     number: u64,
     /// Cores that have not answered.
     missing: usize,
+    /// The connections whose batches wait for it.
+    batches: Vec<Place>,
 }
 
 impl Clients {
-    /// Whether subscriptions that came before the connection's input may not have run yet. Its next requests, of which one
-    /// publishes, are then deferred.
-    pub fn awaits_subscribers(
+    /// Asks for the subscriptions that came before the input of this turn, once per turn. Returns the number of the question
+    /// while it is open.
+    pub fn ask_for_subscriptions(
         &mut self,
         cx: &mut Context,
-        connection: &mut Connection,
         unhandled: &VecDeque<Completion>,
-    ) -> bool {
+    ) -> Option<u64> {
         let turn = cx.counters().turns.get();
         if std::mem::replace(&mut self.barrier.looked_in, turn) != turn {
             let may_subscribe = self.may_subscribe(cx, unhandled);
             self.barrier.number = self.barrier.request_drain(cx, may_subscribe);
         }
-        let barrier = &mut self.barrier;
-        let is_open = barrier.open.iter().any(|it| it.number == barrier.number);
-        if is_open && connection.batch.is_none() {
-            barrier.fresh.push(connection.place);
-            self.suspended
-                .defer(cx, connection, Awaited::Subscribers(barrier.number));
+        let number = self.barrier.number;
+        let mut open = self.barrier.open.iter().map(|it| it.number);
+        open.find(|it| *it == number)
+    }
+
+    /// Defers a request that publishes until its connection's question is answered.
+    pub fn defer_publisher(&mut self, cx: &Context, connection: &mut Connection) -> Flow {
+        if connection.batch.is_none() {
+            self.barrier.fresh.push(connection.place);
         }
-        is_open
+        let reason = Awaited::Subscribers(connection.publish_question);
+        self.suspended.defer(cx, connection, reason)
     }
 
     /// Whether input of this core that has not run may change a subscription.
@@ -238,30 +267,36 @@ impl Clients {
         }
     }
 
-    /// A core has handled all its pending input. Its announcements are in the inbox before this message.
-    pub fn on_drained(&mut self, cx: &mut Context, number: u64) {
+    /// A core has handled all its pending input. Its announcements are in the inbox before this message. Returns the connections
+    /// whose batches can continue.
+    #[must_use]
+    pub fn on_drained(&mut self, cx: &mut Context, number: u64) -> Vec<Place> {
         let open = &mut self.barrier.open;
         let Some(at) = open.iter().position(|question| question.number == number) else {
-            return;
+            return Vec::new();
         };
         open[at].missing -= 1;
         if open[at].missing == 0
             && let Some(question) = open.remove(at)
         {
             self.retry(cx, Awaited::Subscribers(question.number));
+            return question.batches;
         }
-    }
-
-    /// A script is over its time limit, and other cores would answer only when it has ended: stops waiting, and the publishing
-    /// commands are refused (BUSY).
-    pub fn abandon_publish_barriers(&mut self, cx: &mut Context) {
-        for question in std::mem::take(&mut self.barrier.open) {
-            self.retry(cx, Awaited::Subscribers(question.number));
-        }
+        Vec::new()
     }
 }
 
 impl Core {
+    /// A script is over its time limit, and other cores would answer only when it has ended: stops waiting. The publishing
+    /// commands that have not run are refused (BUSY).
+    pub(crate) fn abandon_publish_barriers(&mut self) {
+        for question in std::mem::take(&mut self.clients.barrier.open) {
+            self.clients
+                .retry(&mut self.cx, Awaited::Subscribers(question.number));
+            self.continue_batches(&question.batches);
+        }
+    }
+
     /// Answers the publishers' questions without running the input, if none of it may subscribe. Called between two inputs.
     #[inline]
     pub(crate) fn answer_publishers(&mut self) {

@@ -63,10 +63,14 @@ fn a_publish_waits_only_for_cores_that_have_clients() {
     let mut connection = connect(&cx, &mut clients, 1);
     let place = connection.place;
     cx.counters().turns.add(1);
-    assert!(!clients.awaits_subscribers(&mut cx, &mut connection, &[].into()));
+    assert_eq!(clients.ask_for_subscriptions(&mut cx, &[].into()), None);
     cx.counters().turns.add(1);
     cx.links.core(1).connections.store(1, SeqCst);
-    assert!(clients.awaits_subscribers(&mut cx, &mut connection, &[].into()));
+    assert_eq!(clients.ask_for_subscriptions(&mut cx, &[].into()), Some(1));
+    let mut with_batch = connect(&cx, &mut clients, 2);
+    (connection.publish_question, with_batch.publish_question) = (1, 1);
+    assert!(clients.barrier.holds_batch(&with_batch));
+    clients.defer_publisher(&cx, &mut connection);
     clients.put_back(&mut cx, connection);
     assert!(
         stored(&mut clients, place)
@@ -76,7 +80,8 @@ fn a_publish_waits_only_for_cores_that_have_clients() {
     let [CoreMessage::DrainInput { from: 0, number }] = mail_of_other(&cx)[..] else {
         panic!("the other core is asked once");
     };
-    clients.on_drained(&mut cx, number);
+    assert_eq!(clients.on_drained(&mut cx, number), [with_batch.place]);
+    assert!(!clients.barrier.holds_batch(&with_batch));
     assert!(!stored(&mut clients, place).state.is_waiting());
 }
 

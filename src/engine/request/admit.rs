@@ -25,7 +25,7 @@ use crate::engine::persistence::load::check_loading;
 use crate::engine::persistence::slow_disk::{note_read, note_refusal};
 use crate::engine::request::backpressure;
 use crate::engine::request::gate::{self, Obstacle};
-use crate::engine::request::parse::{Found, Item, distinct};
+use crate::engine::request::parse::{Found, Item};
 use crate::engine::request::pipeline::Flow;
 
 impl Clients {
@@ -315,17 +315,16 @@ pub fn queue(multi: &mut Multi, command: &'static Registered, args: &Args<'_>) {
     multi.queue.push(Queued { command, args, key });
 }
 
-/// Whether all these requests, which have one key at most, pass admission without any effect.
+/// Whether these well-formed requests, which have one key at most and these flags between them, pass admission without any effect.
 #[inline]
-pub(super) fn admits_all(cx: &Context, memory: &Memory, client: &Client, items: &[Item]) -> bool {
+pub(super) fn admits_all(
+    cx: &Context,
+    memory: &Memory,
+    client: &Client,
+    flags: Flags,
+    items: &[Item],
+) -> bool {
     let map = cx.slots.map().filter(|_| !client.primary);
-    let is_admitted = |item: &Item| {
-        item.command.is_some_and(|it| {
-            it.spec.arity.accepts(item.len())
-                && it.weight == 1
-                && (client.primary || !it.spec.flags.any(cx.gates.refused))
-        })
-    };
     let is_locked = |&Item { hash, slot, .. }: &Item| {
         let key = KeyHash { hash, slot };
         [Lock::against_writes(key), Lock::against_jobs(key)]
@@ -334,8 +333,7 @@ pub(super) fn admits_all(cx: &Context, memory: &Memory, client: &Client, items: 
     };
     (client.is_plain() || client.primary)
         && !(cx.has_gates() || memory.is_short())
-        && (client.primary || !cx.has_backpressure())
-        && distinct(items).all(is_admitted)
+        && (client.primary || !(cx.has_backpressure() || flags.any(cx.gates.refused)))
         && map.is_none_or(|map| items.iter().all(|it| map.serves(it.slot)))
         && !(cx.links.locks.has_any() && items.iter().any(is_locked))
 }

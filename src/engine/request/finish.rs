@@ -104,7 +104,7 @@ impl Core {
             .batch
             .take()
             .expect("a connection waits for its batch");
-        let summary = batch.take_group(&mut self.exchange.pool);
+        let mut summary = batch.take_group(&mut self.exchange.pool);
         connection.dependency.merge(summary.dependency);
         if summary.has_extras {
             batch.for_each_section(|section| {
@@ -126,7 +126,14 @@ impl Core {
             batch.reopen();
             connection.batch = Some(batch);
             self.launch_batch(&mut connection);
+        } else if summary.has_published
+            && !connection.client.primary
+            && !self.confirm_recipients(&mut connection, &mut batch)
+        {
+            batch.return_group(&mut self.exchange.pool);
+            connection.batch = Some(batch);
         } else {
+            summary.has_extras |= summary.has_published; // it may have found recipients
             self.finish_batch(&mut connection, batch, summary);
         }
         self.clients.put_back(&mut self.cx, connection);

@@ -217,9 +217,15 @@ impl Core {
         out: &mut Vec<u8>,
     ) {
         // Other fragments may still run or be lost, so a message waits for the commit of the batch.
-        let outer = command
-            .publishes()
-            .then(|| self.clients.outbox.buffer_script(Some(Vec::new())));
+        let outer = command.publishes().then(|| {
+            if !std::mem::replace(&mut section.has_published, true) {
+                section.subscription_changes = shard.pushes.audience.changes();
+            }
+            if shard.pushes.has_some() {
+                self.clients.outbox.collect_pushes(&self.cx, shard, 0); // of background work
+            }
+            self.clients.outbox.buffer_script(Some(Vec::new()))
+        });
         self.execute(shard, command, handler, args, out);
         if let Some(outer) = outer {
             for (message, _) in self.clients.outbox.buffer_script(outer).unwrap_or_default() {

@@ -74,14 +74,7 @@ impl Core {
             {
                 break;
             }
-            *stop = Reading::parse(
-                &self.cx,
-                connection,
-                bytes,
-                &[],
-                (at, false),
-                (spans, items),
-            );
+            *stop = Reading::parse(&self.cx, connection, bytes, &[], at, (spans, items));
             if items.len() == begun {
                 break;
             }

@@ -217,13 +217,12 @@ impl Reading {
     }
 
     /// Parses some more requests in `bytes`. With several shards, each transaction of a primary is parsed by itself, and whole.
-    /// If it `stops_at_publish`, the first request that publishes is the last.
     pub fn parse(
         cx: &Context,
         connection: &mut Connection,
         bytes: &[u8],
         apart: &[Text],
-        (from, stops_at_publish): (usize, bool),
+        from: usize,
         (spans, items): (&mut Vec<Span>, &mut Vec<Item>),
     ) -> Stop {
         let limits = Limits {
@@ -314,8 +313,6 @@ impl Reading {
                         let key = args.get(key);
                         let key = Key::new(key);
                         (slot, hash) = (key.slot, key.hash);
-                    } else if stops_at_publish && command.is_some_and(Registered::publishes) {
-                        most = 0;
                     } else if is_stream {
                         match command.map(|it| it.behavior) {
                             Some(Behavior::Multi) if items.is_empty() => {

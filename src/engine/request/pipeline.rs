@@ -27,7 +27,7 @@ use crate::engine::clients::Clients;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::request::backpressure::reserve_replies;
-use crate::engine::request::parse::{Item, LOOKAHEAD, Reading, Stop};
+use crate::engine::request::parse::{Item, Reading, Stop};
 use crate::engine::request::plan::Plan;
 
 /// The most requests of a batch after one that may block. If it does, planning them was wasted.
@@ -150,32 +150,7 @@ impl Core {
         spans.clear();
         items.clear();
         let (cx, long) = (&self.cx, cursor.long_arguments());
-        // Requests that wait for earlier subscriptions are parsed again, so that is decided after the first PUBLISH.
-        let may_wait = cursor.requests == 0
-            && connection.drained_input == 0
-            && connection.client.is_plain()
-            && long.is_empty()
-            && !(connection.client.primary
-                || self.clients.barrier.is_clear(cx)
-                || cx.refuses_most());
-        let from = (cursor.bytes, may_wait);
-        let mut stop = Reading::parse(cx, connection, bytes, long, from, (spans, items));
-        if let (true, Stop::More(at), 1..LOOKAHEAD) = (may_wait, &stop, items.len())
-            && !connection.client.heavy
-        {
-            if let Err(flow) = self.await_subscribers(connection, items) {
-                connection.parser.restart();
-                return flow;
-            }
-            stop = Reading::parse(
-                &self.cx,
-                connection,
-                bytes,
-                &[],
-                (*at, false),
-                (spans, items),
-            );
-        }
+        let mut stop = Reading::parse(cx, connection, bytes, long, cursor.bytes, (spans, items));
         if connection.client.primary
             && let Some(flow) =
                 self.batch_stream(connection, bytes, (spans, items, &mut stop), cursor)
@@ -397,7 +372,7 @@ impl Core {
         };
         let mut requests = Requests::default();
         let parsed = (&mut requests.spans, &mut requests.items);
-        Reading::parse(&self.cx, connection, &request, &[], (0, false), parsed);
+        Reading::parse(&self.cx, connection, &request, &[], 0, parsed);
         match requests.items.first_mut() {
             Some(item) => item.end = (at + length) as u32, // an offset in the received bytes, not in the converted request
             None => cursor.bytes = at + length,

@@ -130,8 +130,9 @@ impl Core {
             if distinct(items).any(may_publish)
                 && !self.clients.barrier.is_clear(cx)
                 && publishes(cx, &connection.client, all, items)
+                && self.awaits_subscribers(connection, items)
             {
-                self.await_subscribers(connection, items)?;
+                return Err(self.clients.defer_publisher(&self.cx, connection));
             }
             return Ok(Plan::inline(items.len()));
         }
@@ -142,12 +143,9 @@ impl Core {
             observed: observed_flags(self),
         };
         let plan = match self.plan_single_keys(connection, (all, items), conditions) {
-            Some(plan) if distinct(items).any(is_publish) && !connection.client.primary => {
-                self.await_subscribers(connection, items).map(|()| plan)
-            }
-            Some(plan) => Ok(plan),
-            None => self.plan_in_full(connection, (all, items), needs, conditions),
-        }?;
+            Some(plan) => plan,
+            None => self.plan_in_full(connection, (all, items), needs, conditions)?,
+        };
         let may_borrow = is_first
             && (plan.count(), plan.order()) == (1, Order::Split)
             && self.completions.iter().all(|it| it.received.is_none());
@@ -161,23 +159,29 @@ impl Core {
     /// A shortcut for the most frequent input: commands with one key each and pipelined PUBLISH, whose order no other client can observe.
     #[inline]
     fn plan_single_keys(
-        &self,
-        connection: &Connection,
+        &mut self,
+        connection: &mut Connection,
         (all, items): (&Args<'_>, &[Item]),
         conditions: Conditions,
     ) -> Option<Plan> {
-        let (cx, client, Conditions { open, home, .. }) =
-            (&self.cx, &connection.client, conditions);
+        let (cx, client, open) = (&self.cx, &connection.client, conditions.open);
         let observed = conditions.observed?;
-        let fits = |item: &Item| {
-            item.command.is_some_and(|command| {
-                (command.has_one_key() || items.len() > 1 && is_publish(item))
-                    && !command.spec.flags.any(observed)
-                    && !command.may_be_long_write(|| item.args(all))
-                    && !cx.crosses_link(command, || item.hashed_args(all))
-            })
-        };
-        let applies = distinct(items).all(fits)
+        let (mut flags, mut are_regular, mut publishes) = (Flags::NONE, true, false);
+        for item in distinct(items) {
+            let command = item.command?;
+            let has_one_key = command.has_one_key();
+            if !(has_one_key || items.len() > 1 && is_publish(item))
+                || command.may_be_long_write(|| item.args(all))
+                || cx.crosses_link(command, || item.hashed_args(all))
+            {
+                return None;
+            }
+            flags = flags.and(command.spec.flags);
+            are_regular &=
+                command.weight == 1 && (item.is_simple() || command.spec.arity.accepts(item.len()));
+            publishes |= !has_one_key;
+        }
+        let applies = !flags.any(observed)
             && client.multi.is_none()
             && may_batch(cx, client)
             && !(client.heavy | client.subscribed | connection.tracks)
@@ -186,13 +190,18 @@ impl Core {
         if !applies {
             return None;
         }
+        // Only a batch can run ahead of earlier subscriptions.
+        let needs_batch =
+            publishes && !client.primary && self.awaits_subscribers(connection, items);
+        let home = conditions.home.filter(|_| !needs_batch);
+        let (cx, client) = (&self.cx, &connection.client);
         let is_local = |item: &Item| {
             Some(shard_of(item.slot, cx.shards) as u16) == home
                 || is_publish(item) && home.is_some()
         };
         let plan = match open.is_none() && items.iter().all(is_local) {
             true => Plan::inline(items.len()),
-            false if admits_all(&self.cx, &self.memory, client, items) => {
+            false if are_regular && admits_all(cx, &self.memory, client, flags, items) => {
                 Plan::Admitted(items.len())
             }
             false => Plan::Parallel(items.len(), ScriptSummary::default()),
@@ -228,13 +237,6 @@ impl Core {
             let alone = Plan::inline(items.len());
             return open.map_or(Ok(alone), |_| Err(Flow::Hold));
         }
-        if items[0].command.is_some_and(|it| it.publishes())
-            && connection.client.is_plain()
-            && !connection.client.primary
-        {
-            self.await_subscribers(connection, &items[..1])?; // saves planning twice
-        }
-        let cx = &self.cx;
         needs.clear();
         needs.resize_with(items.len(), OnceCell::new);
         let window = Window::new(self, &connection.client, (all, items), needs, conditions);
@@ -280,31 +282,31 @@ impl Core {
                 }
             }
         };
-        let publishes = window.publishes || plan.scripts().may_publish;
+        let publishes = window.publishes || scripts.may_publish;
         drop(window);
-        if publishes {
-            self.await_subscribers(connection, &items[..count])?;
+        // A parallel batch waits at its end instead (`recipients.rs`), unless a script could act on the number of receivers.
+        if publishes
+            && self.awaits_subscribers(connection, &items[..count])
+            && (order != Order::Split || scripts.may_publish)
+        {
+            return Err(self.clients.defer_publisher(&self.cx, connection));
         }
         Ok(plan)
     }
 
-    /// Defers requests that publish until the subscriptions that arrived before them have run.
-    pub(super) fn await_subscribers(
-        &mut self,
-        connection: &mut Connection,
-        items: &[Item],
-    ) -> Result<(), Flow> {
-        let is_drained = items
+    /// Whether subscriptions that arrived before these requests, of which one publishes, may not have run yet.
+    fn awaits_subscribers(&mut self, connection: &mut Connection, items: &[Item]) -> bool {
+        if items
             .last()
-            .is_none_or(|it| it.end as usize <= connection.drained_input);
-        match !is_drained
-            && self
-                .clients
-                .awaits_subscribers(&mut self.cx, connection, &self.completions)
+            .is_none_or(|it| it.end as usize <= connection.drained_input)
         {
-            true => Err(Flow::Hold),
-            false => Ok(()),
+            return false;
         }
+        let question = self
+            .clients
+            .ask_for_subscriptions(&mut self.cx, &self.completions);
+        connection.publish_question = question.unwrap_or(0);
+        question.is_some()
     }
 }
 

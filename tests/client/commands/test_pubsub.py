@@ -213,6 +213,38 @@ def test_an_unconfirmed_subscription_comes_first_while_all_cores_are_busy(server
             wait_until(lambda: rounds() > 0, 30, "the load")
 
 
+@pytest.mark.shards(2, 16)
+@pytest.mark.parametrize("words", [("SUBSCRIBE", "PUBLISH"), ("SSUBSCRIBE", "SPUBLISH")], ids=["channel", "shard channel"])
+@pytest.mark.parametrize("is_transaction", [False, True], ids=["pipeline", "exec"])
+def test_a_pipeline_over_many_shards_counts_and_reaches_unconfirmed_subscribers(server, shards, words, is_transaction):
+    """The count grows from one digit to two, between long replies and the replies to other clients of the same core."""
+    publishers, value = [server.client() for _ in range(2 * shards)], b"v" * 100_000
+    keys = [f"key:{n}" for n in range(4)]
+    publishers[0].must("MSET", *(word for key in keys for word in (key, value)))
+    for channel in range(10):
+        with ExitStack() as stack:
+            subscribers = [stack.enter_context(server.client()) for _ in range(12)]
+            for subscriber in subscribers:
+                subscriber.must("PING")  # ordering holds only for connections that the server has accepted
+            subscribe(subscribers[0], words[0], channel)
+            with server.suspended():
+                for subscriber in subscribers[1:]:
+                    subscriber.send(words[0], channel)
+                for number, publisher in enumerate(publishers):
+                    commands = [it for key in keys for it in [(words[1], channel, f"{number} {key}"), ("GET", key)]]
+                    commands = [("MULTI",), *commands, ("EXEC",)] if is_transaction else commands
+                    publisher.send_raw(b"".join(encode(*it) for it in commands))
+            for publisher in publishers:
+                replies = [read(publisher) for _ in commands]
+                assert (replies[-1] if is_transaction else replies) == [len(subscribers), value] * len(keys)
+            for subscriber in subscribers[1:]:
+                assert read(subscriber)[2] == 1
+            for subscriber in subscribers:
+                messages = [read(subscriber)[2].decode().split() for _ in range(len(publishers) * len(keys))]
+                assert sorted(messages, key=lambda it: int(it[0])) == [[str(n), key] for n in range(len(publishers)) for key in keys]
+                assert subscriber.call("PING") == [b"pong", b""], "no message arrives twice"
+
+
 def test_a_script_publishes_to_an_unconfirmed_subscription_and_counts_it(server, shards):
     publishers = [server.client() for _ in range(max(shards, 2))]
     script = "return {redis.call('PUBLISH', ARGV[1], 'first'), redis.call('PUBLISH', ARGV[1], 'second')}"
