@@ -196,6 +196,7 @@ impl Core {
         self.exchange.has_inbound()
             || self.clients.connections.ready() > 0
             || self.cx.mail.has_deferred()
+            || self.cx.slots.is_map_due()
             || self.awaits_shard()
     }
 

@@ -175,7 +175,7 @@ impl MigrateGate {
 pub(crate) struct Migrating {
     copy: KeyCopy,
     turn: KeyMove,
-    _slot: Arc<Slot>,
+    slot: Arc<Slot>,
     command: &'static Registered,
     args: OwnedArgs,
     /// Clock ticks when it began.
@@ -212,7 +212,7 @@ impl Core {
         let mut migrating = Box::new(Migrating {
             copy: KeyCopy::new(what, exec.is_some(), is_primary, source),
             turn: KeyMove::enqueue(),
-            _slot: slot,
+            slot,
             command,
             args: OwnedArgs::copy_of(args),
             begun: self.cx.clock.last(),
@@ -272,9 +272,14 @@ impl Core {
             exec.migrate_gate
                 .is_some_and(|gate| exec.queue.len() < gate.commands_after_write)
         });
+        // A shard that was lent gets a new slot map when it returns to its core, or at the end of the EXEC that has changed it.
+        let is_early = self.cx.slots.is_migration_unknown(*migrating.slot, &held)
+            && !migrating.exec.as_ref().is_some_and(|it| it.changes_slots);
         let progress = match is_paused {
             _ if follows_write => Progress::Done(Err(ErrorReply::MIGRATE_AFTER_WRITE)),
+            _ if is_early && migrating.exec.is_some() => Progress::Done(Err(ErrorReply::TRY_AGAIN)),
             true => Progress::Waiting,
+            false if is_early => Progress::Copying,
             false => copy.advance(&connection.client.caller(), &mut held),
         };
         let mut dependency = Dependency::default();

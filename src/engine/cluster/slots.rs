@@ -8,7 +8,7 @@
 use std::iter::once;
 use std::sync::Arc;
 
-use crate::base::slot::key_slot;
+use crate::base::slot::{Slot, key_slot};
 use crate::cluster::SlotMap;
 use crate::cluster::route::{self, Presence};
 use crate::command::client::Client;
@@ -61,6 +61,21 @@ impl Slots {
     #[inline]
     pub fn map(&self) -> Option<&Arc<SlotMap>> {
         self.map.as_ref()
+    }
+
+    /// Whether this core's shard was away when the map arrived, and still lacks it.
+    #[inline]
+    pub fn is_map_due(&self) -> bool {
+        self.map_due
+    }
+
+    /// Whether one of these shards does not know that this slot is migrating. It would let clients create the moved keys again.
+    pub fn is_migration_unknown(&self, slot: Slot, held: &[Box<Shard>]) -> bool {
+        let knows = |map: Option<&Arc<SlotMap>>| map.is_some_and(|it| it.is_migrating(slot));
+        knows(self.map())
+            && held
+                .iter()
+                .any(|it| it.has_slot(slot) && !knows(it.slot_map.as_ref()))
     }
 
     /// Makes this core's shard reset its counts when it is back.

@@ -127,6 +127,7 @@ impl Core {
         watching: Option<Box<Watching>>,
         shown: Vec<u8>,
     ) {
+        let is_primary = connection.client.primary;
         let (batch, _) = self
             .exchange
             .open_batch(&self.cx, &self.clients, connection, plan);
@@ -135,6 +136,10 @@ impl Core {
             true => Some(0),
             false => only_shard(&self.cx, queue, batch.first_shard()),
         };
+        debug_assert!(
+            only.is_some() || self.cx.slots.map().is_none() || is_primary,
+            "the holder of an EXEC's slot can redirect all of it"
+        );
         batch.begin_exec(only.is_none().then_some(queue.len()));
         let mut may_retry = false;
         for queued in queue {

@@ -383,10 +383,11 @@ impl<'a> Window<'a> {
 
     fn order_of_exec(&self, span: Span, exec: usize) -> Order {
         let (mut order, mut flags, mut count) = (Order::Split, Flags::NONE, 0);
-        let mut has_keyless = false;
+        let (mut has_keyless, mut publishes) = (false, false);
         for (command, args) in self.queued(span, exec) {
             (flags, count) = (flags.and(command.spec.flags), count + 1);
             has_keyless |= matches!(command.spec.run, Run::Any(_) | Run::Client(_));
+            publishes |= command.publishes();
             order = order.max(match command.spec.run {
                 Run::Shard(_) if self.is_usual && !command.follows_links => Order::Split,
                 Run::Client(_) if command.is(Behavior::OnlyReplies) => Order::Split,
@@ -408,10 +409,12 @@ impl<'a> Window<'a> {
             return Order::Alone;
         }
         // Only an EXEC that runs in one place can be refused there: for a broken watch, or for memory that the batch has used up.
-        // The same goes for following its reply with the client's own invalidations.
+        // The same goes for following its reply with the client's own invalidations, and for a redirection. In cluster mode only
+        // a PUBLISH could run in another place than the keys.
         let is_whole = self.may_watch && !self.watched(span, exec).is_empty()
             || self.core.memory.is_limited() && flags.any(Flags::EXPANDS.and(Flags::MAY_REPLICATE))
-            || self.client.tracking.is_some() && flags.any(Flags::CHANGES);
+            || self.client.tracking.is_some() && flags.any(Flags::CHANGES)
+            || publishes && self.core.cx.slots.map().is_some() && !self.client.primary;
         let need = || self.needs[exec].get_or_init(|| self.need_of_exec(span, exec));
         match is_whole && (has_keyless || need().owners.len() != 1) {
             true => order.max(Order::Sequential),

@@ -9,11 +9,12 @@ from cluster_kit import address, ask, cli, configure, fail_over, field, is_ok, i
 from lossless_kit import AOF, delete_data, lossless_cluster, primary_first, status, wait_until_in_sync
 from migration_kit import form, key
 from replication_kit import Proxy
-from support import readable, wait_until
+from support import encode, readable, wait_until
 
 pytestmark = pytest.mark.shards(2, soak=(1, 16))
 
 SLOT = 1
+TRIES_UNLOCKED = 2  # as in key_copy.rs
 KEY, OTHER = key(SLOT, "key"), key(SLOT, "other")
 
 
@@ -368,3 +369,58 @@ def test_a_key_stays_deleted_after_a_crash_of_the_source_in_the_default_mode(clu
         source.start()
     wait_until(lambda: is_ok(target) and ask(source, "DEL", KEY) == 1, 20, "a working cluster")
     check_completion(source, target)
+
+
+@pytest.mark.parametrize("publish", [("SPUBLISH", KEY, "m"), ("PUBLISH", "news", "m")], ids=["spublish", "publish"])
+def test_a_pipelined_exec_that_publishes_does_not_recreate_a_moved_key(clusters, shards, publish):
+    source, target = form(clusters, "ss")
+    open_slot(source, target, ("RPUSH", KEY, "old"))
+    assert ask(source, *migrate(target, "KEYS", KEY)) == b"OK"
+    for number in range(4 * shards):
+        with source.client() as client:
+            first = ("SET", key(SLOT + 1 + number // 2, "first"), "v")
+            assert client.pipeline([first, ("MULTI",), ("RPUSH", KEY, "new"), publish, ("EXEC",)])[0] == b"OK"
+        assert ask(source, "CLUSTER", "COUNTKEYSINSLOT", SLOT) == 0
+
+
+class Steps(Delay):
+    """Calls `step` before it passes on each reply."""
+
+    def __init__(self, port, step):
+        self.step = step
+        super().__init__(port, True)
+
+    def pump(self, source, target, down):
+        while data := self.receive(source):
+            if down:
+                self.step()
+            with contextlib.suppress(OSError):
+                target.sendall(data)
+
+
+def test_a_shard_that_was_lent_when_its_slot_began_to_migrate_does_not_recreate_a_moved_key(clusters, shards):
+    source, target = form(clusters, "ss", extra=["--move-clients", "no"])
+    assert ask(target, "CLUSTER", "SETSLOT", SLOT, "IMPORTING", node_id(source)) == b"OK"
+    migrating = ("CLUSTER", "SETSLOT", SLOT, "MIGRATING", node_id(target))
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(source.client()) for _ in range(4 * shards + 4)]
+        holder, admin = [it for it in clients if f"io-thread={SLOT % shards} ".encode() not in it.call("CLIENT", "INFO")][:2]
+        tries = 0
+
+        def step():
+            """A MIGRATE whose key keeps changing holds the shard during its last try."""
+            nonlocal tries
+            tries += 1
+            if tries <= TRIES_UNLOCKED:
+                admin.must("INCR", OTHER)
+            else:
+                admin.must(*migrating)
+
+        proxy = stack.enter_context(contextlib.closing(Steps(target.port, step)))
+        for _ in range(20):
+            tries = 0
+            admin.must("CLUSTER", "SETSLOT", SLOT, "STABLE")
+            admin.must("MSET", KEY, "old", OTHER, 0)
+            replies = holder.pipeline([migrate(proxy, "REPLACE", "KEYS", OTHER), migrate(target, "REPLACE", "KEYS", KEY), ("SET", KEY, "new")])
+            assert replies[:2] == [b"OK", b"OK"] and tries > TRIES_UNLOCKED
+            assert ask(source, "CLUSTER", "COUNTKEYSINSLOT", SLOT) == 0, replies
