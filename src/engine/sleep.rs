@@ -58,6 +58,7 @@ impl Core {
         let (link, now_ms) = (self.cx.link(), self.cx.clock.steady_ms());
         if self.cx.shards == 1
             || self.clients.connections.ready() > 0
+            || !self.clients.subscribers.is_settled()
             || link.departures.load(Relaxed) > 0
         {
             return self.cx.ring.turn(Some(limit));

@@ -82,8 +82,6 @@ pub struct Summary {
     pub ended: u64,
     /// Some section has [`Section::extras`].
     pub has_extras: bool,
-    /// Some section [`Section::has_published`].
-    pub has_published: bool,
 }
 
 /// A query whose jobs are in the fragments of a batch.
@@ -596,7 +594,6 @@ impl Batch {
             summary.spent = summary.spent.max(section.spent);
             summary.dependency.merge(section.dependency);
             summary.has_extras |= section.extras.is_some();
-            summary.has_published |= section.has_published;
         }
         self.group = Some(group);
         if self.is_unfinished() && self.group().is_shared() {

@@ -108,7 +108,7 @@ pub struct Connection {
     /// Number of bytes of kept input that came before other cores were asked for their pending input
     /// (`engine/clients/publish_barrier.rs`).
     pub drained_input: usize,
-    /// The number of the question about earlier subscriptions that its last PUBLISH depends on; zero for none.
+    /// The number of the question about earlier subscriptions that its batch has run ahead of; zero for none.
     pub publish_question: u64,
     /// The number of its next requests whose values have just been read from the disk tier.
     pub preloaded: u8,

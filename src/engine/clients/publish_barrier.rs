@@ -3,7 +3,7 @@
 //! A client may subscribe on one connection and publish on another without reading the confirmation in between. In Redis the
 //! subscription comes first, since one thread handles requests in the order in which they arrive. Here another core reads the
 //! first connection, and may not have got to it yet. So a core that is about to run PUBLISH, or an EXEC or script with one, asks the
-//! others: each reads its pending input, announces new subscriptions and answers. A core that sleeps without input is
+//! others: each reads its pending input, and answers when all shards know its subscriptions. A core that sleeps without input is
 //! not asked (`mesh/probes.rs`), so a PUBLISH on a quiet server wakes no core.
 //!
 //! A busy core does not make the publisher wait until all that input has run. If none of it may subscribe, it answers at once.
@@ -14,8 +14,8 @@
 //! settled on the other one, and is asked though it sleeps; the core that asks waits for its own such clients, too. This ends:
 //! only clients count that began to leave before the core had read its input, and a client settles whatever others wait for.
 //!
-//! One question in a turn serves all connections that were read before it (`Connection::drained_input`). A parallel batch runs
-//! while its question is open (`request/recipients.rs`).
+//! One question in a turn serves all connections that were read before it (`Connection::drained_input`). A pipeline of plain commands
+//! runs while its question is open (`request/recipients.rs`).
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -67,6 +67,8 @@ struct Owed {
     since: u64,
     /// This turn brings the last of the input that there was, however much comes meanwhile.
     until: u64,
+    /// The last announcement of subscriptions when that input had run.
+    announcement: Option<u64>,
 }
 
 impl Owed {
@@ -173,16 +175,21 @@ impl Clients {
         open.find(|it| *it == number)
     }
 
-    /// Defers a request that publishes until its connection's question is answered.
-    pub fn defer_publisher(&mut self, cx: &Context, connection: &mut Connection) -> Flow {
+    /// Defers a request that publishes until this question is answered.
+    pub fn defer_publisher(
+        &mut self,
+        cx: &Context,
+        connection: &mut Connection,
+        question: u64,
+    ) -> Flow {
         if connection.batch.is_none() {
             self.barrier.fresh.push(connection.place);
         }
-        let reason = Awaited::Subscribers(connection.publish_question);
+        let reason = Awaited::Subscribers(question);
         self.suspended.defer(cx, connection, reason)
     }
 
-    /// Whether input of this core that has not run may change a subscription.
+    /// Whether input of this core that has not run may change a subscription, or some shard does not know of a change yet.
     fn may_subscribe(&self, cx: &Context, unhandled: &VecDeque<Completion>) -> bool {
         let searched = Cell::new(0);
         let may_name = |bytes: &[u8]| {
@@ -210,6 +217,7 @@ impl Clients {
         };
         let mut queued = self.connections.queued();
         cx.ring.is_behind()
+            || !self.subscribers.is_settled()
             || queued.any(|it| it.pending_input() > it.drained_input && is_candidate(it))
             || unhandled.iter().any(brings_candidate)
     }
@@ -223,6 +231,7 @@ impl Clients {
             answer,
             since,
             until,
+            announcement: None,
         };
         self.barrier.has_new_question |= owed.is_for_publisher();
         self.barrier.owed.push(owed);
@@ -257,9 +266,15 @@ impl Clients {
                 cx.poll_again(true);
             }
             // Input that was in the kernel when the question came has been read in the turn after it.
-            if owed.since == turn
-                || owed.is_for_publisher() && self.has_departures(cx, owed.since + 1)
-            {
+            let mut waits = owed.since == turn;
+            if !waits && owed.is_for_publisher() {
+                waits = self.has_departures(cx, owed.since + 1) || {
+                    let last = self.subscribers.announced();
+                    let last = *owed.announcement.get_or_insert(last);
+                    !self.subscribers.is_known(last)
+                };
+            }
+            if waits {
                 self.barrier.owed.push(owed);
                 continue;
             }
@@ -310,8 +325,7 @@ impl Core {
             .completions
             .iter()
             .filter_map(|it| it.received.as_deref());
-        if self.clients.subscribers.is_due()
-            || self.cx.link().departures.load(SeqCst) > 0
+        if self.cx.link().departures.load(SeqCst) > 0
             || self.cx.scripting.runs()
             || self.cx.has_backpressure()
             || received.map(<[u8]>::len).sum::<usize>() > SEARCHED_BYTES_MAX

@@ -69,6 +69,22 @@ impl Subscribers {
         !self.changes.is_empty() || awaited > self.announced || self.has_unserved
     }
 
+    /// The number of the last announcement.
+    pub fn announced(&self) -> u64 {
+        self.announced
+    }
+
+    /// Whether all shards know the subscriptions in this announcement and earlier ones.
+    pub fn is_known(&self, number: u64) -> bool {
+        self.unconfirmed.front().is_none_or(|it| it.0 > number)
+    }
+
+    /// Whether all shards know all subscriptions of this core.
+    #[inline]
+    pub fn is_settled(&self) -> bool {
+        self.unconfirmed.is_empty() && !self.is_due()
+    }
+
     /// Adds or removes subscriptions and writes the confirmations into `out`. `held` are the shards of a running EXEC.
     pub fn change_subscriptions(
         &mut self,

@@ -68,9 +68,9 @@ fn a_publish_waits_only_for_cores_that_have_clients() {
     cx.links.core(1).connections.store(1, SeqCst);
     assert_eq!(clients.ask_for_subscriptions(&mut cx, &[].into()), Some(1));
     let mut with_batch = connect(&cx, &mut clients, 2);
-    (connection.publish_question, with_batch.publish_question) = (1, 1);
+    with_batch.publish_question = 1;
     assert!(clients.barrier.holds_batch(&with_batch));
-    clients.defer_publisher(&cx, &mut connection);
+    clients.defer_publisher(&cx, &mut connection, 1);
     clients.put_back(&mut cx, connection);
     assert!(
         stored(&mut clients, place)

@@ -126,14 +126,12 @@ impl Core {
             batch.reopen();
             connection.batch = Some(batch);
             self.launch_batch(&mut connection);
-        } else if summary.has_published
-            && !connection.client.primary
-            && !self.confirm_recipients(&mut connection, &mut batch)
+        } else if connection.publish_question != 0
+            && !self.confirm_recipients(&mut connection, &mut batch, &mut summary)
         {
             batch.return_group(&mut self.exchange.pool);
             connection.batch = Some(batch);
         } else {
-            summary.has_extras |= summary.has_published; // it may have found recipients
             self.finish_batch(&mut connection, batch, summary);
         }
         self.clients.put_back(&mut self.cx, connection);

@@ -130,9 +130,8 @@ impl Core {
             if distinct(items).any(may_publish)
                 && !self.clients.barrier.is_clear(cx)
                 && publishes(cx, &connection.client, all, items)
-                && self.awaits_subscribers(connection, items)
             {
-                return Err(self.clients.defer_publisher(&self.cx, connection));
+                self.await_subscribers(connection, items)?;
             }
             return Ok(Plan::inline(items.len()));
         }
@@ -190,10 +189,14 @@ impl Core {
         if !applies {
             return None;
         }
-        // Only a batch can run ahead of earlier subscriptions.
-        let needs_batch =
-            publishes && !client.primary && self.awaits_subscribers(connection, items);
-        let home = conditions.home.filter(|_| !needs_batch);
+        // These requests do not wait for earlier subscriptions. They join a batch, whose end does (`recipients.rs`).
+        let mut home = conditions.home;
+        if publishes
+            && !client.primary
+            && let Some(question) = self.open_question(connection, items)
+        {
+            (connection.publish_question, home) = (question, None);
+        }
         let (cx, client) = (&self.cx, &connection.client);
         let is_local = |item: &Item| {
             Some(shard_of(item.slot, cx.shards) as u16) == home
@@ -237,6 +240,13 @@ impl Core {
             let alone = Plan::inline(items.len());
             return open.map_or(Ok(alone), |_| Err(Flow::Hold));
         }
+        if items[0].command.is_some_and(|it| it.publishes())
+            && connection.client.is_plain()
+            && !connection.client.primary
+        {
+            self.await_subscribers(connection, &items[..1])?; // saves planning twice
+        }
+        let cx = &self.cx;
         needs.clear();
         needs.resize_with(items.len(), OnceCell::new);
         let window = Window::new(self, &connection.client, (all, items), needs, conditions);
@@ -284,29 +294,31 @@ impl Core {
         };
         let publishes = window.publishes || scripts.may_publish;
         drop(window);
-        // A parallel batch waits at its end instead (`recipients.rs`), unless a script could act on the number of receivers.
-        if publishes
-            && self.awaits_subscribers(connection, &items[..count])
-            && (order != Order::Split || scripts.may_publish)
-        {
-            return Err(self.clients.defer_publisher(&self.cx, connection));
+        if publishes {
+            self.await_subscribers(connection, &items[..count])?;
         }
         Ok(plan)
     }
 
-    /// Whether subscriptions that arrived before these requests, of which one publishes, may not have run yet.
-    fn awaits_subscribers(&mut self, connection: &mut Connection, items: &[Item]) -> bool {
-        if items
-            .last()
-            .is_none_or(|it| it.end as usize <= connection.drained_input)
-        {
-            return false;
+    /// Defers requests that publish until the subscriptions that arrived before them have run.
+    fn await_subscribers(
+        &mut self,
+        connection: &mut Connection,
+        items: &[Item],
+    ) -> Result<(), Flow> {
+        match self.open_question(connection, items) {
+            Some(question) => Err(self.clients.defer_publisher(&self.cx, connection, question)),
+            None => Ok(()),
         }
-        let question = self
-            .clients
-            .ask_for_subscriptions(&mut self.cx, &self.completions);
-        connection.publish_question = question.unwrap_or(0);
-        question.is_some()
+    }
+
+    /// The number of the question about the subscriptions that arrived before these requests, unless it is answered.
+    fn open_question(&mut self, connection: &Connection, items: &[Item]) -> Option<u64> {
+        items
+            .last()
+            .filter(|it| it.end as usize > connection.drained_input)?;
+        self.clients
+            .ask_for_subscriptions(&mut self.cx, &self.completions)
     }
 }
 

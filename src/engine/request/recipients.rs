@@ -1,12 +1,12 @@
-//! Confirms the recipients of the messages that a parallel batch has published.
+//! Confirms the recipients of the messages that a pipeline of plain commands has published.
 //!
-//! Such a batch does not wait for earlier subscriptions on other cores (`publish_barrier.rs`) before it runs, but before it ends.
+//! Its batch does not wait for earlier subscriptions on other cores (`publish_barrier.rs`) before it runs, but before it ends.
 //! Its messages and replies have not left by then. If any subscription has changed meanwhile, the recipients are looked up again.
 
 use std::ops::Range;
 
 use crate::mesh::Fragment;
-use crate::net::{Batch, Connection};
+use crate::net::{Batch, Connection, Summary};
 use crate::pubsub::{Audience, Outgoing, Topic};
 use crate::resp::Reply;
 
@@ -14,11 +14,12 @@ use crate::engine::context::Context;
 use crate::engine::core::Core;
 
 impl Core {
-    /// Called before a batch that has published ends. False if it has to wait; [`Core::continue_batch`] is then called again.
+    /// Called before the end of a batch that has run ahead of earlier subscriptions. False if it has to wait; [`Core::continue_batch`] is then called again.
     pub(super) fn confirm_recipients(
         &mut self,
         connection: &mut Connection,
         batch: &mut Batch,
+        summary: &mut Summary,
     ) -> bool {
         let (cx, barrier) = (&mut self.cx, &mut self.clients.barrier);
         if barrier.holds_batch(connection) {
@@ -39,6 +40,8 @@ impl Core {
             }
             _ => {}
         }
+        summary.has_extras |= is_stale;
+        connection.publish_question = 0;
         true
     }
 }

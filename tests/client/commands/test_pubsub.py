@@ -215,8 +215,8 @@ def test_an_unconfirmed_subscription_comes_first_while_all_cores_are_busy(server
 
 @pytest.mark.shards(2, 16)
 @pytest.mark.parametrize("words", [("SUBSCRIBE", "PUBLISH"), ("SSUBSCRIBE", "SPUBLISH")], ids=["channel", "shard channel"])
-@pytest.mark.parametrize("is_transaction", [False, True], ids=["pipeline", "exec"])
-def test_a_pipeline_over_many_shards_counts_and_reaches_unconfirmed_subscribers(server, shards, words, is_transaction):
+@pytest.mark.parametrize("form", ["pipeline", "exec", "sequential"])
+def test_a_pipeline_over_many_shards_counts_and_reaches_unconfirmed_subscribers(server, shards, words, form):
     """The count grows from one digit to two, between long replies and the replies to other clients of the same core."""
     publishers, value = [server.client() for _ in range(2 * shards)], b"v" * 100_000
     keys = [f"key:{n}" for n in range(4)]
@@ -232,11 +232,15 @@ def test_a_pipeline_over_many_shards_counts_and_reaches_unconfirmed_subscribers(
                     subscriber.send(words[0], channel)
                 for number, publisher in enumerate(publishers):
                     commands = [it for key in keys for it in [(words[1], channel, f"{number} {key}"), ("GET", key)]]
-                    commands = [("MULTI",), *commands, ("EXEC",)] if is_transaction else commands
+                    commands = {
+                        "pipeline": commands,
+                        "exec": [("MULTI",), *commands, ("EXEC",)],
+                        "sequential": [("COPY", "absent", "other"), *commands],
+                    }[form]
                     publisher.send_raw(b"".join(encode(*it) for it in commands))
             for publisher in publishers:
                 replies = [read(publisher) for _ in commands]
-                assert (replies[-1] if is_transaction else replies) == [len(subscribers), value] * len(keys)
+                assert (replies[-1] if form == "exec" else replies[-2 * len(keys):]) == [len(subscribers), value] * len(keys)
             for subscriber in subscribers[1:]:
                 assert read(subscriber)[2] == 1
             for subscriber in subscribers:
