@@ -9,7 +9,7 @@ from cluster_kit import address, ask, cli, configure, fail_over, field, is_ok, i
 from lossless_kit import AOF, delete_data, lossless_cluster, primary_first, status, wait_until_in_sync
 from migration_kit import form, key
 from replication_kit import Proxy
-from support import encode, readable, wait_until
+from support import readable, wait_until
 
 pytestmark = pytest.mark.shards(2, soak=(1, 16))
 
