@@ -15,6 +15,7 @@
 //! - `parse.rs`: numbers among the arguments, with the bounds and the errors that several groups share
 //! - `permit.rs`: whether a user may run a command
 //! - `prefetch.rs`: prefetches the elements that the requests of a pipeline will read
+//! - `reply_size.rs`: predicts the size of a reply, for backpressure
 //! - `pubsub.rs`: publish and subscribe
 //! - `distributed/`: queries and index definitions across the nodes of a cluster
 //! - `query.rs`: commands that read all shards in phases, and yield
@@ -93,6 +94,7 @@ mod list;
 mod parse;
 mod pubsub;
 mod replication;
+mod reply_size;
 mod scan;
 pub(crate) mod scripting;
 pub(crate) mod search;

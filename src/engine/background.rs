@@ -281,7 +281,7 @@ impl Core {
                 .stream_tick(&mut self.cx, &mut self.following);
         }
         self.clients.retry(&mut self.cx, Awaited::Writers);
-        self.clients.end_probe(&mut self.cx);
+        self.cx.allowance.probing = None; // it may wait for a busy shard
         self.following
             .feed_tick(&mut self.cx, &mut self.clients, &mut self.aof);
         self.search_tick();

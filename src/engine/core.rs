@@ -258,6 +258,7 @@ impl Core {
         if self.clients.blocked.first_deadline().is_some() {
             self.clients.time_out(&mut self.cx);
         }
+        self.run_deferred();
         self.run_ready();
         self.between_requests();
         self.cx.publish();

@@ -51,8 +51,6 @@ use workload::{Op, Workload};
 const STEPS_MAX: u64 = 30_000_000;
 /// The longest sleep of all cores during which a request may wait. Cores poll for memory every millisecond.
 const NAP_MAX_NS: u64 = 2_000_000;
-/// Under backpressure a blocked client is not read for up to five seconds, so its disconnection can go unnoticed for as long.
-const UNREAD_MAX_NS: u64 = 6_000_000_000;
 
 /// `client-output-buffer-limit` in some runs: less than the largest value.
 const OUTPUT_LIMIT: u64 = 100_000;
@@ -196,18 +194,6 @@ impl Simulation {
         Ok(false)
     }
 
-    /// Advances the clock of a settled server to its next timer. False if that is after `deadline`.
-    fn run_next_timer(&mut self, deadline: u64) -> bool {
-        let mut state = self.server.world.state();
-        let Some(until) = state.idle_until().filter(|it| *it <= deadline) else {
-            return false;
-        };
-        state.now_ns = until;
-        drop(state);
-        sim_scheduler::give_way(1000);
-        true
-    }
-
     fn inject_faults(&mut self) -> Verdict {
         match self.random.below(200) {
             0..4 => self.server.world.state().shuffle_speeds(),
@@ -268,10 +254,6 @@ impl Simulation {
             .iter_mut()
             .for_each(|client| client.close(&self.server));
         self.settle(false)?;
-        let deadline = self.server.world.state().now_ns + UNREAD_MAX_NS;
-        while self.server.may_have_unread_sockets() && self.run_next_timer(deadline) {
-            self.settle(false)?;
-        }
         self.server.check_released()?;
         Ok(self.server.stop())
     }

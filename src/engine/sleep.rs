@@ -15,10 +15,11 @@ use crate::shard::Shard;
 use crate::engine::core::{Core, TICK_MS};
 use crate::engine::idle::ticks_slowly;
 use crate::engine::persistence::snapshot::can_scan;
+use crate::engine::request::backpressure::can_run_deferred;
 
 /// How long a core sleeps while its clients wait for another core to free memory or read its messages, or have corked output.
 const NAP: Duration = Duration::from_millis(1);
-/// The same while requests wait for the allowance. Normally the core that frees memory resumes them.
+/// The same under backpressure, to notice that slow clients keep the memory. Otherwise the core that frees it resumes the requests.
 const ALLOWANCE_NAP: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 20 });
 /// After this long a core that is awake asks for its lent shard, even without work for it.
 const LENT_MAX_NS: u64 = 30_000_000;
@@ -106,6 +107,7 @@ impl Core {
             || may_run && (has_shard || self.cx.gates.busy) && self.clients.connections.ready() > 0
             || self.cx.reserved_shard.is_some()
             || self.has_background_work()
+            || can_run_deferred(&self.cx)
             || self.clients.has_pushes()
             // The only shard may be lent for long, to a thread that reads files.
             || self.transactions.has_new() && (self.cx.shards > 1 || has_shard)
@@ -140,7 +142,7 @@ impl Core {
             || self.clients.outbox.is_choked();
         let limit = match naps {
             true => limit.min(NAP),
-            false if self.cx.links.allowance.has_waiters() => limit.min(ALLOWANCE_NAP),
+            false if self.cx.has_backpressure() => limit.min(ALLOWANCE_NAP),
             false => limit,
         };
         // The clocks were read at the beginning of the turn, which may have been long.

@@ -1,177 +1,144 @@
-//! The server's allowance for memory in flight, and the queues of the large requests that wait for it.
+//! The server's allowance for memory in flight, and the queue of the large requests that wait for it.
 //!
-//! `engine/request/backpressure.rs` decides which requests those are.
+//! `engine/request/backpressure.rs` decides which requests those are. Waiting pays only while memory is freed quickly. Otherwise
+//! slow clients hold it, and it becomes the *baseline*, above which the whole allowance is free again.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 
 use super::large_queries::LargeQueries;
 use super::place::Place;
 use super::sync::lock;
 
-/// Input, replies of up to `MEDIUM_BYTES_MAX` and larger replies have a queue each, so that slow clients in one do not delay the others.
-/// A queue that has had no grant for this long is *stuck*: the present load counts as one that waiting does not reduce.
-const STUCK_MS: [i64; 3] = [250, 250, 1000];
-const MEDIUM_BYTES_MAX: usize = 256 << 10;
-/// Beside such a load, requests may use this fraction of the limit, and at least the second size.
-const HEADROOM_DIVISOR: i64 = 4;
-const HEADROOM_MIN: i64 = 256 << 10;
-/// For how long a command is expected to be large after one of its requests was.
-const LARGE_MS: i64 = 2000;
-/// More than there are commands.
-const COMMANDS: usize = 1024;
+/// Backpressure ends unless the queue advances by the allowance, or by these bytes, within this time: more than 1 Gbit/s.
+const PROGRESS_BYTES: usize = 16 << 20;
+const PROGRESS_MS: i64 = 100;
+/// Each such advance lowers the baseline by this fraction of it, so that brief pauses of fast clients do not add up.
+const DECAY_DIVISOR: usize = 8;
+/// Requests that have waited may use the allowance a second time, and at least this much.
+const HEADROOM_MIN: usize = 256 << 10;
 
 /// A connection that waits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Waiter {
     /// Its core.
     pub core: usize,
     /// Its place there.
     pub place: Place,
-    /// The bytes that it expects to need.
+    /// The bytes that it expects to need: at most half of the allowance.
     pub bytes: usize,
-    /// The memory of its input, which stays in flight while it waits.
-    pub held: usize,
-    /// It needs the memory to receive the rest of a request.
-    pub is_input: bool,
 }
 
+/// A fair queue: smaller requests pass larger ones, but cannot starve them.
 #[derive(Default)]
 struct Queue {
-    waiters: VecDeque<Waiter>,
-    /// The sum of their `held` bytes.
-    held: usize,
-    /// The further load that waiting does not reduce, such as that of slow clients.
-    baseline: i64,
-    /// When the baseline is raised, unless there is a grant before.
-    stuck_at_ms: i64,
-    /// The last attempt has left a request waiting.
-    is_blocked: bool,
-    /// Until this time the newest requests go first. After a queue was stuck, the old ones are likely to come from slow clients too.
-    newest_first_until_ms: i64,
+    /// Ordered by their size plus the virtual time of their arrival.
+    waiters: VecDeque<(usize, Waiter)>,
+    /// The granted bytes per waiter.
+    virtual_time: usize,
+    /// The bytes that have been granted since the deadline was set.
+    progress: usize,
 }
 
-impl Queue {
-    /// Takes a request if the load of the `running` ones allows that, or if the server `has_room` anyway.
-    fn take(
-        &mut self,
-        (running, headroom, has_room): (i64, i64, bool),
-        now_ms: i64,
-        stuck_ms: i64,
-    ) -> Option<Waiter> {
-        let oldest_bytes = self.waiters.front()?.bytes as i64;
-        let is_stuck = now_ms >= self.stuck_at_ms;
-        let waiter = if is_stuck {
-            self.baseline = running;
-            if self.is_blocked {
-                self.baseline += oldest_bytes; // leaves the headroom to the newest requests
-                self.newest_first_until_ms = now_ms + stuck_ms;
-            }
-            self.waiters.pop_front()
-        } else if has_room || running <= self.baseline + headroom {
-            self.baseline = self.baseline.min(running);
-            match now_ms < self.newest_first_until_ms {
-                true => self.waiters.pop_back(),
-                false => self.waiters.pop_front(),
-            }
-        } else {
-            None
-        };
-        self.is_blocked = waiter.is_none();
-        waiter
-            .inspect(|it| (self.held, self.stuck_at_ms) = (self.held - it.held, now_ms + stuck_ms))
-    }
-}
-
-/// See the module documentation. Times are on the steady clock.
+/// See the module documentation.
+#[derive(Default)]
 #[repr(align(128))]
 pub struct Allowance {
     /// Buffered and reserved bytes, as far as the cores have reported them.
-    load: AtomicI64,
-    /// The length of all queues.
-    waiting: AtomicUsize,
-    queues: Mutex<[Queue; 3]>,
-    /// By command: the size of its last large request, and until when that is expected of the next ones.
-    large: Box<[(AtomicUsize, AtomicI64)]>,
-    /// The queries that have outgrown their reservation.
+    total: AtomicI64,
+    baseline: AtomicI64,
+    /// When the total becomes the baseline, on the steady clock; zero for never.
+    deadline_ms: AtomicI64,
+    has_waiters: AtomicBool,
+    queue: Mutex<Queue>,
+    /// The queries with large temporary results.
     pub queries: LargeQueries,
 }
 
-impl Default for Allowance {
-    fn default() -> Self {
-        Allowance {
-            load: 0.into(),
-            waiting: 0.into(),
-            queues: Mutex::default(),
-            large: (0..COMMANDS).map(|_| Default::default()).collect(),
-            queries: LargeQueries::default(),
-        }
-    }
-}
-
 impl Allowance {
-    /// Reports a change of the load.
-    pub fn add(&self, bytes: i64) {
-        self.load.fetch_add(bytes, Relaxed);
+    /// Reports a change of the total.
+    pub fn add(&self, bytes: i64, limit: usize) {
+        let total = self.total.fetch_add(bytes, Relaxed) + bytes;
+        self.baseline.fetch_min(total.max(0), Relaxed);
+        if self.free(limit) > 0 {
+            self.deadline_ms.store(0, Relaxed);
+        }
     }
 
     /// The buffered and reserved bytes of all cores.
     #[inline]
+    pub fn total(&self) -> usize {
+        self.total.load(Relaxed).max(0) as usize
+    }
+
+    /// The part of them above the baseline.
+    #[inline]
     pub fn load(&self) -> usize {
-        self.load.load(Relaxed).max(0) as usize
+        self.total()
+            .saturating_sub(self.baseline.load(Relaxed) as usize)
+    }
+
+    /// The bytes that are free. None are while requests wait.
+    #[inline]
+    pub fn free(&self, limit: usize) -> usize {
+        match self.has_waiters() {
+            true => 0,
+            false => limit.saturating_sub(self.load()),
+        }
     }
 
     /// Whether requests wait.
     #[inline]
     pub fn has_waiters(&self) -> bool {
-        self.waiting.load(Relaxed) > 0
+        self.has_waiters.load(Relaxed)
     }
 
     /// Queues a request.
     pub fn wait(&self, waiter: Waiter) {
-        let index = if waiter.is_input {
-            0
-        } else {
-            1 + usize::from(waiter.bytes > MEDIUM_BYTES_MAX)
-        };
-        let queue = &mut lock(&self.queues)[index];
-        queue.waiters.push_back(waiter);
-        queue.held += waiter.held;
-        self.waiting.fetch_add(1, Relaxed);
+        let mut queue = lock(&self.queue);
+        let rank = queue.virtual_time + waiter.bytes;
+        let index = queue.waiters.partition_point(|it| it.0 <= rank);
+        queue.waiters.insert(index, (rank, waiter));
+        self.has_waiters.store(true, Relaxed);
     }
 
-    /// Takes a request that may proceed, and adds its bytes to the load.
+    /// Takes a connection out of the queue. False if it is not there.
+    pub fn cancel(&self, core: usize, place: Place) -> bool {
+        let waiters = &mut lock(&self.queue).waiters;
+        let before = waiters.len();
+        waiters.retain(|(_, it)| (it.core, it.place) != (core, place));
+        self.has_waiters.store(!waiters.is_empty(), Relaxed);
+        waiters.len() < before
+    }
+
+    /// Takes a request that may proceed, and adds its bytes to the total. It leaves as much room as it takes, for smaller ones.
     pub fn grant(&self, limit: usize, now_ms: i64) -> Option<Waiter> {
-        let mut queues = lock(&self.queues);
-        let (load, limit) = (self.load.load(Relaxed), limit as i64);
-        let running = (load - queues.iter().map(|it| it.held as i64).sum::<i64>()).max(0);
-        let room = (
-            running,
-            (limit / HEADROOM_DIVISOR).max(HEADROOM_MIN),
-            load <= limit,
-        );
-        // Replies come first: their requests hold input already.
-        let waiter = [1, 2, 0]
-            .into_iter()
-            .find_map(|it| queues[it].take(room, now_ms, STUCK_MS[it]))?;
-        self.add(waiter.bytes as i64);
-        self.waiting.fetch_sub(1, Relaxed);
+        let mut queue = lock(&self.queue);
+        if (1..=now_ms).contains(&self.deadline_ms.load(Relaxed)) {
+            self.baseline.store(self.total() as i64, Relaxed);
+            self.deadline_ms.store(0, Relaxed);
+        }
+        let room = (limit.saturating_add(limit.max(HEADROOM_MIN))).saturating_sub(self.load());
+        let first = queue.waiters.front();
+        if first.is_none_or(|it| limit.min(2 * it.1.bytes) > room) {
+            if self.free(limit) == 0 && self.deadline_ms.load(Relaxed) == 0 {
+                self.deadline_ms.store(now_ms + PROGRESS_MS, Relaxed);
+                queue.progress = 0;
+            }
+            return None;
+        }
+        let (_, waiter) = queue.waiters.pop_front()?;
+        queue.virtual_time += waiter.bytes.div_ceil(queue.waiters.len() + 1);
+        queue.progress += waiter.bytes;
+        if queue.progress >= limit.min(PROGRESS_BYTES) {
+            let decay = (std::mem::take(&mut queue.progress) / DECAY_DIVISOR) as i64;
+            let baseline = self.baseline.load(Relaxed) - decay;
+            self.baseline.fetch_min(baseline.max(0), Relaxed);
+            self.deadline_ms.store(0, Relaxed);
+        }
+        self.has_waiters.store(!queue.waiters.is_empty(), Relaxed);
+        self.add(waiter.bytes as i64, limit);
         Some(waiter)
-    }
-
-    /// Notes that a request of this command has needed this many bytes.
-    pub fn note_large(&self, command: u16, bytes: usize, now_ms: i64) {
-        let (size, until_ms) = &self.large[usize::from(command) % COMMANDS];
-        size.store(bytes, Relaxed);
-        until_ms.store(now_ms + LARGE_MS, Relaxed);
-    }
-
-    /// The size of a command's last large request, if that was recent.
-    #[inline]
-    pub fn recent_size(&self, command: u16, now_ms: i64) -> Option<usize> {
-        let (size, until_ms) = &self.large[usize::from(command) % COMMANDS];
-        (now_ms < until_ms.load(Relaxed)).then(|| size.load(Relaxed))
     }
 }
 
@@ -180,42 +147,36 @@ mod tests {
     use super::*;
 
     const MB: usize = 1 << 20;
+    const LIMIT: usize = 16 * MB;
 
-    fn with_waiters(bytes: usize) -> Allowance {
-        let (allowance, place) = (Allowance::default(), Place::default());
-        (0..9).for_each(|core| {
-            allowance.wait(Waiter {
-                core,
-                place,
-                bytes,
-                held: 0,
-                is_input: false,
-            })
-        });
-        allowance
+    fn wait(allowance: &Allowance, cores: std::ops::Range<usize>, bytes: usize) {
+        let place = Place::default();
+        cores.for_each(|core| allowance.wait(Waiter { core, place, bytes }));
     }
 
     fn granted(allowance: &Allowance, now_ms: i64) -> Vec<usize> {
-        std::iter::from_fn(|| allowance.grant(16 * MB, now_ms))
-            .map(|it| it.core)
-            .collect()
+        let next = || Some(allowance.grant(LIMIT, now_ms)?.core);
+        std::iter::from_fn(next).collect()
     }
 
     #[test]
-    fn requests_proceed_in_order_until_the_limit_is_exceeded() {
-        let allowance = with_waiters(6 * MB);
+    fn requests_wait_for_memory_that_is_freed_quickly() {
+        let allowance = Allowance::default();
+        wait(&allowance, 0..20, 8 * MB);
         assert_eq!(granted(&allowance, 1), [0, 1, 2]);
-        allowance.add(-6 * MB as i64);
-        assert_eq!(granted(&allowance, 2), [3]);
+        for core in 3..20 {
+            allowance.add(-8 * MB as i64, LIMIT);
+            assert_eq!(granted(&allowance, 20 * core as i64), [core]);
+        }
     }
 
     #[test]
-    fn a_stuck_queue_grants_its_oldest_and_its_newest_request() {
-        let (allowance, stuck_ms) = (with_waiters(100 * MB), STUCK_MS[2]);
-        assert_eq!(granted(&allowance, 1), [0]);
-        assert!(granted(&allowance, stuck_ms).is_empty());
-        assert_eq!(granted(&allowance, stuck_ms + 1), [1, 8]);
-        allowance.add(-100 * MB as i64);
-        assert_eq!(granted(&allowance, stuck_ms + 2), [7]);
+    fn slow_clients_delay_no_smaller_request_and_others_only_briefly() {
+        let allowance = Allowance::default();
+        wait(&allowance, 0..5, 8 * MB);
+        assert_eq!(granted(&allowance, 1), [0, 1, 2]);
+        wait(&allowance, 5..6, MB);
+        assert_eq!(granted(&allowance, 2), [5]);
+        assert_eq!(granted(&allowance, 1 + PROGRESS_MS), [3, 4]);
     }
 }

@@ -60,11 +60,13 @@ pub struct Extras {
     pub is_over_budget: bool,
     /// Published messages, which are sent when the batch has committed.
     pub published: Vec<Outgoing>,
+    /// The memory of all messages that its requests have caused, with their copies, unless that is little.
+    pub pushed_bytes: usize,
     /// The requests that have been passed to workers.
     pub long: Vec<LongCommand>,
     /// The locks for which the batch waits at its home core.
     pub awaited: Vec<Lock>,
-    /// It has not begun, and waits at its home core for this many bytes of the allowance.
+    /// It has not begun, and waits at its home core for this many bytes of the allowance. With zero, it only lets earlier replies leave.
     pub wanted_bytes: Option<usize>,
     /// The requests from this index on were skipped, so that other sections need not wait with them.
     pub skipped_from: Option<usize>,

@@ -528,6 +528,12 @@ impl Connection {
         self.state.is_waiting() || self.ready || self.held.is_any()
     }
 
+    /// Whether its next request proceeds although the allowance for memory in flight is used up.
+    #[inline]
+    pub fn may_exceed_allowance(&self) -> bool {
+        self.pacing.grant.is_some() || self.pacing.is_exempt || self.client.primary
+    }
+
     /// Whether the server owes it progress: a request has not finished, or a reply has not been offered to the socket.
     pub fn awaits_server(&self) -> bool {
         self.has_work()

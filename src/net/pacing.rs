@@ -25,22 +25,18 @@ pub struct Pacing {
     pub grant: Option<Reserved>,
     /// Predicts the replies of its batches.
     pub estimate: ReplyEstimate,
-    /// [`Output::written`](super::Output::written) when its running requests began.
+    /// [`Output::written`](super::Output::written) when its current pipeline began.
     pub written: usize,
+    /// The memory of the messages that this pipeline has caused since its last grant.
+    pub pushed_bytes: usize,
+    /// Its socket has been full since its output was last empty.
+    pub is_congested: bool,
     /// A number that changes whenever the client does what the server waits for, and when that last happened on the steady clock.
     pub progress: (u64, i64),
     /// While its client neither reads its replies nor completes its request: the bytes that therefore count toward `maxmemory`.
     pub stalled_bytes: Option<usize>,
-    /// Its requests no longer wait for earlier replies to be read.
-    pub ignores_output: bool,
-}
-
-impl Pacing {
-    /// Whether its next request may proceed although the allowance is used up.
-    #[inline]
-    pub fn is_granted(&self) -> bool {
-        self.grant.is_some()
-    }
+    /// Its client may not read before its requests have run, so they get no backpressure.
+    pub is_exempt: bool,
 }
 
 /// Predicts the size of replies from the connection's last batches. A *unit* is a key, or an argument of a command with several.
@@ -62,11 +58,6 @@ impl ReplyEstimate {
         if now_ms - self.measured_ms > FORGET_MS {
             (self.known, self.unit_bytes) = (0, 0);
         }
-    }
-
-    /// Whether replies to a command have been measured lately.
-    pub fn knows(&self, command: u16) -> bool {
-        self.known & bit(command) != 0
     }
 
     /// The expected bytes of one reply.

@@ -29,7 +29,7 @@ pub enum Awaited {
     Trim(u32),
     /// Eviction.
     Memory,
-    /// Its turn in the allowance for memory in flight.
+    /// Its turn, because the allowance for memory in flight is used up.
     Allowance,
     /// Its client to read earlier replies, because that allowance is used up.
     Output,

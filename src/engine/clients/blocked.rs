@@ -287,7 +287,7 @@ impl Clients {
         {
             self.blocked.unblock(cx, &mut connection);
             let mut rest = &reply.bytes[..];
-            if rest.len() >= cx.allowance.large && connection.client.reply_mode == ReplyMode::On {
+            if rest.len() >= cx.allowance.step && connection.client.reply_mode == ReplyMode::On {
                 connection
                     .output
                     .append_shared(Shared::Reply(reply.clone()));

@@ -22,7 +22,6 @@ use crate::engine::clients::tls::send_close_notify;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::persistence::slow_disk::DiskStall;
-use crate::engine::request::backpressure::note_replies;
 use crate::engine::request::long_input::{free_orphans, resume_reading};
 use crate::engine::transaction::multi::forget_watches;
 
@@ -325,9 +324,6 @@ impl Clients {
     /// Puts a connection back after work on it; frees it when it has ended.
     pub fn put_back(&mut self, cx: &mut Context, mut connection: Box<Connection>) {
         self.outbox.write_postponed(&mut connection);
-        if cx.allowance.probing.get() == Some(connection.place) && connection.batch.is_none() {
-            self.end_probe(cx);
-        }
         if self.outbox.acks.is_noted() {
             let cores = self.outbox.acks.take(connection.client.id);
             self.outbox.await_acks(cx, &mut connection, &cores);
@@ -420,7 +416,9 @@ impl Clients {
             } else {
                 cx.ring
                     .send(connection.fd, completion.token, block, before + sent, true);
-                self.connections.put(connection);
+                connection.pacing.is_congested = true;
+                cx.cron.has_idle_client = true; // ticks watch its progress
+                self.put_back(cx, connection);
                 return None;
             }
         } else {
@@ -537,7 +535,6 @@ impl Clients {
             return;
         }
         connection.client.active_ms = cx.clock.steady_ms();
-        note_replies(cx, connection, 1);
         if connection.pending_input() > 0 {
             self.make_ready(cx, connection);
         } else {

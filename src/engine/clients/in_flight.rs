@@ -1,9 +1,10 @@
 //! Counts the buffers of connections as in flight, and keeps input in the sockets while the allowance is used up.
 //!
-//! A client *stalls* if it neither reads its replies nor completes its request. Its buffers then leave the allowance and count toward
-//! `maxmemory`, as in Redis, so that it holds up no other client.
+//! A client *stalls* if it neither reads its replies nor completes its request. Its buffers then count toward `maxmemory`, as in Redis.
 
+use crate::base::in_flight::Reserved;
 use crate::base::sys;
+use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
 
 use crate::engine::clients::Clients;
@@ -13,39 +14,45 @@ use crate::engine::core::TICK_MS;
 use crate::engine::request::long_input::resume_reading;
 
 /// A client stalls after this time without progress.
-const STALL_MS: i64 = 1000;
-/// After this time its further requests run although it has not read the earlier replies. A blocked client stalls only then.
-const UNREAD_MS: i64 = 5000;
-/// With this many bytes waiting in its socket, a client may be unable to read before it has sent the rest of its pipeline.
-const BLOCKED_WRITER_BYTES: usize = 32 << 10;
+const STALL_MS: i64 = 5000;
+/// With a full socket and this much input, a client is taken to send its whole pipeline before it reads.
+const BLOCKED_WRITER_BYTES: usize = 256 << 10;
 /// For how long sockets are read one buffer at a time after input has piled up.
 const SLOW_READS_MS: i64 = 1000;
-/// Under backpressure, this much is read behind a paused or blocked request.
+/// Under backpressure, this much is read behind a paused request, to notice a disconnection.
 const WAITING_INPUT_MAX: usize = 64 << 10;
-/// An incomplete request of unknown length is expected to need this many steps more.
-const INCOMPLETE_STEPS: usize = 64;
 
 impl Clients {
     /// Called after any work on a connection.
     #[inline]
     pub(super) fn pace(&mut self, cx: &mut Context, connection: &mut Connection) {
-        if connection.batch.is_none() && !connection.state.waits_for(Awaited::Task) {
+        let state = connection.state;
+        if connection.batch.is_none() && !state.waits_for(Awaited::Task) {
             connection.pacing.reserved.set(0);
-        }
-        if connection.state.waits_for(Awaited::Output) && !awaits_output(cx, connection) {
-            connection.state.end_wait(Awaited::Output);
-            self.resume(cx, connection);
+            if connection.pending_input() == 0 {
+                connection.pacing.written = connection.output.written();
+                connection.pacing.pushed_bytes = 0;
+            }
+            if cx.allowance.probing == Some(connection.place) && !state.waits_for(Awaited::Values) {
+                cx.allowance.probing = None;
+            }
         }
         measure(cx, connection);
-        if cx.has_backpressure() && !connection.client.primary {
+        if connection.pacing.is_congested {
+            update_exemption(cx, connection);
+        }
+        let has_backpressure = cx.has_backpressure();
+        if state.waits_for(Awaited::Output) && !(has_backpressure && awaits_output(cx, connection))
+        {
+            connection.state.end_wait(Awaited::Output);
+            self.make_ready(cx, connection);
+        }
+        if has_backpressure && !connection.client.primary {
             self.limit_reading(cx, connection);
         }
-    }
-
-    /// Lets the next request of unknown size run. A tick does so too, in case the running one waits for a busy shard.
-    pub fn end_probe(&mut self, cx: &mut Context) {
-        cx.allowance.probing.set(None);
-        self.retry(cx, Awaited::Allowance);
+        if must_be_read(connection) && !connection.client.primary {
+            resume_reading(cx, connection);
+        }
     }
 
     #[cold]
@@ -57,23 +64,37 @@ impl Clients {
         if needs_grant_to_read(cx, connection) {
             let bytes = match connection.missing_input() {
                 bytes if bytes >= cx.allowance.step => bytes,
-                _ => INCOMPLETE_STEPS * cx.allowance.step,
+                _ => cx.allowance.slice, // its length is unknown
             };
             connection.state.wait_for(Awaited::Allowance);
-            cx.await_allowance(connection, bytes, true);
+            cx.await_allowance(connection.place, bytes);
         }
         if has_enough_input(cx, connection) {
             stop_reading(cx, connection);
             // One multishot receive can fill all buffers before it is cancelled, so they are all replaced.
             let now_ms = cx.clock.steady_ms();
-            if std::mem::replace(
-                &mut cx.allowance.reads_slowly_until_ms,
-                now_ms + SLOW_READS_MS,
-            ) <= now_ms
-            {
+            let until_ms = &mut cx.allowance.reads_slowly_until_ms;
+            if std::mem::replace(until_ms, now_ms + SLOW_READS_MS) <= now_ms {
                 let clients = self.connections.iter().filter(|it| !it.client.primary);
                 clients.for_each(|it| stop_reading(cx, it));
             }
+        }
+    }
+}
+
+/// Exempts a congested connection if its client does not read yet, or if no other one needs the allowance.
+#[cold]
+fn update_exemption(cx: &mut Context, connection: &mut Connection) {
+    let is_alone =
+        connection.output.allocated() / 7 >= cx.links.allowance.total().max(cx.allowance.limit) / 8;
+    let is_writing = connection.unfinished_input() >= BLOCKED_WRITER_BYTES;
+    let (pacing, place) = (&mut connection.pacing, connection.place);
+    if connection.output.is_done() {
+        (pacing.is_congested, pacing.is_exempt) = (false, false);
+    } else if !pacing.is_exempt && (is_alone || is_writing || pacing.stalled_bytes.is_some()) {
+        pacing.is_exempt = true;
+        if cx.links.allowance.has_waiters() && cx.links.allowance.cancel(cx.index, place) {
+            cx.send(cx.index, CoreMessage::Granted(place, Reserved::default()));
         }
     }
 }
@@ -118,7 +139,6 @@ fn measure_stalled(cx: &Context, connection: &mut Connection) -> bool {
     cx.observatory
         .stalled_bytes
         .add(cx.index, bytes.unwrap_or(0).wrapping_sub(before) as u64);
-    pacing.ignores_output &= is_stalled;
     pacing.input.set(0);
     pacing.queued.set(0);
     pacing.grant.iter_mut().for_each(|it| it.set(0));
@@ -127,38 +147,27 @@ fn measure_stalled(cx: &Context, connection: &mut Connection) -> bool {
     is_stalled
 }
 
-/// Finds out whether a client has stalled. Called in each tick.
+/// Finds out whether a client that the server waits for is active, or has stalled. Called in each tick.
 pub(super) fn check_progress(cx: &mut Context, connection: &mut Connection) {
-    let (now_ms, step) = (cx.clock.steady_ms(), cx.allowance.step);
-    let mut stall_ms = STALL_MS;
-    let (progress, unread_input) =
-        if connection.output.is_sending() && connection.output.owed() >= step {
-            // A send completes only as a whole, but the socket's queue changes with each read of the client.
-            let [unread, unsent] = sys::queued_bytes(connection.fd);
-            (connection.bytes_out + unsent as u64, unread)
-        } else if !connection.client.primary
-            && (!connection.has_work() || connection.blocked.is_some())
-            && unfinished_bytes(connection) >= step
-        {
-            if connection.blocked.is_some() {
-                stall_ms = UNREAD_MS;
-                resume_reading(cx, connection); // no event reports the end of backpressure
-            }
-            (connection.bytes_in, 0)
-        } else {
-            connection.pacing.progress = (u64::MAX, now_ms);
-            return;
-        };
-    let pacing = &mut connection.pacing;
+    let is_uploading = !(connection.client.primary || connection.has_work())
+        && unfinished_bytes(connection) >= cx.allowance.step;
+    let (now_ms, pacing) = (cx.clock.steady_ms(), &mut connection.pacing);
+    let mut progress = connection.bytes_in;
+    if pacing.is_congested && connection.output.is_sending() {
+        // A send completes only as a whole, but the socket's queue changes as the client reads.
+        progress += connection.bytes_out + sys::unsent_bytes(connection.fd) as u64;
+    } else if !is_uploading {
+        pacing.progress = (u64::MAX, now_ms);
+        return;
+    }
     if pacing.progress.0 != progress {
-        pacing.progress = (progress, now_ms);
+        (pacing.progress, connection.client.active_ms) = ((progress, now_ms), now_ms);
     }
     let waited_ms = now_ms - pacing.progress.1;
-    if waited_ms >= stall_ms {
+    if waited_ms >= STALL_MS {
         pacing.stalled_bytes.get_or_insert(0);
-        pacing.ignores_output |= waited_ms >= UNREAD_MS || unread_input >= BLOCKED_WRITER_BYTES;
     }
-    cx.cron.has_idle_client |= waited_ms < UNREAD_MS + 2 * TICK_MS;
+    cx.cron.has_idle_client |= waited_ms < STALL_MS + 2 * TICK_MS;
 }
 
 /// The bytes of the requests that have not run, with those that they have announced.
@@ -166,22 +175,29 @@ fn unfinished_bytes(connection: &Connection) -> usize {
     connection.unfinished_input() + connection.missing_input() + connection.queued_memory()
 }
 
-/// Under backpressure: whether the next request waits until the client has read earlier replies.
+/// Under backpressure: whether the next request waits until the client has read the earlier replies of its pipeline.
+/// The output of a subscriber or monitor depends on other clients, and may never drain.
 pub fn awaits_output(cx: &Context, connection: &Connection) -> bool {
-    connection.output.owed() >= cx.allowance.step
-        && !connection.pacing.ignores_output
+    let (output, client, pacing) = (&connection.output, &connection.client, &connection.pacing);
+    let replies = output.written().saturating_sub(pacing.written);
+    replies.min(output.owed()) >= cx.allowance.step
+        && !(pacing.is_exempt || client.subscribed || client.monitor)
         && connection.state.is_open()
 }
 
-/// Under backpressure: whether further input stays in the socket. Blocked and paused clients are read further,
-/// to notice their disconnection.
+/// Whether its client may be unable to read before it has sent more, or may disconnect while it is blocked.
+#[inline]
+fn must_be_read(connection: &Connection) -> bool {
+    connection.pacing.is_congested || connection.blocked.is_some()
+}
+
+/// Under backpressure: whether further input stays in the socket.
 pub fn has_enough_input(cx: &Context, connection: &Connection) -> bool {
     connection.has_work()
         && unfinished_bytes(connection) >= cx.allowance.step
         && !(connection.client.primary
-            || connection.blocked.is_some() && connection.pacing.stalled_bytes.is_some()
-            || (connection.is_paused || connection.blocked.is_some())
-                && connection.pending_input() < WAITING_INPUT_MAX)
+            || must_be_read(connection)
+            || connection.is_paused && connection.pending_input() < WAITING_INPUT_MAX)
 }
 
 /// Under backpressure: whether the rest of a large request or transaction is read only in its turn.
@@ -191,6 +207,6 @@ pub fn needs_grant_to_read(cx: &Context, connection: &Connection) -> bool {
         && state.is_open()
         && !(connection.has_work()
             || state.is_half_closed()
-            || pacing.is_granted()
+            || connection.may_exceed_allowance()
             || pacing.stalled_bytes.is_some())
 }

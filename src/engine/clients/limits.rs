@@ -40,6 +40,7 @@ impl Clients {
             let Some(mut connection) = self.connections.take_at(cx.cron.from) else {
                 continue;
             };
+            check_progress(cx, &mut connection);
             let timeout = i64::from(cx.config.timeout_seconds) * 1000;
             let idle = cx.clock.steady_ms() - connection.client.active_ms;
             if timeout > 0
@@ -67,7 +68,6 @@ impl Clients {
             }
             self.limit_output(cx, &mut connection);
             free_orphans(cx, &mut connection);
-            check_progress(cx, &mut connection);
             if idle > INPUT_IDLE_MS {
                 connection.trim_input();
             }

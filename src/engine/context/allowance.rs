@@ -1,6 +1,7 @@
 //! One core's view of the allowance for memory in flight (`mesh/allowance.rs`).
 
 use std::cell::Cell;
+use std::collections::VecDeque;
 
 use crate::base::budget::process_bytes_max;
 use crate::base::in_flight::{Reserved, thread_sums};
@@ -9,7 +10,6 @@ use crate::config::Config;
 use crate::mesh::Place;
 use crate::mesh::allowance::Waiter;
 use crate::mesh::message::CoreMessage;
-use crate::net::Connection;
 
 use crate::engine::context::Context;
 
@@ -18,6 +18,10 @@ const STEP_BYTES: usize = 16 << 10;
 const STEP_DIVISOR: usize = 32;
 /// All cores together may have this fraction of the allowance unreported, so that they rarely write to its counter.
 const UNREPORTED_DIVISOR: usize = 8;
+/// A request of this many steps is large.
+const LARGE_STEPS: usize = 4;
+/// Under backpressure, a core sends its replies whenever they have grown by this many steps.
+const SLICE_STEPS: usize = 64;
 /// A transaction's replies can take this many times their size: their buffer doubles, and is then copied.
 const REPLY_OVERHEAD: u64 = 4;
 /// The same for address space, of which the allocator also keeps what the smaller buffers had.
@@ -33,12 +37,20 @@ pub(crate) struct AllowanceView {
     pub step: usize,
     /// A request of this size then waits for its turn.
     pub large: usize,
+    /// The bytes of new replies after which a core sends them.
+    pub slice: usize,
     /// Until this time on the steady clock, sockets are read one buffer at a time.
     pub reads_slowly_until_ms: i64,
     /// A moving average of the bytes per receive.
     pub read_bytes: usize,
     /// Under backpressure: the connection whose request of unknown size is running on several shards.
-    pub probing: Cell<Option<Place>>,
+    pub probing: Option<Place>,
+    /// The connections whose requests of unknown size follow that one, or the next send.
+    pub deferred: VecDeque<Place>,
+    /// This thread's lowest load in the current slice, modulo 2^64.
+    slice_from: u64,
+    /// The memory of all messages that requests have caused on this core, with their copies.
+    pub pushed_bytes: usize,
     unreported_max: u64,
     /// `ulimit -v`.
     address_space: u64,
@@ -50,28 +62,43 @@ impl AllowanceView {
     pub fn configure(&mut self, config: &Config, shards: usize) {
         self.limit = config.in_flight_allowance();
         self.step = (self.limit / STEP_DIVISOR).clamp(1, STEP_BYTES);
-        self.large = 2 * self.step;
+        (self.large, self.slice) = (LARGE_STEPS * self.step, SLICE_STEPS * self.step);
         self.address_space = address_space_bytes();
         self.unreported_max = (self.limit / UNREPORTED_DIVISOR / shards.max(8)) as u64;
     }
+
+    /// Begins a slice.
+    pub fn begin_slice(&mut self) {
+        self.slice_from = thread_load();
+    }
+
+    /// Whether the core should send its replies before it runs a request of unknown size.
+    pub fn is_slice_full(&mut self) -> bool {
+        let growth = thread_load().wrapping_sub(self.slice_from) as i64;
+        if growth < 0 {
+            self.begin_slice();
+        }
+        growth >= self.slice as i64
+    }
+}
+
+#[inline]
+fn thread_load() -> u64 {
+    let (buffered, reserved) = thread_sums();
+    buffered.wrapping_add(reserved)
 }
 
 impl Context {
     /// The bytes of the allowance that are free. None are while requests wait for it.
     #[inline]
     pub fn free_allowance(&self) -> usize {
-        let (view, shared) = (&self.allowance, &self.links.allowance);
-        let (buffered, reserved) = thread_sums();
-        let own = buffered.wrapping_add(reserved);
+        let (view, shared, own) = (&self.allowance, &self.links.allowance, thread_load());
         let change = own.wrapping_sub(view.reported.get()) as i64;
         if change.unsigned_abs() > view.unreported_max {
             view.reported.set(own);
-            shared.add(change);
+            shared.add(change, view.limit);
         }
-        match shared.has_waiters() {
-            true => 0,
-            false => view.limit.saturating_sub(shared.load()),
-        }
+        shared.free(view.limit)
     }
 
     /// Whether the allowance is used up.
@@ -85,52 +112,20 @@ impl Context {
         self.has_backpressure() && self.links.allowance.load() / 3 >= self.allowance.limit / 2
     }
 
-    /// Notes the memory that a request has needed, if it is large.
-    #[inline]
-    pub fn note_request_size(&self, command: u16, bytes: usize) {
-        if bytes >= self.allowance.large {
-            self.links
-                .allowance
-                .note_large(command, bytes, self.clock.steady_ms());
-        }
-    }
-
-    /// The size of a command's last large request, if that was recent.
-    #[inline]
-    pub fn recent_request_size(&self, command: u16) -> Option<usize> {
-        self.links
-            .allowance
-            .recent_size(command, self.clock.steady_ms())
-    }
-
     /// Queues a connection for about this many bytes. `CoreMessage::Granted` ends its wait.
-    pub fn await_allowance(&self, connection: &Connection, bytes: usize, is_input: bool) {
-        let (core, bytes) = (self.index, bytes.min(self.allowance.limit));
+    pub fn await_allowance(&self, place: Place, bytes: usize) {
+        let (core, bytes) = (self.index, bytes.min(self.allowance.limit.div_ceil(2)));
         self.counters().in_flight_waits.add(1);
-        self.links.allowance.wait(Waiter {
-            core,
-            place: connection.place,
-            bytes,
-            is_input,
-            held: connection.pacing.input.get() + connection.pacing.queued.get(),
-        });
+        self.links.allowance.wait(Waiter { core, place, bytes });
     }
 
-    /// Resumes the oldest waiting requests of all cores, as far as the allowance permits.
+    /// Resumes the waiting requests of all cores, as far as the allowance permits.
     pub fn grant_allowance(&mut self) {
-        while self.links.allowance.has_waiters()
-            && let Some(waiter) = self
-                .links
-                .allowance
-                .grant(self.allowance.limit, self.clock.steady_ms())
-        {
-            self.allowance
-                .reported
-                .update(|it| it.wrapping_add(waiter.bytes as u64));
-            self.send(
-                waiter.core,
-                CoreMessage::Granted(waiter.place, Reserved::new(waiter.bytes)),
-            );
+        let (limit, now_ms) = (self.allowance.limit, self.clock.steady_ms());
+        while let Some(Waiter { core, place, bytes }) = self.links.allowance.grant(limit, now_ms) {
+            let reported = &self.allowance.reported;
+            reported.update(|it| it.wrapping_add(bytes as u64));
+            self.send(core, CoreMessage::Granted(place, Reserved::new(bytes)));
         }
     }
 

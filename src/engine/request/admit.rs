@@ -104,7 +104,7 @@ impl Core {
             return Err(flow);
         }
         if self.cx.has_backpressure()
-            && let Some(flow) = backpressure::hold(&self.cx, connection, found, args)
+            && let Some(flow) = backpressure::hold(&mut self.cx, connection, found, args)
         {
             return Err(flow);
         }

@@ -296,7 +296,7 @@ impl Exchange {
         let origin = Origin {
             place: connection.place,
             is_tracked: connection.tracks && client.resp3 && caller.borrows,
-            is_granted: connection.pacing.is_granted(),
+            is_granted: connection.may_exceed_allowance(),
             caller,
             reply_budget: match client.reply_mode {
                 ReplyMode::Off | ReplyMode::Skip => usize::MAX, // its replies are dropped

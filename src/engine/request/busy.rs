@@ -77,6 +77,7 @@ impl Core {
         let commit = commit.max(self.refuse_queued_fragments(held));
         self.finish_splits();
         self.finish_committed();
+        self.run_deferred();
         self.run_ready();
         self.serve_late_watches(held);
         self.exchange.pass_on(&mut self.cx);

@@ -123,8 +123,7 @@ impl Core {
             self.cx.set_snapshot_memory_full(true);
         }
         if shard.pushes.has_some() | args.caller.remembers {
-            self.cx
-                .note_request_size(command.id, shard.pushes.delivery_bytes());
+            self.cx.allowance.pushed_bytes += shard.pushes.delivery_bytes();
             remember_reads(
                 &mut Shards::new(&mut [shard], self.cx.shards),
                 command,

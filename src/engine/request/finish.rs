@@ -6,7 +6,6 @@ use crate::base::clock::ticks;
 use crate::command::client::ReplyMode;
 use crate::mesh::{Fragment, Place};
 use crate::net::{Awaited, Batch, Connection, Summary};
-use crate::pubsub::Outgoing;
 use crate::resp::{LENT_MIN, Lent};
 
 use crate::transaction::plan::Order;
@@ -15,7 +14,6 @@ use crate::engine::clients::monitor::CommandLog;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::persistence::slow_disk::is_unaffected;
-use crate::engine::request::backpressure::note_replies;
 use crate::engine::request::gate::Paused;
 use crate::engine::request::gate::readmit;
 use crate::engine::request::long_command::end_before_blocking;
@@ -151,13 +149,15 @@ impl Core {
         }
         if summary.has_extras
             && let Some(bytes) = batch.take_wanted_bytes()
+            && bytes > 0
+            && !connection.pacing.is_exempt
         {
             connection.pacing.reserved.set(0);
             self.clients
                 .suspended
                 .begun
                 .insert(connection.place.index, Continuation::Batch);
-            self.cx.await_allowance(connection, bytes, false);
+            self.cx.await_allowance(connection.place, bytes);
             return true;
         }
         if summary.has_extras
@@ -207,15 +207,14 @@ impl Core {
             forget_watch(&mut self.cx, watching.token, watching.keys);
         }
         let (mut strings, mut blocked, mut is_over_budget) = (Vec::new(), None, false);
-        let mut other_bytes = 0;
+        let (mut other_bytes, written) = (0, connection.output.written());
         if summary.has_extras {
             let client = connection.client.caller().client;
             batch.for_each_section(|section| {
                 let extras = section.extras.take().map(|it| *it).unwrap_or_default();
+                other_bytes += extras.pushed_bytes;
+                connection.pacing.pushed_bytes += extras.pushed_bytes;
                 for message in extras.published {
-                    if let Outgoing::Publication(_, publication) = &message {
-                        other_bytes += publication.delivery_bytes();
-                    }
                     self.clients
                         .outbox
                         .publish(&self.cx, message, client, connection.dependency);
@@ -258,7 +257,7 @@ impl Core {
                 .write_replies(&mut self.cx, connection, &batch, &mut strings);
         }
         drop(strings);
-        let bytes = other_bytes + note_replies(&self.cx, connection, batch.weight);
+        let bytes = other_bytes + connection.output.written().saturating_sub(written);
         connection
             .pacing
             .estimate

@@ -24,7 +24,6 @@ use crate::engine::context::allowance::HARMLESS_BYTES;
 use crate::engine::context::{Held, begin_unit_on, shard_for, shard_refs};
 use crate::engine::core::Core;
 use crate::engine::persistence::log::{end_unit_on, replicate};
-use crate::engine::request::backpressure::expected_if_large;
 use crate::engine::request::forward::FEW_KEYS;
 use crate::engine::request::long_command::{READS_MAX, locked_key, reserve_reply, take_store};
 use crate::engine::request::parse::LOOKAHEAD;
@@ -248,14 +247,14 @@ impl<'a> Execution<'a> {
         core.cx.scripting.was_slow(); // discards the result of another client's script
         loop {
             self.begin_section(core, later.as_slice().first());
-            let mut continues = true;
+            let (mut continues, pushed_bytes) = (true, core.cx.allowance.pushed_bytes);
             while continues && self.ends.len() < self.section_end {
                 if self.ends.len() >= limited {
                     core.cx.clock.limit = None;
                 }
                 continues = self.run_next(core) || is_shared && self.skip_section(core);
             }
-            self.end_section(core);
+            self.end_section(core, core.cx.allowance.pushed_bytes - pushed_bytes);
             match later.next().filter(|_| continues) {
                 Some(next) => self.section = next,
                 None => break,
@@ -281,7 +280,10 @@ impl<'a> Execution<'a> {
     }
 
     #[inline(always)]
-    fn end_section(&mut self, core: &mut Core) {
+    fn end_section(&mut self, core: &mut Core, pushed_bytes: usize) {
+        if pushed_bytes > core.cx.allowance.step / 4 {
+            self.section.extras().pushed_bytes += pushed_bytes;
+        }
         self.section.spent += core.cx.clock.last().saturating_sub(self.begun);
         self.section.dependency.merge(core.cx.dependency.take());
         if core.clients.outbox.acks.is_noted()
@@ -349,8 +351,6 @@ impl<'a> Execution<'a> {
             core.execute_in(self.section, shard, command, handler, &args, &mut self.out);
             self.end_reply(core);
             self.measure(core);
-            core.cx
-                .note_request_size(request.command, self.out.len().saturating_sub(start));
         } else if !self.run_checked(core, now) {
             return false;
         }
@@ -408,14 +408,11 @@ impl<'a> Execution<'a> {
                 self.unit = (Some(request.command), begin_unit_on(self.held));
             }
         }
-        let start = self.out.len();
         match exec {
             Some(unit) => self.run_exec(core, unit),
             None => self.run_alone(core, request),
         }
         self.measure(core);
-        core.cx
-            .note_request_size(command, self.out.len().saturating_sub(start));
         if !self.shown.is_empty() {
             send_to_monitors(&mut core.cx, std::mem::take(&mut self.shown));
         }
@@ -467,19 +464,19 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// Under backpressure: whether a section that has not begun returns home, because its first request is large.
+    /// Under backpressure: whether a section that has not begun returns home, because its first request is large or may be.
     #[cold]
     fn awaits_allowance(&mut self, core: &Core, command: u16) -> bool {
         let args = self.fragment.args(&self.fragment.requests[self.ends.len()]);
         if self.section.is_granted || args.caller.primary || self.long_commands() > 0 {
             return false;
         }
-        let bytes = expected_if_large(
-            &core.cx,
-            Some(&self.held[self.at]),
-            core.cx.table.by_id(command),
-            &args,
-        );
+        let (command, view) = (core.cx.table.by_id(command), &core.cx.allowance);
+        let size = || command.reply_size(&self.held[self.at], &args);
+        let bytes = match command.has_one_key().then(size).flatten() {
+            Some(bytes) if bytes >= view.large => Some(bytes),
+            _ => (self.growth.get() >= view.slice).then_some(0),
+        };
         bytes
             .inspect(|_| self.section.extras().wanted_bytes = bytes)
             .is_some()

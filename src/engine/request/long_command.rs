@@ -128,7 +128,6 @@ impl LongCommands {
             inputs: (job.kind == Kind::Write)
                 .then(|| (guard.clone(), entries.map(Version::of).collect())),
         };
-        cx.note_request_size(command.id, long.reserved.get());
         long.memory.adopt(first.capacity() as u64);
         let (owned, caller, memory, outcome) = (
             long.args.clone(),

@@ -52,7 +52,8 @@ impl Clients {
 #[inline]
 pub fn begin_long(cx: &mut Context, connection: &mut Connection) {
     // If waiting clients allocated their buffers now, none could reuse the pages that an earlier request frees.
-    let is_limited = !connection.pacing.is_granted() && connection.pacing.stalled_bytes.is_none();
+    let is_limited =
+        !connection.may_exceed_allowance() && connection.pacing.stalled_bytes.is_none();
     if is_limited && cx.has_backpressure() {
         return;
     }
@@ -60,7 +61,7 @@ pub fn begin_long(cx: &mut Context, connection: &mut Connection) {
         stop_reading(cx, connection); // `resume_reading` continues with plain reads
         if is_limited {
             connection.pacing.grant = Some(Reserved::new(
-                connection.missing_input().min(cx.allowance.limit),
+                connection.missing_input().min(cx.allowance.limit / 2),
             ));
         }
     }

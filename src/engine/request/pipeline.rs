@@ -133,7 +133,6 @@ impl Core {
         connection
             .output
             .release(self.clients.connections.spare_buffers());
-        connection.pacing.written = connection.output.written();
         (cursor.bytes, flow)
     }
 
@@ -225,12 +224,7 @@ impl Core {
             );
             let plan = plan.and_then(|plan| {
                 if plan.order() != Order::Alone && !connection.client.primary {
-                    let count = reserve_replies(
-                        &self.cx,
-                        &mut self.clients.suspended,
-                        connection,
-                        &items[..plan.count()],
-                    )?;
+                    let count = reserve_replies(&mut self.cx, connection, &items[..plan.count()])?;
                     if count < plan.count() {
                         cursor.budget = cursor.budget.min(count as u32);
                     }
@@ -240,7 +234,7 @@ impl Core {
             flow = match plan {
                 Ok(plan @ Plan::Admitted(_))
                     if cursor.long.is_none()
-                        && !connection.pacing.is_granted()
+                        && connection.pacing.grant.is_none()
                         && connection.output.blocks() == 0
                         && items.len() <= cursor.budget as usize =>
                 {
@@ -297,19 +291,14 @@ impl Core {
             let may_change_client = !(item.is_simple() && connection.client.is_plain());
             let all = Args::new(bytes, &requests.spans, cursor.caller);
             let args = &mut item.hashed_args(&all.with_apart(cursor.long_arguments()));
-            let written = connection.output.written();
+            let pushed_bytes = self.cx.allowance.pushed_bytes;
             let flow = self.dispatch(connection, (plan, requests.needs.get(index)), args, item);
             if matches!(flow, Flow::Hold | Flow::Yield) {
                 connection.needs_shard = self.cx.shard.is_none();
                 return flow;
             }
             cursor.advance(std::slice::from_ref(item));
-            if let Some(command) = connection.client.last_command {
-                self.cx.note_request_size(
-                    command.id,
-                    connection.output.written().saturating_sub(written),
-                );
-            }
+            connection.pacing.pushed_bytes += self.cx.allowance.pushed_bytes - pushed_bytes;
             if may_change_client {
                 cursor.caller = connection.client.caller();
             }

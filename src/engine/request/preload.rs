@@ -27,7 +27,7 @@ use crate::tier::{Disk, FileRead, Stat, Tier};
 
 use crate::engine::clients::Clients;
 use crate::engine::context::Context;
-use crate::engine::request::backpressure::{await_turn, hold_for_output};
+use crate::engine::request::backpressure::hold_unsized;
 use crate::engine::request::parse::Item;
 use crate::engine::request::pipeline::Flow;
 
@@ -106,19 +106,11 @@ impl Preloads {
             let on_disk = |stat| cx.tiers.stats.sum(Tier::Disk, stat) as usize;
             // Each value is needed as a copy, and again in a reply.
             let bytes = (2 * keys * (on_disk(Stat::ValueBytes) / on_disk(Stat::Values).max(1)))
-                .min(cx.allowance.limit);
-            let pacing = &mut connection.pacing;
-            let is_covered = pacing.stalled_bytes.is_some()
-                || pacing
-                    .grant
-                    .as_ref()
-                    .is_some_and(|it| it.get() >= bytes / 2);
-            if bytes >= cx.allowance.large && !connection.client.primary && !is_covered {
-                pacing.grant = None;
-                if cx.has_backpressure() {
-                    return hold_for_output(cx, connection)
-                        .or_else(|| Some(await_turn(cx, connection, bytes)));
-                }
+                .min(cx.allowance.limit / 2);
+            if let Some(flow) = hold_unsized(cx, connection, bytes) {
+                return Some(flow);
+            }
+            if bytes >= cx.allowance.large && !connection.client.primary {
                 connection.pacing.grant = Some(Reserved::new(bytes));
             }
             connection.timing.waits_since = ticks();

@@ -28,7 +28,6 @@ use crate::structures::entry::Text;
 use crate::engine::clients::monitor::feed_monitors;
 use crate::engine::context::{Context, Held, shard_refs};
 use crate::engine::core::Core;
-use crate::engine::request::backpressure::{QUERY_STEPS, expected_if_large};
 use crate::engine::request::suspend::Continuation;
 
 /// A job returns home after this many slices, where it ends if its client has gone or another job has failed.
@@ -41,6 +40,8 @@ const BORROW_NS_MAX: u64 = 40_000;
 const INLINE_TURN_NS_MAX: u64 = 300_000;
 /// A longer reply is sent from the buffer in which it was written.
 const COPIED_BYTES_MAX: usize = 64 * 1024;
+/// Without backpressure, a query is large from this many steps of the allowance on.
+const LARGE_STEPS: usize = 32;
 /// Large queries share this fraction of the allowance. The rest is for their replies, and for other requests.
 const LARGE_DIVISOR: usize = 2;
 /// One round may allocate this fraction of the free allowance, or of what the query already holds.
@@ -145,12 +146,6 @@ impl Core {
         if query.is_done() && !lacks_shared_memory(&self.cx, &query) {
             return self.answer_query(connection, (query, memory), command, args, begun);
         }
-        if !connection.pacing.is_granted() {
-            connection
-                .pacing
-                .reserved
-                .set(expected_if_large(&self.cx, None, command, args).unwrap_or(0));
-        }
         let args = OwnedArgs::copy_of(args);
         let running = Box::new(RunningQuery {
             query,
@@ -189,7 +184,11 @@ impl Core {
         let mut batch = self
             .exchange
             .new_batch(&self.cx, &self.clients, connection, false);
-        let room = small_bytes_max(&self.cx).max(held_bytes(&running.memory) / GROWTH_DIVISOR);
+        let room = self
+            .cx
+            .allowance
+            .large
+            .max(held_bytes(&running.memory) / GROWTH_DIVISOR);
         let room = room / running.query.jobs.len().max(1);
         let RunningQuery {
             query,
@@ -380,7 +379,10 @@ fn note_cursor_read(cx: &Context, cursor: &CursorAccount, change: isize) {
 
 /// A query that holds less never waits for others.
 fn small_bytes_max(cx: &Context) -> usize {
-    QUERY_STEPS * cx.allowance.step
+    match cx.has_backpressure() {
+        true => cx.allowance.large,
+        false => LARGE_STEPS * cx.allowance.step,
+    }
 }
 
 /// The count is negative if a query has freed more than it has allocated.
@@ -419,7 +421,7 @@ fn take_turn(cx: &Context, connection: &Connection, running: &mut RunningQuery) 
         return false;
     }
     if std::mem::take(&mut running.needs_grant) && cx.has_backpressure() {
-        cx.await_allowance(connection, small_bytes_max(cx), false);
+        cx.await_allowance(connection.place, cx.allowance.slice);
         return false;
     }
     let has_failed = lacks_shared_memory(cx, &running.query);

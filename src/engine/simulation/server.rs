@@ -229,12 +229,6 @@ impl Server {
         Ok(())
     }
 
-    /// Whether some socket is open, and a limit on the memory in flight may keep the server from reading it.
-    pub fn may_have_unread_sockets(&self) -> bool {
-        self.config.in_flight_memory_limit != Config::default().in_flight_memory_limit
-            && self.world.state().sockets.open() > 0
-    }
-
     /// Checks that nothing is left of the clients, which have all disconnected, and that memory is within its limit.
     pub fn check_released(&self) -> Verdict {
         let sum = |of: fn(&crate::observe::CoreCounters) -> u64| self.observatory.sum(of);

@@ -532,14 +532,12 @@ pub fn preallocate(file: &impl AsRawFd, bytes: u64) -> io::Result<bool> {
         .map_or(Ok(!has_failed), Err)
 }
 
-/// The bytes in a socket that have not been read, and those that its peer has not taken. Zero where that is unknown.
-pub fn queued_bytes(socket: RawFd) -> [usize; 2] {
-    [libc::FIONREAD, libc::TIOCOUTQ].map(|request| {
-        let mut bytes: libc::c_int = 0;
-        // SAFETY: both requests write one `int`.
-        unsafe { libc::ioctl(socket, request, &raw mut bytes) };
-        bytes.max(0) as usize
-    })
+/// The bytes in a socket's send queue that its peer has not acknowledged.
+pub fn unsent_bytes(socket: RawFd) -> usize {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: the request writes one `int`.
+    unsafe { libc::ioctl(socket, libc::TIOCOUTQ, &raw mut bytes) };
+    bytes.max(0) as usize
 }
 
 /// The file systems on which a scratch file behaves differently.
