@@ -297,6 +297,8 @@ pub struct Multi {
     pub has_writing_script: bool,
     /// Bytes of memory the queue holds.
     pub bytes: usize,
+    /// What counts toward `client-query-buffer-limit`, as in Redis: each argument and a pointer to it.
+    pub input_bytes: usize,
     /// The last result of `selected_db`, and the length of the queue at that time.
     selected: Mutex<(Option<u32>, usize)>,
 }

@@ -3,8 +3,8 @@
 use crate::base::bytes::append;
 use crate::base::number::parse_i64;
 use crate::command::spec::{Merge, MergeFn};
-use crate::resp::Reply;
 use crate::resp::request::Args;
+use crate::resp::{Lent, Reply};
 
 /// Merges the parts' replies, in the order of the shards. The first error is the reply.
 pub fn merge(how: Merge, args: &Args<'_>, parts: &[Vec<u8>], reply: &mut Reply<'_>) {
@@ -46,6 +46,9 @@ fn merge_with<'a>(
 
 /// Merges the shards' replies to their shares of one request. `owners` has, for each key in order, the index of its shard in
 /// `shares`, which is scratch space and all `None` between calls. `reply_of` is called once for each of these shards.
+///
+/// A long string may be missing from its share. `move_lent` gets its shard, the bytes after its header and its offset in the merged
+/// reply, and returns whether it is.
 #[inline]
 pub fn merge_by_key<'a>(
     how: Merge,
@@ -53,6 +56,7 @@ pub fn merge_by_key<'a>(
     owners: &[u16],
     shares: &mut [Option<&'a [u8]>],
     mut reply_of: impl FnMut(usize) -> &'a [u8],
+    mut move_lent: impl FnMut(usize, &[u8], usize) -> bool,
     reply: &mut Reply<'_>,
 ) {
     if let Merge::With(function) = how {
@@ -76,7 +80,11 @@ pub fn merge_by_key<'a>(
         });
         if how == Merge::Interleave && error.is_none() {
             let length = match line_number(rest) {
-                (bytes @ 0.., line) if rest[0] == b'$' => line + bytes as usize + 2,
+                (bytes @ 0.., line) if rest[0] == b'$' => {
+                    let is_lent = bytes as usize >= Lent::SHORTEST
+                        && move_lent(owner, &rest[line..], reply.written() + line);
+                    line + 2 + if is_lent { 0 } else { bytes as usize }
+                }
                 (_, line) => line,
             };
             append(reply.buffer(), rest, length);
@@ -142,7 +150,15 @@ mod tests {
             let (mut out, mut shares) = (b"before".to_vec(), [None; 2]);
             let reply_of = |owner: usize| replies[owner].as_bytes();
             let mut reply = Reply::new(&mut out, false);
-            merge_by_key(how, &no_args(), owners, &mut shares, reply_of, &mut reply);
+            merge_by_key(
+                how,
+                &no_args(),
+                owners,
+                &mut shares,
+                reply_of,
+                |_, _, _| false,
+                &mut reply,
+            );
             assert_eq!(shares, [None; 2]);
             String::from_utf8(out.split_off(6)).unwrap()
         };

@@ -90,6 +90,8 @@ pub(crate) struct Context {
     pub polls_again: bool,
     pub stopping: bool,
     pub allowance: allowance::AllowanceView,
+    /// `ulimit -v`.
+    pub address_space: u64,
     pub allocation: Allocation,
     allocated_at_start: u64,
 }
@@ -135,6 +137,7 @@ impl Context {
             polls_again: false,
             stopping: false,
             allowance: Default::default(),
+            address_space: crate::base::system::address_space_bytes(),
             allocation: Allocation::of_this_thread(),
             allocated_at_start: 0,
             links,
@@ -262,7 +265,7 @@ impl Context {
 
     /// Frees large buffers incrementally. Without the home shard they are freed at once, which is rare.
     pub fn free_texts(&mut self, texts: impl Iterator<Item = Vec<u8>>) {
-        for text in texts {
+        for text in texts.filter(|it| it.len() >= crate::resp::LENT_MIN / 2) {
             if let Some(shard) = &mut self.shard {
                 shard.discard_string(text);
             }

@@ -79,12 +79,8 @@ pub struct Extras {
 impl Extras {
     /// Counts the strings that only these replies hold as in flight.
     pub fn measure(&mut self) {
-        let owned = self
-            .lent
-            .iter()
-            .filter(|it| Arc::strong_count(&it.text) == 1);
-        self.lent_memory
-            .set(owned.map(|it| allocated(&it.text)).sum());
+        let owned: usize = self.lent.iter().map(Lent::owned_bytes).sum();
+        self.lent_memory.set(owned + allocated(&self.lent));
     }
 
     /// Follows replies that have moved this many bytes towards the start of the output. Dropped replies have no valid offsets.

@@ -4,6 +4,8 @@
 //! these fragments are back, the replies are assembled in the order of the requests. Until then
 //! the connection's further input waits, so later commands see all effects of the batch.
 
+mod assemble;
+
 use std::ops::Range;
 
 use smallvec::SmallVec;
@@ -11,22 +13,19 @@ use smallvec::SmallVec;
 use std::sync::Arc;
 
 use crate::base::accounting::InFlight;
-use crate::base::bytes::append;
 use crate::base::in_flight::{Buffered, Reserved};
 use crate::base::slot::shard_of;
 use crate::command::client::Watching;
-use crate::command::merge::merge_by_key;
 use crate::command::query::Query;
-use crate::command::spec::{Flags, Run};
-use crate::command::table::{Registered, commands};
+use crate::command::spec::Flags;
+use crate::command::table::Registered;
 use crate::mesh::fragment::{ExecUnit, StandIn, large_bytes};
 use crate::mesh::large_queries::Ticket;
 use crate::mesh::section::Section;
 use crate::mesh::{Fragment, Place};
 use crate::replication::commit::Dependency;
 use crate::resp::request::{Args, Caller, KeyHash, OwnedArgs};
-use crate::resp::{Lent, Reply};
-use crate::structures::table::{prefetch, prefetch_all, prefetch_spare};
+use crate::structures::table::{prefetch_all, prefetch_spare};
 use crate::transaction::plan::Order;
 
 use super::group::{Group, Pool};
@@ -700,117 +699,13 @@ impl Batch {
             .iter_mut()
             .filter_map(|(_, it)| it.as_deref_mut())
     }
-
-    /// Writes the replies in order. `strings` has the long strings of each section, or is empty; they are returned with their new
-    /// offsets. Calls `count` for each request that was divided into shares,
-    /// with its command, arguments, clock ticks and reply bytes.
-    pub fn assemble(
-        &self,
-        out: &mut Vec<u8>,
-        strings: &mut [Vec<Lent>],
-        mut count: impl FnMut(u16, &Args<'_>, u64, usize),
-    ) -> Vec<Lent> {
-        let (group, mut lent) = (self.group.as_deref().expect(HAS_GROUP), Vec::new());
-        let (mut bytes, mut share_ticks) = (self.inline.len(), 0);
-        // The fragment of each part, with the index of its next reply.
-        let mut fragments = SmallVec::<[(&Fragment, usize); 16]>::new();
-        for part in &self.parts {
-            let fragment = group.fragments[usize::from(part.fragment)].1.as_deref();
-            let fragment = fragment.expect("the fragment is at home");
-            let requests = fragment.requests_of(part.section.into());
-            let replies = fragment.replies(requests.clone());
-            // For the next batches of the group.
-            prefetch(fragment.out.as_ptr().wrapping_add(replies.end + 64));
-            prefetch(fragment.out.as_ptr().wrapping_add(replies.end + 128));
-            bytes += replies.len();
-            share_ticks += fragment.sections[usize::from(part.section)].share_ticks;
-            fragments.push((fragment, requests.start));
-        }
-        out.reserve(bytes);
-        let key_ticks = share_ticks
-            .checked_div(self.share_keys.len() as u64)
-            .unwrap_or(0);
-        let mut shares = SmallVec::<[Option<&[u8]>; 16]>::new();
-        if self.has_shares() {
-            shares.resize(fragments.len(), None);
-        }
-        let fragments = &mut fragments[..];
-        let (mut inline_at, mut share_keys) = (0, &self.share_keys[..]);
-        let (mut shared, mut exec_start) = (group.divided.requests[self.divided.clone()].iter(), 0);
-        for &source in &self.sources {
-            match source {
-                Source::Inline(bytes) => {
-                    out.extend_from_slice(&self.inline[inline_at..][..bytes as usize]);
-                    inline_at += bytes as usize;
-                }
-                Source::Part(index, requests) => {
-                    let (fragment, next) = &mut fragments[usize::from(index)];
-                    let range = fragment.replies(*next..*next + requests as usize);
-                    *next += requests as usize;
-                    if let Some(strings) = strings.get_mut(usize::from(index)) {
-                        move_lent(strings, &range, out.len(), &mut lent);
-                    }
-                    append(out, &fragment.out[range.start..], range.len());
-                }
-                Source::ExecBegin(length) => {
-                    exec_start = out.len();
-                    Reply::new(out, self.origin.caller.resp3).array(length as usize);
-                }
-                Source::ExecEnd => {
-                    if let Some(error) = &group.exec_refusal {
-                        out.truncate(exec_start);
-                        Reply::new(out, false).error(error);
-                    }
-                }
-                Source::Shares(keys) => {
-                    let owners;
-                    (owners, share_keys) = share_keys.split_at(keys as usize);
-                    let next_reply = |index: usize| {
-                        let (fragment, next) = &mut fragments[index];
-                        let fragment: &Fragment = fragment;
-                        *next += 1;
-                        let range = fragment.replies(*next - 1..*next);
-                        prefetch(fragment.out.as_ptr().wrapping_add(range.end + 192));
-                        prefetch(fragment.out.as_ptr().wrapping_add(range.end + 256));
-                        &fragment.out[range]
-                    };
-                    let start = out.len();
-                    let mut reply = Reply::new(out, self.origin.caller.resp3);
-                    let request = shared.next().expect("each divided request is kept");
-                    let (args, command) = (
-                        group.divided.args(request),
-                        commands().by_id(request.command),
-                    );
-                    let (Run::Keys { merge, .. } | Run::Every { merge, .. }) = command.spec.run
-                    else {
-                        unreachable!("{} has no shares", command.name);
-                    };
-                    merge_by_key(merge, &args, owners, &mut shares, next_reply, &mut reply);
-                    let ticks = key_ticks * u64::from(keys);
-                    count(request.command, &args, ticks, out.len() - start);
-                }
-            }
-        }
-        lent
-    }
-}
-
-/// Moves the strings that belong into these bytes, which are copied to offset `to`.
-#[inline]
-fn move_lent(from: &mut Vec<Lent>, range: &Range<usize>, to: usize, into: &mut Vec<Lent>) {
-    if from.is_empty() {
-        return;
-    }
-    let count = from.iter().take_while(|lent| lent.at < range.end).count();
-    into.extend(from.drain(..count).map(|lent| Lent {
-        at: lent.at - range.start + to,
-        text: lent.text,
-    }));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::spec::Run;
+    use crate::command::table::commands;
 
     /// With two shards, a and c are on shard 1 and b is on shard 0.
     fn add(batch: &mut Batch, pool: &mut Pool, line: &str) {
@@ -866,7 +761,10 @@ mod tests {
     fn replies(mut batch: Box<Batch>, pool: &mut Pool) -> (String, Vec<usize>) {
         let (mut out, mut counted) = (Vec::new(), Vec::new());
         batch.take_group(pool);
-        batch.assemble(&mut out, &mut [], |_, args, _, _| counted.push(args.len()));
+        batch.assemble(&mut out, &mut [], |_, args, _, _| {
+            counted.push(args.len());
+            Ok(())
+        });
         pool.recycle(batch);
         (String::from_utf8(out).unwrap(), counted)
     }

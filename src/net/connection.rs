@@ -122,6 +122,8 @@ pub struct Connection {
     pub receiving: bool,
     /// When the output exceeded its soft limit, Unix milliseconds; zero while it does not.
     pub over_soft_since_ms: i64,
+    /// The size at which its replies began to endanger the process; zero while they do not.
+    pub limit_reached_at: usize,
     /// Bytes read and written, for CLIENT LIST.
     pub bytes_in: u64,
     /// See `bytes_in`.
@@ -365,6 +367,7 @@ impl Connection {
             ready: false,
             receiving: false,
             over_soft_since_ms: 0,
+            limit_reached_at: 0,
             bytes_in: 0,
             reads: Reads::default(),
             bytes_out: 0,

@@ -29,6 +29,12 @@ const SHORT_PIECE_BYTES: usize = 16 * 1024;
 
 /// Most bytes of long strings that are offered to the socket in one call.
 const DIRECT_BYTES: usize = 1 << 20;
+/// Most blocks in such a call. Each takes two of the 1,024 slices that the kernel accepts.
+const DIRECT_BLOCKS: usize = 512;
+/// From this size on, a reply is sent like a long string, so that TLS does not copy it whole.
+const HUGE_BYTES: usize = 8 << 20;
+/// The capacity for blocks that an empty output keeps.
+const KEEP_BLOCKS: usize = 16;
 
 /// Up to this many unsent bytes are shown as Redis's fixed buffer (`obl`), more as its list (`oll`, `omem`).
 const SHOWN_AS_BUFFER: usize = 16 * 1024;
@@ -145,8 +151,16 @@ impl Output {
     #[inline]
     pub fn close_reply(&mut self) {
         if self.current.len() >= BLOCK_BYTES {
-            self.close_block();
+            self.close_full_block();
         }
+    }
+
+    fn close_full_block(&mut self) {
+        if self.current.len() < HUGE_BYTES {
+            return self.close_block();
+        }
+        let reply = std::mem::take(&mut self.current);
+        self.append(reply, Vec::new());
     }
 
     fn close_block(&mut self) {
@@ -167,15 +181,19 @@ impl Output {
 
     #[inline]
     fn pop(&mut self) -> Option<Block> {
-        self.full
-            .pop_front()
-            .inspect(|it| self.full_memory -= it.allocated())
+        let block = self.full.pop_front()?;
+        self.full_memory -= block.allocated();
+        if self.full.is_empty() {
+            self.full.shrink_to(KEEP_BLOCKS);
+        }
+        Some(block)
     }
 
     /// The memory that only this output holds.
     #[inline]
     pub fn allocated(&self) -> usize {
-        allocated(&self.current) + self.full_memory + self.sending_memory
+        let list = self.full.capacity().saturating_sub(KEEP_BLOCKS) * size_of::<Block>();
+        allocated(&self.current) + list + self.full_memory + self.sending_memory
     }
 
     /// Counts that memory as in flight, if the client reads.
@@ -220,17 +238,16 @@ impl Output {
         self.closed_bytes + self.current.len()
     }
 
-    /// Appends a reply. A large one is not copied.
-    pub fn append(&mut self, mut reply: Vec<u8>) {
-        if reply.len() < PIECE_BYTES {
-            return self.current.append(&mut reply);
+    /// Appends a reply and the texts that belong into it. A large one is not copied.
+    pub fn append(&mut self, mut reply: Vec<u8>, mut lent: Vec<Lent>) {
+        if lent.is_empty() {
+            lent.extend(Lent::detach(&mut reply, 0, 0));
         }
-        let at = self.current.len();
-        self.current.extend(reply.pop()); // the last byte has to go through the ring
-        self.insert(&mut vec![Lent {
-            at,
-            text: Text::new(reply),
-        }]);
+        lent.iter_mut().for_each(|it| it.at += self.current.len());
+        self.current.append(&mut reply);
+        if !lent.is_empty() {
+            self.insert(&mut lent);
+        }
     }
 
     /// Appends bytes without copying them. A line end must follow.
@@ -260,7 +277,8 @@ impl Output {
             self.current
                 .extend_from_slice(&rest[std::mem::replace(&mut from, at - start)..from]);
             let is_owned = Arc::strong_count(&text) == 1;
-            if is_owned && text.len() < KEEP_BYTES {
+            let is_early = self.owed() < DIRECT_BYTES;
+            if is_owned && is_early && text.len() < KEEP_BYTES {
                 // A worker's short reply leaves in one send with what follows it, such as an invalidation.
                 self.current.extend_from_slice(&text);
                 continue;
@@ -268,7 +286,7 @@ impl Output {
             let before = std::mem::take(&mut self.current);
             self.full_bytes += before.len() + text.len();
             self.closed_bytes += before.len() + if is_owned { text.len() } else { 0 };
-            if is_owned && text.len() < 2 * PIECE_BYTES {
+            if is_owned && is_early && text.len() < PIECE_BYTES {
                 // It is a piece of a long reply.
                 let blocks = [Some(before), Arc::into_inner(text)];
                 let blocks = blocks.into_iter().flatten().filter(|it| !it.is_empty());
@@ -453,7 +471,15 @@ impl Output {
                 block
             }
             Some(Block::Lent { before, text, at }) => {
-                return self.take_piece(before, text, at, piece_bytes);
+                let mut piece = self.take_piece(before, text, at, piece_bytes);
+                // Short strings share a send.
+                while matches!(self.full.front(), Some(Block::Lent { before, text, at: 0 }) if piece.len() + before.len() + text.len() <= piece_bytes)
+                    && self.taken < self.holds.first()
+                    && let Some(Block::Lent { before, text, at }) = self.pop()
+                {
+                    piece.append(&mut self.take_piece(before, text, at, piece_bytes));
+                }
+                return piece;
             }
             None => std::mem::take(&mut self.current),
         };
@@ -472,7 +498,7 @@ impl Output {
     #[cold]
     pub fn send_direct(&mut self, write: impl FnOnce(&[IoSlice<'_>]) -> usize) -> (usize, bool) {
         let (mut slices, mut offered) = (Vec::new(), 0);
-        for block in &self.full {
+        for block in self.full.iter().take(DIRECT_BLOCKS) {
             let (Block::Lent { before, text, at }, true) = (block, offered < DIRECT_BYTES) else {
                 break;
             };
@@ -548,7 +574,7 @@ impl Output {
     /// Drops everything that has not been passed to the ring.
     pub fn clear(&mut self) {
         self.current = Vec::new();
-        for block in self.full.drain(..) {
+        for block in std::mem::take(&mut self.full) {
             if let Block::Lent { text, .. } = block {
                 self.orphans.extend(text.into_orphan());
             }
@@ -647,8 +673,8 @@ mod tests {
         assert!(sent == expected.as_bytes());
         assert!(output.is_done() && output.owed() == 0);
         assert_eq!(
-            pieces, 4,
-            "three of the first, one of the second and what follows"
+            pieces, 3,
+            "the second string and what follows fit into the last piece of the first"
         );
         assert_eq!(output.take_orphans().len(), 2);
     }

@@ -425,6 +425,9 @@ fn run(
     let control = cores.pop().expect("the control core has a thread");
     file::keep_spares(descriptors::spares(config, shards));
     let config = Arc::new(config.clone());
+    if system::address_space_bytes() != u64::MAX {
+        allocator::limit_libc_arenas();
+    }
     allocator::free_in_background(config.jemalloc_bg_thread);
     let users = Arc::new(users);
     let links: Arc<SharedLinks> = Arc::new(Links::new(shards));

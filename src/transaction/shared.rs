@@ -1,5 +1,6 @@
 //! The state that the participants of a transaction share.
 
+use std::collections::BTreeMap;
 use std::ops::DerefMut;
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -42,9 +43,28 @@ pub struct Split {
     is_slow: bool,
     /// Some command or EXEC spans fragments, which must therefore use the same time.
     shares_time: bool,
+    /// The memory and the length of large replies, on all shards together.
+    tallies: Mutex<BTreeMap<Tally, [usize; 2]>>,
+}
+
+/// Replies that have a limit, although several shards write them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tally {
+    /// Those of the batch with this index in the group.
+    Batch(u16),
+    /// That of one of its large requests, which each shard numbers in order.
+    Request(u16, u32),
 }
 
 impl Split {
+    /// Adds to the memory and the length of some replies, and returns the sums.
+    pub fn tally(&self, replies: Tally, bytes: [usize; 2]) -> [usize; 2] {
+        let mut tallies = lock(&self.tallies);
+        let sums = tallies.entry(replies).or_default();
+        *sums = [sums[0] + bytes[0], sums[1] + bytes[1]];
+        *sums
+    }
+
     /// Called before a fragment runs. False if the home core has given up the transaction.
     pub fn begin(&self) -> bool {
         *self.begun.get_or_init(|| true)

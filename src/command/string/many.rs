@@ -5,8 +5,9 @@ use smallvec::SmallVec;
 use crate::base::number::{format_i64, parse_i64};
 use crate::keyspace::{Hint, Keyspace};
 use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
+use crate::resp::{ErrorReply, Lent, Reply};
 use crate::shard::{Class, Shards};
+use crate::structures::entry::Payload;
 
 use super::set::{Expiry, options};
 use super::{reply_string, string_argument};
@@ -130,13 +131,29 @@ fn mget(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
         reply.lift_budget();
     }
     reply.array(args.len() - 1);
+    // The bytes so far, if all shards have as many.
+    let (mut total, weight) = (0, shards.total() / shards.held());
     for_each_key(shards, args, 1, |shards, _, key| {
-        match shards.of(key).read(&args.caller, key) {
-            Some(entry) if entry.is_string() => {
-                let _ = reply_string(&entry.payload(), reply); // a string is no error
+        let Some(entry) = shards
+            .of(key)
+            .read(&args.caller, key)
+            .filter(|it| it.is_string())
+        else {
+            return reply.null();
+        };
+        let payload = entry.payload();
+        if let Payload::Bytes(bytes) = payload {
+            total += weight * bytes.len();
+            if Lent::is_worthwhile(bytes.len(), total)
+                && args.caller.borrows
+                && let Some(text) = entry.text()
+            {
+                reply.charge(text.len());
+                let lent = reply.check().ok().map(|()| reply.bulk_lent(text));
+                return shards.any().shared_strings.extend(lent);
             }
-            _ => reply.null(),
         }
+        let _ = reply_string(&payload, reply); // a string is no error
     });
     Ok(())
 }

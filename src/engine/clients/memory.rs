@@ -211,11 +211,21 @@ impl Clients {
         }
     }
 
-    /// Closes a client whose replies exceed its budget.
+    /// Closes a client whose replies exceed its budget or the available memory.
     #[cold]
     pub fn close_over_budget(&mut self, cx: &mut Context, connection: &mut Connection) {
         match self.memory.hard_limits(cx, connection) {
             _ if connection.state.is_closed() => {}
+            [u64::MAX, u64::MAX] => {
+                let client = &connection.client;
+                log::warn!(
+                    "Closing client {} ({}): its replies do not fit into the available memory",
+                    client.id,
+                    client.peer
+                );
+                cx.counters().output_limit_closed.add(1);
+                self.shut_down(cx, connection);
+            }
             [output, memory] if output <= memory => self.close_for_output(cx, connection, output),
             _ => self.evict_client(cx, connection),
         }

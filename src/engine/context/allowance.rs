@@ -3,9 +3,7 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 
-use crate::base::budget::process_bytes_max;
 use crate::base::in_flight::{Reserved, thread_sums};
-use crate::base::system::address_space_bytes;
 use crate::config::Config;
 use crate::mesh::Place;
 use crate::mesh::allowance::Waiter;
@@ -22,12 +20,6 @@ const UNREPORTED_DIVISOR: usize = 8;
 const LARGE_STEPS: usize = 4;
 /// Under backpressure, a core sends its replies whenever they have grown by this many steps.
 const SLICE_STEPS: usize = 64;
-/// A transaction's replies can take this many times their size: their buffer doubles, and is then copied.
-const REPLY_OVERHEAD: u64 = 4;
-/// The same for address space, of which the allocator also keeps what the smaller buffers had.
-const ADDRESS_OVERHEAD: u64 = 12;
-/// A transaction or pipeline with fewer bytes of replies is never refused.
-pub(crate) const HARMLESS_BYTES: usize = 1 << 20;
 
 /// The sizes that follow from the configuration, and what the core has reported.
 #[derive(Default)]
@@ -52,8 +44,6 @@ pub(crate) struct AllowanceView {
     /// The memory of all messages that requests have caused on this core, with their copies.
     pub pushed_bytes: usize,
     unreported_max: u64,
-    /// `ulimit -v`.
-    address_space: u64,
     /// This thread's part of the shared load, modulo 2^64.
     reported: Cell<u64>,
 }
@@ -63,7 +53,6 @@ impl AllowanceView {
         self.limit = config.in_flight_allowance();
         self.step = (self.limit / STEP_DIVISOR).clamp(1, STEP_BYTES);
         (self.large, self.slice) = (LARGE_STEPS * self.step, SLICE_STEPS * self.step);
-        self.address_space = address_space_bytes();
         self.unreported_max = (self.limit / UNREPORTED_DIVISOR / shards.max(8)) as u64;
     }
 
@@ -127,41 +116,5 @@ impl Context {
             reported.update(|it| it.wrapping_add(bytes as u64));
             self.send(core, CoreMessage::Granted(place, Reserved::new(bytes)));
         }
-    }
-
-    /// Whether more replies would endanger the process, if one buffer has this many bytes for a transaction or a batch.
-    /// If that `is_split`, other shards may have as many.
-    #[inline]
-    pub fn is_reply_too_large(&self, bytes: usize, is_split: bool) -> bool {
-        bytes >= HARMLESS_BYTES && {
-            let (used, own) = (self.current_memory(), bytes as u64);
-            let most = if is_split {
-                own * self.shards as u64
-            } else {
-                own
-            };
-            let in_flight = self.observatory.in_flight_memory();
-            let total = in_flight.clamp(own, most);
-            self.is_output_too_large(total as usize)
-                || total > self.allowance.address_space / ADDRESS_OVERHEAD / 8
-                    && used
-                        + (REPLY_OVERHEAD - 1) * in_flight
-                        + (ADDRESS_OVERHEAD - REPLY_OVERHEAD) * total
-                        > self.allowance.address_space
-        }
-    }
-
-    /// Whether more replies would endanger the process, if a client has yet to read this many bytes.
-    #[cold]
-    pub fn is_output_too_large(&self, bytes: usize) -> bool {
-        bytes as u64 > self.allowance.address_space / (ADDRESS_OVERHEAD / 2)
-            || bytes > self.config.request_budget().left()
-                && self.current_memory() + (REPLY_OVERHEAD - 1) * bytes as u64 > process_bytes_max()
-    }
-
-    #[cold]
-    fn current_memory(&self) -> u64 {
-        self.publish_memory();
-        self.observatory.used_memory()
     }
 }

@@ -27,6 +27,7 @@ use crate::engine::request::backpressure;
 use crate::engine::request::gate::{self, Obstacle};
 use crate::engine::request::parse::{Found, Item};
 use crate::engine::request::pipeline::Flow;
+use crate::engine::request::reply_limit::Verdict;
 
 impl Clients {
     /// Answers or suspends a request that has not passed the gate.
@@ -60,6 +61,27 @@ impl Clients {
         match transactions::is_exec(command) {
             true => self.abort_exec(cx, connection, &error),
             false => self.refuse(cx, connection, &error),
+        }
+    }
+
+    /// Stops a request if its client's unread replies endanger the process.
+    #[cold]
+    fn limit_pipeline(
+        &mut self,
+        cx: &mut Context,
+        connection: &mut Connection,
+        command: &'static Registered,
+    ) -> Option<Flow> {
+        let bytes = [connection.output.allocated(), connection.output.owed()];
+        match cx.check_replies(command, bytes, &mut connection.limit_reached_at) {
+            Verdict::Run => None,
+            Verdict::Refuse => {
+                Some(self.refuse_command(cx, connection, command, &ErrorReply::REPLIES_OVER_BUDGET))
+            }
+            Verdict::Close => {
+                self.close_over_budget(cx, connection);
+                Some(Flow::Stop)
+            }
         }
     }
 
@@ -109,15 +131,11 @@ impl Core {
             return Err(flow);
         }
         if connection.output.blocks() > 0
-            && self.cx.is_output_too_large(connection.output.allocated())
-            && command.spec.flags.has(Flags::READONLY)
+            && let Some(flow) = self
+                .clients
+                .limit_pipeline(&mut self.cx, connection, command)
         {
-            return Err(self.clients.refuse_command(
-                &mut self.cx,
-                connection,
-                command,
-                &ErrorReply::REPLIES_OVER_BUDGET,
-            ));
+            return Err(flow);
         }
         if self.memory.is_short() {
             measure_results(&self.cx, connection);
@@ -310,6 +328,10 @@ fn end_asking(client: &mut Client, previous: Option<&'static Registered>) {
 
 /// Queues a command between MULTI and EXEC.
 pub fn queue(multi: &mut Multi, command: &'static Registered, args: &Args<'_>) {
+    multi.input_bytes += args
+        .iter_from(0)
+        .map(|it| it.len() + size_of::<usize>())
+        .sum::<usize>();
     let (key, args) = (args.hashed_key(), OwnedArgs::copy_of(args));
     multi.bytes += args.size();
     multi.queue.push(Queued { command, args, key });

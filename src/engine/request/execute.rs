@@ -144,16 +144,14 @@ impl Core {
         args: &Args<'_>,
         out: &mut Vec<u8>,
     ) -> Option<Wait> {
-        let start = out.len();
-        let wait = self.apply_plan(held, command, plan, args, out);
+        let (wait, bytes) = self.apply_plan(held, command, plan, args, out);
         if wait.is_none() && self.long.started.is_none() {
-            self.command_log
-                .ran(&mut self.cx, command, args, out.len() - start);
+            self.command_log.ran(&mut self.cx, command, args, bytes);
         }
         wait
     }
 
-    /// The same without counting a run: for a part of a command that its home core counts.
+    /// The same without counting a run: for a part of a command that its home core counts. Also returns the length of the reply.
     pub(crate) fn apply_plan<'a>(
         &mut self,
         held: &'a mut [&'a mut Shard],
@@ -161,7 +159,7 @@ impl Core {
         plan: impl FnOnce(&mut Shards<'_>, &Args<'_>, &mut Reply<'_>) -> Result<(), ErrorReply>,
         args: &Args<'_>,
         out: &mut Vec<u8>,
-    ) -> Option<Wait> {
+    ) -> (Option<Wait>, usize) {
         // Expired keys that SCAN and the like find on several shards are no transaction.
         let flags = command.spec.flags;
         let looks_about = flags.has(Flags::READONLY) && flags.has(Flags::TOUCHES_ARBITRARY_KEYS);
@@ -183,6 +181,7 @@ impl Core {
         let start = out.len();
         let mut reply = Reply::new(out, args.caller.resp3);
         if let Err(error) = command.plan_within_budget(plan, &mut shards, args, &mut reply) {
+            shards.any().shared_strings = Vec::new();
             self.cx
                 .failed_for(&args.caller, command, &error, out, start);
         } else if let Some(job) = shards.any().job.take() {
@@ -224,13 +223,15 @@ impl Core {
         {
             out.truncate(start);
             self.cx.clock.restart(ticks());
-            return Some(wait);
+            return (Some(wait), 0);
         }
+        let lent = shards.any().shared_strings.iter().map(|it| it.text.len());
+        let bytes = out.len() - start + lent.sum::<usize>();
         if shards.any().is_charging() {
-            let cost = (self.cx.command_ns(), out.len() - start);
+            let cost = (self.cx.command_ns(), bytes);
             charge(shards.iter_mut(), command, args, cost);
         }
-        None
+        (None, bytes)
     }
 
     /// Runs a command over held shards. Like `execute_plan` it may have to wait.

@@ -1,12 +1,15 @@
 //! Takes back fragments, and answers each connection whose batch is complete.
 
+use std::collections::VecDeque;
+
 use smallvec::SmallVec;
 
 use crate::base::clock::ticks;
 use crate::command::client::ReplyMode;
+use crate::command::spec::Flags;
 use crate::mesh::{Fragment, Place};
 use crate::net::{Awaited, Batch, Connection, Summary};
-use crate::resp::{LENT_MIN, Lent};
+use crate::resp::{ErrorReply, LENT_MIN, Lent};
 
 use crate::transaction::plan::Order;
 
@@ -21,13 +24,14 @@ use crate::engine::request::suspend::Continuation;
 use crate::engine::transaction::multi::forget_watch;
 
 impl CommandLog {
+    /// Writes the replies of a batch to its connection. `None` if there is no memory for them.
     fn write_replies(
         &mut self,
         cx: &mut Context,
         connection: &mut Connection,
         batch: &Batch,
-        strings: &mut [Vec<Lent>],
-    ) {
+        strings: &mut [VecDeque<Lent>],
+    ) -> Option<()> {
         if cx.gates.notes_reads {
             is_unaffected(cx, connection); // the replies have passed the gates of other cores
         }
@@ -35,12 +39,23 @@ impl CommandLog {
         let start = out.len();
         let mut lent = batch.assemble(out, strings, |command, args, spent, bytes| {
             self.count_run(cx, cx.table.by_id(command), args, spent, bytes);
-        });
+            // Each shard has checked only its share. One value can always be read.
+            if bytes > Lent::SHORTEST
+                && args.len() > 2
+                && cx.table.by_id(command).spec.flags.has(Flags::READONLY)
+                && cx.config.reply_budget().check(bytes).is_err()
+            {
+                cx.count_error(&ErrorReply::OVER_BUDGET);
+                return Err(ErrorReply::OVER_BUDGET);
+            }
+            Ok(())
+        })?;
         cx.clock.restart(ticks());
         if !lent.is_empty() {
             connection.output.insert(&mut lent);
         }
         connection.end_reply(start);
+        Some(())
     }
 }
 
@@ -221,9 +236,13 @@ impl Core {
                 }
                 summary.spent = summary.spent.max(section.spent); // it now includes the time of workers
                 // The next batch may copy the strings that were shared only because of overload.
-                let lengths = extras.lent.iter().map(|it| it.text.len());
+                let lengths = extras
+                    .lent
+                    .iter()
+                    .filter(|it| it.owned_bytes() == 0)
+                    .map(|it| it.text.len());
                 other_bytes += lengths.filter(|it| *it < LENT_MIN).sum::<usize>();
-                strings.push(extras.lent);
+                strings.push(extras.lent.into());
                 blocked = blocked.take().or(extras.blocked);
                 is_over_budget |= extras.is_over_budget;
             });
@@ -252,9 +271,14 @@ impl Core {
             // A blocked request has no reply yet, and CLIENT REPLY SKIP is for that reply.
             false => blocked.is_none() || connection.client.reply_mode != ReplyMode::Skip,
         };
-        if has_replies && !connection.state.is_closed() {
-            self.command_log
-                .write_replies(&mut self.cx, connection, &batch, &mut strings);
+        if has_replies
+            && !connection.state.is_closed()
+            && self
+                .command_log
+                .write_replies(&mut self.cx, connection, &batch, &mut strings)
+                .is_none()
+        {
+            self.clients.close_over_budget(&mut self.cx, connection);
         }
         drop(strings);
         let bytes = other_bytes + connection.output.written().saturating_sub(written);

@@ -161,7 +161,7 @@ impl Core {
             prefetched -= 1;
             held.push(shard);
             let before = fragment.remaining().len();
-            let progress = self.run_fragment(&mut held, &mut fragment, false);
+            let progress = self.run_fragment(&mut held, &mut fragment, None);
             self.restore_home(held.remove(0));
             if usize::from(fragment.home) != self.cx.index {
                 let ran = before.saturating_sub(fragment.remaining().len());
@@ -282,7 +282,7 @@ impl Core {
                 break;
             }
             let before = fragments[0].remaining().len();
-            let progress = self.run_fragment(&mut held, &mut fragments[0], false);
+            let progress = self.run_fragment(&mut held, &mut fragments[0], None);
             let ran = before - fragments[0].remaining().len();
             self.cx.counters().borrowed.add(ran as u64);
             if progress == Progress::Suspended {

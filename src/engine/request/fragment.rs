@@ -1,7 +1,9 @@
 //! Executes a fragment with the shards that this core holds. All paths but the local one end here.
 
+mod replies;
+
 use crate::base::clock::{Moment, ticks, unix_us};
-use crate::base::in_flight::{Buffered, allocated, size_class};
+use crate::base::in_flight::Buffered;
 use crate::base::slot::shard_of;
 use crate::command::client::{Client, Context as Invocation, ShardFn};
 use crate::command::prefetch::{Reads, prefetch_elements};
@@ -12,15 +14,15 @@ use crate::mesh::Fragment;
 use crate::mesh::fragment::{ExecUnit, FragmentRequest, SEVERAL_SHARDS};
 use crate::mesh::section::Section;
 use crate::resp::request::{Args, KeyHash};
-use crate::resp::{ErrorReply, LENT_MIN, Reply};
+use crate::resp::{ErrorReply, LENT_MIN, Lent, Reply};
 use crate::shard::Shard;
 use crate::structures::table::prefetch_spare;
+use crate::transaction::Split;
 use crate::transaction::plan::merge;
 
 use crate::engine::clients::blocked::register;
 use crate::engine::clients::monitor::send_to_monitors;
 use crate::engine::cluster::slots::redirection_on_held;
-use crate::engine::context::allowance::HARMLESS_BYTES;
 use crate::engine::context::{Held, begin_unit_on, shard_for, shard_refs};
 use crate::engine::core::Core;
 use crate::engine::persistence::log::{end_unit_on, replicate};
@@ -30,9 +32,6 @@ use crate::engine::request::parse::LOOKAHEAD;
 use crate::engine::request::query::run_job;
 use crate::engine::transaction::multi::end_watch_on;
 use crate::engine::transaction::script::show_script;
-
-/// If replies are far larger than was reserved for them, strings are shared from this length on, although copying them is faster.
-const OVERLOADED_SHARED_MIN: usize = 4096;
 
 /// How far a fragment has got.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -52,8 +51,8 @@ struct Execution<'a> {
     /// The index in `held` of the current request's shard.
     at: usize,
     fragment: &'a Fragment,
-    /// It belongs to a split transaction, so it cannot be suspended.
-    is_split: bool,
+    /// Its split transaction, within which it cannot be suspended.
+    split: Option<&'a Split>,
     /// It is not sequential, and has no EXEC, refusal or monitor.
     is_plain: bool,
     /// In addition, the current section need not wait for the allowance.
@@ -68,9 +67,7 @@ struct Execution<'a> {
     section_end: usize,
     /// When that section began, in clock ticks.
     begun: u64,
-    /// The offset of its replies in `out`, and the bytes of the long strings that belong into them.
-    replies_from: usize,
-    lent_bytes: usize,
+    replies: replies::Replies,
     /// The index of the first request for another shard.
     end: usize,
     /// The index of the first key that has not been prefetched.
@@ -94,7 +91,7 @@ impl Core {
         &mut self,
         held: &mut Held,
         fragment: &mut Box<Fragment>,
-        is_split: bool,
+        split: Option<&Split>,
     ) -> Progress {
         if fragment.job.is_some() {
             run_job(&mut self.cx, &mut held[0], fragment);
@@ -108,7 +105,7 @@ impl Core {
             shard.replaying = fragment.is_replayed();
         }
         let (first, mut sections) = (fragment.ends.len(), std::mem::take(&mut fragment.sections));
-        let is_shared = is_split || sections.len() > 1;
+        let is_shared = split.is_some() || sections.len() > 1;
         let current = sections.partition_point(|it| it.first as usize <= first) - 1;
         let (section, later) = sections[current..].split_first_mut().expect("it was found");
         let outer = self.cx.dependency.take();
@@ -120,7 +117,7 @@ impl Core {
             },
             held,
             at: 0,
-            is_split,
+            split,
             is_plain: !fragment.is_sequential
                 && fragment.execs.is_empty()
                 && fragment.refusals.is_empty()
@@ -134,8 +131,7 @@ impl Core {
             section,
             section_end: 0,
             begun: 0,
-            replies_from: 0,
-            lent_bytes: 0,
+            replies: Default::default(),
             prefetched: fragment.keys_before(first),
             execs: &fragment.execs,
             // The replies wait for a commit at their home core, so the other replies of this core need not.
@@ -242,7 +238,7 @@ impl<'a> Execution<'a> {
         if keys_end - self.prefetched <= FEW_KEYS {
             self.prefetched = keys_end; // together with those of other fragments
         }
-        let limit = core.cx.clock.limit.filter(|_| self.is_split);
+        let limit = core.cx.clock.limit.filter(|_| self.split.is_some());
         let limited = limit.map_or(usize::MAX, |_| fragment.shared_time_requests());
         core.cx.scripting.was_slow(); // discards the result of another client's script
         loop {
@@ -269,8 +265,8 @@ impl<'a> Execution<'a> {
     fn begin_section(&mut self, core: &mut Core, next: Option<&Section>) {
         self.section_end = next.map_or(self.end, |it| it.first as usize);
         let previous = (self.section.first as usize).checked_sub(1);
-        self.replies_from = previous.map_or(0, |it| self.ends[it]);
-        (self.begun, self.lent_bytes) = (core.cx.clock.last(), 0);
+        self.count_replies(previous.map_or(0, |it| self.ends[it]));
+        self.begun = core.cx.clock.last();
         self.is_section_plain = self.is_plain && !(self.may_stop() && core.cx.has_backpressure());
         if self.section.has_moved {
             self.ends.resize(self.section_end, self.out.len());
@@ -304,7 +300,7 @@ impl<'a> Execution<'a> {
     /// Whether the current section may stop, and continue after other clients' requests.
     #[inline]
     fn may_stop(&self) -> bool {
-        !self.is_split || self.section.is_whole
+        self.split.is_none() || self.section.is_whole
     }
 
     /// Leaves the rest of a section that has stopped to its home core. False if the whole fragment has to stop.
@@ -313,7 +309,8 @@ impl<'a> Execution<'a> {
         if core.cx.stopping || self.needs_all {
             return false;
         }
-        if self.ends.len() < self.section_end && (self.is_split || self.section.is_waiting()) {
+        if self.ends.len() < self.section_end && (self.split.is_some() || self.section.is_waiting())
+        {
             assert!(
                 self.section.is_whole,
                 "a batch that spans shards runs atomically"
@@ -321,7 +318,7 @@ impl<'a> Execution<'a> {
             self.section.extras().skipped_from = Some(self.ends.len());
             self.ends.resize(self.section_end, self.out.len());
         }
-        self.is_split || !self.held[0].blocked.has_ready()
+        self.split.is_some() || !self.held[0].blocked.has_ready()
     }
 
     /// Runs the next request or EXEC. False if the section has to stop.
@@ -338,7 +335,7 @@ impl<'a> Execution<'a> {
             && let [shard] = &mut self.held[..]
             && self.is_section_plain
             && self.section.extras.is_none()
-            && start - self.replies_from < HARMLESS_BYTES
+            && start - self.replies.from < Lent::DETACHED_MIN
             && !(core.cx.links.locks.has_any() | core.memory.is_short() | shard.blocked.has_ready())
             && (shard.slot_map.is_none()
                 || fragment
@@ -349,7 +346,7 @@ impl<'a> Execution<'a> {
             let mut args = fragment.args(request);
             args.caller.waits = may_wait & (args.caller.borrows | args.caller.primary);
             core.execute_in(self.section, shard, command, handler, &args, &mut self.out);
-            self.end_reply(core);
+            self.end_reply(core, request, start);
             self.measure(core);
         } else if !self.run_checked(core, now) {
             return false;
@@ -373,7 +370,7 @@ impl<'a> Execution<'a> {
         }
         // A transaction that arrived during the script has stopped the clock. It runs first, and so does serving blocked clients.
         if self.follows_slow_script && self.held[0].time() < now
-            || self.is_split && self.section.is_whole && self.held[0].blocked.has_ready()
+            || self.split.is_some() && self.section.is_whole && self.held[0].blocked.has_ready()
         {
             return false;
         }
@@ -427,41 +424,18 @@ impl<'a> Execution<'a> {
     /// Completes the reply to a request, and serves the clients that it has unblocked. False if the section has to stop.
     #[inline(always)]
     fn follow_up(&mut self, core: &mut Core, request: &FragmentRequest) -> bool {
-        let strings = &mut self.held[self.at].shared_strings;
-        if !strings.is_empty() {
-            self.lent_bytes += strings.iter().map(|it| it.text.len()).sum::<usize>();
-            self.section.extras().lent.append(strings);
-        }
         if self.section.is_tracked {
             self.append_invalidations(core, request);
         }
-        if self.out.len() - self.replies_from + self.lent_bytes > self.section.reply_budget
-            || self.section.has(|it| it.is_over_budget)
-        {
-            self.drop_replies();
-        }
-
+        self.drop_excess_replies();
         if self.held.iter().any(|shard| shard.blocked.has_ready()) {
             let is_served = core.unblock_held(self.held);
             self.commit = self.commit.max(self.held[0].uncommitted);
-            if !is_served && !self.is_split {
+            if !is_served && self.split.is_none() {
                 return false;
             }
         }
         !self.section.has(|it| it.blocked.is_some())
-    }
-
-    /// Counts the growth of the replies as in flight.
-    #[inline(always)]
-    fn measure(&mut self, core: &Core) {
-        if self.out.capacity() != self.capacity {
-            let before = size_class(std::mem::replace(&mut self.capacity, self.out.capacity()));
-            self.growth
-                .set((self.growth.get() + allocated(&self.out)).saturating_sub(before));
-            if self.capacity > core.cx.allowance.step && core.cx.is_overloaded() {
-                self.held[self.at].shared_string_min = OVERLOADED_SHARED_MIN;
-            }
-        }
     }
 
     /// Under backpressure: whether a section that has not begun returns home, because its first request is large or may be.
@@ -480,17 +454,6 @@ impl<'a> Execution<'a> {
         bytes
             .inspect(|_| self.section.extras().wanted_bytes = bytes)
             .is_some()
-    }
-
-    /// Drops the replies of a client that will be closed. Its writes still run, because those on other shards may have.
-    #[cold]
-    fn drop_replies(&mut self) {
-        let (extras, start) = (self.section.extras(), self.replies_from);
-        (extras.is_over_budget, extras.lent) = (true, Vec::new());
-        self.out.truncate(start);
-        self.out.shrink_to(2 * start);
-        let dropped = self.ends.iter_mut().rev().take_while(|end| **end > start);
-        dropped.for_each(|end| *end = start);
     }
 
     /// Prefetches what the next requests need, unless that was done for earlier ones.
@@ -609,7 +572,7 @@ impl<'a> Execution<'a> {
     /// Runs a request that is not part of an EXEC.
     #[inline(always)]
     fn run_alone(&mut self, core: &mut Core, request: &FragmentRequest) {
-        let fragment = self.fragment;
+        let (fragment, start) = (self.fragment, self.out.len());
         let command = core.cx.table.by_id(request.command);
         let flags = command.spec.flags;
         let mut args = fragment.args(request);
@@ -621,7 +584,8 @@ impl<'a> Execution<'a> {
         let mut resumed = extras.and_then(|it| it.long.pop_if(|it| it.inputs.is_some()));
         let is_resumed = resumed.is_some();
         args.caller.waits = may_wait & !is_resumed & (args.caller.borrows | args.caller.primary);
-        let refused = fragment.refusals.get(&self.ends.len());
+        let refused = fragment.refusals.get(&self.ends.len()).cloned();
+        let refused = refused.or_else(|| self.check_limits(core, command, &args));
         // A resumed write had room when it began, and must not fail because of its own result.
         let is_full = core.memory.is_short()
             && flags.has(Flags::DENYOOM)
@@ -634,15 +598,7 @@ impl<'a> Execution<'a> {
                     .key(request)
                     .is_some_and(|key| shard.serves(key.slot));
         let refusal = match () {
-            () if refused.is_some() => refused.cloned(),
-            () if flags.has(Flags::READONLY)
-                && core.cx.is_reply_too_large(
-                    self.out.len() - self.replies_from,
-                    !self.section.is_whole,
-                ) =>
-            {
-                Some(ErrorReply::REPLIES_OVER_BUDGET)
-            }
+            () if refused.is_some() => refused,
             // The other shards run their shares too.
             () if request.is_share() || args.caller.primary => None,
             () if is_full => Some(ErrorReply::OUT_OF_MEMORY),
@@ -665,7 +621,7 @@ impl<'a> Execution<'a> {
                 &args,
                 &mut self.out,
             );
-        } else if !(self.section.has(|it| it.is_over_budget) && flags.has(Flags::READONLY)) {
+        } else {
             self.execute(core, command, request, args);
         }
         if request.shard == SEVERAL_SHARDS && !self.needs_all && !is_resumed {
@@ -680,12 +636,13 @@ impl<'a> Execution<'a> {
             core.memory.check_before_next_write();
             self.shown.clear(); // monitors have seen its first run
         }
-        self.end_reply(core);
+        self.end_reply(core, request, start);
     }
 
     /// Notes the end of the last reply, or reserves its place if a worker will write it.
     #[inline(always)]
-    fn end_reply(&mut self, core: &mut Core) {
+    fn end_reply(&mut self, core: &mut Core, request: &FragmentRequest, start: usize) {
+        self.separate_reply(request, start);
         if core.long.started.is_some()
             && let Some(long) = core.long.started.take()
         {
@@ -760,18 +717,17 @@ impl<'a> Execution<'a> {
             }
             self.prefetch(core);
             let mut args = fragment.args(request);
-            (args.caller.deny_blocking, args.caller.borrows) = (true, false);
-            let command = table.by_id(request.command);
-            match command.spec.flags.has(Flags::READONLY)
-                && core
-                    .cx
-                    .is_reply_too_large(self.out.len() - start, !unit.is_whole)
-            {
-                true => self.refuse(core, &ErrorReply::REPLIES_OVER_BUDGET),
-                false => self.execute(core, command, request, args),
+            let (command, start) = (table.by_id(request.command), self.out.len());
+            args.caller.deny_blocking = true;
+            args.caller.borrows &= request.is_share(); // other replies can leave the buffer whole
+            match self.check_limits(core, command, &args) {
+                Some(error) => self.refuse(core, &error),
+                None => self.execute(core, command, request, args),
             }
-            self.measure(core);
+            self.separate_reply(request, start);
             self.ends.push(self.out.len());
+            self.drop_excess_replies();
+            self.measure(core);
         }
         self.shown.extend_from_slice(&unit.shown);
         if self.needs_all {
@@ -781,7 +737,7 @@ impl<'a> Execution<'a> {
             );
             core.clients.outbox.roll_back_attempt(self.held);
             self.ends.truncate(unit.requests.start);
-            self.out.truncate(start);
+            self.truncate_replies(start);
             self.shown.clear();
         } else if may_retry {
             core.clients
@@ -807,6 +763,9 @@ impl<'a> Execution<'a> {
         mut args: Args<'_>,
     ) {
         let (fragment, run) = (self.fragment, command.spec.run);
+        if self.section.has(|it| it.is_over_budget) && command.spec.flags.has(Flags::READONLY) {
+            return;
+        }
         if let Some(source) = &fragment.shown
             && trace::is_monitored(command)
             // A request that may block is shown when it arrives.
@@ -824,7 +783,6 @@ impl<'a> Execution<'a> {
                 return core.execute(shard, command, handler, &args, out);
             }
             run if request.is_share() => {
-                args.caller.borrows = false;
                 match run {
                     Run::Keys { plan, .. } => {
                         core.apply_plan(&mut [shard], command, plan, &args, out);

@@ -47,25 +47,33 @@ impl Clients {
         }
     }
 
-    /// Closes a connection whose unfinished request is too long. Complete requests that wait are not counted: reading pauses
+    /// Closes a connection whose unfinished request or open MULTI is too long. Complete requests that wait are not counted: reading pauses
     /// long before there are too many.
     pub fn limit_input(&mut self, cx: &mut Context, connection: &mut Connection) {
-        if connection.has_work()
-            && connection.blocked.is_none()
-            && (connection.pending_input() as u64) < INPUT_MAX
-        {
-            return;
-        }
+        let is_backlog = connection.has_work() && connection.blocked.is_none();
         let most = cx.config.client_query_buffer_limit;
-        let is_long = connection.unfinished_input() as u64 > most;
-        if (is_long || connection.pending_input() as u64 > INPUT_MAX) && !connection.client.primary
+        let queued = connection
+            .client
+            .multi
+            .as_ref()
+            .map_or(0, |it| it.input_bytes);
+        let bytes = queued
+            + if is_backlog {
+                0
+            } else {
+                connection.unfinished_input()
+            };
+        let is_long = bytes as u64 > most || cx.exhausts_address_space(connection.queued_memory());
+        if (is_long || connection.pending_input() as u64 > INPUT_MAX)
+            && !connection.client.primary
+            && !connection.state.is_closed()
         {
             if let Some(more) = TOO_LONG.due() {
                 log::warn!(
-                    "Closing client {} ({}): its query buffer of {} bytes is above client-query-buffer-limit{more}",
+                    "Closing client {} ({}): its query buffer of {} bytes is above client-query-buffer-limit or the available memory{more}",
                     connection.client.id,
                     connection.client.peer,
-                    connection.unfinished_input()
+                    bytes
                 );
             }
             cx.counters().input_limit_closed.add(1);
@@ -98,6 +106,8 @@ impl Core {
             connection.keep_input(&bytes[used..]);
             begin_long(&mut self.cx, connection);
             self.clients.continue_later(&mut self.cx, connection, flow);
+            self.clients.limit_input(&mut self.cx, connection);
+        } else if connection.client.multi.is_some() {
             self.clients.limit_input(&mut self.cx, connection);
         }
     }

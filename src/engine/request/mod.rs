@@ -8,7 +8,7 @@
 //! - `dispatch.rs`: runs one request or adds it to a batch; `wide.rs` has those that are not for a single key
 //! - `grouped.rs`: asks other cores once for several requests
 //! - `admit.rs`: admits new requests; `gate.rs` has the checks, which a resumed batch passes again; `pause.rs` applies pauses
-//! - `backpressure.rs`: makes requests wait while too much memory is in flight
+//! - `backpressure.rs`: makes requests wait while too much memory is in flight; `reply_limit.rs` refuses replies that do not fit
 //! - `batch.rs`: fills a pipeline batch; `stream.rs` does so with the transactions of a primary
 //! - `launch.rs`: sends a group of batches on its path; `finish.rs` takes it back and writes the replies
 //! - `recipients.rs`: confirms the recipients of its messages before that
@@ -43,6 +43,7 @@ pub(crate) mod preload;
 pub(crate) mod query;
 mod recipients;
 mod refuse;
+pub(crate) mod reply_limit;
 mod stream;
 pub(crate) mod suspend;
 mod wide;

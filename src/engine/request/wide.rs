@@ -87,6 +87,8 @@ impl Core {
         self.clients.outbox.is_publishing = command.publishes();
         let mut waiting = *args;
         waiting.caller.waits = connection.client.reply_mode == ReplyMode::On || args.caller.primary;
+        waiting.caller.borrows = connection.client.reply_mode == ReplyMode::On
+            && matches!(command.spec.run, Run::Keys { .. });
         let wait = self.run_held(
             std::slice::from_mut(&mut shard),
             command,
@@ -116,6 +118,11 @@ impl Core {
                 (command, args),
             );
         } else {
+            if !shard.shared_strings.is_empty() {
+                connection
+                    .output
+                    .insert(&mut std::mem::take(&mut shard.shared_strings));
+            }
             connection.end_reply(start);
         }
         self.restore_home(shard);

@@ -44,7 +44,7 @@ impl Core {
         };
         self.cx.clock.read();
         if self.unblock_held(held) {
-            self.run_fragment(held, &mut fragment, false);
+            self.run_fragment(held, &mut fragment, None);
         }
         for shard in held.iter() {
             // Blocked clients come first. If they need more shards, the rest of the batch returns with these.

@@ -18,7 +18,7 @@ use crate::mesh::control_message::ControlAsk;
 use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
 use crate::resp::request::{Args, OwnedArgs, Span};
-use crate::resp::{ErrorReply, Reply};
+use crate::resp::{ErrorReply, Lent, Reply};
 use crate::transaction::Owners;
 use crate::transaction::plan::{self};
 
@@ -34,6 +34,7 @@ use crate::engine::eviction::Room;
 use crate::engine::persistence::log::end_unit_on;
 use crate::engine::replication::apply::replay_held;
 use crate::engine::request::plan::Plan;
+use crate::engine::request::reply_limit::Verdict;
 use crate::engine::request::window::need_of;
 use crate::engine::transaction::pending::ShardsTask;
 
@@ -46,6 +47,11 @@ pub(crate) struct Exec {
     pub watching: Option<Box<Watching>>,
     pub held: Held,
     pub out: Vec<u8>,
+    /// The large replies, which belong into `out`, and their memory.
+    lent: Vec<Lent>,
+    lent_bytes: usize,
+    /// The replies exceed a limit, so they are dropped and the client is closed.
+    is_over_budget: bool,
     /// The memory of the commands that have not run, and that of the replies.
     queue_memory: Buffered,
     reply_memory: Buffered,
@@ -80,10 +86,14 @@ impl Exec {
             ReplyMode::Off => self.muted = true,
             ReplyMode::Skip | ReplyMode::SkipNext => {}
         }
-        if self.muted {
+        if self.muted || self.is_over_budget {
             self.out.truncate(start);
+        } else if let Some(lent) = Lent::detach(&mut self.out, start, start + self.lent_bytes) {
+            self.lent_bytes += lent.owned_bytes();
+            self.lent.push(lent);
         }
-        self.reply_memory.set(allocated(&self.out));
+        self.reply_memory
+            .set(allocated(&self.out) + self.lent_bytes);
     }
 }
 
@@ -92,7 +102,10 @@ impl Clients {
     pub fn answer_exec(&mut self, cx: &mut Context, connection: &mut Connection, exec: Exec) {
         connection.state.end_wait(Awaited::Task);
         // Replies that CLIENT REPLY suppresses have been removed.
-        connection.output.append(exec.out);
+        match exec.is_over_budget {
+            true => self.close_over_budget(cx, connection),
+            false => connection.output.append(exec.out, exec.lent),
+        }
         if connection.client.reply_mode == ReplyMode::Skip {
             connection.client.reply_mode = ReplyMode::On;
         }
@@ -236,6 +249,9 @@ impl Core {
             watching,
             held: Held::new(),
             out: Vec::new(),
+            lent: Vec::new(),
+            lent_bytes: 0,
+            is_over_budget: false,
             messages: Vec::new(),
             started: false,
             changes_slots: false,
@@ -319,8 +335,17 @@ impl Core {
                 queued.command,
                 &args,
             );
-            let is_too_large = queued.command.spec.flags.has(Flags::READONLY)
-                && self.cx.is_reply_too_large(start, false);
+            let (bytes, mut is_too_large) = (start + exec.lent_bytes, false);
+            if bytes >= Lent::DETACHED_MIN && !caller.primary {
+                let verdict = self.cx.check_replies(
+                    queued.command,
+                    [bytes; 2],
+                    &mut connection.limit_reached_at,
+                );
+                is_too_large = verdict == Verdict::Refuse;
+                exec.is_over_budget |= verdict == Verdict::Close
+                    || bytes > self.clients.memory.reply_budget(&self.cx, connection);
+            }
             let refusal = refusal
                 .map(|it| it.into_exec_reply())
                 .or(is_too_large.then_some(ErrorReply::REPLIES_OVER_BUDGET));

@@ -66,7 +66,7 @@ impl Core {
         let outer = std::mem::replace(&mut self.cx.clock.limit, time);
         let mut held = vec![shard];
         self.transactions.is_in_split = true;
-        let is_done = self.run_fragment(&mut held, &mut fragment, true) == Progress::Done;
+        let is_done = self.run_fragment(&mut held, &mut fragment, Some(split)) == Progress::Done;
         (self.cx.clock.limit, self.transactions.is_in_split) = (outer, false);
         let mut shard = held.remove(0);
         if let Some(step) = step {

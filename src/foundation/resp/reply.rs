@@ -8,7 +8,9 @@
 
 use super::encode;
 use super::error::ErrorReply;
+use crate::base::allocator::grow_large;
 use crate::base::budget::{Budget, OverBudget, process_bytes_max};
+use crate::base::in_flight::allocated;
 use crate::base::number;
 use crate::structures::entry::Text;
 use crate::structures::listpack::Item;
@@ -16,14 +18,58 @@ use crate::structures::stream::StreamId;
 
 /// Strings from this length on are lent to a reply where the caller can take them, which spares copying them into it.
 pub const LENT_MIN: usize = 64 * 1024;
+/// From this size on, a reply also exceeds its budget if the system has no room for it.
+const FALLIBLE_MIN: usize = 8 << 20;
 
-/// A long string that belongs into a reply, in the memory of the key that holds it.
+/// A long text that belongs into a buffer of replies: the string of a key, or a whole reply.
 #[derive(Debug)]
 pub struct Lent {
     /// How many bytes come before it in the buffer to which the reply was written.
     pub at: usize,
     /// The string.
     pub text: Text,
+}
+
+impl Lent {
+    /// A reply of this length always gets its own allocation.
+    pub const DETACHED_MIN: usize = 256 << 10;
+    /// A shorter text is always copied.
+    pub const SHORTEST: usize = 512;
+
+    /// Whether a text that follows this many bytes of replies stays out of their buffer. Copying is faster while they are few:
+    /// it is done up to 4 KB after the first megabyte.
+    #[inline]
+    pub fn is_worthwhile(length: usize, before: usize) -> bool {
+        length >= Lent::SHORTEST && (length >= Lent::DETACHED_MIN || length * before >= 1 << 32)
+    }
+
+    /// Takes the reply that begins at `start` out of a buffer, if that is worthwhile. Its last byte stays, to mark its place.
+    pub fn detach(out: &mut Vec<u8>, start: usize, before: usize) -> Option<Lent> {
+        let length = out.len().saturating_sub(start);
+        let last = out.pop_if(|_| Lent::is_worthwhile(length, before))?;
+        let mut text;
+        if length >= Lent::DETACHED_MIN.max(start) {
+            text = std::mem::take(out);
+            out.extend(text.drain(..start));
+            text.shrink_to_fit();
+        } else {
+            text = out[start..].to_vec();
+            out.truncate(start);
+        }
+        out.push(last);
+        Some(Lent {
+            at: start,
+            text: Text::new(text),
+        })
+    }
+
+    /// Its memory, unless a key or another reply holds it too.
+    pub fn owned_bytes(&self) -> usize {
+        match Text::strong_count(&self.text) {
+            1 => allocated(&self.text),
+            _ => 0,
+        }
+    }
 }
 
 /// Writes one reply to the end of a buffer.
@@ -104,6 +150,18 @@ impl<'a> Reply<'a> {
         self.budget()
             .check(bytes)
             .inspect_err(|_| self.len_limit = 0)?;
+        let needed = self.out.len() + bytes;
+        if needed >= FALLIBLE_MIN {
+            let wanted = (2 * self.out.capacity()).min(self.len_limit).max(needed);
+            let mut sizes = [wanted, wanted.min(needed + needed / 8)].into_iter();
+            // Without a budget, no caller would notice the failure.
+            if !sizes.any(|it| grow_large(self.out, it))
+                && self.len_limit < Budget::UNLIMITED.left()
+            {
+                self.len_limit = 0;
+                return Err(OverBudget);
+            }
+        }
         self.out.reserve(bytes);
         Ok(())
     }
@@ -188,6 +246,11 @@ impl<'a> Reply<'a> {
         let at = self.out.len();
         self.out.extend_from_slice(b"\r\n");
         Lent { at, text }
+    }
+
+    /// Counts bytes against the budget that are not in the buffer.
+    pub fn charge(&mut self, bytes: usize) {
+        self.len_limit = self.len_limit.saturating_sub(bytes);
     }
 
     /// An integer as a bulk string of its digits.

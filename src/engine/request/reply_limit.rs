@@ -1,0 +1,72 @@
+//! Limits the replies of a whole transaction or pipeline to what the process can hold.
+
+use crate::base::budget::process_bytes_max;
+use crate::command::spec::Flags;
+use crate::command::table::Registered;
+
+use crate::engine::context::Context;
+
+/// Under `ulimit -v`, fewer bytes are never refused.
+const ADDRESS_BYTES_MIN: usize = 16 << 20;
+/// The address space for each core's stack, receive buffers and allocator arena.
+const CORE_ADDRESS_BYTES: u64 = 12 << 20;
+/// Writes may exceed the limit by this fraction.
+const GRACE_DIVISOR: usize = 4;
+
+/// What happens to the next request of a transaction or pipeline.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Run,
+    /// It only reads, and gets an error.
+    Refuse,
+    /// The replies cannot be kept, so the client is disconnected.
+    Close,
+}
+
+impl Context {
+    /// Checks a request that follows `unsent` bytes of replies, which take `memory` bytes beside shared strings.
+    /// `reached_at` is zero at first, and keeps the size at which they have reached the limit.
+    pub fn check_replies(
+        &self,
+        command: &Registered,
+        [memory, unsent]: [usize; 2],
+        reached_at: &mut usize,
+    ) -> Verdict {
+        // A shared string takes memory once its key changes.
+        if !self.endangers_process(memory.max(unsent.min(ADDRESS_BYTES_MIN))) {
+            *reached_at = 0;
+            return Verdict::Run;
+        }
+        if *reached_at == 0 {
+            *reached_at = unsent;
+        }
+        match () {
+            () if unsent > *reached_at + *reached_at / GRACE_DIVISOR => Verdict::Close,
+            () if command.spec.flags.has(Flags::READONLY) => Verdict::Refuse,
+            () => Verdict::Run,
+        }
+    }
+
+    /// Whether a client's buffers of this size take more than a third of the memory that was free.
+    #[inline]
+    pub fn endangers_process(&self, bytes: usize) -> bool {
+        self.exhausts_address_space(bytes)
+            || bytes > self.config.request_budget().left()
+                && self.lacks_room(bytes, process_bytes_max())
+    }
+
+    /// The same for `ulimit -v` alone. A quarter of that is left for code, threads and the allocator's unused ranges.
+    #[inline]
+    pub fn exhausts_address_space(&self, bytes: usize) -> bool {
+        let fixed = self.shards as u64 * CORE_ADDRESS_BYTES;
+        bytes >= ADDRESS_BYTES_MIN
+            && self.address_space != u64::MAX
+            && self.lacks_room(bytes, self.address_space.saturating_sub(fixed) / 4 * 3)
+    }
+
+    #[cold]
+    fn lacks_room(&self, bytes: usize, available: u64) -> bool {
+        self.publish_memory();
+        self.observatory.used_memory() + 2 * bytes as u64 > available
+    }
+}
