@@ -148,7 +148,6 @@ impl Core {
         // The clocks were read at the beginning of the turn, which may have been long.
         let limit = limit.saturating_sub(Duration::from_nanos(self.cx.clock.spent_ns()));
         let limit = limit.min(self.saving.next_step_in(&self.cx).unwrap_or(limit));
-        let limit = limit.min(self.transactions.sleep_limit());
         let limit = limit.min(self.tiering.sleep_limit(&self.cx));
         limit.min(self.defrag.sleep_limit(self.cx.observatory.scale))
     }
@@ -181,7 +180,11 @@ impl Core {
             &mut shard,
             self.cx.config.borrow,
             |waiting| match waiting {
-                Waiting::ForCore => link.has_mail() || !link.envelopes().is_empty(),
+                Waiting::ForCore => {
+                    link.has_mail()
+                        || !link.envelopes().is_empty()
+                        || self.transactions.has_fragments()
+                }
                 // Another core that has the shard looks at the queue when it returns the shard.
                 Waiting::ForShard => {
                     stalled || has_transaction() && (keeps_shard || link.parking.is_filled())

@@ -81,6 +81,11 @@ impl Group {
         self.members.len()
     }
 
+    /// The fewest fragments that one of its batches waits for.
+    pub fn fewest_parts(&self) -> usize {
+        self.members.iter().map(|it| it.running).min().unwrap_or(0)
+    }
+
     /// Whether it has the batches of several connections.
     pub(super) fn is_shared(&self) -> bool {
         self.members.len() > 1

@@ -296,7 +296,7 @@ fn a_split_transaction_fixes_the_time_of_earlier_transactions_but_not_of_later_o
         });
         (shard, fragment)
     };
-    let split = Transaction::split(0, 1, vec![fragment(0), fragment(1)], || 1);
+    let split = Transaction::split(0, 1, 2, vec![fragment(0), fragment(1)], || 1);
     let all = [exclusive(), exclusive(), split, exclusive()].map(Arc::new);
     let times = || {
         all.each_ref()

@@ -37,6 +37,8 @@ pub struct Split {
     commit: Commit,
     /// The number of batches in the group.
     pub batches: usize,
+    /// None of them has sections in fewer fragments.
+    fewest_parts: usize,
     /// The number of key accesses in the largest fragment.
     weight: usize,
     /// Some fragment may run long.
@@ -200,12 +202,14 @@ impl Transaction {
     pub fn split(
         home: usize,
         batches: usize,
+        fewest_parts: usize,
         mut fragments: Vec<(u16, Box<Fragment>)>,
         number: impl FnOnce() -> u64,
     ) -> Self {
         fragments.sort_unstable_by_key(|(shard, _)| *shard);
         let mut split = Split {
             batches,
+            fewest_parts,
             ..Split::default()
         };
         let writers = fragments.iter().filter(|(_, fragment)| fragment.is_atomic);
@@ -303,6 +307,19 @@ impl Transaction {
                 Outcome::Fragment(fragment) => Some(fragment),
                 _ => unreachable!("the transaction is split"),
             })
+    }
+
+    /// The number of its fragments that have finished, or zero while those cannot end any batch.
+    pub fn useful_arrivals(&self) -> usize {
+        let Work::Split(split) = &self.work else {
+            return 0;
+        };
+        let arrived = self.arrived.load(Ordering::SeqCst);
+        if (split.fewest_parts..GIVEN_UP).contains(&arrived) {
+            arrived
+        } else {
+            0
+        }
     }
 
     /// Prefetches the entry that holds a participant's fragment.

@@ -22,7 +22,12 @@ impl Exchange {
     /// Launches a group that does not take the exclusive path. Unless a batch spans shards, it needs no place in the global order.
     fn launch(&mut self, cx: &Context, transactions: &mut Transactions, mut group: Box<Group>) {
         if group.is_split {
-            transactions.add_split(cx, group.batches(), group.launch().collect());
+            transactions.add_split(
+                cx,
+                group.batches(),
+                group.fewest_parts(),
+                group.launch().collect(),
+            );
         } else {
             let barrier = cx.links.barrier();
             for (mut shard, mut fragment) in group.launch() {

@@ -94,7 +94,8 @@ fn launch_early(core: &mut Core, connection: &mut Connection) -> bool {
     }
     let fragments = batch.launch_early(&mut core.exchange.pool);
     core.aof.flush_earlier_writes(&mut core.cx, connection);
-    core.transactions.add_split(&core.cx, 1, fragments);
+    core.transactions
+        .add_split(&core.cx, 1, fragments.len(), fragments);
     core.enqueue_new(false);
     core.cx.ring.submit();
     core.cx.clock.restart(ticks());

@@ -1,7 +1,6 @@
 //! The transactions that this core has begun.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::base::clock::ticks;
 use crate::command::client::{PlanFn, Reload};
@@ -17,12 +16,6 @@ use crate::engine::cluster::migrate::Migrating;
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::transaction::multi::Exec;
-
-/// Only the last fragment of a split transaction wakes its home core. If several connections share the transaction, that core also
-/// collects finished fragments at this interval, so that a slow shard does not hold up the batches that do not need it.
-const COLLECT_NS: u64 = 2_000_000;
-/// The same while nothing else wakes the core. The timer nearly always expires in vain, so it is longer.
-const COLLECT_SLEEP: Duration = Duration::from_millis(8);
 
 /// What to do with lent shards for a connection.
 pub(crate) enum ShardsTask {
@@ -50,8 +43,8 @@ pub(crate) struct Transactions {
     pub(super) to_schedule: Vec<Arc<Transaction>>,
     /// A connection of those has written to the home shard in this round, which has to be logged first.
     pub follows_writes: bool,
-    /// The split transactions of several connections, each with the clock ticks of its start or its last collection.
-    shared: Vec<(Arc<Transaction>, u64)>,
+    /// The split transactions in which a batch can end before others, each with the number of fragments that were last taken.
+    shared: Vec<(Arc<Transaction>, usize)>,
     /// In the queues, or gathering their shards.
     pub(super) under_way: Vec<Arc<Transaction>>,
     /// Out of the queues until the probe has the shard of a slow script (`postpone.rs`).
@@ -75,23 +68,30 @@ impl Transactions {
         self.to_schedule.push(Arc::new(transaction));
     }
 
-    /// Adds a split transaction with the fragments of this many batches.
+    /// Adds a split transaction with the fragments of this many batches, the narrowest of which has `fewest_parts`.
     pub fn add_split(
         &mut self,
         cx: &Context,
         batches: usize,
+        fewest_parts: usize,
         fragments: Vec<(u16, Box<Fragment>)>,
     ) {
         let number = || cx.observatory.snapshots.log.number();
-        let split = Arc::new(Transaction::split(cx.index, batches, fragments, number));
+        let split = Arc::new(Transaction::split(
+            cx.index,
+            batches,
+            fewest_parts,
+            fragments,
+            number,
+        ));
         cx.counters().transactions.add(1);
         self.shared
-            .extend((batches > 1).then(|| (split.clone(), ticks())));
+            .extend((fewest_parts < split.participants.len()).then(|| (split.clone(), 0)));
         self.to_schedule.push(split);
     }
 
-    /// Takes the fragments of complete split transactions, and the finished ones of those that are shared and late.
-    pub(super) fn take_fragments(&mut self, cx: &Context, into: &mut impl Extend<Box<Fragment>>) {
+    /// Takes the fragments of complete split transactions, and the finished ones of those that are shared.
+    pub(super) fn take_fragments(&mut self, into: &mut impl Extend<Box<Fragment>>) {
         self.under_way.retain(|it| !it.is_taken());
         for split in self
             .under_way
@@ -101,13 +101,9 @@ impl Transactions {
         }
         self.shared
             .retain(|(it, _)| !it.is_complete() && !it.is_given_up());
-        if self.shared.is_empty() {
-            return;
-        }
-        let (now, interval) = (ticks(), cx.observatory.scale.ticks(COLLECT_NS));
-        for (split, since) in &mut self.shared {
-            if now.saturating_sub(*since) >= interval {
-                *since = now;
+        for (split, taken) in &mut self.shared {
+            let arrived = split.useful_arrivals();
+            if arrived > std::mem::replace(taken, arrived) {
                 into.extend(split.take_finished());
             }
         }
@@ -130,12 +126,11 @@ impl Transactions {
         }
     }
 
-    /// How long the core may sleep before it has to collect fragments.
-    pub fn sleep_limit(&self) -> Duration {
-        match self.shared.is_empty() {
-            true => Duration::MAX,
-            false => COLLECT_SLEEP,
-        }
+    /// Whether a fragment has finished since `take_fragments`, and may end a batch.
+    pub fn has_fragments(&self) -> bool {
+        self.shared
+            .iter()
+            .any(|(split, taken)| split.useful_arrivals() > *taken)
     }
 
     /// All transactions that have not ended.

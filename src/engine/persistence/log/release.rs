@@ -355,5 +355,7 @@ fn arrive(cx: &mut Context, (transaction, shard, outcome): Arrival) {
     note_logged(cx, &transaction, shard);
     if transaction.arrive(shard, outcome) {
         cx.on_complete(transaction);
+    } else if transaction.useful_arrivals() > 0 {
+        cx.wake(transaction.home); // a busy shard must not hold up the batches that do not need it
     }
 }
