@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use crate::base::in_flight::{Buffered, allocated};
 use crate::resp::Lent;
-use crate::structures::entry::Text;
 use crate::structures::table::prefetch_spare;
 
 use super::shared::Shared;
@@ -608,6 +607,7 @@ impl Output {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::structures::entry::Text;
 
     #[test]
     fn short_replies_of_workers_need_no_sends_of_their_own() {

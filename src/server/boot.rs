@@ -245,6 +245,7 @@ pub(super) fn enter_directory(config: &Config) -> Result<(), String> {
 }
 
 fn serve(line: &CommandLine) -> Result<(), String> {
+    allocator::limit_libc_arenas(system::address_space_bytes());
     let (mut loaded, config_file) = read_config(line)?;
     let mut config = loaded.config;
     table::start(&config)?;
@@ -425,9 +426,6 @@ fn run(
     let control = cores.pop().expect("the control core has a thread");
     file::keep_spares(descriptors::spares(config, shards));
     let config = Arc::new(config.clone());
-    if system::address_space_bytes() != u64::MAX {
-        allocator::limit_libc_arenas();
-    }
     allocator::free_in_background(config.jemalloc_bg_thread);
     let users = Arc::new(users);
     let links: Arc<SharedLinks> = Arc::new(Links::new(shards));

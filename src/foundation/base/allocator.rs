@@ -115,12 +115,15 @@ pub fn grow_large(buffer: &mut Vec<u8>, capacity: usize) -> bool {
     true
 }
 
-/// Keeps glibc, whose allocator only C libraries use, from reserving 64 MB of address space for each thread.
-pub fn limit_libc_arenas() {
-    #[cfg(target_env = "gnu")]
-    // SAFETY: the call takes no pointer.
-    unsafe {
-        libc::mallopt(libc::M_ARENA_MAX, 1);
+/// Keeps glibc's allocator, which only C libraries use, within 1/32 of a limited address space. By default it reserves 64 MB for
+/// each thread. Must be called before threads start.
+pub fn limit_libc_arenas(address_space: u64) {
+    if let Ok(_arenas) = c_int::try_from(address_space >> 31) {
+        #[cfg(target_env = "gnu")]
+        // SAFETY: the call takes no pointer.
+        unsafe {
+            libc::mallopt(libc::M_ARENA_MAX, _arenas.max(1));
+        }
     }
 }
 
