@@ -9,6 +9,7 @@
 //! - `eviction.rs`: checks that only stored memory evicts keys
 //! - `pushes.rs`: checks the order of messages, keyspace events and invalidations
 //! - `saturation.rs`: checks background work, `maxmemory` and waiting times while the cores are never idle
+//! - `progress.rs`: checks that small requests do not wait for clients that stall
 //! - `search.rs`: checks that indexes follow the keys
 //! - `profile.rs`: counts cross-core work per request
 //!
@@ -25,6 +26,8 @@ pub(super) mod eviction;
 mod history;
 #[cfg(test)]
 mod profile;
+#[cfg(test)]
+mod progress;
 #[cfg(test)]
 mod pushes;
 #[cfg(test)]
@@ -103,6 +106,8 @@ struct Simulation {
     home_cores: u64,
     /// The last client that has sent SCRIPT KILL.
     killer: Option<usize>,
+    /// For how long all cores have slept while a client waited.
+    idle_ns: u64,
 }
 
 impl Simulation {
@@ -120,6 +125,7 @@ impl Simulation {
             clients: Vec::new(),
             random,
             killer: None,
+            idle_ns: 0,
         }
     }
 
@@ -187,6 +193,7 @@ impl Simulation {
             if let Some(op) = stalled.filter(|_| until > state.now_ns + NAP_MAX_NS) {
                 return Err(format!("all cores sleep, but {op:?} has no reply"));
             }
+            self.idle_ns += until.saturating_sub(state.now_ns);
             state.now_ns = until;
         }
         drop(state);

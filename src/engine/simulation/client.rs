@@ -167,6 +167,20 @@ impl Client {
         Client::new(server, id, core, pipelines, socket)
     }
 
+    /// Connects a client that writes the first `bytes` of a pipeline, and never reads.
+    pub fn stalled(server: &Server, id: usize, core: usize, pipeline: &[Op], bytes: usize) -> Self {
+        let socket = Socket {
+            requests: encode(pipeline).into_iter().take(bytes).collect(),
+            capacity: 2048,
+            segment: 16384,
+            ..Socket::default()
+        };
+        Client {
+            read_max: 0,
+            ..Client::new(server, id, core, Vec::new(), socket)
+        }
+    }
+
     fn new(
         server: &Server,
         id: usize,
