@@ -44,6 +44,7 @@ const IMPURE: &[&str] = &[
 const UNSAFE: &[(&str, &str)] = &[
     ("backup/memory.rs", "the global allocator of slotwise-dump"),
     ("base/accounting.rs", "the global allocator"),
+    ("base/address_space.rs", "the allocator's options and hooks"),
     ("base/allocator.rs", "the allocator's controls"),
     ("base/clock.rs", "the processor's time stamp counter"),
     ("base/collate.rs", "the C library's orders of texts"),

@@ -245,7 +245,7 @@ pub(super) fn enter_directory(config: &Config) -> Result<(), String> {
 }
 
 fn serve(line: &CommandLine) -> Result<(), String> {
-    allocator::limit_libc_arenas(system::address_space_bytes());
+    crate::base::address_space::configure_allocators();
     let (mut loaded, config_file) = read_config(line)?;
     let mut config = loaded.config;
     table::start(&config)?;

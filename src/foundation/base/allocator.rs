@@ -21,41 +21,24 @@ unsafe impl GlobalAlloc for Jemalloc {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: promised by the caller.
-        unsafe {
-            let at = tikv_jemallocator::Jemalloc.alloc(layout.pad_to_align());
-            if at.is_null() {
-                from_any_arena(at, layout)
-            } else {
-                at
-            }
-        }
+        or_after_purge(move || unsafe { tikv_jemallocator::Jemalloc.alloc(layout.pad_to_align()) })
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: promised by the caller.
-        unsafe {
-            let at = tikv_jemallocator::Jemalloc.alloc_zeroed(layout.pad_to_align());
-            if at.is_null() {
-                from_any_arena(at, layout)
-            } else {
-                at
-            }
-        }
+        or_after_purge(move || unsafe {
+            tikv_jemallocator::Jemalloc.alloc_zeroed(layout.pad_to_align())
+        })
     }
 
     #[inline]
     unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // SAFETY: promised by the caller, including that the new size makes a valid layout.
-        unsafe {
+        or_after_purge(move || unsafe {
             let new = Layout::from_size_align_unchecked(size, layout.align()).pad_to_align();
-            let moved = tikv_jemallocator::Jemalloc.realloc(at, layout.pad_to_align(), new.size());
-            if moved.is_null() {
-                from_any_arena(at, new)
-            } else {
-                moved
-            }
-        }
+            tikv_jemallocator::Jemalloc.realloc(at, layout.pad_to_align(), new.size())
+        })
     }
 
     #[inline]
@@ -65,46 +48,28 @@ unsafe impl GlobalAlloc for Jemalloc {
     }
 }
 
-/// Repeats a failed allocation, or a reallocation of `old`, with zeroed memory from any arena. An arena never returns address
-/// space, so under `ulimit -v` one large request would otherwise leave none for the other threads.
-///
-/// # Safety
-/// The size must not be zero, and `old` must be null or a live allocation.
-#[cold]
-#[inline(never)]
-unsafe fn from_any_arena(old: *mut u8, layout: Layout) -> *mut u8 {
-    let size = layout.pad_to_align().size();
-    // SAFETY: the entry has the type `unsigned`.
-    let arenas: u32 = unsafe { raw::read(b"arenas.narenas\0") }.unwrap_or(0);
-    let allocate = |arena: u32| {
-        let flags = jemalloc::MALLOCX_ARENA(arena as usize)
-            | jemalloc::MALLOCX_ALIGN(layout.align())
-            | jemalloc::MALLOCX_TCACHE_NONE
-            | jemalloc::MALLOCX_ZERO;
-        // SAFETY: promised by the caller. A failed reallocation leaves `old` as it is.
-        NonNull::new(unsafe {
-            match old.is_null() {
-                true => jemalloc::mallocx(size, flags),
-                false => jemalloc::rallocx(old.cast(), size, flags),
-            }
-        })
-    };
-    let found = (0..arenas).rev().find_map(allocate).or_else(|| {
-        purge(); // joins adjacent free ranges
-        (0..arenas).find_map(allocate)
-    });
-    found.map_or(null_mut(), |it| it.as_ptr().cast())
+/// Repeats a failed allocation once. Under `ulimit -v`, pages that were freed in the last half second may be in its way.
+#[inline(always)]
+fn or_after_purge(allocate: impl Fn() -> *mut u8) -> *mut u8 {
+    #[cold]
+    #[inline(never)]
+    fn again(allocate: impl Fn() -> *mut u8) -> *mut u8 {
+        purge();
+        allocate()
+    }
+    let at = allocate();
+    if at.is_null() { again(allocate) } else { at }
 }
 
 /// Gives a large buffer this capacity, without holding its content twice. False if that would leave too little address space.
 pub fn grow_large(buffer: &mut Vec<u8>, capacity: usize) -> bool {
-    const SPARE_BYTES: usize = 32 << 20;
+    const SPARE_BYTES: usize = 64 << 20;
     const STEP_BYTES: usize = 1 << 20;
-    let mut grown = Vec::new();
-    if grown.try_reserve_exact(capacity + SPARE_BYTES).is_err() {
+    let (mut grown, mut spare) = (Vec::new(), Vec::<u8>::new());
+    if grown.try_reserve_exact(capacity).is_err() || spare.try_reserve_exact(SPARE_BYTES).is_err() {
         return false;
     }
-    grown.shrink_to(capacity);
+    drop(std::hint::black_box(spare));
     for step in buffer.chunks_mut(STEP_BYTES) {
         grown.extend_from_slice(step);
         let bytes = step.len();
@@ -113,18 +78,6 @@ pub fn grow_large(buffer: &mut Vec<u8>, capacity: usize) -> bool {
     }
     *buffer = grown;
     true
-}
-
-/// Keeps glibc's allocator, which only C libraries use, within 1/32 of a limited address space. By default it reserves 64 MB for
-/// each thread. Must be called before threads start.
-pub fn limit_libc_arenas(address_space: u64) {
-    if let Ok(_arenas) = c_int::try_from(address_space >> 31) {
-        #[cfg(target_env = "gnu")]
-        // SAFETY: the call takes no pointer.
-        unsafe {
-            libc::mallopt(libc::M_ARENA_MAX, _arenas.max(1));
-        }
-    }
 }
 
 /// What the allocator counts, in bytes.

@@ -1,6 +1,7 @@
 //! The ground floor: small facilities that know nothing of commands, shards or sockets.
 //!
 //! - `accounting.rs`: the global allocator, which counts the memory of every thread for `used_memory`
+//! - `address_space.rs`: adapts the allocators to `ulimit -v`
 //! - `affinity.rs`: starts threads on the right CPUs
 //! - `allocator.rs`: what only the allocator can do: report on itself and give unused memory back
 //! - `background_drop.rs`: frees large temporary data on another thread
@@ -44,6 +45,7 @@
 //! - `words.rs`: words and quotes
 
 pub mod accounting;
+pub mod address_space;
 pub mod affinity;
 pub mod allocator;
 pub mod background_drop;
