@@ -1,7 +1,7 @@
 //! The server's allowance for memory in flight, and the queue of the large requests that wait for it.
 //!
 //! `engine/request/backpressure.rs` decides which requests those are. Waiting pays only while memory is freed quickly. Otherwise
-//! slow clients hold it, and it becomes the *baseline*, above which the whole allowance is free again.
+//! what depends on clients becomes the *baseline*, above which the whole allowance is free again.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -11,12 +11,14 @@ use super::large_queries::LargeQueries;
 use super::place::Place;
 use super::sync::lock;
 
-/// Backpressure ends unless the queue advances by the allowance, or by these bytes, within this time: more than 1 Gbit/s.
+/// Clients count as slow unless the queue advances by the allowance, or by these bytes, within this time: more than 1 Gbit/s.
 const PROGRESS_BYTES: usize = 16 << 20;
 const PROGRESS_MS: i64 = 100;
+/// After this many such intervals without any grant, all memory joins the baseline, such as that of requests for a busy shard.
+const STUCK_INTERVALS: u32 = 10;
 /// Each such advance lowers the baseline by this fraction of it, so that brief pauses of fast clients do not add up.
 const DECAY_DIVISOR: usize = 8;
-/// Requests that have waited may use the allowance a second time, and at least this much.
+/// Requests that have waited may exceed the allowance by half, and at least by this much.
 const HEADROOM_MIN: usize = 256 << 10;
 
 /// A connection that waits.
@@ -38,6 +40,7 @@ struct Queue {
     virtual_time: usize,
     /// The bytes that have been granted since the deadline was set.
     progress: usize,
+    stuck_intervals: u32,
 }
 
 /// See the module documentation.
@@ -47,7 +50,7 @@ pub struct Allowance {
     /// Buffered and reserved bytes, as far as the cores have reported them.
     total: AtomicI64,
     baseline: AtomicI64,
-    /// When the total becomes the baseline, on the steady clock; zero for never.
+    /// When the baseline is raised, on the steady clock; zero for never.
     deadline_ms: AtomicI64,
     has_waiters: AtomicBool,
     queue: Mutex<Queue>,
@@ -111,16 +114,22 @@ impl Allowance {
         waiters.len() < before
     }
 
-    /// Takes a request that may proceed, and adds its bytes to the total. It leaves as much room as it takes, for smaller ones.
-    pub fn grant(&self, limit: usize, now_ms: i64) -> Option<Waiter> {
+    /// Takes a request that may proceed, and adds its bytes to the total. It leaves room for smaller ones.
+    /// `held` bytes of the total are freed only when their clients read or send.
+    pub fn grant(&self, limit: usize, held: usize, now_ms: i64) -> Option<Waiter> {
         let mut queue = lock(&self.queue);
         if (1..=now_ms).contains(&self.deadline_ms.load(Relaxed)) {
-            self.baseline.store(self.total() as i64, Relaxed);
+            queue.stuck_intervals += 1;
+            let is_stuck = queue.stuck_intervals.is_multiple_of(STUCK_INTERVALS);
+            let baseline = self.total().min(if is_stuck { usize::MAX } else { held });
+            self.baseline.fetch_max(baseline as i64, Relaxed);
             self.deadline_ms.store(0, Relaxed);
         }
-        let room = (limit.saturating_add(limit.max(HEADROOM_MIN))).saturating_sub(self.load());
+        let room = limit
+            .saturating_add(HEADROOM_MIN.max(limit / 2))
+            .saturating_sub(self.load());
         let first = queue.waiters.front();
-        if first.is_none_or(|it| limit.min(2 * it.1.bytes) > room) {
+        if first.is_none_or(|it| (limit - limit / 4).min(2 * it.1.bytes) > room) {
             if self.free(limit) == 0 && self.deadline_ms.load(Relaxed) == 0 {
                 self.deadline_ms.store(now_ms + PROGRESS_MS, Relaxed);
                 queue.progress = 0;
@@ -129,7 +138,7 @@ impl Allowance {
         }
         let (_, waiter) = queue.waiters.pop_front()?;
         queue.virtual_time += waiter.bytes.div_ceil(queue.waiters.len() + 1);
-        queue.progress += waiter.bytes;
+        (queue.progress, queue.stuck_intervals) = (queue.progress + waiter.bytes, 0);
         if queue.progress >= limit.min(PROGRESS_BYTES) {
             let decay = (std::mem::take(&mut queue.progress) / DECAY_DIVISOR) as i64;
             let baseline = self.baseline.load(Relaxed) - decay;
@@ -155,7 +164,7 @@ mod tests {
     }
 
     fn granted(allowance: &Allowance, now_ms: i64) -> Vec<usize> {
-        let next = || Some(allowance.grant(LIMIT, now_ms)?.core);
+        let next = || Some(allowance.grant(LIMIT, usize::MAX, now_ms)?.core);
         std::iter::from_fn(next).collect()
     }
 
@@ -163,8 +172,8 @@ mod tests {
     fn requests_wait_for_memory_that_is_freed_quickly() {
         let allowance = Allowance::default();
         wait(&allowance, 0..20, 8 * MB);
-        assert_eq!(granted(&allowance, 1), [0, 1, 2]);
-        for core in 3..20 {
+        assert_eq!(granted(&allowance, 1), [0, 1]);
+        for core in 2..20 {
             allowance.add(-8 * MB as i64, LIMIT);
             assert_eq!(granted(&allowance, 20 * core as i64), [core]);
         }
@@ -174,9 +183,9 @@ mod tests {
     fn slow_clients_delay_no_smaller_request_and_others_only_briefly() {
         let allowance = Allowance::default();
         wait(&allowance, 0..5, 8 * MB);
-        assert_eq!(granted(&allowance, 1), [0, 1, 2]);
+        assert_eq!(granted(&allowance, 1), [0, 1]);
         wait(&allowance, 5..6, MB);
         assert_eq!(granted(&allowance, 2), [5]);
-        assert_eq!(granted(&allowance, 1 + PROGRESS_MS), [3, 4]);
+        assert_eq!(granted(&allowance, 1 + PROGRESS_MS), [2, 3]);
     }
 }

@@ -399,6 +399,8 @@ pub struct Observatory {
     pub client_bytes: StripedSum,
     /// The part of that which counts toward `maxmemory` because its clients have stalled.
     pub stalled_bytes: StripedSum,
+    /// The memory in flight that is freed only when a client reads or sends.
+    pub client_held_bytes: StripedSum,
     /// The memory that removed values are about to release.
     pub freeing: FreeingSum,
     /// The allocator's statistics.
@@ -475,6 +477,7 @@ impl Observatory {
             allocated: StripedSum::new(shards + 1),
             client_bytes: StripedSum::new(shards + 1),
             stalled_bytes: StripedSum::new(shards + 1),
+            client_held_bytes: StripedSum::new(shards + 1),
             freeing: FreeingSum::new(shards),
             allocator: AllocatorSampler::default(),
             scale: TickScale::measured(),

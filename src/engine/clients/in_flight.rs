@@ -37,7 +37,6 @@ impl Clients {
                 cx.allowance.probing = None;
             }
         }
-        measure(cx, connection);
         if connection.pacing.is_congested {
             update_exemption(cx, connection);
         }
@@ -50,6 +49,7 @@ impl Clients {
         if has_backpressure && !connection.client.primary {
             self.limit_reading(cx, connection);
         }
+        measure(cx, connection);
         if must_be_read(connection) && !connection.client.primary {
             resume_reading(cx, connection);
         }
@@ -59,7 +59,6 @@ impl Clients {
     fn limit_reading(&mut self, cx: &mut Context, connection: &mut Connection) {
         if connection.input.is_empty() {
             connection.trim_input();
-            measure(cx, connection);
         }
         if needs_grant_to_read(cx, connection) {
             let bytes = match connection.missing_input() {
@@ -91,7 +90,7 @@ fn update_exemption(cx: &mut Context, connection: &mut Connection) {
     let (pacing, place) = (&mut connection.pacing, connection.place);
     if connection.output.is_done() {
         (pacing.is_congested, pacing.is_exempt) = (false, false);
-    } else if !pacing.is_exempt && (is_alone || is_writing || pacing.stalled_bytes.is_some()) {
+    } else if !pacing.is_exempt && (is_alone || is_writing || pacing.is_stalled) {
         pacing.is_exempt = true;
         if cx.links.allowance.has_waiters() && cx.links.allowance.cancel(cx.index, place) {
             cx.send(cx.index, CoreMessage::Granted(place, Reserved::default()));
@@ -102,60 +101,71 @@ fn update_exemption(cx: &mut Context, connection: &mut Connection) {
 /// Counts the buffers of a connection whose input is not running.
 #[inline]
 pub fn measure(cx: &Context, connection: &mut Connection) {
-    if connection.pacing.stalled_bytes.is_some() && measure_stalled(cx, connection) {
-        return;
+    let (pacing, input) = (&connection.pacing, connection.input_memory());
+    let may_hold = pacing.is_congested || input > 0 || connection.client.multi.is_some();
+    if may_hold || pacing.held_bytes != [0; 2] {
+        measure_held(cx, connection, input);
     }
-    connection.pacing.input.set(connection.input_memory());
+    let pacing = &mut connection.pacing;
+    pacing.input.set(if pacing.is_stalled { 0 } else { input });
     measure_results(cx, connection);
 }
 
 /// Counts the buffers that grow while the requests of a connection run.
 #[inline]
 pub fn measure_results(cx: &Context, connection: &mut Connection) {
-    if connection.pacing.stalled_bytes.is_none() {
-        // EXEC checks `maxmemory` only once, so most of a huge transaction has to count before that.
-        connection
-            .pacing
-            .queued
-            .set(connection.queued_memory().min(cx.allowance.limit));
-    }
+    // EXEC checks `maxmemory` only once, so most of a huge transaction has to count before that.
+    let bytes = connection.queued_memory().min(cx.allowance.limit);
+    let pacing = &mut connection.pacing;
+    pacing.queued.set(if pacing.is_stalled { 0 } else { bytes });
     connection.output.measure();
 }
 
-/// Counts the buffers of a stalled client. False if it has caught up.
-#[cold]
-fn measure_stalled(cx: &Context, connection: &mut Connection) -> bool {
-    let unfinished = connection.output.owed() + unfinished_bytes(connection);
-    let is_stalled = unfinished >= cx.allowance.step
-        && !connection.state.is_closed()
-        && connection.leaving.is_none();
-    let bytes = is_stalled.then(|| {
-        connection.output.owed().max(connection.output.allocated())
-            + connection.input_memory()
-            + connection.queued_memory()
-    });
+/// Counts the buffers that the server cannot free by working.
+fn measure_held(cx: &Context, connection: &mut Connection, input: usize) {
+    let (output, state) = (&connection.output, connection.state);
+    let has_arrived =
+        || cx.has_backpressure() && sys::queued_bytes(connection.fd, libc::FIONREAD) > 0;
+    let is_held = !state.is_closed()
+        && connection.leaving.is_none()
+        && output.owed() + unfinished_bytes(connection) >= cx.allowance.step
+        && (must_be_read(connection)
+            || connection.is_paused
+            || state.waits_for(Awaited::Allowance)
+            || is_uploading(cx, connection) && !has_arrived());
+    let bytes = output.owed().max(output.allocated()) + input + connection.queued_memory();
     let pacing = &mut connection.pacing;
-    let before = std::mem::replace(&mut pacing.stalled_bytes, bytes).unwrap_or(0);
-    cx.observatory
-        .stalled_bytes
-        .add(cx.index, bytes.unwrap_or(0).wrapping_sub(before) as u64);
-    pacing.input.set(0);
-    pacing.queued.set(0);
-    pacing.grant.iter_mut().for_each(|it| it.set(0));
-    connection.output.set_unread(is_stalled);
-    connection.output.measure();
-    is_stalled
+    pacing.is_stalled &= is_held;
+    let mut held = [0; 2];
+    if is_held {
+        held[0] = pacing.grant.as_ref().map_or(0, Reserved::get);
+        held[usize::from(pacing.is_stalled)] += bytes;
+    }
+    let (before, all) = (
+        std::mem::replace(&mut pacing.held_bytes, held),
+        &cx.observatory,
+    );
+    for at in (0..2).filter(|at| held[*at] != before[*at]) {
+        let change = held[at].wrapping_sub(before[at]) as u64;
+        [&all.client_held_bytes, &all.stalled_bytes][at].add(cx.index, change);
+    }
+    connection.output.set_unread(pacing.is_stalled);
+}
+
+/// Whether the server waits for the rest of a request or transaction that is not short.
+fn is_uploading(cx: &Context, connection: &Connection) -> bool {
+    !(connection.client.primary || connection.has_work())
+        && unfinished_bytes(connection) >= cx.allowance.step
 }
 
 /// Finds out whether a client that the server waits for is active, or has stalled. Called in each tick.
 pub(super) fn check_progress(cx: &mut Context, connection: &mut Connection) {
-    let is_uploading = !(connection.client.primary || connection.has_work())
-        && unfinished_bytes(connection) >= cx.allowance.step;
+    let is_uploading = is_uploading(cx, connection);
     let (now_ms, pacing) = (cx.clock.steady_ms(), &mut connection.pacing);
     let mut progress = connection.bytes_in;
     if pacing.is_congested && connection.output.is_sending() {
         // A send completes only as a whole, but the socket's queue changes as the client reads.
-        progress += connection.bytes_out + sys::unsent_bytes(connection.fd) as u64;
+        progress += connection.bytes_out + sys::queued_bytes(connection.fd, libc::TIOCOUTQ) as u64;
     } else if !is_uploading {
         pacing.progress = (u64::MAX, now_ms);
         return;
@@ -164,9 +174,7 @@ pub(super) fn check_progress(cx: &mut Context, connection: &mut Connection) {
         (pacing.progress, connection.client.active_ms) = ((progress, now_ms), now_ms);
     }
     let waited_ms = now_ms - pacing.progress.1;
-    if waited_ms >= STALL_MS {
-        pacing.stalled_bytes.get_or_insert(0);
-    }
+    pacing.is_stalled |= waited_ms >= STALL_MS;
     cx.cron.has_idle_client |= waited_ms < STALL_MS + 2 * TICK_MS;
 }
 
@@ -208,5 +216,5 @@ pub fn needs_grant_to_read(cx: &Context, connection: &Connection) -> bool {
         && !(connection.has_work()
             || state.is_half_closed()
             || connection.may_exceed_allowance()
-            || pacing.stalled_bytes.is_some())
+            || pacing.is_stalled)
 }

@@ -111,7 +111,9 @@ impl Context {
     /// Resumes the waiting requests of all cores, as far as the allowance permits.
     pub fn grant_allowance(&mut self) {
         let (limit, now_ms) = (self.allowance.limit, self.clock.steady_ms());
-        while let Some(Waiter { core, place, bytes }) = self.links.allowance.grant(limit, now_ms) {
+        let held = self.observatory.client_held_bytes.get() as usize;
+        while let Some(waiter) = self.links.allowance.grant(limit, held, now_ms) {
+            let Waiter { core, place, bytes } = waiter;
             let reported = &self.allowance.reported;
             reported.update(|it| it.wrapping_add(bytes as u64));
             self.send(core, CoreMessage::Granted(place, Reserved::new(bytes)));

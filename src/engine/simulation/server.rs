@@ -243,6 +243,7 @@ impl Server {
             ("channels", sum(|core| core.pubsub_channels.get())),
             ("trackers", sum(|core| core.tracking_clients.get())),
             ("bytes to free", self.observatory.freeing.get().most),
+            ("held bytes", self.observatory.client_held_bytes.get()),
             ("stalled bytes", self.observatory.stalled_bytes.get()),
             (
                 "waiters for memory",

@@ -532,11 +532,12 @@ pub fn preallocate(file: &impl AsRawFd, bytes: u64) -> io::Result<bool> {
         .map_or(Ok(!has_failed), Err)
 }
 
-/// The bytes in a socket's send queue that its peer has not acknowledged.
-pub fn unsent_bytes(socket: RawFd) -> usize {
+/// The bytes in a socket's receive queue (`FIONREAD`), or in its send queue (`TIOCOUTQ`).
+pub fn queued_bytes(socket: RawFd, request: libc::Ioctl) -> usize {
+    assert!([libc::FIONREAD, libc::TIOCOUTQ].contains(&request));
     let mut bytes: libc::c_int = 0;
-    // SAFETY: the request writes one `int`.
-    unsafe { libc::ioctl(socket, libc::TIOCOUTQ, &raw mut bytes) };
+    // SAFETY: both requests write one `int`.
+    unsafe { libc::ioctl(socket, request, &raw mut bytes) };
     bytes.max(0) as usize
 }
 

@@ -10,6 +10,8 @@ from support import ErrorReply, encode, wait_until
 
 MIB = 1 << 20
 LIMIT = 128 * MIB
+# The sizing rule of docs/memory.md.
+RESIDENT_MAX = 1.5 * LIMIT + 32 * MIB
 END = b"$3\r\nend\r\n"
 VALUE_BYTES = 10_000
 ELEMENTS = 1000

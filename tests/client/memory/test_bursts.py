@@ -7,7 +7,7 @@ import resource
 
 import burst_kit
 import pytest
-from burst_kit import BURSTS, FAN_OUTS, LIMIT, MIB
+from burst_kit import BURSTS, FAN_OUTS, LIMIT, MIB, RESIDENT_MAX
 from cluster_kit import DEBUG, field
 from support import ErrorReply, encode, readable, wait_until
 
@@ -41,7 +41,7 @@ def test_random_bursts_cost_no_keys(servers, shards, tier):
             bursts[f"{name} {form}"] = functools.partial(burst_kit.burst, server, lambda _, request=request: request)
         client.must("CONFIG", "RESETSTAT")
         for name, burst in bursts.items():
-            assert burst() < 1.25 * LIMIT + 32 * MIB, name
+            assert burst() < RESIDENT_MAX, name
             assert (field(server, "evicted_keys"), field(server, "total_error_replies")) == (0, 0), name
         wait_until(lambda: field(server, "mem_in_flight") < MIB // 8, 20, "the buffers to be freed")
 
@@ -49,17 +49,20 @@ def test_random_bursts_cost_no_keys(servers, shards, tier):
 @pytest.mark.shards(1, 4)
 def test_messages_to_many_clients_cost_no_keys(cache):
     for name, (listen, requests) in FAN_OUTS.items():
-        assert burst_kit.fan_out(cache, listen, requests) < 1.25 * LIMIT + 32 * MIB, name
+        assert burst_kit.fan_out(cache, listen, requests) < RESIDENT_MAX, name
         assert field(cache, "evicted_keys") == 0, name
 
 
 @pytest.mark.shards(4)
-@pytest.mark.parametrize(("request_bytes", "clients"), [
-    pytest.param(encode("BLPOP", "none", 1.5) + BURSTS["SET pipelines"](0), 200, id="behind a blocked command"),
-    pytest.param(encode("COMMAND", "DOCS") * 2, 400, id="COMMAND DOCS"),
-])
-def test_other_bursts_cost_no_keys(cache, request_bytes, clients):
-    assert burst_kit.burst(cache, lambda _: request_bytes, clients) < 1.25 * LIMIT + 32 * MIB
+def test_a_burst_of_command_docs_costs_no_keys(cache):
+    assert burst_kit.burst(cache, lambda _: encode("COMMAND", "DOCS") * 2, 400) < RESIDENT_MAX
+    assert field(cache, "evicted_keys") == 0
+
+
+@pytest.mark.shards(4)
+def test_input_behind_blocked_commands_is_held_once_and_costs_no_keys(cache):
+    request = encode("BLPOP", "none", 1.5) + BURSTS["SET pipelines"](0)
+    assert burst_kit.burst(cache, lambda _: request, 200) < RESIDENT_MAX + 200 * len(request)
     assert field(cache, "evicted_keys") == 0
 
 
@@ -70,7 +73,7 @@ def test_pipelines_that_switch_to_large_values_take_bounded_memory(cache):
     for sock in sockets:
         sock.sendall(encode("GET", "a") + encode("GET", "b"))
     assert all(sock.makefile("rb").read(10) == b"$-1\r\n" * 2 for sock in sockets)
-    assert burst_kit.run(cache, requests) < 1.25 * LIMIT + 32 * MIB
+    assert burst_kit.run(cache, requests) < RESIDENT_MAX
     assert field(cache, "evicted_keys") == 0
 
 
@@ -112,7 +115,7 @@ def test_shared_messages_arrive_whole_and_in_order(server, client, resp):
 def test_a_client_that_does_not_read_stops_no_other_and_counts_as_in_redis(cache):
     with cache.client() as slow, cache.client() as other:
         slow.send_raw(encode("LRANGE", "list", 0, -1) * 60)
-        wait_until(lambda: field(cache, "mem_in_flight_waits") > 0, 20, "backpressure")
+        wait_until(lambda: field(cache, "used_memory") > LIMIT or field(cache, "evicted_keys") > 0, 20, "its replies")
         assert len(other.call("LRANGE", "list", 0, -1)) == burst_kit.ELEMENTS
         wait_until(lambda: field(cache, "evicted_keys") > 0 and field(cache, "mem_in_flight") < MIB, 60, "its output to count")
 
