@@ -11,6 +11,8 @@ pub struct WatchToken {
     broken: AtomicBool,
     /// Every change breaks it, even those that WATCH ignores.
     is_strict: bool,
+    /// Only a write may delete the expired hash fields of its keys.
+    postpones_expiry: bool,
 }
 
 impl WatchToken {
@@ -20,6 +22,12 @@ impl WatchToken {
             is_strict: true,
             ..Self::default()
         }
+    }
+
+    /// If `postpones`, fields that keep expiring do not break the watch: they are deleted after its end.
+    pub fn postponing_expiry(mut self, postpones: bool) -> Self {
+        self.postpones_expiry = postpones;
+        self
     }
 
     /// Marks the watch as broken, since a watched key has changed. Release pairs with the acquire in `is_broken`; moving the
@@ -104,6 +112,13 @@ impl Watched {
             }
         }
         watch.is_some_and(|watch| !watch.was_due)
+    }
+
+    /// Whether a watch postpones the deletion of this key's expired fields.
+    pub fn postpones_expiry(&self, db: usize, key: &[u8]) -> bool {
+        !self.is_empty()
+            && (self.by_key.get(&(db as u32, Box::from(key))))
+                .is_some_and(|all| all.iter().any(|it| it.token.postpones_expiry))
     }
 
     /// Breaks all watches on a key that has changed.

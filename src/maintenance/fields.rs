@@ -30,7 +30,7 @@ pub(super) fn drop_due(
     {
         for name in due.drain(..) {
             let key = Key::new(&name);
-            let is_in_use = shard.is_in_use(db, &key);
+            let is_in_use = shard.is_in_use(db, &key) || shard.watched.postpones_expiry(db, &name);
             if is_in_use {
                 shard.skipped = Some(key.hashed());
                 is_complete |= first_skipped.as_ref() == Some(&name);

@@ -1,5 +1,5 @@
-//! The locks of long commands, and who waits for them (`engine/request/long_command.rs`). Each shard has its own table, which a request
-//! only consults if a filter says that its key may be locked.
+//! The locks of long commands and MIGRATE, and who waits for them (`engine/request/long_command.rs`). Each shard has its own table, which
+//! a request only consults if a filter says that its key may be locked.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::SeqCst;
@@ -38,6 +38,16 @@ impl Lock {
     /// The lock for which commands that may start a job on a key wait.
     pub fn against_jobs(key: KeyHash) -> Lock {
         Lock::new(key.hash ^ 1, key.slot)
+    }
+
+    /// The lock for which all writes with a key in this slot wait.
+    pub fn against_slot_writes(slot: Slot) -> Lock {
+        Lock::new(u64::MAX, slot)
+    }
+
+    /// The lock for which commands wait that may write keys of any slot without declaring them.
+    pub fn against_undeclared_writes() -> Lock {
+        Lock::new(u64::MAX - 1, 0)
     }
 }
 

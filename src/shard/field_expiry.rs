@@ -56,7 +56,11 @@ impl Shard {
         key: &Key<'_>,
         fields: impl Iterator<Item = &'a [u8]>,
     ) {
-        if !(self.expiry_paused || self.is_replica || self.is_in_use(db, key)) {
+        if !(self.expiry_paused
+            || self.is_replica
+            || self.is_in_use(db, key)
+            || self.watched.postpones_expiry(db, key.bytes))
+        {
             self.expire_fields(db, key, fields, FieldAccess::Read);
         }
     }

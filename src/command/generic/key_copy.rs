@@ -3,7 +3,7 @@
 //! Other requests run meanwhile, so the keys are claimed first: their clients are not redirected, and another MIGRATE of them waits.
 //! A key that has changed is sent again, and one that was deleted is deleted on the other server. One that keeps changing would
 //! never be moved, so from the third try on the core keeps its shards until the other server has answered, as Redis does with the
-//! whole server at each try. In EXEC the shards are held anyway.
+//! whole server at each try. In lossless mode it stops the writers instead. In EXEC the shards are held anyway.
 //!
 //! Hashes in which fields expire go in the form of Redis 7.4 first, and again in that of Valkey 9.0 if the other server does not
 //! read it.
@@ -34,8 +34,8 @@ use crate::structures::entry::Payload;
 
 /// Requests are sent in pieces of about this many bytes.
 pub const PIECE_BYTES: usize = 64 * 1024;
-/// Tries after which the core keeps the shards until the other server has answered.
-const TRIES_UNLOCKED: u32 = 2;
+/// Tries after which the keys are kept from changing until the other server has answered.
+pub const TRIES_UNLOCKED: u32 = 2;
 
 /// How a server begins that does not know the version of a payload.
 const UNREAD: &[u8] = b"-ERR DUMP payload version";
@@ -157,9 +157,9 @@ impl KeyCopy {
         all.map(|name| &name[..])
     }
 
-    /// Whether the shards stay locked until the other server has answered.
-    pub fn keeps_shards(&self) -> bool {
-        self.is_in_exec || self.tries > TRIES_UNLOCKED
+    /// How often keys have been sent.
+    pub fn tries(&self) -> u32 {
+        self.tries
     }
 
     /// Copies the keys that have still to be sent.
@@ -270,7 +270,8 @@ impl KeyCopy {
             self.fencing_token = shard.migration_fence.token();
             let (now, compress) = (shard.now, shard.config.rdbcompression);
             let restore = restore_command(&shard.config);
-            let token = Arc::new(WatchToken::strict());
+            let token =
+                Arc::new(WatchToken::strict().postponing_expiry(self.tries >= TRIES_UNLOCKED));
             let Some(entry) = shard.peek(db, &key) else {
                 // A key that has vanished with its slot was not deleted by a client.
                 let has_slot = shard
@@ -306,7 +307,7 @@ impl KeyCopy {
         }
     }
 
-    /// Continues with a large value if one is being copied: one piece of it, or all if the shards are kept anyway. False if the
+    /// Continues with a large value if one is being copied: one piece of it, or all if it keeps changing, or in EXEC. False if the
     /// copy is not complete.
     fn continue_copy(&mut self, held: &mut Held) -> bool {
         let Some(mut copying) = self.copying.take() else {

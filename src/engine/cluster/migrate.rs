@@ -1,29 +1,31 @@
 //! MIGRATE as a core performs it. Values are copied while the core holds the shards, sent while other requests run, and deleted
 //! in another step, unless they have changed since they were copied.
 //!
-//! `command/generic/key_copy.rs` copies and deletes the keys; `target_links.rs` has the connections to the other servers.
+//! `command/generic/key_copy.rs` copies and deletes the keys; `target_links.rs` has the connections to the other servers; `migrate_gate.rs`
+//! explains the waits of lossless mode.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 
 use crate::base::slot::{Slot, key_slot};
-use crate::command::client::{Migration, Queued};
+use crate::command::client::Migration;
 use crate::command::distributed::KeyMove;
-use crate::command::key_copy::{Answer, KeyCopy, Progress};
-use crate::command::spec::Flags;
+use crate::command::key_copy::{Answer, KeyCopy, Progress, TRIES_UNLOCKED};
 use crate::command::table::Registered;
 use crate::mesh::Place;
+use crate::mesh::locks::Guard;
 use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
-use crate::replication::commit::{Condition, Dependency};
+use crate::replication::commit::Dependency;
 use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
 use crate::transaction::Owners;
 
+use crate::engine::cluster::migrate_gate::lock_writers;
 use crate::engine::context::{Context, Held, begin_unit_on};
 use crate::engine::core::{Core, TICK_MS};
-use crate::engine::persistence::log::{end_unit_on, replicate};
+use crate::engine::persistence::log::end_unit_on;
 use crate::engine::replication::commit_gates::Gated;
 use crate::engine::request::suspend::Continuation;
 use crate::engine::transaction::multi::Exec;
@@ -89,7 +91,7 @@ impl Migrations {
         self.under_way[&place.index].copy.request()
     }
 
-    /// Continues a MIGRATE that has waited for distributed queries.
+    /// Continues a MIGRATE that has waited for distributed queries, or an EXEC that has waited for a commit.
     pub fn resume(&mut self, place: Place) {
         self.copying.push(place);
     }
@@ -102,8 +104,7 @@ impl Migrations {
     /// Whether no MIGRATE can delete a key before the end of the pause.
     pub fn is_drained(&self, now_ms: i64) -> bool {
         self.slots.iter().all(|it| it.strong_count() == 0)
-            || now_ms >= self.drain_until_ms
-                && !self.under_way.values().any(|it| it.copy.keeps_shards())
+            || now_ms >= self.drain_until_ms && !self.under_way.values().any(|it| it.keeps_shards)
     }
 
     /// Whether a MIGRATE may still delete keys of a slot that is being handed off. The new owner would keep them.
@@ -135,42 +136,6 @@ impl Migrations {
     }
 }
 
-/// Keeps a transaction's MIGRATE from sending writes that a failover could undo. Those before the transaction are awaited. Its own
-/// cannot be committed before it ends, so a MIGRATE after one is refused.
-#[derive(Clone, Copy)]
-pub(crate) struct MigrateGate {
-    earlier_writes: Condition,
-    /// The number of commands after the first one, other than MIGRATE, that may write.
-    commands_after_write: usize,
-}
-
-impl MigrateGate {
-    /// Called with the shards held, before the first command. `None` without MIGRATE, and outside lossless mode.
-    pub(in crate::engine) fn of(cx: &mut Context, exec: &mut Exec) -> Option<Self> {
-        cx.links.lossless.tracked_term()?;
-        let is_migrate = |it: &Queued| it.command.spec.flags.has(Flags::MOVES_KEYS);
-        let queue = exec.queue.as_slice();
-        if !queue.iter().any(is_migrate) {
-            return None;
-        }
-        let may_write = |it: &Queued| {
-            it.command.spec.flags.any(Flags::CHANGES) && !is_migrate(it) && !it.command.publishes()
-        };
-        let mut dependency = Dependency::default();
-        for shard in exec.held.iter_mut() {
-            replicate(cx, shard);
-            dependency.merge(cx.read_dependency(shard, None));
-        }
-        dependency.is_some().then(|| MigrateGate {
-            earlier_writes: dependency.at(cx.covering_stamp()),
-            commands_after_write: queue
-                .iter()
-                .position(may_write)
-                .map_or(0, |at| queue.len() - at - 1),
-        })
-    }
-}
-
 /// A running MIGRATE.
 pub(crate) struct Migrating {
     copy: KeyCopy,
@@ -184,6 +149,10 @@ pub(crate) struct Migrating {
     answer: Option<Answer>,
     /// Shards that the core keeps until the other server has answered.
     held: Held,
+    /// Whether it does so: within EXEC, or outside lossless mode for a key that keeps changing.
+    keeps_shards: bool,
+    /// What stops the writers of such a key in lossless mode.
+    locks: Option<Guard>,
     exec: Option<Box<Exec>>,
 }
 
@@ -218,6 +187,8 @@ impl Core {
             begun: self.cx.clock.last(),
             answer: None,
             held: Held::new(),
+            keeps_shards: exec.is_some(),
+            locks: None,
             exec,
         });
         match &mut migrating.exec {
@@ -248,7 +219,7 @@ impl Core {
         mut held: Held,
     ) -> Option<Held> {
         let (copy, place) = (&mut migrating.copy, connection.place);
-        let is_paused = !copy.keeps_shards()
+        let is_paused = !migrating.keeps_shards
             && self.cx.pause.is_on()
             && self.cx.clock.steady_ms() >= self.migrations.drain_until_ms;
         if let Some(answer) = migrating.answer.take_if(|_| !is_paused) {
@@ -270,7 +241,7 @@ impl Core {
         }
         let follows_write = migrating.exec.as_ref().is_some_and(|exec| {
             exec.migrate_gate
-                .is_some_and(|gate| exec.queue.len() < gate.commands_after_write)
+                .is_some_and(|gate| gate.follows_write(exec.queue.len()))
         });
         // A shard that was lent gets a new slot map when it returns to its core, or at the end of the EXEC that has changed it.
         let is_early = self.cx.slots.is_migration_unknown(*migrating.slot, &held)
@@ -292,6 +263,7 @@ impl Core {
                 return self.end_migration(connection, migrating, held, outcome);
             }
             Progress::Waiting => {
+                migrating.locks = None;
                 self.migrations.waiting.push(place);
                 self.cx
                     .cron
@@ -300,22 +272,22 @@ impl Core {
             Progress::Copying => self.migrations.copying.push(place),
             Progress::Send(pieces, lines) => {
                 let (cx, connections) = (&mut self.cx, &mut self.clients.connections);
-                if migrating.exec.is_none() {
-                    self.aof.flush_all(cx, &mut held); // the intents precede the keys
+                self.aof.flush_all(cx, &mut held); // the intents precede the keys
+                let is_in_exec = migrating.exec.is_some();
+                let awaits_commit = !is_in_exec && dependency.is_some();
+                migrating.keeps_shards =
+                    is_in_exec || !awaits_commit && copy.tries() > TRIES_UNLOCKED;
+                if migrating.keeps_shards {
+                    migrating.held = std::mem::take(&mut held);
                 }
-                let condition = match &migrating.exec {
-                    Some(exec) => exec.migrate_gate.map(|gate| gate.earlier_writes),
-                    None => dependency
-                        .is_some()
-                        .then(|| dependency.at(cx.covering_stamp())),
-                };
-                if let Some(condition) = condition {
-                    let gate = (condition, Gated::Migration(place, pieces, lines));
-                    match migrating.exec {
-                        // The gates added since the transaction began can open only after its end.
-                        Some(_) => cx.commit_gates.push_front(gate),
-                        None => cx.commit_gates.push_back(gate),
-                    }
+                let gate = migrating.exec.as_ref().and_then(|exec| exec.migrate_gate);
+                if awaits_commit {
+                    migrating.locks = lock_writers(cx, *migrating.slot, copy.tries());
+                    let condition = dependency.at(cx.covering_stamp());
+                    let gated = Gated::Migration(place, pieces, lines);
+                    cx.await_commit(condition, gated, &migrating.held);
+                } else if gate.is_some_and(|gate| !gate.is_open(cx)) {
+                    self.target_links.fail_unsent(place);
                 } else {
                     self.target_links.send_keys(
                         cx,
@@ -325,10 +297,6 @@ impl Core {
                         pieces,
                         lines,
                     );
-                }
-                if copy.keeps_shards() {
-                    self.aof.flush_all(cx, &mut held);
-                    migrating.held = std::mem::take(&mut held);
                 }
             }
         }
@@ -384,11 +352,18 @@ impl Core {
             .into_iter()
             .map(|place| (place, None));
         for (place, answer) in answered.chain(copying) {
-            let migrating = self.migrations.under_way.remove(&place.index);
-            let (Some(mut migrating), Some(mut connection)) =
-                (migrating, self.clients.connections.take(place))
-            else {
+            let Some(mut connection) = self.clients.connections.take(place) else {
                 unreachable!("a connection keeps its place until its MIGRATE has ended");
+            };
+            let Some(mut migrating) = self.migrations.under_way.remove(&place.index) else {
+                let Some(Continuation::Lent(exec)) =
+                    self.clients.suspended.begun.remove(&place.index)
+                else {
+                    unreachable!("it is an EXEC that has waited for a commit");
+                };
+                self.run_exclusive(&mut connection, self.cx.everyone(), exec);
+                self.clients.put_back(&mut self.cx, connection);
+                continue;
             };
             migrating.answer = answer.or(migrating.answer.take());
             let held = std::mem::take(&mut migrating.held);

@@ -13,6 +13,7 @@ use crate::mesh::fragment::SlowRun;
 use crate::mesh::message::{BusMessage, Writer};
 use crate::net::{Connection, Held};
 use crate::replication::commit::{Condition, Verdict};
+use crate::shard::Shard;
 
 use crate::engine::clients::monitor::write_slow_run;
 use crate::engine::context::Context;
@@ -34,6 +35,8 @@ pub(crate) enum Gated {
     Bus(Vec<Box<BusMessage>>),
     /// The requests of a connection's MIGRATE, and the number of their replies.
     Migration(Place, Vec<Vec<u8>>, usize),
+    /// An EXEC with a MIGRATE, which has not begun.
+    Exec(Place),
 }
 
 /// The closed gates of a core, oldest first.
@@ -66,6 +69,13 @@ impl Context {
             connection.held.add(Held::REPLICAS);
             self.commit_gates.push_back((condition, output));
         }
+    }
+
+    /// Puts the next step of a request behind a gate. `kept` are the shards that the request has meanwhile. There must be none, because
+    /// this gate or an earlier one may wait for a transaction that needs them.
+    pub fn await_commit(&mut self, condition: Condition, gated: Gated, kept: &[Box<Shard>]) {
+        assert!(kept.is_empty(), "a request awaits a commit with a shard");
+        self.commit_gates.push_back((condition, gated));
     }
 
     /// Whether the oldest gate can be removed. If not, the control core wakes this one when that may have changed.
@@ -154,6 +164,7 @@ impl Core {
                 );
             }
             Gated::Migration(place, ..) => self.target_links.fail_unsent(place),
+            Gated::Exec(place) => self.migrations.resume(place),
         }
     }
 }

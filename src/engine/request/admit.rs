@@ -349,9 +349,13 @@ pub(super) fn admits_all(
     let map = cx.slots.map().filter(|_| !client.primary);
     let is_locked = |&Item { hash, slot, .. }: &Item| {
         let key = KeyHash { hash, slot };
-        [Lock::against_writes(key), Lock::against_jobs(key)]
-            .into_iter()
-            .any(|name| cx.links.locks.waiters(name).is_some())
+        [
+            Lock::against_writes(key),
+            Lock::against_jobs(key),
+            Lock::against_slot_writes(slot),
+        ]
+        .into_iter()
+        .any(|name| cx.links.locks.waiters(name).is_some())
     };
     (client.is_plain() || client.primary)
         && !(cx.has_gates() || memory.is_short())

@@ -16,7 +16,7 @@ use crate::base::clock::ticks;
 use crate::base::in_flight::Reserved;
 use crate::base::pool::{Fallback, Pool};
 use crate::base::sys;
-use crate::command::spec::Flags;
+use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
 use crate::engine::clients::Clients;
@@ -282,13 +282,23 @@ pub(super) fn locked_key(
     args: &Args<'_>,
 ) -> Option<Lock> {
     let mut locked = None;
+    let mut check = |name| locked = locked.or_else(|| cx.links.locks.waiters(name).map(|_| name));
+    let writes = command.spec.flags.any(Flags::CHANGES);
+    let awaits_migrate = writes && !args.caller.primary && !command.publishes();
     command.for_each_key(args, |key| {
-        let name = match command.spec.flags.any(Flags::CHANGES) {
+        check(match writes {
             true => Lock::against_writes(key.hashed()),
             false => Lock::against_reads(key.hashed()),
-        };
-        locked = locked.or_else(|| cx.links.locks.waiters(name).map(|_| name));
+        });
+        if awaits_migrate {
+            check(Lock::against_slot_writes(key.slot));
+        }
     });
+    if awaits_migrate
+        && (matches!(command.spec.run, Run::Script { .. }) || command.spec.keys.is_empty())
+    {
+        check(Lock::against_undeclared_writes());
+    }
     locked
 }
 

@@ -274,6 +274,9 @@ impl Core {
         match pending {
             Some(Continuation::Lent(ShardsTask::Exec(exec))) => {
                 connection.client.watching = exec.watching;
+                if let Some(wait) = exec.commit_wait {
+                    wait.cancel(&mut self.cx);
+                }
                 self.clients
                     .refuse_busy(&mut self.cx, &mut connection, exec.command);
             }

@@ -26,7 +26,7 @@ use crate::engine::clients::Clients;
 use crate::engine::clients::monitor::{monitor_lines, send_to_monitors};
 use crate::engine::clients::permissions::{check_again, may_still_run};
 use crate::engine::cluster::exec::needs_key_count;
-use crate::engine::cluster::migrate::MigrateGate;
+use crate::engine::cluster::migrate_gate::{CommitWait, MigrateGate};
 use crate::engine::cluster::slots::redirection_on_held;
 use crate::engine::context::{Context, Held, begin_unit_on, shard_for};
 use crate::engine::core::Core;
@@ -62,6 +62,8 @@ pub(crate) struct Exec {
     pub changes_slots: bool,
     /// In lossless mode: when its MIGRATE commands may send keys.
     pub migrate_gate: Option<MigrateGate>,
+    /// Set while it waits for the commit of those keys, before it has started.
+    pub commit_wait: Option<CommitWait>,
     /// Barriers of its commands, awaited last to first once its shards are released ([`ControlAsk::barrier`]).
     pub barriers: Vec<ControlAsk>,
     /// CLIENT REPLY suppresses replies at present.
@@ -256,6 +258,7 @@ impl Core {
             started: false,
             changes_slots: false,
             migrate_gate: None,
+            commit_wait: None,
             barriers: Vec::new(),
             muted: false,
             command,
@@ -315,7 +318,6 @@ impl Core {
                 exec.mute(connection.client.reply_mode, 0);
                 return self.end_exec(connection, *exec);
             }
-            exec.migrate_gate = MigrateGate::of(&mut self.cx, &mut exec);
             begin_unit_on(&mut exec.held);
             let resp3 = connection.client.resp3;
             Reply::new(&mut exec.out, resp3).array(exec.queue.len());

@@ -474,7 +474,7 @@ impl Core {
             }
             ShardsTask::Exec(mut exec) => {
                 exec.held = held;
-                self.run_exec(connection, exec)
+                self.run_exec_when_committed(connection, exec)
             }
         }
     }

@@ -304,8 +304,10 @@ def test_migrate_within_multi_sends_only_committed_writes(group, servers):
         mover.send("EXEC")
         held.expect(mover, [b"OK"] * 3)
         held.assert_silent()
+        assert [ask(primary, "GET", key) for key in KEYS] == [None] * 4, "it holds no shard while it waits"
+        held.run(("SET", "{a}2", "newer"), b"OK")
         assert ask(target, "DBSIZE") == 0
-    assert ask(target, "MGET", "{a}1", "{a}2") == [b"new"] * 2
+    assert ask(target, "MGET", "{a}1", "{a}2") == [b"new", b"newer"]
     for key in KEYS:
         assert mover.pipeline([("SET", key, 1), ("MULTI",), migrate(key), ("EXEC",)])[-1] == [b"OK"]
     assert ask(primary, "KEYS", "*") == [b"{a}3"]

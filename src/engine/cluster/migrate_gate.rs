@@ -1,0 +1,159 @@
+//! Lossless mode: how MIGRATE waits until the values that it sends are committed.
+//!
+//! Nothing may await a commit while it holds a shard, because the commit can depend on a transaction that needs the shard. So the keys
+//! can change meanwhile, and then MIGRATE tries again. If that keeps happening, it makes their writers wait.
+
+use std::sync::Arc;
+
+use crate::base::clock::boot_ms;
+use crate::base::slot::{Slot, key_slot};
+use crate::command::client::Queued;
+use crate::command::key_copy::TRIES_UNLOCKED;
+use crate::command::spec::Flags;
+use crate::keyspace::watch::WatchToken;
+use crate::mesh::locks::{Guard, Lock};
+use crate::net::Connection;
+use crate::replication::commit::{Condition, Dependency, Verdict};
+
+use crate::engine::context::{Context, Held, shard_for};
+use crate::engine::core::Core;
+use crate::engine::persistence::log::replicate;
+use crate::engine::replication::commit_gates::Gated;
+use crate::engine::request::suspend::Continuation;
+use crate::engine::transaction::multi::{Exec, forget_watch};
+use crate::engine::transaction::pending::ShardsTask;
+
+/// Tries for which only the slot is locked. Writes that were admitted before the lock can still spoil the first ones.
+const TRIES_SLOT_LOCKED: u32 = 3;
+
+/// The locks for the try with this number. They cover the whole slot, since scripts and compaction rules write keys that they do not
+/// declare. A script may even write to another slot, so the last resort stops all scripts that may write.
+pub(super) fn lock_writers(cx: &Context, slot: Slot, tries: u32) -> Option<Guard> {
+    (tries > TRIES_UNLOCKED).then(|| {
+        let mut names = vec![Lock::against_slot_writes(slot)];
+        if tries > TRIES_UNLOCKED + TRIES_SLOT_LOCKED {
+            names.push(Lock::against_undeclared_writes());
+        }
+        cx.links.locks.acquire(names)
+    })
+}
+
+/// Keeps a transaction's MIGRATE from sending writes that a failover could undo. Earlier ones are committed before the transaction
+/// begins. Its own cannot be committed before it ends, so a MIGRATE after one is refused.
+#[derive(Clone, Copy)]
+pub(crate) struct MigrateGate {
+    earlier_writes: Condition,
+    /// The number of commands after the first one, other than MIGRATE, that may write.
+    commands_after_write: usize,
+}
+
+impl MigrateGate {
+    /// Whether a command that may write has run, when this many are left.
+    pub(super) fn follows_write(self, commands_left: usize) -> bool {
+        commands_left < self.commands_after_write
+    }
+
+    /// Whether keys may be sent now. It is false once the lease has ended.
+    pub(super) fn is_open(self, cx: &Context) -> bool {
+        cx.links.lossless.verdict(self.earlier_writes, boot_ms()) == Verdict::Release
+    }
+}
+
+/// The state of an EXEC that has released its shards to await the commit of the keys that it migrates.
+pub(crate) struct CommitWait {
+    condition: Condition,
+    /// Tells whether the keys have changed since, so that the condition no longer covers them.
+    token: Arc<WatchToken>,
+    keys: Vec<(u32, Box<[u8]>)>,
+    tries: u32,
+    _locks: Option<Guard>,
+}
+
+impl CommitWait {
+    /// Ends the wait of an EXEC that will not run.
+    pub(in crate::engine) fn cancel(self, cx: &mut Context) {
+        forget_watch(cx, self.token, self.keys);
+    }
+}
+
+fn is_migrate(queued: &Queued) -> bool {
+    queued.command.spec.flags.has(Flags::MOVES_KEYS)
+}
+
+fn commands_after_write(queue: &[Queued]) -> usize {
+    let may_write = |it: &Queued| {
+        it.command.spec.flags.any(Flags::CHANGES) && !is_migrate(it) && !it.command.publishes()
+    };
+    let first = queue.iter().position(may_write);
+    first.map_or(0, |at| queue.len() - at - 1)
+}
+
+/// The condition for sending the present values of these keys; `None` if there is none.
+fn condition_of(cx: &mut Context, held: &mut Held, keys: &[(u32, Box<[u8]>)]) -> Option<Condition> {
+    let mut dependency = Dependency::default();
+    for (_, key) in keys {
+        let shard = shard_for(held, key).expect("EXEC holds the shards of its keys");
+        replicate(cx, shard);
+        dependency.merge(cx.read_dependency(shard, Some(key_slot(key))));
+    }
+    dependency
+        .is_some()
+        .then(|| dependency.at(cx.covering_stamp()))
+}
+
+impl Core {
+    /// Runs an EXEC that has just got its shards, unless it migrates uncommitted keys. Then it returns the shards, and begins again
+    /// after the commit. A pause waits for it meanwhile, as for any request that has passed admission.
+    pub(crate) fn run_exec_when_committed(
+        &mut self,
+        connection: &mut Connection,
+        mut exec: Box<Exec>,
+    ) -> Option<Held> {
+        let (cx, caller) = (&mut self.cx, connection.client.caller());
+        let last = exec.commit_wait.take();
+        if let Some(last) = &last {
+            for (db, key) in &last.keys {
+                let shard = shard_for(&mut exec.held, key).expect("it has the same shards again");
+                shard.watched.remove(*db as usize, key, &last.token);
+            }
+        }
+        let mut keys: Vec<(u32, Box<[u8]>)> = Vec::new();
+        if cx.links.lossless.tracked_term().is_some() {
+            for queued in exec.queue.as_slice().iter().filter(|it| is_migrate(it)) {
+                let named = queued.command.distinct_keys(&queued.args(caller));
+                keys.extend(named.iter().map(|key| (caller.db, key.bytes.into())));
+            }
+        }
+        let condition = match &last {
+            Some(last) if !last.token.is_broken() && !keys.is_empty() => Some(last.condition),
+            _ => condition_of(cx, &mut exec.held, &keys),
+        };
+        let is_pending =
+            |it: &Condition| cx.links.lossless.verdict(*it, boot_ms()) == Verdict::Hold;
+        let Some(condition) = condition.filter(is_pending) else {
+            exec.migrate_gate = condition.map(|earlier_writes| MigrateGate {
+                earlier_writes,
+                commands_after_write: commands_after_write(exec.queue.as_slice()),
+            });
+            return self.run_exec(connection, exec);
+        };
+        let mut held = std::mem::take(&mut exec.held);
+        let tries = last.as_ref().map_or(1, |it| it.tries + 1);
+        let token = Arc::new(WatchToken::strict().postponing_expiry(tries > TRIES_UNLOCKED));
+        for (db, key) in &keys {
+            let shard = shard_for(&mut held, key).expect("EXEC holds the shards of its keys");
+            shard.watched.add(*db as usize, key, &token);
+        }
+        exec.commit_wait = Some(CommitWait {
+            _locks: lock_writers(cx, key_slot(&keys[0].1), tries),
+            condition,
+            token,
+            keys,
+            tries,
+        });
+        cx.await_commit(condition, Gated::Exec(connection.place), &exec.held);
+        let task = Continuation::Lent(ShardsTask::Exec(exec));
+        self.clients.suspended.suspend(connection, task);
+        Some(held)
+    }
+}
