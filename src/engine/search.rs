@@ -9,7 +9,8 @@ use crate::command::client::PlanFn;
 use crate::command::distributed::{self, Network, is_shared_change};
 use crate::command::query::Reader;
 use crate::command::search::{
-    MERGE_WORDS, drop_index, is_permitted, purge_batch, purged_by_merge, will_delete_documents,
+    MERGE_WORDS, drop_index, is_drop, is_permitted, purge_batch, purged_by_merge,
+    will_delete_documents,
 };
 use crate::command::table::Registered;
 use crate::mesh::Place;
@@ -170,7 +171,7 @@ impl Core {
         let is_merge = command.spec.name.as_bytes() == MERGE_WORDS[0];
         if client.primary
             || args.db() != DB
-            || !(is_merge || will_delete_documents(command.spec.name, args))
+            || !(is_merge || is_drop(command.spec.name))
             || is_shared_change(self.cx.slots.map(), client, command)
         {
             return None;
@@ -178,7 +179,9 @@ impl Core {
         let Some(shard) = self.cx.shard.as_ref() else {
             return Some(Flow::Hold);
         };
-        if !is_permitted(shard, &Reader::of(client, command, args), args) {
+        if !(is_merge || will_delete_documents(shard, command.spec.name, args))
+            || !is_permitted(shard, &Reader::of(client, command, args), args)
+        {
             return None;
         }
         let dropped = match is_merge {

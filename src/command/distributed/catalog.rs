@@ -119,7 +119,7 @@ pub(crate) fn forward_change(
     let words = words_of(reader.command, args);
     let change = encode(&Change {
         origin: map.my_id(),
-        deletes_documents: will_delete_documents(reader.command, args),
+        deletes_documents: will_delete_documents(shard, reader.command, args),
         scope: reader
             .is_restricted()
             .then(|| scope(shard.catalog(), &words)),

@@ -326,8 +326,9 @@ fn synupdate(
     Ok(())
 }
 
-/// Whether FT.DROPINDEX, or the legacy FT.DROP, deletes the documents.
-fn deletes_documents(args: &Args<'_>, is_legacy: bool) -> Result<bool, ErrorReply> {
+/// Whether FT.DROPINDEX, or the legacy FT.DROP, deletes the documents. As in Redis 8.8, no argument keeps those of a temporary index.
+/// A propagated drop follows the deletions that its server has made, so it is taken literally.
+fn deletes_documents(shard: &Shard, args: &Args<'_>, is_legacy: bool) -> Result<bool, ErrorReply> {
     let mut words = Arguments::new(args, 2);
     let deletes = match words.keyword().as_deref() {
         None | Some(b"") => is_legacy,
@@ -336,6 +337,9 @@ fn deletes_documents(args: &Args<'_>, is_legacy: bool) -> Result<bool, ErrorRepl
         Some(b"_FORCEKEEPDOCS") => false,
         Some(_) => return Err(words.unknown()),
     };
+    let index = shard.catalog().find(args.get(1));
+    let is_temporary = index.is_some_and(|it| it.schema.options.temporary_ms.is_some());
+    let deletes = deletes || is_temporary && !shard.replaying && !args.caller.primary;
     words.keyword().map_or(Ok(deletes), |_| {
         Err(ErrorReply::wrong_arity(if is_legacy {
             "ft.drop"
@@ -345,11 +349,18 @@ fn deletes_documents(args: &Args<'_>, is_legacy: bool) -> Result<bool, ErrorRepl
     })
 }
 
+/// Whether the command with this name drops an index.
+pub(crate) fn is_drop(command: &str) -> bool {
+    matches!(
+        command,
+        "FT.DROP" | "FT._DROPIFX" | "FT.DROPINDEX" | "FT._DROPINDEXIFX"
+    )
+}
+
 /// Whether a request drops an index with its documents.
-pub(crate) fn will_delete_documents(command: &str, args: &Args<'_>) -> bool {
+pub(crate) fn will_delete_documents(shard: &Shard, command: &str, args: &Args<'_>) -> bool {
     let is_legacy = matches!(command, "FT.DROP" | "FT._DROPIFX");
-    (is_legacy || matches!(command, "FT.DROPINDEX" | "FT._DROPINDEXIFX"))
-        && deletes_documents(args, is_legacy) == Ok(true)
+    is_drop(command) && deletes_documents(shard, args, is_legacy) == Ok(true)
 }
 
 fn dropindex(
@@ -358,7 +369,7 @@ fn dropindex(
     is_legacy: bool,
     is_idempotent: bool,
 ) -> Result<(), ErrorReply> {
-    let deletes = deletes_documents(args, is_legacy)?;
+    let deletes = deletes_documents(shards.any(), args, is_legacy)?;
     match find_index(shards.any(), args, args.get(1)) {
         Ok(definition) => remove(shards, &definition, deletes),
         Err(_) if is_idempotent => Ok(()),
@@ -426,14 +437,14 @@ pub(super) fn delete_document(shard: &mut Shard, key: &Key<'_>) -> bool {
     is_deleted
 }
 
-/// FT.DROPINDEX as the server itself runs it.
+/// FT.DROPINDEX as the server itself runs it. Only DD deletes documents.
 pub(crate) fn drop_index(
     shards: &mut Shards<'_>,
     args: &Args<'_>,
     _: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let definition = find_index(shards.any(), args, args.get(1))?;
-    if remove(shards, &definition, deletes_documents(args, false)?).is_err() {
+    if remove(shards, &definition, args.len() > 2).is_err() {
         definition.touch(shards.any().now); // it is being rebuilt, or its keys are migrating
     }
     Ok(())
@@ -502,6 +513,6 @@ pub(crate) fn is_permitted(shard: &Shard, reader: &Reader, args: &Args<'_>) -> b
         "FT.ALIASADD" | "FT._ALIASADDIFNX" | "FT.ALIASUPDATE" => {
             args.iter_from(1).all(|name| allows_named(name, false))
         }
-        command => allows_named(args.get(1), will_delete_documents(command, args)),
+        command => allows_named(args.get(1), will_delete_documents(shard, command, args)),
     }
 }

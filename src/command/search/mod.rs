@@ -53,7 +53,7 @@ mod tests;
 use super::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 
 pub(crate) use define::{
-    drop_index, guarded, is_guarded, is_permitted, purge_batch, will_delete_documents,
+    drop_index, guarded, is_drop, is_guarded, is_permitted, purge_batch, will_delete_documents,
 };
 pub(crate) use pipeline::memory_limit;
 pub(crate) use restore::check_definition;

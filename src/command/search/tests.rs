@@ -23,13 +23,17 @@ const REQUESTS: [&str; 7] = [
 
 fn with_documents(shards: usize) -> Harness {
     let mut harness = Harness::new(shards);
+    add_documents(&mut harness);
+    harness
+}
+
+fn add_documents(harness: &mut Harness) {
     for number in 1..4 {
         harness.line(&format!(
             "HSET d{number} t red,shoes g a;b n {number} p 1,2 v aabb"
         ));
         harness.line(&format!("JSON.SET j{number} $ {{\"v\":[1,{number}]}}"));
     }
-    harness
 }
 
 fn read(file: &[u8]) -> Catalog {
@@ -91,6 +95,7 @@ fn requests_with_a_missing_or_wrong_argument_are_answered() {
                         .iter_mut()
                         .for_each(|shard| shard.check_indexes());
                     harness.run(&["FT.DROPINDEX", words[1]]);
+                    add_documents(&mut harness); // a temporary index takes them with it
                 }
             }
         }

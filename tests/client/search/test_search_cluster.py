@@ -295,18 +295,19 @@ def test_a_mixed_cluster_serves_only_indexes_of_one_slot(clusters):
     assert must(ours, f"FT.CREATE {name} PREFIX 1 {name} SCHEMA t TEXT", f"HSET {name}1 t red", f"FT.SEARCH {name} red LIMIT 0 0") == [1]
 
 
-@pytest.mark.parametrize("expires", [False, True], ids=["dropped", "expired"])
-def test_every_primary_deletes_a_large_index_in_batches(clusters, expires):
+@pytest.mark.parametrize("option, drop", [("", "FT.DROPINDEX idx DD"), ("TEMPORARY 3600", "FT.DROPINDEX idx"), ("TEMPORARY 1", None)],
+                         ids=["dropped", "temporary", "expired"])
+def test_every_primary_deletes_a_large_index_in_batches(clusters, option, drop):
     nodes = form(clusters, "ss", replicas=[("s", 0), ("s", 1)])
     primaries, replicas = nodes[:2], nodes[2:]
     for node, slot in zip(primaries, (0, 16383), strict=True):
         prefix = migration_kit.key(slot)
         must(node, f"SET {prefix} kept", f"""EVAL "for i = 1, 11000 do redis.call('HSET', KEYS[1] .. i, 'n', i) end" 1 d:{prefix}""")
-    must(nodes[1], f"FT.CREATE idx PREFIX 1 d: {'TEMPORARY 1' * expires} SCHEMA n NUMERIC")
+    must(nodes[1], f"FT.CREATE idx PREFIX 1 d: {option} SCHEMA n NUMERIC")
     wait_until(lambda: call(nodes[0], "FT.SEARCH idx * LIMIT 0 0") == [22_000], 60, "the backfills")
-    if not expires:
+    if drop:
         wait_until(lambda: all(b"docs_in_indexes:11000" in call(node, "INFO search") for node in primaries), 30, "the published sizes")
-        must(nodes[1], "FT.DROPINDEX idx DD")
+        must(nodes[1], drop)
         assert [call(node, "DBSIZE") for node in primaries] == [1, 1]
     wait_until(lambda: all((call(node, "DBSIZE"), call(node, "FT._LIST")) == (1, []) for node in nodes), 60, "the deletions")
     for replica in replicas:

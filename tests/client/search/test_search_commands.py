@@ -118,6 +118,17 @@ def test_a_temporary_index_expires_with_its_documents(client):
     assert client.must("DBSIZE") == 0
 
 
+@pytest.mark.parametrize("drop", ["FT.DROPINDEX cart", "FT.DROPINDEX alias", "FT.DROP cart KEEPDOCS", "FT._DROPINDEXIFX cart _FORCEKEEPDOCS"])
+def test_dropping_a_temporary_index_deletes_its_documents(server, client, drop):
+    fill(client, 10)
+    run(client, "FT.CREATE cart PREFIX 1 d: TEMPORARY 3600 SCHEMA g TAG", "FT.ALIASADD alias cart", "HSET other g a",
+        "ACL SETUSER reader on nopass +@all %R~*")
+    with server.client() as reader:
+        reader.must("AUTH", "reader", "any")
+        assert error(reader, drop).startswith("NOPERM")
+    assert run(client, drop, "KEYS *") == [b"other"]
+
+
 def test_explain_and_profile_describe_a_query(client):
     run(client, CREATE, "HSET d:1 t red")
     assert run(client, "FT.EXPLAIN idx red|green VERBATIM") == b"\n".join(run(client, "FT.EXPLAINCLI idx red|green VERBATIM"))

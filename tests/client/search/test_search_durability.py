@@ -9,7 +9,7 @@ from cluster_kit import ask, node_id
 from process_kit import info_number, terminate
 from replication_kit import Topology, wait_same_offset
 from search_kit import CREATE, count, error, fill, found, info, run
-from support import wait_until
+from support import encode, wait_until
 
 FIRST = [
     CREATE,
@@ -135,3 +135,10 @@ def test_a_large_index_is_dropped_in_batches_that_reach_the_replica(servers, kin
     assert (run(replica, "KEYS *"), run(replica, "FT._LIST")) == ([b"kept"], [])
     assert int(replica.must("INFO", "commandstats").split(b"cmdstat_exec:calls=")[1].split(b",")[0]) > 10
     topology.close()
+
+
+def test_an_aof_keeps_the_documents_that_an_earlier_release_kept_when_it_dropped_a_temporary_index(servers, tmp_path):
+    lines = ["FT._CREATEIFNX cart TEMPORARY 3600 SCHEMA t TEXT", "HSET doc t red", "FT._DROPINDEXIFX cart _FORCEKEEPDOCS"]
+    (tmp_path / "appendonly.aof").write_bytes(b"".join(encode(*line.split()) for line in lines))
+    with servers.slotwise("--dir", str(tmp_path), "--appendonly", "yes") as server, server.client() as client:
+        assert (run(client, "FT._LIST"), run(client, "KEYS *")) == ([], [b"doc"])
