@@ -15,17 +15,35 @@ pub struct Address {
     pub port: u16,
 }
 
+/// Whether `host` is not an IP address.
+pub(super) fn is_name(host: &str) -> bool {
+    host.parse::<IpAddr>().is_err()
+}
+
 impl Address {
-    /// Resolves `host`; a name only if `names` allows that. `None` if it cannot be resolved.
+    /// Resolves `host`; a name only if `names` allows that. `None` if it cannot be resolved, or not yet.
     pub(super) fn resolve(
         host: &str,
         port: u16,
         names: bool,
         outside: &mut dyn Surroundings,
     ) -> Option<Address> {
+        if names && is_name(host) {
+            outside.refresh(host);
+        }
+        Address::known(host, port, names, outside)
+    }
+
+    /// The same without starting a lookup.
+    pub(super) fn known(
+        host: &str,
+        port: u16,
+        names: bool,
+        outside: &dyn Surroundings,
+    ) -> Option<Address> {
         let ip = match host.parse::<IpAddr>() {
             Ok(ip) => ip,
-            Err(_) if names => outside.resolve(host)?,
+            Err(_) if names => outside.known(host)?,
             Err(_) => return None,
         };
         Some(Address {

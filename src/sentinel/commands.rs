@@ -94,6 +94,11 @@ const HELP: &[(&str, &[&str])] = &[
 ];
 
 impl Sentinel {
+    /// Whether a SENTINEL request has to wait for the lookup of a host name, which this starts.
+    pub fn awaits_lookup(&mut self, args: &Args<'_>) -> bool {
+        args.is(1, "monitor") && self.is_resolving(&text(args.get(3)))
+    }
+
     /// Answers SENTINEL. If `must_save` holds afterwards, the reply may be sent only when the file has been saved.
     ///
     /// # Errors

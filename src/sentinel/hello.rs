@@ -43,6 +43,19 @@ impl Sentinel {
     /// A hello has come, through a watched server or directly from a Sentinel. A malformed one, or one about a primary
     /// that is not watched here, is ignored.
     pub fn hello(&mut self, text: &str, now: i64) {
+        self.on_hello(text, now, now);
+    }
+
+    /// Handles the hellos that wait for a lookup again, until the next ones are due.
+    pub(super) fn retry_pending_hellos(&mut self, now: i64) {
+        for (text, arrived_at) in std::mem::take(&mut self.pending_hellos).into_values() {
+            if now - arrived_at <= self.own.periods.publish {
+                self.on_hello(&text, arrived_at, now);
+            }
+        }
+    }
+
+    fn on_hello(&mut self, text: &str, arrived_at: i64, now: i64) {
         let Some(hello) = Hello::read(text) else {
             return;
         };
@@ -50,6 +63,14 @@ impl Sentinel {
             return;
         }
         let name = hello.primary;
+        // What needs no address takes effect now. A hello is idempotent, so it is handled again for the rest.
+        let sender = (name.to_owned(), hello.id.to_owned());
+        match self.is_resolving(hello.ip) | self.is_resolving(hello.primary_host) {
+            true => self
+                .pending_hellos
+                .insert(sender, (text.to_owned(), arrived_at)),
+            false => self.pending_hellos.remove(&sender),
+        };
         self.meet_peer(&hello, now);
         if hello.current_epoch > self.own.current_epoch {
             self.own.current_epoch = hello.current_epoch;
@@ -63,17 +84,18 @@ impl Sentinel {
         let Some(peer) = primary.peers.get_mut(hello.id) else {
             return;
         };
-        peer.hello_at = now;
+        peer.hello_at = arrived_at;
         if hello.config_epoch <= primary.config_epoch {
             return;
         }
-        primary.config_epoch = hello.config_epoch;
-        self.own.save();
         let names = self.own.resolve_hostnames;
         let (host, port) = (hello.primary_host, hello.primary_port);
         let Some(to) = Address::resolve(host, port, names, self.outside.as_mut()) else {
             return;
         };
+        // Only with its address: this Sentinel would otherwise ignore the later hellos, and announce the old primary in the new epoch.
+        primary.config_epoch = hello.config_epoch;
+        self.own.save();
         let primary = &self.primaries[name];
         let from = &primary.it.address;
         if from.port == to.port && from.ip == to.ip {

@@ -39,7 +39,7 @@ mod watch;
 pub use address::Address;
 pub use own::{Action, Level, Surroundings, Turn};
 pub use scripts::Ending;
-pub use settings::{SettingError, declare_the_same, is_sentinel_line, rewrite};
+pub use settings::{SettingError, declare_the_same, host_names, is_sentinel_line, rewrite};
 pub use state::Sentinel;
 pub use status::{PrimaryStatus, Status};
 pub use text::text;

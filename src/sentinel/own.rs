@@ -13,8 +13,10 @@ use super::text::bytes_of;
 
 /// What has to be asked of the system.
 pub trait Surroundings {
-    /// The address that a host name stands for.
-    fn resolve(&mut self, host: &str) -> Option<IpAddr>;
+    /// The last address that was found for a host name.
+    fn known(&self, host: &str) -> Option<IpAddr>;
+    /// Looks a host name up in the background. True if a lookup has just ended, with or without an address.
+    fn refresh(&mut self, host: &str) -> bool;
     /// Whether a file can be run as a program.
     fn is_executable(&self, path: &str) -> bool;
 }

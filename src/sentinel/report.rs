@@ -147,8 +147,21 @@ impl Sentinel {
         self.own.event(level, name, primary, it, text);
     }
 
+    /// Adds the replicas whose names have been resolved since their primary listed them.
+    pub(super) fn meet_pending_replicas(&mut self, now: i64) {
+        for name in std::mem::take(&mut self.pending_replicas) {
+            if let Some(text) = self.primaries.get(&name).and_then(|it| it.it.info.as_ref()) {
+                let info = Info::read(&String::from_utf8_lossy(text));
+                self.meet_replicas(&name, &info, now);
+            }
+        }
+    }
+
     fn meet_replicas(&mut self, name: &str, info: &Info, now: i64) {
         for (host, port) in &info.replicas {
+            if self.is_resolving(host) {
+                self.pending_replicas.insert(name.to_owned());
+            }
             let names = self.own.resolve_hostnames;
             let outside = self.outside.as_mut();
             let Some(address) = Address::resolve(host, *port, names, outside) else {

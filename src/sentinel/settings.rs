@@ -7,7 +7,7 @@ use std::fmt;
 
 use crate::base::words;
 
-use super::address::Address;
+use super::address::{Address, is_name};
 use super::instance::Kind;
 use super::own::Periods;
 use super::state::Sentinel;
@@ -85,6 +85,22 @@ pub fn declare_the_same(one: &[String], other: &[String]) -> bool {
         Some((name, line.get(1)?.clone(), key))
     };
     identity(one).is_some_and(|one| Some(one) == identity(other))
+}
+
+/// The host names that must be looked up before these lines are loaded.
+pub fn host_names(lines: &[Vec<String>]) -> Vec<&str> {
+    let (mut hosts, mut resolves) = (Vec::new(), false);
+    for (name, values) in lines.iter().filter_map(|words| words.split_first()) {
+        match (canonical_name(name).as_str(), values) {
+            ("resolve-hostnames", [value]) => resolves = value.eq_ignore_ascii_case("yes"),
+            ("monitor" | "known-replica" | "known-sentinel", [_, host, ..]) => {
+                hosts.push(host.as_str())
+            }
+            _ => {}
+        }
+    }
+    hosts.retain(|host| resolves && is_name(host));
+    hosts
 }
 
 fn yes_or_no(word: &str, name: &str) -> Result<bool, SettingError> {
@@ -271,10 +287,10 @@ impl Sentinel {
         Ok(())
     }
 
-    /// Resolves a host of the file or of a command. A name that cannot be resolved now is kept if names are allowed.
-    fn address_of(&mut self, host: &str, port: u16) -> Result<Address, SettingError> {
+    /// The address of a host of the file or of a command, after its lookup. A name without one is kept if names are allowed.
+    fn address_of(&self, host: &str, port: u16) -> Result<Address, SettingError> {
         let names = self.own.resolve_hostnames;
-        match Address::resolve(host, port, names, self.outside.as_mut()) {
+        match Address::known(host, port, names, self.outside.as_ref()) {
             Some(address) => Ok(address),
             None if names => Ok(Address::unresolved(host, port)),
             None => Err("Can't resolve instance hostname.".into()),
@@ -460,7 +476,11 @@ mod tests {
     struct Nowhere;
 
     impl Surroundings for Nowhere {
-        fn resolve(&mut self, _: &str) -> Option<IpAddr> {
+        fn refresh(&mut self, _: &str) -> bool {
+            true
+        }
+
+        fn known(&self, _: &str) -> Option<IpAddr> {
             None
         }
 

@@ -3,9 +3,9 @@
 //! Each function takes the time, in Unix milliseconds. What is to be done is collected until [`Sentinel::end_turn`]
 //! returns it: first a save of the file, if one is due, then everything else.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::address::Address;
+use super::address::{Address, is_name};
 use super::instance::{Instance, Kind, Peer, Replica};
 use super::link::{Asked, Place, Who};
 use super::own::{Action, Level, Own, Surroundings, Turn};
@@ -18,6 +18,10 @@ pub struct Sentinel {
     pub(super) own: Own,
     pub(super) primaries: BTreeMap<String, Primary>,
     pub(super) outside: Box<dyn Surroundings>,
+    /// The latest hello that waits for a lookup and its arrival time, by the name of its primary and the ID of its sender.
+    pub(super) pending_hellos: BTreeMap<(String, String), (String, i64)>,
+    /// The primaries whose last INFO lists a replica that waits for a lookup.
+    pub(super) pending_replicas: BTreeSet<String>,
     /// When the last tick was.
     pub(super) ticked_at: i64,
 }
@@ -29,6 +33,8 @@ impl Sentinel {
             own: Own::new(id, port, seed),
             primaries: BTreeMap::new(),
             outside,
+            pending_hellos: BTreeMap::new(),
+            pending_replicas: BTreeSet::new(),
             ticked_at: now,
         }
     }
@@ -83,6 +89,8 @@ impl Sentinel {
     /// Does the regular work. Called ten to twenty times a second.
     pub fn tick(&mut self, now: i64) {
         self.check_clock(now);
+        self.retry_pending_hellos(now);
+        self.meet_pending_replicas(now);
         let names: Vec<String> = self.primaries.keys().cloned().collect();
         for name in names {
             self.watch(&name, now);
@@ -97,6 +105,14 @@ impl Sentinel {
             self.own.say(Level::Warning, "-script-timeout", None, text);
             self.own.act(Action::KillScript(job));
         }
+    }
+
+    /// Whether `host` is a name without an address, whose lookup has not ended. Starts that lookup.
+    pub(super) fn is_resolving(&mut self, host: &str) -> bool {
+        self.own.resolve_hostnames
+            && is_name(host)
+            && !self.outside.refresh(host)
+            && self.outside.known(host).is_none()
     }
 
     /// Detects that the clock has jumped, or that this process has stood still: then all servers would seem to have
@@ -316,6 +332,7 @@ impl Sentinel {
         let Some(primary) = self.primaries.get_mut(name) else {
             return;
         };
+        self.pending_replicas.remove(name);
         for replica in std::mem::take(&mut primary.replicas).into_values() {
             self.own.release(replica.it.link);
         }

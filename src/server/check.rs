@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use crate::base::clock;
 use crate::command::table;
 use crate::config::{CommandLine, Config};
 use crate::tier::Disk;
@@ -40,7 +39,7 @@ pub(super) fn server(line: &CommandLine) -> Result<Vec<String>, String> {
 
 /// Checks a Sentinel's configuration and returns the warnings that startup would log.
 pub(super) fn sentinel(line: &CommandLine) -> Result<Vec<String>, String> {
-    let (read, _) = sentinel::prepare(line, clock::unix_ms())?;
+    let (read, _) = sentinel::prepare(line)?;
     named_files(&read.config, &read.users)?;
     Ok(read.warnings)
 }

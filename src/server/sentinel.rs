@@ -14,7 +14,7 @@ use crate::control::descriptors::Budget;
 use crate::control::{ProcessTitle, SentinelFile, SentinelParts, SentinelProcess, listen};
 use crate::control::{logging, sentinel_surroundings};
 use crate::observe::{About, Observatory};
-use crate::sentinel::{Sentinel, declare_the_same, is_sentinel_line, text};
+use crate::sentinel::{Sentinel, declare_the_same, host_names, is_sentinel_line, text};
 
 use super::boot::{
     System, crash_reports, enter_directory, initial_users, pid_file, random_id, report_faults,
@@ -134,14 +134,16 @@ fn read(line: &CommandLine) -> Result<Read, String> {
     })
 }
 
-/// Reads the configuration and builds the Sentinel that it describes. Opens no socket and writes no file.
-pub(super) fn prepare(line: &CommandLine, now: i64) -> Result<(Read, Sentinel), String> {
+/// Reads the configuration and builds the Sentinel that it describes. Listens on no socket and writes no file.
+pub(super) fn prepare(line: &CommandLine) -> Result<(Read, Sentinel), String> {
     table::be_sentinel();
     let read = read(line)?;
     let config = &read.config;
     table::start(config)?;
     enter_directory(config)?; // the paths of scripts are relative to it
-    let surroundings = sentinel_surroundings();
+    let lines: Vec<_> = read.lines.iter().map(|it| it.arguments.clone()).collect();
+    let surroundings = sentinel_surroundings(&host_names(&lines));
+    let now = clock::unix_ms(); // after the lookups, whose duration would cause TILT mode
     // What the other Sentinels are told: they connect as this one does.
     let port = match config.tls_replication && config.tls_port != 0 {
         true => config.tls_port,
@@ -150,7 +152,6 @@ pub(super) fn prepare(line: &CommandLine, now: i64) -> Result<(Read, Sentinel), 
     let mut sentinel = Sentinel::new(random_id(), port, sys::entropy(), surroundings, now);
     sentinel.set_required_pass(&config.requirepass);
     sentinel.set_log_level(config.loglevel.name());
-    let lines: Vec<_> = read.lines.iter().map(|it| it.arguments.clone()).collect();
     sentinel.load(&lines, now).map_err(|(index, error)| {
         let line = read.lines[index].clone();
         let error = LoadError {
@@ -167,7 +168,7 @@ pub(super) fn prepare(line: &CommandLine, now: i64) -> Result<(Read, Sentinel), 
 /// Runs a Sentinel until it is told to stop.
 pub(super) fn serve(line: &CommandLine) -> Result<(), String> {
     let now = clock::unix_ms();
-    let (read, sentinel) = prepare(line, now)?;
+    let (read, sentinel) = prepare(line)?;
     let mut config = read.config;
     let supervised = supervision(&config);
     if config.daemonize && supervised == Supervised::No {

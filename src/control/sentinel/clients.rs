@@ -28,6 +28,8 @@ pub(super) struct Served {
     pub link: Polled,
     /// It is closed once its replies have been sent.
     pub closes: bool,
+    /// A request that waits for the lookup of a host name. The connection is not read meanwhile.
+    pub deferred: Option<OwnedArgs>,
     parser: Parser,
 }
 
@@ -44,6 +46,7 @@ impl Clients {
             client,
             link,
             closes: false,
+            deferred: None,
             parser: Parser::default(),
         };
         self.open.insert(token, served);
@@ -123,7 +126,7 @@ impl Clients {
         let idle = self
             .open
             .iter()
-            .filter(|(_, served)| is_idle(&served.client));
+            .filter(|(_, served)| served.deferred.is_none() && is_idle(&served.client));
         for token in idle.map(|(token, _)| *token).collect::<Vec<_>>() {
             self.remove(token);
         }
@@ -178,6 +181,9 @@ impl Served {
 
     /// The next request, if it has come whole. An error is to be sent to the client before its connection is closed.
     pub fn next(&mut self, bulk_max: u64) -> Result<Option<OwnedArgs>, Vec<u8>> {
+        if let Some(request) = self.deferred.take() {
+            return Ok(Some(request));
+        }
         let limits = Limits {
             bulk_max,
             authenticated: self.client.authenticated,

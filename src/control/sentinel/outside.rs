@@ -1,67 +1,98 @@
 //! What a Sentinel must ask the system: addresses of host names, and whether a script can be run.
+//!
+//! A slow name server must not keep a Sentinel from monitoring. Names are resolved on other threads, for as long as the resolver
+//! takes, and known addresses stay in use meanwhile.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::os::unix::fs::PermissionsExt;
-use std::sync::mpsc::{Receiver, channel};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::base::affinity::Helper;
 use crate::sentinel::Surroundings;
 
-/// How long an address is used before its name is resolved again.
+/// How long the result of a lookup is used before its name is resolved again.
 const FRESH: Duration = Duration::from_secs(1);
-/// How long the Sentinel waits for the address of a name that it does not know. A name server that does not answer must
-/// not keep it from watching: known addresses stay in use, and a late answer is taken over when it comes.
-const WAIT: Duration = Duration::from_millis(300);
+/// The most lookups at a time. Further names stay pending until they are asked for again.
+const LOOKUPS_MAX: usize = 64;
 
 struct Known {
     address: Option<IpAddr>,
+    /// When the last lookup ended.
     at: Instant,
-    under_way: Option<Receiver<Option<IpAddr>>>,
 }
 
 /// The system, with the names it has been asked for.
 #[derive(Default)]
 struct Outside {
     names: HashMap<String, Known>,
+    lookups: HashMap<String, JoinHandle<Known>>,
 }
 
-/// The system as a Sentinel asks it.
-pub fn sentinel_surroundings() -> Box<dyn Surroundings> {
-    Box::new(Outside::default())
+/// The system as a Sentinel asks it. Blocks until `hosts` have been looked up, and leaves no thread behind, so the process may fork.
+pub fn sentinel_surroundings(hosts: &[&str]) -> Box<dyn Surroundings> {
+    let mut outside = Outside::default();
+    for some in hosts.chunks(LOOKUPS_MAX) {
+        some.iter().for_each(|host| outside.look_up(host));
+        outside.collect(|_| true);
+    }
+    Box::new(outside)
+}
+
+impl Outside {
+    fn is_fresh(&self, host: &str) -> bool {
+        self.names
+            .get(host)
+            .is_some_and(|it| it.at.elapsed() <= FRESH)
+    }
+
+    /// Starts a lookup if one is due.
+    fn look_up(&mut self, host: &str) {
+        if self.is_fresh(host)
+            || self.lookups.contains_key(host)
+            || self.lookups.len() == LOOKUPS_MAX
+        {
+            return;
+        }
+        let name = host.to_owned();
+        let ended = |address| Known {
+            address,
+            at: Instant::now(),
+        };
+        let begun = Helper::named("names").spawn(move || {
+            let mut found = (name.as_str(), 0).to_socket_addrs().into_iter().flatten();
+            ended(found.next().map(|address| address.ip()))
+        });
+        match begun {
+            Ok(thread) => _ = self.lookups.insert(host.to_owned(), thread),
+            Err(_) => self.remember(host.to_owned(), ended(None)),
+        }
+    }
+
+    /// Waits for the chosen lookups, and stores their results.
+    fn collect(&mut self, is_chosen: fn(&JoinHandle<Known>) -> bool) {
+        let chosen: Vec<_> = self.lookups.extract_if(|_, it| is_chosen(it)).collect();
+        for (host, thread) in chosen {
+            self.remember(host, thread.join().expect("a panic ends the process"));
+        }
+    }
+
+    fn remember(&mut self, host: String, mut result: Known) {
+        result.address = result.address.or(self.known(&host));
+        self.names.insert(host, result);
+    }
 }
 
 impl Surroundings for Outside {
-    fn resolve(&mut self, host: &str) -> Option<IpAddr> {
-        let is_new = !self.names.contains_key(host);
-        let known = self.names.entry(host.to_owned()).or_insert(Known {
-            address: None,
-            at: Instant::now(),
-            under_way: None,
-        });
-        if known.under_way.is_none() && (is_new || known.at.elapsed() > FRESH) {
-            let (sender, receiver) = channel();
-            let name = host.to_owned();
-            let thread = Helper::named("names");
-            let began = thread.spawn(move || {
-                let mut found = (name.as_str(), 0).to_socket_addrs().into_iter().flatten();
-                let _ = sender.send(found.next().map(|address| address.ip()));
-            });
-            known.under_way = began.is_ok().then_some(receiver);
-        }
-        let wait = if known.address.is_none() {
-            WAIT
-        } else {
-            Duration::ZERO
-        };
-        if let Some(receiver) = &known.under_way
-            && let Ok(found) = receiver.recv_timeout(wait)
-        {
-            known.address = found.or(known.address);
-            (known.at, known.under_way) = (Instant::now(), None);
-        }
-        known.address
+    fn known(&self, host: &str) -> Option<IpAddr> {
+        self.names.get(host)?.address
+    }
+
+    fn refresh(&mut self, host: &str) -> bool {
+        self.collect(JoinHandle::is_finished);
+        self.look_up(host);
+        self.is_fresh(host)
     }
 
     fn is_executable(&self, path: &str) -> bool {

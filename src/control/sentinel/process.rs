@@ -173,6 +173,12 @@ impl SentinelProcess {
             }
             if Instant::now() >= next_tick {
                 self.sentinel.tick(self.now);
+                let deferred = self
+                    .clients
+                    .open
+                    .iter()
+                    .filter(|it| it.1.deferred.is_some());
+                self.readable.extend(deferred.map(|it| *it.0));
                 self.reap_scripts();
                 if self.config.timeout_seconds > 0 {
                     let timeout_ms = i64::from(self.config.timeout_seconds) * 1000;
@@ -209,15 +215,20 @@ impl SentinelProcess {
         let Some(served) = self.clients.open.get_mut(&token) else {
             return;
         };
-        let Ok(input) = served.read(self.observatory.core(0)) else {
+        let input = match served.deferred {
+            Some(_) => Ok(Input::More),
+            None => served.read(self.observatory.core(0)),
+        };
+        let Ok(input) = input else {
             self.clients.remove(token);
             return;
         };
         self.serve(token);
-        if input == Input::More {
-            self.readable.insert(token);
-        } else if let Some(served) = self.clients.open.get_mut(&token) {
-            served.closes |= input == Input::Ended;
+        match self.clients.open.get_mut(&token) {
+            Some(served) if served.deferred.is_some() => {} // the next tick tries again
+            Some(_) if input == Input::More => _ = self.readable.insert(token),
+            Some(served) => served.closes |= input == Input::Ended,
+            None => {}
         }
     }
 

@@ -53,9 +53,20 @@ impl SentinelProcess {
                     return;
                 }
             };
-            if request.count() > 0 {
-                self.answer_request(token, &request);
+            if request.count() == 0 {
+                continue;
             }
+            let args = request.args(served.client.caller());
+            let awaits_lookup = admit::find(commands(), &args).is_ok_and(|command| {
+                command.parent == Some("SENTINEL")
+                    && admit_one(&self.config, command, &served.client, &args).is_ok()
+                    && self.sentinel.awaits_lookup(&args)
+            });
+            if awaits_lookup {
+                served.deferred = Some(request);
+                return;
+            }
+            self.answer_request(token, &request);
         }
     }
 

@@ -4,6 +4,7 @@
 //! the connections, for the ring's tokens. Its input is the other server's replies, one line for each request, in order.
 
 use std::collections::VecDeque;
+use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
@@ -91,7 +92,8 @@ impl TargetLinks {
             client,
             lines_due,
             lines: Vec::new(),
-            deadline: now + what.timeout_ms,
+            timeout_ms: what.timeout_ms,
+            since_ms: now,
         });
         cx.cron.bring_forward(now + TICK_MS);
         self.send_on_link(cx, at);
@@ -108,6 +110,7 @@ impl TargetLinks {
         let place = connections.new_place();
         self.targets.push(Box::new(Target {
             name: name.clone(),
+            is_resolving: String::from_utf8_lossy(&name.0).parse::<IpAddr>().is_err(),
             place,
             used_ms: cx.clock.steady_ms(),
             ..Target::default()
@@ -157,6 +160,10 @@ impl TargetLinks {
             return;
         };
         let target = &mut self.targets[at];
+        if std::mem::take(&mut target.is_resolving) {
+            let now = cx.clock.steady_ms();
+            target.batches.iter_mut().for_each(|it| it.since_ms = now);
+        }
         cx.ring.receive(stream.as_raw_fd(), place.token());
         (target.stream, target.receiving) = (Some(stream), true);
         self.send_on_link(cx, at);
@@ -318,7 +325,9 @@ impl TargetLinks {
         let mut at = 0;
         while at < self.targets.len() {
             let (before, target) = (self.targets.len(), &self.targets[at]);
-            let late = |batch: &Batch| batch.deadline <= cx.clock.steady_ms();
+            let late = |batch: &Batch| {
+                !target.is_resolving && cx.clock.steady_ms() - batch.since_ms >= batch.timeout_ms
+            };
             if target.failed.is_some() {
                 // It is freed when the ring has finished its operations.
             } else if target.batches.front().is_some_and(late) {
@@ -343,8 +352,9 @@ struct Batch {
     /// Number of lines in the reply.
     lines_due: usize,
     lines: Vec<Vec<u8>>,
-    /// Unix milliseconds.
-    deadline: i64,
+    timeout_ms: i64,
+    /// When the timeout began, on the steady clock.
+    since_ms: i64,
 }
 
 /// A link to another server.
@@ -354,6 +364,8 @@ struct Target {
     place: Place,
     /// `None` while connecting.
     stream: Option<Stream>,
+    /// It is connecting to a host name. As in Redis, the lookup does not count against a timeout, so only the thread applies one.
+    is_resolving: bool,
     receiving: bool,
     sending: bool,
     failed: Option<Failure>,

@@ -30,7 +30,11 @@ const COPY_MS: i64 = 100;
 struct NoNames;
 
 impl Surroundings for NoNames {
-    fn resolve(&mut self, _: &str) -> Option<IpAddr> {
+    fn refresh(&mut self, _: &str) -> bool {
+        true
+    }
+
+    fn known(&self, _: &str) -> Option<IpAddr> {
         None
     }
 

@@ -1,0 +1,126 @@
+"""A slow name server delays only what needs its answer, and makes no valid name invalid."""
+
+import contextlib
+import socket
+import struct
+import threading
+
+import programs
+import pytest
+from sentinel_kit import ask, fields, new_sentinel, replicas_known_to
+from support import readable, wait_until
+
+pytestmark = pytest.mark.root
+
+RESOLVES = "sentinel resolve-hostnames yes\n"
+
+
+class NameServer:
+    """Answers while `answers` is set, after `delay` seconds. Every name except unknown.test is 127.0.0.1."""
+
+    def __init__(self, directory):
+        self.directory, self.delay, self.queries, self.repliers = directory, 0, [], []
+        self.answers, self.stops = threading.Event(), threading.Event()
+        self.socket = socket.socket(type=socket.SOCK_DGRAM)
+        self.socket.bind(("127.0.0.1", 53))
+        self.socket.settimeout(0.1)
+        (directory / "resolv.conf").write_text("nameserver 127.0.0.1\nsearch .\noptions timeout:30 attempts:5\n")
+        (directory / "nsswitch.conf").write_text("hosts: dns\n")
+        self.thread = threading.Thread(target=self.serve)
+        self.thread.start()
+
+    def serve(self):
+        while not self.stops.is_set():
+            with contextlib.suppress(TimeoutError):
+                self.repliers.append(threading.Thread(target=self.reply, args=self.socket.recvfrom(512)))
+                self.repliers[-1].start()
+
+    def reply(self, query, peer):
+        self.queries.append(query)
+        self.answers.wait()
+        self.stops.wait(self.delay)
+        question, exists = query[12:query.index(0, 12) + 5], b"unknown" not in query
+        is_ipv4 = question[-3] == 1
+        record = struct.pack(">3HIH4B", 0xC00C, 1, 1, 0, 4, 127, 0, 0, 1) if exists and is_ipv4 else b""
+        self.socket.sendto(query[:2] + struct.pack(">5H", 0x8180 if exists else 0x8183, 1, bool(record), 0, 0) + question + record, peer)
+
+    def wait_for_query(self, label):
+        wait_until(lambda: any(label in query for query in self.queries), 30, f"the lookup of {label}")
+
+    def used_by(self, server):
+        script = 'for file in resolv.conf nsswitch.conf; do mount --bind "$0/$file" "/etc/$file" || exit; done; exec "$@"'
+        server.command[:0] = [programs.require("unshare"), "--mount", "sh", "-c", script, str(self.directory)]
+        return server
+
+    def close(self):
+        self.stops.set()
+        self.answers.set()
+        self.thread.join()
+        for thread in self.repliers:
+            thread.join()
+        self.socket.close()
+
+
+@pytest.fixture
+def dns(private_network, tmp_path):
+    with contextlib.closing(NameServer(tmp_path)) as name_server:
+        yield name_server
+
+
+def test_sentinel_monitor_waits_for_the_lookup_while_other_clients_are_served(dns, port):
+    with dns.used_by(new_sentinel("s", RESOLVES)) as sentinel, sentinel.client() as client:
+        client.send("SENTINEL", "MONITOR", "mine", "primary.test", port, 1)
+        client.send("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mine")
+        dns.wait_for_query(b"primary")
+        assert ask(sentinel, "MASTERS") == []
+        assert not readable(client, 0.5)
+        dns.answers.set()
+        assert [client.read()[0].value() for _ in range(2)] == [b"OK", [b"127.0.0.1", b"%d" % port]]
+        assert b"Invalid IP address or hostname" in client.call("SENTINEL", "MONITOR", "other", "unknown.test", port, 1)
+
+
+def test_a_sentinel_starts_with_the_addresses_of_its_configured_names(dns, port):
+    dns.delay = 1
+    dns.answers.set()
+    lines = f"{RESOLVES}sentinel monitor mine primary.test {port} 1\nsentinel known-replica mine replica.test 7001\n"
+    with dns.used_by(new_sentinel("s", lines)) as sentinel:
+        assert ask(sentinel, "GET-MASTER-ADDR-BY-NAME", "mine")[0] == b"127.0.0.1"
+        assert replicas_known_to(sentinel)[7001][b"name"] == b"127.0.0.1:7001"
+
+
+def test_a_sentinel_follows_a_failover_to_a_name_that_resolves_slowly(dns, port):
+    with dns.used_by(new_sentinel("s", f"{RESOLVES}sentinel monitor mine 127.0.0.1 {port} 2\n")) as sentinel, sentinel.client() as peer:
+        def after_hello():
+            peer.must("PUBLISH", "__sentinel__:hello", f"127.0.0.1,7000,{'a' * 40},5,mine,promoted.test,7001,5")
+            state = fields(ask(sentinel, "MASTER", "mine"))
+            return int(state[b"port"]), int(state[b"config-epoch"])
+
+        assert after_hello() == (port, 0), "the old primary must not get the new epoch"
+        dns.answers.set()
+        wait_until(lambda: after_hello() == (7001, 5), 30, "the switch")
+
+
+def test_a_sentinel_adds_a_replica_as_soon_as_its_name_is_resolved(dns, servers):
+    with servers.slotwise("--repl-diskless-sync-delay", "0") as primary, primary.client() as client, \
+            servers.slotwise("--replicaof", f"127.0.0.1 {primary.port}", "--replica-announce-ip", "replica.test") as replica, \
+            dns.used_by(new_sentinel("s", RESOLVES)) as sentinel:
+        wait_until(lambda: b"state=online" in client.must("INFO", "replication"), 30, "the replica")
+        ask(sentinel, "DEBUG", "info-period", 600_000)
+        ask(sentinel, "MONITOR", "mine", "127.0.0.1", primary.port, 2)
+        dns.wait_for_query(b"replica")
+        assert replicas_known_to(sentinel) == {}
+        dns.answers.set()
+        wait_until(lambda: replica.port in replicas_known_to(sentinel), 30, "the discovery")
+
+
+def test_the_lookup_does_not_count_against_the_timeout_of_migrate(dns, servers):
+    with dns.used_by(servers.slotwise()) as source, servers.slotwise() as target, source.client() as client, source.client() as other:
+        client.must("SET", "key", 1)
+        client.send("MIGRATE", "target.test", target.port, "key", 0, 3000)
+        dns.wait_for_query(b"target")
+        assert other.must("GET", "key") == b"1"
+        assert not readable(client, 3.5)
+        dns.answers.set()
+        assert client.read()[0].value() == b"OK"
+        other.must("SET", "key", 2)
+        assert client.call("MIGRATE", "unknown.test", target.port, "key", 0, 3000).startswith(b"IOERR")
