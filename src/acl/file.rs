@@ -80,7 +80,7 @@ impl Users {
                     &format!("{path}:{number}: Unmatched parenthesis in selector definition.");
                 continue;
             };
-            let id = self.future_id(name, loaded.len());
+            let id = self.id_after_load(name, loaded.len());
             let mut user = User::new(name, id, all_channels);
             let mut was_refused = false;
             for (index, rule) in rules.iter().enumerate() {

@@ -233,7 +233,7 @@ fn a_file_is_taken_whole_or_not_at_all() {
     let again = again.unwrap();
     assert_eq!(again.text(), loaded.text());
     assert!(
-        !again
+        again
             .get(b"bob")
             .unwrap()
             .is_same(loaded.get(b"bob").unwrap())

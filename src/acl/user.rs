@@ -101,6 +101,10 @@ impl User {
         &self.name
     }
 
+    pub(super) fn id(&self) -> u64 {
+        self.id
+    }
+
     /// Whether this is the same user, only changed: a user deleted and made anew under its name is another one.
     pub fn is_same(&self, other: &User) -> bool {
         self.id == other.id && self.name == other.name

@@ -155,8 +155,7 @@ impl Users {
         Ok(users)
     }
 
-    /// The users of an ACL file: `self` gives only the default user its identity and the others theirs after those
-    /// known so far. A default user that the file does not name may do everything.
+    /// Replaces all users with those of an ACL file. A default user that the file does not name may do everything.
     pub(super) fn replaced(&self, loaded: Vec<User>, catalog: &Catalog) -> Self {
         let mut users = Users {
             by_name: BTreeMap::new(),
@@ -169,12 +168,10 @@ impl Users {
         users
     }
 
-    /// The id of the `nth` user that is made from now on, zero for the default user.
-    pub(super) fn future_id(&self, name: &[u8], nth: usize) -> u64 {
-        match name {
-            DEFAULT => 0,
-            _ => self.next_id + nth as u64,
-        }
+    /// The id of the `nth` user of an ACL file. An existing user keeps its id, and therefore its connections.
+    pub(super) fn id_after_load(&self, name: &[u8], nth: usize) -> u64 {
+        self.get(name)
+            .map_or(self.next_id + nth as u64, |known| known.id())
     }
 
     /// What ACL SAVE writes: a line for each user.

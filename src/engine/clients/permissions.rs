@@ -14,8 +14,8 @@ use crate::engine::clients::Clients;
 use crate::engine::context::Context;
 
 impl Clients {
-    /// Applies a change of the users. Closes clients whose user was deleted (`asker` only after its reply), and clients that
-    /// are subscribed to a channel which their user may no longer use.
+    /// Applies a change of the users. Closes clients whose user was deleted, or may no longer use a channel that they are
+    /// subscribed to; `asker` only after its reply.
     pub fn set_users(&mut self, cx: &mut Context, users: Arc<Users>, asker: u64) {
         cx.users = users;
         cx.admission_version += 1;
@@ -25,7 +25,9 @@ impl Clients {
                 continue;
             };
             let before = connection.client.user.clone();
-            if !connection.client.take_over(&cx.users) {
+            let exists = connection.client.take_over(&cx.users);
+            let has_changed = !Arc::ptr_eq(&before, &connection.client.user);
+            if !exists || (has_changed && connection.client.has_lost_subscriptions(&before)) {
                 if connection.client.id == asker {
                     connection.client.closing = true;
                     connection.state.close_after_replies();
@@ -34,12 +36,8 @@ impl Clients {
                     connection.client.authenticated = false;
                     self.shut_down(cx, &mut connection);
                 }
-            } else if !Arc::ptr_eq(&before, &connection.client.user) {
-                if connection.client.has_lost_subscriptions(&before) {
-                    self.shut_down(cx, &mut connection);
-                } else if !connection.client.is_trusted() {
-                    self.recheck_blocked(cx, &mut connection);
-                }
+            } else if has_changed && !connection.client.is_trusted() {
+                self.recheck_blocked(cx, &mut connection);
             }
             self.put_back(cx, connection);
         }

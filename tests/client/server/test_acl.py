@@ -5,6 +5,7 @@ import time
 
 import pytest
 from process_kit import startup_error
+from sentinel_kit import new_sentinel
 from support import ErrorReply, wait_until
 
 pytestmark = pytest.mark.shards(1, 4)
@@ -190,8 +191,87 @@ def test_an_acl_file_is_loaded_saved_and_loaded_anew_whole_or_not_at_all(servers
         file_with(server, "users.acl", "user alice on nopass ~a* +@all\n")
         assert boss.call("ACL", "LOAD") == b"OK"
         assert [line.split()[1] for line in boss.must("ACL", "LIST")] == [b"alice", b"default"]
-        assert is_closed(alice), "a user that is loaded is another one"
-        assert connect_as(server, "alice").call("PING") == b"PONG"
+        assert alice.call("PING") == b"PONG"
+
+
+APP = "user app on nopass ~* &* +@all\n"
+
+
+def with_acl_file(server, text):
+    server.command += ["--aclfile", file_with(server, "users.acl", text)]
+    return server.start()
+
+
+def load(server, text):
+    file_with(server, "users.acl", text)
+    with server.client() as client:
+        client.must("ACL", "LOAD")
+
+
+@pytest.mark.parametrize("kind", ["s", "r8"])
+def test_acl_load_interrupts_no_client_of_a_remaining_user(servers, kind):
+    server = with_acl_file(servers.of_kind(kind, "--repl-diskless-sync-delay", "0"), APP)
+    servers.of_kind(kind, "--replicaof", "127.0.0.1", str(server.port), "--masteruser", "app", "--masterauth", "any").start()
+    boss, subscriber, worker, queuing, monitor = (connect_as(server, "app") for _ in range(5))
+    subscriber.must("SUBSCRIBE", "events")
+    worker.send("BLPOP", "jobs", 0)
+    queuing.pipeline([("WATCH", "key"), ("MULTI",), ("INCR", "key")])
+    monitor.must("MONITOR")
+    wait_until(lambda: all(text in boss.must("INFO") for text in (b"state=online", b"blocked_clients:1")), 30, "the replica and the worker")
+
+    def connections():
+        return {line.split()[0] for line in boss.must("CLIENT", "LIST").splitlines() if b" user=app " in line}
+
+    before = connections()
+    for text in (APP, "user added on\n" + APP.replace("nopass", ">rotated"), "user app off ~key ~jobs &ev* +@all\n"):
+        load(server, text)
+        assert connections() == before and len(before) == 6, text
+    assert boss.call("GET", "other").startswith(b"NOPERM")
+    assert boss.pipeline([("PUBLISH", "events", "news"), ("LPUSH", "jobs", "job"), ("WAIT", 1, 0)]) == [1, 1, 1]
+    assert subscriber.read()[0].value() == [b"message", b"events", b"news"]
+    assert worker.read()[0].value() == [b"jobs", b"job"]
+    assert queuing.call("EXEC") == [1]
+    load(server, "")
+    assert all(map(is_closed, (boss, subscriber, worker, queuing)))
+    with server.client() as client:
+        wait_until(lambda: b" user=app " not in client.must("CLIENT", "LIST"), 10, "the deleted user's replica to be closed")
+
+
+@pytest.mark.parametrize("kind", ["s", "r8"])
+def test_acl_load_revokes_permissions_of_connected_clients(servers, kind):
+    server = with_acl_file(servers.of_kind(kind), APP)
+    boss, (worker, queuing, *subscribers) = server.client(), (connect_as(server, "app") for _ in range(5))
+    for subscriber, command in zip(subscribers, ("SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE")):
+        subscriber.must(command, "events")
+    queuing.pipeline([("MULTI",), ("INCR", "key")])
+    worker.send("BLPOP", "jobs", 0)
+    wait_until(lambda: b"blocked_clients:1" in boss.must("INFO"), 10, "the worker to block")
+    load(server, "user app on nopass ~other &other +@all -incr\n")
+    assert all(map(is_closed, subscribers))
+    assert queuing.call("EXEC")[0].startswith(b"NOPERM ACLs rules changed")
+    boss.must("LPUSH", "jobs", "job")
+    assert worker.read()[0].value() == b"NOPERM No permissions to access a key"
+    assert boss.call("LLEN", "jobs") == 1
+
+
+@pytest.mark.parametrize("kind", ["s", "r8"])
+@pytest.mark.parametrize("change", ["ACL LOAD", "ACL SETUSER app resetchannels"])
+def test_a_subscriber_that_revokes_its_own_channel_gets_the_reply_first(servers, kind, change):
+    server = with_acl_file(servers.of_kind(kind), APP)
+    with server.client(resp=3) as client:
+        client.pipeline([("AUTH", "app", "any"), ("SUBSCRIBE", "events")])
+        file_with(server, "users.acl", APP.replace("&*", "&other"))
+        assert client.call(*change.split()) == b"OK"
+        assert is_closed(client)
+
+
+@pytest.mark.shards(1)
+def test_acl_load_on_a_sentinel_closes_only_clients_of_deleted_users(servers):
+    sentinel = with_acl_file(new_sentinel("s", ""), APP + APP.replace("app", "deleted"))
+    kept, deleted = connect_as(sentinel, "app"), connect_as(sentinel, "deleted")
+    kept.must("SUBSCRIBE", "+switch-master")
+    load(sentinel, APP)
+    assert is_closed(deleted) and not is_closed(kept)
 
 
 @pytest.mark.shards(4)
