@@ -103,7 +103,8 @@ impl Polled {
                 return Ok(opened.ending.is_none());
             }
             Tls::Handshake(handshake) => {
-                if let Progress::Done(peer) = handshake.advance(bytes, &mut self.unsent)? {
+                let fd = self.socket.as_raw_fd();
+                if let Progress::Done(peer) = handshake.advance_from(fd, bytes, &mut self.unsent)? {
                     self.input.extend_from_slice(&peer.early);
                     let is_open = peer.channel.ending().is_none();
                     self.tls = Tls::Established(peer.channel);

@@ -53,7 +53,8 @@ impl Failure {
     /// The number of values that `cause` returns.
     pub const CAUSES: usize = 7;
 
-    pub(super) fn of(error: &openssl::ssl::Error, ssl: &SslRef) -> Self {
+    /// Explains an error of OpenSSL.
+    pub(crate) fn of(error: &openssl::ssl::Error, ssl: &SslRef) -> Self {
         let Some(errors) = error.ssl_error() else {
             return Failure::Ended;
         };

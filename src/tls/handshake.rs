@@ -1,9 +1,12 @@
-//! A handshake without a socket: bytes of the peer go in, bytes for it come out, until there is a channel.
+//! A handshake without I/O: bytes of the peer go in, bytes for it come out, until there is a channel.
 
 use std::net::IpAddr;
+use std::os::fd::RawFd;
 use std::sync::Arc;
 
-use openssl::ssl::{ErrorCode, Ssl, SslStream};
+use openssl::ssl::{ErrorCode, Ssl, SslRef, SslStream};
+
+use crate::base::sys;
 
 use super::certificate::common_name;
 use super::channel::Channel;
@@ -12,8 +15,9 @@ use super::library::Buffers;
 use super::settings::{ClientConfig, Serving};
 use super::{ffi, keys};
 
-/// What the first record of a handshake begins with, and that of an answer which refuses one.
-const FIRST: [u8; 2] = [22, 21];
+/// The content types that the first record can have.
+const HANDSHAKE: u8 = 22;
+const ALERT: u8 = 21;
 
 /// A handshake under way.
 pub struct Handshake {
@@ -86,6 +90,27 @@ impl Handshake {
         })
     }
 
+    /// Like `advance`, for bytes from `socket`, but computes nothing for a client that has left.
+    ///
+    /// # Errors
+    /// Where there will be no channel.
+    pub fn advance_from(
+        &mut self,
+        socket: RawFd,
+        bytes: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<Progress, Failure> {
+        // An alert or plain text costs nothing, and tells the operator why the client has left.
+        let is_costly = match bytes.first() {
+            None | Some(&ALERT) => false,
+            Some(&first) => self.has_begun || first == HANDSHAKE,
+        };
+        match &self.stream {
+            Some(stream) if is_costly && is_abandoned(stream.ssl(), socket) => Err(Failure::Ended),
+            _ => self.advance(bytes, out),
+        }
+    }
+
     /// Takes what has come and adds to `out` what is to be sent, also where it fails: then it says why.
     ///
     /// # Errors
@@ -93,7 +118,7 @@ impl Handshake {
     pub fn advance(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<Progress, Failure> {
         if !self.has_begun && !bytes.is_empty() {
             self.has_begun = true;
-            if !FIRST.contains(&bytes[0]) {
+            if !matches!(bytes[0], HANDSHAKE | ALERT) {
                 return Err(Failure::Plain(bytes[..bytes.len().min(16)].to_vec()));
             }
         }
@@ -111,6 +136,12 @@ impl Handshake {
             Err(error) => Err(Failure::of(&error, stream.ssl())),
         }
     }
+}
+
+/// Whether a client has closed its connection before the server's Finished message. One that closes later may have sent
+/// requests, which must still run.
+pub fn is_abandoned(ssl: &SslRef, socket: RawFd) -> bool {
+    ssl.is_server() && ssl.finished(&mut [0]) == 0 && sys::has_peer_closed(socket)
 }
 
 /// Creates the channel, and decrypts what arrived together with the last handshake message.

@@ -39,6 +39,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const CHUNK: usize = 16 * 1024;
 /// Events looked at together.
 const EVENTS_MAX: usize = 64;
+/// Handshakes begun between two polls. Each causes several events, and a storm must not starve those that are under way.
+const BEGUN_MAX: usize = EVENTS_MAX / 4;
 /// The token of the waker.
 const WOKEN: Token = Token(usize::MAX);
 /// What a client reads that speaks plain text: most of them show it.
@@ -199,9 +201,13 @@ impl Worker {
     fn run(mut self) {
         let mut events = Events::with_capacity(EVENTS_MAX);
         let mut looked = Instant::now();
+        let mut begun = 0;
         loop {
             let rests = self.work.is_empty() && self.watched.is_none();
-            let wait = (!rests).then_some(LOOK_EVERY);
+            let wait = match begun {
+                BEGUN_MAX => Some(Duration::ZERO),
+                _ => (!rests).then_some(LOOK_EVERY),
+            };
             if let Err(error) = self.poll.poll(&mut events, wait)
                 && error.kind() != io::ErrorKind::Interrupted
             {
@@ -213,8 +219,12 @@ impl Worker {
                     self.go_on(event.token().0 as RawFd);
                 }
             }
-            while let Ok(task) = self.received.try_recv() {
+            begun = 0;
+            while begun < BEGUN_MAX
+                && let Ok(task) = self.received.try_recv()
+            {
                 self.begin(task);
+                begun += 1;
             }
             if looked.elapsed() >= LOOK_EVERY {
                 looked = Instant::now();
@@ -328,7 +338,7 @@ impl Work {
             }
         }
         let handshake = self.handshake.as_mut()?;
-        match handshake.advance(bytes, &mut self.out) {
+        match handshake.advance_from(self.task.socket.as_raw_fd(), bytes, &mut self.out) {
             Ok(Progress::Waits) => {
                 let _ = self.send(); // an error shows when more is to be read
             }

@@ -35,7 +35,7 @@ pub use certificate::Facts;
 pub use channel::{Channel, Ending, Opened};
 pub use context::{Context, Shared, Watcher, of_client};
 pub use error::{ContextError, Failure};
-pub use handshake::{Handshake, Peer, Progress};
+pub use handshake::{Handshake, Peer, Progress, is_abandoned};
 pub use handshakes::{Handshakes, Outcome, Secured};
 pub use keys::capture_secrets;
 pub use library::library_bytes;

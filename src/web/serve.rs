@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
@@ -33,7 +34,7 @@ use crate::observe::metrics::{self, Beside, Form};
 use crate::observe::{Histogram, LosslessInfo, MemoryFacts, Observatory, Shown};
 use crate::replication::report::LinkState;
 use crate::resp::value::Value;
-use crate::tls::Serving;
+use crate::tls::{Failure, Serving, is_abandoned};
 
 use super::cluster::{self, Permitted};
 use super::details;
@@ -297,12 +298,16 @@ fn log_url(listeners: &[std::net::TcpListener], config: &Config) {
 }
 
 /// Performs the server's side of a TLS handshake.
-async fn secure(
-    stream: TcpStream,
-    serving: &Serving,
-) -> Result<SslStream<TcpStream>, openssl::ssl::Error> {
+async fn secure(stream: TcpStream, serving: &Serving) -> Result<SslStream<TcpStream>, Failure> {
     let mut stream = SslStream::new(Ssl::new(serving)?, stream)?;
-    Pin::new(&mut stream).accept().await?;
+    std::future::poll_fn(|context| {
+        if is_abandoned(stream.ssl(), stream.get_ref().as_raw_fd()) {
+            return Poll::Ready(Err(Failure::Ended));
+        }
+        let accepted = Pin::new(&mut stream).poll_accept(context);
+        accepted.map_err(|error| Failure::of(&error, stream.ssl()))
+    })
+    .await?;
     Ok(stream)
 }
 

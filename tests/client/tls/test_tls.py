@@ -19,6 +19,7 @@ import programs
 import pytest
 import support
 from process_kit import read_to_end
+from sentinel_kit import new_sentinel
 from support import WAIT_SECONDS_MIN, ErrorReply, free_port, wait_until
 from tls_helpers import log_says
 from tls_kit import Authority, TlsClient, arguments, client_hello, connections_that_sent, context, handshake_storm, hello_flood, openssl, refused
@@ -575,6 +576,25 @@ def test_a_storm_of_handshakes_is_served_beside_requests(tls_server, certificate
     count = size(40, 500)
     with tls_server(certificate="rsa") as one, one.client() as plain:
         assert ping_during([plain], handshake_storm, one.tls_port, context(certificates), count) == [b"PONG"] * count
+
+
+@pytest.mark.parametrize("version", [TLS12, TLS13], ids=["tls1.2", "tls1.3"])
+@pytest.mark.parametrize("listener", ["clients", "bus", "http", "sentinel"])
+def test_no_handshake_is_computed_for_clients_that_have_left(tls_server, certificates, port, listener, version):
+    if listener == "sentinel":
+        one = new_sentinel("s", "")
+        one.command += arguments(certificates, port=port)
+    else:
+        options = {"clients": "--tls-port", "bus": "--cluster-enabled yes --tls-cluster yes --cluster-port", "http": "--http-port"}
+        one = tls_server(*options[listener].split(), str(port))
+    hello = client_hello(context(certificates, version=version))
+    with one, contextlib.ExitStack() as stack:
+        with one.suspended():
+            *gone, waiting = stack.enter_context(connections_that_sent(port, [hello] * 41))
+            for connection in gone:
+                connection.shutdown(socket.SHUT_WR)  # the server sees a close, and the test still sees any answer
+        assert waiting.recv(1) == b"\x16"
+        assert not any(map(read_to_end, gone))
 
 
 def test_many_simultaneous_handshakes_are_answered_beside_requests(tls_server, certificates, size):
