@@ -117,7 +117,7 @@ const UNSAFE: &[(&str, &str)] = &[
 const MAY_PRINT: &[&str] = &[
     "server/boot.rs",
     "cli/run.rs",
-    "script/build.rs",
+    "base/program.rs",
     "bin/slotwise.rs",
     "bin/slotwise-dump.rs",
 ];
@@ -502,7 +502,11 @@ fn nothing_is_printed_left_open_or_unwrapped() {
             if has_word(line, "dbg!") || line.contains("dbg!(") {
                 complain("dbg!");
             }
-            let prints = ["println!(", "print!(", "eprintln!(", "eprint!("];
+            let panics = line.contains("println!(") || line.contains("print!(");
+            if panics && source.path != "script/build.rs" {
+                complain("a macro that panics if its stream is broken: use `base::program`");
+            }
+            let prints = ["outln!(", "errln!(", "program::print"];
             if prints.iter().any(|print| line.contains(print))
                 && !MAY_PRINT.contains(&source.path.as_str())
             {

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
 use slotwise::backup::{self, Access, Address, Progress, RestoreOptions, Settings};
+use slotwise::base::program::{self, errln, outln};
 use slotwise::config::Config;
 use slotwise::persistence::compression::Compression;
 use slotwise::persistence::streams::is_stream;
@@ -284,6 +285,10 @@ fn command_line() -> Command {
 }
 
 fn main() -> ExitCode {
+    program::run(run)
+}
+
+fn run() -> ExitCode {
     env_logger::Builder::new()
         .filter_level(log::LevelFilter::Warn)
         .format(|out, record| writeln!(out, "{}", record.args()))
@@ -294,7 +299,7 @@ fn main() -> ExitCode {
         .get_one::<PathBuf>("tier-dir")
         .map(|it| slotwise::recovery::tool::use_tier_dir(it))
     {
-        eprintln!("{text}");
+        errln!("{text}");
         return ExitCode::FAILURE;
     }
     let outcome = match matches.subcommand() {
@@ -308,7 +313,7 @@ fn main() -> ExitCode {
             source(matches, "DIR|FILE")
                 .and_then(inspect::info)
                 .map(|text| {
-                    print!("{text}");
+                    program::print(text);
                     true
                 })
         }
@@ -319,7 +324,7 @@ fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(text) => {
-            eprintln!("{text}");
+            errln!("{text}");
             ExitCode::FAILURE
         }
     }
@@ -338,8 +343,8 @@ fn source<'a>(matches: &'a ArgMatches, name: &str) -> Result<&'a Path, String> {
 /// Prints the result of writing `out`. A stream may be standard output, which must carry only the snapshot.
 fn report(out: &Path, text: &str) {
     match is_stream(out) {
-        true => eprintln!("{text}"),
-        false => println!("{text}"),
+        true => errln!("{text}"),
+        false => outln!("{text}"),
     }
 }
 
@@ -417,7 +422,7 @@ fn target(matches: &ArgMatches) -> Result<(Address, Access), String> {
 fn run_preflight(matches: &ArgMatches) -> Result<bool, String> {
     let (address, access) = target(matches)?;
     let report = backup::preflight(&address, &access)?;
-    println!("{report}");
+    outln!("{report}");
     Ok(report.problems() == 0)
 }
 
@@ -486,28 +491,28 @@ fn run_restore(matches: &ArgMatches) -> Result<bool, String> {
             .node
             .as_ref()
             .map(|(_, slots)| format!(", hash slots {slots}"));
-        println!(
+        outln!(
             "{}: {} keys{}",
             one.directory.display(),
             one.keys,
             slots.unwrap_or_default()
         );
         for (from, to) in &one.moved {
-            println!("Moved {} to {}", from.display(), to.display());
+            outln!("Moved {} to {}", from.display(), to.display());
         }
         if let Some(note) = check::databases_note(one.databases) {
-            println!("{note}");
+            outln!("{note}");
         }
     }
     let (first, name) = (&restored[0], &restored[0].snapshot_name);
     match &first.node {
-        Some((file, _)) => println!(
+        Some((file, _)) => outln!(
             "Start a server with 'cluster-enabled yes', 'dbfilename {name}' and 'cluster-config-file {}' in each node's directory, then join them with CLUSTER MEET.",
             file.strip_prefix(&first.directory)
                 .unwrap_or(file)
                 .display()
         ),
-        None => println!("Start the server with this directory as 'dir', and 'dbfilename {name}'."),
+        None => outln!("Start the server with this directory as 'dir', and 'dbfilename {name}'."),
     }
     Ok(true)
 }
@@ -531,7 +536,7 @@ fn run_log(matches: &ArgMatches) -> Result<bool, String> {
         }
     })?;
     if is_empty {
-        eprintln!("No logged command matches.");
+        errln!("No logged command matches.");
     }
     match written.and_then(|()| out.flush()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
@@ -560,7 +565,7 @@ fn merge(matches: &ArgMatches) -> Result<bool, String> {
     );
     let beside = out.parent().unwrap_or(Path::new("."));
     if let Some(file) = export::passed_over(beside).filter(|_| !is_stream(out)) {
-        println!(
+        outln!(
             "With 'appendonly yes', Redis loads '{}' instead of this snapshot. Use 'slotwise-dump export' to create files that it loads.",
             file.display()
         );
@@ -584,12 +589,12 @@ fn run_export(matches: &ArgMatches) -> Result<bool, String> {
         &names,
         matches.get_flag("force"),
     )?;
-    println!(
+    outln!(
         "{}: {} keys. Load them with redis-server --dir {0}",
         out.display(),
         written.keys
     );
-    println!("{}", describe(&written));
+    outln!("{}", describe(&written));
     Ok(true)
 }
 
@@ -625,7 +630,7 @@ fn run_check(matches: &ArgMatches) -> Result<bool, String> {
         check::lock(path)?
     } else {
         if check::is_live(path) {
-            println!(
+            outln!(
                 "A server is writing these files: a write or rewrite in progress can look like corruption."
             );
         }
@@ -633,7 +638,7 @@ fn run_check(matches: &ArgMatches) -> Result<bool, String> {
     };
     let findings = check_quietly(path)?;
     for note in &findings.notes {
-        println!("Note: {note}");
+        outln!("Note: {note}");
     }
     if findings.is_clean() {
         let rest = if findings.notes.is_empty() {
@@ -641,13 +646,13 @@ fn run_check(matches: &ArgMatches) -> Result<bool, String> {
         } else {
             " else"
         };
-        println!("Everything{rest} is OK.");
+        outln!("Everything{rest} is OK.");
         return Ok(true);
     }
     for line in &findings.lines {
-        println!("{line}");
+        outln!("{line}");
     }
-    println!(
+    outln!(
         "{}",
         match findings.stops_start {
             true => "A server cannot start with these files.",
@@ -657,21 +662,19 @@ fn run_check(matches: &ArgMatches) -> Result<bool, String> {
     let Some(mend) = findings.mend else {
         return Ok(!findings.stops_start);
     };
-    println!("--fix would back up each affected file, then:");
+    outln!("--fix would back up each affected file, then:");
     for line in mend.describe() {
-        println!("  {line}");
+        outln!("  {line}");
     }
     if !matches.get_flag("fix") {
         return Ok(!findings.stops_start);
     }
     if !matches.get_flag("yes") {
-        print!("Make sure that no server is using the files. Continue? [y/N]: ");
+        program::print("Make sure that no server is using the files. Continue? [y/N]: ");
         let mut answer = String::new();
-        let read = std::io::stdout()
-            .flush()
-            .and_then(|()| std::io::stdin().lock().read_line(&mut answer));
+        let read = std::io::stdin().lock().read_line(&mut answer);
         if read.is_err() || !answer.trim().eq_ignore_ascii_case("y") {
-            println!("Nothing was changed.");
+            outln!("Nothing was changed.");
             return Ok(false);
         }
     }
@@ -679,7 +682,7 @@ fn run_check(matches: &ArgMatches) -> Result<bool, String> {
         .apply()
         .map_err(|error| format!("Repair failed: {error}"))?;
     for copy in copies {
-        println!("Backup: {}", copy.display());
+        outln!("Backup: {}", copy.display());
     }
     let after = check_quietly(path)?;
     if after.stops_start {
@@ -688,6 +691,6 @@ fn run_check(matches: &ArgMatches) -> Result<bool, String> {
             after.lines.join("\n")
         ));
     }
-    println!("Done.");
+    outln!("Done.");
     Ok(true)
 }

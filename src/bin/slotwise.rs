@@ -14,5 +14,5 @@ static ALLOCATOR: slotwise::base::accounting::CountingAllocator =
 static BEFORE_ALLOCATOR: extern "C" fn() = slotwise::base::huge_pages::disable_early;
 
 fn main() -> std::process::ExitCode {
-    slotwise::server::main()
+    slotwise::base::program::run(slotwise::server::main)
 }

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
+use crate::base::program::errln;
 use crate::resp::value::Value;
 
 use super::connection::{Connection, reason};
@@ -17,7 +18,7 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
         Invocation::Run(options) => run(&options),
     });
     outcome.unwrap_or_else(|text| {
-        eprintln!("{text}");
+        errln!("{text}");
         ExitCode::FAILURE
     })
 }
@@ -58,7 +59,7 @@ fn log_in(connection: &mut Connection, options: &Options) -> Result<(), String> 
         command.push(password);
         if let Value::Error(text) = connection.call(&command)? {
             // Like redis-cli, continue: the command may need no password.
-            eprintln!("AUTH failed: {}", String::from_utf8_lossy(&text));
+            errln!("AUTH failed: {}", String::from_utf8_lossy(&text));
         }
     }
     if let Some(db) = &options.db

@@ -16,6 +16,7 @@ use syslog::{Facility, Formatter3164, LoggerBackend};
 use crate::base::fault;
 use crate::base::pool::Pool;
 use crate::config::{Config, LogFormat, LogLevel, LogTimestampFormat, SyslogFacility};
+use crate::observe::local_time;
 
 /// How often the file's name is looked up again: a rotated log is followed within this time.
 const REOPEN: Duration = Duration::from_secs(1);
@@ -127,7 +128,7 @@ pub fn configure(config: &Config) {
 }
 
 /// The time of a line.
-fn stamp(now: chrono::DateTime<chrono::Local>, form: u8) -> String {
+fn stamp(now: chrono::DateTime<chrono::FixedOffset>, form: u8) -> String {
     if form == LogTimestampFormat::Milliseconds as u8 {
         return now.timestamp_millis().to_string();
     }
@@ -280,7 +281,7 @@ pub fn start(level: LogLevel, file: Option<&Path>) -> io::Result<()> {
         };
         let logged_at = LOGGED_AT.get();
         let now = stamp(
-            logged_at.unwrap_or_else(SystemTime::now).into(),
+            local_time(logged_at.unwrap_or_else(SystemTime::now).into()),
             TIMES.load(Relaxed),
         );
         let thread = std::thread::current();
@@ -342,17 +343,14 @@ mod tests {
 
     #[test]
     fn lines_and_their_times_have_the_forms_that_valkey_gives_them() {
-        let time = chrono::Local.timestamp_millis_opt(1_700_000_000_123);
-        let time = time.single().expect("a time that is there once");
+        let time = chrono::Utc.timestamp_millis_opt(1_700_000_000_123);
+        let time = local_time(time.single().expect("a time that is there once"));
         assert_eq!(
             stamp(time, LogTimestampFormat::Milliseconds as u8),
             "1700000000123"
         );
         let iso = stamp(time, LogTimestampFormat::Iso8601 as u8);
-        assert_eq!(
-            chrono::DateTime::parse_from_rfc3339(&iso),
-            Ok(time.fixed_offset())
-        );
+        assert_eq!(chrono::DateTime::parse_from_rfc3339(&iso), Ok(time));
         let line = named_values(Level::Info, "1", "control: the name \"x\"\nis taken");
         assert!(line.ends_with(
             "role=primary timestamp=\"1\" level=notice message=\"control: the name 'x' is taken\""

@@ -12,6 +12,7 @@
 //! - `keyspace.rs`: the INFO sections `keyspace` and `keysizes`
 //! - `latency.rs`: latency events
 //! - `lines.rs`: the text of INFO as it is written
+//! - `local_time.rs`: local time, for logs and reports
 //! - `lossless.rs`: the state of lossless mode, for the metrics and the dashboard
 //! - `lost_replicas.rs`: the replicas that a primary outside cluster mode has lost
 //! - `memory.rs`: where memory goes, for INFO and MEMORY STATS
@@ -46,6 +47,7 @@ mod keyspace;
 pub mod latencies;
 pub mod latency;
 mod lines;
+mod local_time;
 mod lossless;
 mod lost_replicas;
 mod memory;
@@ -68,6 +70,7 @@ pub use cluster::{ClusterView, Health, NodeView};
 pub use commands::{CommandCounters, CommandTotals};
 pub use counters::{About, CoreCounters, Counter, Observatory};
 pub use histogram::Histogram;
+pub use local_time::local_time;
 pub use lossless::LosslessInfo;
 pub use lost_replicas::LostReplicas;
 pub use memory::{MemoryFacts, STARTUP_BYTES, ratio};

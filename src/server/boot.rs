@@ -11,9 +11,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::acl::{UserLineError, Users};
+use crate::base::program::{self, errln, outln};
 use crate::base::sort::ColdSort;
 use crate::base::{
-    accounting, allocator, budget, clock, control_group, fault, hash, huge_pages, sys, system,
+    accounting, allocator, budget, clock, collate, control_group, fault, hash, huge_pages, sys,
+    system,
 };
 use crate::cli;
 use crate::command::table;
@@ -80,7 +82,7 @@ pub fn main() -> ExitCode {
     match Invocation::parse(&arguments) {
         Invocation::Version => {
             // Test tools take the first number for the version of Redis whose commands they may use.
-            println!(
+            outln!(
                 "{} server v={} malloc=jemalloc bits=64 slotwise={}",
                 names::product(&program),
                 CompatVersion::default().in_full(),
@@ -89,21 +91,21 @@ pub fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Invocation::Help => {
-            print!("{HELP}");
+            program::print(HELP);
             ExitCode::SUCCESS
         }
         Invocation::PrintConfig => {
-            print!("{DOCUMENTED_CONFIG}");
+            program::print(DOCUMENTED_CONFIG);
             ExitCode::SUCCESS
         }
         Invocation::PrintDirectives => {
-            println!("{}", crate::config::listing());
+            outln!("{}", crate::config::listing());
             ExitCode::SUCCESS
         }
         Invocation::Run(line) => match run_as(mode, &line, !checks.is_empty()) {
             Ok(()) => ExitCode::SUCCESS,
             Err(text) => {
-                eprintln!("{text}");
+                errln!("{text}");
                 if log::log_enabled!(log::Level::Error) {
                     log::error!("{text}");
                 }
@@ -123,9 +125,9 @@ fn run_as(mode: Mode, line: &CommandLine, only_checks: bool) -> Result<(), Strin
         (true, true) => check::sentinel(line)?,
     };
     for warning in warnings {
-        eprintln!("Warning: {warning}");
+        errln!("Warning: {warning}");
     }
-    println!("The configuration is valid.");
+    outln!("The configuration is valid.");
     Ok(())
 }
 
@@ -225,12 +227,17 @@ pub(super) fn read_config_in(
         file.as_deref().map(|text| (shown.as_str(), text)),
         line.reads_standard_input.then_some(&input[..]),
     );
-    let loaded =
+    let mut loaded =
         image::load_with_defaults(&sources, surroundings).map_err(|error| error.to_string())?;
     loaded
         .config
         .check_lossless()
         .map_err(|reason| format!("Can't use 'cluster-lossless yes': {reason}"))?;
+    if !collate::is_known(&loaded.config.locale_collate) {
+        loaded.warnings.push(
+            "The locale that LC_ALL, LC_COLLATE or LANG names is not installed, so SORT ALPHA compares bytes. Install it, or set 'locale-collate'.".to_owned(),
+        );
+    }
     let absolute = path.map(|path| std::fs::canonicalize(&path).unwrap_or(path));
     Ok((loaded, absolute))
 }
@@ -503,12 +510,8 @@ fn run(
         signal_hook::flag::register(signal, flag.clone())
             .map_err(|error| format!("Can't handle signals: {error}"))?;
     }
-    // Registered and never looked at: these signals end nothing. A file size limit then acts like a full disk.
-    for signal in [
-        signal_hook::consts::SIGHUP,
-        signal_hook::consts::SIGPIPE,
-        signal_hook::consts::SIGXFSZ,
-    ] {
+    // Registered and never looked at: these signals end nothing.
+    for signal in [signal_hook::consts::SIGHUP, signal_hook::consts::SIGPIPE] {
         signal_hook::flag::register(signal, Arc::new(AtomicBool::new(false)))
             .map_err(|error| format!("Can't handle signals: {error}"))?;
     }
@@ -726,7 +729,7 @@ pub(super) fn crash_reports(config: &Config) {
         let report = bug_report(&what, &facts, &stack);
         log::error!("{report}");
         if !(is_log_enough && log::log_enabled!(log::Level::Error)) {
-            eprintln!("{report}");
+            errln!("{report}");
         }
         fault::be_silent(true); // all is said
         std::process::abort(); // also where this was built to unwind, for tests

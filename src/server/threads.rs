@@ -81,7 +81,7 @@ impl CoreThread {
                 Err(error) => drop(ready.send(Err(error))),
             }
         };
-        let builder = std::thread::Builder::new().name(name.clone());
+        let builder = affinity::thread_builder(name.clone());
         let handle = affinity::with_cpus(cpus, || builder.spawn(serve))?;
         let thread = Serving { name, handle };
         Ok(CoreThread { work, thread })

@@ -371,7 +371,7 @@ impl SentinelProcess {
             Action::SetLogLevel(word) => self.set_log_level(&word),
             Action::LogDelay(until) => {
                 let until = chrono::DateTime::from_timestamp_millis(until).unwrap_or_default();
-                let until = until.with_timezone(&chrono::Local);
+                let until = crate::observe::local_time(until);
                 log::info!(
                     "Next failover delay: I will not start a failover before {}",
                     until.format("%a %b %e %H:%M:%S %Y")

@@ -70,11 +70,19 @@ pub struct Helper {
     cpus: &'static [usize],
 }
 
+/// Describes a new thread. `RUST_MIN_STACK` can only enlarge its stack, as sanitizers need.
+pub fn thread_builder(name: String) -> Builder {
+    let asked = std::env::var("RUST_MIN_STACK").map_or(0, |text| text.parse().unwrap_or(0));
+    Builder::new()
+        .name(name)
+        .stack_size(sys::STACK_BYTES_MIN.max(asked))
+}
+
 impl Helper {
     /// A thread that may run on all CPUs of the process.
     pub fn named(name: impl Into<String>) -> Self {
         Helper {
-            builder: Builder::new().name(name.into()),
+            builder: thread_builder(name.into()),
             cpus: helper_cpus(),
         }
     }

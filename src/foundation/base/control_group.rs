@@ -48,8 +48,9 @@ fn share(quota: &str, period: &str) -> Option<usize> {
 
 /// The directories of this process's group and of those above it, lowest first: of a controller of v1, or of v2.
 fn directories(controller: Option<&str>) -> Vec<PathBuf> {
-    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    // Any mount point may have a name that is not UTF-8.
+    let read = |path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
+    let (groups, mounts) = (read("/proc/self/cgroup"), read("/proc/self/mountinfo"));
     find(&groups, &mounts, controller)
 }
 

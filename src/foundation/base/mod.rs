@@ -28,6 +28,7 @@
 //! - `number.rs`: numbers as text, exactly as Redis 7.2 reads and writes them
 //! - `printf.rs`: doubles as C's `%g` prints them
 //! - `pool.rs`: threads for blocking work, started on demand
+//! - `program.rs`: what every program does around its `main`, and its standard streams
 //! - `random.rs`: the random numbers of one shard
 //! - `relocate.rs`: moves allocations out of sparsely used slabs, for active defragmentation
 //! - `reserve_thread.rs`: a thread that is started in advance, for saving data at the thread limit
@@ -72,6 +73,7 @@ pub mod murmur;
 pub mod number;
 pub mod pool;
 pub mod printf;
+pub mod program;
 pub mod random;
 pub mod relocate;
 pub mod reserve_thread;

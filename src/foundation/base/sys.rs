@@ -4,6 +4,7 @@
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -244,11 +245,54 @@ pub fn group_id(name: &str) -> std::io::Result<u32> {
 
 /// Sixty-four random bits of the kernel's.
 pub fn entropy() -> u64 {
+    try_entropy().expect("startup has found a source of random bytes")
+}
+
+/// The same, or why there are none. Programs call it first, because the standard library's hash maps panic without them.
+pub(super) fn try_entropy() -> Result<u64, String> {
+    /// For seccomp filters that refuse `getrandom`. It stays open, because no descriptor may be free later.
+    static DEVICE: LazyLock<io::Result<std::fs::File>> =
+        LazyLock::new(|| std::fs::File::open("/dev/urandom"));
     let mut bytes = [0u8; 8];
-    // SAFETY: eight bytes are written to a live array; a request this small is never cut short.
-    let got = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
-    assert_eq!(got, 8, "the kernel has random bytes");
-    u64::from_ne_bytes(bytes)
+    // SAFETY: at most eight bytes are written to a live array.
+    if unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) } != 8 {
+        let failed = |error: &io::Error| {
+            format!("Can't get random bytes from getrandom or /dev/urandom: {error}")
+        };
+        let mut device = DEVICE.as_ref().map_err(failed)?;
+        io::Read::read_exact(&mut device, &mut bytes).map_err(|error| failed(&error))?;
+    }
+    Ok(u64::from_ne_bytes(bytes))
+}
+
+/// The stack size that the recursion limits of scripts and parsers assume.
+pub(super) const STACK_BYTES_MIN: usize = 2 << 20;
+
+/// Raises the main thread's stack limit towards that size, and returns it.
+pub(super) fn raise_stack_limit() -> u64 {
+    let mut limit = libc::rlimit {
+        rlim_cur: libc::RLIM_INFINITY,
+        rlim_max: libc::RLIM_INFINITY,
+    };
+    // SAFETY: the pointer is to a live structure, which stays as it is on failure.
+    unsafe { libc::getrlimit(libc::RLIMIT_STACK, &raw mut limit) };
+    let before = limit.rlim_cur;
+    limit.rlim_cur = limit.rlim_max.min(STACK_BYTES_MIN as u64);
+    // SAFETY: the pointer is to a live structure.
+    match before < limit.rlim_cur
+        && unsafe { libc::setrlimit(libc::RLIMIT_STACK, &raw const limit) } == 0
+    {
+        true => limit.rlim_cur,
+        false => before,
+    }
+}
+
+/// Makes a write beyond `ulimit -f` fail as on a full disk, instead of ending the process.
+pub(super) fn survive_file_size_limit() {
+    // Handled rather than ignored: Sentinel's scripts would inherit an ignored signal.
+    extern "C" fn ignore(_: libc::c_int) {}
+    // SAFETY: a handler that does nothing is async-signal-safe.
+    unsafe { libc::signal(libc::SIGXFSZ, ignore as *const () as libc::sighandler_t) };
 }
 
 /// Bytes of memory that this process may lock.

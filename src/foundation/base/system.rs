@@ -93,6 +93,16 @@ pub fn zone_abbreviation(second: i64) -> Option<String> {
     }
 }
 
+/// How many seconds the local time zone is ahead of UTC at a Unix second. Zero if that is unknown.
+pub fn zone_offset_s(second: i64) -> i32 {
+    // SAFETY: zeros are a valid `tm`, and both pointers are live for the call.
+    unsafe {
+        let mut time: libc::tm = std::mem::zeroed();
+        libc::localtime_r(&second, &mut time);
+        time.tm_gmtoff as i32
+    }
+}
+
 /// Bytes of memory of the machine.
 pub fn machine_bytes() -> u64 {
     // SAFETY: both read constants of the system.

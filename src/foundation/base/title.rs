@@ -23,7 +23,9 @@ impl Title {
         }
         let mut room = to - from;
         if environment == to && end > to {
-            for (name, value) in std::env::vars_os() {
+            // `set_var` panics for a name such as `=C:`, which nothing can look up either.
+            let variables = std::env::vars_os();
+            for (name, value) in variables.filter(|it| !it.0.as_encoded_bytes().contains(&b'=')) {
                 // SAFETY: there is one thread.
                 unsafe { std::env::set_var(name, value) };
             }

@@ -4,11 +4,12 @@
 //! meanings is an error that says why.
 
 use chrono::{
-    Datelike, FixedOffset, Local, Month, NaiveDate, NaiveDateTime, NaiveTime, SecondsFormat,
-    TimeZone, Weekday,
+    DateTime, Datelike, FixedOffset, Local, Month, NaiveDate, NaiveDateTime, NaiveTime,
+    SecondsFormat, TimeZone, Weekday,
 };
 
 use crate::base::system::zone_abbreviation;
+use crate::observe::local_time;
 
 const EXPECTED: &str =
     "expected a date and a time such as 'YYYY-MM-DD HH:MM:SS[.mmm] [+HH:MM]', or Unix time";
@@ -35,7 +36,7 @@ const ZONES: &[(i32, &[&str])] = &[
 
 /// RFC 3339 in the local time zone, which the server's log uses too.
 pub fn format_time(unix_ms: i64) -> String {
-    match Local.timestamp_millis_opt(unix_ms).single() {
+    match DateTime::from_timestamp_millis(unix_ms).map(local_time) {
         Some(time) => time.to_rfc3339_opts(SecondsFormat::Millis, true),
         None => format!("{unix_ms} ms"),
     }

@@ -48,6 +48,11 @@ def test_calls_for_which_a_filter_kills_are_not_made(servers):
         assert client.call("GET", "key") == b"value"
 
 
+def test_random_bytes_come_from_the_device_where_getrandom_is_forbidden(servers):
+    with under_filter(servers, "--refuse", "getrandom") as server, server.client() as client:
+        assert client.must("ACL", "GENPASS") != client.must("ACL", "GENPASS")
+
+
 @pytest.mark.root
 @pytest.mark.shards(1, 4)
 def test_little_locked_memory_does_not_keep_a_privileged_server_from_starting(servers):
@@ -81,6 +86,11 @@ def test_an_ordinary_user_with_little_locked_memory_is_served_all_the_same(serve
                        "--clear-groups", "--bounding-set=-all", "--inh-caps=-all", extra=["--dir", directory, "--unixsocket", ""], shards=8)
         with server, server.client() as client:
             assert client.call("PING") == b"PONG"
+
+
+def test_a_start_with_too_little_stack_names_the_limit(servers):
+    ended = startup_error(under(servers, "prlimit", "--stack=131072:131072"))
+    assert "exit status 1)" in ended and "ulimit -s" in ended
 
 
 def test_a_start_without_descriptors_ends_with_a_line_that_names_the_limit(servers):

@@ -316,10 +316,10 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     .hidden(),
 ];
 
-/// A locale must be one that the C library knows.
+/// A locale must be one that the C library knows. The default is valid whatever the environment names.
 fn check_locale(name: &[u8]) -> Result<(), &'static str> {
     match std::str::from_utf8(name) {
-        Ok(name) if crate::base::collate::is_known(name) => Ok(()),
+        Ok(name) if name.is_empty() || crate::base::collate::is_known(name) => Ok(()),
         _ => Err("Invalid locale name"),
     }
 }
