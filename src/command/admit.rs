@@ -8,7 +8,7 @@ use crate::resp::request::Args;
 
 use super::client::Client;
 use super::permit::{self, Refusal};
-use super::spec::Flags;
+use super::spec::{Flags, Run};
 use super::table::{CommandTable, Registered};
 use super::transactions::is_exec;
 
@@ -80,10 +80,10 @@ fn find_subcommand(
     Ok(command)
 }
 
-/// Whether a command is refused while memory is used up: one that may use more, and any that a transaction would queue.
+/// Whether a command may be refused while memory is used up: one that may use more, or a script that a transaction would queue.
 pub fn needs_memory(command: &Registered, client: &Client) -> bool {
-    let flags = command.spec.flags;
-    flags.has(Flags::DENYOOM) || client.multi.is_some() && !flags.has(Flags::IMMEDIATE)
+    command.spec.flags.has(Flags::DENYOOM)
+        || client.multi.is_some() && matches!(command.spec.run, Run::Script { .. })
 }
 
 /// The MISCONF error for write commands while changes cannot be saved.
@@ -137,7 +137,7 @@ pub fn admit_client(
 /// The second half: the state of the server.
 pub fn admit_now(command: &Registered, client: &Client, gates: Gates) -> Result<(), Refusal> {
     let flags = command.spec.flags;
-    if gates.out_of_memory && needs_memory(command, client) {
+    if gates.out_of_memory && flags.has(Flags::DENYOOM) {
         return Err(Refusal::Error(ErrorReply::OUT_OF_MEMORY));
     }
     // EXEC is refused like the commands that it would run.

@@ -53,6 +53,14 @@ pub trait Lookup {
     /// Whether a request runs a script that has declared its flags and may write. A script without a declaration is judged by
     /// the commands that it calls.
     fn is_writing_script(&self, command: &Registered, args: &Args<'_>) -> bool;
+    /// Whether a request runs a script whose declared flags forbid it to start above `maxmemory`.
+    fn is_denied_on_oom(&self, command: &Registered, args: &Args<'_>) -> bool {
+        let exempt = Flags::COMPATIBLE
+            .and(Flags::NO_WRITES)
+            .and(Flags::ALLOW_OOM);
+        self.script_flags(command, args)
+            .is_some_and(|flags| !flags.any(exempt))
+    }
     /// The flags that the script of a request has declared.
     fn script_flags(&self, command: &Registered, args: &Args<'_>) -> Option<Flags>;
     /// The script or function that a request names, compiled on this core and cached.

@@ -63,6 +63,9 @@ pub(super) fn check(
     if cx.gates.read_only && is_being_promoted(cx) && writes() {
         return Err(Obstacle::Paused);
     }
+    if cx.gates.out_of_memory && cx.scripting.scripts().is_denied_on_oom(command, args) {
+        return refuse(ErrorReply::OUT_OF_MEMORY);
+    }
     admit::admit_now(command, client, cx.gates).map_err(Obstacle::Refused)?;
     if cx.gates.busy && !command.spec.flags.has(Flags::ALLOW_BUSY) {
         return refuse(busy_error(cx));

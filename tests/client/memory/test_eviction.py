@@ -190,7 +190,7 @@ def test_noeviction_answers_oom_only_to_commands_that_need_memory_also_in_transa
         assert client.call("SET", "a", "b") == OOM, "SET is queued"
         assert client.call("EXEC").startswith(b"EXECABORT"), "EXEC runs what was refused"
         assert client.must("MULTI") == b"OK", "MULTI"
-        assert client.call("GET", "a") == OOM, "the queue grows though memory is used up"
+        assert client.call("GET", "a") == b"QUEUED", "a read is refused"
         assert client.must("DISCARD") == b"OK", "DISCARD"
 
         # Queued while there was room, run when there is none.
