@@ -138,6 +138,14 @@ fn has_given_up_on_disk(
 
 /// The `client-output-buffer-limit` of a client.
 pub fn output_limits(cx: &Context, connection: &Connection) -> BufferLimits {
+    if !(connection.client.authenticated || connection.client.closing) {
+        // Otherwise anybody who reaches the port could fill the memory with NOAUTH errors.
+        return BufferLimits {
+            hard_bytes: 64 << 10,
+            soft_bytes: 0,
+            soft_seconds: 0,
+        };
+    }
     let class = match connection.client.kind() {
         ClientKind::Normal => 0,
         ClientKind::Replica | ClientKind::Primary => 1,
