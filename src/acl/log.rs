@@ -79,6 +79,9 @@ impl DenialLog {
     /// Adds a denial: `entry` as a first one, its `id` not set. The oldest entries beyond `entries_max`
     /// (`acllog-max-len`) go.
     pub fn record(&mut self, mut entry: LogEntry, entries_max: u64) {
+        if entries_max == 0 {
+            return self.reset();
+        }
         let alike = |known: &LogEntry| {
             known.reason == entry.reason
                 && known.context == entry.context

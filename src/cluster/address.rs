@@ -44,6 +44,14 @@ impl IpText {
         })
     }
 
+    /// The address for a value of `cluster-announce-ip`, or Redis's reason for refusing it.
+    pub fn announced(text: &str) -> Result<Self, &'static str> {
+        Self::new(text).ok_or(match text.len() < IP_BYTES {
+            true => "Hostnames may only contain alphanumeric characters, hyphens or dots",
+            false => "Hostnames for cluster-announce-ip must be less than 46 characters",
+        })
+    }
+
     /// The address in a field of the wire: up to the first zero byte. `None` as in [`IpText::new`].
     pub fn from_wire(field: &[u8; IP_BYTES]) -> Option<Self> {
         let end = field.iter().position(|byte| *byte == 0)?;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::base::{allocator, sys};
+use crate::cluster::address::IpText;
 use crate::config::{Changed, Config, SetContext, SetError};
 use crate::mesh::message::{CoreAnswer, CoreAsk};
 use crate::observe::Observatory;
@@ -193,6 +194,14 @@ fn validate(
         .map(|(name, value)| (&name[..], &value[..]))
         .collect();
     let changed = cx.config.set(&pairs, context)?;
+    if let Some(name) = changed
+        .names
+        .iter()
+        .find(|it| **it == "cluster-announce-ip")
+    {
+        IpText::announced(&changed.config.cluster_announce_ip)
+            .map_err(|reason| SetError::failed(name, reason))?;
+    }
     for warning in &changed.warnings {
         log::warn!("{warning}");
     }

@@ -18,6 +18,7 @@ use crate::base::{
     system,
 };
 use crate::cli;
+use crate::cluster::address::IpText;
 use crate::command::table;
 use crate::config::{
     CommandLine, CompatVersion, Config, Invocation, Loaded, Origin, Pin, Supervised, Surroundings,
@@ -237,6 +238,11 @@ pub(super) fn read_config_in(
         loaded.warnings.push(
             "The locale that LC_ALL, LC_COLLATE or LANG names is not installed, so SORT ALPHA compares bytes. Install it, or set 'locale-collate'.".to_owned(),
         );
+    }
+    if let Err(reason) = IpText::announced(&loaded.config.cluster_announce_ip) {
+        loaded
+            .warnings
+            .push(format!("Ignoring 'cluster-announce-ip': {reason}."));
     }
     let absolute = path.map(|path| std::fs::canonicalize(&path).unwrap_or(path));
     Ok((loaded, absolute))

@@ -50,7 +50,7 @@ impl Rights {
         let short_of_memory =
             !read_only && !declares(Declared::ALLOW_OOM.and(Declared::NO_WRITES)) && is_full();
         if short_of_memory && has_flags {
-            return Err(ErrorReply::SCRIPT_OUT_OF_MEMORY);
+            return Err(ErrorReply::OUT_OF_MEMORY);
         }
         if gates.read_only && writes && !is_primary {
             return Err(ErrorReply::READONLY);
@@ -128,17 +128,27 @@ pub fn called_command(
 }
 
 /// What a script is told instead of a redirection.
-pub fn cluster_refusal(error: &ErrorReply) -> &'static str {
-    match () {
+pub fn cluster_refusal(error: &ErrorReply, command: &Registered) -> String {
+    let name = &command.name;
+    let text = match () {
         () if *error == ErrorReply::CLUSTER_DOWN => {
             "Script attempted to execute a command while the cluster is down"
         }
         () if *error == ErrorReply::CLUSTER_DOWN_READ_ONLY => {
             "Script attempted to execute a write command while the cluster is down and readonly"
         }
-        () if *error == ErrorReply::CROSS_SLOT => CROSSED,
+        () if *error == ErrorReply::CROSS_SLOT => &format!(
+            "Command '{name}' in script attempted to access keys that don't hash to the same slot"
+        ),
+        () if *error == ErrorReply::TRY_AGAIN => &format!(
+            "Unable to execute command '{name}' in script because undeclared keys were accessed during rehashing of the slot"
+        ),
+        () if *error == ErrorReply::SLOT_NOT_SERVED => {
+            "Script attempted to access a slot not served"
+        }
         () => "Script attempted to access a non local key in a cluster node",
-    }
+    };
+    text.to_owned()
 }
 
 #[cfg(test)]
@@ -153,7 +163,7 @@ mod tests {
     fn a_script_with_flags_is_refused_at_its_start_and_one_without_at_its_first_write() {
         let (open, grows) = (Gates::default(), Flags::WRITE.and(Flags::DENYOOM));
         let error = start(Declared::ALLOW_STALE, open, true).err();
-        assert_eq!(error, Some(ErrorReply::SCRIPT_OUT_OF_MEMORY));
+        assert_eq!(error, Some(ErrorReply::OUT_OF_MEMORY));
         let rights = start(Declared::COMPATIBLE, open, true).unwrap();
         assert!(
             rights

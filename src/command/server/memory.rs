@@ -5,6 +5,7 @@ use crate::command::client::{Context, Step};
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
+use crate::config::CompatVersion::{Redis7_4, Redis8_2};
 use crate::observe::{MemoryFacts, STARTUP_BYTES, ratio};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
@@ -168,7 +169,19 @@ fn memory_stats(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) 
     let databases: Vec<usize> = (0..context.core.config.databases as usize)
         .filter(|db| observatory.sum(|core| core.keys.get(*db).map_or(0, |keys| keys.get())) > 0)
         .collect();
-    reply.map(27 + databases.len());
+    let interpreters = observatory
+        .sum(|core| core.lua_eval_bytes.get() + core.lua_function_bytes.get())
+        + observatory.scripts.stateful_bytes();
+    let mut newer = vec![
+        (Redis7_4, "overhead.db.hashtable.lut", memory.tables),
+        (Redis7_4, "overhead.db.hashtable.rehashing", 0),
+        (Redis7_4, "db.dict.rehashing.count", 0),
+        (Redis7_4, "allocator.muzzy", memory.allocator.muzzy),
+        (Redis8_2, "replica.fullsync.buffer", 0),
+        (Redis8_2, "script.VMs", interpreters),
+    ];
+    newer.retain(|(since, ..)| context.core.config.compat_version.is_at_least(*since));
+    reply.map(27 + databases.len() + newer.len());
     let mut put = |name: &str, bytes: u64| named_integer(reply, name, bytes as i64);
     put("peak.allocated", memory.peak);
     put("total.allocated", memory.used);
@@ -230,6 +243,9 @@ fn memory_stats(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) 
         let (times, bytes) = ratio(whole, part);
         named_double(reply, times_name, times);
         named_integer(reply, bytes_name, bytes);
+    }
+    for (_, name, value) in newer {
+        named_integer(reply, name, value as i64);
     }
     Ok(Step::Done)
 }

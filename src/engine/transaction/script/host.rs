@@ -181,7 +181,7 @@ impl ScriptHost<'_> {
     ) -> Option<Vec<u8>> {
         let commands = std::iter::once((command, *args));
         if let Some(error) = redirection_on_held(&self.core.cx, self.held, &args.caller, commands) {
-            return Some(cluster_refusal(&error).into());
+            return Some(cluster_refusal(&error, command).into());
         }
         let places = routed_places(command.spec, args)?;
         let slot = key_slot(args.get(places.first()?.0 as usize));

@@ -29,6 +29,4 @@ texts! {
     NO_SCRIPT_DEBUGGER = "ERR the Lua debugger is not available in Slotwise, see docs/compatibility.md";
     /// EVAL_RO of a script that declares itself without the flag `no-writes`.
     SCRIPT_MAY_WRITE = "ERR Can not execute a script with write flag using *_ro command.";
-    /// A script with declared flags while memory is used up.
-    SCRIPT_OUT_OF_MEMORY = "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'";
 }
