@@ -44,7 +44,7 @@ pub struct Gates {
 /// The command that `args` name, checked for existence and arity: what is wrong with the request itself.
 #[inline]
 pub fn find(table: &CommandTable, args: &Args<'_>) -> Result<&'static Registered, ErrorReply> {
-    let Some(command) = table.find(args.get(0)) else {
+    let Some(command) = table.for_caller(&args.caller).find(args.get(0)) else {
         if args.len() == 1 && table.version.is_at_least(CompatVersion::Redis8_8) {
             return Err(ErrorReply::unknown_bare_command(args.get(0)));
         }

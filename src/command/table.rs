@@ -8,7 +8,7 @@ use crate::base::bytes::first_word;
 use crate::command::query::BeginFn;
 use crate::command::spec::{Behavior, Extent, Scope};
 use crate::config::{CompatVersion, Config};
-use crate::resp::request::Args;
+use crate::resp::request::{Args, Caller};
 
 use super::client::PlanFn;
 use super::prefetch::Reads;
@@ -56,6 +56,8 @@ pub struct CommandTable {
     /// Open addressing over names; a power of two, at most half full.
     places: Vec<Option<Name>>,
     top: Vec<&'static Registered>,
+    /// See [`CommandTable::for_effects`]. `None` if no command is renamed.
+    effects: Option<Box<CommandTable>>,
 }
 
 /// A name under which a command is served.
@@ -180,13 +182,16 @@ pub fn start(config: &Config) -> Result<(), String> {
 
 impl CommandTable {
     fn build(renamed: &[(Vec<u8>, Vec<u8>)], version: CompatVersion) -> Self {
+        let no_names = || (0..2048).map(|_| None).collect();
         let mut table = CommandTable {
             version,
             exec: 0,
             by_id: Vec::new(),
-            places: (0..2048).map(|_| None).collect(),
+            places: no_names(),
             top: Vec::new(),
+            effects: None,
         };
+        let mut names = Vec::new();
         for spec in declared() {
             let registered = table.register(super::versions::in_version(spec, version), None);
             table.top.push(registered);
@@ -197,15 +202,59 @@ impl CommandTable {
                 .iter()
                 .find(|(from, _)| from.eq_ignore_ascii_case(spec.name.as_bytes()))
                 .map_or(spec.name.as_bytes(), |(_, to)| to);
-            if !new_name.is_empty() {
-                table.add_name(new_name, registered);
+            table.add_names(new_name, registered);
+            names.push((new_name, registered));
+        }
+        if !renamed.is_empty() {
+            let mut effects = CommandTable {
+                by_id: table.by_id.clone(),
+                places: no_names(),
+                top: table.top.clone(),
+                effects: None,
+                ..table
+            };
+            let propagated = names.iter().copied().filter(|it| it.1.is_propagated());
+            let original = propagated
+                .clone()
+                .map(|(_, it)| (it.spec.name.as_bytes(), it));
+            for (name, command) in propagated.chain(original).chain(names.iter().copied()) {
+                effects.add_names(name, command);
             }
-            // Redis 8 propagates these commands with a leading underscore.
-            if registered.changes_search_catalog() && new_name == spec.name.as_bytes() {
-                table.add_name(&[b"_", new_name].concat(), registered);
-            }
+            table.effects = Some(Box::new(effects));
         }
         table
+    }
+
+    /// The table for reading an AOF, a replication stream or a slot migration. As in Redis, these have a client's command under the name
+    /// that it used, and a command that the server generates under its original name, even if that is disabled. So a name is, in this
+    /// order: the new name of a command that is propagated, the original name of one, or the new name of any other.
+    #[inline]
+    pub fn for_effects(&self) -> &CommandTable {
+        self.effects.as_deref().unwrap_or(self)
+    }
+
+    /// The table for the requests of this caller.
+    #[inline]
+    pub fn for_caller(&self, caller: &Caller) -> &CommandTable {
+        if caller.primary {
+            self.for_effects()
+        } else {
+            self
+        }
+    }
+
+    /// A warning for each name that can mean two commands in an AOF or a replication stream.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        self.top.iter().filter(|it| it.is_propagated()).filter_map(|command| {
+            let name = command.spec.name;
+            let other = self.for_effects().find(name.as_bytes())?.spec.name;
+            (other != name).then(|| {
+                format!(
+                    "rename-command gives {other} the name {name}. If the server propagates a write as {name}, replicas and AOF loading \
+                     run {other} instead. Choose an unused name."
+                )
+            })
+        })
     }
 
     /// EXEC, whatever name `rename-command` has given it.
@@ -254,6 +303,18 @@ impl CommandTable {
         }));
         self.by_id.push(registered);
         registered
+    }
+
+    /// Serves a command under a name, unless that is empty or taken.
+    fn add_names(&mut self, name: &[u8], registered: &'static Registered) {
+        if name.is_empty() || self.find(name).is_some() {
+            return;
+        }
+        self.add_name(name, registered);
+        // Redis 8 propagates these commands with a leading underscore.
+        if registered.changes_search_catalog() {
+            self.add_name(&[b"_", name].concat(), registered);
+        }
     }
 
     fn add_name(&mut self, name: &[u8], registered: &'static Registered) {
@@ -309,7 +370,7 @@ impl CommandTable {
 
     /// The command or subcommand that `args` name; for a container without a known subcommand the container itself.
     pub fn resolve(&self, args: &Args<'_>) -> Option<&'static Registered> {
-        let command = self.find(args.get(0))?;
+        let command = self.for_caller(&args.caller).find(args.get(0))?;
         if command.subcommands.is_empty() {
             return Some(command);
         }
@@ -350,6 +411,20 @@ impl Registered {
     /// Whether it always holds all shards.
     pub fn is_global(&self) -> bool {
         matches!(self.spec.run, Run::Plan(_, Extent::All))
+    }
+
+    /// Whether it can be in a replication stream. Scripts and MIGRATE are replaced by their effects.
+    fn is_propagated(&self) -> bool {
+        let spec = self.spec;
+        let is_replaced =
+            matches!(spec.run, Run::Script { .. }) || spec.flags.has(Flags::MOVES_KEYS);
+        spec.flags.any(Flags::CHANGES) && !is_replaced
+            || self.changes_search_catalog()
+            || matches!(
+                &*self.name,
+                "multi" | "exec" | "select" | "ping" | "replconf"
+            )
+            || self.subcommands.iter().any(|it| it.is_propagated())
     }
 
     /// Whether it is PUBLISH or SPUBLISH.

@@ -57,7 +57,7 @@ pub struct Executor {
     pub commands: u64,
     /// Commands that returned an error.
     pub errors: u64,
-    /// Commands by their names in the table, if `rename-command` has changed some.
+    /// Commands by their names in the table, if `rename-command` has changed some. The scripts of an old AOF can call any.
     original: HashMap<&'static str, &'static Registered>,
     /// The environment for scripts, created with the first one.
     stage: Option<Box<Stage>>,
@@ -255,7 +255,7 @@ impl Executor {
 
     pub(super) fn find(&self, args: &Args<'_>) -> Result<&'static Registered, Fault> {
         let name = args.get(0);
-        let found = commands().find(name).or_else(|| {
+        let found = commands().for_effects().find(name).or_else(|| {
             let name = String::from_utf8_lossy(name).to_ascii_uppercase();
             self.original.get(name.as_str()).copied()
         });

@@ -262,6 +262,7 @@ fn serve(line: &CommandLine) -> Result<(), String> {
     let (mut loaded, config_file) = read_config(line)?;
     let mut config = loaded.config;
     table::start(&config)?;
+    loaded.warnings.extend(table::commands().warnings());
     enter_directory(&config)?;
     // Before daemonizing, so that the error reaches the terminal.
     loaded

@@ -21,6 +21,7 @@ pub(super) fn server(line: &CommandLine) -> Result<Vec<String>, String> {
     let (mut loaded, _) = read_config(line)?;
     let config = &loaded.config;
     table::start(config)?;
+    loaded.warnings.extend(table::commands().warnings());
     enter_directory(config)?;
     loaded
         .warnings

@@ -31,6 +31,8 @@ WAIT_MS = int(WAIT_SECONDS_MIN * 1000)  # the timeout of a command that is expec
 GETACK = encode("REPLCONF", "GETACK", "*")
 PING = encode("ping")
 LIBRARY = "#!lua name={name}\nredis.register_function('{name}', function(keys, args) return redis.call('SET', keys[1], args[1]) end)"
+#: Makes a replica diverge at its primary's next LPUSH, which it takes for an LSET with too few arguments.
+NO_LPUSH = ("--rename-command", "LPUSH", "", "--rename-command", "LSET", "LPUSH")
 
 
 def difference(a, b):

@@ -205,7 +205,7 @@ pub fn forward(shard: &mut Shard) {
     let Some(tapped) = shard.effects.take_tapped() else {
         return;
     };
-    let (transfers, table, mut offset) = (&mut shard.transfers, commands(), 0);
+    let (transfers, table, mut offset) = (&mut shard.transfers, commands().for_effects(), 0);
     let Ok(()) = each_command::<std::convert::Infallible>(
         &tapped.bytes,
         Caller::default(),
@@ -218,7 +218,7 @@ pub fn forward(shard: &mut Shard) {
                         && !(shard.is_replica || tapped.is_aside(offset));
                     assert!(!is_lost, "{} has written to a sealed slot", command.name);
                 }
-                // `rename-command` has hidden it. Nearly every effect begins with its key.
+                // `rename-command` has given its name to another command. Nearly every effect begins with its key.
                 Err(_) => keys.extend(args.opt(1)),
             }
             offset += bytes.len();
@@ -282,7 +282,10 @@ fn apply(shard: &mut Shard, batch: &mut Batch) -> Result<(), String> {
 /// Whether a batch is an index or a spelling dictionary, which Redis sends before the keys.
 fn is_definition(batch: &Batch) -> bool {
     let first = each_command(&batch.bytes, Caller::default(), |args, _| {
-        Err(commands().find(args.get(0)).map(|it| it.spec.name))
+        Err(commands()
+            .for_effects()
+            .find(args.get(0))
+            .map(|it| it.spec.name))
     });
     matches!(first, Err(Some("FT._RESTOREIFNX" | "FT.DICTADD")))
 }
@@ -295,7 +298,7 @@ fn apply_definition(core: &mut Core, held: &mut Held, batch: &Batch) {
     let (outer, mut out) = (core.cx.dependency.take(), Vec::new());
     if !batch.transfer.is_stopped() && !held[0].is_replica {
         let found = each_command(&batch.bytes, caller, |args, _| {
-            admit::find(commands(), args)
+            admit::find(commands().for_effects(), args)
                 .map(|command| _ = core.run_held(held, command, args, &mut out))
         });
         found.unwrap_or_else(|error| Reply::new(&mut out, false).error(&error));
@@ -319,7 +322,7 @@ fn run_imported(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
-    let command = admit::find(commands(), args)?;
+    let command = admit::find(commands().for_effects(), args)?;
     let is_imported =
         |slot: Slot, shard: &Shard| transfer.slots.contains(slot) && shard.has_slot(slot);
     let mut args = *args;

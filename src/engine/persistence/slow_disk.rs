@@ -108,7 +108,7 @@ impl Aof {
             let bytes = shard.effects.recorded();
             if !bytes.is_empty() || log.has_to_seal() {
                 log.set_buffer_limit(shard.config.aof_buffer_limit);
-                let slots = slots_of(cx.table, bytes);
+                let slots = slots_of(cx.table.for_effects(), bytes);
                 log.hand_on(bytes, second, slots.as_deref());
             }
             shard.effects.clear();

@@ -292,7 +292,7 @@ impl Reading {
                     let mut shape = Shape::Repeated;
                     if !(may_repeat && args.len() == arguments && equal(first, name)) {
                         (name, arguments) = (first, args.len());
-                        command = cx.table.find(name);
+                        command = cx.table.for_caller(&caller).find(name);
                         key = command.map_or(0, |command| routing_key(command, &args));
                         let is_simple = command.is_some_and(|it| {
                             it.has_one_key()

@@ -9,13 +9,14 @@ import resource
 import pytest
 from cluster_kit import configure
 from lossless_kit import LOSSLESS, PATIENT
+from replication_kit import NO_LPUSH
 from support import wait_until
 from web_kit import ClusterSite, Site
 
 
 def test_a_replica_reports_a_lost_link_and_divergence(servers):
     with servers.slotwise("--repl-diskless-sync-delay", "0") as primary, primary.client() as writer, \
-            Site(servers, "--replicaof", f"127.0.0.1 {primary.port}", "--rename-command", "LPUSH", "") as site, site.server.client() as client:
+            Site(servers, "--replicaof", f"127.0.0.1 {primary.port}", *NO_LPUSH) as site, site.server.client() as client:
         wait_until(lambda: site.get("/ready")[0] == 200, 30, "the link")
         site.wait_for_no_problems()
         writer.must("LPUSH", "list", 1)

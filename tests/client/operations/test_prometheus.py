@@ -20,6 +20,7 @@ from cluster_kit import ask, configure, detect_failures, key_in, kill, node_id
 from lossless_kit import LOSSLESS, PATIENT, join, wait_until_in_sync
 from packaging_kit import run
 from rebalance_kit import ON, QUICK, Counters, set_weight, wait_for_status
+from replication_kit import NO_LPUSH
 from support import wait_until
 from web_kit import ClusterSite, Site
 
@@ -256,7 +257,7 @@ def test_a_slow_lossless_replica_raises_its_alert(clusters, scratch, port):
 
 
 def test_replication_faults_raise_their_alerts(servers, fires):
-    with Site(servers) as primary, Site(servers, "--replicaof", f"127.0.0.1 {primary.server.port}", "--rename-command", "LPUSH", "") as replica:
+    with Site(servers) as primary, Site(servers, "--replicaof", f"127.0.0.1 {primary.server.port}", *NO_LPUSH) as replica:
         wait_until(lambda: replica.get("/ready")[0] == 200, 30, "the link")
         ask(primary.server, "LPUSH", "list", 1)
         fires(replica.port, "ReplicaDiverged", slotwise_replica_diverged=1)

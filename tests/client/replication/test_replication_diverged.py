@@ -1,6 +1,6 @@
 """A replica that failed to apply a write is not counted or promoted until a full sync succeeds.
 
-Most tests cause the failure by disabling LPUSH on the replica.
+Most tests cause the failure by giving the name LPUSH to another command on the replica.
 """
 
 import signal
@@ -10,10 +10,9 @@ from pathlib import Path
 import pytest
 import replication_kit as kit
 from replication_helpers import REPLID, fed, good
-from replication_kit import GETACK, starts, wait_same_offset
+from replication_kit import GETACK, NO_LPUSH, starts, wait_same_offset
 from support import WAIT_SECONDS_MIN, encode, wait_until
 
-NO_LPUSH = ("--rename-command", "LPUSH", "")
 HEALTHY, DIVERGED = ("0", "100"), ("1", "0")
 
 

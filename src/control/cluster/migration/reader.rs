@@ -145,7 +145,7 @@ impl<'a> Reader<'a> {
     }
 
     fn on_command(&mut self, args: &Args<'_>, bytes: &[u8]) -> Result<(), String> {
-        let command = commands().find(args.get(0));
+        let command = commands().for_effects().find(args.get(0));
         let first_key = command.map_or(0, |command| usize::from(command.first_key));
         if first_key == 0 || args.is(0, "SPUBLISH") {
             if args.is(0, "CLUSTER") && args.len() > 2 && args.is(1, "SYNCSLOTS") {
@@ -277,7 +277,7 @@ impl<'a> Reader<'a> {
 
 /// The first key of a command whose keys have no fixed position.
 fn find_key<'a>(args: &Args<'a>) -> Option<&'a [u8]> {
-    let command = admit::find(commands(), args).ok()?;
+    let command = admit::find(commands().for_effects(), args).ok()?;
     let places = routed_places(command.spec, args)?;
     places.first().map(|(place, _)| args.get(*place as usize))
 }
