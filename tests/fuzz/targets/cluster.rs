@@ -129,7 +129,11 @@ pub fn sentinel_replies(data: &[u8]) {
 struct NoNames;
 
 impl slotwise::sentinel::Surroundings for NoNames {
-    fn resolve(&mut self, _: &str) -> Option<std::net::IpAddr> {
+    fn refresh(&mut self, _: &str) -> bool {
+        true
+    }
+
+    fn known(&self, _: &str) -> Option<std::net::IpAddr> {
         None
     }
 
