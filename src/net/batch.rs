@@ -706,6 +706,7 @@ mod tests {
     use super::*;
     use crate::command::spec::Run;
     use crate::command::table::commands;
+    use crate::resp::Lent;
 
     /// With two shards, a and c are on shard 1 and b is on shard 0.
     fn add(batch: &mut Batch, pool: &mut Pool, line: &str) {

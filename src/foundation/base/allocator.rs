@@ -5,12 +5,14 @@ use std::alloc::{GlobalAlloc, Layout};
 use std::cell::{Cell, OnceCell};
 use std::ffi::{CStr, c_int};
 use std::ptr::{NonNull, null_mut};
-use std::sync::LazyLock;
+use std::sync::{LazyLock, Mutex};
 
 use tikv_jemalloc_ctl::{epoch, raw, stats_print, thread};
 use tikv_jemalloc_sys as jemalloc;
 
 use super::accounting::counted;
+use super::budget::process_bytes_max;
+use super::system::{address_space_bytes, memory_sizes};
 
 /// jemalloc, with each size padded to its alignment. The crate's allocator must not be used directly: it assumes that every size
 /// class is aligned to 16 bytes, which those of 24, 40 and 56 bytes are not (.cargo/config.toml).
@@ -61,15 +63,26 @@ fn or_after_purge(allocate: impl Fn() -> *mut u8) -> *mut u8 {
     if at.is_null() { again(allocate) } else { at }
 }
 
-/// Gives a large buffer this capacity, without holding its content twice. False if that would leave too little address space.
+/// Gives a large buffer this capacity, without holding its content twice. False if that would endanger the process.
 pub fn grow_large(buffer: &mut Vec<u8>, capacity: usize) -> bool {
-    const SPARE_BYTES: usize = 64 << 20;
     const STEP_BYTES: usize = 1 << 20;
-    let (mut grown, mut spare) = (Vec::new(), Vec::<u8>::new());
-    if grown.try_reserve_exact(capacity).is_err() || spare.try_reserve_exact(SPARE_BYTES).is_err() {
+    /// A smaller buffer may take the last free memory, so that a nearly full server stays readable.
+    const CHECKED_BYTES_MIN: usize = 64 << 20;
+    static GROWING: Mutex<()> = Mutex::new(());
+    let has_room = || {
+        let [mapped, resident, _] = memory_sizes();
+        let resident = resident + (capacity - buffer.len()) as u64;
+        mapped + capacity as u64 <= address_space_bytes() / 8 * 7
+            && (buffer.len() < CHECKED_BYTES_MIN || resident <= process_bytes_max())
+    };
+    let (mut grown, alone) = (Vec::new(), GROWING.lock());
+    if !has_room() {
+        purge();
+    }
+    if !has_room() || grown.try_reserve_exact(capacity).is_err() {
         return false;
     }
-    drop(std::hint::black_box(spare));
+    drop(alone);
     for step in buffer.chunks_mut(STEP_BYTES) {
         grown.extend_from_slice(step);
         let bytes = step.len();

@@ -71,12 +71,17 @@ pub fn resident_bytes() -> u64 {
 
 /// The same, and the part of it that is mapped from files.
 pub fn resident_and_file_bytes() -> (u64, u64) {
+    let [_, resident, files] = memory_sizes();
+    (resident, files)
+}
+
+/// The bytes of this process that are mapped, resident, and resident from files; zero when /proc does not tell.
+pub fn memory_sizes() -> [u64; 3] {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let bytes = |index| {
+    std::array::from_fn(|index| {
         let pages = statm.split_whitespace().nth(index);
         pages.and_then(|it| it.parse().ok()).unwrap_or(0) * super::sys::page_bytes() as u64
-    };
-    (bytes(1), bytes(2))
+    })
 }
 
 /// The abbreviation of the local time zone at a Unix second, such as `CEST`.

@@ -37,7 +37,8 @@ def run_unread(server, client, request):
     closed = field(server, "client_output_buffer_limit_disconnections")
     with server.client(timeout=120) as greedy:
         try:
-            greedy.send_raw(request + encode("CLIENT", "SETNAME", "done"))
+            # INFO keeps the new name out of the batch before it.
+            greedy.send_raw(request + encode("INFO", "server") +  encode("CLIENT", "SETNAME", "done"))
         except ConnectionError:
             pass
         wait_until(lambda: b"name=done" in client.call("CLIENT", "LIST")
