@@ -105,15 +105,6 @@ impl Allowance {
         self.has_waiters.store(true, Relaxed);
     }
 
-    /// Takes a connection out of the queue. False if it is not there.
-    pub fn cancel(&self, core: usize, place: Place) -> bool {
-        let waiters = &mut lock(&self.queue).waiters;
-        let before = waiters.len();
-        waiters.retain(|(_, it)| (it.core, it.place) != (core, place));
-        self.has_waiters.store(!waiters.is_empty(), Relaxed);
-        waiters.len() < before
-    }
-
     /// Takes a request that may proceed, and adds its bytes to the total. It leaves room for smaller ones.
     /// `held` bytes of the total are freed only when their clients read or send.
     pub fn grant(&self, limit: usize, held: usize, now_ms: i64) -> Option<Waiter> {

@@ -66,7 +66,7 @@ pub struct Extras {
     pub long: Vec<LongCommand>,
     /// The locks for which the batch waits at its home core.
     pub awaited: Vec<Lock>,
-    /// It has not begun, and waits at its home core for this many bytes of the allowance. With zero, it only lets earlier replies leave.
+    /// It has not begun, and waits at its home core for this many bytes of the allowance. Zero stands for an unknown size.
     pub wanted_bytes: Option<usize>,
     /// The requests from this index on were skipped, so that other sections need not wait with them.
     pub skipped_from: Option<usize>,

@@ -2,13 +2,11 @@
 
 use crate::base::in_flight::{Buffered, Reserved};
 
-/// The expected reply to a command that the connection has not sent lately, and what each further argument adds to that.
+/// The expected reply to a command that the connection has not sent before, and what each further argument adds to that.
 const UNKNOWN_BYTES: usize = 1 << 20;
 const UNKNOWN_BYTES_PER_UNIT: usize = 16 << 10;
 /// The least that is expected for each key.
 const UNIT_BYTES_MIN: usize = 64;
-/// After a pause of this length, earlier replies say nothing about the next ones.
-const FORGET_MS: i64 = 1000;
 
 /// See the module documentation.
 #[derive(Default)]
@@ -49,19 +47,9 @@ pub struct ReplyEstimate {
     known: u128,
     running: u128,
     running_units: usize,
-    measured_ms: i64,
 }
 
 impl ReplyEstimate {
-    /// Begins a batch.
-    #[inline]
-    pub fn begin(&mut self, now_ms: i64) {
-        (self.running, self.running_units) = (0, 0);
-        if now_ms - self.measured_ms > FORGET_MS {
-            (self.known, self.unit_bytes) = (0, 0);
-        }
-    }
-
     /// The expected bytes of one reply.
     #[inline]
     pub fn bytes(&self, command: u16, units: usize) -> usize {
@@ -69,6 +57,12 @@ impl ReplyEstimate {
             0 => UNKNOWN_BYTES + (units - 1) * UNKNOWN_BYTES_PER_UNIT,
             _ => units * self.unit_bytes,
         }
+    }
+
+    /// Begins a batch.
+    #[inline]
+    pub fn begin(&mut self) {
+        (self.running, self.running_units) = (0, 0);
     }
 
     /// Adds requests to the batch.
@@ -80,10 +74,10 @@ impl ReplyEstimate {
 
     /// Ends the batch, whose replies had this many bytes.
     #[inline]
-    pub fn end(&mut self, bytes: usize, now_ms: i64) {
+    pub fn end(&mut self, bytes: usize) {
         if let Some(mean) = bytes.checked_div(std::mem::take(&mut self.running_units)) {
             self.unit_bytes = mean.max(self.unit_bytes / 2).max(UNIT_BYTES_MIN);
-            (self.known, self.measured_ms) = (self.known | self.running, now_ms);
+            self.known |= self.running;
         }
     }
 }
@@ -98,16 +92,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_recently_measured_commands_are_expected_to_be_small() {
+    fn only_measured_commands_are_expected_to_be_small() {
         let mut estimate = ReplyEstimate::default();
         estimate.add(7, 10);
-        estimate.end(1000, 5);
-        estimate.begin(6);
+        estimate.end(1000);
         assert_eq!(
             (estimate.bytes(7, 2), estimate.bytes(8, 1)),
             (200, UNKNOWN_BYTES)
         );
-        estimate.begin(6 + FORGET_MS);
-        assert_eq!(estimate.bytes(7, 1), UNKNOWN_BYTES);
     }
 }

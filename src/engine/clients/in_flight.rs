@@ -4,7 +4,6 @@
 
 use crate::base::in_flight::Reserved;
 use crate::base::sys;
-use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
 
 use crate::engine::clients::Clients;
@@ -19,8 +18,6 @@ const STALL_MS: i64 = 5000;
 const BLOCKED_WRITER_BYTES: usize = 256 << 10;
 /// For how long sockets are read one buffer at a time after input has piled up.
 const SLOW_READS_MS: i64 = 1000;
-/// Under backpressure, this much is read behind a paused request, to notice a disconnection.
-const WAITING_INPUT_MAX: usize = 64 << 10;
 
 impl Clients {
     /// Called after any work on a connection.
@@ -63,7 +60,7 @@ impl Clients {
         if needs_grant_to_read(cx, connection) {
             let bytes = match connection.missing_input() {
                 bytes if bytes >= cx.allowance.step => bytes,
-                _ => cx.allowance.slice, // its length is unknown
+                _ => 2 * cx.allowance.slice, // its length is unknown
             };
             connection.state.wait_for(Awaited::Allowance);
             cx.await_allowance(connection.place, bytes);
@@ -83,19 +80,14 @@ impl Clients {
 
 /// Exempts a congested connection if its client does not read yet, or if no other one needs the allowance.
 #[cold]
-fn update_exemption(cx: &mut Context, connection: &mut Connection) {
-    let is_alone =
-        connection.output.allocated() / 7 >= cx.links.allowance.total().max(cx.allowance.limit) / 8;
+fn update_exemption(cx: &Context, connection: &mut Connection) {
+    let total = cx.links.allowance.total().max(cx.allowance.limit);
+    let is_alone = connection.output.allocated() >= total / 8 * 7;
     let is_writing = connection.unfinished_input() >= BLOCKED_WRITER_BYTES;
-    let (pacing, place) = (&mut connection.pacing, connection.place);
-    if connection.output.is_done() {
-        (pacing.is_congested, pacing.is_exempt) = (false, false);
-    } else if !pacing.is_exempt && (is_alone || is_writing || pacing.is_stalled) {
-        pacing.is_exempt = true;
-        if cx.links.allowance.has_waiters() && cx.links.allowance.cancel(cx.index, place) {
-            cx.send(cx.index, CoreMessage::Granted(place, Reserved::default()));
-        }
-    }
+    let pacing = &mut connection.pacing;
+    pacing.is_congested = !connection.output.is_done();
+    pacing.is_exempt |= is_alone || is_writing || pacing.is_stalled;
+    pacing.is_exempt &= pacing.is_congested;
 }
 
 /// Counts the buffers of a connection whose input is not running.
@@ -141,10 +133,8 @@ fn measure_held(cx: &Context, connection: &mut Connection, input: usize) {
         held[0] = pacing.grant.as_ref().map_or(0, Reserved::get);
         held[usize::from(pacing.is_stalled)] += bytes;
     }
-    let (before, all) = (
-        std::mem::replace(&mut pacing.held_bytes, held),
-        &cx.observatory,
-    );
+    let (before, all) = (pacing.held_bytes, &cx.observatory);
+    pacing.held_bytes = held;
     for at in (0..2).filter(|at| held[*at] != before[*at]) {
         let change = held[at].wrapping_sub(before[at]) as u64;
         [&all.client_held_bytes, &all.stalled_bytes][at].add(cx.index, change);
@@ -199,22 +189,21 @@ fn must_be_read(connection: &Connection) -> bool {
     connection.pacing.is_congested || connection.blocked.is_some()
 }
 
-/// Under backpressure: whether further input stays in the socket.
+/// Under backpressure: whether further input stays in the socket. A paused client is read further, to notice a disconnection.
 pub fn has_enough_input(cx: &Context, connection: &Connection) -> bool {
     connection.has_work()
         && unfinished_bytes(connection) >= cx.allowance.step
         && !(connection.client.primary
             || must_be_read(connection)
-            || connection.is_paused && connection.pending_input() < WAITING_INPUT_MAX)
+            || connection.is_paused && connection.pending_input() < cx.allowance.large)
 }
 
 /// Under backpressure: whether the rest of a large request or transaction is read only in its turn.
+/// That turn must not depend on the connection's own replies, which its client may read only later.
 pub fn needs_grant_to_read(cx: &Context, connection: &Connection) -> bool {
-    let (pacing, state) = (&connection.pacing, connection.state);
+    let state = connection.state;
     unfinished_bytes(connection) >= cx.allowance.large
+        && connection.output.allocated() < cx.allowance.large
         && state.is_open()
-        && !(connection.has_work()
-            || state.is_half_closed()
-            || connection.may_exceed_allowance()
-            || pacing.is_stalled)
+        && !(connection.has_work() || state.is_half_closed() || connection.may_exceed_allowance())
 }

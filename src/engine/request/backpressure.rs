@@ -32,14 +32,21 @@ impl Core {
     pub(crate) fn on_granted(&mut self, place: Place, grant: Reserved) {
         let connection = self.clients.connections.take(place);
         let mut connection = connection.expect("a connection keeps its place while it waits");
-        if connection.batch.is_some() || !connection.state.waits_for(Awaited::Allowance) {
-            connection.pacing.reserved = grant;
+        if !connection.state.waits_for(Awaited::Allowance) {
+            connection.pacing.reserved = grant; // for its batch or query
             self.clients.connections.put(connection);
             return self.cx.send(self.cx.index, CoreMessage::Resume(place));
         }
-        (connection.pacing.grant, connection.pacing.pushed_bytes) = (Some(grant), 0);
+        let is_deferred = self.cx.allowance.probing == Some(place);
         connection.state.end_wait(Awaited::Allowance);
-        self.clients.resume(&mut self.cx, &mut connection);
+        if is_deferred && !connection.has_work() {
+            drop(grant); // it reserves its own replies
+            connection.barrier = self.cx.links.barrier();
+            self.run_buffered(&mut connection);
+        } else {
+            (connection.pacing.grant, connection.pacing.pushed_bytes) = (Some(grant), 0);
+            self.clients.resume(&mut self.cx, &mut connection);
+        }
         self.clients.put_back(&mut self.cx, connection);
     }
 
@@ -52,15 +59,14 @@ impl Core {
             {
                 break;
             }
-            let place = self.cx.allowance.deferred.pop_front();
-            let connection = place.and_then(|it| self.clients.connections.take(it));
-            let mut connection = connection.expect("a connection keeps its place while it waits");
-            (self.cx.allowance.probing, connection.barrier) = (place, self.cx.links.barrier());
-            connection.state.end_wait(Awaited::Allowance);
-            if !connection.has_work() {
-                self.run_buffered(&mut connection);
-            }
-            self.clients.put_back(&mut self.cx, connection);
+            let place = self
+                .cx
+                .allowance
+                .deferred
+                .pop_front()
+                .expect("it is not empty");
+            self.cx.allowance.probing = Some(place);
+            self.on_granted(place, Reserved::new(self.cx.allowance.slice));
         }
     }
 }
@@ -143,7 +149,7 @@ pub(super) fn hold_unsized(
 
 /// False for writes that add data, and for commands about the connection or the server, such as PING, INFO and SUBSCRIBE.
 #[inline]
-fn may_be_large(cx: &Context, command: &'static Registered) -> bool {
+pub(super) fn may_be_large(cx: &Context, command: &'static Registered) -> bool {
     let (flags, acl) = (command.spec.flags, command.spec.acl);
     // Clients send commands such as COMMAND DOCS when they connect. Health probes and operators do not depend on those.
     let is_discovery = || acl.has(Acl::CONNECTION) && !flags.any(Flags::FAST.and(Flags::ADMIN));
@@ -170,7 +176,7 @@ pub(super) fn reserve_replies(
         false => cx.free_allowance(),
     };
     if is_new {
-        connection.pacing.estimate.begin(cx.clock.steady_ms());
+        connection.pacing.estimate.begin();
     }
     let most = (free / BATCH_DIVISOR).max(cx.allowance.step);
     let (mut total, mut count) = (connection.pacing.reserved.get(), 0);
@@ -190,31 +196,24 @@ pub(super) fn reserve_replies(
             false => run[0].len(),
         };
         let bytes = connection.pacing.estimate.bytes(command.id, units);
-        let mut fitting = match total + run.len() * bytes <= most {
+        let fitting = match total + run.len() * bytes <= most {
             true => run.len(),
             false => most.saturating_sub(total) / bytes,
         };
-        total += fitting * bytes;
-        let is_oversized = is_new && count + fitting == 0;
-        if is_oversized {
-            // By itself, a request for one key can still wait when it has reached its shard.
-            if !command.has_one_key() {
-                hold_unsized(cx, connection, bytes).map_or(Ok(()), Err)?;
-                total += bytes.min(cx.allowance.limit / 2);
-            }
-            fitting = 1;
+        // A first request always joins. If it has one key, it can still wait when it has reached its shard.
+        let joining = fitting.max(usize::from(is_new && count == 0));
+        if joining > fitting && !command.has_one_key() {
+            hold_unsized(cx, connection, bytes).map_or(Ok(()), Err)?;
+            total += bytes.min(cx.allowance.limit / 2);
         }
-        if fitting > 0 {
-            connection.pacing.estimate.add(command.id, fitting * units);
+        if joining > 0 {
+            connection.pacing.estimate.add(command.id, joining * units);
         }
-        count += fitting;
-        if fitting < run.len() || is_oversized {
+        (total, count) = (total + fitting * bytes, count + joining);
+        if fitting < run.len() {
             break;
         }
     }
     connection.pacing.reserved.set(total);
-    match count {
-        0 => Err(Flow::Hold),
-        _ => Ok(count),
-    }
+    (count > 0).then_some(count).ok_or(Flow::Hold)
 }

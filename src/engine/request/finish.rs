@@ -164,15 +164,20 @@ impl Core {
         }
         if summary.has_extras
             && let Some(bytes) = batch.take_wanted_bytes()
-            && bytes > 0
-            && !connection.pacing.is_exempt
         {
             connection.pacing.reserved.set(0);
             self.clients
                 .suspended
                 .begun
                 .insert(connection.place.index, Continuation::Batch);
-            self.cx.await_allowance(connection.place, bytes);
+            self.cx
+                .allowance
+                .probing
+                .take_if(|it| *it == connection.place);
+            match bytes {
+                0 => self.cx.allowance.deferred.push_back(connection.place),
+                _ => self.cx.await_allowance(connection.place, bytes),
+            }
             return true;
         }
         if summary.has_extras
@@ -282,10 +287,7 @@ impl Core {
         }
         drop(strings);
         let bytes = other_bytes + connection.output.written().saturating_sub(written);
-        connection
-            .pacing
-            .estimate
-            .end(bytes, self.cx.clock.steady_ms());
+        connection.pacing.estimate.end(bytes);
         if batch.order >= Order::Last && batch.writes() {
             self.clients.await_own_pushes(&self.cx, connection);
         }

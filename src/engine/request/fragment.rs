@@ -26,6 +26,7 @@ use crate::engine::cluster::slots::redirection_on_held;
 use crate::engine::context::{Held, begin_unit_on, shard_for, shard_refs};
 use crate::engine::core::Core;
 use crate::engine::persistence::log::{end_unit_on, replicate};
+use crate::engine::request::backpressure::may_be_large;
 use crate::engine::request::forward::FEW_KEYS;
 use crate::engine::request::long_command::{READS_MAX, locked_key, reserve_reply, take_store};
 use crate::engine::request::parse::LOOKAHEAD;
@@ -449,7 +450,8 @@ impl<'a> Execution<'a> {
         let size = || command.reply_size(&self.held[self.at], &args);
         let bytes = match command.has_one_key().then(size).flatten() {
             Some(bytes) if bytes >= view.large => Some(bytes),
-            _ => (self.growth.get() >= view.slice).then_some(0),
+            None if self.growth.get() >= view.slice && may_be_large(&core.cx, command) => Some(0),
+            _ => None,
         };
         bytes
             .inspect(|_| self.section.extras().wanted_bytes = bytes)

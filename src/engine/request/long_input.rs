@@ -52,7 +52,7 @@ impl Clients {
 #[inline]
 pub fn begin_long(cx: &mut Context, connection: &mut Connection) {
     // If waiting clients allocated their buffers now, none could reuse the pages that an earlier request frees.
-    let is_limited = !connection.may_exceed_allowance() && !connection.pacing.is_stalled;
+    let is_limited = !connection.may_exceed_allowance();
     if is_limited && cx.has_backpressure() {
         return;
     }
