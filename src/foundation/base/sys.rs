@@ -279,9 +279,8 @@ pub(super) fn raise_stack_limit() -> u64 {
     let before = limit.rlim_cur;
     limit.rlim_cur = limit.rlim_max.min(STACK_BYTES_MIN as u64);
     // SAFETY: the pointer is to a live structure.
-    match before < limit.rlim_cur
-        && unsafe { libc::setrlimit(libc::RLIMIT_STACK, &raw const limit) } == 0
-    {
+    let raise = || unsafe { libc::setrlimit(libc::RLIMIT_STACK, &raw const limit) } == 0;
+    match before < limit.rlim_cur && raise() {
         true => limit.rlim_cur,
         false => before,
     }
