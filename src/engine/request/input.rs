@@ -63,7 +63,9 @@ impl Clients {
             } else {
                 connection.unfinished_input()
             };
-        let is_long = bytes as u64 > most || cx.exhausts_address_space(connection.queued_memory());
+        // Between cores, each argument needs several more entries of the size that the parser has for it.
+        let copied = connection.queued_memory() + 4 * connection.parser.held_bytes();
+        let is_long = bytes as u64 > most || cx.exhausts_address_space(copied);
         if (is_long || connection.pending_input() as u64 > INPUT_MAX)
             && !connection.client.primary
             && !connection.state.is_closed()

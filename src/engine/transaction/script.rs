@@ -340,6 +340,7 @@ impl Core {
             self.clients.outbox.begin_attempt(held, may_retry);
         }
         let begun = ticks();
+        let pushed_before = self.cx.allowance.pushed_bytes;
         let mut host = ScriptHost {
             slow_at: Some(begun + per_ms * SLOW_SCRIPT_MS),
             now: self.cx.clock.unix_ms(),
@@ -361,6 +362,7 @@ impl Core {
             may_retry,
             left: None,
             writes: 0,
+            pushed_before,
             logged: Vec::new(),
         };
         let mut reply = Reply::new(out, args.caller.resp3).within(reply_budget);

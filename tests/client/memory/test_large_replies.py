@@ -12,6 +12,7 @@ pytestmark = pytest.mark.jemalloc
 
 MIB = 1 << 20
 GET = "return redis.call('GET', KEYS[1])"
+PUBLISH = "for i = 1, 3000 do redis.call('PUBLISH', 'c', ARGV[1]) end"
 
 
 def keys(prefix, count):
@@ -53,6 +54,7 @@ OVERSIZED = {
     "GETEX in MULTI": lambda: transaction(each(3000, "long", "GETEX", None)),
     "scripts in MULTI": lambda: transaction(each(3000, "long", "EVAL", GET, 1, None)),
     "MULTI with a client command": lambda: transaction(encode("CLIENT", "ID") + each(3000, "long", "GETEX", None)),
+    "messages of a script": lambda: encode("HELLO", 3) + encode("SUBSCRIBE", "c") + encode("EVAL", PUBLISH, 0, bytes(MIB)),
     "pipelined scripts": lambda: each(3000, "long", "EVAL", GET, 1, None),
     "pipelined LRANGE": lambda: each(3000, "list", "LRANGE", None, 0, -1),
 }

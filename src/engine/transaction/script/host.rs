@@ -68,6 +68,8 @@ pub(super) struct ScriptHost<'a> {
     pub(super) left: Option<Leaving>,
     /// Number of write commands so far.
     pub(super) writes: u32,
+    /// The core's count of message bytes when the script began. Its messages stay in memory until it ends.
+    pub(super) pushed_before: usize,
     /// Lines for the server's log, which are written when the script has ended.
     pub(super) logged: Vec<(u8, String)>,
     /// Clock ticks at which the script exceeds its time limit, and from then on, at which the core next answers its clients.
@@ -168,6 +170,13 @@ impl ScriptHost<'_> {
         }
         if let Some(reason) = self.forbidden(command, args) {
             return Some([b"ACL failure in script: ", &reason[..]].concat());
+        }
+        let cx = &self.core.cx;
+        if command.publishes()
+            && !args.caller.primary
+            && cx.endangers_process(cx.allowance.pushed_bytes - self.pushed_before)
+        {
+            return Some([b"-", ErrorReply::OVER_BUDGET.as_bytes()].concat());
         }
         self.rights
             .refusal(flags, self.core.cx.gates, self.has_written)
