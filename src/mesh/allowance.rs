@@ -99,7 +99,9 @@ impl Allowance {
     /// Queues a request.
     pub fn wait(&self, waiter: Waiter) {
         let mut queue = lock(&self.queue);
-        let rank = queue.virtual_time + waiter.bytes;
+        // The more memory slow clients have taken, the likelier it is that older waiters are slow too.
+        let priority = 1 + self.baseline.load(Relaxed) as usize / PROGRESS_BYTES;
+        let rank = queue.virtual_time + waiter.bytes / priority;
         let index = queue.waiters.partition_point(|it| it.0 <= rank);
         queue.waiters.insert(index, (rank, waiter));
         self.has_waiters.store(true, Relaxed);

@@ -130,6 +130,9 @@ fn measure_held(cx: &Context, connection: &mut Connection, input: usize) {
     pacing.is_stalled &= is_held;
     let mut held = [0; 2];
     if is_held {
+        if let Some(grant) = pacing.grant.as_mut().filter(|_| cx.has_backpressure()) {
+            grant.set(grant.get().min(2 * bytes)); // announced bytes may never come
+        }
         held[0] = pacing.grant.as_ref().map_or(0, Reserved::get);
         held[usize::from(pacing.is_stalled)] += bytes;
     }

@@ -8,6 +8,7 @@ use crate::config::Config;
 use crate::mesh::Place;
 use crate::mesh::allowance::Waiter;
 use crate::mesh::message::CoreMessage;
+use crate::net::Connection;
 
 use crate::engine::context::Context;
 
@@ -54,6 +55,14 @@ impl AllowanceView {
         self.step = (self.limit / STEP_DIVISOR).clamp(1, STEP_BYTES);
         (self.large, self.slice) = (LARGE_STEPS * self.step, SLICE_STEPS * self.step);
         self.unreported_max = (self.limit / UNREPORTED_DIVISOR / shards.max(8)) as u64;
+    }
+
+    /// Queues a request of unknown size. It goes first if the replies of its connection have been short on average.
+    pub fn defer(&mut self, connection: &Connection) {
+        match connection.bytes_out <= connection.commands * 1024 {
+            true => self.deferred.push_front(connection.place),
+            false => self.deferred.push_back(connection.place),
+        }
     }
 
     /// Begins a slice.

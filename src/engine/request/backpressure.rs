@@ -10,7 +10,7 @@
 
 use crate::base::in_flight::Reserved;
 use crate::base::slot::shard_of;
-use crate::command::spec::{Acl, Flags, Run};
+use crate::command::spec::{Acl, Flags, Merge, Run};
 use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
 use crate::mesh::Place;
@@ -83,12 +83,15 @@ pub(super) fn hold(
     connection: &mut Connection,
     Found { command, slot, .. }: Found,
     args: &Args<'_>,
+    is_alone: bool,
 ) -> Option<Flow> {
     let is_queued = connection.client.multi.is_some() && !is_exec(command);
     if is_queued || connection.may_exceed_allowance() || !may_be_large(cx, command) {
         return None;
     }
-    if let Some(flow) = hold_for_output(cx, connection) {
+    if is_alone && command.query(args).is_some() {
+        return hold_unsized(cx, connection, usize::MAX);
+    } else if let Some(flow) = hold_for_output(cx, connection) {
         return Some(flow);
     }
     let is_home = shard_of(slot, cx.shards) == cx.index;
@@ -99,10 +102,8 @@ pub(super) fn hold(
     };
     let bytes = size.unwrap_or(0) + connection.pacing.pushed_bytes;
     if bytes < cx.allowance.large {
-        let is_deferred = size.is_none()
-            && connection.batch.is_none()
-            && cx.allowance.probing != Some(connection.place)
-            && cx.allowance.is_slice_full();
+        let is_probe = cx.allowance.probing == Some(connection.place);
+        let is_deferred = size.is_none() && is_alone && !is_probe && cx.allowance.is_slice_full();
         return is_deferred.then(|| defer(cx, connection));
     }
     // Behind a batch, it is tried again when that has ended.
@@ -125,7 +126,7 @@ fn hold_for_output(cx: &Context, connection: &mut Connection) -> Option<Flow> {
 
 fn defer(cx: &mut Context, connection: &mut Connection) -> Flow {
     connection.state.wait_for(Awaited::Allowance);
-    cx.allowance.deferred.push_back(connection.place);
+    cx.allowance.defer(connection);
     Flow::Hold
 }
 
@@ -158,6 +159,7 @@ pub(super) fn may_be_large(cx: &Context, command: &'static Registered) -> bool {
     match command.spec.run {
         Run::Client(_) => is_exec(command) || is_discovery(),
         Run::Plan(..) => true,
+        Run::Keys { merge, .. } => merge == Merge::Interleave || has_events,
         _ => !flags.has(Flags::DENYOOM) || has_events,
     }
 }

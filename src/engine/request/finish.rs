@@ -175,7 +175,7 @@ impl Core {
                 .probing
                 .take_if(|it| *it == connection.place);
             match bytes {
-                0 => self.cx.allowance.deferred.push_back(connection.place),
+                0 => self.cx.allowance.defer(connection),
                 _ => self.cx.await_allowance(connection.place, bytes),
             }
             return true;

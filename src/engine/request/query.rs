@@ -146,6 +146,10 @@ impl Core {
         if query.is_done() && !lacks_shared_memory(&self.cx, &query) {
             return self.answer_query(connection, (query, memory), command, args, begun);
         }
+        connection
+            .pacing
+            .reserved
+            .set(LARGE_STEPS * self.cx.allowance.step);
         let args = OwnedArgs::copy_of(args);
         let running = Box::new(RunningQuery {
             query,
@@ -174,7 +178,7 @@ impl Core {
     fn begin_round(&mut self, connection: &mut Connection, mut running: Box<RunningQuery>) {
         if let Some(signal) = running.query.awaited.take() {
             // Nodes that kept their reservations while they ask each other would delay one another.
-            (connection.pacing.reserved, connection.pacing.grant) = Default::default();
+            release_allowance(&mut self.cx, connection);
             let place = connection.place;
             self.clients
                 .suspended
@@ -271,7 +275,7 @@ impl Core {
                 may_run = !running.query.is_done() || take_turn(&self.cx, connection, &mut running);
             }
             if !may_run {
-                (connection.pacing.reserved, connection.pacing.grant) = Default::default();
+                release_allowance(&mut self.cx, connection);
                 return self
                     .clients
                     .suspended
@@ -375,6 +379,12 @@ fn note_cursor_read(cx: &Context, cursor: &CursorAccount, change: isize) {
         .get_or_init(|| Box::new(cx.links.allowance.queries.open_cursor(bytes, now_ms)));
     let ticket: &Ticket = ticket.downcast_ref().expect("only this function sets it");
     ticket.note_read(change, CURSOR_OVERHEAD * bytes, now_ms);
+}
+
+/// Lets other requests run while a query waits.
+fn release_allowance(cx: &mut Context, connection: &mut Connection) {
+    (connection.pacing.reserved, connection.pacing.grant) = Default::default();
+    cx.allowance.probing.take_if(|it| *it == connection.place);
 }
 
 /// A query that holds less never waits for others.

@@ -39,6 +39,15 @@ def test_a_burst_of_large_queries_is_bounded(servers, query):
         wait_until(lambda: field(server, "mem_in_flight") < MIB // 8, 20, "the results to be freed")
 
 
+@pytest.mark.shards(2)
+def test_a_burst_of_queries_for_one_large_document_is_bounded(servers):
+    with servers.slotwise(*DEBUG, "--save", "", "--maxmemory", str(LIMIT), "--maxmemory-policy", "allkeys-lru") as server, server.client() as client:
+        burst_kit.fill(server, 0.75)
+        client.must(*"FT.CREATE idx PREFIX 1 d: SCHEMA n NUMERIC".split())
+        client.must("HSET", "d:1", "n", 1, "body", bytes(MIB))
+        assert burst_kit.burst(server, lambda _: encode("FT.SEARCH", "idx", "*"), 300) < burst_kit.RESIDENT_MAX
+
+
 def read_cursor(client, reply):
     numbers = []
     while True:
