@@ -84,16 +84,10 @@ impl Allowance {
     /// The bytes that are free. None are while requests wait.
     #[inline]
     pub fn free(&self, limit: usize) -> usize {
-        match self.has_waiters() {
+        match self.has_waiters.load(Relaxed) {
             true => 0,
             false => limit.saturating_sub(self.load()),
         }
-    }
-
-    /// Whether requests wait.
-    #[inline]
-    pub fn has_waiters(&self) -> bool {
-        self.has_waiters.load(Relaxed)
     }
 
     /// Queues a request.

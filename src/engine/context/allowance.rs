@@ -17,10 +17,6 @@ const STEP_BYTES: usize = 16 << 10;
 const STEP_DIVISOR: usize = 32;
 /// All cores together may have this fraction of the allowance unreported, so that they rarely write to its counter.
 const UNREPORTED_DIVISOR: usize = 8;
-/// A request of this many steps is large.
-const LARGE_STEPS: usize = 4;
-/// Under backpressure, a core sends its replies whenever they have grown by this many steps.
-const SLICE_STEPS: usize = 64;
 
 /// The sizes that follow from the configuration, and what the core has reported.
 #[derive(Default)]
@@ -30,7 +26,7 @@ pub(crate) struct AllowanceView {
     pub step: usize,
     /// A request of this size then waits for its turn.
     pub large: usize,
-    /// The bytes of new replies after which a core sends them.
+    /// A core then sends its replies whenever they have grown by this much.
     pub slice: usize,
     /// Until this time on the steady clock, sockets are read one buffer at a time.
     pub reads_slowly_until_ms: i64,
@@ -53,7 +49,7 @@ impl AllowanceView {
     pub fn configure(&mut self, config: &Config, shards: usize) {
         self.limit = config.in_flight_allowance();
         self.step = (self.limit / STEP_DIVISOR).clamp(1, STEP_BYTES);
-        (self.large, self.slice) = (LARGE_STEPS * self.step, SLICE_STEPS * self.step);
+        (self.large, self.slice) = (4 * self.step, 64 * self.step);
         self.unreported_max = (self.limit / UNREPORTED_DIVISOR / shards.max(8)) as u64;
     }
 

@@ -59,13 +59,9 @@ impl Core {
             {
                 break;
             }
-            let place = self
-                .cx
-                .allowance
-                .deferred
-                .pop_front()
-                .expect("it is not empty");
-            self.cx.allowance.probing = Some(place);
+            let view = &mut self.cx.allowance;
+            view.probing = view.deferred.pop_front();
+            let place = view.probing.expect("a request is deferred");
             self.on_granted(place, Reserved::new(self.cx.allowance.slice));
         }
     }

@@ -42,6 +42,8 @@ const INLINE_TURN_NS_MAX: u64 = 300_000;
 const COPIED_BYTES_MAX: usize = 64 * 1024;
 /// Without backpressure, a query is large from this many steps of the allowance on.
 const LARGE_STEPS: usize = 32;
+/// A running query reserves more, because one document can exceed that.
+const RESERVED_STEPS: usize = 48;
 /// Large queries share this fraction of the allowance. The rest is for their replies, and for other requests.
 const LARGE_DIVISOR: usize = 2;
 /// One round may allocate this fraction of the free allowance, or of what the query already holds.
@@ -149,7 +151,7 @@ impl Core {
         connection
             .pacing
             .reserved
-            .set(LARGE_STEPS * self.cx.allowance.step);
+            .set(RESERVED_STEPS * self.cx.allowance.step);
         let args = OwnedArgs::copy_of(args);
         let running = Box::new(RunningQuery {
             query,

@@ -247,7 +247,7 @@ impl Server {
             ("stalled bytes", self.observatory.stalled_bytes.get()),
             (
                 "waiters for memory",
-                self.links.allowance.has_waiters().into(),
+                (self.links.allowance.free(usize::MAX) == 0).into(),
             ),
             (
                 "waiters",
