@@ -82,7 +82,7 @@ fn requests(prefix: &str) -> Vec<(String, Time)> {
         ("CLIENT PAUSE 10 WRITE\n".to_owned(), 150 * MS),
         (
             format!(
-                "CONFIG SET in-flight-memory-limit 1kb\n\n{}\nCONFIG SET in-flight-memory-limit 0\n",
+                "CONFIG SET in-flight-memory-limit 1kb\n\n{}SMEMBERS {prefix}input\nMULTI\nECHO {node}{node}\n\nDISCARD\nCONFIG SET in-flight-memory-limit 0\n",
                 "EVAL_RO return(string.rep(1,2000)) 0\n".repeat(3)
             ),
             60 * MS,
