@@ -65,6 +65,7 @@ pub fn configure_allocators() {
 }
 
 /// Unmaps a free range, unless it is short. True if jemalloc has to keep it.
+// SAFETY: only jemalloc calls it.
 unsafe extern "C" fn unmap(
     _: *mut extent_hooks_t,
     start: *mut c_void,
