@@ -126,7 +126,7 @@ impl Core {
             return Err(flow);
         }
         if self.cx.has_backpressure()
-            && let Some(flow) = backpressure::hold(&mut self.cx, connection, found, args, is_alone)
+            && let Some(flow) = backpressure::hold(&mut self.cx, connection, found, args)
         {
             return Err(flow);
         }

@@ -10,7 +10,7 @@
 
 use crate::base::in_flight::Reserved;
 use crate::base::slot::shard_of;
-use crate::command::spec::{Acl, Flags, Merge, Run};
+use crate::command::spec::{Flags, Merge, Run};
 use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
 use crate::mesh::Place;
@@ -79,28 +79,23 @@ pub(super) fn hold(
     connection: &mut Connection,
     Found { command, slot, .. }: Found,
     args: &Args<'_>,
-    is_alone: bool,
 ) -> Option<Flow> {
     let is_queued = connection.client.multi.is_some() && !is_exec(command);
     if is_queued || connection.may_exceed_allowance() || !may_be_large(cx, command) {
         return None;
     }
-    if is_alone && command.query(args).is_some() {
+    if connection.batch.is_none() && command.query(args).is_some() {
         return hold_unsized(cx, connection, usize::MAX);
     } else if let Some(flow) = hold_for_output(cx, connection) {
         return Some(flow);
     }
-    let is_home = shard_of(slot, cx.shards) == cx.index;
-    let size = match cx.shard.as_deref().filter(|_| is_home) {
-        _ if !command.has_one_key() => None,
-        Some(shard) => command.reply_size(shard, args),
-        None => Some(0), // the holder of its shard decides
-    };
+    // For another shard, its holder decides.
+    let is_home = command.has_one_key() && shard_of(slot, cx.shards) == cx.index;
+    let home = cx.shard.as_deref().filter(|_| is_home);
+    let size = home.and_then(|shard| command.reply_size(shard, args));
     let bytes = size.unwrap_or(0) + connection.pacing.pushed_bytes;
     if bytes < cx.allowance.large {
-        let is_probe = cx.allowance.probing == Some(connection.place);
-        let is_deferred = size.is_none() && is_alone && !is_probe && cx.allowance.is_slice_full();
-        return is_deferred.then(|| defer(cx, connection));
+        return None;
     }
     // Behind a batch, it is tried again when that has ended.
     if connection.batch.is_none() {
@@ -108,6 +103,15 @@ pub(super) fn hold(
         cx.await_allowance(connection.place, bytes);
     }
     Some(Flow::Hold)
+}
+
+/// Under backpressure: lets the core send first. Inline requests are deferred together, so that no other client runs between them.
+#[cold]
+pub(super) fn hold_inline(cx: &mut Context, it: &mut Connection, items: &[Item]) -> Option<Flow> {
+    let is_exempt = it.may_exceed_allowance() || cx.allowance.probing == Some(it.place);
+    let mut commands = items.iter().filter_map(|item| item.command);
+    let may_grow = !is_exempt && commands.any(|it| it.name != "get" && may_be_large(cx, it));
+    (may_grow && it.batch.is_none() && cx.allowance.is_slice_full()).then(|| defer(cx, it))
 }
 
 /// Holds a request until the client has read earlier replies.
@@ -144,17 +148,16 @@ pub(super) fn hold_unsized(
     })
 }
 
-/// False for writes that add data, and for commands about the connection or the server, such as PING, INFO and SUBSCRIBE.
+/// False for writes that add data, and for commands about the connection or the server, such as SUBSCRIBE.
+/// COMMAND DOCS is an exception: many clients send it when they connect.
 #[inline]
 pub(super) fn may_be_large(cx: &Context, command: &'static Registered) -> bool {
-    let (flags, acl) = (command.spec.flags, command.spec.acl);
-    // Clients send commands such as COMMAND DOCS when they connect. Health probes and operators do not depend on those.
-    let is_discovery = || acl.has(Acl::CONNECTION) && !flags.any(Flags::FAST.and(Flags::ADMIN));
+    let flags = command.spec.flags;
     // With many receivers, the keyspace events of any write take much memory.
     let has_events = cx.config.notify_keyspace_events != 0;
     match command.spec.run {
-        Run::Client(_) => is_exec(command) || is_discovery(),
-        Run::Plan(..) => true,
+        Run::Client(_) => is_exec(command) || command.name.starts_with("command"),
+        Run::Plan(..) if flags.has(Flags::MOVABLE_KEYS) => true, // such as SORT
         Run::Keys { merge, .. } => merge == Merge::Interleave || has_events,
         _ => !flags.has(Flags::DENYOOM) || has_events,
     }

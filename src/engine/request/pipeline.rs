@@ -26,7 +26,7 @@ use crate::transaction::plan::{Need, Order};
 use crate::engine::clients::Clients;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
-use crate::engine::request::backpressure::reserve_replies;
+use crate::engine::request::backpressure::{hold_inline, reserve_replies};
 use crate::engine::request::parse::{Item, Reading, Stop};
 use crate::engine::request::plan::Plan;
 
@@ -228,6 +228,8 @@ impl Core {
                     if count < plan.count() {
                         cursor.budget = cursor.budget.min(count as u32);
                     }
+                } else if begun == 0 && self.cx.has_backpressure() {
+                    hold_inline(&mut self.cx, connection, items).map_or(Ok(()), Err)?;
                 }
                 Ok(plan)
             });
