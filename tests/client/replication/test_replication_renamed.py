@@ -59,9 +59,9 @@ def test_a_chain_of_replicas_and_their_aofs_get_all_writes(topology, configurati
 
 def test_a_primary_can_use_only_disabled_commands_that_are_propagated(topology):
     _, replica, link = fed(topology, None, *options([("FLUSHALL", ""), ("REPLCONF", ""), ("EVAL", "")]))
-    link.raw(encode("SET", "old", 1) + encode("FLUSHALL") + encode("REPLCONF", "GETACK", "*") + encode("SET", "new", 1))
-    wait_until(lambda: replica.must("EXISTS", "new"), 10, "the stream")
-    assert (replica.must("KEYS", "*"), replica.info()["replica_diverged"]) == ([b"new"], "0")
+    link.raw(encode("SET", "old", 1) + encode("FLUSHALL") + encode("REPLCONF", "GETACK", "*") + encode("SET", "last", 1))
+    wait_until(lambda: replica.must("EXISTS", "last"), 10, "the stream")
+    assert (replica.must("KEYS", "*"), replica.info()["replica_diverged"]) == ([b"last"], "0")
     link.raw(encode("EVAL", "return 1", 0))
     wait_until(lambda: replica.info()["replica_diverged"] == "1", 10, "the refusal")
 

@@ -96,6 +96,7 @@ def test_a_long_write_does_not_exceed_maxmemory_for_a_copy(servers):
     with servers.slotwise("--shards", "1", *OPTIONS) as server, server.client() as client, server.client() as other:
         client.must("JSON.SET", "j", "$", json.dumps([{"n": 100, "text": "x" * 200}] * SIZE))
         client.must("DEBUG", "POPULATE", 10_000, "other", 10_000)
+        wait_until(lambda: field(server, "lazyfree_pending_objects") == 0, 20, "the request to be freed")
         client.must("CONFIG", "SET", "maxmemory", field(server, "used_memory") + 2_000_000)
         for _ in range(5):
             client.send("JSON.SET", "j", "$[*].n", 200)

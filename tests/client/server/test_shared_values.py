@@ -67,10 +67,10 @@ def test_overlapping_reads_starve_neither_a_snapshot_nor_the_expiry_of_fields(se
 
 def test_overlapping_reads_do_not_starve_eviction(servers):
     with servers.slotwise("--shards", "2", "--maxmemory-policy", "allkeys-lru") as server, server.client() as client:
+        empty = field(server, "used_memory")  # right after SADD, this could still include the request
         client.must("SADD", "s", *(f"{n:0500}" for n in range(SIZE)))
-        used = field(server, "used_memory")
         with repeating(server, *[("SINTERCARD", 8, *"ssssssss")] * 8):
-            client.must("CONFIG", "SET", "maxmemory", used - 2_000_000)
+            client.must("CONFIG", "SET", "maxmemory", empty + 3_000_000)
             client.must("SET", "small", "value")
             wait_until(lambda: not client.must("EXISTS", "s"), 60, "the eviction")
 
