@@ -271,6 +271,12 @@ fn simulate(seed: u64) -> Verdict<u64> {
     simulate_with(seed, |_| ())
 }
 
+fn simulate_backpressure(seed: u64) -> Verdict<u64> {
+    simulate_with(seed, |config| {
+        config.in_flight_memory_limit = [256, 4096, 100_000][seed as usize % 3]
+    })
+}
+
 fn simulate_with(seed: u64, adjust: impl FnOnce(&mut Config)) -> Verdict<u64> {
     let mut random = Random::new(!seed);
     let mut config = draw_config(&mut random);
@@ -326,11 +332,15 @@ fn histories_stay_legal_with_16_shards() {
 #[test]
 #[cfg_attr(miri, ignore = "calls Lua")]
 fn histories_stay_legal_under_backpressure() {
-    check_seeds(45, |seed| {
-        simulate_with(seed, |config| {
-            config.in_flight_memory_limit = [256, 4096, 100_000][seed as usize % 3]
-        })
-    });
+    check_seeds(45, simulate_backpressure);
+}
+
+#[test]
+#[cfg_attr(miri, ignore = "calls Lua")]
+fn backpressure_lets_no_other_client_into_a_short_pipeline() {
+    for seed in [219, 253, 313] {
+        simulate_backpressure(seed).unwrap();
+    }
 }
 
 #[test]

@@ -27,6 +27,7 @@ pub use connection::{Awaiting, Blocking, Connection, Counted, Held, Leaving, Sen
 pub use group::{Group, Pool};
 pub use long_input::LongInput;
 pub use output::{Hold, Output};
+pub use pacing::ExpectedReplies;
 pub use shared::Shared;
 pub use spares::SpareBuffers;
 pub use state::Awaited;

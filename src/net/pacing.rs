@@ -39,6 +39,35 @@ pub struct Pacing {
     pub is_exempt: bool,
 }
 
+impl Pacing {
+    /// Adds requests to the running batch.
+    #[inline]
+    pub fn reserve(&mut self, expected: ExpectedReplies) {
+        self.estimate.running |= expected.commands;
+        self.estimate.running_units += expected.units;
+        self.reserved.add(expected.bytes);
+    }
+}
+
+/// The prediction for requests that have not joined a batch yet.
+#[derive(Clone, Copy, Default)]
+pub struct ExpectedReplies {
+    /// The size of all their replies.
+    pub bytes: usize,
+    commands: u128,
+    units: usize,
+}
+
+impl ExpectedReplies {
+    /// Adds `count` requests with the same command and number of units.
+    #[inline]
+    pub fn add(&mut self, estimate: &ReplyEstimate, command: u16, count: usize, units: usize) {
+        self.bytes += count * estimate.bytes(command, units);
+        self.commands |= bit(command);
+        self.units += count * units;
+    }
+}
+
 /// Predicts the size of replies from the connection's last batches. A *unit* is a key, or an argument of a command with several.
 #[derive(Default)]
 pub struct ReplyEstimate {
@@ -52,7 +81,7 @@ pub struct ReplyEstimate {
 impl ReplyEstimate {
     /// The expected bytes of one reply.
     #[inline]
-    pub fn bytes(&self, command: u16, units: usize) -> usize {
+    fn bytes(&self, command: u16, units: usize) -> usize {
         match self.known & bit(command) {
             0 => UNKNOWN_BYTES + (units - 1) * UNKNOWN_BYTES_PER_UNIT,
             _ => units * self.unit_bytes,
@@ -63,13 +92,6 @@ impl ReplyEstimate {
     #[inline]
     pub fn begin(&mut self) {
         (self.running, self.running_units) = (0, 0);
-    }
-
-    /// Adds requests to the batch.
-    #[inline]
-    pub fn add(&mut self, command: u16, units: usize) {
-        self.running |= bit(command);
-        self.running_units += units;
     }
 
     /// Ends the batch, whose replies had this many bytes.
@@ -93,8 +115,10 @@ mod tests {
 
     #[test]
     fn only_measured_commands_are_expected_to_be_small() {
-        let mut estimate = ReplyEstimate::default();
-        estimate.add(7, 10);
+        let (mut pacing, mut expected) = (Pacing::default(), ExpectedReplies::default());
+        expected.add(&pacing.estimate, 7, 5, 2);
+        pacing.reserve(expected);
+        let estimate = &mut pacing.estimate;
         estimate.end(1000);
         assert_eq!(
             (estimate.bytes(7, 2), estimate.bytes(8, 1)),

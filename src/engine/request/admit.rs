@@ -23,7 +23,6 @@ use crate::engine::eviction::Memory;
 use crate::engine::eviction::Room;
 use crate::engine::persistence::load::check_loading;
 use crate::engine::persistence::slow_disk::{note_read, note_refusal};
-use crate::engine::request::backpressure;
 use crate::engine::request::gate::{self, Obstacle};
 use crate::engine::request::parse::{Found, Item};
 use crate::engine::request::pipeline::Flow;
@@ -122,11 +121,6 @@ impl Core {
             && let Some(flow) =
                 self.long
                     .await_keys(&self.cx, &mut self.clients, connection, command, args)
-        {
-            return Err(flow);
-        }
-        if self.cx.has_backpressure()
-            && let Some(flow) = backpressure::hold(&mut self.cx, connection, found, args)
         {
             return Err(flow);
         }

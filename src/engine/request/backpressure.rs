@@ -7,6 +7,9 @@
 //! | has an unknown size | earlier such requests of its core to run, but not for their memory |
 //!
 //! A batch that spans shards cannot stop, so it always reserves its expected replies, and takes only a part of the free allowance.
+//! Dependent requests (`dependent.rs`) count as one: only the first of them waits.
+
+use std::ops::Range;
 
 use crate::base::in_flight::Reserved;
 use crate::base::slot::shard_of;
@@ -15,13 +18,14 @@ use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
-use crate::net::{Awaited, Connection};
+use crate::net::{Awaited, Connection, ExpectedReplies};
 use crate::resp::request::Args;
 
 use crate::engine::clients::in_flight::awaits_output;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
-use crate::engine::request::parse::{Found, Item, Shape};
+use crate::engine::request::dependent::dependent_ranges;
+use crate::engine::request::parse::{Item, Shape, resolve_command};
 use crate::engine::request::pipeline::Flow;
 
 /// A batch may reserve this fraction of the free allowance.
@@ -72,28 +76,49 @@ pub(crate) fn can_run_deferred(cx: &Context) -> bool {
     !cx.allowance.deferred.is_empty() && (cx.allowance.probing.is_none() || !cx.has_backpressure())
 }
 
-/// Under backpressure: holds a request that is not to run now.
+/// Under backpressure: holds the request at `index` if it is not to run now. `checked` is the end of the last range that has begun.
 #[cold]
 pub(super) fn hold(
     cx: &mut Context,
     connection: &mut Connection,
-    Found { command, slot, .. }: Found,
-    args: &Args<'_>,
+    all: &Args<'_>,
+    items: &[Item],
+    index: usize,
+    checked: &mut usize,
 ) -> Option<Flow> {
-    let is_queued = connection.client.multi.is_some() && !is_exec(command);
-    if is_queued || connection.may_exceed_allowance() || !may_be_large(cx, command) {
+    if connection.may_exceed_allowance() {
         return None;
     }
-    if connection.batch.is_none() && command.query(args).is_some() {
+    let (items, index) = (&items[*checked..], index.checked_sub(*checked)?);
+    let range = dependent_ranges(items).find(|it| it.contains(&index))?;
+    *checked += range.end;
+    let items = (range.start == index).then(|| &items[range])?;
+    let resolve = |it: &Item| {
+        Some(
+            resolve_command(cx, &mut it.hashed_args(all), it)
+                .ok()?
+                .command,
+        )
+    };
+    let commands = || items.iter().filter_map(resolve);
+    let is_queued = connection.client.multi.is_some() && !commands().any(is_exec);
+    if is_queued || !commands().any(|it| may_be_large(cx, it)) {
+        return None;
+    }
+    let query = resolve(&items[0]).and_then(|it| it.query(&items[0].args(all)));
+    if connection.batch.is_none() && query.is_some() {
         return hold_unsized(cx, connection, usize::MAX);
     } else if let Some(flow) = hold_for_output(cx, connection) {
         return Some(flow);
     }
     // For another shard, its holder decides.
-    let is_home = command.has_one_key() && shard_of(slot, cx.shards) == cx.index;
-    let home = cx.shard.as_deref().filter(|_| is_home);
-    let size = home.and_then(|shard| command.reply_size(shard, args));
-    let bytes = size.unwrap_or(0) + connection.pacing.pushed_bytes;
+    let is_home = |it: &&Item| it.is_simple() && shard_of(it.slot, cx.shards) == cx.index;
+    let size = |it: &Item| {
+        it.command?
+            .reply_size(cx.shard.as_deref()?, &it.hashed_args(all))
+    };
+    let replies: usize = items.iter().filter(is_home).filter_map(size).sum();
+    let bytes = replies + connection.pacing.pushed_bytes;
     if bytes < cx.allowance.large {
         return None;
     }
@@ -163,58 +188,81 @@ pub(super) fn may_be_large(cx: &Context, command: &'static Registered) -> bool {
     }
 }
 
-/// Reserves memory for the replies of requests that are about to join the connection's batch. Returns how many may.
+/// Reserves memory for the replies of the `planned` requests, which are about to join the connection's batch. Returns how many may.
 #[inline]
 pub(super) fn reserve_replies(
     cx: &mut Context,
     connection: &mut Connection,
     items: &[Item],
+    planned: Range<usize>,
 ) -> Result<usize, Flow> {
-    let (is_new, multi) = (connection.batch.is_none(), connection.client.multi.as_ref());
-    let queued = multi.map_or(0, |it| it.queue.len());
     let free = match connection.pacing.is_exempt {
         true => cx.allowance.limit,
         false => cx.free_allowance(),
     };
-    if is_new {
+    if connection.batch.is_none() {
         connection.pacing.estimate.begin();
     }
     let most = (free / BATCH_DIVISOR).max(cx.allowance.step);
-    let (mut total, mut count) = (connection.pacing.reserved.get(), 0);
-    let is_alike = |one: &Item, next: &Item| {
-        next.shape == Shape::Repeated
-            || one.command.map(std::ptr::from_ref) == next.command.map(std::ptr::from_ref)
-                && one.len() == next.len()
-    };
-    for run in items.chunk_by(is_alike) {
-        let Some(command) = run[0].command.filter(|it| may_be_large(cx, it)) else {
-            count += run.len();
-            continue;
-        };
-        let units = match command.has_one_key() {
-            true => 1,
-            false if is_exec(command) => 1 + queued,
-            false => run[0].len(),
-        };
-        let bytes = connection.pacing.estimate.bytes(command.id, units);
-        let fitting = match total + run.len() * bytes <= most {
-            true => run.len(),
-            false => most.saturating_sub(total) / bytes,
-        };
-        // A first request always joins. If it has one key, it can still wait when it has reached its shard.
-        let joining = fitting.max(usize::from(is_new && count == 0));
-        if joining > fitting && !command.has_one_key() {
-            hold_unsized(cx, connection, bytes).map_or(Ok(()), Err)?;
-            total += bytes.min(cx.allowance.limit / 2);
+    let expected = expected_replies(cx, connection, &items[planned.clone()]);
+    if connection.pacing.reserved.get() + expected.bytes > most {
+        return reserve_first_replies(cx, connection, items, planned, most);
+    }
+    connection.pacing.reserve(expected);
+    Ok(planned.len())
+}
+
+/// Reserves replies until the batch has `most` bytes, and returns the number of their requests.
+#[cold]
+fn reserve_first_replies(
+    cx: &mut Context,
+    connection: &mut Connection,
+    items: &[Item],
+    planned: Range<usize>,
+    most: usize,
+) -> Result<usize, Flow> {
+    let mut next = planned.start;
+    let ranges = dependent_ranges(items).skip_while(|it| it.end <= planned.start);
+    for range in ranges.take_while(|it| it.start < planned.end) {
+        let joining = &items[next..range.end.min(planned.end)];
+        let mut expected = expected_replies(cx, connection, joining);
+        let fits = expected.bytes <= most.saturating_sub(connection.pacing.reserved.get());
+        let may_wait = !fits && range.start == next;
+        if may_wait {
+            if connection.batch.is_some() || next > planned.start {
+                break;
+            }
+            // The first range of a batch joins at any size. A single request for one key can still wait at its shard.
+            match joining {
+                [single] if single.is_simple() => expected.bytes = 0,
+                _ => hold_unsized(cx, connection, expected.bytes).map_or(Ok(()), Err)?,
+            }
         }
-        if joining > 0 {
-            connection.pacing.estimate.add(command.id, joining * units);
-        }
-        (total, count) = (total + fitting * bytes, count + joining);
-        if fitting < run.len() {
+        expected.bytes = expected.bytes.min(cx.allowance.limit / 2);
+        connection.pacing.reserve(expected);
+        next += joining.len();
+        if may_wait {
             break;
         }
     }
-    connection.pacing.reserved.set(total);
-    (count > 0).then_some(count).ok_or(Flow::Hold)
+    (next > planned.start)
+        .then_some(next - planned.start)
+        .ok_or(Flow::Hold)
+}
+
+#[inline]
+fn expected_replies(cx: &Context, connection: &Connection, items: &[Item]) -> ExpectedReplies {
+    let mut expected = ExpectedReplies::default();
+    let multi = connection.client.multi.as_ref();
+    for run in items.chunk_by(|_, next| next.shape == Shape::Repeated) {
+        if let Some(command) = run[0].command.filter(|it| may_be_large(cx, it)) {
+            let units = match command.has_one_key() {
+                true => 1,
+                false if is_exec(command) => 1 + multi.map_or(0, |it| it.queue.len()),
+                false => run[0].len(),
+            };
+            expected.add(&connection.pacing.estimate, command.id, run.len(), units);
+        }
+    }
+    expected
 }

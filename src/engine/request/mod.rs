@@ -9,6 +9,7 @@
 //! - `grouped.rs`: asks other cores once for several requests
 //! - `admit.rs`: admits new requests; `gate.rs` has the checks, which a resumed batch passes again; `pause.rs` applies pauses
 //! - `backpressure.rs`: makes requests wait while too much memory is in flight; `reply_limit.rs` refuses replies that do not fit
+//! - `dependent.rs`: finds the requests of a pipeline that wait together
 //! - `batch.rs`: fills a pipeline batch; `stream.rs` does so with the transactions of a primary
 //! - `launch.rs`: sends a group of batches on its path; `finish.rs` takes it back and writes the replies
 //! - `recipients.rs`: confirms the recipients of its messages before that
@@ -23,6 +24,7 @@ pub(crate) mod admit;
 pub(crate) mod backpressure;
 pub(crate) mod batch;
 pub(crate) mod busy;
+mod dependent;
 mod dispatch;
 pub(crate) mod exchange;
 pub(crate) mod execute;

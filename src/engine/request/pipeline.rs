@@ -26,7 +26,7 @@ use crate::transaction::plan::{Need, Order};
 use crate::engine::clients::Clients;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
-use crate::engine::request::backpressure::{hold_inline, reserve_replies};
+use crate::engine::request::backpressure::{hold, hold_inline, reserve_replies};
 use crate::engine::request::parse::{Item, Reading, Stop};
 use crate::engine::request::plan::Plan;
 
@@ -224,7 +224,9 @@ impl Core {
             );
             let plan = plan.and_then(|plan| {
                 if plan.order() != Order::Alone && !connection.client.primary {
-                    let count = reserve_replies(&mut self.cx, connection, &items[..plan.count()])?;
+                    let planned = begun..begun + plan.count();
+                    let count =
+                        reserve_replies(&mut self.cx, connection, &requests.items, planned)?;
                     if count < plan.count() {
                         cursor.budget = cursor.budget.min(count as u32);
                     }
@@ -281,8 +283,9 @@ impl Core {
         cursor: &mut Cursor,
     ) -> Flow {
         let is_alone = plan.order() == Order::Alone;
+        let (items, mut checked) = (&requests.items, 0);
         cursor.caller = connection.client.caller();
-        for (index, item) in requests.items[first..][..plan.count()].iter().enumerate() {
+        for (index, item) in items[first..][..plan.count()].iter().enumerate() {
             if cursor.budget == 0 {
                 return Flow::Yield;
             }
@@ -292,7 +295,21 @@ impl Core {
             }
             let may_change_client = !(item.is_simple() && connection.client.is_plain());
             let all = Args::new(bytes, &requests.spans, cursor.caller);
-            let args = &mut item.hashed_args(&all.with_apart(cursor.long_arguments()));
+            let all = all.with_apart(cursor.long_arguments());
+            if self.cx.has_backpressure()
+                && let Some(flow) = hold(
+                    &mut self.cx,
+                    connection,
+                    &all,
+                    items,
+                    first + index,
+                    &mut checked,
+                )
+            {
+                connection.needs_shard = self.cx.shard.is_none();
+                return flow;
+            }
+            let args = &mut item.hashed_args(&all);
             let pushed_bytes = self.cx.allowance.pushed_bytes;
             let flow = self.dispatch(connection, (plan, requests.needs.get(index)), args, item);
             if matches!(flow, Flow::Hold | Flow::Yield) {
