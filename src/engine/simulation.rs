@@ -367,6 +367,13 @@ fn a_busy_script_sends_no_event_of_a_write_that_is_not_durable() {
     }
 }
 
+/// In this schedule, LRANGE begins inline while another shard has not logged its part of a split transaction.
+#[test]
+#[cfg_attr(miri, ignore = "calls Lua")]
+fn a_long_read_reveals_no_write_that_is_not_durable() {
+    simulate_backpressure(597).unwrap();
+}
+
 /// In these schedules, an invalidation follows a worker's reply, or competes with a long string.
 #[test]
 #[cfg_attr(miri, ignore = "calls Lua")]

@@ -174,6 +174,7 @@ impl LongCommands {
         let long = self.started.take().expect("the command is long");
         let mut batch = exchange.new_batch(cx, clients, connection, false);
         let fragment = batch.push(shard, command, args, &mut exchange.pool);
+        fragment.commit = cx.round.commit(); // the reply leaves in a later round
         let long = reserve_reply(long, &mut fragment.out, &mut fragment.ends);
         let extras = fragment.last_section().extras();
         extras.awaited.push(long.running);
