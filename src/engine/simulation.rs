@@ -184,9 +184,10 @@ impl Simulation {
             return Err(format!("livelock: {:?}", waiting().collect::<Vec<_>>()));
         }
         if let Some(until) = state.idle_until().filter(|_| !has_acted) {
-            // The requests of a client that has left may still wait for demotion.
-            let demotes = self.server.has_tiers() && until <= state.now_ns + NAP_MAX_NS;
-            if waiting().next().is_none() && !self.server.disk.is_rewriting() && !demotes {
+            // The requests of a client that has left may still wait for demotion or for the allowance.
+            let may_wait = self.server.has_tiers() || self.server.has_waiters_for_memory();
+            let polls = may_wait && until <= state.now_ns + NAP_MAX_NS;
+            if waiting().next().is_none() && !self.server.disk.is_rewriting() && !polls {
                 return Ok(true);
             }
             let stalled = waiting().find(|op| !op.may_block);

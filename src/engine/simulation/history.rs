@@ -301,6 +301,9 @@ impl History {
         let nodes = self.interpret(clients)?;
         let last = nodes.iter().filter(|node| node.client == clients.len() - 1);
         let values: Values<'_> = last.flat_map(|node| node.reads.clone()).collect();
+        if let Some(key) = QUEUES.iter().find(|key| !values.contains_key(*key)) {
+            return Err(format!("the last client has not read {key}"));
+        }
         check_queues(&nodes, &values)?;
         let mut graph = Graph {
             successors: vec![Vec::new(); nodes.len() + self.now as usize + 1],

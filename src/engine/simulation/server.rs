@@ -128,6 +128,10 @@ impl Server {
         self.observatory.sum(|core| core.output_limit_closed.get()) > 0
     }
 
+    pub fn has_waiters_for_memory(&self) -> bool {
+        self.links.allowance.free(usize::MAX) == 0
+    }
+
     pub fn mail(&self, core: usize, message: CoreMessage) {
         self.links.core(core).mail(message);
         self.links.core(core).wake_by_event();
@@ -245,10 +249,7 @@ impl Server {
             ("bytes to free", self.observatory.freeing.get().most),
             ("held bytes", self.observatory.client_held_bytes.get()),
             ("stalled bytes", self.observatory.stalled_bytes.get()),
-            (
-                "waiters for memory",
-                (self.links.allowance.free(usize::MAX) == 0).into(),
-            ),
+            ("waiters for memory", self.has_waiters_for_memory().into()),
             (
                 "waiters",
                 (waiters.moving.load(Relaxed) + waiters.selecting.load(Relaxed)) as u64,
