@@ -17,6 +17,8 @@ const STEP_BYTES: usize = 16 << 10;
 const STEP_DIVISOR: usize = 32;
 /// All cores together may have this fraction of the allowance unreported, so that they rarely write to its counter.
 const UNREPORTED_DIVISOR: usize = 8;
+/// A core grants this many slices per iteration, because small requests wait while the granted ones run.
+const GRANTED_SLICES_MAX: usize = 4;
 
 /// The sizes that follow from the configuration, and what the core has reported.
 #[derive(Default)]
@@ -117,11 +119,16 @@ impl Context {
     pub fn grant_allowance(&mut self) {
         let (limit, now_ms) = (self.allowance.limit, self.clock.steady_ms());
         let held = self.observatory.client_held_bytes.get() as usize;
+        let mut granted = 0;
         while let Some(waiter) = self.links.allowance.grant(limit, held, now_ms) {
             let Waiter { core, place, bytes } = waiter;
             let reported = &self.allowance.reported;
             reported.update(|it| it.wrapping_add(bytes as u64));
             self.send(core, CoreMessage::Granted(place, Reserved::new(bytes)));
+            granted += bytes;
+            if granted >= GRANTED_SLICES_MAX * self.allowance.slice {
+                return self.poll_again(true);
+            }
         }
     }
 }
