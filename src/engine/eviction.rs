@@ -177,6 +177,12 @@ impl Memory {
         self.is_limited && self.room == Room::Nothing
     }
 
+    /// Whether commands that need memory had to wait at the last check.
+    #[inline]
+    pub fn delays_writes(&self) -> bool {
+        self.is_limited && self.room == Room::Later
+    }
+
     /// Whether this core has keys to evict before it may sleep.
     pub fn is_pressing(&self) -> bool {
         self.is_pressing

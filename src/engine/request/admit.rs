@@ -17,6 +17,7 @@ use crate::resp::request::{Args, OwnedArgs};
 use crate::engine::clients::Clients;
 use crate::engine::clients::in_flight::measure_results;
 use crate::engine::clients::monitor::feed_monitors;
+use crate::engine::cluster::transfer::holds_back;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::eviction::Memory;
@@ -24,7 +25,7 @@ use crate::engine::eviction::Room;
 use crate::engine::persistence::load::check_loading;
 use crate::engine::persistence::slow_disk::{note_read, note_refusal};
 use crate::engine::request::gate::{self, Obstacle};
-use crate::engine::request::parse::{Found, Item};
+use crate::engine::request::parse::{Found, Item, resolve_command};
 use crate::engine::request::pipeline::Flow;
 use crate::engine::request::reply_limit::Verdict;
 
@@ -104,6 +105,47 @@ impl Clients {
 }
 
 impl Core {
+    /// Whether writes may have to wait for replication, a snapshot, a slot migration or eviction, while reads continue.
+    #[inline]
+    pub(super) fn throttles_writes(&self) -> bool {
+        let gates = &self.cx.gates;
+        gates.stream_backpressure | gates.snapshot_memory_full | self.memory.delays_writes()
+            || self.cx.slots.map().is_some_and(|map| map.holds_writes())
+    }
+
+    /// Suspends a request if one of the `later` ones that depend on it (`dependent.rs`) is such a write.
+    #[cold]
+    pub(super) fn await_throttles(
+        &mut self,
+        connection: &mut Connection,
+        all: &Args<'_>,
+        later: &[Item],
+    ) -> Option<Flow> {
+        let client = &connection.client;
+        if client.primary
+            || !client.authenticated
+            || self.cx.refuses_most()
+            || !self.throttles_writes()
+        {
+            return None;
+        }
+        let (cx, memory) = (&self.cx, &self.memory);
+        let reason = later.iter().find_map(|item| {
+            let args = &mut item.hashed_args(all);
+            let command = resolve_command(cx, args, item).ok()?.command;
+            if gate::is_throttled(cx, client, command, args)
+                || holds_back(cx, command, args, client)
+            {
+                return Some(Awaited::Pause);
+            }
+            let needs_room = admit::needs_memory(command, client)
+                || matches!(command.spec.run, Run::Script { .. });
+            // A paused server evicts nothing.
+            (needs_room && memory.delays_writes() && !cx.pause.is_on()).then_some(Awaited::Memory)
+        })?;
+        Some(self.clients.suspended.defer(cx, connection, reason))
+    }
+
     /// Checks the gates. A plain client of a server with open gates passes after one check. Returns whether the reply is
     /// suppressed (CLIENT REPLY), or what follows if the command does not run now. It `is_alone` if it joins no batch.
     #[inline]

@@ -76,23 +76,17 @@ pub(crate) fn can_run_deferred(cx: &Context) -> bool {
     !cx.allowance.deferred.is_empty() && (cx.allowance.probing.is_none() || !cx.has_backpressure())
 }
 
-/// Under backpressure: holds the request at `index` if it is not to run now. `checked` is the end of the last range that has begun.
+/// Holds dependent requests if the allowance is used up, and they are not to run now.
 #[cold]
 pub(super) fn hold(
     cx: &mut Context,
     connection: &mut Connection,
     all: &Args<'_>,
     items: &[Item],
-    index: usize,
-    checked: &mut usize,
 ) -> Option<Flow> {
-    if connection.may_exceed_allowance() {
+    if connection.may_exceed_allowance() || !cx.has_backpressure() {
         return None;
     }
-    let (items, index) = (&items[*checked..], index.checked_sub(*checked)?);
-    let range = dependent_ranges(items).find(|it| it.contains(&index))?;
-    *checked += range.end;
-    let items = (range.start == index).then(|| &items[range])?;
     let resolve = |it: &Item| {
         Some(
             resolve_command(cx, &mut it.hashed_args(all), it)

@@ -25,6 +25,19 @@ pub(super) fn dependent_ranges(items: &[Item]) -> impl Iterator<Item = Range<usi
     })
 }
 
+/// The range that begins at `index`, unless that request depends on an earlier one. `searched` saves work between ascending calls.
+#[cold]
+pub(super) fn range_at<'a>(
+    items: &'a [Item],
+    index: usize,
+    searched: &mut usize,
+) -> Option<&'a [Item]> {
+    let (items, index) = (&items[*searched..], index.checked_sub(*searched)?);
+    let range = dependent_ranges(items).find(|it| it.contains(&index))?;
+    *searched += range.end;
+    (range.start == index).then(|| &items[range])
+}
+
 /// Only the first key of a request has been hashed, so one with several keys counts for all slots.
 #[inline]
 fn are_dependent(one: &Item, other: &Item) -> bool {

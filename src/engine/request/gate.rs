@@ -73,12 +73,21 @@ pub(super) fn check(
     if is_paused(cx, command, args, client) {
         return Err(Obstacle::Paused);
     }
-    if cx.gates.stream_backpressure && writes()
-        || cx.gates.snapshot_memory_full && waits_for_snapshot(cx, command, args, client)
-    {
+    if is_throttled(cx, client, command, args) {
         return Err(Obstacle::Throttled);
     }
     slot
+}
+
+/// Whether a request waits for replication or a snapshot to catch up.
+pub(super) fn is_throttled(
+    cx: &Context,
+    client: &Client,
+    command: &Registered,
+    args: &Args<'_>,
+) -> bool {
+    cx.gates.stream_backpressure && may_write(cx, command, args, client)
+        || cx.gates.snapshot_memory_full && waits_for_snapshot(cx, command, args, client)
 }
 
 /// The part of [`check`] that concerns hash slots. A request that passes may still be redirected by the holder of its shard.

@@ -27,6 +27,7 @@ use crate::engine::clients::Clients;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::request::backpressure::{hold, hold_inline, reserve_replies};
+use crate::engine::request::dependent::range_at;
 use crate::engine::request::parse::{Item, Reading, Stop};
 use crate::engine::request::plan::Plan;
 
@@ -283,7 +284,8 @@ impl Core {
         cursor: &mut Cursor,
     ) -> Flow {
         let is_alone = plan.order() == Order::Alone;
-        let (items, mut checked) = (&requests.items, 0);
+        let (items, mut searched) = (&requests.items, 0);
+        let is_throttled = items.len() > 1 && self.throttles_writes();
         cursor.caller = connection.client.caller();
         for (index, item) in items[first..][..plan.count()].iter().enumerate() {
             if cursor.budget == 0 {
@@ -296,15 +298,11 @@ impl Core {
             let may_change_client = !(item.is_simple() && connection.client.is_plain());
             let all = Args::new(bytes, &requests.spans, cursor.caller);
             let all = all.with_apart(cursor.long_arguments());
-            if self.cx.has_backpressure()
-                && let Some(flow) = hold(
-                    &mut self.cx,
-                    connection,
-                    &all,
-                    items,
-                    first + index,
-                    &mut checked,
-                )
+            if (is_throttled || self.cx.has_backpressure())
+                && let Some(range) = range_at(items, first + index, &mut searched)
+                && let Some(flow) = self
+                    .await_throttles(connection, &all, &range[1..])
+                    .or_else(|| hold(&mut self.cx, connection, &all, range))
             {
                 connection.needs_shard = self.cx.shard.is_none();
                 return flow;

@@ -10,7 +10,7 @@ from migration_kit import (
     FINAL_STATES, MOVING, OTHER, RANGES, REDIS, STAYING, VALKEY, Writers, assert_serves, cancel, fill, finish, form,
     hold_at_takeover, jobs, key, migrate, prevent_pause, reason, start, start_and_hold, stored, wait_for_state,
 )
-from support import ErrorReply, readable, wait_until
+from support import ErrorReply, encode, readable, wait_until
 
 AOF = ("--appendonly", "yes")
 PAUSE_TIMEOUT = "cluster-slot-migration-write-pause-timeout"
@@ -126,6 +126,24 @@ def test_writers_are_throttled_while_the_target_lags_and_the_backlog_is_bounded(
     prevent_pause(source, False)
     finish(dialect, source, target)
     assert ask(target, "GET", key(0, written % 4)) == value + b"%d" % written
+
+
+@pytest.mark.shards(1, 4)
+def test_throttled_workers_that_read_and_trim_a_list_get_each_job_once(clusters):
+    source, target = form(clusters, "ss", LONG_PAUSE)
+    queue = key(0, "jobs")
+    ask(source, "RPUSH", queue, 1, 2)
+    start_and_hold(REDIS, source, target)
+    ask(target, "CLIENT", "PAUSE", 600_000, "WRITE")
+    with source.client() as first, source.client() as second, source.client() as writer:
+        writer.send("EVAL", "for n = 1, 64 do redis.call('SET', KEYS[1], ARGV[1]) end", 1, key(0), os.urandom(256 * 1024))
+        assert reply_of(writer) is None
+        wait_until(lambda: info(source, "paused_slots"), 20, "the throttle")
+        for worker in (first, second):
+            worker.send_raw(encode("LRANGE", queue, 0, 0) + encode("LTRIM", queue, 1, -1))
+        wait_until(lambda: int(field(source, "blocked_clients")) == 2, 20, "the workers to wait")
+        ask(target, "CLIENT", "UNPAUSE")
+        assert sorted(reply_of(first) + reply_of(second)) == [b"1", b"2"]
 
 
 @pytest.mark.shards(1, 4)
