@@ -61,6 +61,8 @@ pub struct Fragment {
     pub barrier: u64,
     /// The requests in order.
     pub requests: Vec<FragmentRequest>,
+    /// The [`FragmentRequest::position`] of the next one that is added.
+    pub next_position: u32,
     spans: Vec<Span>,
     bytes: Vec<u8>,
     /// The hashed keys of all requests, in order.
@@ -171,6 +173,8 @@ pub struct FragmentRequest {
     step: u8,
     /// In a sequential fragment: its shard, [`ANY_SHARD`] or [`SEVERAL_SHARDS`].
     pub shard: u16,
+    /// Its index among the requests of its group, which is their order across shards. The shares of a request have the same.
+    pub position: u32,
     /// Index in `callers`.
     caller: u16,
     keys_from: u32,
@@ -493,6 +497,7 @@ impl Fragment {
             key: hashed.map_or(0, |(index, _)| index as u8),
             step: 0,
             shard: ANY_SHARD,
+            position: self.next_position,
             caller: self.callers.len() as u16 - 1,
             keys_from,
             spans_from,
@@ -512,8 +517,8 @@ impl Fragment {
         let (caller, bytes_from) = (self.callers.len() as u16 - 1, self.bytes.len());
         self.copy_all(args);
         self.keys.extend(requests.clone().map(|it| it.3));
-        self.requests
-            .extend(requests.map(move |(command, arguments, key, _)| {
+        self.requests.extend(requests.zip(self.next_position..).map(
+            move |((command, arguments, key, _), position)| {
                 let (spans_from, keys_from) = (spans_to, keys_to);
                 (spans_to, keys_to) = (spans_to + arguments as u32, keys_to + 1);
                 FragmentRequest {
@@ -521,12 +526,14 @@ impl Fragment {
                     key,
                     step: 0,
                     shard: ANY_SHARD,
+                    position,
                     caller,
                     keys_from,
                     spans_from,
                     spans_to,
                 }
-            }));
+            },
+        ));
         // The next run is likely to be as long. Each table takes about a quarter of the bytes of short requests.
         for line in 1..=((self.bytes.len() - bytes_from) / LINE)
             .min(LINES_AHEAD)
@@ -577,6 +584,7 @@ impl Fragment {
             key: 1,
             step,
             shard: ANY_SHARD,
+            position: self.next_position,
             caller: self.callers.len() as u16 - 1,
             keys_from: self.keys.len() as u32,
             spans_from,

@@ -313,12 +313,21 @@ impl Batch {
         self.group().fragment(fragment)
     }
 
-    /// Records what a part has to know about the next `count` requests, which have these flags between them.
+    /// Assigns the positions of the next `count` requests within the group.
     #[inline(always)]
-    fn prepare(&mut self, index: usize, count: usize, flags: Flags) -> &mut Fragment {
-        let exec = self.exec;
+    fn next_positions(&mut self, count: usize) -> Range<u32> {
+        let group = self.group();
+        group.requests += count as u32;
+        group.requests - count as u32..group.requests
+    }
+
+    /// Records what a part has to know about the requests at these positions, which have these flags between them.
+    #[inline(always)]
+    fn prepare(&mut self, index: usize, positions: Range<u32>, flags: Flags) -> &mut Fragment {
+        let (exec, count) = (self.exec, positions.len());
         self.parts[index].writes |= flags.any(Flags::CHANGES);
         let fragment = self.fragment(index);
+        fragment.next_position = positions.start;
         if let Some(number) = exec {
             let at = fragment.requests.len();
             match fragment.execs.last_mut() {
@@ -363,7 +372,8 @@ impl Batch {
     ) -> &mut Fragment {
         let index = self.index_of(shard, pool);
         self.add_source(index, count);
-        self.prepare(index, count, flags)
+        let positions = self.next_positions(count);
+        self.prepare(index, positions, flags)
     }
 
     /// Notes that the next `count` replies come from the part with this index.
@@ -387,6 +397,7 @@ impl Batch {
         mut push: impl FnMut(usize, &mut Fragment) -> Flags,
     ) {
         assert!(self.exec.is_none() && shards.len() <= SORTED_TOGETHER);
+        let first = self.next_positions(shards.len()).start;
         let routes = &mut self.group().routes[..];
         for (index, &shard) in shards.iter().enumerate() {
             routes[usize::from(shard)].keys |= 1 << index;
@@ -401,6 +412,7 @@ impl Batch {
             while own != 0 {
                 let index = own.trailing_zeros() as usize;
                 (own, parts[index]) = (own & (own - 1), part as u16);
+                fragment.next_position = first + index as u32;
                 writes |= push(index, fragment).any(Flags::CHANGES);
             }
             self.parts[part].writes |= writes;
@@ -437,7 +449,7 @@ impl Batch {
     ) {
         let shards = self.keep_whole(command.id, args);
         let (number, distance) = (self.divided.end as u32, usize::from(step));
-        let known = self.share_keys.len();
+        let (known, position) = (self.share_keys.len(), self.next_positions(1));
         let mut keys = [KeyHash { hash: 0, slot: 0 }; HASHED_TOGETHER];
         let (mut parts, mut at) = ([0; HASHED_TOGETHER], 1);
         while at < args.len() {
@@ -456,7 +468,7 @@ impl Batch {
                 let mut own = std::mem::take(&mut route.keys);
                 left ^= own;
                 if std::mem::replace(&mut route.last_share, number) != number {
-                    self.prepare(part, 1, command.spec.flags)
+                    self.prepare(part, position.clone(), command.spec.flags)
                         .begin_share(command.id, args, step);
                 }
                 let next_key = || {
@@ -476,8 +488,10 @@ impl Batch {
     /// Adds a request without keys that every shard answers for itself.
     pub fn push_to_all(&mut self, command: &Registered, args: &Args<'_>, pool: &mut Pool) {
         let shards = self.keep_whole(command.id, args);
+        let position = self.next_positions(1).start;
         for shard in 0..shards {
             let index = self.index_of(shard, pool);
+            self.fragment(index).next_position = position;
             self.fragment(index).push_part(command.id, args);
             self.fragment(index).is_slow |= !command.spec.flags.has(Flags::FAST);
             self.share_keys.push(index as u16);
@@ -789,6 +803,7 @@ mod tests {
                 ["MSET a 1 c 3", "MGET c a", "INCR a", "DEL c"]
             );
             assert_eq!(lines(&sent[1]), ["MSET b 2", "MGET b", "DEL b"]);
+            assert!(sent[1].requests.iter().map(|it| it.position).eq([0, 1, 3]));
             assert_eq!(sent[0].execs[0].requests, 1..3);
             assert_eq!(sent[1].execs[0].requests, 1..2);
             assert!(sent.iter().all(|it| it.is_atomic));

@@ -62,6 +62,8 @@ pub struct Group {
     has_large_replies: bool,
     /// Counts the changes of the client whose requests are being added.
     pub(super) callers: u32,
+    /// The number of its requests.
+    pub(super) requests: u32,
     /// The number of its EXECs.
     pub(super) execs: u32,
     /// The reply to every EXEC that spans shards, if the group was refused as a whole.
@@ -288,6 +290,7 @@ impl Pool {
         group.has_large_replies = false;
         (group.launched, group.ended, group.weight, group.bytes) = (0, 0, 0, 0);
         (
+            group.requests,
             group.callers,
             group.execs,
             group.is_split,
