@@ -197,7 +197,6 @@ impl Core {
         // Messages first: one that was sent before a client wrote its request must precede the reply.
         if has_mail(&self.cx) {
             self.take_mail();
-            self.answer_publishers();
         }
         self.open_commit_gates();
         if self.cx.shards > 1 {
@@ -232,7 +231,6 @@ impl Core {
         if has_mail(&self.cx) {
             self.take_mail();
         }
-        self.answer_publishers();
         self.open_commit_gates();
         self.schedule();
         self.take_from_cores();
@@ -356,25 +354,11 @@ impl Core {
         self.processed = processed;
     }
 
-    /// Moves the ring's completions to the queue.
-    #[inline]
-    pub(super) fn collect_completions(&mut self) {
-        let mut fresh = std::mem::take(&mut self.fresh_completions);
-        self.cx.ring.completions(&mut fresh);
-        if fresh.iter().filter(|it| it.received.is_some()).count() > 1 {
-            self.reading.prefetch_first_keys(&self.cx, &fresh);
-        }
-        match self.completions.is_empty() {
-            true => fresh = std::mem::replace(&mut self.completions, fresh.into()).into(),
-            false => self.completions.extend(fresh.drain(..)),
-        }
-        self.fresh_completions = fresh;
-    }
-
     /// Handles the ring's completions in order. A script over its time limit calls this reentrantly; completions for the script's own
     /// connection then stay at the front of the queue.
     pub(crate) fn take_completions(&mut self) {
-        self.collect_completions();
+        self.cx.ring.completions(&mut self.fresh_completions);
+        self.completions.extend(self.fresh_completions.drain(..));
         let mut postponed = Vec::new();
         // Bounded, because nested calls refill the queue for as long as a client keeps sending scripts.
         for _ in 0..self.completions.len() {

@@ -154,10 +154,7 @@ impl Core {
                 from,
                 CoreMessage::InputDrained { number },
             ),
-            CoreMessage::InputDrained { number } => {
-                let batches = self.clients.on_drained(&mut self.cx, number);
-                self.continue_batches(&batches);
-            }
+            CoreMessage::InputDrained { number } => self.clients.on_drained(&mut self.cx, number),
             CoreMessage::Monitor {
                 monitors,
                 lines,

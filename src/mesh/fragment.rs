@@ -173,7 +173,7 @@ pub struct FragmentRequest {
     step: u8,
     /// In a sequential fragment: its shard, [`ANY_SHARD`] or [`SEVERAL_SHARDS`].
     pub shard: u16,
-    /// Its index among the requests of its group, which is their order across shards. The shares of a request have the same.
+    /// Its number among the requests of its group, which is their order across shards. The shares of a request have the same.
     pub position: u32,
     /// Index in `callers`.
     caller: u16,
@@ -409,31 +409,6 @@ impl Fragment {
         self.measure();
     }
 
-    /// Replaces these ascending ranges of `out`, each of which lies within one reply.
-    #[cold]
-    pub fn edit_replies(&mut self, edits: &[(Range<usize>, Vec<u8>)]) {
-        if edits.is_empty() {
-            return;
-        }
-        let (mut edited, mut from) = (Vec::with_capacity(self.out.capacity()), 0);
-        // The old and the new offset of each unchanged part.
-        let mut moves = vec![(0, 0)];
-        for (range, text) in edits {
-            edited.extend_from_slice(&self.out[from..range.start]);
-            edited.extend_from_slice(text);
-            from = range.end;
-            moves.push((from, edited.len()));
-        }
-        edited.extend_from_slice(&self.out[from..]);
-        self.out = edited;
-        let extras = self.sections.iter_mut().flat_map(|it| &mut it.extras);
-        for at in extras.flat_map(|it| it.offsets()).chain(&mut self.ends) {
-            let (old, new) = moves[moves.partition_point(|it| it.0 <= *at) - 1];
-            *at = *at - old + new;
-        }
-        self.measure();
-    }
-
     /// The requests that have not run.
     #[inline]
     pub fn remaining(&self) -> &[FragmentRequest] {
@@ -503,46 +478,6 @@ impl Fragment {
             spans_from,
             spans_to: spans_from + args.len() as u32,
         });
-    }
-
-    /// Appends requests with one key each that are adjacent in the input, with one copy. `args` has the arguments of all, and
-    /// `requests` the command, the number of arguments, and the index and hash of the key of each.
-    #[inline(always)]
-    pub fn push_all(
-        &mut self,
-        args: &Args<'_>,
-        requests: impl Iterator<Item = (u16, usize, u8, KeyHash)> + Clone,
-    ) {
-        let (mut spans_to, mut keys_to) = (self.spans.len() as u32, self.keys.len() as u32);
-        let (caller, bytes_from) = (self.callers.len() as u16 - 1, self.bytes.len());
-        self.copy_all(args);
-        self.keys.extend(requests.clone().map(|it| it.3));
-        self.requests.extend(requests.zip(self.next_position..).map(
-            move |((command, arguments, key, _), position)| {
-                let (spans_from, keys_from) = (spans_to, keys_to);
-                (spans_to, keys_to) = (spans_to + arguments as u32, keys_to + 1);
-                FragmentRequest {
-                    command,
-                    key,
-                    step: 0,
-                    shard: ANY_SHARD,
-                    position,
-                    caller,
-                    keys_from,
-                    spans_from,
-                    spans_to,
-                }
-            },
-        ));
-        // The next run is likely to be as long. Each table takes about a quarter of the bytes of short requests.
-        for line in 1..=((self.bytes.len() - bytes_from) / LINE)
-            .min(LINES_AHEAD)
-            .div_ceil(4)
-        {
-            prefetch_spare(&self.spans, line * LINE);
-            prefetch_spare(&self.keys, line * LINE);
-            prefetch_spare(&self.requests, line * LINE);
-        }
     }
 
     #[inline(always)]

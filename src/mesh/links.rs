@@ -245,8 +245,6 @@ pub struct Links<S, T> {
     pub allowance: Allowance,
     /// Which cores may have unread input.
     pub probes: Probes,
-    /// See [`Links::subscription_changes`].
-    subscription_changes: Padded<AtomicU64>,
     /// Held while a message to subscribers is put into several inboxes, so that all inboxes have the same order.
     messages: Mutex<()>,
     /// The number of unanswered questions to all cores, such as CLIENT LIST. Clients change cores only under this lock while it is
@@ -274,21 +272,10 @@ impl<S, T: Sequenced> Links<S, T> {
             locks: Arc::new(Locks::new(shards)),
             allowance: Allowance::default(),
             probes: Probes::new(shards),
-            subscription_changes: Padded::default(),
             messages: Mutex::new(()),
             open_questions: Mutex::new(0),
             stamps: Stamps::default(),
         }
-    }
-
-    /// How many subscriptions have begun or ended on all cores.
-    pub fn subscription_changes(&self) -> u64 {
-        self.subscription_changes.0.load(Ordering::SeqCst)
-    }
-
-    /// Counts one more, before any shard applies it.
-    pub fn count_subscription_change(&self) {
-        self.subscription_changes.0.fetch_add(1, Ordering::SeqCst);
     }
 
     /// How many shards there are.

@@ -33,10 +33,6 @@ pub struct Section {
     pub is_granted: bool,
     /// Its requests have moved to another fragment, and must not run in this one.
     pub has_moved: bool,
-    /// It has run a PUBLISH whose recipients its home core has to confirm.
-    pub has_published: bool,
-    /// The [`Audience::changes`](crate::pubsub::Audience::changes) of the shard at its first PUBLISH.
-    pub subscription_changes: u32,
     /// What the replies need in lossless mode.
     pub dependency: Dependency,
     /// Clock ticks spent on its requests.
@@ -85,13 +81,10 @@ impl Extras {
 
     /// Follows replies that have moved this many bytes towards the start of the output. Dropped replies have no valid offsets.
     pub(super) fn shift_back(&mut self, bytes: usize) {
-        self.offsets().for_each(|at| *at = at.saturating_sub(bytes));
-    }
-
-    /// Its offsets in the fragment's output.
-    pub(super) fn offsets(&mut self) -> impl Iterator<Item = &mut usize> {
         let reserved = self.long.iter_mut().map(|it| &mut it.at);
-        reserved.chain(self.lent.iter_mut().map(|it| &mut it.at))
+        for at in reserved.chain(self.lent.iter_mut().map(|it| &mut it.at)) {
+            *at = at.saturating_sub(bytes);
+        }
     }
 }
 

@@ -152,9 +152,6 @@ pub struct Batch {
 /// The keys of a divided request are hashed in chunks of this size.
 const HASHED_TOGETHER: usize = 16;
 
-/// The most requests for [`Batch::push_each`].
-pub const SORTED_TOGETHER: usize = u32::BITS as usize;
-
 const HAS_GROUP: &str = "the batch has taken its group";
 
 impl Batch {
@@ -313,32 +310,24 @@ impl Batch {
         self.group().fragment(fragment)
     }
 
-    /// Assigns the positions of the next `count` requests within the group.
+    /// Returns the fragment of the part with this index, ready for the next request or a share of it.
     #[inline(always)]
-    fn next_positions(&mut self, count: usize) -> Range<u32> {
-        let group = self.group();
-        group.requests += count as u32;
-        group.requests - count as u32..group.requests
-    }
-
-    /// Records what a part has to know about the requests at these positions, which have these flags between them.
-    #[inline(always)]
-    fn prepare(&mut self, index: usize, positions: Range<u32>, flags: Flags) -> &mut Fragment {
-        let (exec, count) = (self.exec, positions.len());
-        self.parts[index].writes |= flags.any(Flags::CHANGES);
+    fn prepare(&mut self, index: usize, command: &Registered) -> &mut Fragment {
+        let (exec, position) = (self.exec, self.group().requests);
+        self.parts[index].writes |= command.spec.flags.any(Flags::CHANGES);
         let fragment = self.fragment(index);
-        fragment.next_position = positions.start;
+        fragment.next_position = position;
         if let Some(number) = exec {
             let at = fragment.requests.len();
             match fragment.execs.last_mut() {
                 Some(unit) if unit.number == number && unit.requests.end == at => {
-                    unit.requests.end += count
+                    unit.requests.end += 1
                 }
                 _ => {
                     prefetch_spare(&fragment.execs, 2 * size_of::<ExecUnit>());
                     fragment.execs.push(ExecUnit {
                         number,
-                        requests: at..at + count,
+                        requests: at..at + 1,
                         ..ExecUnit::default()
                     });
                 }
@@ -356,74 +345,17 @@ impl Batch {
         args: &Args<'_>,
         pool: &mut Pool,
     ) -> &mut Fragment {
-        let fragment = self.reserve(shard, 1, command.spec.flags, pool);
-        fragment.push(command.id, args);
-        fragment
-    }
-
-    /// Returns the fragment for `shard`, to which the caller must add `count` requests that have these flags between them.
-    #[inline(always)]
-    pub fn reserve(
-        &mut self,
-        shard: usize,
-        count: usize,
-        flags: Flags,
-        pool: &mut Pool,
-    ) -> &mut Fragment {
         let index = self.index_of(shard, pool);
-        self.add_source(index, count);
-        let positions = self.next_positions(count);
-        self.prepare(index, positions, flags)
-    }
-
-    /// Notes that the next `count` replies come from the part with this index.
-    #[inline(always)]
-    fn add_source(&mut self, index: usize, count: usize) {
         // With several parts, a test for the previous one would be mispredicted too often to pay.
         let is_only_part = self.parts.len() == 1;
         match self.sources.last_mut() {
-            Some(Source::Part(_, earlier)) if is_only_part => *earlier += count as u32,
-            _ => self.sources.push(Source::Part(index as u16, count as u32)),
+            Some(Source::Part(_, earlier)) if is_only_part => *earlier += 1,
+            _ => self.sources.push(Source::Part(index as u16, 1)),
         }
-    }
-
-    /// Adds up to [`SORTED_TOGETHER`] requests, each for the shard at its index in `shards`. They are sorted by shard, so that each
-    /// fragment is looked up once. `push` appends the request with an index to its fragment, and returns the flags of its command.
-    #[inline(always)]
-    pub fn push_each(
-        &mut self,
-        shards: &[u16],
-        pool: &mut Pool,
-        mut push: impl FnMut(usize, &mut Fragment) -> Flags,
-    ) {
-        assert!(self.exec.is_none() && shards.len() <= SORTED_TOGETHER);
-        let first = self.next_positions(shards.len()).start;
-        let routes = &mut self.group().routes[..];
-        for (index, &shard) in shards.iter().enumerate() {
-            routes[usize::from(shard)].keys |= 1 << index;
-        }
-        let (mut parts, mut left) = ([0; SORTED_TOGETHER], ((1u64 << shards.len()) - 1) as u32);
-        while left != 0 {
-            let shard = usize::from(shards[left.trailing_zeros() as usize]);
-            let part = self.index_of(shard, pool);
-            let mut own = std::mem::take(&mut self.group().routes[shard].keys);
-            left ^= own;
-            let (fragment, mut writes) = (self.fragment(part), false);
-            while own != 0 {
-                let index = own.trailing_zeros() as usize;
-                (own, parts[index]) = (own & (own - 1), part as u16);
-                fragment.next_position = first + index as u32;
-                writes |= push(index, fragment).any(Flags::CHANGES);
-            }
-            self.parts[part].writes |= writes;
-        }
-        match self.parts.len() {
-            1 => self.add_source(0, shards.len()),
-            _ => {
-                let parts = parts[..shards.len()].iter();
-                self.sources.extend(parts.map(|it| Source::Part(*it, 1)));
-            }
-        }
+        self.group().requests += 1;
+        let fragment = self.prepare(index, command);
+        fragment.push(command.id, args);
+        fragment
     }
 
     /// Keeps a request that is divided into shares. Returns the number of shards.
@@ -435,6 +367,7 @@ impl Batch {
         }
         all.push(command, args);
         self.divided.end = all.requests.len();
+        self.group().requests += 1;
         self.group().routes.len()
     }
 
@@ -449,7 +382,7 @@ impl Batch {
     ) {
         let shards = self.keep_whole(command.id, args);
         let (number, distance) = (self.divided.end as u32, usize::from(step));
-        let (known, position) = (self.share_keys.len(), self.next_positions(1));
+        let known = self.share_keys.len();
         let mut keys = [KeyHash { hash: 0, slot: 0 }; HASHED_TOGETHER];
         let (mut parts, mut at) = ([0; HASHED_TOGETHER], 1);
         while at < args.len() {
@@ -468,7 +401,7 @@ impl Batch {
                 let mut own = std::mem::take(&mut route.keys);
                 left ^= own;
                 if std::mem::replace(&mut route.last_share, number) != number {
-                    self.prepare(part, position.clone(), command.spec.flags)
+                    self.prepare(part, command)
                         .begin_share(command.id, args, step);
                 }
                 let next_key = || {
@@ -488,11 +421,9 @@ impl Batch {
     /// Adds a request without keys that every shard answers for itself.
     pub fn push_to_all(&mut self, command: &Registered, args: &Args<'_>, pool: &mut Pool) {
         let shards = self.keep_whole(command.id, args);
-        let position = self.next_positions(1).start;
         for shard in 0..shards {
             let index = self.index_of(shard, pool);
-            self.fragment(index).next_position = position;
-            self.fragment(index).push_part(command.id, args);
+            self.prepare(index, command).push_part(command.id, args);
             self.fragment(index).is_slow |= !command.spec.flags.has(Flags::FAST);
             self.share_keys.push(index as u16);
         }
@@ -691,14 +622,9 @@ impl Batch {
 
     /// Visits its sections.
     pub fn for_each_section(&mut self, mut visit: impl FnMut(&mut Section)) {
-        self.for_each_part(|fragment, section| visit(&mut fragment.sections[section]));
-    }
-
-    /// Visits the fragment and the index of each of its sections.
-    pub fn for_each_part(&mut self, mut visit: impl FnMut(&mut Fragment, usize)) {
         let group = self.group.as_deref_mut().expect(HAS_GROUP);
         for part in &self.parts {
-            visit(group.fragment(part.fragment), part.section.into());
+            visit(&mut group.fragment(part.fragment).sections[usize::from(part.section)]);
         }
     }
 
@@ -720,7 +646,6 @@ mod tests {
     use super::*;
     use crate::command::spec::Run;
     use crate::command::table::commands;
-    use crate::resp::Lent;
 
     /// With two shards, a and c are on shard 1 and b is on shard 0.
     fn add(batch: &mut Batch, pool: &mut Pool, line: &str) {
@@ -803,7 +728,7 @@ mod tests {
                 ["MSET a 1 c 3", "MGET c a", "INCR a", "DEL c"]
             );
             assert_eq!(lines(&sent[1]), ["MSET b 2", "MGET b", "DEL b"]);
-            assert!(sent[1].requests.iter().map(|it| it.position).eq([0, 1, 3]));
+            assert!(sent[1].requests.iter().map(|it| it.position).eq([1, 2, 4]));
             assert_eq!(sent[0].execs[0].requests, 1..3);
             assert_eq!(sent[1].execs[0].requests, 1..2);
             assert!(sent.iter().all(|it| it.is_atomic));
@@ -821,29 +746,6 @@ mod tests {
             );
             assert_eq!(counted, [7, 4, 3]);
         }
-    }
-
-    #[test]
-    fn editing_replies_keeps_those_of_other_batches() {
-        let pool = &mut Pool::new(0, 2);
-        let [first, second] = [0, 1].map(|index| {
-            let mut batch = open(index, pool);
-            (0..2).for_each(|_| add(&mut batch, pool, "INCR a"));
-            pool.open = Some(batch.launch());
-            batch
-        });
-        let mut fragment = launch(pool).remove(0);
-        answer(&mut fragment, &[":9", ":10", "<>", "end"]);
-        let text = b"long".to_vec().into();
-        fragment.sections[1]
-            .extras()
-            .lent
-            .push(Lent { at: 6, text });
-        fragment.edit_replies(&[(0..2, b":1000".into()), (2..5, b":0".into())]);
-        assert_eq!(fragment.sections[1].extras().lent[0].at, 8);
-        assert_eq!(take_back(fragment, pool), [0, 1]);
-        assert_eq!(replies(first, pool).0, ":1000:0");
-        assert_eq!(replies(second, pool).0, "<>end");
     }
 
     #[test]

@@ -108,8 +108,6 @@ pub struct Connection {
     /// Number of bytes of kept input that came before other cores were asked for their pending input
     /// (`engine/clients/publish_barrier.rs`).
     pub drained_input: usize,
-    /// The number of the question about earlier subscriptions that its batch has run ahead of; zero for none.
-    pub publish_question: u64,
     /// The number of its next requests whose values have just been read from the disk tier.
     pub preloaded: u8,
     /// Its PUBLISH is answered when this message has been delivered.
@@ -360,7 +358,6 @@ impl Connection {
             missing_acks: 0,
             announced: (0, 0),
             drained_input: 0,
-            publish_question: 0,
             preloaded: 0,
             publication: None,
             dirty: false,

@@ -29,7 +29,7 @@ pub(super) struct Route {
     pub caller: u32,
     /// One more than the index in [`Group::divided`] of the last request in which the fragment has a share.
     pub last_share: u32,
-    /// While keys or requests are sorted by shard: one bit for each that belongs to this one.
+    /// While keys are sorted by shard: one bit for each that belongs to this one.
     pub keys: u32,
 }
 

@@ -22,7 +22,7 @@ mod shared;
 mod spares;
 mod state;
 
-pub use batch::{Batch, Origin, RunningQuery, SORTED_TOGETHER, Summary};
+pub use batch::{Batch, Origin, RunningQuery, Summary};
 pub use connection::{Awaiting, Blocking, Connection, Counted, Held, Leaving, Sent, Written};
 pub use group::{Group, Pool};
 pub use long_input::LongInput;

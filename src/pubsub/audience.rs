@@ -86,13 +86,11 @@ impl Eq for Entry {}
 #[derive(Debug, Default)]
 pub struct Audience {
     topics: [HashSet<Entry>; 3],
-    changes: u32,
 }
 
 impl Audience {
     /// Applies a change on `core`.
     pub fn apply(&mut self, core: u16, change: &Subscription) {
-        self.changes = self.changes.wrapping_add(1);
         let names = &mut self.topics[change.topic as usize];
         let mut counts = names
             .get(&*change.name)
@@ -122,12 +120,6 @@ impl Audience {
             new()
         };
         names.replace(entry);
-    }
-
-    /// The number of changes that it has applied, modulo 2³². It is current if no more have been made.
-    #[inline]
-    pub fn changes(&self) -> u32 {
-        self.changes
     }
 
     /// A message to the subscribers of `channel`, and their number. `None` if there are none.

@@ -8,7 +8,6 @@ use crate::effect::Step;
 use crate::mesh::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, lock};
 use crate::mesh::{Commit, Commits, Fragment, Place, Sequenced, SharedTime};
 use crate::shard::Shard;
-use crate::structures::table::prefetch_all;
 
 /// What a participant does when the transaction is at the head of its queue.
 pub enum Work {
@@ -81,11 +80,6 @@ impl Split {
     pub fn step_on(&self, shard: usize) -> Option<Step<'_>> {
         let writes = self.writers.binary_search(&(shard as u16)).is_ok();
         writes.then(|| Step::of(self.number, &self.writers))
-    }
-
-    /// The number of shards in whose logs it is a transaction.
-    pub fn writers(&self) -> usize {
-        self.writers.len()
     }
 
     /// Its commit number; zero unless it writes on several shards.
@@ -322,12 +316,7 @@ impl Transaction {
         }
     }
 
-    /// Prefetches the entry that holds a participant's fragment.
-    pub fn prefetch_outcome(&self, shard: usize) {
-        prefetch_all(std::slice::from_ref(self.outcome_of(shard)));
-    }
-
-    /// Locks the entry that holds a participant's fragment. Only the core that holds the shard may keep several such locks.
+    /// Locks the entry that holds a participant's fragment.
     pub fn outcome(&self, shard: usize) -> impl DerefMut<Target = Option<Outcome>> {
         lock(self.outcome_of(shard))
     }

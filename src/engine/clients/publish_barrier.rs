@@ -6,19 +6,16 @@
 //! others: each reads its pending input, and answers when all shards know its subscriptions. A core that sleeps without input is
 //! not asked (`mesh/probes.rs`), so a PUBLISH on a quiet server wakes no core.
 //!
-//! A busy core does not make the publisher wait until all that input has run. If none of it may subscribe, it answers at once.
-//!
 //! The core also asks itself if its other input may subscribe, because the kernel does not always report sockets in arrival order.
 //!
 //! A client may be on its way from one core to another (`migration.rs`). The core that it leaves answers when the client has
 //! settled on the other one, and is asked though it sleeps; the core that asks waits for its own such clients, too. This ends:
 //! only clients count that began to leave before the core had read its input, and a client settles whatever others wait for.
 //!
-//! One question in a turn serves all connections that were read before it (`Connection::drained_input`). A pipeline of plain commands
-//! runs while its question is open (`request/recipients.rs`).
+//! One question in a turn serves all connections that were read before it (`Connection::drained_input`).
 
 use std::cell::Cell;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -29,14 +26,11 @@ use crate::ring::{Completion, Operation};
 
 use crate::engine::clients::Clients;
 use crate::engine::context::Context;
-use crate::engine::core::Core;
-use crate::engine::messages::has_mail;
 use crate::engine::request::pipeline::Flow;
 
 /// Fewest connections that one turn reads while more have input (Linux: IO_LOCAL_TW_DEFAULT_MAX).
 const READ_MIN: u64 = 20;
-/// The most calls that fetch input for an early answer, and the most bytes that are searched for subscriptions at a time.
-const POLLS_MAX: usize = 4;
+/// The most bytes that are searched for subscriptions at a time.
 const SEARCHED_BYTES_MAX: usize = 1 << 20;
 const SEARCH_BLOCK_BYTES: usize = 512;
 
@@ -49,14 +43,12 @@ pub(crate) struct PublishBarrier {
     number: u64,
     /// Number of questions so far.
     asked: u64,
-    /// Questions that some cores have not answered yet.
-    open: VecDeque<Question>,
+    /// For each open question: the number of cores that have not answered.
+    open: BTreeMap<u64, usize>,
     /// Connections that have begun to wait in this turn.
     fresh: Vec<Place>,
     /// Answers to send when the input that there was has run.
     owed: Vec<Owed>,
-    /// A question has come since the last attempt to answer early.
-    has_new_question: bool,
 }
 
 /// An answer that is due.
@@ -69,12 +61,6 @@ struct Owed {
     until: u64,
     /// The last announcement of subscriptions when that input had run.
     announcement: Option<u64>,
-}
-
-impl Owed {
-    fn is_for_publisher(&self) -> bool {
-        matches!(self.answer, CoreMessage::InputDrained { .. })
-    }
 }
 
 impl PublishBarrier {
@@ -109,7 +95,9 @@ impl PublishBarrier {
         if whom.is_empty() {
             return 0;
         }
-        let number = self.open_question(whom.len());
+        self.asked += 1;
+        let number = self.asked;
+        self.open.insert(number, whom.len());
         for core in whom {
             if core == own && !drains_own {
                 cx.link().mail(CoreMessage::InputDrained { number });
@@ -120,41 +108,6 @@ impl PublishBarrier {
         }
         number
     }
-
-    /// Returns the number of a question that is answered when the home shard is back and has applied all earlier announcements.
-    pub fn ask_for_shard(&mut self, cx: &Context) -> u64 {
-        let number = self.open_question(1);
-        cx.link().mail(CoreMessage::InputDrained { number });
-        number
-    }
-
-    fn open_question(&mut self, missing: usize) -> u64 {
-        self.asked += 1;
-        self.open.push_back(Question {
-            number: self.asked,
-            missing,
-            batches: Vec::new(),
-        });
-        self.asked
-    }
-
-    /// Whether the connection's question is open. Its batch, which has run, then continues after the last answer.
-    pub fn holds_batch(&mut self, connection: &Connection) -> bool {
-        let number = connection.publish_question;
-        let Some(question) = self.open.iter_mut().find(|it| it.number == number) else {
-            return false;
-        };
-        question.batches.push(connection.place);
-        true
-    }
-}
-
-struct Question {
-    number: u64,
-    /// Cores that have not answered.
-    missing: usize,
-    /// The connections whose batches wait for it.
-    batches: Vec<Place>,
 }
 
 impl Clients {
@@ -170,9 +123,7 @@ impl Clients {
             let may_subscribe = self.may_subscribe(cx, unhandled);
             self.barrier.number = self.barrier.request_drain(cx, may_subscribe);
         }
-        let number = self.barrier.number;
-        let mut open = self.barrier.open.iter().map(|it| it.number);
-        open.find(|it| *it == number)
+        Some(self.barrier.number).filter(|it| self.barrier.open.contains_key(it))
     }
 
     /// Defers a request that publishes until this question is answered.
@@ -233,7 +184,6 @@ impl Clients {
             until,
             announcement: None,
         };
-        self.barrier.has_new_question |= owed.is_for_publisher();
         self.barrier.owed.push(owed);
         cx.poll_again(true);
     }
@@ -267,7 +217,7 @@ impl Clients {
             }
             // Input that was in the kernel when the question came has been read in the turn after it.
             let mut waits = owed.since == turn;
-            if !waits && owed.is_for_publisher() {
+            if !waits && matches!(owed.answer, CoreMessage::InputDrained { .. }) {
                 waits = self.has_departures(cx, owed.since + 1) || {
                     let last = self.subscribers.announced();
                     let last = *owed.announcement.get_or_insert(last);
@@ -282,72 +232,19 @@ impl Clients {
         }
     }
 
-    /// A core has handled all its pending input. Its announcements are in the inbox before this message. Returns the connections
-    /// whose batches can continue.
-    #[must_use]
-    pub fn on_drained(&mut self, cx: &mut Context, number: u64) -> Vec<Place> {
-        let open = &mut self.barrier.open;
-        let Some(at) = open.iter().position(|question| question.number == number) else {
-            return Vec::new();
-        };
-        open[at].missing -= 1;
-        if open[at].missing == 0
-            && let Some(question) = open.remove(at)
-        {
-            self.retry(cx, Awaited::Subscribers(question.number));
-            return question.batches;
+    /// A core has run its pending input, and all shards know the subscriptions in it.
+    pub fn on_drained(&mut self, cx: &mut Context, number: u64) {
+        match self.barrier.open.remove(&number) {
+            Some(missing @ 2..) => _ = self.barrier.open.insert(number, missing - 1),
+            _ => self.retry(cx, Awaited::Subscribers(number)),
         }
-        Vec::new()
     }
-}
 
-impl Core {
     /// A script is over its time limit, and other cores would answer only when it has ended: stops waiting. The publishing
     /// commands that have not run are refused (BUSY).
-    pub(crate) fn abandon_publish_barriers(&mut self) {
-        for question in std::mem::take(&mut self.clients.barrier.open) {
-            self.clients
-                .retry(&mut self.cx, Awaited::Subscribers(question.number));
-            self.continue_batches(&question.batches);
-        }
-    }
-
-    /// Answers the publishers' questions without running the input, if none of it may subscribe. Called between two inputs.
-    #[inline]
-    pub(crate) fn answer_publishers(&mut self) {
-        if std::mem::take(&mut self.clients.barrier.has_new_question) {
-            self.answer_publishers_early();
-        }
-    }
-
-    fn answer_publishers_early(&mut self) {
-        let received = self
-            .completions
-            .iter()
-            .filter_map(|it| it.received.as_deref());
-        if self.cx.link().departures.load(SeqCst) > 0
-            || self.cx.scripting.runs()
-            || self.cx.has_backpressure()
-            || received.map(<[u8]>::len).sum::<usize>() > SEARCHED_BYTES_MAX
-        {
-            return;
-        }
-        for _ in 0..POLLS_MAX {
-            self.cx.ring.turn(None);
-            self.collect_completions();
-            if !self.cx.ring.is_behind() {
-                break;
-            }
-        }
-        if !self.clients.may_subscribe(&self.cx, &self.completions) {
-            let owed = &mut self.clients.barrier.owed;
-            for owed in owed.extract_if(.., |it| it.is_for_publisher()) {
-                self.cx.send(owed.to.into(), owed.answer);
-            }
-        }
-        // A message that was sent before the new input must precede the reply to it.
-        if has_mail(&self.cx) {
-            self.take_mail();
+    pub fn abandon_publish_barriers(&mut self, cx: &mut Context) {
+        for number in std::mem::take(&mut self.barrier.open).into_keys() {
+            self.retry(cx, Awaited::Subscribers(number));
         }
     }
 }

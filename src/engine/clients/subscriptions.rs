@@ -173,7 +173,6 @@ impl Subscribers {
             false => self.registry.remove(topic, &name, connection.place),
         }
         connection.unconfirmed = true;
-        cx.links.count_subscription_change();
         let subscription = Subscription::new(topic, begins, name);
         self.listeners.apply(cx.index as u16, &subscription);
         self.note(cx, Change::Subscription(subscription), held);

@@ -67,9 +67,6 @@ fn a_publish_waits_only_for_cores_that_have_clients() {
     cx.counters().turns.add(1);
     cx.links.core(1).connections.store(1, SeqCst);
     assert_eq!(clients.ask_for_subscriptions(&mut cx, &[].into()), Some(1));
-    let mut with_batch = connect(&cx, &mut clients, 2);
-    with_batch.publish_question = 1;
-    assert!(clients.barrier.holds_batch(&with_batch));
     clients.defer_publisher(&cx, &mut connection, 1);
     clients.put_back(&mut cx, connection);
     assert!(
@@ -80,8 +77,7 @@ fn a_publish_waits_only_for_cores_that_have_clients() {
     let [CoreMessage::DrainInput { from: 0, number }] = mail_of_other(&cx)[..] else {
         panic!("the other core is asked once");
     };
-    assert_eq!(clients.on_drained(&mut cx, number), [with_batch.place]);
-    assert!(!clients.barrier.holds_batch(&with_batch));
+    clients.on_drained(&mut cx, number);
     assert!(!stored(&mut clients, place).state.is_waiting());
 }
 

@@ -9,8 +9,8 @@ use crate::command::spec::{Behavior, Run};
 use crate::command::table::Registered;
 use crate::command::trace;
 use crate::mesh::fragment::{ANY_SHARD, SEVERAL_SHARDS, StandIn, Watch};
-use crate::net::{Batch, Connection, Origin, Pool, SORTED_TOGETHER};
-use crate::resp::request::{Args, KeyHash};
+use crate::net::{Batch, Connection, Origin, Pool};
+use crate::resp::request::Args;
 use crate::script::Length;
 use crate::transaction::Owners;
 use crate::transaction::plan::{self, Order};
@@ -342,57 +342,14 @@ impl Exchange {
         all: &Args<'_>,
         items: &[Item],
     ) {
-        let (shards, home) = (cx.shards, cx.index);
         let (batch, pool) = self.open_batch(cx, clients, connection, plan);
-        let command = |item: &Item| item.command.expect("it was admitted");
-        let shard = |item: &Item| (item.key > 0).then(|| shard_of(item.slot, shards));
-        let request = |it: &Item| {
-            (
-                command(it).id,
-                it.len(),
-                it.key,
-                KeyHash {
-                    hash: it.hash,
-                    slot: it.slot,
-                },
-            )
-        };
-        // The transactions of a primary with as many shards, and pipelines with hash tags, have long runs for one shard.
-        // Looking for the ends of the short runs among random keys would cost more than it saves.
-        let mut rest = items;
-        while let [first, later @ ..] = rest
-            && let Some(owner) = shard(first)
-            && (all.caller.primary || later.last().is_some_and(|it| it.slot == first.slot))
-        {
-            let (mut flags, mut count) = (command(first).spec.flags, 1);
-            for item in later.iter().take_while(|it| shard(it) == Some(owner)) {
-                (flags, count) = (flags.and(command(item).spec.flags), count + 1);
-            }
-            let run;
-            (run, rest) = rest.split_at(count);
-
-            batch.reserve(owner, count, flags, pool).push_all(
-                &first.args_through(&run[count - 1], all),
-                run.iter().map(request),
-            );
-        }
-        for chunk in rest.chunks(SORTED_TOGETHER) {
-            // One fragment has all requests without keys, which keeps them in order.
-            let first = batch.first_shard().or(shard(&chunk[0])).unwrap_or(home);
-            let mut owners = [0; SORTED_TOGETHER];
-            for (owner, item) in owners.iter_mut().zip(chunk) {
-                *owner = shard(item).unwrap_or(first) as u16;
-            }
-            batch.push_each(
-                &owners[..chunk.len()],
-                pool,
-                #[inline(always)]
-                |index, fragment| {
-                    let item = &chunk[index];
-                    fragment.push(command(item).id, &item.hashed_args(all));
-                    command(item).spec.flags
-                },
-            );
+        for item in items {
+            let command = item.command.expect("it was admitted");
+            let shard = match item.key {
+                0 => batch.first_shard().unwrap_or(cx.index),
+                _ => shard_of(item.slot, cx.shards),
+            };
+            batch.push(shard, command, &item.hashed_args(all), pool);
         }
         batch.requests += items.len() as u64;
         let writes = batch.writes();

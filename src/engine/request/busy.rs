@@ -61,7 +61,7 @@ impl Core {
             self.gate_output();
         }
         self.cx.round.take_commit();
-        self.abandon_publish_barriers();
+        self.clients.abandon_publish_barriers(&mut self.cx);
         self.abandon_stalled();
         self.cx.ring.turn(None);
         self.take_completions();

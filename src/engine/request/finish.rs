@@ -78,7 +78,7 @@ impl Core {
     }
 
     /// Calls [`Core::continue_batch`] for each of these connections.
-    pub(crate) fn continue_batches(&mut self, complete: &[Place]) {
+    fn continue_batches(&mut self, complete: &[Place]) {
         for (index, &place) in complete.iter().enumerate() {
             let connections = &self.clients.connections;
             if let Some(&later) = complete.get(index + 2) {
@@ -117,7 +117,7 @@ impl Core {
             .batch
             .take()
             .expect("a connection waits for its batch");
-        let mut summary = batch.take_group(&mut self.exchange.pool);
+        let summary = batch.take_group(&mut self.exchange.pool);
         connection.dependency.merge(summary.dependency);
         if summary.has_extras {
             batch.for_each_section(|section| {
@@ -139,11 +139,6 @@ impl Core {
             batch.reopen();
             connection.batch = Some(batch);
             self.launch_batch(&mut connection);
-        } else if connection.publish_question != 0
-            && !self.confirm_recipients(&mut connection, &mut batch, &mut summary)
-        {
-            batch.return_group(&mut self.exchange.pool);
-            connection.batch = Some(batch);
         } else {
             self.finish_batch(&mut connection, batch, summary);
         }

@@ -20,15 +20,11 @@ use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::request::exchange::Exchange;
 use crate::engine::request::fragment::Progress;
-use crate::engine::request::parse::{Found, Reading};
+use crate::engine::request::parse::Found;
 
 /// Most key accesses that run on a borrowed shard at once. Waking a core, sending it fragments and taking them back costs both
 /// cores together as much as about a hundred quick commands; above that, the sleeping core should share the work.
 pub(crate) const BORROW_MAX: usize = 128;
-
-/// With the AOF, each borrowed shard costs an append. If several connections write to more shards than this, the server is under
-/// load, and the cores of these shards can cover the writes of many cores with one append.
-pub(crate) const BORROWED_APPENDS_MAX: usize = 4;
 
 /// The largest request, and the largest value, with which a command that is `QUICK_IF_SMALL` runs on a borrowed shard.
 const SMALL_BYTES_MAX: usize = 8 * 1024;
@@ -37,16 +33,9 @@ const SMALL_ELEMENTS_MAX: usize = 8;
 /// Other commands run on a borrowed shard while they take less than this on average, which is about the cost of two wakeups.
 const QUICK_MEAN_NS: u64 = 20_000;
 
-/// Fragments that are prefetched together.
-pub(crate) const FRAGMENTS_AHEAD: usize = 16;
-
-/// Up to this many keys of a fragment are prefetched together with those of other fragments.
-pub(super) const FEW_KEYS: usize = 3;
-
 impl Exchange {
     /// Whether the requests for a core are better run here: it sleeps, has nothing else to do, and they are few and quick.
-    /// Unless they `may_write`, they must only read.
-    fn may_borrow_for(&self, cx: &Context, to: usize, may_write: bool) -> bool {
+    fn may_borrow_for(&self, cx: &Context, to: usize) -> bool {
         let requests = self.requests(to);
         let (home, sent_to) = (cx.index as u16, Some(to as u16));
         let is_counted = |it: &Fragment| it.home == home && it.sent_to == sent_to;
@@ -57,9 +46,7 @@ impl Exchange {
             && !self.has_replies_for(to)
             && requests.iter().map(|it| it.weight()).sum::<usize>() <= BORROW_MAX
             && cx.links.core(to).parking.is_filled()
-            && requests
-                .iter()
-                .all(|it| is_quick(cx, it, to) && (may_write || !writes(cx, it)))
+            && requests.iter().all(|it| is_quick(cx, it, to))
     }
 
     /// Sends sequential fragments on to their next shards, now that their writes so far are logged. While these can still be lost,
@@ -77,34 +64,6 @@ impl Exchange {
             }
         }
         self.passing = passing;
-    }
-}
-
-impl Reading {
-    /// Prefetches the first of these fragments, and the next keys of those that have few for this shard. Returns how many it has covered.
-    pub(crate) fn prefetch_fragments<'a>(
-        &mut self,
-        shard: &Shard,
-        fragments: impl Iterator<Item = &'a Box<Fragment>> + Clone,
-    ) -> usize {
-        let first = fragments.take(FRAGMENTS_AHEAD);
-        first.clone().for_each(|it| it.prefetch_requests());
-        let next_keys = |it: &'a Fragment| {
-            let keys = it.keys_before(it.ends.len())
-                ..it.keys_before(it.end_of_run_from(it.ends.len(), shard.index));
-            let keys = if keys.len() <= FEW_KEYS {
-                &it.keys()[keys]
-            } else {
-                &[]
-            };
-            let db = it
-                .remaining()
-                .first()
-                .map_or(0, |next| it.caller_of(next).db);
-            keys.iter().map(move |key| (db, *key))
-        };
-        self.prefetch_keys(shard, first.clone().flat_map(|it| next_keys(it)));
-        first.count()
     }
 }
 
@@ -134,7 +93,7 @@ impl Core {
         if self.cx.scripting.runs() || self.cx.shard.is_none() && self.cx.refuses_most() {
             return self.exchange.refuse_inbound(&mut self.cx);
         }
-        let (mut held, mut prefetched) = (Vec::new(), 0);
+        let mut held = Vec::new();
         while let Some(mut fragment) = self.exchange.inbound().pop_front() {
             if fragment.job.is_some() {
                 self.queries.waiting.push_back(fragment);
@@ -152,13 +111,6 @@ impl Core {
                 self.exchange.inbound().push_front(fragment);
                 break;
             };
-            if prefetched == 0 {
-                let inbound = std::mem::take(self.exchange.inbound());
-                let next = std::iter::once(&fragment).chain(&inbound);
-                prefetched = self.reading.prefetch_fragments(&shard, next);
-                *self.exchange.inbound() = inbound;
-            }
-            prefetched -= 1;
             held.push(shard);
             let before = fragment.remaining().len();
             let progress = self.run_fragment(&mut held, &mut fragment, None);
@@ -187,9 +139,7 @@ impl Core {
 
     /// Sends everything that waits for other cores.
     pub(crate) fn flush_outgoing(&mut self) {
-        let pending = self.exchange.take_pending();
-        let may_write = !self.cx.config.appendonly || pending.len() <= BORROWED_APPENDS_MAX;
-        for to in pending.iter().copied().map(usize::from) {
+        for to in self.exchange.take_pending().into_iter().map(usize::from) {
             if to == self.cx.index {
                 if let Some(replies) = self.exchange.take_own_replies() {
                     self.on_replies(replies);
@@ -198,7 +148,7 @@ impl Core {
             }
             if self.cx.scripting.runs() {
                 self.refuse_outgoing(to);
-            } else if self.exchange.may_borrow_for(&self.cx, to, may_write) {
+            } else if self.exchange.may_borrow_for(&self.cx, to) {
                 self.run_borrowed(to);
             }
             if self.exchange.send(to, self.cx.links.core(to).envelopes()) {
@@ -272,12 +222,8 @@ impl Core {
             return;
         };
         let mut fragments = VecDeque::from(self.exchange.take_requests(to));
-        let (mut held, mut prefetched, mut own) = (vec![shard], 0, Vec::new());
+        let (mut held, mut own) = (vec![shard], Vec::new());
         while !fragments.is_empty() && !held[0].blocked.has_ready() {
-            if prefetched == 0 {
-                prefetched = self.reading.prefetch_fragments(&held[0], fragments.iter());
-            }
-            prefetched -= 1;
             if has_large_value(&self.cx, &held[0], &fragments[0]) {
                 break;
             }
@@ -340,12 +286,6 @@ fn has_large_value(cx: &Context, shard: &Shard, fragment: &Fragment) -> bool {
         args.wire_bytes() > SMALL_BYTES_MAX
             || value.is_some_and(|value| value.elements() > SMALL_ELEMENTS_MAX)
     })
-}
-
-/// Whether a fragment may have something to log.
-fn writes(cx: &Context, fragment: &Fragment) -> bool {
-    let mut requests = fragment.remaining().iter();
-    requests.any(|it| cx.table.by_id(it.command).spec.flags.any(Flags::CHANGES))
 }
 
 /// Whether a fragment cannot hold up this core's clients for long.

@@ -27,7 +27,6 @@ use crate::engine::context::{Held, begin_unit_on, shard_for, shard_refs};
 use crate::engine::core::Core;
 use crate::engine::persistence::log::{end_unit_on, replicate};
 use crate::engine::request::backpressure::may_be_large;
-use crate::engine::request::forward::FEW_KEYS;
 use crate::engine::request::long_command::{READS_MAX, locked_key, reserve_reply, take_store};
 use crate::engine::request::parse::LOOKAHEAD;
 use crate::engine::request::query::run_job;
@@ -101,6 +100,7 @@ impl Core {
         if fragment.is_waiting() {
             return Progress::Done; // its request has begun on the home shard
         }
+        fragment.prefetch_requests();
         let slow_before = self.command_log.slow_runs();
         for shard in held.iter_mut() {
             shard.replaying = fragment.is_replayed();
@@ -214,9 +214,6 @@ impl Core {
     ) {
         // Other fragments may still run or be lost, so a message waits for the commit of the batch.
         let outer = command.publishes().then(|| {
-            if !std::mem::replace(&mut section.has_published, true) {
-                section.subscription_changes = shard.pushes.audience.changes();
-            }
             if shard.pushes.has_some() {
                 self.clients.outbox.collect_pushes(&self.cx, shard, 0); // of background work
             }
@@ -236,8 +233,8 @@ impl<'a> Execution<'a> {
     fn run(&mut self, core: &mut Core, later: &'a mut [Section], is_shared: bool) {
         let (fragment, mut later) = (self.fragment, later.iter_mut());
         let keys_end = fragment.keys_before(self.end);
-        if keys_end - self.prefetched <= FEW_KEYS {
-            self.prefetched = keys_end; // together with those of other fragments
+        if keys_end - self.prefetched == 1 {
+            self.prefetched = keys_end; // one lookup has nothing to overlap with
         }
         let limit = core.cx.clock.limit.filter(|_| self.split.is_some());
         let limited = limit.map_or(usize::MAX, |_| fragment.shared_time_requests());

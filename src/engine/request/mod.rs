@@ -12,7 +12,6 @@
 //! - `dependent.rs`: finds the requests of a pipeline that wait together
 //! - `batch.rs`: fills a pipeline batch; `stream.rs` does so with the transactions of a primary
 //! - `launch.rs`: sends a group of batches on its path; `finish.rs` takes it back and writes the replies
-//! - `recipients.rs`: confirms the recipients of its messages before that
 //! - `forward.rs`: moves fragments between cores, through the queues in `exchange.rs`
 //! - `fragment.rs`: executes a fragment on its shard
 //! - `execute.rs`: runs a handler and counts it; `long_command.rs` passes long work to a worker thread
@@ -43,7 +42,6 @@ pub(crate) mod pipeline;
 pub(crate) mod plan;
 pub(crate) mod preload;
 pub(crate) mod query;
-mod recipients;
 mod refuse;
 pub(crate) mod reply_limit;
 mod stream;

@@ -16,7 +16,6 @@ use crate::net::Connection;
 use crate::resp::ErrorReply;
 use crate::resp::parser::{self, Limits, Parsed};
 use crate::resp::request::{Args, Key, KeyHash, Span};
-use crate::ring::Completion;
 use crate::shard::Shard;
 use crate::structures::entry::Text;
 use crate::structures::table::prefetch;
@@ -28,8 +27,6 @@ use crate::engine::request::stream::TRANSACTION_REQUESTS_MAX;
 
 /// Requests that are parsed together.
 pub(crate) const LOOKAHEAD: usize = 32;
-/// Received data of at most this length is parsed in advance for prefetching: a request or a few.
-const PEEK_MAX: usize = 512;
 
 /// The first bytes of a client that uses TLS: a handshake record.
 const HELLO_OF_TLS: &[u8] = &[22, 3];
@@ -108,13 +105,7 @@ impl Item {
     /// Its arguments among those of all requests that were parsed together.
     #[inline(always)]
     pub(super) fn args<'a>(&self, all: &Args<'a>) -> Args<'a> {
-        self.args_through(self, all)
-    }
-
-    /// The arguments of the requests from this one to `last`.
-    #[inline(always)]
-    pub(super) fn args_through<'a>(&self, last: &Item, all: &Args<'a>) -> Args<'a> {
-        all.part(self.spans_from as usize..last.spans_to as usize)
+        all.part(self.spans_from as usize..self.spans_to as usize)
     }
 
     /// Its arguments with the hash of its first key.
@@ -161,16 +152,7 @@ pub(crate) struct Reading {
 }
 
 impl Reading {
-    /// Prefetches what looking up the hinted keys will read.
-    #[inline]
-    fn prefetch(&self, shard: &Shard) {
-        Keyspace::prefetch(self.hints.iter().map(|hint| (&shard.keyspace, *hint)));
-        if shard.has_tiers() {
-            shard.keyspace.prefetch_copies(&self.hints);
-        }
-    }
-
-    /// The same for these keys, each with its database. Keys of other shards are skipped.
+    /// Prefetches what looking up these keys will read, each in its database. Keys of other shards are skipped.
     #[inline]
     pub fn prefetch_keys(&mut self, shard: &Shard, keys: impl Iterator<Item = (u32, KeyHash)>) {
         let shards = shard.keyspace.shards();
@@ -178,7 +160,10 @@ impl Reading {
         self.hints.clear();
         self.hints
             .extend(keys.map(|(db, key)| shard.keyspace.hint(db, key.slot, key.hash)));
-        self.prefetch(shard);
+        Keyspace::prefetch(self.hints.iter().map(|hint| (&shard.keyspace, *hint)));
+        if shard.has_tiers() {
+            shard.keyspace.prefetch_copies(&self.hints);
+        }
     }
 
     /// The same for those keys whose shards are held.
@@ -341,49 +326,6 @@ impl Reading {
             }
         }
         Stop::More(at)
-    }
-
-    /// Prefetches what the first request of each connection in this turn needs, with overlapping cache misses. If many clients
-    /// send one request at a time, this is the only chance; a pipeline prefetches its own requests.
-    pub fn prefetch_first_keys(&mut self, cx: &Context, completions: &[Completion]) {
-        let Some(shard) = &cx.shard else {
-            return;
-        };
-        let limits = Limits {
-            bulk_max: PEEK_MAX as u64,
-            authenticated: true,
-        };
-        let mut parser = parser::Parser::default();
-        self.hints.clear();
-        for completion in completions {
-            let Some(bytes) = completion.received.as_deref() else {
-                continue;
-            };
-            if bytes.len() > PEEK_MAX || bytes.first() != Some(&b'*') {
-                continue;
-            }
-            self.requests.spans.clear();
-            if !matches!(
-                parser.next(bytes, 0, limits, &mut self.requests.spans),
-                Parsed::Request(_)
-            ) {
-                parser = parser::Parser::default();
-                continue;
-            }
-            let args = Args::new(bytes, &self.requests.spans, Default::default());
-            let key = self.requests.spans.first().and_then(|_| {
-                let command = cx.table.find(args.get(0))?;
-                let place = usize::from(command.first_key);
-                if place == 0 { None } else { args.opt(place) }
-            });
-            if let Some(key) = key.map(Key::new)
-                && key.shard(cx.shards) == cx.index
-            {
-                // The selected database hardly matters here: it is nearly always the first.
-                self.hints.push(shard.keyspace.hint(0, key.slot, key.hash));
-            }
-        }
-        self.prefetch(shard);
     }
 }
 

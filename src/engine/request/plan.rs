@@ -142,7 +142,7 @@ impl Core {
             observed: observed_flags(self),
         };
         let plan = match self.plan_single_keys(connection, (all, items), conditions) {
-            Some(plan) => plan,
+            Some(plan) => plan?,
             None => self.plan_in_full(connection, (all, items), needs, conditions)?,
         };
         let may_borrow = is_first
@@ -162,7 +162,7 @@ impl Core {
         connection: &mut Connection,
         (all, items): (&Args<'_>, &[Item]),
         conditions: Conditions,
-    ) -> Option<Plan> {
+    ) -> Option<Result<Plan, Flow>> {
         let (cx, client, open) = (&self.cx, &connection.client, conditions.open);
         let observed = conditions.observed?;
         let (mut flags, mut are_regular, mut publishes) = (Flags::NONE, true, false);
@@ -189,15 +189,13 @@ impl Core {
         if !applies {
             return None;
         }
-        // These requests do not wait for earlier subscriptions. They join a batch, whose end does (`recipients.rs`).
-        let mut home = conditions.home;
         if publishes
             && !client.primary
-            && let Some(question) = self.open_question(connection, items)
+            && let Err(flow) = self.await_subscribers(connection, items)
         {
-            (connection.publish_question, home) = (question, None);
+            return Some(Err(flow));
         }
-        let (cx, client) = (&self.cx, &connection.client);
+        let (cx, client, home) = (&self.cx, &connection.client, conditions.home);
         let is_local = |item: &Item| {
             Some(shard_of(item.slot, cx.shards) as u16) == home
                 || is_publish(item) && home.is_some()
@@ -224,7 +222,7 @@ impl Core {
                 );
             }
         }
-        Some(plan)
+        Some(Ok(plan))
     }
 
     #[inline(never)]
@@ -306,19 +304,16 @@ impl Core {
         connection: &mut Connection,
         items: &[Item],
     ) -> Result<(), Flow> {
-        match self.open_question(connection, items) {
-            Some(question) => Err(self.clients.defer_publisher(&self.cx, connection, question)),
-            None => Ok(()),
-        }
-    }
-
-    /// The number of the question about the subscriptions that arrived before these requests, unless it is answered.
-    fn open_question(&mut self, connection: &Connection, items: &[Item]) -> Option<u64> {
-        items
+        if items
             .last()
-            .filter(|it| it.end as usize > connection.drained_input)?;
-        self.clients
-            .ask_for_subscriptions(&mut self.cx, &self.completions)
+            .is_some_and(|it| it.end as usize > connection.drained_input)
+            && let Some(question) = self
+                .clients
+                .ask_for_subscriptions(&mut self.cx, &self.completions)
+        {
+            return Err(self.clients.defer_publisher(&self.cx, connection, question));
+        }
+        Ok(())
     }
 }
 

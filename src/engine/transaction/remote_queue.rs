@@ -12,22 +12,14 @@ use crate::transaction::{Outcome, Transaction, Work};
 
 use crate::engine::context::Context;
 use crate::engine::core::Core;
-use crate::engine::request::forward::{BORROW_MAX, BORROWED_APPENDS_MAX, is_quick_on};
+use crate::engine::request::forward::{BORROW_MAX, is_quick_on};
 
 impl Core {
     /// Serves the queues of sleeping participants of a transaction that has just been scheduled.
     pub(crate) fn fetch_shards(&mut self, transaction: &Arc<Transaction>) {
         let is_worth_it = match &transaction.work {
             Work::Lend | Work::Batch { .. } => true,
-            Work::Split(split) => {
-                let appends = if self.cx.config.appendonly {
-                    split.writers()
-                } else {
-                    0
-                };
-                split.is_quick(BORROW_MAX.min(split.batches * BORROW_MAX / 8))
-                    && (split.batches == 1 || appends <= BORROWED_APPENDS_MAX)
-            }
+            Work::Split(split) => split.is_quick(BORROW_MAX.min(split.batches * BORROW_MAX / 8)),
         };
         if !self.cx.config.borrow || !is_worth_it {
             return;
@@ -47,7 +39,7 @@ impl Core {
     /// Runs the parts of this core's transactions that are next in the queue of a held shard, and returns the shard.
     fn serve_queue_of(&mut self, mut shard: Box<Shard>) {
         let owner = shard.index;
-        let (mut ran, mut budget, mut prefetched) = (Vec::new(), BORROW_MAX, 0);
+        let (mut ran, mut budget) = (Vec::new(), BORROW_MAX);
         while let Some(next) = self.cx.links.core(owner).first_scheduled()
             && next.home == self.cx.index
             && next.sequence() <= self.cx.links.barrier()
@@ -59,12 +51,6 @@ impl Core {
         {
             self.cx.links.core(owner).unschedule();
             budget -= split.weight();
-            if prefetched == 0 {
-                prefetched = self
-                    .reading
-                    .prefetch_splits(&self.cx, &shard, &next, |it| it.home == next.home);
-            }
-            prefetched -= 1;
             let outcome;
             (shard, outcome) = self.run_split(shard, &next, split);
             ran.extend(outcome.map(|outcome| (next, outcome)));

@@ -18,7 +18,7 @@ use crate::engine::context::{Context, Held, shard_refs};
 use crate::engine::core::Core;
 use crate::engine::persistence::slow_disk::note_read_of;
 use crate::engine::replication::apply::replay_held;
-use crate::engine::request::forward::{BORROW_MAX, FRAGMENTS_AHEAD};
+use crate::engine::request::forward::BORROW_MAX;
 use crate::engine::request::suspend::Continuation;
 use crate::engine::transaction::pending::{AllShardsTask, ShardsTask};
 
@@ -214,7 +214,7 @@ impl Core {
         if may_lend {
             self.catch_up();
         }
-        let (barrier, mut ran, mut prefetched) = (self.cx.links.barrier(), Vec::new(), 0);
+        let (barrier, mut ran) = (self.cx.links.barrier(), Vec::new());
         let horizon = self.exchange.horizon(barrier, self.cx.turn_ns());
         // Only who holds the shard changes its queue: another core may serve it.
         while (self.cx.shard.is_some() || self.cx.reserved_shard.is_some())
@@ -251,14 +251,6 @@ impl Core {
                 .or_else(|| self.cx.reserved_shard.take());
             let mut shard = shard.expect("the queue is served with the shard in hand");
             if let Work::Split(split) = &transaction.work {
-                if prefetched == 0 {
-                    prefetched =
-                        self.reading
-                            .prefetch_splits(&self.cx, &shard, &transaction, |it| {
-                                it.sequence() <= horizon
-                            });
-                }
-                prefetched -= 1;
                 let (shard, outcome) = self.run_split(shard, &transaction, split);
                 self.restore_home(shard);
                 ran.extend(outcome.map(|outcome| (transaction, outcome)));
@@ -305,7 +297,7 @@ impl Core {
 
     /// Takes back the fragments of this core's split transactions that have run.
     pub(crate) fn finish_splits(&mut self) {
-        let mut fragments = SmallVec::<[_; 2 * FRAGMENTS_AHEAD]>::new();
+        let mut fragments = SmallVec::<[_; 32]>::new();
         self.transactions.take_fragments(&mut fragments);
         fragments.iter().for_each(|it| it.prefetch());
         fragments.iter().for_each(|it| it.prefetch_replies());

@@ -6,19 +6,14 @@
 
 use std::sync::Arc;
 
-use smallvec::SmallVec;
-
 use crate::mesh::message::CoreMessage;
 use crate::mesh::section::Section;
 use crate::shard::Shard;
-use crate::structures::table::prefetch_all;
 use crate::transaction::{Outcome, Split, Transaction, Work};
 
 use crate::engine::context::Context;
 use crate::engine::core::Core;
-use crate::engine::request::forward::FRAGMENTS_AHEAD;
 use crate::engine::request::fragment::Progress;
-use crate::engine::request::parse::Reading;
 
 impl Core {
     /// Sends the pushes that fragments have caused, before their home cores can ask whether those were delivered.
@@ -91,42 +86,5 @@ pub fn note_logged(cx: &mut Context, transaction: &Transaction, shard: usize) {
         for core in split.logged_on(shard, &cx.links.commits) {
             cx.send(core, CoreMessage::Complete);
         }
-    }
-}
-
-impl Reading {
-    /// Prefetches the fragments of `first`, which has just left the shard's queue, and of the split transactions behind it that
-    /// `run_next`, so that their cache misses overlap. Returns how many transactions it has covered.
-    pub(crate) fn prefetch_splits(
-        &mut self,
-        cx: &Context,
-        shard: &Shard,
-        first: &Transaction,
-        run_next: impl Fn(&Transaction) -> bool,
-    ) -> usize {
-        let link = cx.links.core(shard.index);
-        let mut later = SmallVec::<[Arc<Transaction>; FRAGMENTS_AHEAD]>::new();
-        if link.has_scheduled() {
-            link.find_scheduled(|it| {
-                prefetch_all(std::slice::from_ref(&**it));
-                later.push(it.clone());
-                (later.len() + 1 == FRAGMENTS_AHEAD).then_some(())
-            });
-        }
-        let count = later
-            .iter()
-            .take_while(|it| it.is_split() && run_next(it))
-            .count();
-        let all = std::iter::once(first).chain(later[..count].iter().map(Arc::as_ref));
-        all.clone().for_each(|it| it.prefetch_outcome(shard.index));
-        let outcomes: SmallVec<[_; FRAGMENTS_AHEAD]> =
-            all.map(|it| it.outcome(shard.index)).collect();
-        let fragments = outcomes.iter().filter_map(|outcome| match &**outcome {
-            Some(Outcome::Fragment(fragment)) => Some(fragment),
-            _ => None,
-        });
-        fragments.clone().for_each(|it| it.prefetch());
-        self.prefetch_fragments(shard, fragments);
-        outcomes.len()
     }
 }
