@@ -226,6 +226,14 @@ impl SlotMap {
         comes || self.owner_at(slot) == Some(self.facts.myself)
     }
 
+    /// Whether a slot [is here](Self::is_here) that was not in an older map.
+    pub fn gains_slots_over(&self, old: &SlotMap) -> bool {
+        let owned = (self.own_slots != old.own_slots).then(|| self.own_slots.iter());
+        let open = self.facts.open.iter().map(|open| open.slot);
+        open.chain(owned.into_iter().flatten())
+            .any(|slot| self.is_here(slot) && !old.is_here(slot))
+    }
+
     /// Whether the slot is this node's, and is being moved away key by key.
     pub fn is_migrating(&self, slot: Slot) -> bool {
         self.owner_at(slot) == Some(self.facts.myself)

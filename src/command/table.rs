@@ -433,6 +433,11 @@ impl Registered {
         matches!(self.spec.run, Run::Any(_)) && self.spec.flags.has(Flags::MAY_REPLICATE)
     }
 
+    /// Whether it may subscribe or unsubscribe its client.
+    pub fn changes_subscriptions(&self) -> bool {
+        self.spec.flags.has(Flags::PUBSUB) && matches!(self.spec.run, Run::Client(_))
+    }
+
     /// Whether it changes index definitions, aliases or spelling dictionaries.
     pub fn changes_search_catalog(&self) -> bool {
         self.is_global() && self.spec.docs.group == Group::Search

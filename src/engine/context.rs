@@ -14,7 +14,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::acl::Users;
 use crate::base::allocator::Allocation;
-use crate::base::slot::{key_slot, shard_of};
 use crate::command::admit::Gates;
 use crate::command::client::CoreView;
 use crate::command::table::{CommandTable, commands};
@@ -24,7 +23,7 @@ use crate::mesh::message::{CoreMessage, Role};
 use crate::observe::Observatory;
 use crate::replication::commit::Dependency;
 use crate::ring::Ring;
-use crate::shard::Shard;
+use crate::shard::{Shard, ShardGuard, UnheldShard};
 use crate::tier::Tiers;
 use crate::transaction::Transaction;
 
@@ -33,7 +32,7 @@ use crate::engine::clients::monitor::MonitorQueue;
 use crate::engine::clock::Clock;
 use crate::engine::cluster::slots::Slots;
 use crate::engine::core::{Core, SharedLinks};
-use crate::engine::messages::Mail;
+use crate::engine::messages::{Mail, deregister};
 use crate::engine::replication::commit_gates::CommitGates;
 use crate::engine::request::pause::Pause;
 use crate::engine::transaction::pending::AllShardsTask;
@@ -56,6 +55,8 @@ pub(crate) struct Context {
     pub users: Arc<Users>,
     /// Counts the changes of the users and the slot map, after which a batch that resumes has to be checked again.
     pub admission_version: u64,
+    /// Counts the changes of the configuration, role, pause or slot map. All cores get them in one order.
+    pub settings_version: u64,
     pub table: &'static CommandTable,
     /// The server's clients in MONITOR mode: core and client ID.
     pub monitors: Arc<Vec<(u16, u64)>>,
@@ -66,9 +67,9 @@ pub(crate) struct Context {
     pub slots: Slots,
     pub scripting: Scripting,
     /// The home shard, unless it is parked, lent, reserved or in use.
-    pub shard: Option<Box<Shard>>,
+    pub shard: Option<ShardGuard>,
     /// The home shard while it is reserved for a blocked client (`transaction/unblock.rs`).
-    pub reserved_shard: Option<Box<Shard>>,
+    pub reserved_shard: Option<ShardGuard>,
     pub mail: Mail,
     pub clock: Clock,
     pub cron: Cron,
@@ -113,6 +114,7 @@ impl Context {
             config: shard.config.clone(),
             users,
             admission_version: 0,
+            settings_version: 0,
             table: commands(),
             monitors: Arc::default(),
             monitor_queue: MonitorQueue::default(),
@@ -121,7 +123,7 @@ impl Context {
             pause: Pause::default(),
             slots: Slots::default(),
             scripting: Scripting::new(observatory.scripts.clone(), links.shards()),
-            shard: Some(shard),
+            shard: Some((*shard).into()),
             reserved_shard: None,
             mail: Mail::default(),
             clock: Clock::new(),
@@ -151,50 +153,18 @@ impl Context {
         context
     }
 
-    /// Makes a small change to the shard of a sleeping core, which saves waking it. False if the shard is not parked.
-    pub fn change_parked(&mut self, owner: usize, change: impl FnOnce(&mut Shard)) -> bool {
-        let link = self.links.core(owner);
-        let Some(mut shard) = self.config.borrow.then(|| link.parking.borrow()).flatten() else {
-            return false;
-        };
-        change(&mut shard);
-        self.publish_shard(&shard);
-        if link.parking.put(shard) || link.has_scheduled() {
-            self.wake(owner);
-        }
-        true
-    }
-
-    /// Applies `Forget` or `RemoveWaiter` to a shard. If that is not available, its core does so later.
+    /// Applies `Forget` or `RemoveWaiter` to a shard: now if it is the home shard, otherwise at the end of the iteration.
     pub fn deregister_on(&mut self, owner: usize, message: CoreMessage) {
-        let shards = self.shards;
-        let remove = |shard: &mut Shard| match &message {
-            CoreMessage::Forget { token, keys } => {
-                for (db, key) in keys {
-                    shard.watched.remove(*db as usize, key, token);
-                }
-            }
-            CoreMessage::RemoveWaiter(waiter) => {
-                let is_here = |key: &&[u8]| shard_of(key_slot(key), shards) == owner;
-                for key in waiter.keys().filter(is_here) {
-                    shard.blocked.remove(waiter.caller.db, key, waiter);
-                }
-            }
-            _ => unreachable!("the message removes no registration"),
-        };
-        if owner == self.index {
-            match &mut self.shard {
-                Some(shard) => remove(shard),
-                None => self.mail.defer(message),
-            }
-        } else if !self.change_parked(owner, remove) {
-            self.send(owner, message);
+        match &mut self.shard {
+            _ if owner != self.index => self.mail.deregistrations.push((owner, message)),
+            Some(shard) => deregister(shard, &message),
+            None => self.mail.defer(message),
         }
     }
 
     /// This core as the others see it.
     #[inline]
-    pub fn link(&self) -> &CoreLink<Shard, Arc<Transaction>> {
+    pub fn link(&self) -> &CoreLink<UnheldShard, Arc<Transaction>> {
         self.links.core(self.index)
     }
 
@@ -256,11 +226,6 @@ impl Context {
     #[inline]
     pub fn has_monitors(&self) -> bool {
         !self.monitors.is_empty()
-    }
-
-    /// Whether the home shard is here and has seen all messages for it.
-    pub fn is_shard_current(&self) -> bool {
-        self.shard.is_some() && !self.mail.has_deferred()
     }
 
     /// Frees large buffers incrementally. Without the home shard they are freed at once, which is rare.

@@ -14,14 +14,14 @@ use crate::mesh::message::CoreMessage;
 use crate::mesh::{Links, Place};
 use crate::observe::Observatory;
 use crate::ring::{Completion, Operation, Ring};
-use crate::shard::{Popular, Shard};
+use crate::shard::{Popular, Shard, UnheldShard};
 use crate::transaction::Transaction;
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::monitor::CommandLog;
 use crate::engine::cluster::migrate::Migrations;
 use crate::engine::cluster::target_links::TargetLinks;
-use crate::engine::context::{Context, Held};
+use crate::engine::context::Context;
 use crate::engine::eviction::Memory;
 use crate::engine::idle::Idle;
 use crate::engine::messages::has_mail;
@@ -40,10 +40,9 @@ use crate::engine::request::preload::Preloads;
 use crate::engine::request::query::Queries;
 use crate::engine::tiering::Tiering;
 use crate::engine::transaction::pending::Transactions;
-use crate::engine::transaction::remote_queue::lend_on;
 
 /// The links between all cores.
-pub type SharedLinks = Links<Shard, Arc<Transaction>>;
+pub type SharedLinks = Links<UnheldShard, Arc<Transaction>>;
 
 /// Most commands of one connection in one turn, so that a long pipeline does not starve the other connections.
 pub(super) const COMMANDS_MAX: u32 = 1024;
@@ -121,7 +120,7 @@ impl Core {
         );
         cx.config = parts.config;
         let mut core = Core {
-            clients: Clients::new(cx.shards),
+            clients: Clients::default(),
             cpus: parts.cpus,
             exchange: Exchange::new(cx.index, cx.shards),
             popular: Popular::new(cx.index as u64),
@@ -201,9 +200,8 @@ impl Core {
         self.open_commit_gates();
         if self.cx.shards > 1 {
             // Others wait for this work, while new input keeps only this core busy.
-            self.serve_queue(false);
             self.receive_fragments();
-            self.run_inbound();
+            self.run_queued(false);
         }
         self.take_completions();
         if self.cx.shards > 1 {
@@ -219,9 +217,7 @@ impl Core {
     /// Runs the work that other cores have sent, and takes back this core's own.
     fn take_from_cores(&mut self) {
         self.receive_fragments();
-        self.serve_queue(false);
-        self.run_inbound();
-        self.serve_queue(true);
+        self.run_queued(true);
         self.take_complete();
         self.finish_committed();
     }
@@ -245,8 +241,14 @@ impl Core {
     pub(crate) fn send_to_cores(&mut self) {
         self.cx.publish(); // INFO on any core must count a write whose reply has left
         self.log_changes();
+        self.send_logged();
+    }
+
+    /// Sends what waits for other cores, or runs it on their parked shards.
+    fn send_logged(&mut self) {
         self.flush_outgoing();
-        self.aof.send_logged_mails(&mut self.cx);
+        self.aof.send_logged_mails(&mut self.cx); // from commands that ran on borrowed shards
+
         self.clients.take_served(&mut self.cx);
         self.flush_pushes();
     }
@@ -260,18 +262,13 @@ impl Core {
         self.run_ready();
         self.between_requests();
         self.cx.publish();
-        if self.cx.shards > 1 {
-            self.schedule();
-            self.postpone_behind_scripts();
-            self.run_inbound(); // fragments for this core's own shard
-            self.finish_committed();
-            self.aof.send_logged_mails(&mut self.cx);
-        } else if self.exchange.has_inbound() || self.exchange.has_outgoing() {
-            self.run_inbound(); // a script that has arrived while the only shard was away
-            self.send_to_cores();
-        } else if self.transactions.all().next().is_some() {
-            self.run_postponed();
+        self.schedule();
+        self.postpone_behind_scripts();
+        self.run_queued(self.cx.shards == 1);
+        if self.cx.shards == 1 && self.transactions.has_complete(&self.cx) {
+            self.take_complete(); // they began while a reload or a busy script had the shard
         }
+        self.finish_committed();
     }
 
     /// Writes the changes to the log. Replies that depend on the disk are held back from here on.
@@ -292,13 +289,6 @@ impl Core {
         }
     }
 
-    /// Sends the pushes collected so far.
-    #[inline]
-    pub(crate) fn flush_pushes(&mut self) {
-        self.aof.log_before_pushes(&mut self.cx, &mut self.clients);
-        self.clients.flush_pushes(&mut self.cx);
-    }
-
     /// Releases the output of the round that has ended, or gates it.
     pub(crate) fn gate_output(&mut self) {
         let (cx, clients) = (&mut self.cx, &mut self.clients);
@@ -307,12 +297,8 @@ impl Core {
 
     /// Sends what is for other cores, and messages to clients that have not asked for them.
     fn send_messages(&mut self) {
-        if self.cx.shards > 1 {
-            self.flush_outgoing();
-            self.aof.send_logged_mails(&mut self.cx); // from commands that ran on borrowed shards
-            self.clients.take_served(&mut self.cx);
-        }
-        self.flush_pushes();
+        self.send_deregistrations();
+        self.send_logged();
         self.clients.flush_monitors(&mut self.cx);
         self.clients.end_input(&mut self.cx, &self.completions);
         if self.following.is_on() {
@@ -437,52 +423,10 @@ impl Core {
             .shard
             .iter_mut()
             .for_each(|shard| shard.check_indexes());
+        self.reclaim_shard();
         self.aof.sync_at_end(&mut self.cx, &mut self.clients);
         self.open_commit_gates();
         self.clients.connections.send_dirty(&mut self.cx);
         self.cx.ring.turn(None);
-    }
-
-    /// Ends a transaction, and returns its shards to their cores.
-    pub(crate) fn release_shards(&mut self, mut held: Held) {
-        self.end_transaction(&mut held);
-        self.return_shards(held);
-    }
-
-    /// Returns the shards of a transaction that has ended.
-    pub(crate) fn return_shards(&mut self, held: Held) {
-        for shard in held {
-            let owner = shard.index;
-            self.cx.publish_shard(&shard);
-            if owner == self.cx.index {
-                self.on_shard_returned(shard);
-                continue;
-            }
-            let Some(shard) = lend_on(&mut self.cx, shard) else {
-                continue;
-            };
-            let wake = shard.has_background_work();
-            let link = self.cx.links.core(owner);
-            // The owner does not wait for its shard because of transactions that were scheduled meanwhile.
-            if link.parking.put(shard) || wake || link.has_scheduled() {
-                self.cx.wake(owner);
-            }
-        }
-    }
-
-    /// Ends a transaction over these shards: writes what they have recorded to the logs, and collects their messages.
-    pub(crate) fn end_transaction(&mut self, held: &mut Held) {
-        self.aof.flush_all(&mut self.cx, held);
-        self.collect_pushes(held);
-    }
-
-    /// Collects the messages that a transaction has left on its shards, and ends their replay mode.
-    pub(crate) fn collect_pushes(&mut self, held: &mut Held) {
-        for shard in held {
-            shard.replaying = shard.index == self.cx.index && self.following.replays();
-            if shard.pushes.has_some() {
-                self.clients.outbox.collect_pushes(&self.cx, shard, 0);
-            }
-        }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use crate::base::slot::key_slot;
 use crate::command::client::Client;
 use crate::command::connection::list_lines;
 use crate::mesh::control_message::ControlMessage;
@@ -9,6 +10,7 @@ use crate::mesh::message::{Accepted, ClientFilter, ClientsAsk, CoreAnswer, CoreA
 use crate::net::{Connection, Hold};
 use crate::persistence::loading::Load;
 use crate::pubsub::Topic;
+use crate::shard::Shard;
 
 use crate::engine::clients::Clients;
 use crate::engine::cluster::slots::{on_drop_all_keys, on_drop_shared_catalog};
@@ -34,6 +36,8 @@ pub(super) struct Mail {
     deferred: Vec<CoreMessage>,
     /// Messages that wait for the running script. They are handled before any newer message, with or without the shard.
     postponed: Vec<CoreMessage>,
+    /// `Forget` and `RemoveWaiter` for other shards, until the end of the iteration.
+    pub deregistrations: Vec<(usize, CoreMessage)>,
 }
 
 impl Mail {
@@ -50,6 +54,13 @@ impl Mail {
     /// Whether messages wait for the shard.
     pub(super) fn has_deferred(&self) -> bool {
         !self.deferred.is_empty()
+    }
+
+    /// Takes the pushes that have left the inbox and are not handled yet.
+    pub(super) fn take_pushes(&mut self) -> VecDeque<CoreMessage> {
+        let pushes;
+        (pushes, self.inbox) = self.inbox.drain(..).partition(CoreMessage::is_push);
+        pushes
     }
 
     /// Takes these messages.
@@ -72,6 +83,22 @@ impl Core {
             .extend(self.cx.links.core(self.cx.index).take_mail());
         while let Some(message) = self.cx.mail.inbox.pop_front() {
             self.on_message(message);
+        }
+    }
+
+    /// Removes ended watches and waiters from other shards: directly if those are parked, which saves waking their cores.
+    pub(crate) fn send_deregistrations(&mut self) {
+        while let Some((owner, message)) = self.cx.mail.deregistrations.pop() {
+            match (!self.cx.round.is_gating())
+                .then(|| self.try_acquire(&[owner as u16]))
+                .flatten()
+            {
+                Some(mut held) => {
+                    deregister(&mut held[0], &message);
+                    self.release_shards(held);
+                }
+                None => self.cx.send(owner, message),
+            }
         }
     }
 
@@ -110,10 +137,8 @@ impl Core {
             | CoreMessage::CloseReplacedLogs
             | CoreMessage::KeepLog(_)
             | CoreMessage::Adopt(_) => self.on_shard_message(message),
-            // These confirm that the shard has seen all earlier messages.
-            CoreMessage::Arrived(_) | CoreMessage::InputDrained { .. }
-                if !self.cx.is_shard_current() =>
-            {
+            // This confirms that the shard has seen all earlier messages.
+            CoreMessage::Arrived(_) if self.cx.shard.is_none() || self.cx.mail.has_deferred() => {
                 self.cx.mail.defer(message)
             }
             CoreMessage::Arrived(done) => _ = done.send(()), // the sender may have given up
@@ -129,26 +154,13 @@ impl Core {
                 super::claims::on_unlocked(&mut self.cx, hash);
                 self.long.on_unlocked(&mut self.cx, &mut self.clients, hash)
             }
-            // The transaction may have been given up since this turn began.
-            CoreMessage::Complete => self.take_back_lent_shard(),
-            CoreMessage::Evict => {} // looked at every turn
-            CoreMessage::Push(pushes, dependency, unsynced) => {
+            CoreMessage::Complete | CoreMessage::Evict => {} // checked in every iteration
+            CoreMessage::Push(pushes, needs) => {
                 self.clients
-                    .on_pushes(&mut self.cx, pushes, dependency, &unsynced)
+                    .on_pushes(&mut self.cx, pushes, &needs, &mut None)
             }
             CoreMessage::PushesSynced(writers) => self.clients.outbox.acks.on_synced(writers),
             CoreMessage::PushAck(places) => self.clients.outbox.acks.receive(places),
-            CoreMessage::Audience {
-                from,
-                number,
-                changes,
-            } => self
-                .clients
-                .on_audience(&mut self.cx, from, number, changes),
-            CoreMessage::AudienceKnown { by, number } => {
-                self.clients
-                    .on_audience_known(&mut self.cx, usize::from(by), number);
-            }
             CoreMessage::DrainInput { from, number } => self.clients.answer_after_input(
                 &mut self.cx,
                 from,
@@ -258,6 +270,13 @@ impl Core {
     /// Answers a question, now or when the work that it asks for is done.
     fn on_ask(&mut self, asker: Asker, ask: CoreAsk) {
         let mut answer = CoreAnswer::Done;
+        if let CoreAsk::Configure(_)
+        | CoreAsk::SetRole(_)
+        | CoreAsk::Pause { .. }
+        | CoreAsk::TakeSlotMap(_) = ask
+        {
+            self.cx.settings_version += 1;
+        }
         match ask {
             CoreAsk::FinalSave { force, followed } => {
                 return self.save_finally(asker, force, followed);
@@ -367,9 +386,7 @@ impl Core {
     pub(crate) fn configured(&mut self) {
         self.command_log
             .configure(&self.cx.config, self.cx.observatory.scale);
-        if let Some(shard) = &mut self.cx.shard {
-            shard.configure(&self.cx.config);
-        }
+        self.cx.refresh_home();
         self.aof
             .configure_logs(&mut self.cx, &mut self.clients.connections);
         self.rewriting.switch_logs(&mut self.cx);
@@ -439,6 +456,25 @@ impl Core {
             _ => unreachable!("the message needs no shard"),
         }
         self.cx.shard = Some(shard);
+    }
+}
+
+/// Applies `Forget` or `RemoveWaiter` to a shard.
+pub fn deregister(shard: &mut Shard, message: &CoreMessage) {
+    match message {
+        CoreMessage::Forget { token, keys } => {
+            for (db, key) in keys {
+                shard.watched.remove(*db as usize, key, token);
+            }
+        }
+        CoreMessage::RemoveWaiter(waiter) => {
+            for key in waiter.keys() {
+                if shard.has_slot(key_slot(key)) {
+                    shard.blocked.remove(waiter.caller.db, key, waiter);
+                }
+            }
+        }
+        _ => unreachable!("the message removes no registration"),
     }
 }
 

@@ -3,6 +3,7 @@
 //! `Core` (`core.rs`) runs the loop and connects the parts. Each part owns its state and gets the shared `Context` (`context.rs`) as an
 //! argument.
 //!
+//! - `access.rs`: acquires and releases shards; `drain.rs` runs the work that is queued for one
 //! - `request/`: a request from its bytes to its reply, and the forward path
 //! - `transaction/`: the split and exclusive paths, EXEC and scripts
 //! - `clients/`: connections, blocking, pub/sub, tracking and client limits
@@ -16,6 +17,7 @@
 //! - `search.rs`: backpressure and periodic work for search indexes
 //! - `simulation.rs`: the deterministic simulator, compiled for tests only
 
+mod access;
 mod background;
 mod claims;
 mod clients;
@@ -23,6 +25,7 @@ mod clock;
 mod cluster;
 mod context;
 mod core;
+mod drain;
 mod eviction;
 mod idle;
 mod messages;

@@ -273,7 +273,7 @@ impl Core {
                 .reply_from(&mut self.cx, &mut connection, requests, answers, asked);
         self.clients
             .subscribers
-            .note_tracking(&mut self.cx, &mut connection);
+            .note_tracking(&self.cx, &mut connection);
         match exec {
             Some(mut exec) => {
                 for shard in &mut exec.held {

@@ -91,15 +91,13 @@ impl Context {
 impl Core {
     /// Publishes the state of the home shard's indexes for INFO, after a millisecond at most of indexing the latest writes.
     pub(super) fn publish_indexes(&mut self) {
-        let cx = &mut self.cx;
-        if let Some(mut shard) = cx.shard.take() {
+        self.cx.with_home(|cx, shard| {
             let begun = ticks();
             shard.index_changes(&|| cx.ns_since(begun) > 1_000_000);
-            cx.observatory.core(cx.index).indexes.publish(&shard);
+            cx.observatory.core(cx.index).indexes.publish(shard);
             // The next tick publishes again, even if the last index is dropped before it.
             cx.cron.search_ms.get_or_insert(0);
-            cx.shard = Some(shard);
-        }
+        });
     }
 
     pub(super) fn search_tick(&mut self) {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::base::clock::ticks;
 use crate::mesh::Waiting;
 use crate::net::Awaited;
-use crate::shard::Shard;
+use crate::shard::Holder;
 
 use crate::engine::core::{Core, TICK_MS};
 use crate::engine::idle::ticks_slowly;
@@ -100,10 +100,11 @@ impl Core {
             || self.cx.reserved_shard.is_some()
             || self.has_background_work()
             || can_run_deferred(&self.cx)
-            || self.clients.has_pushes()
-            // The only shard may be lent for long, to a thread that reads files.
-            || self.transactions.has_new() && (self.cx.shards > 1 || has_shard)
-            // This core may have been the last to arrive, after it looked for complete transactions.
+            || self.clients.outbox.is_due() || !self.clients.outbox.for_bus.is_empty() || self.cx.links.has_due_pushes() || self.clients.subscribers.is_due()
+|| !self.cx.mail.deregistrations.is_empty()
+|| self.transactions.has_new()
+|| self.cx.shards == 1 && has_shard && self.cx.link().has_scheduled()
+// This core may have been the last to arrive, after it looked for complete transactions.
             || self.transactions.has_complete(&self.cx)
             || self.exchange.has_outgoing()
             || self.exchange.pool.open.is_some()
@@ -147,8 +148,8 @@ impl Core {
     /// Puts the shard into its parking slot, announces that the core sleeps, and checks for work once more. False if there is some:
     /// then the core has its shard again, unless it is lent.
     fn park(&mut self, resumes_scan: bool) -> bool {
-        let link = self.cx.links.core(self.cx.index);
         if self.cx.shards == 1 {
+            let link = self.cx.link();
             link.sleep.going_to_sleep();
             let has_mail = link.has_mail();
             if has_mail {
@@ -163,10 +164,12 @@ impl Core {
             shard.wake_for_deadline_before = ticks_slowly(&self.cx).then_some(last_in_time);
             shard.scan_is_paused = resumes_scan;
         }
+        let mut shard = shard.and_then(|it| self.release(vec![it]).pop());
         let stalled = self.needs_shard() || shard.is_none() && self.saving.paused_at.is_some();
+        let link = self.cx.link();
         let keeps_shard = !self.cx.config.borrow && shard.is_some();
         // The core that sequences a transaction wakes its participants.
-        let has_transaction = || link.has_scheduled() && link.first_scheduled().is_some();
+        let has_transaction = || link.first_scheduled().is_some();
         let quiet = link.sleep.park(
             &link.parking,
             &mut shard,
@@ -184,7 +187,7 @@ impl Core {
             },
         );
         if let Some(shard) = shard {
-            self.on_shard_returned(shard);
+            self.acquire_home(shard);
         }
         quiet
     }
@@ -200,7 +203,7 @@ impl Core {
 
     /// Takes the shard out of its parking slot. If it is lent, this core asks for it only when it needs it or has not had it for
     /// long: a core that runs one exclusive batch after another then keeps the shards, and their data stays in its cache.
-    fn reclaim_shard(&mut self) {
+    pub(crate) fn reclaim_shard(&mut self) {
         if self.cx.shard.is_some() || self.cx.reserved_shard.is_some() {
             return;
         }
@@ -214,32 +217,8 @@ impl Core {
             false => parking.take(),
         };
         if let Some(shard) = shard {
-            self.on_shard_returned(shard);
+            self.acquire_home(shard);
         }
-    }
-
-    /// The core has its shard again: applies what has changed while it was lent.
-    pub(crate) fn on_shard_returned(&mut self, mut shard: Box<Shard>) {
-        assert!(
-            shard.index == self.cx.index && self.cx.shard.is_none(),
-            "a shard has one holder, and returns to its own core"
-        );
-        self.cx.poll_again(self.cx.mail.has_deferred());
-        if let Some(away) = self.transactions.end_lending() {
-            let away_ns = self.cx.observatory.scale.ns(away);
-            self.cx.counters().lent_ns.add(away_ns);
-        }
-        shard.wake_for_deadline_before = None;
-        shard.scan_is_paused = false;
-        shard.configure(&self.cx.config);
-        if self.tiering.is_on {
-            shard.enable_tiers(&self.cx.tiers);
-        }
-        shard.expiry_paused = self.cx.pause.is_on() || self.cx.gates.loading;
-        shard.is_replica = self.cx.role.is_replica;
-        self.cx.adopt_term(&mut shard);
-        self.cx.slots.update(&mut shard);
-        self.restore_home(shard);
     }
 
     pub(crate) fn begin_turn(&mut self) {
@@ -250,10 +229,8 @@ impl Core {
             self.clients.abandon_publish_barriers(&mut self.cx);
             self.abandon_stalled();
         }
-        if self.cx.shard.is_none() {
-            self.take_back_lent_shard();
-            self.reclaim_shard();
-        }
+        self.reclaim_shard();
+        self.cx.refresh_home(); // it misses changes during a busy script
         self.cx.refresh_clock();
         if self.cx.shard.is_some() && self.cx.mail.has_deferred() {
             for message in self.cx.mail.take_deferred() {

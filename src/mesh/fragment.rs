@@ -133,7 +133,7 @@ pub struct SlowRun {
 /// The commands of one EXEC within a fragment.
 #[derive(Clone, Debug, Default)]
 pub struct ExecUnit {
-    /// Identifies the EXEC within its group; zero for transactions of a primary.
+    /// The position of its last command, or of its first one if it `is_whole`; zero for transactions of a primary.
     pub number: u32,
     /// Indexes of its requests.
     pub requests: Range<usize>,

@@ -19,6 +19,7 @@ use super::locks::Locks;
 use super::message::{CoreMessage, LateWatch};
 use super::parking::ParkingSlot;
 use super::probes::Probes;
+use super::push_queue::PushQueue;
 use super::sleep::Sleep;
 use super::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, Padded, lock};
 use super::time::SharedTime;
@@ -61,11 +62,13 @@ pub struct CoreLink<S, T, M = CoreMessage> {
     scheduled: Mutex<VecDeque<(u64, T)>>,
     /// The sequence number of the first one; `u64::MAX` if there is none.
     first_sequence: AtomicU64,
+    /// That of the first split transaction that has left the queue, until its pushes are posted; otherwise `u64::MAX`.
+    first_running: AtomicU64,
     /// Its shard is held by a script that has run for milliseconds.
     pub has_slow_script: AtomicBool,
     /// Keys that the holder of its shard has to register.
     pub late_watches: Mutex<Vec<LateWatch>>,
-    /// Bytes in its inbox that are messages to its clients.
+    /// Bytes of pushes that are on their way to it.
     pub push_backlog: AtomicUsize,
     /// Number of its connections, for the thread that assigns new ones.
     pub connections: AtomicUsize,
@@ -84,6 +87,7 @@ impl<S, T, M> CoreLink<S, T, M> {
             has_mail: AtomicBool::new(false),
             scheduled: Mutex::new(VecDeque::new()),
             first_sequence: AtomicU64::new(u64::MAX),
+            first_running: AtomicU64::new(u64::MAX),
             has_slow_script: AtomicBool::new(false),
             late_watches: Mutex::new(Vec::new()),
             push_backlog: AtomicUsize::new(0),
@@ -144,6 +148,15 @@ impl<S, T, M> CoreLink<S, T, M> {
         std::mem::take(&mut *lock(&self.inbox))
     }
 
+    /// Takes the messages that satisfy `test`.
+    pub fn extract_mail(&self, test: impl Fn(&M) -> bool) -> VecDeque<M> {
+        let mut inbox = lock(&self.inbox);
+        let (taken, kept) = inbox.drain(..).partition(test);
+        *inbox = kept;
+        self.has_mail.store(!inbox.is_empty(), Ordering::SeqCst);
+        taken
+    }
+
     /// Takes the first message if it satisfies `test`.
     pub fn take_mail_if(&self, test: impl FnOnce(&mut M) -> bool) -> Option<M> {
         let mut inbox = self.has_mail().then(|| lock(&self.inbox))?;
@@ -178,7 +191,7 @@ impl<S, T, M> CoreLink<S, T, M> {
     where
         T: Sequenced,
     {
-        let queue = lock(&self.scheduled);
+        let queue = self.has_scheduled().then(|| lock(&self.scheduled))?;
         let (_, first) = queue.front()?;
         first.is_sequenced().then(|| first.clone())
     }
@@ -200,6 +213,23 @@ impl<S, T, M> CoreLink<S, T, M> {
             .iter()
             .map(|(_, transaction)| transaction)
             .find_map(find)
+    }
+
+    /// Removes the first transaction, which is split. It is unfinished until [`Self::end_splits`].
+    pub fn begin_split(&self) {
+        self.first_running
+            .fetch_min(self.first_sequence(), Ordering::SeqCst);
+        self.unschedule();
+    }
+
+    /// Notes that the pushes of all split transactions that have begun are posted.
+    pub fn end_splits(&self) {
+        self.first_running.store(u64::MAX, Ordering::SeqCst);
+    }
+
+    /// Whether its shard can produce no more pushes that precede the end of this transaction.
+    pub fn has_finished(&self, sequence: u64) -> bool {
+        self.has_passed(sequence) && self.first_running.load(Ordering::SeqCst) > sequence
     }
 
     /// Removes the first transaction, which has run.
@@ -245,8 +275,8 @@ pub struct Links<S, T> {
     pub allowance: Allowance,
     /// Which cores may have unread input.
     pub probes: Probes,
-    /// Held while a message to subscribers is put into several inboxes, so that all inboxes have the same order.
-    messages: Mutex<()>,
+    /// The messages that wait for their turn.
+    pub pushes: PushQueue,
     /// The number of unanswered questions to all cores, such as CLIENT LIST. Clients change cores only under this lock while it is
     /// zero, so each question finds every client once.
     pub open_questions: Mutex<usize>,
@@ -272,7 +302,7 @@ impl<S, T: Sequenced> Links<S, T> {
             locks: Arc::new(Locks::new(shards)),
             allowance: Allowance::default(),
             probes: Probes::new(shards),
-            messages: Mutex::new(()),
+            pushes: PushQueue::default(),
             open_questions: Mutex::new(0),
             stamps: Stamps::default(),
         }
@@ -316,14 +346,6 @@ impl<S, T: Sequenced> Links<S, T> {
     /// The shards' cores.
     pub fn shard_cores(&self) -> &[CoreLink<S, T>] {
         &self.cores
-    }
-
-    /// Runs `send`, which sends messages to several cores. With `together`, no other core's messages come in between: any two
-    /// cores get the messages they share in the same order. The latch is held only as long as it takes to put them into the
-    /// inboxes.
-    pub fn together(&self, together: bool, send: impl FnOnce()) {
-        let _messages = together.then(|| lock(&self.messages));
-        send();
     }
 
     /// The sequence number of the last split transaction that is in all its queues. A split transaction may run from then on, and

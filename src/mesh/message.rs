@@ -21,7 +21,7 @@ use crate::persistence::aof::log::{Log, LogPosition, last_of_each_file};
 use crate::persistence::aof::set::Rewrite;
 use crate::persistence::flow::Shipment;
 use crate::persistence::snapshot::StreamPlace;
-use crate::pubsub::{Change, Invalidation, Publication, Whereabouts};
+use crate::pubsub::{Invalidation, Publication, Subscription, Whereabouts};
 use crate::replication::Cut;
 use crate::replication::commit::Dependency;
 use crate::replication::report::Report;
@@ -112,29 +112,13 @@ pub enum CoreMessage {
     /// All such keys of a connection of the receiver are registered.
     Watched(Place),
     /// Messages to clients of the receiver, in order.
-    Push(Vec<Push>, Dependency, Unsynced),
+    Push(Vec<Push>, Durability),
     /// From the receiver itself: the pushes that these connections have caused no longer wait for an fsync.
     PushesSynced(Vec<Writer>),
     /// A new term of lossless mode has begun (`replication/commit.rs`).
     TermChanged,
     /// The sender has passed on the pushes that these connections of the receiver have caused.
     PushAck(Vec<Place>),
-    /// Changes of the subscriptions and tracked keys of another core's clients, for the receiver's shard.
-    Audience {
-        /// That core.
-        from: u16,
-        /// That core's number for the announcement.
-        number: u64,
-        /// What changes.
-        changes: Arc<[Change]>,
-    },
-    /// A shard has applied the receiver's announcement.
-    AudienceKnown {
-        /// The core of that shard.
-        by: u16,
-        /// The receiver's number for them.
-        number: u64,
-    },
     /// The sender is about to publish: the receiver answers when it has handled the input that came before.
     DrainInput {
         /// The core that asks.
@@ -233,8 +217,15 @@ pub enum CoreMessage {
     Stop,
 }
 
+impl CoreMessage {
+    /// Whether it has pushes for clients.
+    pub fn is_push(&self) -> bool {
+        matches!(self, CoreMessage::Push(..))
+    }
+}
+
 /// A message to subscribers on other nodes, or from another node.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct BusMessage {
     /// It is for a sharded channel.
     pub is_sharded: bool,
@@ -271,6 +262,16 @@ pub struct SyncWaiter {
 pub enum Push {
     /// To all subscribers of the receiving core.
     Publication(Arc<Publication>),
+    /// To the other nodes of the cluster.
+    Bus(Box<BusMessage>),
+    /// A client's subscription begins or ends between the messages before and after this.
+    Subscription(Place, Subscription),
+    /// A subscription to keyspace notifications begins or ends on some core.
+    Listener(Subscription),
+    /// To one client: confirmations, or a reply that follows them.
+    Output(Place, Vec<u8>),
+    /// A request that has changed subscriptions or tracking has taken effect.
+    Confirmed(Place),
     /// To one client: keys are no longer valid.
     Invalidation {
         /// The client.
@@ -291,16 +292,25 @@ pub enum Push {
     },
 }
 
-/// With `appendfsync always`: what must be on disk before pushes reach their clients.
+/// What must be durable before pushes reach their clients.
 #[derive(Clone, Default)]
-pub struct Unsynced {
-    /// Positions in the logs of the shards that have caused them.
+pub struct Durability {
+    /// With `appendfsync always`: positions in the logs of the shards that have caused them.
     pub positions: Vec<LogPosition>,
     /// The last split transaction on those shards; zero for none.
     pub commit: u64,
+    /// What they need in lossless mode.
+    pub replicas: Dependency,
 }
 
-impl Unsynced {
+impl Durability {
+    /// Adds what other pushes need.
+    pub fn merge(&mut self, other: &Durability) {
+        self.add(&other.positions);
+        self.commit = self.commit.max(other.commit);
+        self.replicas.merge(other.replicas);
+    }
+
     /// Adds positions, and drops those that are on disk.
     pub fn add(&mut self, positions: &[LogPosition]) {
         if !(self.positions.is_empty() && positions.is_empty()) {
@@ -327,7 +337,9 @@ impl Push {
         match self {
             Push::Publication(publication) => publication.size(),
             Push::Invalidation { invalidation, .. } => invalidation.size(),
-            Push::AckRequest(_) | Push::RedirectBroken { .. } => 0,
+            Push::Bus(it) => it.message.len(),
+            Push::Output(_, bytes) => bytes.len(),
+            _ => 0,
         }
     }
 }

@@ -17,6 +17,7 @@
 //! - `place.rs`: where a connection is kept on its core, by which messages between cores refer to it
 //! - `preload.rs`: the messages that have cold values read
 //! - `probes.rs`: finds the cores that may have unread input, without waking the others
+//! - `push_queue.rs`: puts the messages of all cores into the order of their requests
 //! - `sleep.rs`: how a core goes to sleep without missing messages
 //! - `sync.rs`: where the mesh's lock-free parts get their atomics
 //! - `time.rs`: the time that the fragments of a split transaction share
@@ -38,6 +39,7 @@ mod parking;
 mod place;
 pub mod preload;
 mod probes;
+pub mod push_queue;
 pub mod section;
 mod sequencer;
 mod sleep;

@@ -6,7 +6,6 @@ use smallvec::SmallVec;
 
 use crate::base::in_flight::{Buffered, allocated};
 use crate::keyspace::blocked::Waiter;
-use crate::pubsub::Outgoing;
 use crate::replication::commit::Dependency;
 use crate::resp::Lent;
 
@@ -54,8 +53,6 @@ pub struct Extras {
     pub lent_memory: Buffered,
     /// The replies exceeded the budget and were dropped.
     pub is_over_budget: bool,
-    /// Published messages, which are sent when the batch has committed.
-    pub published: Vec<Outgoing>,
     /// The memory of all messages that its requests have caused, with their copies, unless that is little.
     pub pushed_bytes: usize,
     /// The requests that have been passed to workers.

@@ -449,8 +449,7 @@ impl Batch {
     pub fn begin_exec(&mut self, header: Option<usize>) {
         self.sources
             .extend(header.map(|it| Source::ExecBegin(it as u32)));
-        self.group().execs += 1;
-        self.exec = Some(self.group().execs);
+        self.exec = Some(self.group().requests + header.unwrap_or(1) as u32);
     }
 
     /// The same for a transaction of a primary. Those have no replies, so adjacent ones in a fragment run as one.

@@ -17,7 +17,6 @@ use crate::mesh::message::Have;
 use crate::net::Hold;
 use crate::observe::Timing;
 use crate::persistence::rdb::Restoring;
-use crate::pubsub::Publication;
 use crate::replication::SyncRequest;
 use crate::replication::commit::Dependency;
 use crate::resp::parser::Parser;
@@ -99,10 +98,12 @@ pub struct Connection {
     pub tracks: bool,
     /// Messages that arrived while a reply was being computed, which they follow.
     pub late: Vec<u8>,
-    /// Its subscriptions have changed, and not all shards have been notified.
-    pub unconfirmed: bool,
-    /// The last announcement of its subscriptions for which its output is held back, and how many there were in a row.
-    pub announced: (u64, u32),
+    /// Its running request has changed its subscriptions or tracking, so the reply waits until all shards know that.
+    pub needs_confirmation: bool,
+    /// The number of its requests that wait for an announcement (`engine/clients/subscriptions.rs`).
+    pub unconfirmed: u32,
+    /// The bytes of a subscriber's input that all earlier messages are known to precede.
+    pub ordered_input: usize,
     /// Number of cores that have still to tell their clients of this one's changes (`engine/clients/push_acks.rs`).
     pub missing_acks: u32,
     /// Number of bytes of kept input that came before other cores were asked for their pending input
@@ -110,8 +111,6 @@ pub struct Connection {
     pub drained_input: usize,
     /// The number of its next requests whose values have just been read from the disk tier.
     pub preloaded: u8,
-    /// Its PUBLISH is answered when this message has been delivered.
-    pub publication: Option<Arc<Publication>>,
     /// It is in the core's list of connections with output to send.
     pub dirty: bool,
     /// It is in the core's list of connections with input to execute.
@@ -354,12 +353,12 @@ impl Connection {
             served: None,
             tracks: false,
             late: Vec::new(),
-            unconfirmed: false,
+            needs_confirmation: false,
+            unconfirmed: 0,
             missing_acks: 0,
-            announced: (0, 0),
+            ordered_input: 0,
             drained_input: 0,
             preloaded: 0,
-            publication: None,
             dirty: false,
             ready: false,
             receiving: false,
@@ -474,6 +473,11 @@ impl Connection {
         self.output.close_reply();
     }
 
+    /// Whether CLIENT REPLY suppresses the current reply.
+    pub fn is_muted(&self) -> bool {
+        matches!(self.client.reply_mode, ReplyMode::Off | ReplyMode::Skip)
+    }
+
     /// Its waiter, if it is blocked on keys.
     pub fn waiter(&self) -> Option<Arc<Waiter>> {
         self.blocked.as_ref()?.waiter.clone()
@@ -518,7 +522,6 @@ impl Connection {
     /// Whether a request may have used data for a reply that is not in the output yet.
     pub fn has_unwritten_reply(&self) -> bool {
         self.batch.is_some()
-            || self.publication.is_some()
             || self.state.waits_for(Awaited::Task)
             || self.blocked.as_ref().is_some_and(|it| it.waiter.is_some())
     }
@@ -537,6 +540,7 @@ impl Connection {
     /// Whether the server owes it progress: a request has not finished, or a reply has not been offered to the socket.
     pub fn awaits_server(&self) -> bool {
         self.has_work()
+            || self.unconfirmed > 0
             || self.batch.is_some()
             || self.output.has_more() && !self.output.is_sending()
     }
@@ -550,7 +554,7 @@ impl Connection {
             && self.long.is_none()
             && self.restoring.is_none()
             && self.gates == 0;
-        let is_unknown = !(self.tracks || self.unconfirmed)
+        let is_unknown = !(self.tracks || self.needs_confirmation)
             && self.leaving.is_none()
             && self.blocked.is_none()
             && self.served.is_none();

@@ -64,8 +64,6 @@ pub struct Group {
     pub(super) callers: u32,
     /// The number of its requests.
     pub(super) requests: u32,
-    /// The number of its EXECs.
-    pub(super) execs: u32,
     /// The reply to every EXEC that spans shards, if the group was refused as a whole.
     pub exec_refusal: Option<ErrorReply>,
     /// Further batches may join it.
@@ -292,7 +290,6 @@ impl Pool {
         (
             group.requests,
             group.callers,
-            group.execs,
             group.is_split,
             group.exec_refusal,
         ) = Default::default();

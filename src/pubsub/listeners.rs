@@ -27,10 +27,10 @@ impl EventListeners {
             || may_match(change, b"__subkey")
     }
 
-    /// Applies a change on `core`.
-    pub fn apply(&mut self, core: u16, change: &Subscription) {
+    /// Applies a change on any core.
+    pub fn apply(&mut self, change: &Subscription) {
         if may_match(change, b"__keyspace@") {
-            self.by_key.apply(core, change);
+            self.by_key.apply(0, change);
         }
         if may_match(change, b"__subkey") {
             self.by_subkey += if change.begins { 1 } else { -1 };
@@ -85,10 +85,10 @@ mod tests {
     fn hears(topic: Topic, name: &str, events: u32) -> bool {
         let change = |begins| Subscription::new(topic, begins, name.as_bytes().into());
         let mut listeners = EventListeners::default();
-        listeners.apply(0, &change(true));
+        listeners.apply(&change(true));
         let hears =
             listeners.may_hear(events) && listeners.hears(events, 0, b"user:1", &mut Vec::new());
-        listeners.apply(0, &change(false));
+        listeners.apply(&change(false));
         assert!(!listeners.may_hear(events));
         hears
     }

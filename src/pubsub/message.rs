@@ -1,7 +1,6 @@
 //! Messages as clients read them: encoded once for RESP2 and once for RESP3, however many clients receive them.
 
 use std::sync::OnceLock;
-use std::sync::atomic::AtomicUsize;
 
 use super::subscriptions::Topic;
 use crate::base::in_flight::{Buffered, Reserved, size_class};
@@ -77,8 +76,6 @@ pub struct Publication {
     /// PUBLISH or SPUBLISH.
     pub topic: Topic,
     message: Message,
-    /// The number of deliveries so far.
-    pub receivers: AtomicUsize,
     /// Its own memory.
     pub memory: Buffered,
     /// The memory of the copies that its receivers will get.
@@ -95,7 +92,6 @@ impl Publication {
         Publication {
             topic,
             message: Message::new(&[word, channel, payload]),
-            receivers: AtomicUsize::new(0),
             memory: Buffered::default(),
             copies: Reserved::default(),
         }

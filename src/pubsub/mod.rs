@@ -21,9 +21,9 @@ mod registry;
 mod subscriptions;
 mod tracking;
 
-pub use audience::{Audience, Subscription};
+pub use audience::Subscription;
 pub use listeners::EventListeners;
-pub use message::{Message, Publication, confirmation};
+pub use message::{Publication, confirmation};
 pub use pushes::{Change, Outgoing, PendingPushes};
 pub use registry::Registry;
 pub use subscriptions::{Subscriptions, Topic};

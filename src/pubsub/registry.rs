@@ -85,6 +85,14 @@ impl<S> Default for Registry<S> {
 }
 
 impl<S: Copy + Eq + Hash> Registry<S> {
+    /// Adds or removes a subscriber.
+    pub fn apply(&mut self, change: &super::Subscription, subscriber: S) {
+        match change.begins {
+            true => self.add(change.topic, &change.name, subscriber),
+            false => self.remove(change.topic, &change.name, subscriber),
+        }
+    }
+
     /// Adds a subscriber that is not there.
     pub fn add(&mut self, topic: Topic, name: &[u8], subscriber: S) {
         self.topics[topic as usize]

@@ -15,6 +15,11 @@ pub enum Topic {
     Shard,
 }
 
+impl Topic {
+    /// All kinds.
+    pub const ALL: [Topic; 3] = [Topic::Channel, Topic::Pattern, Topic::Shard];
+}
+
 /// What one client has subscribed to.
 #[derive(Debug, Default)]
 pub struct Subscriptions {

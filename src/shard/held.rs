@@ -4,10 +4,10 @@ use std::ops::DerefMut;
 
 use crate::base::slot::{key_slot, shard_of};
 
-use super::Shard;
+use super::{Shard, ShardGuard};
 
 /// Shards that a core holds for one command or transaction, in ascending order.
-pub type Held = Vec<Box<Shard>>;
+pub type Held = Vec<ShardGuard>;
 
 /// The held shard with this index.
 #[inline]
@@ -17,7 +17,7 @@ pub fn find_shard(held: &mut [impl DerefMut<Target = Shard>], index: usize) -> O
 }
 
 /// The held shards in the form that `Shards::new` takes.
-pub fn shard_refs(held: &mut [Box<Shard>]) -> Vec<&mut Shard> {
+pub fn shard_refs(held: &mut [ShardGuard]) -> Vec<&mut Shard> {
     held.iter_mut().map(|shard| &mut **shard).collect()
 }
 

@@ -13,6 +13,7 @@
 //! - `evict.rs`: eviction on one shard
 //! - `export.rs`: copies migrating slots while commands change them
 //! - `field_expiry.rs`: expiry of hash fields
+//! - `guard.rs`: the types through which a core acquires and releases shards
 //! - `held.rs`: shards that one core holds together
 //! - `ingest.rs`: values from other shards and from files
 //! - `job.rs`: the work of a long command, which its handler returns for a worker thread
@@ -44,6 +45,7 @@ pub mod demotion;
 mod evict;
 mod export;
 mod field_expiry;
+mod guard;
 pub mod held;
 mod ingest;
 pub mod job;
@@ -67,6 +69,7 @@ mod upkeep;
 pub use access::{ExpiryChange, Ttl, usage};
 pub use evict::{Eviction, QUANTILES, threshold};
 pub use field_expiry::FieldAccess;
+pub use guard::{Holder, ShardGuard, UnheldShard};
 pub use key_size::{key_bytes, stored_bytes};
 pub use lazy_free::{Freeing, LargeValues};
 pub(crate) use load::Popular;

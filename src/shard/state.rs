@@ -164,6 +164,8 @@ pub struct Shard {
     pub hottest: Arc<Hottest>,
     /// The function libraries, which all shards share.
     pub scripts: Arc<Scripts>,
+    /// The version of its configuration, role, pause and slot map. A holder with an older one leaves them alone.
+    pub settings_version: u64,
     /// Only writes delete expired keys: the server is paused or loading. A write can arrive from a core that has already resumed.
     pub expiry_paused: bool,
     /// A key that eviction or expiry has skipped, because a worker uses its value.
@@ -404,6 +406,7 @@ impl Shard {
             hottest: Arc::default(),
             scripts: Arc::default(),
             expiry_paused: false,
+            settings_version: 0,
             replaying: false,
             replays_own_log: false,
             is_replica: false,

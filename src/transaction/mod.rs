@@ -13,4 +13,4 @@ pub mod plan;
 mod shared;
 
 pub use plan::Owners;
-pub use shared::{Outcome, Split, Tally, Transaction, Work};
+pub use shared::{Announcement, Outcome, Split, Tally, Transaction, Work};

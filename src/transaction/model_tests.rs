@@ -10,9 +10,9 @@ use super::{Outcome, Transaction, Work};
 use crate::base::random::Random;
 use crate::config::Config;
 use crate::mesh::{Links, Place};
-use crate::shard::Shard;
+use crate::shard::{Shard, UnheldShard};
 
-type Held = Vec<Box<Shard>>;
+type Held = Vec<Box<UnheldShard>>;
 
 /// A script by its number, and the shards that it uses in this order.
 #[derive(Clone)]
@@ -21,8 +21,7 @@ struct Script(usize, Vec<u16>);
 /// What one core does at the moment.
 #[derive(Default)]
 struct Core {
-    shard: Option<Box<Shard>>,
-    lent_to: Option<Arc<Transaction>>,
+    shard: Option<Box<UnheldShard>>,
     /// The running script, its shards, and how many of its uses are done.
     running: Option<(Script, Held, usize)>,
     to_schedule: Vec<(Arc<Transaction>, Script)>,
@@ -30,7 +29,7 @@ struct Core {
 }
 
 struct World {
-    links: Links<Shard, Arc<Transaction>>,
+    links: Links<UnheldShard, Arc<Transaction>>,
     cores: Vec<Core>,
     random: Random,
     /// The scripts that have used each shard, in order.
@@ -45,7 +44,9 @@ impl World {
         let shards = 2 + random.below(4) as usize;
         let config = Arc::new(Config::default());
         let core = |index| Core {
-            shard: Some(Box::new(Shard::new(index, shards, config.clone(), seed))),
+            shard: Some(Box::new(
+                Shard::new(index, shards, config.clone(), seed).into(),
+            )),
             ..Core::default()
         };
         World {
@@ -70,7 +71,7 @@ impl World {
 
     fn give_back(&mut self, core: usize, held: Held) {
         for shard in held {
-            match shard.index == core {
+            match shard.index() == core {
                 true => assert!(self.cores[core].shard.replace(shard).is_none()),
                 false => self.lend_on(shard),
             }
@@ -78,13 +79,13 @@ impl World {
     }
 
     /// Hands the shard of another core on to the next transaction in its queue.
-    fn lend_on(&mut self, shard: Box<Shard>) {
-        let link = self.links.core(shard.index);
+    fn lend_on(&mut self, shard: Box<UnheldShard>) {
+        let link = self.links.core(shard.index());
         let serves = self.random.below(4) > 0 && !link.parking.is_wanted();
         while serves && let Some(next) = link.first_scheduled() {
             link.unschedule();
             if !next.is_given_up() {
-                next.arrive(shard.index, Outcome::Fetched(shard));
+                next.arrive(shard.index(), Outcome::Lent(shard));
                 return;
             }
         }
@@ -140,7 +141,7 @@ impl World {
             self.ended += 1;
             return self.give_back(core, held);
         };
-        if held.iter().any(|shard| shard.index == usize::from(next)) {
+        if held.iter().any(|shard| shard.index() == usize::from(next)) {
             self.used[usize::from(next)].push(*number);
             self.cores[core].running = Some((script, held, done + 1));
             return;
@@ -188,7 +189,6 @@ impl World {
                     if !transaction.is_given_up()
                         && let Some(shard) = core.shard.take()
                     {
-                        core.lent_to = Some(transaction.clone());
                         transaction.arrive(index, Outcome::Lent(shard));
                     }
                 }
@@ -200,12 +200,7 @@ impl World {
                 }
             }
             4 if core.shard.is_none() => {
-                let given_up = core.lent_to.take_if(|one| one.is_given_up());
-                let taken_back = given_up.and_then(|one| one.take_back(index));
-                core.shard = match taken_back {
-                    Some(Outcome::Lent(shard)) => Some(shard),
-                    _ => link.parking.take_or_want(),
-                };
+                core.shard = link.parking.take_or_want();
             }
             5 if !link.has_scheduled() => {
                 if let Some(shard) = core.shard.take() {
@@ -216,7 +211,7 @@ impl World {
                 if let Some(at) = core.under_way.iter().position(|(one, _)| one.give_up()) {
                     let (given_up, _) = core.under_way.remove(at);
                     self.ended += 1;
-                    self.give_back(index, given_up.take_fetched());
+                    self.give_back(index, given_up.take_shards());
                 }
             }
             _ => {}
@@ -261,25 +256,22 @@ fn every_script_ends_whatever_the_order_of_steps_and_all_shards_agree_on_one_ord
 #[test]
 fn a_shard_that_is_handed_to_a_transaction_given_up_meanwhile_is_not_lost() {
     let config = Arc::new(Config::default());
-    let mut shard = Some(Box::new(Shard::new(1, 2, config, 7)));
+    let mut shard = Some(Box::new(Shard::new(1, 2, config, 7).into()));
     for _ in 0..5000 {
         let transaction = Transaction::new(0, Place::NOWHERE, vec![0, 1], Work::Lend);
         let handed = shard.take().expect("it has come back");
         shard = std::thread::scope(|scope| {
             let home = scope.spawn(|| match transaction.give_up() {
-                true => transaction.take_fetched().pop(),
+                true => transaction.take_shards().pop(),
                 false => None,
             });
-            transaction.arrive(1, Outcome::Fetched(handed));
+            transaction.arrive(1, Outcome::Lent(handed));
             let back = match transaction.is_given_up() {
-                true => transaction.take_back(1),
+                true => transaction.take_shard(1),
                 false => None,
             };
             let fetched = home.join().expect("the home core gives up");
-            match back {
-                Some(Outcome::Fetched(shard)) => Some(shard),
-                _ => fetched,
-            }
+            back.or(fetched)
         });
     }
 }
@@ -302,7 +294,7 @@ fn a_split_transaction_fixes_the_time_of_earlier_transactions_but_not_of_later_o
         all.each_ref()
             .map(|it| it.time().and_then(|time| time.get()))
     };
-    let links: Links<Shard, Arc<Transaction>> = Links::new(2);
+    let links: Links<UnheldShard, Arc<Transaction>> = Links::new(2);
     links.schedule(all[..1].to_vec());
     assert_eq!(times(), [None; 4]);
     links.schedule(all[1..].to_vec());

@@ -5,9 +5,11 @@ use std::ops::DerefMut;
 use std::sync::{Arc, Mutex, OnceLock};
 
 use crate::effect::Step;
+use crate::mesh::message::Push;
 use crate::mesh::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, lock};
 use crate::mesh::{Commit, Commits, Fragment, Place, Sequenced, SharedTime};
-use crate::shard::Shard;
+use crate::pubsub::Change;
+use crate::shard::UnheldShard;
 
 /// What a participant does when the transaction is at the head of its queue.
 pub enum Work {
@@ -22,6 +24,17 @@ pub enum Work {
     },
     /// Runs its fragment of a group of batches.
     Split(Split),
+    /// Applies changes of subscriptions and tracking.
+    Announce(Announcement),
+}
+
+/// Changes by the clients of one core, which all shards must know.
+#[derive(Default)]
+pub struct Announcement {
+    /// What the shards apply.
+    pub changes: Vec<Change>,
+    /// What that core gets when they take effect.
+    pub pushes: Vec<Push>,
 }
 
 /// What the fragments of a group share.
@@ -94,24 +107,12 @@ impl Split {
             None => Vec::new(),
         }
     }
-
-    /// Whether each fragment has at most `most` key accesses and cannot run long.
-    pub fn is_quick(&self, most: usize) -> bool {
-        self.weight <= most && !self.is_slow
-    }
-
-    /// The number of key accesses in the largest fragment.
-    pub fn weight(&self) -> usize {
-        self.weight
-    }
 }
 
 /// What a participant leaves for the home core.
 pub enum Outcome {
     /// Its shard.
-    Lent(Box<Shard>),
-    /// Its shard, which the home core has fetched while the participant slept.
-    Fetched(Box<Shard>),
+    Lent(Box<UnheldShard>),
     /// Its fragment, with the replies.
     Fragment(Box<Fragment>),
 }
@@ -265,9 +266,23 @@ impl Transaction {
         lock(fragment).take()
     }
 
-    /// Whether its participants run fragments, instead of lending their shards.
+    /// Whether its participants each run a part, instead of lending their shards.
     pub fn is_split(&self) -> bool {
-        matches!(self.work, Work::Split(_))
+        matches!(self.work, Work::Split(_) | Work::Announce(_))
+    }
+
+    /// The most key accesses that a participant of a split transaction makes.
+    pub fn weight(&self) -> usize {
+        match &self.work {
+            Work::Split(split) => split.weight,
+            Work::Announce(it) => it.changes.len(),
+            Work::Lend | Work::Batch { .. } => 0,
+        }
+    }
+
+    /// Whether that is more than `most`, or a fragment may run long for another reason.
+    pub fn is_long(&self, most: usize) -> bool {
+        self.weight() > most || matches!(&self.work, Work::Split(split) if split.is_slow)
     }
 
     /// The time that its shards' clocks must not pass while it is in their queues. `None` until it is sequenced, and for a split
@@ -323,9 +338,9 @@ impl Transaction {
 
     /// A participant leaves its outcome; true when it was the last one.
     pub fn arrive(&self, shard: usize, outcome: Outcome) -> bool {
-        if let Outcome::Lent(shard) | Outcome::Fetched(shard) = &outcome {
+        if let Outcome::Lent(shard) = &outcome {
             self.uncommitted
-                .fetch_max(shard.uncommitted, Ordering::SeqCst);
+                .fetch_max(shard.uncommitted(), Ordering::SeqCst);
         }
         *lock(self.outcome_of(shard)) = Some(outcome);
         self.arrived.fetch_add(1, Ordering::SeqCst) + 1 == self.participants.len()
@@ -341,8 +356,8 @@ impl Transaction {
         self.taken.load(Ordering::Acquire)
     }
 
-    /// Gives up the transaction: the home core will not run it, participants skip it from now on, and those that have lent their
-    /// shards take them back. False if all have arrived already, or if one has begun to run its part; then it has to run.
+    /// Gives up the transaction: the home core will not run it, participants skip it from now on, and the caller returns the
+    /// shards that were lent. False if all have arrived already, or if one has begun to run its part; then it has to run.
     pub fn give_up(&self) -> bool {
         if let Work::Split(split) = &self.work
             && *split.begun.get_or_init(|| false)
@@ -359,26 +374,6 @@ impl Transaction {
     /// Whether the home core has given it up.
     pub fn is_given_up(&self) -> bool {
         self.arrived.load(Ordering::SeqCst) & GIVEN_UP != 0
-    }
-
-    /// Takes back what a participant has left with a transaction that was given up.
-    pub fn take_back(&self, shard: usize) -> Option<Outcome> {
-        assert!(self.is_given_up(), "the home core may take it");
-        lock(self.outcome_of(shard)).take()
-    }
-
-    /// Takes back the shards that the home core has fetched for a transaction that it has given up.
-    pub fn take_fetched(&self) -> Vec<Box<Shard>> {
-        assert!(self.is_given_up(), "nobody else may take them");
-        let mut fetched = Vec::new();
-        for outcome in &self.outcomes {
-            let mut outcome = lock(outcome);
-            match outcome.take() {
-                Some(Outcome::Fetched(shard)) => fetched.push(shard),
-                other => *outcome = other,
-            }
-        }
-        fetched
     }
 
     /// Whether all participants have arrived.
@@ -398,21 +393,31 @@ impl Transaction {
     }
 
     /// Visits the shards that have been lent so far, and not taken yet.
-    pub fn for_lent_shards(&self, mut visit: impl FnMut(&mut Shard)) {
+    pub fn for_lent_shards(&self, mut visit: impl FnMut(&mut UnheldShard)) {
         for outcome in self.outcomes.iter() {
-            if let Some(Outcome::Lent(shard) | Outcome::Fetched(shard)) = &mut *lock(outcome) {
+            if let Some(Outcome::Lent(shard)) = &mut *lock(outcome) {
                 visit(shard);
             }
         }
     }
 
+    /// Takes one lent shard, unless another core has.
+    pub fn take_shard(&self, shard: usize) -> Option<Box<UnheldShard>> {
+        assert!(
+            self.is_complete() || self.is_given_up(),
+            "it keeps its shards while it waits for others"
+        );
+        match self.outcome(shard).take_if(|_| !self.is_split())? {
+            Outcome::Lent(shard) => Some(shard),
+            Outcome::Fragment(_) => unreachable!("the transaction is exclusive"),
+        }
+    }
+
     /// Takes the lent shards, in the order of the participants.
-    pub fn take_shards(&self) -> Vec<Box<Shard>> {
-        assert!(self.is_complete(), "shards are taken when all are there");
-        let shard = |outcome: &Mutex<Option<Outcome>>| match lock(outcome).take()? {
-            Outcome::Lent(shard) | Outcome::Fetched(shard) => Some(shard),
-            Outcome::Fragment(_) => None,
-        };
-        self.outcomes.iter().filter_map(shard).collect()
+    pub fn take_shards(&self) -> Vec<Box<UnheldShard>> {
+        let shards = self.participants.iter();
+        shards
+            .filter_map(|it| self.take_shard(usize::from(*it)))
+            .collect()
     }
 }

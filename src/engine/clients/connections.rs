@@ -347,7 +347,8 @@ impl Clients {
             connection.state.close_after_replies(); // everything before the end of the input has been executed
         }
         // A client that kills itself gets its reply first.
-        let answer_due = connection.client.closing && connection.state.is_waiting();
+        let answer_due = connection.client.closing && connection.state.is_waiting()
+            || connection.unconfirmed > 0;
         if !connection.state.is_open()
             && !connection.state.is_closed()
             && !answer_due
@@ -482,15 +483,13 @@ impl Clients {
         connection.late.clear();
         self.outbox.acks.end_delay(cx, connection.place);
         self.memory.discount_client(cx, connection);
-        self.subscribers.forget_subscriptions(cx, connection);
-        self.subscribers.forget_tracking(cx, connection);
+        self.subscribers.forget(cx, connection);
     }
 
     fn free(&mut self, cx: &mut Context, mut connection: Box<Connection>) {
         // A request that was waiting for shards when the connection closed may have registered more.
         forget_watches(cx, &mut connection);
-        self.subscribers.forget_subscriptions(cx, &mut connection);
-        self.subscribers.forget_tracking(cx, &mut connection);
+        self.subscribers.forget(cx, &mut connection);
         match connection.state.is_detached() {
             true => self.connections.detached -= 1,
             false => sys::close(connection.fd),
@@ -526,7 +525,7 @@ impl Clients {
         connection.output.lend(self.connections.spare_buffers()); // the reply may come long after the request was read
         let start = connection.output.buffer().len();
         write(&mut Reply::new(connection.output.buffer(), resp3));
-        connection.end_reply(start);
+        self.subscribers.end_reply(connection, start);
     }
 
     /// Resumes a connection after it has waited: continues with its kept input, or with reading.

@@ -8,7 +8,8 @@
 //! - `limits.rs`: `timeout` and `client-output-buffer-limit`; `memory.rs` has `maxmemory-clients`
 //! - `in_flight.rs`: counts the buffers of connections, and finds the clients that have stalled
 //! - `migration.rs`: connection migration between cores
-//! - `subscriptions.rs`: subscriptions and tracking; `outbox.rs` sends messages, keyspace events and invalidations
+//! - `subscriptions.rs`: subscriptions and tracking; `outbox.rs` posts messages, keyspace events and invalidations
+//! - `delivery.rs`: writes such pushes to their clients
 //! - `publish_barrier.rs`: orders a PUBLISH after subscriptions on other cores
 //! - `push_acks.rs`: orders the reply to a write or PUBLISH after the pushes that it causes
 //! - `monitor.rs`: MONITOR, command statistics and the slow log
@@ -17,6 +18,7 @@
 
 pub(crate) mod blocked;
 pub(crate) mod connections;
+mod delivery;
 pub(crate) mod in_flight;
 pub(crate) mod limits;
 pub(crate) mod memory;
@@ -43,6 +45,7 @@ use crate::engine::clients::subscriptions::Subscribers;
 use crate::engine::request::suspend::Suspended;
 
 /// See the module documentation.
+#[derive(Default)]
 pub(crate) struct Clients {
     pub connections: Connections,
     pub blocked: BlockedClients,
@@ -52,19 +55,4 @@ pub(crate) struct Clients {
     pub outbox: Outbox,
     pub barrier: PublishBarrier,
     pub suspended: Suspended,
-}
-
-impl Clients {
-    pub fn new(shards: usize) -> Self {
-        Clients {
-            connections: Connections::default(),
-            blocked: BlockedClients::default(),
-            memory: ClientMemory::default(),
-            moving: Departures::default(),
-            subscribers: Subscribers::new(shards),
-            outbox: Outbox::default(),
-            barrier: PublishBarrier::default(),
-            suspended: Suspended::default(),
-        }
-    }
 }

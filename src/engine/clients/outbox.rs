@@ -1,73 +1,72 @@
-//! Sends messages from any core to clients of any core: published messages, and everything else that a client gets without
-//! having asked.
+//! Collects the pushes that requests cause on this core, and posts them: messages, keyspace events and invalidations.
 //!
-//! A turn's messages are collected per receiving core and sent once, at the end of the turn and before its replies: a client
-//! that has read the reply to a PUBLISH can rely on its message being there first. A core reads its inbox before its clients,
-//! so a message that was sent before a request came is written before the reply to it.
-//!
-//! Messages for several cores are put into all their inboxes under one latch, the sender's own inbox included, so that all
-//! subscribers see them in the same order.
+//! They are posted before any other core or client can see the effects of those requests. Messages then wait for their turn in
+//! `mesh/push_queue.rs`. Invalidations go straight to the inboxes. A core reads its inbox before its clients.
 
-use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-
-use smallvec::SmallVec;
+use std::sync::atomic::Ordering::SeqCst;
 
 use crate::config::AppendFsync;
 use crate::mesh::Place;
-use crate::mesh::control_message::ControlMessage;
-use crate::mesh::message::{BusMessage, CoreMessage, Push, Unsynced};
-use crate::net::{Connection, Shared};
-use crate::pubsub::{Form, Group, Invalidation, Message, Outgoing, Publication, Topic, Tracker};
+use crate::mesh::message::{BusMessage, Durability, Push};
+use crate::mesh::push_queue::{AFTER, Addressed, PushOrder};
+use crate::net::Connection;
+use crate::pubsub::{Change, EventListeners, Form, Group, Invalidation, Outgoing, Topic, Tracker};
 use crate::replication::commit::Dependency;
-use crate::resp::Reply;
-use crate::shard::{Shard, Shards};
+use crate::shard::{Shard, ShardGuard, Shards};
+use crate::transaction::Announcement;
 
-use crate::engine::clients::Clients;
+use crate::engine::clients::delivery::write;
 use crate::engine::clients::push_acks::{PushAcks, SEVERAL_WRITERS};
 use crate::engine::context::Context;
-use crate::engine::replication::commit_gates::Gated;
+use crate::engine::core::Core;
 
+/// The order of a push from outside of a split transaction, until it is stamped.
+const UNSTAMPED: PushOrder = (u64::MAX, AFTER);
 /// Most bytes on their way to one core. Above that, this core executes no requests until that core has caught up.
 const BACKLOG_MAX: usize = 64 << 20;
+
+/// For each tracked prefix: the keys that have changed, each with the client that did it.
+type Broadcast = Vec<(Arc<Group>, BTreeMap<Box<[u8]>, u64>)>;
 
 /// Outgoing messages of a core.
 #[derive(Default)]
 pub(crate) struct Outbox {
-    /// Messages by core, for the cores that have any.
-    boxes: BTreeMap<usize, Vec<Push>>,
-    /// The lengths of the boxes when the running EXEC began. `None` if no earlier message can leave without those of the EXEC.
-    before_exec: Option<SmallVec<[(usize, usize); 4]>>,
-    /// The home core of the running fragment, and the number of messages in its box that are older.
-    before_fragment: (usize, usize),
-    /// Some message in the boxes goes to several cores.
-    spread: bool,
-    /// This core's inbox holds messages that it has sent itself.
+    /// The pushes that are not posted yet, in the order in which they arose.
+    pushes: Vec<Addressed>,
+    /// Their number when the running EXEC began, and when the running section of a tracking client did.
+    before_exec: usize,
+    before_fragment: usize,
+    /// The index from which some of them are for this core.
+    first_own: Option<usize>,
+    /// Some of them have an order, and some of those need a stamp.
+    has_ordered: bool,
+    has_unstamped: bool,
+    /// The sequence number of the running split transaction, and the position within that.
+    sequence: Option<u64>,
+    pub position: u32,
+    /// This core has posted pushes to itself since it has read its inbox.
     own_mailed: bool,
-    /// There are messages to flush at the end of the turn.
-    due: bool,
     /// The running command is PUBLISH, whose reply waits until the message is passed on.
     pub is_publishing: bool,
-    /// The message of that command.
-    pub published: Option<Arc<Publication>>,
-    /// Keys with the prefix of a group that have changed in this turn, each with the client that did it.
-    broadcast: Vec<(Arc<Group>, BTreeMap<Box<[u8]>, u64>)>,
+    broadcast: Broadcast,
+    /// That had keys when the running EXEC began.
+    broadcast_precedes_exec: bool,
     /// Some core has more than [`BACKLOG_MAX`] bytes to read.
     choked: bool,
     /// Buffer for a list of receivers, reused.
-    receivers: Vec<Place>,
+    pub(super) receivers: Vec<Place>,
     /// Messages in RESP3 for the connection whose script is running.
-    postponed: Option<(Place, Vec<u8>, Dependency)>,
+    pub(super) postponed: Option<(Place, Vec<u8>, Dependency)>,
     /// In lossless mode: what the collected messages need, and what those that are being delivered need.
     collected: Dependency,
-    delivered: Dependency,
+    pub(super) delivered: Dependency,
     /// What the messages that this core has collected or received need from the disk.
-    pub unsynced: Unsynced,
+    pub unsynced: Durability,
     /// A message was written to a client since the output was last gated.
-    has_written: bool,
-    /// Collected messages for other nodes that have to pass a commit gate, or wait for an fsync.
+    pub(super) has_written: bool,
+    /// Messages for other nodes that wait for an fsync.
     pub for_bus: Vec<Box<BusMessage>>,
     /// While a script runs: its messages, each with the client that caused it. They are dropped if it is rolled back.
     of_script: Option<Vec<(Outgoing, u64)>>,
@@ -83,7 +82,7 @@ impl Outbox {
     }
 
     /// What the messages need that were written to clients since the last call, if there were any.
-    pub fn take_written(&mut self) -> Option<&Unsynced> {
+    pub fn take_written(&mut self) -> Option<&Durability> {
         self.unsynced.add(&[]);
         std::mem::take(&mut self.has_written).then_some(&self.unsynced)
     }
@@ -100,10 +99,20 @@ impl Outbox {
         }
     }
 
-    /// The number of messages for a core.
+    /// Whether there is something to post.
     #[inline]
-    fn queued_for(&self, core: usize) -> usize {
-        self.boxes.get(&core).map_or(0, Vec::len)
+    pub fn is_due(&self) -> bool {
+        !(self.pushes.is_empty() && self.broadcast.is_empty())
+    }
+
+    /// Whether this core has caused pushes for its own clients that are not delivered.
+    pub fn has_own(&self) -> bool {
+        self.first_own.is_some() || self.own_mailed
+    }
+
+    /// Whether any core has.
+    pub fn has_undelivered(&self, cx: &Context) -> bool {
+        self.has_own() || cx.link().push_backlog.load(SeqCst) > 0
     }
 
     /// Notes that the inbox is about to be read, with this core's messages to itself.
@@ -119,63 +128,109 @@ impl Outbox {
     /// Notes that the next messages belong to an EXEC.
     #[inline]
     pub fn begin_exec(&mut self) {
-        self.before_exec = None;
+        self.before_exec = self.pushes.len();
+        self.broadcast_precedes_exec = !self.broadcast.is_empty();
+    }
+
+    /// If a busy script `is_in_exec`, takes out the pushes of that EXEC, so that earlier ones can be posted.
+    pub fn suspend_exec(&mut self, is_in_exec: bool) -> (Vec<Addressed>, Broadcast) {
         // Requests for acknowledgements must not overtake the keys that wait to be broadcast.
-        if self.due && self.broadcast.is_empty() {
-            let lengths = self.boxes.iter().map(|(core, queue)| (*core, queue.len()));
-            self.before_exec = Some(lengths.collect());
+        let first = if self.broadcast_precedes_exec {
+            0
+        } else {
+            self.before_exec.min(self.pushes.len())
+        };
+        match is_in_exec {
+            true => (
+                self.pushes.split_off(first),
+                std::mem::take(&mut self.broadcast),
+            ),
+            false => Default::default(),
         }
     }
 
-    /// Notes that the next messages belong to a fragment whose client is served by core `home`.
-    pub fn begin_fragment(&mut self, home: u16) {
-        self.before_fragment = (home.into(), self.queued_for(home.into()));
+    /// Puts them back.
+    pub fn resume_exec(&mut self, (pushes, broadcast): (Vec<Addressed>, Broadcast)) {
+        self.before_exec = self.pushes.len();
+        if !pushes.is_empty() {
+            (self.first_own, self.has_ordered, self.has_unstamped) = (Some(0), true, true);
+        }
+        self.pushes.extend(pushes);
+        self.broadcast.extend(broadcast);
     }
 
-    /// Takes the messages for a core.
-    fn take_box(&mut self, core: usize) -> Vec<Push> {
-        if self.before_fragment.0 == core {
-            self.before_fragment.1 = 0;
+    /// Notes that the next pushes belong to a section of a tracking client.
+    pub fn begin_fragment(&mut self) {
+        self.before_fragment = self.pushes.len();
+    }
+
+    /// Sets the split transaction to which the next pushes belong, if any.
+    pub fn set_split(&mut self, sequence: Option<u64>) {
+        (self.sequence, self.position) = (sequence, 0);
+    }
+
+    /// Fixes the order of the pushes that requests on these shards have caused, or on the home shard if there are none.
+    /// Those requests take effect now, or just before the first sequenced transaction that waits for their shards.
+    #[inline]
+    pub fn stamp(&mut self, cx: &Context, held: &[ShardGuard]) {
+        if std::mem::take(&mut self.has_unstamped) {
+            let shards = held
+                .iter()
+                .map(|it| it.index)
+                .chain(held.is_empty().then_some(cx.index));
+            let passed = shards.map(|it| cx.links.core(it).first_sequence() - 1);
+            let sequence = passed.fold(cx.links.barrier(), u64::min);
+            for push in self
+                .pushes
+                .iter_mut()
+                .filter(|it| it.order == Some(UNSTAMPED))
+            {
+                push.order = Some((sequence, AFTER));
+            }
         }
-        self.boxes.remove(&core).unwrap_or_default()
+    }
+
+    /// Applies the announcement of core `home` to a shard. That core's shard also causes its pushes.
+    pub fn announce_on(
+        &mut self,
+        cx: &Context,
+        shard: &mut Shard,
+        home: usize,
+        announcement: &Announcement,
+    ) {
+        for change in &announcement.changes {
+            shard.pushes.apply(home as u16, change);
+            if let Change::Subscription(it) = change
+                && EventListeners::concerns(it)
+            {
+                self.push_to(cx, shard.index, Push::Listener(it.clone()));
+            }
+        }
+        if shard.index == home {
+            for push in &announcement.pushes {
+                self.push_to(cx, home, push.clone());
+            }
+        }
     }
 
     /// Removes the invalidations that the running fragment has caused for its client, and appends them to `out`. Earlier ones have
     /// to follow the whole batch, because another fragment may have read their keys for a later reply.
     #[cold]
-    pub fn move_invalidations(&mut self, of: Place, out: &mut Vec<u8>) {
-        let (home, earlier) = self.before_fragment;
-        let Some(queue) = self.boxes.get_mut(&home) else {
-            return;
-        };
-        let mut recent = queue.split_off(earlier);
-        recent.retain(|push| match push {
+    pub fn move_invalidations(&mut self, of: (usize, Place), out: &mut Vec<u8>) {
+        let mut recent = self.pushes.split_off(self.before_fragment);
+        recent.retain(|it| match &it.push {
             Push::Invalidation {
                 place,
                 on_behalf_of: None,
                 invalidation,
                 ..
-            } if *place == of => {
+            } if (it.core, *place) == of => {
                 out.extend_from_slice(invalidation.bytes(Form::Push));
                 false
             }
             _ => true,
         });
-        queue.append(&mut recent);
-    }
-
-    /// Queues a message of a pipelined PUBLISH by `client`.
-    pub fn publish(
-        &mut self,
-        cx: &Context,
-        outgoing: Outgoing,
-        client: u64,
-        dependency: Dependency,
-    ) {
-        self.collected.merge(dependency);
-        self.is_publishing = true;
-        self.enqueue(cx, outgoing, client);
-        (self.is_publishing, self.published) = (false, None);
+        self.pushes.append(&mut recent);
     }
 
     /// Replaces the buffer for the messages of a running script, and returns the previous one. With `None`, messages are sent.
@@ -211,30 +266,10 @@ impl Outbox {
     }
 
     fn depend_on_pushes(&mut self, cx: &Context, shard: &Shard) {
-        if cx.config.appendfsync == AppendFsync::Always && shard.pushes.has_some() {
+        if shard.pushes.has_some() {
             self.unsynced.commit = self.unsynced.commit.max(shard.uncommitted);
-        }
-        if shard.effects.write_stamps.is_some() && shard.pushes.has_some() {
             self.collected.merge(cx.push_dependency(shard));
-            self.due = true;
         }
-    }
-
-    /// Takes what the collected messages need. Their writes are forwarded first, so that any stamp that a receiver reads covers them.
-    fn take_dependency(&mut self, cx: &mut Context) -> Dependency {
-        let dependency = self.collected;
-        if dependency.is_some() {
-            let condition = dependency.at(cx.covering_stamp());
-            if !self.for_bus.is_empty() {
-                cx.commit_gates
-                    .push_back((condition, Gated::Bus(std::mem::take(&mut self.for_bus))));
-            }
-            // A running script, or its EXEC, keeps some messages.
-            if !cx.scripting.runs() {
-                self.collected = Dependency::default();
-            }
-        }
-        dependency
     }
 
     /// Queues a message that a command of `client` has caused.
@@ -244,12 +279,10 @@ impl Outbox {
         }
         match outgoing {
             Outgoing::Publication(cores, publication) => {
-                self.spread |= cores.len() > 1;
                 for core in cores {
-                    self.push_to(core.into(), Push::Publication(publication.clone()));
+                    self.push_to(cx, core.into(), Push::Publication(publication.clone()));
                     if self.is_publishing {
                         self.acks.note(client, core);
-                        self.published = Some(publication.clone());
                     }
                 }
             }
@@ -257,7 +290,7 @@ impl Outbox {
                 if !(tracker.noloop && key.is_some() && tracker.client == client) {
                     self.acks.note_tracker(client, &tracker);
                     let invalidation = Invalidation::new(key.map(|key| vec![key]));
-                    self.invalidate(&tracker, Arc::new(invalidation), client);
+                    self.invalidate(cx, &tracker, Arc::new(invalidation), client);
                 }
             }
             Outgoing::ToNodes(topic, channel, message) => {
@@ -266,20 +299,15 @@ impl Outbox {
                     channel,
                     message,
                 };
-                if self.collected.is_some()
-                    || cx.config.appendfsync == AppendFsync::Always && cx.config.appendonly
-                {
-                    self.due = true;
-                    self.for_bus.push(Box::new(message));
-                } else {
-                    cx.links
-                        .tell_control(ControlMessage::BusPublish(Box::new(message)));
-                }
+                // Only a data core can wait for the disk or the replicas. Using the same one keeps the order.
+                let is_gated = self.collected.is_some()
+                    || cx.config.appendfsync == AppendFsync::Always && cx.config.appendonly;
+                let core = if is_gated { 0 } else { cx.shards };
+                self.push_to(cx, core, Push::Bus(Box::new(message)));
             }
             Outgoing::Changed { group, key, aside } => {
                 self.acks.note_group(client, &group);
 
-                self.due = true;
                 let known = self
                     .broadcast
                     .iter_mut()
@@ -295,17 +323,34 @@ impl Outbox {
         }
     }
 
-    /// Sends something to a core at the end of the turn.
-    pub fn push_to(&mut self, core: usize, push: Push) {
-        self.due = true;
-        self.boxes.entry(core).or_default().push(push);
+    /// Queues a push for a core.
+    pub fn push_to(&mut self, cx: &Context, core: usize, push: Push) {
+        let is_ordered = match push {
+            Push::Invalidation { .. } | Push::RedirectBroken { .. } => false,
+            Push::AckRequest(_) => self.has_ordered || !cx.links.pushes.is_empty(),
+            _ => cx.shards > 1,
+        };
+        let order = is_ordered.then(|| self.sequence.map_or(UNSTAMPED, |it| (it, self.position)));
+        self.has_ordered |= is_ordered;
+        self.has_unstamped |= order == Some(UNSTAMPED);
+        if core == cx.index {
+            self.first_own.get_or_insert(self.pushes.len());
+        }
+        self.pushes.push(Addressed { core, order, push });
     }
 
     /// Sends an invalidation to a tracking client, or to the client that it redirects to.
-    fn invalidate(&mut self, tracker: &Tracker, invalidation: Arc<Invalidation>, writer: u64) {
+    fn invalidate(
+        &mut self,
+        cx: &Context,
+        tracker: &Tracker,
+        invalidation: Arc<Invalidation>,
+        writer: u64,
+    ) {
         let own = (tracker.at.0, Place::of_token(tracker.at.1));
         let (core, token) = tracker.redirect.unwrap_or(tracker.at);
         self.push_to(
+            cx,
             core.into(),
             Push::Invalidation {
                 place: Place::of_token(token),
@@ -317,7 +362,7 @@ impl Outbox {
     }
 
     /// Sends the turn's changed keys to clients that track prefixes: one message for each prefix.
-    fn broadcast(&mut self) {
+    fn broadcast(&mut self, cx: &Context) {
         for (group, keys) in std::mem::take(&mut self.broadcast) {
             let list = |without: Option<u64>| -> Vec<Box<[u8]>> {
                 let wanted = keys.iter().filter(|(_, by)| Some(**by) != without);
@@ -329,360 +374,131 @@ impl Outbox {
             let writer = keys.values().copied().reduce(one_writer).unwrap_or(0);
             for tracker in &group.trackers {
                 if !tracker.noloop {
-                    self.invalidate(tracker, all.clone(), writer);
+                    self.invalidate(cx, tracker, all.clone(), writer);
                     continue;
                 }
                 let others = list(Some(tracker.client));
                 if !others.is_empty() {
-                    self.invalidate(tracker, Arc::new(Invalidation::new(Some(others))), writer);
+                    self.invalidate(
+                        cx,
+                        tracker,
+                        Arc::new(Invalidation::new(Some(others))),
+                        writer,
+                    );
                 }
             }
         }
     }
 
-    /// Whether this core's messages to its own clients may bypass its inbox. One that waits there may be earlier: a connection's
-    /// previous script can have published it on another core.
-    fn may_deliver_own(&self, cx: &Context) -> bool {
-        let has_waiting = cx.link().push_backlog.load(Ordering::SeqCst) > 0;
-        !(self.spread || self.own_mailed || has_waiting)
-    }
-}
-
-impl Clients {
-    /// Whether there are messages or announcements to send at the end of the turn.
-    #[inline]
-    pub fn has_pushes(&self) -> bool {
-        self.outbox.due || self.subscribers.is_due() || !self.outbox.for_bus.is_empty()
-    }
-
-    /// Sends the messages collected so far.
-    #[inline]
-    pub fn flush_pushes(&mut self, cx: &mut Context) {
-        let on_shard = cx
-            .shard
-            .as_ref()
-            .is_some_and(|shard| shard.pushes.has_some());
-        if on_shard | self.outbox.choked || self.has_pushes() {
-            self.flush_pushes_due(cx);
-        }
-    }
-
-    /// Sends the messages from before the running EXEC, and keeps those of the EXEC itself.
-    #[cold]
-    pub fn flush_pushes_before_exec(&mut self, cx: &mut Context) {
-        let Some(lengths) = self.outbox.before_exec.take() else {
-            return;
+    /// Takes the pushes for this core that have no order, unless earlier ones are in its inbox.
+    pub(super) fn take_own(&mut self, cx: &Context) -> Vec<Push> {
+        let may_bypass = || !self.own_mailed && cx.link().push_backlog.load(SeqCst) == 0;
+        let Some(first) = self
+            .first_own
+            .filter(|it| *it <= self.pushes.len() && may_bypass())
+        else {
+            return Vec::new();
         };
-        let split = |(core, queue): (&usize, &mut Vec<Push>)| {
-            let index = lengths.binary_search_by_key(core, |(core, _)| *core);
-            let length = index.map_or(0, |index| lengths[index].1);
-            (*core, queue.split_off(length.min(queue.len())))
-        };
-        let kept: Vec<_> = self.outbox.boxes.iter_mut().map(split).collect();
-        let (broadcast, spread) = (
-            std::mem::take(&mut self.outbox.broadcast),
-            self.outbox.spread,
-        );
-        self.flush_pushes_due(cx);
-        for (core, kept) in kept {
-            self.outbox.boxes.entry(core).or_default().extend(kept);
-        }
-        self.outbox.broadcast.extend(broadcast);
-        (self.outbox.spread, self.outbox.due) = (spread, true);
+        let is_own = |it: &mut Addressed| it.core == cx.index && it.order.is_none();
+        let own = self
+            .pushes
+            .extract_if(first.., is_own)
+            .map(|it| it.push)
+            .collect();
+        self.first_own = self.pushes[first..]
+            .iter()
+            .any(|it| it.core == cx.index)
+            .then_some(first);
+        self.delivered = self.collected;
+        own
     }
 
-    #[cold]
-    fn flush_pushes_due(&mut self, cx: &mut Context) {
-        if let Some(mut shard) = cx.shard.take() {
-            if shard.pushes.has_some() {
-                self.outbox.collect_pushes(cx, &mut shard, 0); // from keys that expired or were evicted between requests
-            }
-            cx.shard = Some(shard);
-        }
-        if self.outbox.choked {
-            let backlog = |core: usize| cx.links.core(core).push_backlog.load(Ordering::Relaxed);
-            self.outbox.choked = (0..cx.shards).any(|core| backlog(core) > BACKLOG_MAX);
-        }
-
-        self.outbox.due = false;
-        let own = cx.index;
-        self.outbox.broadcast();
-        if self.outbox.may_deliver_own(cx) {
-            self.deliver_own(cx, &mut None);
-        }
-        let spread = std::mem::take(&mut self.outbox.spread);
-        let dependency = self.outbox.take_dependency(cx);
-        let links = &cx.links;
-        let mut told = Vec::new();
-        links.together(spread, || {
-            while let Some(&core) = self.outbox.boxes.keys().next() {
-                let pushes = self.outbox.take_box(core);
-                if pushes.is_empty() {
-                    continue;
-                }
-                let bytes = pushes.iter().map(Push::size).sum();
-                let link = links.core(core);
-                let before = link.push_backlog.fetch_add(bytes, Ordering::Relaxed);
-                self.outbox.choked |= before + bytes > BACKLOG_MAX;
-                link.mail(CoreMessage::Push(
-                    pushes,
-                    dependency,
-                    self.outbox.unsynced.clone(),
-                ));
-                told.push(core);
-            }
-        });
-        self.outbox.own_mailed |= told.contains(&own);
-        if self.subscribers.is_due() {
-            self.announce_changes(cx);
-        }
-        told.into_iter().for_each(|core| cx.wake(core));
-    }
-
-    /// Delivers messages from other cores to clients of this one.
-    pub fn on_pushes(
-        &mut self,
-        cx: &mut Context,
-        pushes: Vec<Push>,
-        dependency: Dependency,
-        unsynced: &Unsynced,
-    ) {
-        self.outbox.unsynced.add(&unsynced.positions);
-        self.outbox.unsynced.commit = self.outbox.unsynced.commit.max(unsynced.commit);
-        self.outbox.delivered = dependency;
-        let bytes = pushes.iter().map(Push::size).sum();
-        cx.link().push_backlog.fetch_sub(bytes, Ordering::Relaxed);
-        for push in pushes {
-            self.deliver(cx, push, &mut None);
-        }
-    }
-
-    /// Delivers this core's messages to its own clients. `current` is the connection that is being served.
-    fn deliver_own(&mut self, cx: &mut Context, current: &mut Option<&mut Connection>) {
-        let own = cx.index;
-        self.outbox.delivered = self.outbox.collected;
-        for push in self.outbox.take_box(own) {
-            self.deliver(cx, push, current);
-        }
-    }
-
-    fn deliver(&mut self, cx: &mut Context, push: Push, current: &mut Option<&mut Connection>) {
-        match push {
-            Push::Publication(publication) => self.deliver_publication(cx, &publication, current),
-            Push::Invalidation {
-                place,
-                on_behalf_of,
-                invalidation,
-                writer,
-            } => {
-                let redirected = on_behalf_of.is_some();
-                if self.postpone(cx, place, || invalidation.bytes(Form::Push)) {
-                    return;
-                }
-                let mut is_late = false;
-                let told = self.append_with(cx, place, current, |connection| {
-                    let client = &connection.client;
-                    let form = if client.resp3 {
-                        Some(Form::Push)
-                    } else {
-                        (redirected && client.subscribed).then_some(Form::Message)
-                    };
-                    is_late = form.is_some() && connection.has_reply_in_transit();
-                    form.map(|form| invalidation.bytes(form))
-                });
-                if is_late && writer != 0 {
-                    self.outbox.acks.delay(writer, place);
-                }
-                if let (false, Some((core, place))) = (told, on_behalf_of) {
-                    self.outbox
-                        .push_to(core.into(), Push::RedirectBroken { place });
-                }
-            }
-            Push::AckRequest(writer) => self.outbox.acks.ask(cx, writer),
-            Push::RedirectBroken { place } => {
-                let mut message = Vec::new();
-                self.append_with(cx, place, current, |connection| {
-                    let tracking = connection.client.tracking.as_mut()?;
-                    tracking.broken = true;
-                    let mut reply = Reply::new(&mut message, true);
-                    reply.push(2);
-                    reply.bulk(b"tracking-redir-broken");
-                    reply.count(tracking.redirect as usize);
-                    connection.client.resp3.then_some(&message[..])
-                });
+    /// Posts the pushes, whose writes are logged, and sends all whose turn has come.
+    pub(super) fn post(&mut self, cx: &mut Context, held: &[ShardGuard]) {
+        self.stamp(cx, held);
+        let (mut pushes, barrier) = (std::mem::take(&mut self.pushes), cx.links.barrier());
+        let mut bytes = BTreeMap::<usize, usize>::new();
+        for Addressed { core, order, push } in &mut pushes {
+            *bytes.entry(*core).or_default() += push.size();
+            if let (Some(order), Push::AckRequest(_)) = (order, push) {
+                *order = (barrier, AFTER); // it follows the writer's messages from any shard
             }
         }
-    }
-
-    fn deliver_publication(
-        &mut self,
-        cx: &mut Context,
-        publication: &Arc<Publication>,
-        current: &mut Option<&mut Connection>,
-    ) {
-        let (topic, channel) = (publication.topic, publication.channel());
-        let mut receivers = std::mem::take(&mut self.outbox.receivers);
-        let registry = self.subscribers.registry();
-        registry.subscribers(topic, channel, &mut receivers);
-        let patterns: Vec<Box<[u8]>> = match topic {
-            Topic::Channel => registry.patterns(channel).map(Box::from).collect(),
-            Topic::Shard | Topic::Pattern => Vec::new(),
-        };
-        let mut count = 0;
-        for pattern in [None]
-            .into_iter()
-            .chain(patterns.iter().map(|it| Some(&it[..])))
-        {
-            if let Some(pattern) = pattern {
-                self.subscribers
-                    .registry()
-                    .subscribers(Topic::Pattern, pattern, &mut receivers);
-            }
-            let for_pattern = OnceCell::new();
-            let message = || {
-                pattern.map_or(publication.message(), |it| {
-                    for_pattern.get_or_init(|| publication.message_for(it))
-                })
-            };
-            for place in receivers.drain(..) {
-                count += usize::from(
-                    self.share(cx, place, publication, pattern)
-                        || self.append(cx, place, message(), current),
-                );
-            }
+        for (&core, &bytes) in bytes.range(..cx.shards) {
+            self.choked |=
+                cx.links.core(core).push_backlog.fetch_add(bytes, SeqCst) + bytes > BACKLOG_MAX;
         }
-        self.outbox.receivers = receivers;
-        publication.receivers.fetch_add(count, Ordering::Relaxed);
-    }
-
-    /// Writes a large message without copying its payload. False if it is small, or the client cannot take it at once.
-    #[inline]
-    fn share(
-        &mut self,
-        cx: &mut Context,
-        place: Place,
-        publication: &Arc<Publication>,
-        pattern: Option<&[u8]>,
-    ) -> bool {
-        let is_ready = |it: &Connection| !it.has_reply_in_transit() && it.blocked.is_none();
-        publication.is_shared()
-            && self
-                .connections
-                .get(place.index as usize)
-                .is_some_and(is_ready)
-            && self.append_with(cx, place, &mut None, |connection| {
-                let output = &mut connection.output;
-                publication.write_header(
-                    pattern,
-                    &mut Reply::new(output.buffer(), connection.client.resp3),
-                );
-                output.append_shared(Shared::Message(publication.clone()));
-                Some(b"\r\n")
-            })
-    }
-
-    /// Writes a message to a client of this core; false if it has disconnected.
-    fn append(
-        &mut self,
-        cx: &mut Context,
-        place: Place,
-        message: &Message,
-        current: &mut Option<&mut Connection>,
-    ) -> bool {
-        self.postpone(cx, place, || message.bytes(true))
-            || self.append_with(cx, place, current, |connection| {
-                Some(message.bytes(connection.client.resp3))
-            })
-    }
-
-    /// Keeps a message if it is for the connection whose script is running.
-    #[inline]
-    fn postpone<'a>(
-        &mut self,
-        cx: &Context,
-        place: Place,
-        resp3: impl FnOnce() -> &'a [u8],
-    ) -> bool {
-        let is_running = cx.scripting.runs() && self.connections.is_being_served(place);
-        if is_running {
-            let (_, bytes, dependency) =
-                self.outbox
-                    .postponed
-                    .get_or_insert((place, Vec::new(), Dependency::default()));
-            dependency.merge(self.outbox.delivered);
-            bytes.extend_from_slice(resp3());
-        }
-        is_running
-    }
-
-    /// The same with the bytes that `bytes` returns for the connection, if any.
-    fn append_with<'a>(
-        &mut self,
-        cx: &mut Context,
-        place: Place,
-        current: &mut Option<&mut Connection>,
-        bytes: impl FnOnce(&mut Connection) -> Option<&'a [u8]>,
-    ) -> bool {
-        self.outbox.has_written = true;
-        if let Some(connection) = current
-            && connection.place == place
-        {
-            connection.dependency.merge(self.outbox.delivered);
-            return write(connection, bytes); // the caller that serves it closes its block
-        }
-        let Some(mut connection) = self.connections.take(place) else {
-            return false;
-        };
-        connection.dependency.merge(self.outbox.delivered);
-        let written = write(&mut connection, bytes);
-        connection.output.close_reply();
-        self.put_back(cx, connection);
-        written
-    }
-
-    /// Delivers this core's messages to its clients now, while `connection` is being served. False if some have to pass through the
-    /// inbox, and arrive in the next turn.
-    pub fn deliver_pending(&mut self, cx: &mut Context, connection: &mut Connection) -> bool {
-        if self.outbox.may_deliver_own(cx) {
-            self.deliver_own(cx, &mut Some(connection));
-        }
-        self.outbox.queued_for(cx.index) == 0
-    }
-
-    /// Makes a connection that gets pushes wait until those which its last request may have caused are written.
-    pub fn await_own_pushes(&mut self, cx: &Context, connection: &Connection) {
-        let has_pushes =
-            || self.outbox.queued_for(cx.index) > 0 || !self.outbox.may_deliver_own(cx);
-        if (connection.client.subscribed || connection.tracks) && has_pushes() {
-            self.outbox.acks.note(connection.client.id, cx.index as u16);
-        }
-    }
-
-    /// Writes the messages that have waited for a reply in transit, if that is written.
-    pub fn write_late(&mut self, cx: &mut Context, connection: &mut Connection) {
-        if !connection.late.is_empty() && !connection.has_reply_in_transit() {
-            connection.output.buffer().append(&mut connection.late);
-            connection.output.close_reply();
-            self.outbox.has_written = true;
-            self.outbox.acks.end_delay(cx, connection.place);
-        }
-    }
-}
-
-/// Writes a message, after the current reply if one is being computed. False if the client has disconnected.
-pub fn write<'a>(
-    connection: &mut Connection,
-    bytes: impl FnOnce(&mut Connection) -> Option<&'a [u8]>,
-) -> bool {
-    if connection.state.is_closed() {
-        return false;
-    }
-    if let Some(bytes) = bytes(connection) {
-        if connection.has_reply_in_transit() {
-            connection.late.extend_from_slice(bytes);
+        self.own_mailed |= bytes.contains_key(&cx.index);
+        (
+            self.first_own,
+            self.has_ordered,
+            self.before_exec,
+            self.before_fragment,
+        ) = Default::default();
+        // A running script, or its EXEC, keeps some messages.
+        self.unsynced.replicas = if cx.scripting.runs() {
+            self.collected
         } else {
-            connection.output.buffer().extend_from_slice(bytes);
+            std::mem::take(&mut self.collected)
+        };
+        for core in cx.links.post(pushes, &self.unsynced) {
+            self.own_mailed |= core == cx.index;
+            cx.wake(core);
         }
     }
-    true
+}
+
+impl Core {
+    /// Collects the pushes that a transaction has left on its shards, and ends their replay mode.
+    pub(crate) fn collect_pushes(&mut self, held: &mut [ShardGuard]) {
+        for shard in held {
+            shard.replaying = shard.index == self.cx.index && self.following.replays();
+            if shard.pushes.has_some() {
+                self.clients.outbox.collect_pushes(&self.cx, shard, 0);
+            }
+        }
+    }
+
+    /// Logs the writes on these shards and the home shard if they have caused pushes, and posts those.
+    #[inline]
+    pub(crate) fn post_pushes(&mut self, held: &mut [ShardGuard]) {
+        if self.log_before_pushes(held) {
+            self.clients.outbox.post(&mut self.cx, held);
+        }
+    }
+
+    /// Returns whether there is anything to post.
+    #[inline]
+    fn log_before_pushes(&mut self, held: &mut [ShardGuard]) -> bool {
+        let (cx, outbox) = (&mut self.cx, &mut self.clients.outbox);
+        if !outbox.is_due() {
+            return outbox.collected.is_some() || cx.links.has_due_pushes();
+        }
+        self.aof.log_before_pushes(cx, held, &mut outbox.unsynced);
+        outbox.broadcast(cx);
+        true
+    }
+
+    /// Posts the pushes of the home shard, and delivers those for this core. No client's input may be running.
+    pub(crate) fn flush_pushes(&mut self) {
+        let (cx, outbox) = (&mut self.cx, &mut self.clients.outbox);
+        if cx.shard.as_ref().is_some_and(|it| it.pushes.has_some()) {
+            cx.with_home(|cx, shard| outbox.collect_pushes(cx, shard, 0)); // of expired or evicted keys
+        }
+        if outbox.choked {
+            outbox.choked = cx
+                .links
+                .shard_cores()
+                .iter()
+                .any(|it| it.push_backlog.load(SeqCst) > BACKLOG_MAX);
+        }
+        if self.log_before_pushes(&mut []) {
+            self.clients.deliver_own(&mut self.cx, &mut None);
+            self.clients.outbox.post(&mut self.cx, &[]);
+        }
+        // The gate of this round may be closed already.
+        if self.clients.outbox.own_mailed && !self.cx.round.is_gating() {
+            self.clients.deliver_mailed(&mut self.cx, &mut None);
+        }
+    }
 }

@@ -86,10 +86,7 @@ impl PublishBarrier {
             |core| core != own && (has_clients(core) || departs(core)),
             |core| links.core(core).sleep.is_asleep(),
         );
-        // Sleeping cores may have sent announcements first, which lie in this core's inbox. A message to itself comes after
-        // them.
-        let drains_own = may_subscribe || departs(own);
-        if cx.link().has_mail() || cx.mail.has_deferred() || drains_own {
+        if may_subscribe || departs(own) {
             whom.push(own);
         }
         if whom.is_empty() {
@@ -99,10 +96,6 @@ impl PublishBarrier {
         let number = self.asked;
         self.open.insert(number, whom.len());
         for core in whom {
-            if core == own && !drains_own {
-                cx.link().mail(CoreMessage::InputDrained { number });
-                continue;
-            }
             let from = own as u16;
             cx.send(core, CoreMessage::DrainInput { from, number });
         }
@@ -219,9 +212,9 @@ impl Clients {
             let mut waits = owed.since == turn;
             if !waits && matches!(owed.answer, CoreMessage::InputDrained { .. }) {
                 waits = self.has_departures(cx, owed.since + 1) || {
-                    let last = self.subscribers.announced();
+                    let last = self.subscribers.announced + u64::from(self.subscribers.is_due());
                     let last = *owed.announcement.get_or_insert(last);
-                    !self.subscribers.is_known(last)
+                    self.subscribers.confirmed < last
                 };
             }
             if waits {

@@ -13,7 +13,6 @@
 //! and a client that goes on writing would otherwise never get a reply.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 use smallvec::SmallVec;
 
@@ -218,7 +217,7 @@ impl Outbox {
             client: connection.client.id,
         };
         for core in cores {
-            self.push_to(usize::from(*core), Push::AckRequest(writer));
+            self.push_to(cx, usize::from(*core), Push::AckRequest(writer));
             connection.missing_acks += 1;
             connection.held.add(Held::PUSHES);
             connection.output.hold(Hold::Pushes);
@@ -247,10 +246,6 @@ impl Clients {
             } else if let Some(mut connection) = self.connections.take(place) {
                 connection.missing_acks -= 1;
                 if connection.missing_acks == 0 {
-                    if let Some(publication) = connection.publication.take() {
-                        let receivers = publication.receivers.load(Relaxed);
-                        self.write_reply(&mut connection, |reply| reply.count(receivers));
-                    }
                     connection.output.end_hold(Hold::Pushes);
                     self.outbox.acks.released.push(place);
                 }

@@ -38,7 +38,7 @@ impl Core {
     ) {
         match step {
             Step::Done => {
-                connection.end_reply(start);
+                self.clients.subscribers.end_reply(connection, start);
                 self.clients
                     .subscribers
                     .await_confirmation(&self.cx, connection);
@@ -77,12 +77,7 @@ impl Core {
             Step::Reset => {
                 forget_watches(&mut self.cx, connection);
                 monitor_ended(&self.cx, connection.client.id);
-                self.clients
-                    .subscribers
-                    .forget_subscriptions(&mut self.cx, connection);
-                self.clients
-                    .subscribers
-                    .note_tracking(&mut self.cx, connection);
+                self.clients.subscribers.forget(&self.cx, connection);
                 connection.end_reply(start);
                 self.clients
                     .subscribers
@@ -103,22 +98,12 @@ impl Core {
                     .begin_handover(&mut self.cx, connection, request)
             }
             Step::Subscription { topic, begins } => {
-                self.clients.deliver_pending(&mut self.cx, connection);
-                let mut out = std::mem::take(connection.output.buffer());
-                let change = (topic, begins);
-                self.clients.subscribers.change_subscriptions(
-                    &mut self.cx,
-                    connection,
-                    change,
-                    args,
-                    &mut out,
-                    &mut Held::new(),
-                );
-                *connection.output.buffer() = out;
+                let subscribers = &mut self.clients.subscribers;
+                let out =
+                    subscribers.change(&self.cx, connection, (topic, begins), args.iter_from(1));
                 // Confirmations are messages: CLIENT REPLY does not suppress them.
-                let end = connection.output.buffer().len();
-                connection.end_reply(end);
-                self.clients.subscribers.confirm_later(&self.cx, connection);
+                connection.end_reply(start);
+                subscribers.confirm(connection, out);
             }
             Step::Migrate(what) => self.migrate(connection, command, args, *what, None),
             Step::Stall { time, only } => {
@@ -146,6 +131,7 @@ impl Core {
                 }
                 let requests = vec![Asked::new(command, args, then)];
                 self.aof.flush_all(&mut self.cx, &mut exec.held); // the EXEC's unit stays open
+                self.clients.outbox.stamp(&self.cx, &exec.held);
                 self.questions.ask(
                     &mut self.cx,
                     &mut self.clients,
@@ -162,18 +148,15 @@ impl Core {
             }
 
             Step::Subscription { topic, begins } => {
-                std::mem::swap(connection.output.buffer(), &mut exec.messages);
-                self.clients.deliver_pending(&mut self.cx, connection);
-                std::mem::swap(connection.output.buffer(), &mut exec.messages);
-                let Exec { out, held, .. } = &mut *exec;
-                self.clients.subscribers.change_subscriptions(
-                    &mut self.cx,
-                    connection,
-                    (topic, begins),
-                    args,
-                    out,
-                    held,
-                );
+                self.clients.announce_now(&self.cx, &mut exec.held, |it| {
+                    exec.out.extend(it.change(
+                        &self.cx,
+                        connection,
+                        (topic, begins),
+                        args.iter_from(1),
+                    ))
+                });
+                connection.needs_confirmation = true;
             }
             Step::Whole(_) | Step::Reload(_) | Step::Stall { .. } => {
                 let counts_itself = matches!(step, Step::Whole(_));

@@ -12,12 +12,12 @@ use crate::mesh::{Links, Place};
 use crate::net::{Awaited, Blocking, Connection};
 use crate::observe::Observatory;
 use crate::pubsub::{Outgoing, Topic, Tracker};
-use crate::resp::request::{Caller, OwnedArgs};
 use crate::ring::{Backend, Ring};
 use crate::shard::Shard;
+use crate::transaction::Work;
 
 use crate::engine::clients::Clients;
-use crate::engine::context::{Context, Held};
+use crate::engine::context::Context;
 use crate::engine::persistence::log::Aof;
 
 fn start() -> (Context, Clients) {
@@ -34,7 +34,7 @@ fn start() -> (Context, Clients) {
         observatory.into(),
         users.into(),
     );
-    (cx, Clients::new(2))
+    (cx, Clients::default())
 }
 
 /// A connection without a socket, which the ring never reads.
@@ -85,27 +85,29 @@ fn a_publish_waits_only_for_cores_that_have_clients() {
 fn a_subscription_is_confirmed_when_all_shards_know_it() {
     let (mut cx, mut clients) = start();
     let mut connection = connect(&cx, &mut clients, 1);
-    let (place, mut out) = (connection.place, Vec::new());
-    let request: OwnedArgs = [&b"SUBSCRIBE"[..], b"news"].into_iter().collect();
-    let (args, subscribers) = (request.args(Caller::default()), &mut clients.subscribers);
-    subscribers.change_subscriptions(
-        &mut cx,
+    let (place, subscribers) = (connection.place, &mut clients.subscribers);
+    let out = subscribers.change(
+        &cx,
         &mut connection,
         (Topic::Channel, true),
-        &args,
-        &mut out,
-        &mut Held::new(),
+        [&b"news"[..]].into_iter(),
     );
-    *connection.output.buffer() = out;
-    subscribers.confirm_later(&cx, &mut connection);
+    subscribers.confirm(&mut connection, out);
     clients.put_back(&mut cx, connection);
-    clients.flush_pushes(&mut cx);
-    assert!(!stored(&mut clients, place).output.can_send() && !clients.has_pushes());
-    let [CoreMessage::Audience { number, .. }] = mail_of_other(&cx)[..] else {
-        panic!("the other shard gets one announcement");
+    let transaction = Arc::new(clients.announce(&mut cx));
+    cx.links.schedule(vec![transaction.clone()]);
+    let Work::Announce(announcement) = &transaction.work else {
+        panic!("it is an announcement");
     };
-    clients.on_audience_known(&mut cx, 1, number);
-    assert!(stored(&mut clients, place).output.can_send());
+    clients.outbox.set_split(Some(transaction.sequence()));
+    cx.with_home(|cx, shard| clients.outbox.announce_on(cx, shard, 0, announcement));
+    for shard in 0..2 {
+        assert!(!stored(&mut clients, place).output.can_send());
+        cx.links.core(shard).unschedule();
+        clients.outbox.post(&mut cx, &[]);
+        clients.deliver_mailed(&mut cx, &mut None);
+    }
+    assert!(stored(&mut clients, place).output.can_send() && clients.subscribers.is_settled());
 }
 
 fn invalidation_for_other_core() -> Outgoing {
@@ -130,7 +132,7 @@ fn a_writer_gets_its_reply_after_other_cores_have_acknowledged_the_invalidations
         .enqueue(&cx, invalidation_for_other_core(), 1);
     clients.write_reply(&mut connection, |reply| reply.ok());
     clients.put_back(&mut cx, connection);
-    clients.flush_pushes(&mut cx);
+    clients.outbox.post(&mut cx, &[]);
     assert!(
         matches!(&mail_of_other(&cx)[..], [CoreMessage::Push(pushes, ..)] if pushes.len() == 2)
     );
@@ -145,9 +147,9 @@ fn only_invalidations_that_a_fragment_has_caused_go_between_its_replies() {
     let (cx, mut clients) = start();
     let (outbox, mut out) = (&mut clients.outbox, Vec::new());
     outbox.enqueue(&cx, invalidation_for_other_core(), 1);
-    outbox.begin_fragment(1);
+    outbox.begin_fragment();
     outbox.enqueue(&cx, invalidation_for_other_core(), 9);
-    outbox.move_invalidations(Place::of_token(0), &mut out);
+    outbox.move_invalidations((1, Place::of_token(0)), &mut out);
     assert_eq!(out, b">2\r\n$10\r\ninvalidate\r\n*1\r\n$3\r\nkey\r\n");
 }
 
@@ -158,7 +160,7 @@ fn the_messages_of_a_script_are_not_sent_while_it_runs() {
     clients
         .outbox
         .enqueue(&cx, invalidation_for_other_core(), 1);
-    assert!(!clients.has_pushes() && !clients.outbox.acks.is_noted());
+    assert!(!clients.outbox.is_due() && !clients.outbox.acks.is_noted());
     assert_eq!(clients.outbox.buffer_script(None).unwrap().len(), 1);
 }
 

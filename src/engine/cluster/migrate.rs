@@ -243,7 +243,7 @@ impl Core {
             exec.migrate_gate
                 .is_some_and(|gate| gate.follows_write(exec.queue.len()))
         });
-        // A shard that was lent gets a new slot map when it returns to its core, or at the end of the EXEC that has changed it.
+        // A shard can lack the new slot map if that arrived during the EXEC, or has also brought new slots.
         let is_early = self.cx.slots.is_migration_unknown(*migrating.slot, &held)
             && !migrating.exec.as_ref().is_some_and(|it| it.changes_slots);
         let progress = match is_paused {

@@ -24,7 +24,7 @@ use crate::net::Awaited;
 use crate::net::Connection;
 use crate::resp::ErrorReply;
 use crate::resp::request::{Args, Caller};
-use crate::shard::Shard;
+use crate::shard::{Shard, ShardGuard};
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::blocked::cancel_wait;
@@ -70,7 +70,7 @@ impl Slots {
     }
 
     /// Whether one of these shards does not know that this slot is migrating. It would let clients create the moved keys again.
-    pub fn is_migration_unknown(&self, slot: Slot, held: &[Box<Shard>]) -> bool {
+    pub fn is_migration_unknown(&self, slot: Slot, held: &[ShardGuard]) -> bool {
         let knows = |map: Option<&Arc<SlotMap>>| map.is_some_and(|it| it.is_migrating(slot));
         knows(self.map())
             && held
@@ -90,11 +90,21 @@ impl Slots {
         {
             note_map_change(&old, map);
         }
+        shard.hide_copies();
     }
 
-    /// Applies to the home shard what has changed while it was away: the slot map, and a reset of its statistics.
+    /// Gives a shard the slot map, and the home shard a pending reset of its statistics.
     #[inline]
-    pub fn update(&mut self, shard: &mut Shard) {
+    pub fn update(&mut self, shard: &mut Shard, is_home: bool) {
+        if !is_home {
+            // A slot that comes back may have stale keys, of which only the owner knows.
+            if let (Some(old), Some(new)) = (&shard.slot_map, &self.map)
+                && !new.gains_slots_over(old)
+            {
+                self.share_map(shard);
+            }
+            return;
+        }
         if std::mem::take(&mut self.reset_due) {
             shard.reset_stats();
         }
@@ -105,12 +115,11 @@ impl Slots {
         else {
             return;
         };
-        self.share_map(shard);
         if let Some(costs) = &mut shard.slot_costs {
             costs.retain(shard.index, |slot| map.is_of_my_group(slot));
         }
         self.transfers.finish_returned(shard, map);
-        shard.hide_copies();
+        self.share_map(shard);
     }
 }
 
@@ -121,9 +130,7 @@ impl Clients {
         cx.slots.map_due = true;
         cx.admission_version += 1;
         cx.publish_network();
-        if let Some(shard) = &mut cx.shard {
-            cx.slots.update(shard);
-        }
+        cx.refresh_home();
         for place in self.connections.find(|it| it.blocked.is_some()) {
             if let Some(mut connection) = self.connections.take(place) {
                 self.redirect_if_moved(cx, &mut connection);
@@ -143,7 +150,7 @@ impl Clients {
         &mut self,
         cx: &mut Context,
         connection: &mut Connection,
-        held: &[Box<Shard>],
+        held: &[ShardGuard],
         command: &'static Registered,
         args: &Args<'_>,
     ) -> bool {
@@ -269,7 +276,7 @@ pub fn route_by_slot(
 /// The redirection or error for commands that are about to run together on `held`, if any.
 pub fn redirection_on_held<'a>(
     cx: &Context,
-    held: &[Box<Shard>],
+    held: &[ShardGuard],
     caller: &Caller,
     commands: impl ExactSizeIterator<Item = (&'static Registered, Args<'a>)>,
 ) -> Option<ErrorReply> {

@@ -1,4 +1,4 @@
-//! Derives the admission state, and what the home shard does with expired keys, from the role and the configuration.
+//! Derives the admission state from the role and the configuration.
 
 use crate::command::spec::Flags;
 use crate::mesh::message::Role;
@@ -52,7 +52,7 @@ impl Context {
             && (self.config.replica_read_only || self.observatory.replication.is_lossless());
         self.gates.stale = is_replica && !link_is_up && !self.config.replica_serve_stale_data;
         self.update_write_gate();
-        self.update_expiry_mode();
+        self.refresh_home();
     }
 
     /// Sets which commands have to check the gates: writes, while these may be refused or have to wait.
@@ -61,15 +61,5 @@ impl Context {
             true => Flags::WRITE.and(Flags::MAY_REPLICATE),
             false => Flags::NONE,
         };
-    }
-
-    /// Tells this core's shard whether it deletes expired keys, only hides them, or keeps them.
-    pub fn update_expiry_mode(&mut self) {
-        let paused = self.pause.is_on() || self.gates.loading;
-        let follows = self.role.is_replica;
-        if let Some(shard) = &mut self.shard {
-            shard.expiry_paused = paused;
-            shard.is_replica = follows;
-        }
     }
 }

@@ -80,6 +80,12 @@ impl Context {
         plan::merge(owners, &[shard_of(key_slot(key), self.shards) as u16]);
     }
 
+    /// Whether replies from a shard can be sent as soon as it is released, without waiting for its log.
+    pub fn replies_at_once(&self, shard: &mut Shard) -> bool {
+        let is_log_slow = shard.log.as_ref().is_some_and(|log| log.is_slow());
+        !(self.round.is_gating() || is_log_slow) && self.uncommitted(shard) == 0
+    }
+
     /// The transaction that must be committed before a reply that depends on this shard is sent; zero for none.
     #[inline]
     pub fn uncommitted(&self, shard: &mut Shard) -> u64 {

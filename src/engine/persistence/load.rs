@@ -21,7 +21,7 @@ impl Context {
         let load = self.observatory.snapshots.loading.current();
         self.gates.loading_beside = load == Some(Load::AsyncFullSync);
         self.gates.loading = load.is_some() && !self.gates.loading_beside;
-        self.update_expiry_mode();
+        self.refresh_home();
         if !self.gates.loading {
             self.tiers.end_shortage(); // the sweeps so far have not seen the new data
             self.due_tasks.append(&mut self.tasks_after_loading);

@@ -34,12 +34,12 @@ use crate::persistence::aof::log::{
     Log, LogFile, LogPosition, Need, Watch, last_of_each_file, link_transaction, pending_positions,
 };
 use crate::ring::Completion;
-use crate::shard::Shard;
+use crate::shard::{Shard, ShardGuard};
 use crate::transaction::{Outcome, Transaction};
 
 use crate::engine::clients::Clients;
 use crate::engine::cluster::transfer;
-use crate::engine::context::{Context, Held};
+use crate::engine::context::Context;
 use crate::engine::persistence::gates::{Gate, Gates};
 use crate::engine::persistence::reload::end_reload;
 use crate::engine::persistence::slow_disk::defer_log;
@@ -47,6 +47,9 @@ use crate::engine::transaction::pending::Transactions;
 
 /// Milliseconds before a failed write is tried again.
 const RETRY_MS: i64 = 100;
+
+/// The results of split transactions on one shard.
+pub(crate) type Outcomes = Vec<(Arc<Transaction>, Outcome)>;
 
 /// A transaction, one of its shards, and the outcome there.
 type Arrival = (Arc<Transaction>, usize, Outcome);
@@ -67,7 +70,7 @@ pub(crate) struct Aof {
     applied: Vec<LogPosition>,
 
     /// Outcomes of fragments that have run on the home shard, until its next append.
-    unlogged: Vec<(Arc<Transaction>, Outcome)>,
+    unlogged: Outcomes,
     /// Outcomes of transaction parts that have run, to be handed in at the end of the turn.
     arrivals: Vec<Arrival>,
     /// Answers for clients of other cores, to be sent at the end of the turn.
@@ -120,13 +123,7 @@ impl Aof {
     /// Writes what the core's own shard has recorded, at the end of the turn and before any reply of it is sent.
     #[inline]
     pub fn flush_home(&mut self, cx: &mut Context) {
-        if let Some(mut shard) = cx.shard.take() {
-            self.flush(cx, &mut shard);
-            cx.shard = Some(shard);
-        } else if let Some(mut shard) = cx.reserved_shard.take() {
-            self.flush(cx, &mut shard);
-            cx.reserved_shard = Some(shard);
-        }
+        cx.with_home(|cx, shard| self.flush(cx, shard));
     }
 
     /// Writes what was recorded on a shard that this core holds.
@@ -142,7 +139,7 @@ impl Aof {
     }
 
     /// The same for the shards of a transaction, before any of them is returned.
-    pub fn flush_all(&mut self, cx: &mut Context, held: &mut Held) {
+    pub fn flush_all(&mut self, cx: &mut Context, held: &mut [ShardGuard]) {
         if held.iter().any(|shard| shard.effects.needs_flush()) {
             self.append_all(cx, held);
         }
@@ -151,7 +148,7 @@ impl Aof {
         }
     }
 
-    fn append_all(&mut self, cx: &mut Context, held: &mut Held) {
+    fn append_all(&mut self, cx: &mut Context, held: &mut [ShardGuard]) {
         // Earlier writes of the same connection can only be on this core's own shard.
         if let Some(own) = held.iter_mut().find(|shard| shard.index == cx.index) {
             replicate(cx, own);
@@ -171,7 +168,7 @@ impl Aof {
 
     /// Links the logs that have a part of a transaction, and makes this turn's replies depend on all logs of `held`.
     #[inline(never)]
-    fn depend_on_all(&mut self, cx: &mut Context, held: &mut Held, has_part: &[bool]) {
+    fn depend_on_all(&mut self, cx: &mut Context, held: &mut [ShardGuard], has_part: &[bool]) {
         let (need, mut has_part) = (reply_need(self.always), has_part.iter());
         let mut participants = logs_of(held, |_| has_part.next() == Some(&true));
         if participants.len() > 1 {
@@ -340,7 +337,11 @@ impl Aof {
     }
 
     /// Under `always`: starts to sync the logs of `held`, and returns the positions that are not on disk yet.
-    pub fn sync_if_always(&mut self, cx: &mut Context, held: &mut Held) -> Vec<LogPosition> {
+    pub fn sync_if_always(
+        &mut self,
+        cx: &mut Context,
+        held: &mut [ShardGuard],
+    ) -> Vec<LogPosition> {
         let mut positions = unsynced(held);
         let always = self.always || self.epochs.is_relaxing();
         positions.retain(|position| always && !position.is_reached());
@@ -461,7 +462,7 @@ impl Aof {
     /// asked for it is closed without a reply. The cores that own these shards may have ended already, so the logs are synced
     /// here.
     #[cold]
-    pub fn abandon_transaction(&mut self, cx: &mut Context, held: &mut Held, asker: RawFd) {
+    pub fn abandon_transaction(&mut self, cx: &mut Context, held: &mut [ShardGuard], asker: RawFd) {
         sys::shutdown_socket(asker);
         self.flush_all(cx, held);
         for shard in held.iter_mut() {
@@ -479,11 +480,7 @@ impl Aof {
             return;
         }
         for transaction in transactions.all().filter(|it| !it.is_split()) {
-            transaction.for_lent_shards(|shard| {
-                if shard.log.as_ref().is_some_and(|log| log.is_stuck()) {
-                    self.append(cx, shard);
-                }
-            });
+            transaction.for_lent_shards(|it| it.retry_append(|shard| self.append(cx, shard)));
         }
     }
 
@@ -491,10 +488,7 @@ impl Aof {
     pub(crate) fn sync_at_end(&mut self, cx: &mut Context, clients: &mut Clients) {
         cx.clock.read();
         let mut shards = end_reload(&mut clients.suspended);
-        if cx.shard.is_none() {
-            cx.shard = cx.link().parking.take();
-        }
-        shards.extend(cx.shard.take());
+        shards.extend(cx.take_home());
         for shard in &mut shards {
             self.sync_log(cx, shard);
         }
@@ -588,10 +582,13 @@ fn may_lose_data(shard: &mut Shard, always: bool) -> bool {
 pub fn replicate(cx: &mut Context, shard: &mut Shard) {
     if let Some(flow) = &mut shard.flow {
         // Commands on another core's shard may depend on what this core has done on its own, so that goes first.
-        let mut has_handed = cx.shard.as_mut().is_some_and(|own| match &mut own.flow {
-            Some(flow) => flow.hand_on(&mut own.effects),
-            None => false,
-        });
+        let mut has_handed = cx
+            .shard
+            .as_deref_mut()
+            .is_some_and(|own| match &mut own.flow {
+                Some(flow) => flow.hand_on(&mut own.effects),
+                None => false,
+            });
         has_handed |= flow.hand_on(&mut shard.effects);
         if has_handed {
             cx.links.set_stream_due();
@@ -603,12 +600,12 @@ pub fn replicate(cx: &mut Context, shard: &mut Shard) {
 }
 
 /// The positions in these shards' logs that are not on disk yet.
-fn unsynced(held: &mut Held) -> Vec<LogPosition> {
+fn unsynced(held: &mut [ShardGuard]) -> Vec<LogPosition> {
     pending_positions(&mut logs_of(held, |_| true), Need::Synced)
 }
 
 /// The logs of the selected shards. `is_selected` is called once for each shard, in order.
-fn logs_of(held: &mut Held, mut is_selected: impl FnMut(&Shard) -> bool) -> Vec<&mut Log> {
+fn logs_of(held: &mut [ShardGuard], mut is_selected: impl FnMut(&Shard) -> bool) -> Vec<&mut Log> {
     let selected = held.iter_mut().filter(|shard| is_selected(shard));
     selected
         .filter_map(|shard| shard.log.as_deref_mut())

@@ -13,7 +13,7 @@ use crate::mesh::fragment::SlowRun;
 use crate::mesh::message::{BusMessage, Writer};
 use crate::net::{Connection, Held};
 use crate::replication::commit::{Condition, Verdict};
-use crate::shard::Shard;
+use crate::shard::ShardGuard;
 
 use crate::engine::clients::monitor::write_slow_run;
 use crate::engine::context::Context;
@@ -32,7 +32,7 @@ pub(crate) enum Gated {
     /// An entry for the command logs that may show a write.
     LogEntry(SlowRun),
     /// Published messages for other nodes.
-    Bus(Vec<Box<BusMessage>>),
+    Bus(Box<BusMessage>),
     /// The requests of a connection's MIGRATE, and the number of their replies.
     Migration(Place, Vec<Vec<u8>>, usize),
     /// An EXEC with a MIGRATE, which has not begun.
@@ -73,7 +73,7 @@ impl Context {
 
     /// Puts the next step of a request behind a gate. `kept` are the shards that the request has meanwhile. There must be none, because
     /// this gate or an earlier one may wait for a transaction that needs them.
-    pub fn await_commit(&mut self, condition: Condition, gated: Gated, kept: &[Box<Shard>]) {
+    pub fn await_commit(&mut self, condition: Condition, gated: Gated, kept: &[ShardGuard]) {
         assert!(kept.is_empty(), "a request awaits a commit with a shard");
         self.commit_gates.push_back((condition, gated));
     }
@@ -147,8 +147,8 @@ impl Core {
                 write_slow_run(cx, &clients.connections, None, run);
             }
             Gated::PushAcks(writers) => clients.outbox.acks.on_committed(writers),
-            Gated::Bus(messages) => {
-                for message in messages.into_iter().filter(|_| is_released) {
+            Gated::Bus(message) => {
+                if is_released {
                     cx.links.tell_control(ControlMessage::BusPublish(message));
                 }
             }

@@ -58,13 +58,7 @@ impl Context {
 
     /// A stamp that covers all writes that this core has seen. Other shards were flushed before their results came here.
     pub fn covering_stamp(&mut self) -> u64 {
-        if let Some(mut shard) = self.shard.take() {
-            replicate(self, &mut shard);
-            self.shard = Some(shard);
-        } else if let Some(mut shard) = self.reserved_shard.take() {
-            replicate(self, &mut shard);
-            self.reserved_shard = Some(shard);
-        }
+        self.with_home(replicate);
         self.links.stamps.next()
     }
 

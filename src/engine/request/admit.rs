@@ -279,10 +279,7 @@ impl Core {
         if connection.batch.is_some() && room != Room::Enough {
             return Some(Flow::Hold);
         }
-        if connection.client.announcing
-            && !(command.spec.flags.has(Flags::PUBSUB)
-                && matches!(command.spec.run, Run::Client(_)))
-        {
+        if connection.client.announcing && !command.changes_subscriptions() {
             connection.state.wait_for(Awaited::Confirmation);
             return Some(Flow::Hold);
         }

@@ -103,7 +103,6 @@ impl Core {
                         .first()
                         .map(|it| usize::from(*it)),
                 };
-                // One fragment has all requests without keys, which keeps them in order.
                 let first = || connection.batch.as_ref()?.first_shard();
                 let owner = owner.or_else(first).unwrap_or(self.cx.index);
                 self.exchange.add_request(
@@ -244,10 +243,7 @@ fn only_shard(cx: &Context, queue: &[Queued], first: Option<usize>) -> Option<us
             continue;
         }
         let args = queued.args(Default::default());
-        let mut owners = declared_need(cx, queued.command, &args, false).owners;
-        if queued.command.publishes() {
-            owners.extend(first.map(|it| it as u16));
-        }
+        let owners = declared_need(cx, queued.command, &args, false).owners;
         plan::merge(&mut all, &owners);
     }
     match all[..] {

@@ -13,24 +13,8 @@ use crate::engine::cluster::slots::redirection_at_exit;
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::messages::has_mail;
-use crate::engine::request::exchange::Exchange;
 use crate::engine::request::pipeline::Flow;
 use crate::engine::transaction::multi::forget_watch;
-
-impl Exchange {
-    /// Refuses the fragments that wait for this core's shard. A primary's commands are never refused.
-    #[cold]
-    pub fn refuse_inbound(&mut self, cx: &mut Context) {
-        for mut fragment in std::mem::take(self.inbound()) {
-            if fragment.is_replayed() {
-                self.inbound().push_back(fragment);
-            } else {
-                refuse_fragment(cx, &mut fragment);
-                self.reply(fragment);
-            }
-        }
-    }
-}
 
 impl Clients {
     /// Refuses a command that needs the data, while a script runs too long.
@@ -62,6 +46,7 @@ impl Core {
         }
         self.cx.round.take_commit();
         self.clients.abandon_publish_barriers(&mut self.cx);
+        self.clients.deliver_mailed(&mut self.cx, &mut None);
         self.abandon_stalled();
         self.cx.ring.turn(None);
         self.take_completions();
@@ -73,7 +58,8 @@ impl Core {
         }
         self.open_commit_gates();
         self.receive_fragments();
-        self.run_inbound();
+        self.run_queued(false);
+        self.reclaim_shard();
         let commit = commit.max(self.refuse_queued_fragments(held));
         self.finish_splits();
         self.finish_committed();
@@ -92,18 +78,15 @@ impl Core {
         self.cx.round.depend_on_commit(commit);
     }
 
-    /// The same for those that are about to be sent to core `to`.
+    /// Refuses the fragments that wait here for a shard. A primary's commands are never refused.
     #[cold]
-    pub(crate) fn refuse_outgoing(&mut self, to: usize) {
-        for mut fragment in self.exchange.take_requests(to) {
+    pub(crate) fn refuse_forwarded(&mut self, shard: usize) {
+        for mut fragment in std::mem::take(self.exchange.queue(shard)) {
             if fragment.is_replayed() {
-                self.exchange.pass_to(to, fragment);
+                self.exchange.queue(shard).push_back(fragment);
             } else {
                 refuse_fragment(&mut self.cx, &mut fragment);
-                match usize::from(fragment.home) == self.cx.index {
-                    true => self.on_fragments([fragment]),
-                    false => self.exchange.reply(fragment),
-                }
+                self.exchange.reply(fragment);
             }
         }
     }

@@ -85,9 +85,9 @@ impl Core {
                 };
                 shard
             } else if let Plan::Borrowing(_) = plan
-                && let Some(shard) = self.borrow_inline(connection, found, args)
+                && let Some(mut held) = self.borrow_inline(connection, found, args)
             {
-                shard
+                held.remove(0)
             } else {
                 self.exchange.add_request(
                     &self.cx,
@@ -133,7 +133,11 @@ impl Core {
         }
         match is_alone {
             true => self.restore_home(shard),
-            false => self.return_borrowed(vec![shard]),
+            false => {
+                let mut held = vec![shard];
+                self.unblock_held(&mut held);
+                self.release_shards(held);
+            }
         }
         if is_long { Flow::Stop } else { Flow::Next }
     }
@@ -189,7 +193,6 @@ impl Core {
         }
         if connection.state.is_waiting()
             || connection.batch.is_some()
-            || connection.publication.is_some()
             || !connection.state.is_open()
         {
             Flow::Stop

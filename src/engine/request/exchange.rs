@@ -23,7 +23,7 @@ const REPLY_NS: u64 = 1_000_000;
 /// After this time a turn limits the work that it takes from other cores. Otherwise their clients could refill the queues between
 /// any two inputs, and starve the clients of this core.
 const LONG_TURN_NS: u64 = 1_000_000;
-/// Empty envelopes, and empty lists of fragments, that are kept for reuse.
+/// Empty envelopes that are kept for reuse.
 const SPARE_MAX: usize = 64;
 
 type Fragments = Vec<Box<Fragment>>;
@@ -31,8 +31,9 @@ type Fragments = Vec<Box<Fragment>>;
 /// The traffic with one core.
 #[derive(Default)]
 struct Peer {
-    /// What waits to be sent.
-    outgoing: Option<Box<Node<Envelope>>>,
+    /// The fragments that wait for its shard, and those that return to it.
+    requests: VecDeque<Box<Fragment>>,
+    replies: Fragments,
     /// Number of fragments of this core's connections that were queued for it and are not back.
     outstanding: u32,
     /// It is in `Exchange::pending`.
@@ -47,14 +48,11 @@ pub(crate) struct Exchange {
     received: VecDeque<Box<Node<Envelope>>>,
     /// The peers with something to send.
     pending: SmallVec<[u16; 32]>,
-    /// Fragments for this core's shard.
-    inbound: VecDeque<Box<Fragment>>,
     /// Sequential fragments that continue elsewhere, once their writes so far are logged.
     pub passing: Fragments,
     /// Connections whose batch is back and waits for the commit of a transaction.
     uncommitted: BinaryHeap<Reverse<(u64, u64)>>,
     spare_envelopes: Vec<Box<Node<Envelope>>>,
-    spare_lists: Vec<Fragments>,
     /// The groups of this core's batches.
     pub pool: Pool,
     /// Clock ticks at the last exchange with the other cores, and at the last sending of replies.
@@ -73,10 +71,8 @@ impl Exchange {
             received: VecDeque::new(),
             spare_envelopes: Vec::new(),
             pending: SmallVec::new(),
-            inbound: VecDeque::new(),
             passing: Vec::new(),
             uncommitted: BinaryHeap::new(),
-            spare_lists: Vec::new(),
             pool: Pool::new(own, cores),
             exchanged: 0,
             replied: 0,
@@ -92,7 +88,7 @@ impl Exchange {
 
     /// Whether the next exchange within a turn is due.
     #[inline]
-    pub(super) fn is_due(&self, cx: &Context) -> bool {
+    pub fn is_due(&self, cx: &Context) -> bool {
         let last = self.exchanged.max(cx.clock.begun());
         let interval_ns = EXCHANGE_NS_MAX.min(EXCHANGE_NS_PER_PEER * (cx.shards as u64 - 1).max(1));
         ticks().wrapping_sub(last) > cx.observatory.scale.ticks(interval_ns)
@@ -118,7 +114,7 @@ impl Exchange {
     }
 
     /// Whether another forwarded fragment, with this many batches, may run in a turn that has lasted `turn_ns`.
-    pub(super) fn take_credit(&mut self, batches: usize, turn_ns: u64) -> bool {
+    pub fn take_credit(&mut self, batches: usize, turn_ns: u64) -> bool {
         let may_run = self.credit > 0 || turn_ns < LONG_TURN_NS;
         if self.credit > 0 {
             self.credit -= batches as isize;
@@ -134,13 +130,12 @@ impl Exchange {
         self.horizon
     }
 
-    fn envelope_for(&mut self, core: usize) -> &mut Envelope {
+    fn pending_peer(&mut self, core: usize) -> &mut Peer {
         let peer = &mut self.peers[core];
         if !std::mem::replace(&mut peer.is_pending, true) {
             self.pending.push(core as u16);
         }
-        let spare = || self.spare_envelopes.pop().unwrap_or_default();
-        &mut peer.outgoing.get_or_insert_with(spare).value
+        peer
     }
 
     /// Queues a fragment of this core's connection for the shard of a core, which may be this one.
@@ -153,14 +148,14 @@ impl Exchange {
     /// The same for any fragment that is under way already.
     pub(super) fn pass_to(&mut self, core: usize, fragment: Box<Fragment>) {
         match core == self.own {
-            true => self.inbound.push_back(fragment),
-            false => self.envelope_for(core).requests.push(fragment),
+            true => self.queue(core).push_back(fragment),
+            false => self.pending_peer(core).requests.push_back(fragment),
         }
     }
 
     /// Queues a fragment that has run for the core of its connection.
     pub fn reply(&mut self, fragment: Box<Fragment>) {
-        self.envelope_for(fragment.home.into())
+        self.pending_peer(fragment.home.into())
             .replies
             .push(fragment);
     }
@@ -178,83 +173,64 @@ impl Exchange {
         std::mem::take(&mut self.pending)
     }
 
-    /// The requests that wait to be sent to a core.
-    pub(super) fn requests(&self, core: usize) -> &[Box<Fragment>] {
-        let outgoing = self.peers[core].outgoing.as_ref();
-        outgoing.map_or(&[], |node| &node.value.requests)
+    /// The fragments that wait here for a shard, the oldest first.
+    pub fn queue(&mut self, shard: usize) -> &mut VecDeque<Box<Fragment>> {
+        &mut self.peers[shard].requests
     }
 
-    /// Takes them, to run them here after all.
-    pub(super) fn take_requests(&mut self, core: usize) -> Fragments {
-        let mut taken = self.spare_lists.pop().unwrap_or_default();
-        if let Some(node) = &mut self.peers[core].outgoing {
-            taken.extend(node.value.requests.drain(..));
-        }
-        taken
-    }
-
-    /// Whether replies wait to be sent to a core.
-    pub(super) fn has_replies_for(&self, core: usize) -> bool {
-        let outgoing = self.peers[core].outgoing.as_ref();
-        outgoing.is_some_and(|node| !node.value.replies.is_empty())
+    /// Whether the requests for a core have at most `most` key accesses, and it has no other work from this one.
+    pub(super) fn has_only_few_for(&self, core: usize, most: usize) -> bool {
+        let Peer {
+            requests, replies, ..
+        } = &self.peers[core];
+        let is_counted =
+            |it: &Fragment| usize::from(it.home) == self.own && it.sent_to == Some(core as u16);
+        replies.is_empty()
+            && (1..=most).contains(&requests.iter().map(|it| it.weight()).sum())
+            && requests.iter().filter(|it| is_counted(it)).count() == self.outstanding(core)
     }
 
     /// Takes the replies for this core's own connections.
-    pub(super) fn take_own_replies(&mut self) -> Option<Fragments> {
-        let (node, mut replies) = (self.peers[self.own].outgoing.take()?, None);
-        self.unpack(node, &mut replies);
-        replies
+    pub(super) fn take_own_replies(&mut self) -> Fragments {
+        std::mem::take(&mut self.peers[self.own].replies)
     }
 
     /// Sends what waits for another core to its `inbox`. Returns whether anything was sent.
     pub(super) fn send(&mut self, core: usize, inbox: &Inbox<Envelope>) -> bool {
-        let Some(node) = self.peers[core].outgoing.take() else {
+        let peer = &mut self.peers[core];
+        if peer.requests.is_empty() && peer.replies.is_empty() {
             return false;
-        };
-        let is_empty = node.value.requests.is_empty() && node.value.replies.is_empty();
-        match is_empty {
-            true => self.unpack(node, &mut None),
-            false => inbox.push(node),
         }
-        !is_empty
+        let mut node = self.spare_envelopes.pop().unwrap_or_default();
+        node.value.requests.extend(peer.requests.drain(..));
+        node.value.replies.extend(peer.replies.drain(..));
+        inbox.push(node);
+        true
     }
 
-    /// Empties this core's `inbox`: queues the requests, and returns the replies if there are any.
+    /// Empties this core's `inbox`: queues the requests, and returns the replies.
     #[inline]
-    pub(super) fn receive(&mut self, inbox: &Inbox<Envelope>) -> Option<Fragments> {
+    pub(super) fn receive(&mut self, inbox: &Inbox<Envelope>) -> Fragments {
         inbox.take_all(&mut self.received);
-        let mut replies = None;
-        while let Some(node) = self.received.pop_front() {
-            self.unpack(node, &mut replies);
+        let mut all_replies = Vec::new();
+        while let Some(mut node) = self.received.pop_front() {
+            let Envelope { requests, replies } = &mut node.value;
+            requests
+                .iter()
+                .chain(&*replies)
+                .for_each(|it| it.prefetch());
+            self.queue(self.own).extend(requests.drain(..));
+            all_replies.extend(replies.drain(..));
+            if self.spare_envelopes.len() < SPARE_MAX {
+                self.spare_envelopes.push(node);
+            }
         }
-        replies
-    }
-
-    /// Queues the requests of an envelope, appends its replies to `all_replies`, and keeps it for reuse.
-    fn unpack(&mut self, mut node: Box<Node<Envelope>>, all_replies: &mut Option<Fragments>) {
-        let Envelope { requests, replies } = &mut node.value;
-        requests.iter().for_each(|fragment| fragment.prefetch());
-        replies.iter().for_each(|fragment| fragment.prefetch());
-        self.inbound.extend(requests.drain(..));
-        if !replies.is_empty() {
-            let spare = || self.spare_lists.pop().unwrap_or_default();
-            all_replies
-                .get_or_insert_with(spare)
-                .extend(replies.drain(..));
-        }
-        if self.spare_envelopes.len() < SPARE_MAX {
-            self.spare_envelopes.push(node);
-        }
+        all_replies
     }
 
     /// Whether fragments wait for this core's shard.
     pub fn has_inbound(&self) -> bool {
-        !self.inbound.is_empty()
-    }
-
-    /// The fragments that wait for this core's shard, the oldest first.
-    pub(super) fn inbound(&mut self) -> &mut VecDeque<Box<Fragment>> {
-        &mut self.inbound
+        !self.peers[self.own].requests.is_empty()
     }
 
     /// Notes that a fragment of this core's connection is back.
@@ -273,14 +249,8 @@ impl Exchange {
     pub fn take_replies(&mut self, must_wait: impl Fn(&Fragment) -> bool) -> Fragments {
         let mut taken = Vec::new();
         for &core in &self.pending {
-            if let Some(node) = &mut self.peers[usize::from(core)].outgoing {
-                for reply in std::mem::take(&mut node.value.replies) {
-                    match must_wait(&reply) {
-                        true => taken.push(reply),
-                        false => node.value.replies.push(reply),
-                    }
-                }
-            }
+            let replies = &mut self.peers[usize::from(core)].replies;
+            taken.extend(replies.extract_if(.., |it| must_wait(it)));
         }
         taken
     }
@@ -307,22 +277,17 @@ impl Exchange {
         self.pool.trim();
         self.spare_envelopes
             .truncate(self.spare_envelopes.len() / 4);
-        self.spare_lists.truncate(self.spare_lists.len() / 4);
     }
 
     /// Frees all that is kept for reuse.
     pub fn release_memory(&mut self) {
         self.pool.release_memory();
-        (self.spare_envelopes, self.spare_lists) = Default::default();
-        self.inbound.shrink_to_fit();
-        self.received.shrink_to_fit();
-    }
-
-    /// Keeps an empty list for reuse.
-    pub(super) fn reuse(&mut self, list: Fragments) {
-        if self.spare_lists.len() < SPARE_MAX {
-            self.spare_lists.push(list);
+        self.spare_envelopes = Vec::new();
+        for peer in &mut self.peers {
+            peer.requests.shrink_to_fit();
+            peer.replies.shrink_to_fit();
         }
+        self.received.shrink_to_fit();
     }
 }
 
@@ -340,7 +305,7 @@ mod tests {
         fragment.home = 1;
         zero.reply(fragment);
         assert!(zero.send(1, &inbox));
-        assert_eq!(one.receive(&inbox).map(|replies| replies.len()), Some(1));
+        assert_eq!(one.receive(&inbox).len(), 1);
         assert!(one.has_inbound() && inbox.is_empty());
     }
 

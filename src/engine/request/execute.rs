@@ -12,7 +12,7 @@ use crate::keyspace::blocked::Wait;
 use crate::resp::ErrorReply;
 use crate::resp::Reply;
 use crate::resp::request::Args;
-use crate::shard::{Shard, Shards};
+use crate::shard::{Shard, ShardGuard, Shards};
 
 use crate::command::charge::charge;
 use crate::engine::context::Context;
@@ -129,9 +129,10 @@ impl Core {
                 command,
                 args,
             );
-            self.clients
-                .outbox
-                .collect_pushes(&self.cx, shard, writer(command, args));
+            let outbox = &mut self.clients.outbox;
+            outbox.is_publishing = command.publishes();
+            outbox.collect_pushes(&self.cx, shard, writer(command, args));
+            outbox.is_publishing = false;
         }
     }
 
@@ -237,7 +238,7 @@ impl Core {
     /// Runs a command over held shards. Like `execute_plan` it may have to wait.
     pub(crate) fn run_held(
         &mut self,
-        held: &mut [Box<Shard>],
+        held: &mut [ShardGuard],
         command: &'static Registered,
         args: &Args<'_>,
         out: &mut Vec<u8>,
@@ -281,13 +282,7 @@ impl Core {
                     held => self.execute_plan(&mut shard_refs(held), command, plan, args, out),
                 };
             }
-            Run::Any(handler) => {
-                // The home shard knows the subscriptions made by this transaction.
-                let home = held.iter().position(|shard| shard.index == self.cx.index);
-                if let Some(shard) = held.get_mut(home.unwrap_or(0)) {
-                    self.execute(shard, command, handler, args, out);
-                }
-            }
+            Run::Any(handler) => self.execute(&mut held[0], command, handler, args, out),
             Run::Client(_) | Run::Script { .. } | Run::Query(_) => {
                 unreachable!("{} is run by the core that holds the shards", command.name)
             }

@@ -224,16 +224,10 @@ impl Core {
         let (mut strings, mut blocked, mut is_over_budget) = (Vec::new(), None, false);
         let (mut other_bytes, written) = (0, connection.output.written());
         if summary.has_extras {
-            let client = connection.client.caller().client;
             batch.for_each_section(|section| {
                 let extras = section.extras.take().map(|it| *it).unwrap_or_default();
                 other_bytes += extras.pushed_bytes;
                 connection.pacing.pushed_bytes += extras.pushed_bytes;
-                for message in extras.published {
-                    self.clients
-                        .outbox
-                        .publish(&self.cx, message, client, connection.dependency);
-                }
                 summary.spent = summary.spent.max(section.spent); // it now includes the time of workers
                 // The next batch may copy the strings that were shared only because of overload.
                 let lengths = extras

@@ -1,10 +1,8 @@
-//! The forward path: sends fragments to the cores of their shards, and runs those that arrive.
+//! The forward path: sends fragments to the cores of their shards. `engine/drain.rs` runs them.
 //!
 //! A sequential fragment goes from core to core, to the shard of its next request.
 //!
 //! A little work for the shard of a sleeping core is done here instead, by borrowing the shard.
-
-use std::collections::VecDeque;
 
 use crate::base::clock::ticks;
 use crate::base::slot::shard_of;
@@ -19,7 +17,6 @@ use crate::shard::Shard;
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::request::exchange::Exchange;
-use crate::engine::request::fragment::Progress;
 use crate::engine::request::parse::Found;
 
 /// Most key accesses that run on a borrowed shard at once. Waking a core, sending it fragments and taking them back costs both
@@ -34,21 +31,6 @@ const SMALL_ELEMENTS_MAX: usize = 8;
 const QUICK_MEAN_NS: u64 = 20_000;
 
 impl Exchange {
-    /// Whether the requests for a core are better run here: it sleeps, has nothing else to do, and they are few and quick.
-    fn may_borrow_for(&self, cx: &Context, to: usize) -> bool {
-        let requests = self.requests(to);
-        let (home, sent_to) = (cx.index as u16, Some(to as u16));
-        let is_counted = |it: &Fragment| it.home == home && it.sent_to == sent_to;
-        cx.config.borrow
-            && !cx.round.is_gating()
-            && !requests.is_empty()
-            && requests.iter().filter(|it| is_counted(it)).count() == self.outstanding(to)
-            && !self.has_replies_for(to)
-            && requests.iter().map(|it| it.weight()).sum::<usize>() <= BORROW_MAX
-            && cx.links.core(to).parking.is_filled()
-            && requests.iter().all(|it| is_quick(cx, it, to))
-    }
-
     /// Sends sequential fragments on to their next shards, now that their writes so far are logged. While these can still be lost,
     /// a fragment returns home like a reply, and is launched again from there.
     pub(crate) fn pass_on(&mut self, cx: &mut Context) {
@@ -70,85 +52,30 @@ impl Exchange {
 impl Core {
     /// Receives what the other cores have sent, and handles the replies among it.
     pub(crate) fn receive_fragments(&mut self) {
-        if let Some(replies) = self.exchange.receive(self.cx.link().envelopes()) {
-            self.on_replies(replies);
-        }
+        let replies = self.exchange.receive(self.cx.link().envelopes());
+        self.on_replies(replies);
     }
 
-    fn on_replies(&mut self, mut replies: Vec<Box<Fragment>>) {
+    pub(crate) fn on_replies(&mut self, replies: Vec<Box<Fragment>>) {
         // Messages that the requests have caused were sent first, and precede those of the connection's next request.
         if !replies.is_empty() && self.cx.link().has_mail() {
             self.take_mail();
         }
         replies.iter().for_each(|it| it.prefetch_replies());
-        self.on_fragments(replies.drain(..));
-        self.exchange.reuse(replies);
-    }
-
-    /// Runs the fragments that wait for this core's shard, as far as no earlier transaction is in its queue.
-    pub(crate) fn run_inbound(&mut self) {
-        if !self.exchange.has_inbound() {
-            return;
-        }
-        if self.cx.scripting.runs() || self.cx.shard.is_none() && self.cx.refuses_most() {
-            return self.exchange.refuse_inbound(&mut self.cx);
-        }
-        let mut held = Vec::new();
-        while let Some(mut fragment) = self.exchange.inbound().pop_front() {
-            if fragment.job.is_some() {
-                self.queries.waiting.push_back(fragment);
-                continue;
-            }
-            if fragment.is_slow {
-                self.aof.flush_fragments(&mut self.cx);
-            }
-            let may_run = self.cx.link().has_passed(fragment.barrier)
-                && !self.clients.outbox.is_choked()
-                && self
-                    .exchange
-                    .take_credit(fragment.sections.len(), self.cx.turn_ns());
-            let Some(shard) = self.cx.shard.take_if(|_| may_run && !self.cx.stopping) else {
-                self.exchange.inbound().push_front(fragment);
-                break;
-            };
-            held.push(shard);
-            let before = fragment.remaining().len();
-            let progress = self.run_fragment(&mut held, &mut fragment, None);
-            self.restore_home(held.remove(0));
-            if usize::from(fragment.home) != self.cx.index {
-                let ran = before.saturating_sub(fragment.remaining().len());
-                self.cx.counters().remote.add(ran as u64);
-            }
-            match progress {
-                Progress::Done => self.exchange.reply(fragment),
-                Progress::Suspended => self.exchange.inbound().push_front(fragment),
-                Progress::Elsewhere => self.exchange.passing.push(fragment),
-            }
-            // Other cores may be idle until they get these fragments.
-            if self.exchange.has_outgoing()
-                && self.exchange.has_inbound()
-                && self.exchange.is_due(&self.cx)
-            {
-                self.send_to_cores();
-                self.cx.ring.submit();
-                self.exchange.note(ticks());
-            }
-        }
-        self.cx.publish();
+        self.on_fragments(replies);
     }
 
     /// Sends everything that waits for other cores.
     pub(crate) fn flush_outgoing(&mut self) {
         for to in self.exchange.take_pending().into_iter().map(usize::from) {
             if to == self.cx.index {
-                if let Some(replies) = self.exchange.take_own_replies() {
-                    self.on_replies(replies);
-                }
+                let replies = self.exchange.take_own_replies();
+                self.on_replies(replies);
                 continue;
             }
             if self.cx.scripting.runs() {
-                self.refuse_outgoing(to);
-            } else if self.exchange.may_borrow_for(&self.cx, to) {
+                self.refuse_forwarded(to);
+            } else if !self.cx.round.is_gating() && self.exchange.has_only_few_for(to, BORROW_MAX) {
                 self.run_borrowed(to);
             }
             if self.exchange.send(to, self.cx.links.core(to).envelopes()) {
@@ -158,41 +85,17 @@ impl Core {
         }
     }
 
-    /// Takes the parked shard of a core, if no earlier work waits for it and replies need not wait for its log.
-    fn borrow_free(&mut self, owner: usize) -> Option<Box<Shard>> {
-        let mut shard = self.cx.links.core(owner).parking.borrow()?;
-        let is_free = !shard.log.as_ref().is_some_and(|log| log.is_slow())
-            && self.cx.uncommitted(&mut shard) == 0
-            && !self.cx.links.core(owner).has_scheduled()
-            && !shard.blocked.has_ready();
-        if is_free {
-            return Some(shard);
-        }
-        self.release_shards(vec![shard]);
-        None
-    }
-
-    /// Logs what has run on a borrowed shard, and returns it.
-    pub(super) fn return_borrowed(&mut self, mut held: Held) {
-        self.unblock_held(&mut held);
-        self.end_transaction(&mut held);
-        self.flush_pushes(); // before the owner causes later ones
-        self.return_shards(held);
-    }
-
     /// Borrows the shard of an admitted request with one key, unless the request needs what only a fragment provides.
     pub(super) fn borrow_inline(
         &mut self,
         connection: &mut Connection,
         found: Found,
         args: &Args<'_>,
-    ) -> Option<Box<Shard>> {
+    ) -> Option<Held> {
         let (cx, command) = (&self.cx, found.command);
         let owner = shard_of(found.slot, cx.shards);
-        let applies = cx.config.borrow
-            && owner != cx.index
-            && self.exchange.outstanding(owner) == 0
-            && self.exchange.pool.open.is_none()
+        let applies = owner != cx.index
+&& self.exchange.pool.open.is_none()
             && !(cx.round.is_gating() || cx.has_gates() || cx.scripting.runs() || self.transactions.has_new())
             // The log of the home shard has to get the connection's earlier writes first.
             && connection.unlogged.round != cx.round.number()
@@ -201,53 +104,18 @@ impl Core {
             && args.len() <= BORROW_MAX
             && !cx.has_backpressure()
             && is_quick_command(cx, command, owner);
-        let mut shard = applies.then(|| self.borrow_free(owner))??;
-        if self.cx.links.locks.has_any()
-            || shard.slot_map.is_some() && !shard.serves(found.slot) && !args.caller.primary
+        let mut held = applies.then(|| self.try_acquire(&[owner as u16]))??;
+        if !(self.cx.replies_at_once(&mut held[0])
+            && self.cx.can_run(&held[0], || Some(found.slot)))
         {
-            self.release_shards(vec![shard]);
+            self.release_shards(held);
             return None;
         }
-        self.cx.advance_clock(&mut shard);
-        shard.replaying = args.caller.primary;
+        held[0].replaying = args.caller.primary;
         connection.unlogged.exclusive_round = self.cx.round.number();
         self.cx.counters().borrowed.add(1);
         self.reading.has_borrowed = true;
-        Some(shard)
-    }
-
-    /// Runs the requests for a core on its parked shard, if that is free. What cannot run stays queued.
-    fn run_borrowed(&mut self, to: usize) {
-        let Some(shard) = self.borrow_free(to) else {
-            return;
-        };
-        let mut fragments = VecDeque::from(self.exchange.take_requests(to));
-        let (mut held, mut own) = (vec![shard], Vec::new());
-        while !fragments.is_empty() && !held[0].blocked.has_ready() {
-            if has_large_value(&self.cx, &held[0], &fragments[0]) {
-                break;
-            }
-            let before = fragments[0].remaining().len();
-            let progress = self.run_fragment(&mut held, &mut fragments[0], None);
-            let ran = before - fragments[0].remaining().len();
-            self.cx.counters().borrowed.add(ran as u64);
-            if progress == Progress::Suspended {
-                break;
-            }
-            let fragment = fragments.pop_front().expect("it has just run");
-            match progress {
-                Progress::Done if usize::from(fragment.home) == self.cx.index => own.push(fragment),
-                _ => self.exchange.passing.push(fragment),
-            }
-        }
-        self.return_borrowed(held);
-        for fragment in fragments.drain(..) {
-            self.exchange.pass_to(to, fragment);
-        }
-        self.exchange.reuse(fragments.into());
-        if !own.is_empty() {
-            self.on_replies(own);
-        }
+        Some(held)
     }
 
     /// Called between the inputs of two connections. In a long turn it exchanges work with the other cores and sends the finished
@@ -258,6 +126,12 @@ impl Core {
             return;
         }
         self.catch_up();
+        // The next input may cause events for a subscription that is still unconfirmed. PUBLISH waits for such subscriptions itself.
+        if self.clients.subscribers.is_due()
+            && (self.cx.shards == 1 || self.cx.config.notify_keyspace_events != 0)
+        {
+            self.schedule();
+        }
         if self.cx.shards == 1 {
             return;
         }
@@ -266,7 +140,7 @@ impl Core {
             self.cx.clock.restart(ticks());
             self.exchange.note(self.cx.clock.last());
         } else if self.cx.link().has_scheduled() {
-            self.serve_queue(false);
+            self.run_queued(false);
         }
     }
 }
@@ -289,19 +163,13 @@ fn has_large_value(cx: &Context, shard: &Shard, fragment: &Fragment) -> bool {
 }
 
 /// Whether a fragment cannot hold up this core's clients for long.
-fn is_quick(cx: &Context, fragment: &Fragment, owner: usize) -> bool {
-    let is_one_exec = !fragment.execs.is_empty() && fragment.sections.len() == 1;
-    !fragment.is_slow && (is_one_exec || has_quick_commands(cx, fragment, owner))
-}
-
-/// Whether each request of a fragment is known to be quick on this shard.
 pub(crate) fn is_quick_on(cx: &Context, shard: &Shard, fragment: &Fragment) -> bool {
-    has_quick_commands(cx, fragment, shard.index) && !has_large_value(cx, shard, fragment)
-}
-
-fn has_quick_commands(cx: &Context, fragment: &Fragment, owner: usize) -> bool {
-    let mut requests = fragment.remaining().iter();
-    requests.all(|it| is_quick_command(cx, cx.table.by_id(it.command), owner))
+    let is_one_exec = !fragment.execs.is_empty() && fragment.sections.len() == 1;
+    let is_quick =
+        |it: &FragmentRequest| is_quick_command(cx, cx.table.by_id(it.command), shard.index);
+    !fragment.is_slow
+        && (is_one_exec || fragment.remaining().iter().all(is_quick))
+        && !has_large_value(cx, shard, fragment)
 }
 
 #[inline]

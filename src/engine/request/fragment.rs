@@ -5,7 +5,7 @@ mod replies;
 use crate::base::clock::{Moment, ticks, unix_us};
 use crate::base::in_flight::Buffered;
 use crate::base::slot::shard_of;
-use crate::command::client::{Client, Context as Invocation, ShardFn};
+use crate::command::client::{Client, Context as Invocation};
 use crate::command::prefetch::{Reads, prefetch_elements};
 use crate::command::spec::{Behavior, Flags, Run};
 use crate::command::table::Registered;
@@ -15,7 +15,6 @@ use crate::mesh::fragment::{ExecUnit, FragmentRequest, SEVERAL_SHARDS};
 use crate::mesh::section::Section;
 use crate::resp::request::{Args, KeyHash};
 use crate::resp::{ErrorReply, LENT_MIN, Lent, Reply};
-use crate::shard::Shard;
 use crate::structures::table::prefetch_spare;
 use crate::transaction::Split;
 use crate::transaction::plan::merge;
@@ -153,6 +152,14 @@ impl Core {
         } = run;
         (fragment.out, fragment.ends, fragment.sections) = (out, ends, sections);
         drop(growth);
+        let ran = (fragment.ends.len() - first) as u64;
+        match &held[..] {
+            [shard] if shard.index != self.cx.index => self.cx.counters().borrowed.add(ran),
+            [_] if usize::from(fragment.home) != self.cx.index => {
+                self.cx.counters().remote.add(ran)
+            }
+            _ => {}
+        }
         if fragment.remaining().is_empty() {
             fragment.free_orphans(|text| held[0].discard_string(text));
         }
@@ -200,32 +207,6 @@ impl Core {
         }
         Progress::Done
     }
-
-    /// Runs a handler for a section of a fragment that is not sequential.
-    #[inline(always)]
-    fn execute_in(
-        &mut self,
-        section: &mut Section,
-        shard: &mut Shard,
-        command: &'static Registered,
-        handler: ShardFn,
-        args: &Args<'_>,
-        out: &mut Vec<u8>,
-    ) {
-        // Other fragments may still run or be lost, so a message waits for the commit of the batch.
-        let outer = command.publishes().then(|| {
-            if shard.pushes.has_some() {
-                self.clients.outbox.collect_pushes(&self.cx, shard, 0); // of background work
-            }
-            self.clients.outbox.buffer_script(Some(Vec::new()))
-        });
-        self.execute(shard, command, handler, args, out);
-        if let Some(outer) = outer {
-            for (message, _) in self.clients.outbox.buffer_script(outer).unwrap_or_default() {
-                section.extras().published.push(message);
-            }
-        }
-    }
 }
 
 impl<'a> Execution<'a> {
@@ -269,7 +250,7 @@ impl<'a> Execution<'a> {
         if self.section.has_moved {
             self.ends.resize(self.section_end, self.out.len());
         } else if self.section.is_tracked {
-            core.clients.outbox.begin_fragment(self.fragment.home);
+            core.clients.outbox.begin_fragment();
         }
     }
 
@@ -326,6 +307,7 @@ impl<'a> Execution<'a> {
         let (fragment, start) = (self.fragment, self.out.len());
         let request = &fragment.requests[self.ends.len()];
         let command = core.cx.table.by_id(request.command);
+        core.clients.outbox.position = 2 * request.position;
         let now = core.cx.clock.refresh(core.cx.observatory.scale);
         // Most requests have one key at most, and nothing that could refuse or delay them.
         if let Run::Shard(handler) | Run::Any(handler) = command.spec.run
@@ -334,16 +316,13 @@ impl<'a> Execution<'a> {
             && self.is_section_plain
             && self.section.extras.is_none()
             && start - self.replies.from < Lent::DETACHED_MIN
-            && !(core.cx.links.locks.has_any() | core.memory.is_short() | shard.blocked.has_ready())
-            && (shard.slot_map.is_none()
-                || fragment
-                    .key(request)
-                    .is_some_and(|key| shard.serves(key.slot)))
+            && !core.memory.is_short()
+            && core.cx.can_run(shard, || Some(fragment.key(request)?.slot))
         {
             core.cx.advance_clock(shard);
             let mut args = fragment.args(request);
             args.caller.waits = may_wait & (args.caller.borrows | args.caller.primary);
-            core.execute_in(self.section, shard, command, handler, &args, &mut self.out);
+            core.execute(shard, command, handler, &args, &mut self.out);
             self.end_reply(core, request, start);
             self.measure(core);
         } else if !self.run_checked(core, now) {
@@ -398,7 +377,7 @@ impl<'a> Execution<'a> {
             // Requests with the same command share a transaction in the logs, which ties them together once.
             let continues = exec.is_none() && self.unit.0 == Some(request.command);
             // A script that becomes busy sends earlier pushes, so their writes must be logged without it.
-            if !continues || fragment.scripts > 0 && core.clients.has_pushes() {
+            if !continues || fragment.scripts > 0 && core.clients.outbox.is_due() {
                 self.end_unit(core);
                 self.unit = (Some(request.command), begin_unit_on(self.held));
             }
@@ -555,7 +534,7 @@ impl<'a> Execution<'a> {
         let is_part = |unit: &ExecUnit| !unit.is_whole && unit.requests.contains(&last);
         if !request.is_share() && !fragment.execs.iter().any(is_part) {
             let outbox = &mut core.clients.outbox;
-            outbox.move_invalidations(self.section.place, &mut self.out);
+            outbox.move_invalidations((fragment.home.into(), self.section.place), &mut self.out);
             self.ends[last] = self.out.len();
         }
     }
@@ -717,6 +696,7 @@ impl<'a> Execution<'a> {
             self.prefetch(core);
             let mut args = fragment.args(request);
             let (command, start) = (table.by_id(request.command), self.out.len());
+            core.clients.outbox.position = 2 * request.position;
             args.caller.deny_blocking = true;
             args.caller.borrows &= request.is_share(); // other replies can leave the buffer whole
             match self.check_limits(core, command, &args) {
@@ -728,6 +708,8 @@ impl<'a> Execution<'a> {
             self.drop_excess_replies();
             self.measure(core);
         }
+        // The events of the blocked clients that it serves follow those of its commands on all shards.
+        core.clients.outbox.position = core.clients.outbox.position.max(2 * unit.number + 1);
         self.shown.extend_from_slice(&unit.shown);
         if self.needs_all {
             assert!(
@@ -827,18 +809,6 @@ impl<'a> Execution<'a> {
                     shard.begin_watch(&fragment.watches[at].1, args.db(), key);
                 }
                 return Reply::new(&mut self.out, false).ok();
-            }
-            Run::Any(handler) if command.publishes() && !fragment.is_sequential => {
-                return core.execute_in(self.section, shard, command, handler, &args, out);
-            }
-            _ if command.publishes() => {
-                core.clients.outbox.is_publishing = true;
-                core.run_held(self.held, command, &args, &mut self.out);
-                (
-                    core.clients.outbox.is_publishing,
-                    core.clients.outbox.published,
-                ) = (false, None);
-                return;
             }
             _ if is_on_one => core.run_held(&mut self.held[self.at..=self.at], command, &args, out),
             _ => core.run_held(self.held, command, &args, &mut self.out),

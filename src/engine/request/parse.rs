@@ -2,8 +2,6 @@
 //!
 //! Several requests are parsed at a time, so that their cache misses overlap and the planner can choose one path for all (`plan.rs`).
 
-use std::cell::RefCell;
-
 use crate::base::bytes::equal;
 use crate::base::seldom::Seldom;
 use crate::base::slot::{Slot, shard_of};
@@ -16,7 +14,7 @@ use crate::net::Connection;
 use crate::resp::ErrorReply;
 use crate::resp::parser::{self, Limits, Parsed};
 use crate::resp::request::{Args, Key, KeyHash, Span};
-use crate::shard::Shard;
+use crate::shard::{Shard, ShardGuard};
 use crate::structures::entry::Text;
 use crate::structures::table::prefetch;
 
@@ -147,8 +145,6 @@ pub(crate) struct Reading {
     pub gathered: u64,
     /// The first one has run inline on a borrowed shard.
     pub(super) has_borrowed: bool,
-    /// A buffer for the name of a channel.
-    pub(super) channel: RefCell<Vec<u8>>,
 }
 
 impl Reading {
@@ -167,7 +163,7 @@ impl Reading {
     }
 
     /// The same for those keys whose shards are held.
-    pub fn prefetch_held(&mut self, held: &[Box<Shard>], db: u32, keys: &[KeyHash]) {
+    pub fn prefetch_held(&mut self, held: &[ShardGuard], db: u32, keys: &[KeyHash]) {
         if let [shard] = held {
             return self.prefetch_keys(shard, keys.iter().map(|key| (db, *key)));
         }

@@ -65,7 +65,7 @@ impl Clients {
     /// Ends the pause and resumes the requests that it stopped.
     pub fn end_pause(&mut self, cx: &mut Context) {
         cx.pause = Pause::default();
-        cx.update_expiry_mode();
+        cx.refresh_home();
         self.retry(cx, Awaited::Pause);
     }
 
@@ -90,7 +90,7 @@ impl Core {
             self.migrations.begin_drain(self.cx.clock.steady_ms());
         }
         tick_at_end_of_pause(&mut self.cx);
-        self.cx.update_expiry_mode();
+        self.cx.refresh_home();
         if !pause.is_on() || pause.writes_only && !old.writes_only {
             self.clients.retry(&mut self.cx, Awaited::Pause);
         }

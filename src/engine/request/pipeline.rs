@@ -16,7 +16,7 @@ use std::cell::OnceCell;
 
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
-use crate::net::{Connection, LongInput};
+use crate::net::{Awaited, Connection, LongInput};
 use crate::observe::{ExclusiveCause, Path};
 use crate::resp::request::{Args, Caller, Span};
 use crate::resp::{ErrorReply, parser};
@@ -123,6 +123,10 @@ impl Core {
         if cursor.long.is_some() {
             connection.long = cursor.long;
         }
+        connection.ordered_input = connection
+            .ordered_input
+            .min(bytes.len())
+            .saturating_sub(cursor.bytes);
         self.exchange.add_credit();
         self.reading
             .count_unbatched(&self.cx, connection, cursor.requests);
@@ -215,6 +219,13 @@ impl Core {
         let (first, mut begun, mut flow) = (cursor.requests, 0, Flow::Next);
         while flow == Flow::Next && begun < requests.items.len() {
             let items = &requests.items[begun..];
+            if connection.client.subscribed
+                && self
+                    .clients
+                    .awaits_messages(&mut self.cx, connection, items)
+            {
+                return Flow::Hold;
+            }
             let all = Args::new(bytes, &requests.spans, connection.client.caller());
             let all = all.with_apart(cursor.long.as_ref().map_or(&[], |long| long.arguments()));
             let plan = self.plan(
@@ -438,6 +449,37 @@ impl Clients {
             self.await_own_pushes(cx, connection);
         }
         may_continue
+    }
+
+    /// Whether a subscriber's requests have to wait for the messages of requests that took effect before they arrived.
+    #[cold]
+    fn awaits_messages(
+        &mut self,
+        cx: &mut Context,
+        connection: &mut Connection,
+        items: &[Item],
+    ) -> bool {
+        if items[items.len() - 1].end as usize <= connection.ordered_input
+            || connection.unconfirmed > 0
+            || cx.refuses_most()
+            || items[0]
+                .command
+                .is_some_and(|it| it.changes_subscriptions())
+        {
+            return false;
+        }
+        if connection.batch.is_some() {
+            return true;
+        }
+        connection.ordered_input = usize::MAX; // all input so far
+        self.deliver_pending(cx, connection);
+        let must_wait =
+            !cx.links.has_finished(cx.links.barrier()) || self.outbox.has_undelivered(cx);
+        if must_wait {
+            self.subscribers.confirm(connection, Vec::new());
+            connection.state.wait_for(Awaited::Confirmation);
+        }
+        must_wait
     }
 
     /// Answers a protocol error, and drops the rest of the input.

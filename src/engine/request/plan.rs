@@ -27,8 +27,6 @@ use crate::engine::request::window::{Window, need_of, observed_flags};
 pub(crate) enum Plan {
     /// They run one by one, outside of a batch.
     Inline(usize, ScriptSummary),
-    /// One request runs outside of a batch, and no other has been parsed behind it.
-    Lone(ScriptSummary),
     /// They join a batch whose fragments run in parallel.
     Parallel(usize, ScriptSummary),
     /// Like `Parallel`. They have one key each or are PUBLISH, and have passed admission together.
@@ -54,7 +52,7 @@ impl Plan {
     #[inline]
     pub fn count(&self) -> usize {
         match *self {
-            Plan::Lone(_) | Plan::Borrowing(_) => 1,
+            Plan::Borrowing(_) => 1,
             Plan::Inline(count, _)
             | Plan::Parallel(count, _)
             | Plan::Admitted(count)
@@ -66,7 +64,7 @@ impl Plan {
     #[inline]
     pub fn order(&self) -> Order {
         match *self {
-            Plan::Inline(..) | Plan::Lone(_) => Order::Alone,
+            Plan::Inline(..) => Order::Alone,
             Plan::Parallel(..) | Plan::Admitted(_) | Plan::Borrowing(_) => Order::Split,
             Plan::Sequential { order, .. } => order,
         }
@@ -76,7 +74,6 @@ impl Plan {
         match *self {
             Plan::Admitted(_) => ScriptSummary::default(),
             Plan::Inline(_, scripts)
-            | Plan::Lone(scripts)
             | Plan::Parallel(_, scripts)
             | Plan::Borrowing(scripts)
             | Plan::Sequential { scripts, .. } => scripts,
@@ -155,7 +152,7 @@ impl Core {
         })
     }
 
-    /// A shortcut for the most frequent input: commands with one key each and pipelined PUBLISH, whose order no other client can observe.
+    /// A shortcut for the most frequent input: commands with one key each and PUBLISH, whose order no other client can observe.
     #[inline]
     fn plan_single_keys(
         &mut self,
@@ -169,7 +166,7 @@ impl Core {
         for item in distinct(items) {
             let command = item.command?;
             let has_one_key = command.has_one_key();
-            if !(has_one_key || items.len() > 1 && is_publish(item))
+            if !(has_one_key || is_publish(item))
                 || command.may_be_long_write(|| item.args(all))
                 || cx.crosses_link(command, || item.hashed_args(all))
             {
@@ -238,13 +235,6 @@ impl Core {
             let alone = Plan::inline(items.len());
             return open.map_or(Ok(alone), |_| Err(Flow::Hold));
         }
-        if items[0].command.is_some_and(|it| it.publishes())
-            && connection.client.is_plain()
-            && !connection.client.primary
-        {
-            self.await_subscribers(connection, &items[..1])?; // saves planning twice
-        }
-        let cx = &self.cx;
         needs.clear();
         needs.resize_with(items.len(), OnceCell::new);
         let window = Window::new(self, &connection.client, (all, items), needs, conditions);
@@ -275,7 +265,6 @@ impl Core {
         }
         let scripts = window.scripts.get();
         let plan = match order {
-            Order::Alone if items.len() == 1 => Plan::Lone(scripts),
             Order::Alone => Plan::Inline(count, scripts),
             Order::Split => Plan::Parallel(count, scripts),
             Order::Sequential | Order::Blocking | Order::Last => {

@@ -140,7 +140,7 @@ fn may_split(core: &Core, connection: &Connection, all: &Args<'_>, commands: &[I
             .is_some_and(|command| match command.spec.run {
                 Run::Client(_) => command.is(Behavior::Select) && is_unobserved,
                 Run::Every { .. } => false,
-                _ => window.orders[0] == Order::Split || command.publishes() && is_unobserved,
+                _ => window.orders[0] == Order::Split,
             })
     };
     let has_data = |item: &Item| {

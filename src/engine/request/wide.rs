@@ -44,7 +44,7 @@ impl Core {
                 self.run_exclusive(connection, cx.everyone(), task);
             }
             run if cx.shards == 1 || matches!(run, Run::Any(_)) && command.spec.keys.is_empty() => {
-                self.run_here(connection, planned, command, args)
+                self.run_here(connection, command, args)
             }
             run => match (run, &need_of(cx, command, args, false).owners[..]) {
                 (Run::Keys { plan, .. } | Run::Plan(plan, _), owners @ [_, _, ..])
@@ -54,7 +54,7 @@ impl Core {
                     self.run_exclusive(connection, owners.to_vec(), task);
                 }
                 (_, owners) if owners.iter().all(|it| usize::from(*it) == cx.index) => {
-                    self.run_here(connection, planned, command, args)
+                    self.run_here(connection, command, args)
                 }
                 (_, owners) => self.exchange.add_sequential(
                     &self.cx,
@@ -72,7 +72,6 @@ impl Core {
     fn run_here(
         &mut self,
         connection: &mut Connection,
-        planned: &Plan,
         command: &'static Registered,
         args: &Args<'_>,
     ) {
@@ -83,8 +82,6 @@ impl Core {
             feed_monitors(&mut self.cx, &connection.client, command, args);
         }
         let start = connection.output.buffer().len();
-        self.clients.outbox.published = None;
-        self.clients.outbox.is_publishing = command.publishes();
         let mut waiting = *args;
         waiting.caller.waits = connection.client.reply_mode == ReplyMode::On || args.caller.primary;
         waiting.caller.borrows = connection.client.reply_mode == ReplyMode::On
@@ -95,16 +92,7 @@ impl Core {
             &waiting,
             connection.output.buffer(),
         );
-        self.clients.outbox.is_publishing = false;
-        let published = self.clients.outbox.published.take();
-        let client = &connection.client;
-        let counts = matches!(planned, Plan::Lone(_))
-            && client.reply_mode == ReplyMode::On
-            && !(client.subscribed || client.primary);
-        if let Some(publication) = published.filter(|_| counts) {
-            connection.output.buffer().truncate(start);
-            connection.publication = Some(publication);
-        } else if let Some(wait) = wait {
+        if let Some(wait) = wait {
             let home = (self.cx.index, connection.place);
             let waiter = register(&mut [&mut *shard], home, command, args, wait);
             self.clients.block_on_keys(&mut self.cx, connection, waiter);

@@ -208,8 +208,6 @@ impl<'a> Window<'a> {
             _ if !may_batch(cx, client) || client.heavy && flags.has(Flags::DECODES) => {
                 Order::Alone
             }
-            // By itself, it waits for the exact number of receivers.
-            _ if is_lone && command.publishes() => Order::Alone,
             _ if command.is_global() => Order::Alone,
             Run::Keys { .. } | Run::Plan(..)
                 if is_lone
@@ -222,7 +220,12 @@ impl<'a> Window<'a> {
             Run::Keys { step, .. }
                 if (args.len() - 1).is_multiple_of(step.into()) && !args.has_long() =>
             {
-                Order::Split
+                // The events of its shares would have the same position.
+                if self.has_listener(command, args) {
+                    on_one_shard()
+                } else {
+                    Order::Split
+                }
             }
             Run::Plan(..) if flags.has(Flags::BLOCKING) => {
                 match client.is_plain() || client.is_plain_but_restricted() {
@@ -268,7 +271,7 @@ impl<'a> Window<'a> {
         (order, role)
     }
 
-    /// The least order with which monitors, blocked clients, subscribers and the client itself see a request in its place.
+    /// The least order with which monitors, blocked clients and the client itself see a request in its place.
     fn order_for_observers(
         &self,
         order: Order,
@@ -291,7 +294,7 @@ impl<'a> Window<'a> {
         }
         let may_publish =
             command.publishes() || matches!(run, Run::Script { .. }) && order > Order::Split;
-        if client.subscribed && (may_publish || self.is_observed(command, args)) {
+        if client.subscribed && (may_publish || self.has_listener(command, args)) {
             return Order::Last; // its own messages precede the replies to its later requests
         }
         // The reply to a divided request leaves no place for the client's own invalidation.
@@ -303,7 +306,7 @@ impl<'a> Window<'a> {
         }
     }
 
-    /// Whether a blocked client or a subscriber to keyspace notifications could notice when this request runs.
+    /// Whether a blocked client could notice when this request runs.
     fn is_observed(&self, command: &'static Registered, args: &Args<'_>) -> bool {
         let (cx, flags) = (&self.core.cx, command.spec.flags);
         if self.observed.is_some_and(|observed| !flags.any(observed)) {
@@ -315,29 +318,25 @@ impl<'a> Window<'a> {
         {
             return true;
         }
-        let (listeners, events) = (
-            &self.core.clients.subscribers.listeners,
-            cx.config.notify_keyspace_events,
-        );
-        let may_hear = flags.any(Flags::CHANGES) && listeners.may_hear(events);
+        let slots = declared_need(cx, command, args, false).slots;
+        slots.iter().any(|slot| cx.links.waiters.has(*slot))
+    }
+
+    /// Whether a request may cause a keyspace event that has a subscriber.
+    #[inline]
+    fn has_listener(&self, command: &'static Registered, args: &Args<'_>) -> bool {
+        let listeners = &self.core.clients.subscribers.listeners;
+        let events = self.core.cx.config.notify_keyspace_events;
+        if !(listeners.may_hear(events) && command.spec.flags.any(Flags::CHANGES)) {
+            return false;
+        }
+        let mut name = Vec::new();
+        let mut hears = |key| listeners.hears(events, self.client.db, key, &mut name);
         // A script may write other keys of the slot, and select another database.
-        let is_script = matches!(command.spec.run, Run::Script { .. });
-        if may_hear && (is_script || self.has_selected) {
-            return true;
-        }
-        if let Some((_, key)) = args
-            .hashed_key()
-            .filter(|_| !may_hear && command.has_one_key())
-        {
-            return cx.links.waiters.has(key.slot);
-        }
-        let mut name = self.core.reading.channel.borrow_mut();
-        let places = key_places(command.spec, args).unwrap_or_default();
-        places.iter().any(|(place, _)| {
-            let key = args.get(*place as usize);
-            cx.links.waiters.has(key_slot(key))
-                || may_hear && listeners.hears(events, self.client.db, key, &mut name)
-        })
+        matches!(command.spec.run, Run::Script { .. })
+            || self.has_selected
+            || key_places(command.spec, args)
+                .is_some_and(|all| all.iter().any(|it| hears(args.get(it.0 as usize))))
     }
 
     /// The commands of the EXEC at index `exec`.
@@ -383,11 +382,10 @@ impl<'a> Window<'a> {
 
     fn order_of_exec(&self, span: Span, exec: usize) -> Order {
         let (mut order, mut flags, mut count) = (Order::Split, Flags::NONE, 0);
-        let (mut has_keyless, mut publishes) = (false, false);
+        let mut has_keyless = false;
         for (command, args) in self.queued(span, exec) {
             (flags, count) = (flags.and(command.spec.flags), count + 1);
             has_keyless |= matches!(command.spec.run, Run::Any(_) | Run::Client(_));
-            publishes |= command.publishes();
             order = order.max(match command.spec.run {
                 Run::Shard(_) if self.is_usual && !command.follows_links => Order::Split,
                 Run::Client(_) if command.is(Behavior::OnlyReplies) => Order::Split,
@@ -409,12 +407,10 @@ impl<'a> Window<'a> {
             return Order::Alone;
         }
         // Only an EXEC that runs in one place can be refused there: for a broken watch, or for memory that the batch has used up.
-        // The same goes for following its reply with the client's own invalidations, and for a redirection. In cluster mode only
-        // a PUBLISH could run in another place than the keys.
+        // The same goes for following its reply with the client's own invalidations.
         let is_whole = self.may_watch && !self.watched(span, exec).is_empty()
             || self.core.memory.is_limited() && flags.any(Flags::EXPANDS.and(Flags::MAY_REPLICATE))
-            || self.client.tracking.is_some() && flags.any(Flags::CHANGES)
-            || publishes && self.core.cx.slots.map().is_some() && !self.client.primary;
+            || self.client.tracking.is_some() && flags.any(Flags::CHANGES);
         let need = || self.needs[exec].get_or_init(|| self.need_of_exec(span, exec));
         match is_whole && (has_keyless || need().owners.len() != 1) {
             true => order.max(Order::Sequential),
@@ -488,11 +484,8 @@ fn may_run_in_parallel(known: Known) -> bool {
 #[inline]
 pub(super) fn observed_flags(core: &Core) -> Option<Flags> {
     let (cx, waiters) = (&core.cx, &core.cx.links.waiters);
-    let listeners = &core.clients.subscribers.listeners;
     if cx.has_monitors() || cx.gates.notes_reads || waiters.moving.load(Relaxed) > 0 {
         None
-    } else if listeners.may_hear(cx.config.notify_keyspace_events) {
-        Some(Flags::CHANGES)
     } else if waiters.selecting.load(Relaxed) > 0 {
         Some(Flags::WAKES.and(Flags::MAY_REPLICATE))
     } else {

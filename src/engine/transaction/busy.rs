@@ -98,7 +98,7 @@ impl Core {
             .extract_if(.., |it| it.is_taken())
             .collect();
         for transaction in refused {
-            self.release_shards(transaction.take_shards());
+            self.return_shards(transaction.take_shards());
         }
     }
 
@@ -153,6 +153,7 @@ impl Core {
             let split = match &next.work {
                 _ if !is_first => break,
                 _ if next.is_given_up() => None,
+                Work::Announce(_) => None,
                 Work::Split(split)
                     if split.has_begun() && indexes.filter(|it| is_queued(*it)).all(may_refuse) =>
                 {
@@ -161,6 +162,14 @@ impl Core {
                 _ => break,
             };
             for shard in shards.iter_mut().filter(|shard| is_queued(shard.index)) {
+                if let Work::Announce(announcement) = &next.work {
+                    self.clients.outbox.set_split(Some(next.sequence()));
+                    self.clients
+                        .outbox
+                        .announce_on(&self.cx, shard, next.home, announcement);
+                    self.clients.outbox.set_split(None);
+                    self.post_pushes(&mut []);
+                }
                 links.core(shard.index).unschedule();
                 let Some(split) = split else {
                     note_logged(&mut self.cx, &next, shard.index);
@@ -190,11 +199,6 @@ impl Core {
     /// Handles the [`LateWatch`] keys that would wait for this core's script, which has the shards `held`.
     #[cold]
     pub(crate) fn serve_late_watches(&mut self, held: &mut Held) {
-        if !lock(&self.cx.link().late_watches).is_empty()
-            && let Some(shard) = self.cx.link().parking.take()
-        {
-            self.on_shard_returned(shard);
-        }
         let (links, cx) = (self.cx.links.clone(), &mut self.cx);
         let (mut home, now_ms) = (cx.shard.take(), cx.clock.steady_ms());
         for shard in held.iter_mut().chain(&mut home) {
@@ -225,18 +229,12 @@ impl Core {
     /// Forgets a transaction that will not run, and has its shards returned.
     pub(super) fn dismiss(&mut self, transaction: &Arc<Transaction>) {
         if transaction.is_given_up() {
-            self.release_shards(transaction.take_fetched());
+            self.return_shards(transaction.take_shards());
         }
         let is_other = |one: &Arc<Transaction>| !Arc::ptr_eq(one, transaction);
         self.transactions.under_way.retain(is_other);
         self.transactions.to_schedule.retain(is_other);
         self.transactions.postponed.retain(is_other);
-        for &participant in &transaction.participants {
-            if usize::from(participant) != self.cx.index {
-                self.cx.send(participant.into(), CoreMessage::Complete); // so that it takes back its shard
-            }
-        }
-        self.take_back_lent_shard();
     }
 
     /// Gives up a transaction, unless it has all its shards and can run, and answers its client.
@@ -256,7 +254,7 @@ impl Core {
             if !self.cx.scripting.runs() && batch.is_none() || transaction.is_split() {
                 return; // it runs in this turn, or has begun and ends after the script
             }
-            self.release_shards(transaction.take_shards());
+            self.return_shards(transaction.take_shards());
         }
         self.dismiss(transaction);
         if transaction.is_split() {

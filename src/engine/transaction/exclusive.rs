@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use crate::base::clock::ticks;
+use crate::shard::Holder;
 use crate::transaction::plan::merge;
 use crate::transaction::{Transaction, Work};
 
@@ -19,7 +20,7 @@ const HOLD_NS: u64 = 1_000_000;
 impl Core {
     /// Runs a batch whose shards have all arrived, and those behind it.
     pub(super) fn run_batches(&mut self, first: Arc<Transaction>) {
-        let mut held = first.take_shards();
+        let mut held = self.acquire(first.take_shards());
         let until = ticks() + self.cx.observatory.scale.ticks(HOLD_NS);
         let mut next = Some(first);
         while let Some(transaction) = next {
@@ -33,8 +34,6 @@ impl Core {
                 take_next(&self.cx, &held)
             };
         }
-        self.end_transaction(&mut held);
-        self.flush_pushes(); // before other cores cause later ones on these shards
         self.release_shards(held);
     }
 

@@ -4,7 +4,6 @@
 //! - `postpone.rs`: keeps a slow script from stopping other shards through an exclusive transaction
 //! - `split.rs`: the split path, on which the fragments of a batch run in parallel
 //! - `schedule.rs`: the shards' queues, and the exclusive path, which gathers shards on one core
-//! - `remote_queue.rs`: serves the queues of sleeping cores
 //! - `exclusive.rs`: runs the sequential batches of all cores with the gathered shards
 //! - `unblock.rs`: serves blocked clients whose keys have changed
 //! - `multi.rs`: MULTI, EXEC and WATCH
@@ -17,7 +16,6 @@ mod exclusive;
 pub(crate) mod multi;
 pub(crate) mod pending;
 mod postpone;
-pub(crate) mod remote_queue;
 pub(crate) mod schedule;
 pub(crate) mod script;
 pub(crate) mod script_retry;

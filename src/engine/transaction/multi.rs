@@ -55,8 +55,6 @@ pub(crate) struct Exec {
     /// The memory of the commands that have not run, and that of the replies.
     queue_memory: Buffered,
     reply_memory: Buffered,
-    /// Messages to the client itself, which are sent after the reply.
-    pub messages: Vec<u8>,
     pub started: bool,
     /// Its shards need the new slot map before they are released.
     pub changes_slots: bool,
@@ -112,7 +110,6 @@ impl Clients {
             connection.client.reply_mode = ReplyMode::On;
         }
         connection.output.close_reply();
-        connection.output.buffer().extend_from_slice(&exec.messages);
         self.subscribers.await_confirmation(cx, connection);
         self.await_own_pushes(cx, connection);
         if !connection.state.is_waiting() {
@@ -209,6 +206,7 @@ impl Core {
                 // MIGRATE has keys. DEBUG may need every shard, and is never used where speed matters.
                 Run::Client(_) => {
                     !command.spec.keys.is_empty()
+                        || command.changes_subscriptions()
                         || command.name.starts_with("debug")
                         || needs_key_count(command, &args)
                 }
@@ -221,9 +219,7 @@ impl Core {
             let need = need_of(&self.cx, command, &args, needs_all);
             let is_client = matches!(command.spec.run, Run::Client(_));
             stays_home |= is_client || matches!(command.spec.run, Run::Script { .. });
-            // Subscriptions affect what is published later in the transaction.
-            keyless |=
-                need.owners.is_empty() && !is_client || command.spec.flags.has(Flags::PUBSUB);
+            keyless |= need.owners.is_empty() && !is_client;
             plan::merge(&mut owners, &need.owners);
         }
         for (_, key) in watching.iter().flat_map(|it| &it.keys) {
@@ -254,7 +250,6 @@ impl Core {
             lent: Vec::new(),
             lent_bytes: 0,
             is_over_budget: false,
-            messages: Vec::new(),
             started: false,
             changes_slots: false,
             migrate_gate: None,
@@ -291,13 +286,21 @@ impl Core {
         if connection.client.primary {
             replay_held(&mut exec.held, true);
         }
+        if !exec.started
+            && exec
+                .queue
+                .as_slice()
+                .iter()
+                .any(|it| it.command.changes_subscriptions())
+        {
+            self.post_pushes(&mut exec.held);
+            self.clients
+                .deliver_mailed(&mut self.cx, &mut Some(connection)); // its confirmations follow all earlier messages
+        }
         self.clients.outbox.begin_exec();
         if !exec.started {
             exec.started = true;
-            exec.muted = matches!(
-                connection.client.reply_mode,
-                ReplyMode::Off | ReplyMode::Skip
-            );
+            exec.muted = connection.is_muted();
             if let Some(watching) = &exec.watching
                 && end_watch_on(&self.cx, &mut exec.held, &watching.token, &watching.keys)
             {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use crate::base::clock::ticks;
 use crate::command::client::{PlanFn, Reload};
 use crate::command::table::Registered;
 use crate::mesh::Fragment;
@@ -50,10 +49,8 @@ pub(crate) struct Transactions {
     /// Out of the queues until the probe has the shard of a slow script (`postpone.rs`).
     pub(super) postponed: Vec<Arc<Transaction>>,
     pub(super) probe: Option<Arc<Transaction>>,
-    /// The transaction to which this core's shard was lent last, until it is back.
-    pub(super) lent_to: Option<Arc<Transaction>>,
     /// Clock ticks when this core's shard was lent, until it is back.
-    lent_since: Option<u64>,
+    pub lent_since: Option<u64>,
     /// A transaction is fetching the shards that blocked clients of the reserved home shard need.
     pub(super) is_fetching: bool,
     /// This core is running a fragment of a split transaction.
@@ -163,19 +160,6 @@ impl Transactions {
     /// The oldest split transaction for whose commit an exclusive one waits with all its shards.
     pub fn awaited_commit(&self, cx: &Context) -> Option<u64> {
         self.complete(cx).map(|one| one.uncommitted()).min()
-    }
-
-    /// Notes that this core's shard is lent to a transaction from now on.
-    pub(super) fn lends(&mut self, to: Arc<Transaction>) {
-        self.lent_to = Some(to);
-        self.lent_since = Some(ticks());
-    }
-
-    /// Called when the shard is back: how long it was lent, in clock ticks.
-    #[inline]
-    pub fn end_lending(&mut self) -> Option<u64> {
-        let since = self.lent_since.take()?;
-        Some(ticks().saturating_sub(since))
     }
 
     /// Takes the task for which a transaction was started, if any.

@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
+use crate::shard::Holder;
 use crate::transaction::{Transaction, Work};
 
-use super::remote_queue::lend_to_next;
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 
@@ -73,7 +73,7 @@ impl Core {
             let mut new = match old.take_batch() {
                 Some(fragment) => {
                     if !old.give_up() && !old.runs_anywhere() {
-                        self.release_shards(old.take_shards());
+                        self.return_shards(old.take_shards());
                     }
                     Transaction::batch(fragment)
                 }
@@ -95,16 +95,13 @@ impl Core {
             .to_schedule
             .splice(..0, self.transactions.postponed.drain(..));
         self.enqueue_new(true);
-        let unused = held
-            .into_iter()
-            .filter_map(
-                |shard| match shard.index == self.cx.index || shard.blocked.has_ready() {
-                    true => Some(shard),
-                    false => lend_to_next(&mut self.cx, shard),
-                },
-            )
-            .collect();
-        self.release_shards(unused);
+        for shard in self.release(held) {
+            let unused = match shard.index() == self.cx.index || shard.has_ready_keys() {
+                true => Some(shard),
+                false => self.cx.lend(shard),
+            };
+            self.return_shards(Vec::from_iter(unused));
+        }
         self.cx.poll_again(true);
     }
 }

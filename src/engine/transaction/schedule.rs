@@ -11,7 +11,8 @@ use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::mesh::Place;
 use crate::net::{Awaited, Connection};
-use crate::transaction::{Outcome, Transaction, Work};
+use crate::shard::Holder;
+use crate::transaction::{Transaction, Work};
 
 use crate::engine::clients::monitor::feed_monitors;
 use crate::engine::context::{Context, Held, shard_refs};
@@ -59,8 +60,7 @@ impl Core {
             // Like any local command, it is logged at the end of the round.
             Some(mut held) if is_local && is_command && !connection.client.primary => {
                 self.collect_pushes(&mut held);
-                held.into_iter()
-                    .for_each(|home| self.on_shard_returned(home));
+                held.into_iter().for_each(|home| self.restore_home(home));
             }
             Some(held) => self.release_shards(held),
             None => {}
@@ -107,54 +107,26 @@ impl Core {
         let only_home = participants
             .iter()
             .all(|&one| usize::from(one) == self.cx.index);
-        if only_home && self.cx.shards > 1 && self.cx.link().has_passed(self.cx.links.barrier()) {
+        if only_home
+            && (self.cx.shards > 1 || self.transactions.all().next().is_none())
+            && self.cx.link().has_passed(self.cx.links.barrier())
+        {
             return self.cx.shard.take().map(|shard| vec![shard]); // like any local command
         }
         self.exchange.launch_open(&self.cx, &mut self.transactions);
-        if (!self.cx.config.borrow && !only_home) || self.transactions.has_new() {
-            return None; // an earlier transaction of this core must not be passed
-        }
-        let mut held: Held = Vec::with_capacity(participants.len());
-        for &participant in participants {
-            let index = usize::from(participant);
-            let shard = if index == self.cx.index {
-                self.cx.shard.take()
-            } else if self.exchange.outstanding(index) == 0 {
-                self.cx.links.core(index).parking.borrow()
-            } else {
-                None
-            };
-            match shard {
-                Some(shard) => held.push(shard),
-                None => {
-                    self.release_shards(held);
-                    return None;
-                }
-            }
-        }
-        // The queues are checked once all shards are held: a transaction that was scheduled before must run first, and so must
-        // serving blocked clients.
-        if participants
-            .iter()
-            .any(|&one| self.cx.links.core(usize::from(one)).has_scheduled())
-            || held.iter().any(|shard| shard.blocked.has_ready())
-            || !held
-                .iter()
-                .all(|it| self.cx.links.commits.includes(it.uncommitted))
-        {
-            self.release_shards(held);
-            return None;
-        }
-        self.cx.advance_clocks(&mut held, self.cx.clock.moment());
-        Some(held)
+        // An earlier transaction of this core must not be passed.
+        (!self.transactions.has_new()).then(|| self.try_acquire(participants))?
     }
 
     /// Launches the open group, schedules this core's new transactions, and runs its own part of them.
     pub(crate) fn schedule(&mut self) {
         self.exchange.launch_open(&self.cx, &mut self.transactions);
+        if self.clients.subscribers.is_due() {
+            self.transactions.add(self.clients.announce(&mut self.cx));
+        }
         if self.transactions.has_new() {
             self.enqueue_new(true);
-            self.serve_queue(true);
+            self.run_queued(true);
             // This core may have been the last participant, and no other core will wake it.
             self.take_complete();
         }
@@ -170,7 +142,10 @@ impl Core {
         }
         self.flush_pushes();
         let new = std::mem::take(&mut self.transactions.to_schedule);
-        self.transactions.under_way.extend(new.iter().cloned());
+        let awaited = new
+            .iter()
+            .filter(|it| !matches!(it.work, Work::Announce(_)));
+        self.transactions.under_way.extend(awaited.cloned());
         let mut scheduled = self.cx.links.schedule(new.clone());
         // The participant that is woken last usually completes the transaction, which is extra work. So each core has its own order.
         let lower = scheduled.partition_point(|it| usize::from(*it) <= self.cx.index);
@@ -187,97 +162,28 @@ impl Core {
                 self.cx.wake(core);
             }
         }
-        let is_large = |it: &Arc<Transaction>| matches!(&it.work, Work::Split(split) if !split.is_quick(BORROW_MAX));
-        if new.iter().any(is_large) {
+        if new.iter().any(|it| it.is_long(BORROW_MAX)) {
             self.cx.ring.submit(); // the wake-ups, before this core runs its own fragments
         }
     }
 
-    /// The same for a server with a single shard. The shard was lent when these transactions began, to a thread that reads
-    /// files or a script over its time limit; now that it is back they run in order.
-    #[cold]
-    pub(crate) fn run_postponed(&mut self) {
-        if self.cx.shard.is_some() {
-            self.schedule();
-        }
-        while self.cx.shard.is_some() && self.cx.link().has_scheduled() {
-            self.serve_queue(true);
-            self.take_complete();
-        }
-    }
-
-    /// Serves this core's queue. Unless it `may_lend`, it stops at the first exclusive transaction.
-    pub(crate) fn serve_queue(&mut self, may_lend: bool) {
-        if !self.cx.link().has_scheduled() {
-            return;
-        }
-        if may_lend {
-            self.catch_up();
-        }
-        let (barrier, mut ran) = (self.cx.links.barrier(), Vec::new());
-        let horizon = self.exchange.horizon(barrier, self.cx.turn_ns());
-        // Only who holds the shard changes its queue: another core may serve it.
-        while (self.cx.shard.is_some() || self.cx.reserved_shard.is_some())
-            && self.cx.link().has_scheduled()
-            && !self.cx.stopping
-        {
-            let Some(transaction) = self.cx.link().first_scheduled() else {
-                break;
-            };
-            let is_due = match transaction.work {
-                Work::Lend | Work::Batch { .. } => may_lend,
-                Work::Split(_) => transaction.sequence() <= horizon,
-            };
-            if !is_due {
-                break;
-            }
-            // Its home core would get no reply before a long script has ended.
-            if !matches!(&transaction.work, Work::Split(split) if split.is_quick(BORROW_MAX))
-                && !ran.is_empty()
+    /// Serves the queues of the sleeping participants of a new transaction. If they were woken instead, the next transaction would find
+    /// them awake and could not borrow either, for as long as the load lasts.
+    fn fetch_shards(&mut self, transaction: &Transaction) {
+        let most = match &transaction.work {
+            Work::Split(split) => BORROW_MAX.min(split.batches * BORROW_MAX / 8),
+            // All replies of this round would wait for the logs of all shards.
+            Work::Announce(_) if self.cx.round.is_gating() => return,
+            _ => BORROW_MAX,
+        };
+        for owner in transaction.participants.iter().map(|it| usize::from(*it)) {
+            if owner != self.cx.index
+                && !transaction.is_long(most)
+                && self.cx.links.core(owner).has_scheduled()
+                && self.exchange.outstanding(owner) == 0
             {
-                self.flush_invalidations(&ran);
-                self.aof.submit_fragments(&mut self.cx, &mut ran);
-                self.aof.flush_fragments(&mut self.cx);
-                self.cx.ring.submit();
+                self.run_borrowed(owner);
             }
-            self.cx.link().unschedule();
-            if !transaction.is_split() && transaction.is_given_up() {
-                continue;
-            }
-            let shard = self
-                .cx
-                .shard
-                .take()
-                .or_else(|| self.cx.reserved_shard.take());
-            let mut shard = shard.expect("the queue is served with the shard in hand");
-            if let Work::Split(split) = &transaction.work {
-                let (shard, outcome) = self.run_split(shard, &transaction, split);
-                self.restore_home(shard);
-                ran.extend(outcome.map(|outcome| (transaction, outcome)));
-                continue;
-            }
-            self.aof.flush(&mut self.cx, &mut shard);
-            self.flush_pushes(); // before another core causes later ones on this shard
-            self.cx.counters().lends.add(1);
-            self.transactions.lends(transaction.clone());
-            let (own, lent) = (self.cx.index, Outcome::Lent(shard));
-            self.aof
-                .submit_outcome(&mut self.cx, transaction, own, lent);
-            self.take_back_lent_shard();
-        }
-        self.flush_invalidations(&ran);
-        self.aof.submit_fragments(&mut self.cx, &mut ran);
-    }
-
-    /// Takes back this core's shard if the transaction to which it was lent was given up.
-    #[inline]
-    pub(crate) fn take_back_lent_shard(&mut self) {
-        if let Some(transaction) = &self.transactions.lent_to
-            && transaction.is_given_up()
-            && let Some(Outcome::Lent(shard)) = transaction.take_back(self.cx.index)
-        {
-            self.transactions.lent_to = None;
-            self.on_shard_returned(shard);
         }
     }
 
@@ -288,7 +194,7 @@ impl Core {
             if self.run_complete() || self.cx.shard.is_none() || !self.cx.link().has_scheduled() {
                 return;
             }
-            self.serve_queue(true);
+            self.run_queued(true);
             if !self.transactions.has_complete(&self.cx) {
                 return;
             }
@@ -330,8 +236,7 @@ impl Core {
                 has_batches = true;
                 continue;
             }
-            let mut held = transaction.take_shards();
-            self.cx.advance_clocks(&mut held, self.cx.clock.moment());
+            let mut held = self.acquire(transaction.take_shards());
             let is_served = self.unblock_held(&mut held);
             if self
                 .transactions

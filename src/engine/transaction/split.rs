@@ -4,42 +4,44 @@
 //! later request lets it run first (`Links::barrier`). So it is atomic although nothing is locked. The logs record its fragments
 //! atomically, and replies wait until that is complete (`mesh/commits.rs`).
 
-use std::sync::Arc;
-
 use crate::mesh::message::CoreMessage;
-use crate::mesh::section::Section;
-use crate::shard::Shard;
 use crate::transaction::{Outcome, Split, Transaction, Work};
 
-use crate::engine::context::Context;
+use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::request::fragment::Progress;
 
 impl Core {
-    /// Sends the pushes that fragments have caused, before their home cores can ask whether those were delivered.
-    pub(crate) fn flush_invalidations(&mut self, ran: &[(Arc<Transaction>, Outcome)]) {
-        let needs_acks = |section: &Section| section.has(|it| !it.ack_cores.is_empty());
-        if self.clients.has_pushes()
-            && ran.iter().any(
-                |(_, it)| matches!(it, Outcome::Fragment(it) if it.sections.iter().any(needs_acks)),
-            )
-        {
-            self.flush_pushes();
-        }
-    }
-
-    /// Runs the fragment for a shard whose queue has reached the transaction. `None` if the transaction was given up.
+    /// Runs the part of a split transaction that is first in the queue of the held shard. `None` if there is nothing to hand back.
     pub(crate) fn run_split(
         &mut self,
-        mut shard: Box<Shard>,
+        held: &mut Held,
+        transaction: &Transaction,
+    ) -> Option<Outcome> {
+        let outbox = &mut self.clients.outbox;
+        outbox.stamp(&self.cx, held);
+        outbox.set_split(Some(transaction.sequence()));
+        self.cx.links.core(held[0].index).begin_split();
+        let mut outcome = None;
+        match &transaction.work {
+            Work::Split(split) if split.begin() => {
+                outcome = self.run_part(held, transaction, split)
+            }
+            Work::Announce(it) => outbox.announce_on(&self.cx, &mut held[0], transaction.home, it),
+            _ => note_logged(&mut self.cx, transaction, held[0].index), // it was given up
+        }
+        self.clients.outbox.set_split(None);
+        self.unblock_held(held);
+        outcome
+    }
+
+    fn run_part(
+        &mut self,
+        held: &mut Held,
         transaction: &Transaction,
         split: &Split,
-    ) -> (Box<Shard>, Option<Outcome>) {
-        let index = shard.index;
-        if !split.begin() {
-            note_logged(&mut self.cx, transaction, index);
-            return (shard, None);
-        }
+    ) -> Option<Outcome> {
+        let (index, shard) = (held[0].index, &mut *held[0]);
         let step = split.step_on(index).filter(|_| shard.effects.begin_unit());
         if step.is_some() {
             shard.uncommitted = split.commit();
@@ -59,24 +61,14 @@ impl Core {
             (shard.now, shard.steady_ms) = (time.unix_ms, time.steady_ms);
         }
         let outer = std::mem::replace(&mut self.cx.clock.limit, time);
-        let mut held = vec![shard];
         self.transactions.is_in_split = true;
-        let is_done = self.run_fragment(&mut held, &mut fragment, Some(split)) == Progress::Done;
+        let is_done = self.run_fragment(held, &mut fragment, Some(split)) == Progress::Done;
         (self.cx.clock.limit, self.transactions.is_in_split) = (outer, false);
-        let mut shard = held.remove(0);
         if let Some(step) = step {
-            shard.effects.end_fragment(step);
+            held[0].effects.end_fragment(step);
         }
-        let (counters, requests) = (self.cx.counters(), fragment.requests.len() as u64);
-        match (transaction.home == self.cx.index, index == self.cx.index) {
-            (false, _) => counters.remote.add(requests),
-            (true, false) => counters.borrowed.add(requests),
-            (true, true) => {}
-        }
-        self.cx.publish_shard(&shard);
         // It stops early only if the server stops within a script. Then the transaction never commits.
-        let is_done = is_done && !self.cx.stopping;
-        (shard, is_done.then_some(Outcome::Fragment(fragment)))
+        (is_done && !self.cx.stopping).then_some(Outcome::Fragment(fragment))
     }
 }
 

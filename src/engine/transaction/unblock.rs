@@ -16,7 +16,7 @@ use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
 use crate::resp::request::Key;
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, Shards};
+use crate::shard::{Shard, ShardGuard, Shards};
 use crate::transaction::{Transaction, Work};
 
 use crate::command::charge::charge;
@@ -32,7 +32,7 @@ use crate::engine::transaction::pending::Transactions;
 impl Transactions {
     /// Reserves the home shard, and fetches the other shards that its blocked clients need.
     #[cold]
-    fn reserve_home(&mut self, cx: &mut Context, shard: Box<Shard>) {
+    fn reserve_home(&mut self, cx: &mut Context, shard: ShardGuard) {
         if !std::mem::replace(&mut self.is_fetching, true) {
             cx.counters().transactions.add(1);
             self.add_with_needed(
@@ -54,7 +54,7 @@ impl Transactions {
         cx: &Context,
         place: Place,
         mut participants: Vec<u16>,
-        held: &[Box<Shard>],
+        held: &[ShardGuard],
     ) {
         participants.extend(held.iter().flat_map(|shard| shard.blocked.needs()));
         participants.sort_unstable();
@@ -66,7 +66,7 @@ impl Transactions {
 impl Core {
     /// Puts the home shard back after use, once it has served the blocked clients that it can.
     #[inline]
-    pub(crate) fn restore_home(&mut self, mut shard: Box<Shard>) {
+    pub(crate) fn restore_home(&mut self, mut shard: ShardGuard) {
         if shard.blocked.has_ready() {
             self.unblock_ready(&mut [&mut shard]);
             if shard.blocked.has_ready() {

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use crate::base::clock::ticks;
-use crate::mesh::message::CoreMessage;
+use crate::mesh::message::{CoreMessage, Durability};
 use crate::mesh::{Fragment, Place};
 use crate::net::{Connection, Held as Waits, Hold};
 use crate::persistence::aof::log::{LogPosition, last_of_each_file};
+use crate::shard::{Shard, ShardGuard};
 use crate::transaction::{Outcome, Transaction};
 
-use super::{Aof, Arrival, Behind};
+use super::{Aof, Arrival, Behind, Outcomes};
 use crate::engine::clients::Clients;
 use crate::engine::clients::connections::Connections;
 use crate::engine::context::Context;
@@ -34,14 +35,18 @@ impl Aof {
         }
     }
 
-    /// Called before pushes are sent. Under `always`, logs the writes that have caused them, and makes them wait for the fsync.
-    #[inline]
-    pub fn log_before_pushes(&mut self, cx: &mut Context, clients: &mut Clients) {
-        let has_uncollected = || cx.shard.as_ref().is_some_and(|it| it.pushes.has_some());
-        if self.always && (clients.has_pushes() || has_uncollected()) {
-            self.flush_home(cx);
-            clients.outbox.unsynced.add(&self.positions);
-            clients.outbox.unsynced.add(&self.own);
+    /// Logs the writes that may have caused pushes. Under `always`, adds the positions for whose fsync those have to wait.
+    pub fn log_before_pushes(
+        &mut self,
+        cx: &mut Context,
+        held: &mut [ShardGuard],
+        needs: &mut Durability,
+    ) {
+        self.flush_home(cx);
+        self.flush_all(cx, held);
+        if self.always {
+            needs.add(&self.positions);
+            needs.add(&self.own);
         }
     }
 
@@ -51,23 +56,15 @@ impl Aof {
         self.slow |= cx.round.end(&cx.links.commits);
     }
 
-    /// Hands in the outcomes of fragments that have run on the home shard. If it has something to log, they wait for the end of the
-    /// round, so that one append covers them all.
-    pub fn submit_fragments(
-        &mut self,
-        cx: &mut Context,
-        ran: &mut Vec<(Arc<Transaction>, Outcome)>,
-    ) {
-        if ran.is_empty() {
-            return;
+    /// Hands in the outcomes of fragments that have run on a held shard. If the home shard has something to log, they wait for the end of
+    /// the round, so that one append covers them all.
+    pub fn submit_fragments(&mut self, cx: &mut Context, shard: &mut Shard, outcomes: Outcomes) {
+        if shard.index == cx.index && shard.effects.needs_flush() {
+            return self.unlogged.extend(outcomes);
         }
-        match self.has_unlogged() {
-            true => self.unlogged.append(ran),
-            false => self.unlogged = std::mem::take(ran),
-        }
-        match cx.shard.as_ref().or(cx.reserved_shard.as_ref()) {
-            Some(shard) if shard.effects.needs_flush() => {}
-            _ => self.submit_logged(cx),
+        self.flush(cx, shard);
+        for (transaction, outcome) in outcomes {
+            self.submit_outcome(cx, transaction, shard.index, outcome);
         }
     }
 
@@ -100,7 +97,7 @@ impl Aof {
         shard: usize,
         outcome: Outcome,
     ) {
-        if cx.round.is_gating() && matches!(outcome, Outcome::Fragment(_)) {
+        if cx.round.is_gating() {
             self.arrivals.push((transaction, shard, outcome));
         } else {
             arrive(cx, (transaction, shard, outcome));

@@ -114,23 +114,17 @@ impl ScriptHost<'_> {
     /// Runs a turn of the core, in which no client sees anything of the script.
     fn run_turn(&mut self) {
         self.core.aof.flush_all(&mut self.core.cx, self.held);
-        self.core
-            .aof
-            .log_before_pushes(&mut self.core.cx, &mut self.core.clients);
-        let messages = self.core.clients.outbox.buffer_script(None);
+        let outbox = &mut self.core.clients.outbox;
+        let messages = outbox.buffer_script(None);
+        let of_exec = outbox.suspend_exec(self.request.caller.deny_blocking);
         // Earlier requests get their replies now, so their messages have to leave first.
-        match self.request.caller.deny_blocking {
-            true => self
-                .core
-                .clients
-                .flush_pushes_before_exec(&mut self.core.cx),
-            false => self.core.clients.flush_pushes(&mut self.core.cx),
-        }
+        self.core.post_pushes(self.held);
         self.core.busy_turn(self.held);
         for shard in self.held.iter_mut() {
             self.core.cx.adopt_term(shard); // that turn may have brought the slot map of a promotion
         }
         self.core.clients.outbox.buffer_script(messages);
+        self.core.clients.outbox.resume_exec(of_exec);
     }
 
     /// The reason why the client's permissions do not allow a command in a script, if so. The only place that checks them.

@@ -1,0 +1,278 @@
+//! Writes pushes to the clients of this core. In each function, `current` is the connection that is being served, if any.
+
+use std::cell::OnceCell;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+
+use crate::mesh::Place;
+use crate::mesh::message::{CoreMessage, Durability, Push};
+use crate::net::{Connection, Shared};
+use crate::pubsub::{Form, Publication, Topic};
+use crate::resp::Reply;
+
+use crate::engine::clients::Clients;
+use crate::engine::context::Context;
+use crate::engine::replication::commit_gates::Gated;
+
+type Current<'a> = Option<&'a mut Connection>;
+
+impl Clients {
+    /// Delivers pushes from the inbox.
+    pub fn on_pushes(
+        &mut self,
+        cx: &mut Context,
+        pushes: Vec<Push>,
+        needs: &Durability,
+        current: &mut Current<'_>,
+    ) {
+        self.outbox.unsynced.merge(needs);
+        self.outbox.delivered = needs.replicas;
+        let bytes = pushes.iter().map(Push::size).sum();
+        cx.link().push_backlog.fetch_sub(bytes, SeqCst);
+        for push in pushes {
+            self.deliver(cx, push, current);
+        }
+    }
+
+    /// Delivers all pushes in the inbox, ahead of other mail.
+    pub fn deliver_mailed(&mut self, cx: &mut Context, current: &mut Current<'_>) {
+        self.outbox.on_inbox_read();
+        let newer = cx.link().extract_mail(CoreMessage::is_push);
+        for message in cx.mail.take_pushes().into_iter().chain(newer) {
+            if let CoreMessage::Push(pushes, needs) = message {
+                self.on_pushes(cx, pushes, &needs, current);
+            }
+        }
+    }
+
+    /// Delivers the pushes for this core that need not pass through its inbox.
+    pub(super) fn deliver_own(&mut self, cx: &mut Context, current: &mut Current<'_>) {
+        for push in self.outbox.take_own(cx) {
+            self.deliver(cx, push, current);
+        }
+    }
+
+    fn deliver(&mut self, cx: &mut Context, push: Push, current: &mut Current<'_>) {
+        match push {
+            Push::Publication(publication) => self.deliver_publication(cx, &publication, current),
+            Push::Invalidation {
+                place,
+                on_behalf_of,
+                invalidation,
+                writer,
+            } => {
+                let redirected = on_behalf_of.is_some();
+                if self.postpone(cx, place, || invalidation.bytes(Form::Push)) {
+                    return;
+                }
+                let mut is_late = false;
+                let told = self.append_with(cx, place, current, |connection| {
+                    let client = &connection.client;
+                    let form = if client.resp3 {
+                        Some(Form::Push)
+                    } else {
+                        (redirected && client.subscribed).then_some(Form::Message)
+                    };
+                    is_late = form.is_some() && connection.has_reply_in_transit();
+                    let bytes = invalidation.bytes(form?);
+                    if !client.resp3 && connection.unconfirmed > 0 {
+                        connection.late.extend_from_slice(bytes); // a RESP2 client expects no message before its first confirmation
+                        return None;
+                    }
+                    Some(bytes)
+                });
+                if is_late && writer != 0 {
+                    self.outbox.acks.delay(writer, place);
+                }
+                if let (false, Some((core, place))) = (told, on_behalf_of) {
+                    self.outbox
+                        .push_to(cx, core.into(), Push::RedirectBroken { place });
+                }
+            }
+            Push::Bus(message) if self.outbox.delivered.is_some() => {
+                let condition = self.outbox.delivered.at(cx.covering_stamp());
+                cx.commit_gates.push_back((condition, Gated::Bus(message)));
+            }
+            Push::Bus(message) => {
+                self.outbox.has_written = true;
+                self.outbox.for_bus.push(message);
+            }
+            Push::Subscription(place, change) => self.subscribers.registry.apply(&change, place),
+            Push::Listener(change) => self.subscribers.listeners.apply(&change),
+            Push::Output(place, bytes) => {
+                if !bytes.is_empty() && !self.postpone(cx, place, || &bytes) {
+                    self.append_with(cx, place, current, |_| Some(&bytes));
+                }
+            }
+            Push::Confirmed(place) => self.on_confirmed(cx, place),
+            Push::AckRequest(writer) => self.outbox.acks.ask(cx, writer),
+            Push::RedirectBroken { place } => {
+                let mut message = Vec::new();
+                self.append_with(cx, place, current, |connection| {
+                    let tracking = connection.client.tracking.as_mut()?;
+                    tracking.broken = true;
+                    let mut reply = Reply::new(&mut message, true);
+                    reply.push(2);
+                    reply.bulk(b"tracking-redir-broken");
+                    reply.count(tracking.redirect as usize);
+                    connection.client.resp3.then_some(&message[..])
+                });
+            }
+        }
+    }
+
+    fn deliver_publication(
+        &mut self,
+        cx: &mut Context,
+        publication: &Arc<Publication>,
+        current: &mut Current<'_>,
+    ) {
+        let (topic, channel) = (publication.topic, publication.channel());
+        let mut receivers = std::mem::take(&mut self.outbox.receivers);
+        let registry = &self.subscribers.registry;
+        registry.subscribers(topic, channel, &mut receivers);
+        let patterns: Vec<Box<[u8]>> = match topic {
+            Topic::Channel => registry.patterns(channel).map(Box::from).collect(),
+            Topic::Shard | Topic::Pattern => Vec::new(),
+        };
+        for pattern in [None]
+            .into_iter()
+            .chain(patterns.iter().map(|it| Some(&it[..])))
+        {
+            if let Some(pattern) = pattern {
+                self.subscribers
+                    .registry
+                    .subscribers(Topic::Pattern, pattern, &mut receivers);
+            }
+            let for_pattern = OnceCell::new();
+            let message = || {
+                pattern.map_or(publication.message(), |it| {
+                    for_pattern.get_or_init(|| publication.message_for(it))
+                })
+            };
+            for place in receivers.drain(..) {
+                if !self.share(cx, place, publication, pattern)
+                    && !self.postpone(cx, place, || message().bytes(true))
+                {
+                    self.append_with(cx, place, current, |it| {
+                        Some(message().bytes(it.client.resp3))
+                    });
+                }
+            }
+        }
+        self.outbox.receivers = receivers;
+    }
+
+    /// Writes a large message without copying its payload. False if it is small, or the client cannot take it at once.
+    #[inline]
+    fn share(
+        &mut self,
+        cx: &mut Context,
+        place: Place,
+        publication: &Arc<Publication>,
+        pattern: Option<&[u8]>,
+    ) -> bool {
+        let is_ready = |it: &Connection| !it.has_reply_in_transit() && it.blocked.is_none();
+        publication.is_shared()
+            && self
+                .connections
+                .get(place.index as usize)
+                .is_some_and(is_ready)
+            && self.append_with(cx, place, &mut None, |connection| {
+                let output = &mut connection.output;
+                publication.write_header(
+                    pattern,
+                    &mut Reply::new(output.buffer(), connection.client.resp3),
+                );
+                output.append_shared(Shared::Message(publication.clone()));
+                Some(b"\r\n")
+            })
+    }
+
+    /// Keeps a message if it is for the connection whose script is running.
+    #[inline]
+    fn postpone<'a>(
+        &mut self,
+        cx: &Context,
+        place: Place,
+        resp3: impl FnOnce() -> &'a [u8],
+    ) -> bool {
+        let is_running = cx.scripting.runs() && self.connections.is_being_served(place);
+        if is_running {
+            let (_, bytes, dependency) =
+                self.outbox
+                    .postponed
+                    .get_or_insert((place, Vec::new(), Default::default()));
+            dependency.merge(self.outbox.delivered);
+            bytes.extend_from_slice(resp3());
+        }
+        is_running
+    }
+
+    /// Writes what `bytes` returns for a connection. False if that has ended.
+    fn append_with<'a>(
+        &mut self,
+        cx: &mut Context,
+        place: Place,
+        current: &mut Current<'_>,
+        bytes: impl FnOnce(&mut Connection) -> Option<&'a [u8]>,
+    ) -> bool {
+        self.outbox.has_written = true;
+        if let Some(connection) = current
+            && connection.place == place
+        {
+            connection.dependency.merge(self.outbox.delivered);
+            return write(connection, bytes); // the caller that serves it closes its block
+        }
+        let Some(mut connection) = self.connections.take(place) else {
+            return false;
+        };
+        connection.dependency.merge(self.outbox.delivered);
+        let written = write(&mut connection, bytes);
+        connection.output.close_reply();
+        self.put_back(cx, connection);
+        written
+    }
+
+    /// Delivers this core's messages to its clients now, while `connection` is being served. False if some have to pass through the
+    /// inbox, and arrive in the next turn.
+    pub fn deliver_pending(&mut self, cx: &mut Context, connection: &mut Connection) -> bool {
+        self.deliver_own(cx, &mut Some(connection));
+        !self.outbox.has_own()
+    }
+
+    /// Makes a connection that gets pushes wait until those which its last request may have caused are written.
+    pub fn await_own_pushes(&mut self, cx: &Context, connection: &Connection) {
+        if (connection.client.subscribed || connection.tracks) && self.outbox.has_undelivered(cx) {
+            self.outbox.acks.note(connection.client.id, cx.index as u16);
+        }
+    }
+
+    /// Writes the messages that have waited for a reply in transit, if that is written.
+    pub fn write_late(&mut self, cx: &mut Context, connection: &mut Connection) {
+        if !connection.late.is_empty() && !connection.has_reply_in_transit() {
+            connection.output.buffer().append(&mut connection.late);
+            connection.output.close_reply();
+            self.outbox.has_written = true;
+            self.outbox.acks.end_delay(cx, connection.place);
+        }
+    }
+}
+
+/// Writes a message, after the current reply if one is being computed. False if the client has disconnected.
+pub fn write<'a>(
+    connection: &mut Connection,
+    bytes: impl FnOnce(&mut Connection) -> Option<&'a [u8]>,
+) -> bool {
+    if connection.state.is_closed() {
+        return false;
+    }
+    if let Some(bytes) = bytes(connection) {
+        if connection.has_reply_in_transit() {
+            connection.late.extend_from_slice(bytes);
+        } else {
+            connection.output.buffer().extend_from_slice(bytes);
+        }
+    }
+    true
+}
