@@ -1,0 +1,114 @@
+"""Messages agree with the data in common uses of pub/sub. test_message_history.py checks random histories."""
+
+import random
+
+import pytest
+from process_kit import repeating
+from support import ErrorReply, encode
+
+pytestmark = pytest.mark.shards(4, soak=(1, 2, 16, "2-epoll"))
+
+SET_AND_PUBLISH = "redis.call('SET', KEYS[1], ARGV[1]) redis.call('PUBLISH', 'changes', ARGV[1])"
+PUBLISH_NEXT = "redis.call('PUBLISH', 'numbers', redis.call('INCR', KEYS[1]))"
+
+
+@pytest.fixture(params=[(), ("--appendonly", "yes", "--appendfsync", "always")], ids=["default", "always"])
+def server(servers, request):
+    server = servers.slotwise(*request.param).start()
+    with server.client() as client:
+        client.call("CONFIG", "SET", "move-clients", "no")  # keeps clients on every core; Redis refuses it
+    return server
+
+
+def in_form(form, commands):
+    return [("MULTI",), *commands, ("EXEC",)] if form == "EXEC" else commands
+
+
+def send(client, commands):
+    client.send_raw(b"".join(encode(*command) for command in commands))
+
+
+def receive(client, count=1):
+    """The last of the next `count` replies or messages."""
+    for _ in range(count):
+        value = client.read()[0].value()
+        assert not isinstance(value, ErrorReply)
+    return value
+
+
+@pytest.mark.parametrize("form", ["EXEC", "pipeline", "script"])
+def test_a_mirror_ends_on_the_stored_value(server, form, seed, size):
+    rng, mirror, writers = random.Random(seed), server.client(), [server.client() for _ in range(8)]
+    mirror.must("SUBSCRIBE", "changes")
+    for race in range(size(300, 5000)):
+        key, racers = f"doc:{race % 50}", rng.sample(writers, 3)
+        for value, writer in enumerate(racers):
+            if form == "script":
+                commands = [("EVAL", SET_AND_PUBLISH, 1, key, value)]
+            else:
+                commands = in_form(form, [("SET", key, value), ("PUBLISH", "changes", value)])
+            send(writer, commands)
+        for writer in racers:
+            receive(writer, len(commands))
+        assert receive(mirror, len(racers))[2] == racers[0].must("GET", key), f"race {race}"
+
+
+@pytest.mark.parametrize("form", ["EXEC", "pipeline"])
+def test_a_job_is_announced_before_any_reaction_to_it(server, form, seed, size):
+    """Once a worker has the job, "queued" precedes its "done" and a subscriber's next reply, and no new subscriber receives it."""
+    rng, subscriber, clients = random.Random(seed), server.client(), [server.client() for _ in range(8)]
+    queued, done = ([b"message", b"status", text] for text in (b"queued", b"done"))
+    other_writes = [("HSET", f"part:{part}", "field", 1) for part in range(100)]
+    for job in range(size(160, 2000)):
+        queue, (producer, worker) = f"queue:{job % 49}", rng.sample(clients, 2)
+        worker.send("BRPOP", queue, 0)
+        assert subscriber.must("SUBSCRIBE", "status")[0] == b"subscribe"
+        commands = in_form(form, [("PUBLISH", "status", "queued"), ("LPUSH", queue, job), *other_writes])
+        send(producer, commands)
+        receive(worker)
+        reaction = rng.choice(["PUBLISH", "SUBSCRIBE", "UNSUBSCRIBE", "PING"])
+        if reaction == "PUBLISH":
+            worker.must("PUBLISH", "status", "done")
+            assert [receive(subscriber), receive(subscriber)] == [queued, done]
+        elif reaction == "SUBSCRIBE":
+            assert worker.must("SUBSCRIBE", "status")[0] == b"subscribe"
+            assert receive(subscriber) == queued
+            assert worker.must("UNSUBSCRIBE")[0] == b"unsubscribe"
+        else:
+            assert subscriber.must(reaction) == queued
+            receive(subscriber)
+        receive(producer, len(commands))
+
+
+@pytest.mark.parametrize("form", ["EXEC", "script"])
+def test_a_subscriber_joins_and_leaves_a_numbered_stream_without_gaps(server, form, seed, size):
+    """A counter holds the last number. Reading it before and after each subscription change bounds the first and the last message."""
+    rng, clients = random.Random(seed), [server.client() for _ in range(6)]
+    publishers = [server.client() for _ in range(3 if form == "script" else 1)]
+
+    def publish(thread, turn):
+        commands = []
+        for number in range(4 * turn - 3, 4 * turn + 1):
+            if form == "script":
+                commands.append(("EVAL", PUBLISH_NEXT, 1, "last"))
+            else:
+                commands += in_form(form, [("SET", "last", number), ("PUBLISH", "numbers", number), ("SET", f"item:{number % 50}", 1)])
+        send(publishers[thread], commands)
+        receive(publishers[thread], len(commands))
+
+    with repeating(publish, len(publishers)):
+        for _ in range(size(200, 3000)):
+            subscriber, reader = rng.sample(clients, 2)
+            last = lambda: int(reader.must("GET", "last") or 0)
+            before = last()
+            assert subscriber.must("SUBSCRIBE", "numbers")[0] == b"subscribe"
+            joined = last()
+            numbers = [int(receive(subscriber)[2]) for _ in range(rng.randint(1, 6))]
+            leaving = last()
+            subscriber.send("UNSUBSCRIBE")
+            while (message := receive(subscriber))[0] == b"message":
+                numbers.append(int(message[2]))
+            assert numbers == list(range(numbers[0], numbers[-1] + 1))
+            assert before < numbers[0] <= joined + 1
+            assert leaving <= numbers[-1] <= last()
+            assert subscriber.must("PING") == b"PONG"
