@@ -7,7 +7,8 @@
 //! - `client.rs`: a connection as its client sees it
 //! - `history.rs`: checks the order of operations, also in recovered and replicated data
 //! - `eviction.rs`: checks that only stored memory evicts keys
-//! - `pushes.rs`: checks the order of messages, keyspace events and invalidations
+//! - `messages.rs`: checks that messages, keyspace events and subscription changes fit the order of operations
+//! - `pushes.rs`: checks the order of invalidations, and the durability of writes with keyspace events
 //! - `saturation.rs`: checks background work, `maxmemory` and waiting times while the cores are never idle
 //! - `progress.rs`: checks that small requests do not wait for clients that stall
 //! - `search.rs`: checks that indexes follow the keys
@@ -24,6 +25,8 @@ mod disk;
 pub(super) mod eviction;
 #[cfg(test)]
 mod history;
+#[cfg(test)]
+mod messages;
 #[cfg(test)]
 mod profile;
 #[cfg(test)]
@@ -279,6 +282,14 @@ fn simulate_backpressure(seed: u64) -> Verdict<u64> {
 }
 
 fn simulate_with(seed: u64, adjust: impl FnOnce(&mut Config)) -> Verdict<u64> {
+    simulate_workload(seed, adjust, |_, _| ())
+}
+
+fn simulate_workload(
+    seed: u64,
+    adjust: impl FnOnce(&mut Config),
+    focus: fn(&mut Workload, &mut Random),
+) -> Verdict<u64> {
     let mut random = Random::new(!seed);
     let mut config = draw_config(&mut random);
     adjust(&mut config);
@@ -298,6 +309,7 @@ fn simulate_with(seed: u64, adjust: impl FnOnce(&mut Config)) -> Verdict<u64> {
     simulation.home_cores = simulation
         .home_cores
         .min(pick(&mut random, &[1, 2, 64, 64]));
+    focus(&mut simulation.workload, &mut random);
     let outcome = simulation.run();
     if outcome.is_err() && seeds(2).count() == 1 {
         simulation.print();
@@ -317,6 +329,14 @@ fn check_seeds<T>(few: u64, scenario: impl Fn(u64) -> Verdict<T>) {
 #[cfg_attr(miri, ignore = "calls Lua")]
 fn clients_that_mix_all_features_see_one_legal_history() {
     check_seeds(150, simulate);
+}
+
+#[test]
+#[cfg_attr(miri, ignore = "calls Lua")]
+fn clients_that_mix_writes_and_messages_see_one_legal_history() {
+    check_seeds(100, |seed| {
+        simulate_workload(seed, |_| (), Workload::focus_on_messages)
+    });
 }
 
 #[test]

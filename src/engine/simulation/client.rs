@@ -95,6 +95,16 @@ pub(super) struct Push {
     pub arrived: u64,
 }
 
+impl Push {
+    /// The channel and the payload, unless it is an invalidation.
+    pub fn message(&self) -> Option<(&[u8], &[u8])> {
+        match &self.items[..] {
+            [_, .., Value::Text(channel), Value::Text(payload)] => Some((channel, payload)),
+            _ => None,
+        }
+    }
+}
+
 /// See the module documentation.
 pub(super) struct Client {
     fd: RawFd,
@@ -354,9 +364,10 @@ impl Client {
             while self.arrivals[0].0 < self.parsed + used {
                 self.arrivals.pop_front();
             }
-            let confirmation = Value::Text(b"subscribe".to_vec());
+            let confirms =
+                |kind: &Value| matches!(kind, Value::Text(it) if it.ends_with(b"subscribe"));
             let value = match value {
-                Value::Push(items) if items[0] != confirmation => {
+                Value::Push(items) if !confirms(&items[0]) => {
                     let next = self.records.get(self.answered);
                     self.pushes.push(Push {
                         items,

@@ -3,7 +3,7 @@
 //! The final values give the order of the writes to each key. From that follows a graph of which operation precedes which: by
 //! their data, by real time, and by the documented pipeline order. The history is linearizable if and only if the graph has no
 //! cycle (the method of Adya's dependency graphs). The state after a crash, and every prefix of the replication stream, must be
-//! closed under these edges.
+//! closed under these edges. `messages.rs` then adds what the subscribers have received.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,8 +13,8 @@ use crate::shard::job::IS_FORCED;
 
 use super::Verdict;
 use super::client::{Client, Record, Value};
-use super::pushes;
 use super::workload::{GROUP, LEASE_MS, Meaning, OTHER_DB, QUEUES, TOKEN};
+use super::{messages, pushes};
 
 /// The arguments of a request.
 pub(super) type Command = Vec<Vec<u8>>;
@@ -46,8 +46,6 @@ pub(super) struct Node<'a> {
     pub reads: Vec<(&'static str, Vec<u8>)>,
     /// Keys with a token and, if the reply says so, the length after it.
     pub writes: Vec<(&'static str, &'a [u8], Option<usize>)>,
-    /// The tokens of its messages and keyspace events, and whether the reply says that they were published.
-    pub published: Vec<(&'a [u8], bool)>,
     /// The server has said that it did not run.
     is_refused: bool,
     pushed: Vec<&'a [u8]>,
@@ -88,10 +86,7 @@ impl<'a> Node<'a> {
                     .push((key, token, Some(*length as usize / unit)));
             }
             (Meaning::Unanswered(meaning), _) => self.interpret(meaning, None)?,
-            (Meaning::Published(token), _) => {
-                let is_certain = matches!(reply, Some(Value::Integer(_)));
-                self.published.push((token, is_certain));
-            }
+            (Meaning::Published(..), _) | (Meaning::Subscription { .. }, Some(Value::Push(_))) => {}
             (Meaning::Read(key) | Meaning::Copied(key), Some(value)) => {
                 self.reads.push((key, text(value)?))
             }
@@ -143,28 +138,33 @@ fn is_refusal(error: &str) -> bool {
 }
 
 /// Edges between operations. Nodes beyond the operations stand for points in time.
-struct Graph<'a> {
-    nodes: Vec<Node<'a>>,
-    successors: Vec<Vec<(usize, &'static str)>>,
+pub(super) struct Graph<'a> {
+    pub nodes: Vec<Node<'a>>,
+    pub successors: Vec<Vec<(usize, &'static str)>>,
     /// For each token in the final state: its writer.
-    writers: BTreeMap<&'a [u8], usize>,
+    pub writers: BTreeMap<&'a [u8], usize>,
 }
 
 impl Graph<'_> {
-    fn add(&mut self, from: usize, to: usize, reason: &'static str) {
+    pub fn add(&mut self, from: usize, to: usize, reason: &'static str) {
         if from != to {
             self.successors[from].push((to, reason));
         }
     }
 
-    /// The nodes in an order that respects all edges.
-    fn sort(&self) -> Verdict<Vec<usize>> {
+    pub fn predecessors(&self) -> Vec<Vec<(usize, &'static str)>> {
         let mut predecessors = vec![Vec::new(); self.successors.len()];
         for (from, successors) in self.successors.iter().enumerate() {
             successors
                 .iter()
                 .for_each(|(to, reason)| predecessors[*to].push((from, *reason)));
         }
+        predecessors
+    }
+
+    /// The nodes in an order that respects all edges.
+    pub fn sort(&self) -> Verdict<Vec<usize>> {
+        let predecessors = self.predecessors();
         let mut missing: Vec<usize> = predecessors.iter().map(Vec::len).collect();
         let mut order: Vec<usize> = (0..missing.len()).filter(|it| missing[*it] == 0).collect();
         let mut next = 0;
@@ -323,6 +323,8 @@ impl History {
         let check = self.check_stream(&graph, &order);
         check.map_err(|problem| format!("on a replica, {problem}"))?;
         let mut problems = pushes::check(clients, &graph.nodes, &values);
+        add_queue_edges(&mut graph);
+        problems.extend(messages::check(&mut graph, clients, &values).err());
         problems.extend(check_slow_scripts(&graph.nodes).err());
         match problems.is_empty() {
             true => Ok(()),
@@ -345,7 +347,6 @@ impl History {
                     client,
                     position,
                     record,
-                    published: Vec::new(),
                     reads: Vec::new(),
                     writes: Vec::new(),
                     is_refused: is_aborted || matches!(reply, Some(Value::Error(_))),
@@ -439,6 +440,7 @@ impl History {
     /// No other client writes to a key between the requests of one read.
     fn check_adjacency(&self, nodes: &[Node<'_>], writers: &[usize]) -> Verdict {
         let pipeline = |node: &Node<'_>| Some((node.client, node.record.whole_pipeline?));
+        let subscribes = |request: &Command| request[0].ends_with(b"SUBSCRIBE");
         let mut ended = BTreeSet::new();
         for two in writers
             .windows(2)
@@ -452,7 +454,7 @@ impl History {
                         // A client that gets pushes waits for its own within a pipeline.
                         let request = &it.record.op.requests[0];
                         let gets_pushes = it.client == nodes[two[1]].client
-                            && (request[0] == b"SUBSCRIBE"
+                            && (it.record.op.requests.iter().any(subscribes)
                                 || request[0] == b"CLIENT" && request[1] == b"TRACKING");
                         gets_pushes || pipeline(it) == after && it.record.op.yields
                     })
@@ -517,7 +519,7 @@ impl History {
 
 /// Whether recovered and replicated data must respect an edge. What a read has returned matters only to a script, or once the
 /// client has received it.
-fn is_durable(reason: &str) -> bool {
+pub(super) fn is_durable(reason: &str) -> bool {
     !matches!(reason, "overwriting" | "reading")
 }
 
@@ -549,6 +551,21 @@ fn check_crash(graph: &Graph<'_>, order: &[usize], time: u64, commands: &[Comman
             "{} is lost, although a client has seen it",
             graph.nodes[writer].name()
         )),
+    }
+}
+
+/// An element is pushed before it is popped.
+fn add_queue_edges(graph: &mut Graph<'_>) {
+    let (mut pushers, mut edges) = (BTreeMap::new(), Vec::new());
+    for (index, node) in graph.nodes.iter().enumerate() {
+        pushers.extend(node.pushed.iter().map(|token| (*token, index)));
+    }
+    for (index, node) in graph.nodes.iter().enumerate() {
+        let known = node.popped.iter().filter_map(|it| pushers.get(&it[..]));
+        edges.extend(known.map(|pusher| (*pusher, index)));
+    }
+    for (from, to) in edges {
+        graph.add(from, to, "popping");
     }
 }
 

@@ -1,43 +1,21 @@
-//! Checks the pushes that the clients of a simulation have received: their order among each other, and relative to replies.
+//! Checks the order of invalidations relative to replies, and that keyspace events reveal only durable writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Verdict;
 use super::client::{Client, Push, Record, Value};
 use super::history::{Command, Node, Values};
-use super::workload::{APPEND_CHANNEL, Meaning, TOKEN, TOKEN_CHANNELS};
+use super::workload::{APPEND_CHANNEL, Meaning, TOKEN};
 
 /// Returns the first violation of each rule.
 pub(super) fn check(clients: &[Client], nodes: &[Node<'_>], values: &Values<'_>) -> Vec<String> {
     let reads = tracked_reads(clients, nodes, values);
     let verdicts = [
-        check_publisher_order(clients, nodes),
-        check_common_order(clients),
-        check_own_messages(clients, nodes),
-        check_event_counts(clients, values),
         reads.iter().try_for_each(StaleRead::check_invalidated),
         reads.iter().try_for_each(StaleRead::check_own_write),
         reads.iter().try_for_each(StaleRead::check_other_write),
     ];
     verdicts.into_iter().filter_map(Result::err).collect()
-}
-
-/// The messages that a client has received on these channels.
-fn messages<'a>(
-    client: &'a Client,
-    channels: &'a [&str],
-) -> impl Iterator<Item = (&'a Push, &'a [u8])> {
-    client
-        .pushes
-        .iter()
-        .filter_map(|push| match &push.items[..] {
-            [_, Value::Text(channel), Value::Text(message)]
-                if channels.iter().any(|it| it.as_bytes() == channel) =>
-            {
-                Some((push, &message[..]))
-            }
-            _ => None,
-        })
 }
 
 /// Whether the client has sent this command, and it has never failed.
@@ -51,95 +29,6 @@ fn has_succeeded(client: &Client, start: &[&str]) -> bool {
     records.peek().is_some() && records.all(|it| !matches!(it.replies[..], [] | [Value::Error(_)]))
 }
 
-/// The messages and keyspace events of one connection arrive in request order, and only once.
-fn check_publisher_order(clients: &[Client], nodes: &[Node<'_>]) -> Verdict {
-    let mut senders = BTreeMap::new();
-    for node in nodes {
-        senders.extend(node.published.iter().map(|(token, _)| (*token, node)));
-    }
-    for client in clients {
-        let mut last = BTreeMap::new();
-        for (_, token) in messages(client, &TOKEN_CHANNELS) {
-            let sender = senders[token];
-            // A pipeline that began before the subscription was confirmed may not have known of it.
-            let is_unconfirmed = |it: &Record| {
-                it.op.requests[0][0] == b"SUBSCRIBE"
-                    && it.answered.is_none_or(|at| at > sender.record.sent)
-            };
-            if client.records.iter().any(is_unconfirmed) {
-                continue;
-            }
-            if let Some((earlier, other)) = last.insert(sender.client, (token, sender))
-                && earlier >= token
-            {
-                return Err(format!(
-                    "the push of {} was overtaken by that of {}",
-                    sender.name(),
-                    other.name()
-                ));
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Any two subscribers agree on the order of the messages and events that both have received.
-fn check_common_order(clients: &[Client]) -> Verdict {
-    let tokens = |client| messages(client, &TOKEN_CHANNELS).map(|(_, token)| token);
-    for (index, one) in clients.iter().enumerate() {
-        let ranks: BTreeMap<&[u8], usize> = tokens(one).zip(0..).collect();
-        for other in &clients[..index] {
-            let common: Vec<_> = tokens(other).filter(|it| ranks.contains_key(it)).collect();
-            if let Some(two) = common.windows(2).find(|two| ranks[two[0]] > ranks[two[1]]) {
-                let (first, second) = (two[0].escape_ascii(), two[1].escape_ascii());
-                return Err(format!(
-                    "subscribers disagree on the order of {first} and {second}"
-                ));
-            }
-        }
-    }
-    Ok(())
-}
-
-/// A subscriber gets its own message or event before the reply to its next operation.
-fn check_own_messages(clients: &[Client], nodes: &[Node<'_>]) -> Verdict {
-    for node in nodes {
-        let client = &clients[node.client];
-        for (token, _) in node.published.iter().filter(|(_, is_certain)| *is_certain) {
-            let mut messages = messages(client, &TOKEN_CHANNELS);
-            if has_succeeded(client, &["SUBSCRIBE"])
-                && has_later_reply(client, node)
-                && !messages.any(|(push, it)| it == *token && push.begun <= node.position + 1)
-            {
-                return Err(format!(
-                    "{}: a later reply precedes its own message",
-                    node.name()
-                ));
-            }
-        }
-    }
-    Ok(())
-}
-
-fn has_later_reply(client: &Client, node: &Node<'_>) -> bool {
-    let next = client.records.get(node.position + 1);
-    next.is_some_and(|it| !it.replies.is_empty())
-}
-
-/// A write that was rolled back causes no event.
-fn check_event_counts(clients: &[Client], values: &Values<'_>) -> Verdict {
-    for client in clients {
-        for (key, value) in values {
-            let events =
-                messages(client, &[APPEND_CHANNEL]).filter(|(_, it)| *it == key.as_bytes());
-            if events.count() > value.len() / TOKEN {
-                return Err(format!("{key} has more keyspace events than writes"));
-            }
-        }
-    }
-    Ok(())
-}
-
 /// With `appendfsync always`, a crash at `time` keeps every write whose event a subscriber has received.
 pub(super) fn check_events_are_durable(
     clients: &[Client],
@@ -148,8 +37,9 @@ pub(super) fn check_events_are_durable(
 ) -> Verdict {
     for client in clients {
         let mut events = BTreeMap::<&[u8], usize>::new();
-        for (_, key) in messages(client, &[APPEND_CHANNEL]).filter(|(push, _)| push.arrived < time)
-        {
+        let arrived = client.pushes.iter().filter(|push| push.arrived < time);
+        let messages = arrived.filter_map(Push::message);
+        for (_, key) in messages.filter(|it| it.0 == APPEND_CHANNEL.as_bytes()) {
             *events.entry(key).or_default() += 1;
         }
         for (key, count) in events {

@@ -3,6 +3,8 @@
 //! Every write appends a token that is unique in the run. So the final value of a key is the order of its writes, and a read or
 //! the length in a write's reply tells exactly which writes came before it (`history.rs`).
 
+use std::collections::BTreeSet;
+
 use crate::base::random::Random;
 use crate::config::Config;
 
@@ -25,8 +27,10 @@ pub(super) const TOKEN: usize = 6;
 /// The TTL that is set behind a slow script.
 pub(super) const LEASE_MS: i64 = 1_000_000;
 /// Channels whose messages are tokens. The key of an LPUSH or SADD is a token.
-pub(super) const TOKEN_CHANNELS: [&str; 3] =
-    ["news", "__keyevent@0__:lpush", "__keyevent@0__:sadd"];
+const TOKEN_CHANNELS: [&str; 3] = ["news", "__keyevent@0__:lpush", "__keyevent@0__:sadd"];
+/// Further channels with tokens, for SSUBSCRIBE and for PSUBSCRIBE.
+const SHARD_CHANNEL: &str = "sharded";
+const PATTERN_CHANNEL: &str = "matched";
 /// The channel of the events of the checked strings.
 pub(super) const APPEND_CHANNEL: &str = "__keyevent@0__:append";
 
@@ -69,8 +73,13 @@ pub(super) enum Meaning {
     Absent,
     /// TIME at the end of a slow script.
     EndTime,
-    /// Subscribers get this token in a message or a keyspace event.
-    Published(Vec<u8>),
+    /// The subscribers of the channel get this token in a message or a keyspace event.
+    Published(&'static str, Vec<u8>),
+    /// The confirmation that a subscription begins or ends.
+    Subscription {
+        channel: &'static str,
+        begins: bool,
+    },
     /// What the reply would have said without CLIENT REPLY OFF.
     Unanswered(Box<Meaning>),
     /// This token was pushed to a queue.
@@ -203,6 +212,8 @@ pub(super) struct Workload {
     has_trackers: bool,
     /// The channels of the subscribers.
     channels: Vec<&'static str>,
+    /// See `focus_on_messages`.
+    changes_subscriptions: bool,
     tokens: u32,
 }
 
@@ -273,22 +284,52 @@ impl Workload {
             generators,
             has_trackers: one_in(random, 2),
             channels,
+            changes_subscriptions: false,
             tokens: 0,
         }
     }
 
+    /// Makes most operations publish, and lets about half of the clients change their subscriptions during the run.
+    pub fn focus_on_messages(&mut self, random: &mut Random) {
+        let optional: [Generator; 9] = [
+            Self::announced_writes,
+            |it, random| vec![Op::exec(it.announced_writes(random))],
+            |it, random| vec![it.announcing_script(random)],
+            |it, random| {
+                vec![Op::exec(vec![
+                    it.message(random),
+                    it.announcing_script(random),
+                ])]
+            },
+            |it, random| vec![it.contended(random), it.message(random)],
+            Self::announced_job,
+            |it, random| vec![it.read_many(random)],
+            |it, random| vec![it.group(random)],
+            |it, random| vec![it.exec(random)],
+        ];
+        let sparseness = pick(random, &[3, 10]);
+        self.generators.retain(|_| one_in(random, sparseness));
+        self.generators
+            .push(|it, random| vec![it.contended(random)]);
+        self.generators.push(pick(random, &optional[..3]));
+        self.generators
+            .extend(optional.into_iter().filter(|_| !one_in(random, 3)));
+        let others = [SHARD_CHANNEL, PATTERN_CHANNEL].into_iter();
+        self.channels.extend(others.filter(|_| one_in(random, 3)));
+        self.changes_subscriptions = true;
+    }
+
     /// All that one client sends. It waits for the replies to each pipeline before the next.
     pub fn pipelines(&mut self, random: &mut Random) -> Vec<Vec<Op>> {
+        if self.changes_subscriptions && one_in(random, 2) {
+            return self.subscriber_pipelines(random);
+        }
         let mut setup = vec![Op::line("HELLO 3")];
         if self.has_trackers && one_in(random, 3) {
             setup.push(Op::line("CLIENT TRACKING ON"));
         }
         if one_in(random, 3) {
-            setup.extend(
-                self.channels
-                    .iter()
-                    .map(|it| Op::line(&format!("SUBSCRIBE {it}"))),
-            );
+            setup.extend(self.channels.iter().map(|it| subscription(it, true)));
         }
         let mut pipelines = Vec::from_iter((setup.len() > 1).then_some(setup));
         let depths = pick(random, &[[1, 1, 1], [1, 2, 4], [2, 6, 40]]);
@@ -302,6 +343,37 @@ impl Workload {
         if one_in(random, 3) {
             let watch = Op::line(&format!("WATCH {}", pick(random, &STRINGS)));
             pipelines.push(vec![self.plain(random), watch]); // only the disconnect ends it
+        }
+        pipelines
+    }
+
+    /// A client that subscribes and unsubscribes between other requests.
+    fn subscriber_pipelines(&mut self, random: &mut Random) -> Vec<Vec<Op>> {
+        let mut setup = vec![Op::line("HELLO 3")];
+        setup.extend(self.channels.iter().map(|it| subscription(it, true)));
+        let (mut pipelines, mut left) = (vec![setup], BTreeSet::new());
+        let (depth_max, kinds) = (pick(random, &[1, 2, 5]), pick(random, &[5, 8]));
+        for _ in 0..20 {
+            let mut pipeline = Vec::new();
+            for _ in 0..1 + random.below(depth_max) {
+                match random.below(kinds) {
+                    0 | 1 => {
+                        let channel = self.token_channel(random);
+                        let begins = left.remove(channel);
+                        left.extend((!begins).then_some(channel));
+                        let change = subscription(channel, begins);
+                        pipeline.push(match random.below(8) {
+                            0 => Op::exec(vec![change, self.contended(random)]),
+                            1 => Op::exec(vec![self.read_many(random), change]),
+                            _ => change,
+                        });
+                    }
+                    2 => pipeline.push(Op::line("PING")),
+                    3 | 4 => pipeline.push(read_string(contended_key(random))),
+                    _ => pipeline.append(&mut pick(random, &self.generators)(self, random)),
+                }
+            }
+            pipelines.push(pipeline);
         }
         pipelines
     }
@@ -518,7 +590,7 @@ impl Workload {
             2 => Op::line("DBSIZE"),
             _ => Op::new(
                 words([&"PUBLISH", &"news", &token]),
-                Meaning::Published(token),
+                Meaning::Published("news", token),
             ),
         };
         vec![before, keyless, self.plain(random)]
@@ -584,8 +656,14 @@ impl Workload {
     /// A write that must keep its place in the pipeline, and whose keyspace event carries a token.
     fn event(&mut self, random: &mut Random) -> Op {
         let token = self.token();
-        let name = if one_in(random, 2) { "SADD" } else { "LPUSH" };
-        Op::new(words([&name, &token, &"x"]), Meaning::Published(token))
+        let (name, channel) = match one_in(random, 2) {
+            true => ("SADD", TOKEN_CHANNELS[2]),
+            false => ("LPUSH", TOKEN_CHANNELS[1]),
+        };
+        Op::new(
+            words([&name, &token, &"x"]),
+            Meaning::Published(channel, token),
+        )
     }
 
     /// A script that appends to `first` and then reads `second`, both declared.
@@ -673,7 +751,6 @@ impl Workload {
         Op { yields: true, ..op }
     }
 
-    /// Tokens ascend within a client, so subscribers can check the order of its messages.
     fn publish(&mut self, random: &mut Random) -> Op {
         let (key, token) = (pick(random, &STRINGS), self.token());
         let script = "return redis.call('publish','news',ARGV[1])";
@@ -681,7 +758,86 @@ impl Workload {
             true => words([&"PUBLISH", &"news", &token]),
             false => words([&"EVAL", &script, &"1", &key, &token]),
         };
-        Op::new(request, Meaning::Published(token))
+        Op::new(request, Meaning::Published("news", token))
+    }
+
+    fn token_channel(&self, random: &mut Random) -> &'static str {
+        match pick(random, &self.channels) {
+            APPEND_CHANNEL => "news",
+            channel => channel,
+        }
+    }
+
+    /// A command that causes one message or keyspace event with a token.
+    fn message(&mut self, random: &mut Random) -> Op {
+        let channel = self.token_channel(random);
+        let name = match channel {
+            SHARD_CHANNEL => "SPUBLISH",
+            "news" | PATTERN_CHANNEL => "PUBLISH",
+            _ => return self.event(random),
+        };
+        let token = self.token();
+        Op::new(
+            words([&name, &channel, &token]),
+            Meaning::Published(channel, token),
+        )
+    }
+
+    fn contended(&mut self, random: &mut Random) -> Op {
+        match one_in(random, 3) {
+            true => self.append(contended_key(random)),
+            false => read_string(contended_key(random)),
+        }
+    }
+
+    /// Writes, each with a message before or after it.
+    fn announced_writes(&mut self, random: &mut Random) -> Vec<Op> {
+        let mut ops = Vec::new();
+        for _ in 0..pick(random, &[1, 1, 2, 3]) {
+            let mut pair = [self.append(contended_key(random)), self.message(random)];
+            pair.rotate_left(pick(random, &[0, 1]));
+            ops.extend(pair);
+        }
+        ops
+    }
+
+    /// A script that writes and publishes twice. If its second key is undeclared, it may be rolled back after its first message.
+    fn announcing_script(&mut self, random: &mut Random) -> Op {
+        let keys = [contended_key(random), contended_key(random)];
+        let (second, count) = pick(random, &[("KEYS[2]", 2), ("KEYS[2]", 2), ("ARGV[5]", 1)]);
+        let script = format!(
+            "return {{redis.call('append',KEYS[1],ARGV[1]), redis.call('publish','news',ARGV[2]),
+                redis.call('append',{second},ARGV[3]), redis.call('publish','news',ARGV[4])}} --{}",
+            random.below(10)
+        );
+        let mut op = Op::eval(&script, &format!("{count} {}", keys[..count].join(" ")));
+        let mut meanings = Vec::new();
+        for key in keys {
+            let (written, published) = (self.token(), self.token());
+            op.requests[0].extend([written.clone(), published.clone()]);
+            meanings.push(Meaning::Appended(key, written));
+            meanings.push(Meaning::Published("news", published));
+        }
+        op.requests[0].push(keys[1].into());
+        op.yields = count == 1;
+        op.with(Meaning::Each(meanings))
+    }
+
+    /// A producer publishes and pushes a job, or a worker waits for a job and publishes.
+    fn announced_job(&mut self, random: &mut Random) -> Vec<Op> {
+        let (key, message) = (pick(random, &QUEUES[..2]), self.message(random));
+        if one_in(random, 2) {
+            let pop = words([&"BLPOP", &key, &pick(random, &QUEUES[..2]), &"0.01"]);
+            return vec![Op::new(pop, Meaning::Popped), message];
+        }
+        let token = self.token();
+        let mut push = Op::new(words([&"RPUSH", &key, &token]), Meaning::Pushed(token));
+        push.yields = true;
+        let ops = vec![message, push, self.plain(random)];
+        match one_in(random, 2) {
+            true => vec![Op::exec(ops)],
+            false => ops,
+        }
     }
 
     /// Writes a large value that may be evicted, or reads one.
@@ -714,6 +870,21 @@ fn sort_by_keys(source: &str, keys: [&str; 5]) -> Op {
     let fill = format!("ZADD {source} {members}");
     let sort = format!("SORT_RO {source} BY {0}* ALPHA GET {0}*", &keys[0][..1]);
     Op::lines(&[&fill, &sort], Meaning::Uniform { except: None })
+}
+
+fn contended_key(random: &mut Random) -> &'static str {
+    pick(random, &["s0", "s0", "s1", "s4"])
+}
+
+fn subscription(channel: &'static str, begins: bool) -> Op {
+    let name = if begins { "SUBSCRIBE" } else { "UNSUBSCRIBE" };
+    let mut op = Op::line(&match channel {
+        SHARD_CHANNEL => format!("S{name} {channel}"),
+        PATTERN_CHANNEL => format!("P{name} {channel}*"),
+        _ => format!("{name} {channel}"),
+    });
+    op.yields = true;
+    op.with(Meaning::Subscription { channel, begins })
 }
 
 fn read_string(key: &'static str) -> Op {

@@ -40,8 +40,8 @@ def receive(client, count=1):
 def test_a_mirror_ends_on_the_stored_value(server, form, seed, size):
     rng, mirror, writers = random.Random(seed), server.client(), [server.client() for _ in range(8)]
     mirror.must("SUBSCRIBE", "changes")
-    for race in range(size(300, 5000)):
-        key, racers = f"doc:{race % 50}", rng.sample(writers, 3)
+    for race in range(size(600, 5000)):
+        key, racers = f"doc:{race % 50}", rng.sample(writers, rng.choice([2, 2, 3]))
         for value, writer in enumerate(racers):
             if form == "script":
                 commands = [("EVAL", SET_AND_PUBLISH, 1, key, value)]
