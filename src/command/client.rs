@@ -588,11 +588,8 @@ impl Client {
 
     /// Whether another core could serve it as well: it has begun nothing that its core or the shards know of.
     pub fn can_move(&self) -> bool {
-        let has_begun = self.multi.is_some()
-            || self.watching.is_some()
-            || self.subscriptions.is_some()
-            || self.tracking.is_some()
-            || self.tracking_wanted.is_some();
+        let has_begun =
+            self.multi.is_some() || self.watching.is_some() || self.tracking_wanted.is_some();
         let is_special = self.monitor | self.announcing | self.closing | self.primary;
         !(has_begun | is_special | self.is_replica | self.is_known)
     }

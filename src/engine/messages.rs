@@ -112,9 +112,7 @@ impl Core {
             CoreMessage::MoveClients { to, count } => {
                 self.clients.move_clients(&mut self.cx, to, count)
             }
-            CoreMessage::TakeOver { from, connection } => {
-                self.clients.take_over(&mut self.cx, from, connection)
-            }
+            CoreMessage::TakeOver(arrivals) => self.take_over(arrivals),
             CoreMessage::Settled(place) => self.clients.moving.on_settled(&self.cx, place),
             CoreMessage::Ask { from, ticket, ask } => self.on_ask((from, ticket), ask),
             CoreMessage::Transfer(order) => {

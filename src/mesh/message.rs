@@ -52,13 +52,8 @@ pub enum CoreMessage {
         /// Number of clients, at most.
         count: u32,
     },
-    /// A client that another core has served so far.
-    TakeOver {
-        /// The core that has served the client.
-        from: u16,
-        /// The connection, of a type that only the engine knows. Its place is still the one on that core.
-        connection: Box<dyn Any + Send>,
-    },
+    /// Clients that another core has served so far, in a type that only the engine knows.
+    TakeOver(Box<dyn Any + Send>),
     /// A client that had this place and has left the receiver is served again: the input that it had sent before has run.
     Settled(Place),
     /// A question; the answer has the same ticket.

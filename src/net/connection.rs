@@ -478,6 +478,12 @@ impl Connection {
         matches!(self.client.reply_mode, ReplyMode::Off | ReplyMode::Skip)
     }
 
+    /// Whether it has subscriptions or tracks keys.
+    #[inline]
+    pub fn gets_pushes(&self) -> bool {
+        self.client.subscribed | self.tracks
+    }
+
     /// Its waiter, if it is blocked on keys.
     pub fn waiter(&self) -> Option<Arc<Waiter>> {
         self.blocked.as_ref()?.waiter.clone()
@@ -554,10 +560,7 @@ impl Connection {
             && self.long.is_none()
             && self.restoring.is_none()
             && self.gates == 0;
-        let is_unknown = !(self.tracks || self.needs_confirmation)
-            && self.leaving.is_none()
-            && self.blocked.is_none()
-            && self.served.is_none();
+        let is_unknown = self.leaving.is_none() && self.blocked.is_none() && self.served.is_none();
         is_idle && is_unknown && self.client.can_move()
     }
 

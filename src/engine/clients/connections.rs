@@ -654,7 +654,7 @@ impl Core {
     }
 }
 
-fn count_disconnection(cx: &Context) {
+pub(super) fn count_disconnection(cx: &Context) {
     cx.counters().connected.subtract(1);
     cx.link()
         .connections

@@ -243,7 +243,7 @@ impl Clients {
 
     /// Makes a connection that gets pushes wait until those which its last request may have caused are written.
     pub fn await_own_pushes(&mut self, cx: &Context, connection: &Connection) {
-        if (connection.client.subscribed || connection.tracks) && self.outbox.has_undelivered(cx) {
+        if connection.gets_pushes() && self.outbox.has_undelivered(cx) {
             self.outbox.acks.note(connection.client.id, cx.index as u16);
         }
     }

@@ -1,8 +1,10 @@
 //! Passes clients on to other cores, which serve them from then on.
 //!
-//! The control core says how many (`control/balance.rs`). A client can move while nothing here refers to it: it waits for
-//! nothing, watches no keys and listens to nothing. First its receive operation is cancelled and its replies are sent, then its
+//! The control core says how many (`control/balance.rs`). A client can move while it waits for
+//! nothing and watches no keys. First its receive operation is cancelled and its replies are sent, then its
 //! connection goes to the other core as it is, with the input read so far. The client notices nothing.
+//!
+//! Subscribers and tracking clients move together with all shards, so that no push arises before they have their new addresses.
 //!
 //! Meanwhile no core reads the connection. Its old core remembers it until the new one has run what came before: then it has
 //! settled. Until then the old core cannot tell another one that all subscriptions sent to it have run (`publish_barrier.rs`).
@@ -13,17 +15,26 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use crate::mesh::Place;
 use crate::mesh::message::CoreMessage;
+use crate::mesh::sync::lock;
 use crate::net::{Awaited, Connection, Counted, Hold, Leaving};
+use crate::pubsub::Topic;
+use crate::shard::{Holder, UnheldShard};
 
 use crate::engine::clients::Clients;
-use crate::engine::clients::connections::stop_reading;
-use crate::engine::context::Context;
+use crate::engine::clients::connections::{count_disconnection, stop_reading};
+use crate::engine::context::{Context, Held};
+use crate::engine::core::Core;
 use crate::engine::request::long_input::resume_reading;
 
 /// Most places looked at for one message.
 const LOOKS_MAX: usize = 4096;
 /// For so long after the control core's message clients leave as soon as they can.
 const LEAVE_MS: i64 = 500;
+/// The most registrations that move while all shards are held, counted on each shard. A client with more stays.
+const REGISTRATIONS_MAX: usize = 16 * 1024;
+
+/// Clients on their way from a core, with all shards if they get pushes.
+type Arrivals = (u16, Vec<Box<Connection>>, Vec<Box<UnheldShard>>);
 
 /// Clients that come and go.
 #[derive(Default)]
@@ -34,6 +45,8 @@ pub(crate) struct Departures {
     due: Option<Due>,
     /// Clients that have begun to leave and have not settled: in which turn they began, and their places here.
     departures: VecDeque<(u64, Place)>,
+    /// A task is gathering the shards for those that get pushes.
+    awaits_shards: bool,
 }
 
 /// Clients that leave as soon as they can.
@@ -71,6 +84,13 @@ impl Departures {
         connection.state.wait_for(Awaited::Migration); // its input is kept for the other core
         connection.leaving = Some(Leaving::ToCore(to));
         stop_reading(cx, connection);
+    }
+
+    /// Gathers all shards for a departing client that gets pushes, once it is no longer read.
+    pub fn await_shards(&mut self, cx: &mut Context, connection: &Connection) {
+        if !connection.receiving && !std::mem::replace(&mut self.awaits_shards, true) {
+            cx.begin_task_despite_loading(Core::move_with_shards);
+        }
     }
 
     /// A client that has left is served again.
@@ -140,7 +160,8 @@ impl Clients {
                 continue; // it has left
             };
             // Its replies were sent when the next turn began, and its receive was cancelled.
-            let is_stuck = begun < cx.clock.turn() && !connection.receiving;
+            let is_stuck =
+                begun < cx.clock.turn() && !(connection.receiving || connection.gets_pushes());
             if is_stuck && matches!(connection.leaving, Some(Leaving::ToCore(_))) {
                 self.stay(cx, &mut connection);
             }
@@ -150,26 +171,41 @@ impl Clients {
         !departures.is_empty()
     }
 
-    /// Sends a client's connection, on which no operation is running, to another core.
-    pub fn send_to_core(&mut self, cx: &mut Context, mut connection: Box<Connection>, core: u16) {
-        let core = usize::from(core);
-        cx.links.core(core).connections.fetch_add(1, Relaxed);
-        self.deregister_client(cx, &mut connection);
-        self.connections.free_place(connection.place);
-        let from = cx.index as u16;
-        cx.send(core, CoreMessage::TakeOver { from, connection });
+    /// Sends connections, on which no operation is running, to another core.
+    pub fn send_to_core(
+        &mut self,
+        cx: &mut Context,
+        core: u16,
+        mut connections: Vec<Box<Connection>>,
+        shards: Vec<Box<UnheldShard>>,
+    ) {
+        for connection in &mut connections {
+            cx.links.core(core.into()).connections.fetch_add(1, Relaxed);
+            count_disconnection(cx);
+            self.memory.discount_client(cx, connection);
+            self.connections.free_place(connection.place);
+        }
+        let arrivals: Arrivals = (cx.index as u16, connections, shards);
+        cx.send(core.into(), CoreMessage::TakeOver(Box::new(arrivals)));
     }
 
     /// Serves a client that has come from another core.
-    pub fn take_over(&mut self, cx: &mut Context, from: u16, connection: Box<dyn Any + Send>) {
-        let Ok(mut connection) = connection.downcast::<Connection>() else {
-            unreachable!("only connections are passed on");
-        };
+    fn take_over(
+        &mut self,
+        cx: &mut Context,
+        from: u16,
+        mut connection: Box<Connection>,
+        held: &mut Held,
+    ) {
         self.answer_after_input(cx, from, CoreMessage::Settled(connection.place));
         connection.place = self.connections.new_place();
         connection.arrived = cx.clock.turn();
         connection.state.end_wait(Awaited::Migration);
-        connection.counted = Counted::default();
+        (connection.counted, connection.dirty, connection.ready) =
+            (Counted::default(), false, false);
+        if connection.gets_pushes() {
+            self.announce_now(cx, held, |it| it.note_move(cx, &mut connection, true));
+        }
         match cx.round.is_gating() {
             true => connection.output.hold_new(Hold::Disk),
             false => connection.output.end_hold(Hold::Disk),
@@ -185,7 +221,81 @@ impl Clients {
     }
 }
 
+impl Core {
+    /// Moves departing clients that get pushes to one core, which releases the shards.
+    fn move_with_shards(&mut self, held: &mut Held) {
+        self.post_pushes(held);
+        let (links, cx, clients) = (self.cx.links.clone(), &mut self.cx, &mut self.clients);
+        clients.deliver_mailed(cx, &mut None);
+        clients.moving.awaits_shards = false;
+        let questions = lock(&links.open_questions);
+        // In a cluster, the end of a sharded subscription may be on its way to the old address.
+        let may_move =
+            *questions == 0 && (cx.slots.map().is_none() || clients.subscribers.is_settled());
+        let (mut target, mut moved, mut cost) = (None, Vec::new(), 0);
+        for (_, place) in clients.moving.departures.clone() {
+            let Some(mut connection) = clients.connections.take(place) else {
+                continue;
+            };
+            if let Some(Leaving::ToCore(to)) = connection.leaving
+                && connection.gets_pushes()
+                && !connection.receiving
+                && cost < REGISTRATIONS_MAX
+                && *target.get_or_insert(to) == to
+            {
+                if may_move && can_move_output(&connection) {
+                    (cost, connection.leaving) = (cost + registrations(cx, &connection), None);
+                    clients.announce_now(cx, held, |it| it.note_move(cx, &mut connection, false));
+                    moved.push(connection);
+                    continue;
+                }
+                clients.stay(cx, &mut connection);
+            }
+            // Handing another kind of client over would take the lock again.
+            match connection.gets_pushes() {
+                true => clients.put_back(cx, connection),
+                false => clients.connections.put(connection),
+            }
+        }
+        if let Some(to) = target.filter(|_| !moved.is_empty()) {
+            let shards = self.release(std::mem::take(held));
+            self.clients.send_to_core(&mut self.cx, to, moved, shards);
+        }
+    }
+
+    /// Serves clients that have come from another core.
+    pub(crate) fn take_over(&mut self, arrivals: Box<dyn Any + Send>) {
+        let (from, connections, shards): Arrivals = *arrivals.downcast().expect("it has this type");
+        let mut held = self.acquire(shards);
+        for connection in connections {
+            self.clients
+                .take_over(&mut self.cx, from, connection, &mut held);
+        }
+        self.release_shards(held);
+    }
+}
+
+/// Whether another core can send a client's remaining output. Writers rely on this one having sent the invalidations.
+fn can_move_output(connection: &Connection) -> bool {
+    let output = &connection.output;
+    let is_gated = output.has_hold(Hold::Disk)
+        || output.has_hold(Hold::Replicas)
+        || connection.dependency.is_some();
+    !connection.held.is_any()
+        && connection.gates == 0
+        && (output.is_done() || !(is_gated || output.is_sending() || connection.tracks))
+}
+
+/// The number of entries for a client on all shards, at most.
+fn registrations(cx: &Context, connection: &Connection) -> usize {
+    let subscriptions = Topic::ALL.map(|it| connection.client.subscriptions(it));
+    cx.shards * (1 + subscriptions.iter().sum::<usize>())
+}
+
 /// Whether a client can move. One that has just arrived settles first.
 fn may_leave(cx: &Context, connection: &Connection) -> bool {
-    connection.can_move() && connection.arrived + 1 < cx.clock.turn()
+    connection.can_move()
+        && connection.arrived + 1 < cx.clock.turn()
+        && !(connection.gets_pushes()
+            && (cx.refuses_most() || registrations(cx, connection) > REGISTRATIONS_MAX))
 }

@@ -82,11 +82,7 @@ impl Subscribers {
             let count = subscriptions.count_beside(topic) + left;
             confirmation(topic, begins, Some(&name), count, &mut reply);
             if has_changed {
-                let change = Subscription::new(topic, begins, name);
-                self.next
-                    .pushes
-                    .push(Push::Subscription(connection.place, change.clone()));
-                self.next.changes.push(Change::Subscription(change));
+                self.note(connection.place, Subscription::new(topic, begins, name));
             }
         }
         cx.counters()
@@ -99,6 +95,36 @@ impl Subscribers {
         client.subscriptions = client.subscribed.then_some(subscriptions);
         client.refresh();
         out
+    }
+
+    fn note(&mut self, place: Place, change: Subscription) {
+        self.next
+            .pushes
+            .push(Push::Subscription(place, change.clone()));
+        self.next.changes.push(Change::Subscription(change));
+    }
+
+    /// Registers a client that `arrives` from another core, or removes one that leaves. The shards keep the keys that it tracks.
+    pub fn note_move(&mut self, cx: &Context, connection: &mut Connection, arrives: bool) {
+        let (client, counters) = (&mut connection.client, cx.counters());
+        for topic in Topic::ALL {
+            for name in client.subscriptions.iter().flat_map(|it| it.of(topic)) {
+                self.note(
+                    connection.place,
+                    Subscription::new(topic, arrives, name.into()),
+                );
+            }
+        }
+        if arrives {
+            counters.pubsub_clients.add(client.subscribed.into());
+            client.tracking_changed = std::mem::take(&mut connection.tracks);
+            self.note_tracking(cx, connection);
+            connection.needs_confirmation = false;
+            self.has_unserved |= !unserved_channels(cx, connection).is_empty();
+        } else {
+            counters.pubsub_clients.subtract(client.subscribed.into());
+            counters.tracking_clients.subtract(connection.tracks.into());
+        }
     }
 
     /// Ends all subscriptions and tracking at once, without confirmations: for RESET, and when a connection ends.

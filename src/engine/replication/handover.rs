@@ -53,6 +53,10 @@ impl Clients {
             connection.state.end_wait(Awaited::Migration);
             return Some(connection);
         }
+        if is_moving && connection.gets_pushes() {
+            self.moving.await_shards(cx, &connection);
+            return Some(connection);
+        }
         // Other cores that have still to tell their clients of its changes answer here (`clients/push_acks.rs`).
         let awaits_answers = connection.held.has(Held::PUSHES);
         if connection.receiving || !connection.output.is_done() || awaits_answers {
@@ -67,7 +71,7 @@ impl Clients {
                     self.stay(cx, &mut connection);
                     return Some(connection);
                 }
-                self.send_to_core(cx, connection, core);
+                self.send_to_core(cx, core, vec![connection], Vec::new());
                 return None;
             }
         };

@@ -99,7 +99,7 @@ impl Core {
             && !(cx.round.is_gating() || cx.has_gates() || cx.scripting.runs() || self.transactions.has_new())
             // The log of the home shard has to get the connection's earlier writes first.
             && connection.unlogged.round != cx.round.number()
-            && !(connection.batch.is_some() || connection.tracks || connection.client.subscribed)
+            && !(connection.batch.is_some() || connection.gets_pushes())
             && !(command.follows_links || command.spec.flags.has(Flags::QUICK_IF_SMALL))
             && args.len() <= BORROW_MAX
             && !cx.has_backpressure()

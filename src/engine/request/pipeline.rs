@@ -441,7 +441,7 @@ impl Clients {
                 return false;
             }
         }
-        let may_continue = !(client.subscribed | connection.tracks)
+        let may_continue = !connection.gets_pushes()
             || connection.state.is_waiting()
             || client.announcing
             || self.deliver_pending(cx, connection);
