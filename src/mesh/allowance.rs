@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed, Ordering::SeqCst};
 
 use super::large_queries::LargeQueries;
 use super::place::Place;
@@ -52,6 +52,7 @@ pub struct Allowance {
     baseline: AtomicI64,
     /// When the baseline is raised, on the steady clock; zero for never.
     deadline_ms: AtomicI64,
+    /// Sequentially consistent with `total`: a new waiter sees freed memory, or the core that freed it sees the waiter.
     has_waiters: AtomicBool,
     queue: Mutex<Queue>,
     /// The queries with large temporary results.
@@ -61,7 +62,7 @@ pub struct Allowance {
 impl Allowance {
     /// Reports a change of the total.
     pub fn add(&self, bytes: i64, limit: usize) {
-        let total = self.total.fetch_add(bytes, Relaxed) + bytes;
+        let total = self.total.fetch_add(bytes, SeqCst) + bytes;
         self.baseline.fetch_min(total.max(0), Relaxed);
         if self.free(limit) > 0 {
             self.deadline_ms.store(0, Relaxed);
@@ -71,7 +72,7 @@ impl Allowance {
     /// The buffered and reserved bytes of all cores.
     #[inline]
     pub fn total(&self) -> usize {
-        self.total.load(Relaxed).max(0) as usize
+        self.total.load(SeqCst).max(0) as usize
     }
 
     /// The part of them above the baseline.
@@ -84,7 +85,7 @@ impl Allowance {
     /// The bytes that are free. None are while requests wait.
     #[inline]
     pub fn free(&self, limit: usize) -> usize {
-        match self.has_waiters.load(Relaxed) {
+        match self.has_waiters.load(SeqCst) {
             true => 0,
             false => limit.saturating_sub(self.load()),
         }
@@ -98,7 +99,7 @@ impl Allowance {
         let rank = queue.virtual_time + waiter.bytes / priority;
         let index = queue.waiters.partition_point(|it| it.0 <= rank);
         queue.waiters.insert(index, (rank, waiter));
-        self.has_waiters.store(true, Relaxed);
+        self.has_waiters.store(true, SeqCst);
     }
 
     /// Takes a request that may proceed, and adds its bytes to the total. It leaves room for smaller ones.
@@ -132,7 +133,7 @@ impl Allowance {
             self.baseline.fetch_min(baseline.max(0), Relaxed);
             self.deadline_ms.store(0, Relaxed);
         }
-        self.has_waiters.store(!queue.waiters.is_empty(), Relaxed);
+        self.has_waiters.store(!queue.waiters.is_empty(), SeqCst);
         self.add(waiter.bytes as i64, limit);
         Some(waiter)
     }

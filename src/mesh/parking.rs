@@ -9,7 +9,7 @@
 
 use std::ptr;
 
-use super::sync::{AtomicBool, AtomicPtr, Ordering, total_order};
+use super::sync::{AtomicBool, AtomicPtr, Ordering, fence};
 
 /// A place for one `S`.
 pub struct ParkingSlot<S> {
@@ -53,16 +53,20 @@ impl<S> ParkingSlot<S> {
     /// Puts the value here. True if the owner waits for it and must be woken.
     #[inline]
     pub fn put(&self, value: Box<S>) -> bool {
+        self.fill(value);
+        fence(Ordering::SeqCst); // pairs with `take_or_want`: the owner sees the value, or this sees `wanted`
+        self.wanted.load(Ordering::SeqCst)
+    }
+
+    fn fill(&self, value: Box<S>) {
         let before = self.lies.swap(Box::into_raw(value), Ordering::SeqCst);
         assert!(before.is_null(), "one value has one parking slot");
-        total_order();
-        self.wanted.load(Ordering::SeqCst)
     }
 
     /// The owner puts its value here: from now on others may use it.
     pub fn park(&self, value: Box<S>) {
         self.wanted.store(false, Ordering::SeqCst);
-        self.put(value);
+        self.fill(value);
     }
 
     /// The owner takes its value, or notes that it wants it.
@@ -70,7 +74,7 @@ impl<S> ParkingSlot<S> {
         let mut value = self.take();
         if value.is_none() {
             self.wanted.store(true, Ordering::SeqCst);
-            total_order();
+            fence(Ordering::SeqCst); // the relaxed load in `take` must not pass the store
             value = self.take();
         }
         if value.is_some() {

@@ -2,6 +2,7 @@
 //!
 //! The files that tests/loom models use no other synchronization, so that it can include them unchanged and
 //! try every order in which threads may meet. In the server this module adds nothing.
+//! loom treats `SeqCst` accesses as acquire and release, so those files put a fence between a store and a load that must follow it.
 
 #[cfg(loom)]
 pub use loom::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, AtomicUsize, Ordering, fence};
@@ -32,14 +33,6 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex
         .lock()
         .unwrap_or_else(std::sync::PoisonError::into_inner)
-}
-
-/// Called between two sequentially consistent accesses. It does nothing, since the standard has one total order for all of
-/// them. loom treats such accesses as acquire and release only, but supports the fence.
-#[inline(always)]
-pub fn total_order() {
-    #[cfg(loom)]
-    fence(Ordering::SeqCst);
 }
 
 /// Every access is a preemption point of the simulator.

@@ -178,6 +178,19 @@ fn a_shard_has_one_holder_and_its_owner_gets_it_back() {
 }
 
 #[test]
+fn the_owner_sees_a_returned_shard_or_the_borrower_sees_that_it_is_wanted() {
+    explore(|| {
+        let parking = Arc::new(ParkingSlot::default());
+        let borrower = {
+            let parking = parking.clone();
+            thread::spawn(move || parking.put(Box::new(0)))
+        };
+        let is_taken = parking.take_or_want().is_some();
+        assert!(borrower.join().unwrap() || is_taken, "a wakeup is lost");
+    });
+}
+
+#[test]
 fn a_message_wakes_a_core_that_lies_down() {
     explore(|| {
         let core = Core::new();
