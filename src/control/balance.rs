@@ -5,14 +5,18 @@
 //! The latter does not apply to pipelines and slow commands, whose work is sent to the owning core anyway. Time that exclusive transactions spend waiting for each other counts as one more program,
 //! because a single core runs them without waiting.
 //!
+//! Programs of lower priority yield to this one. So niced work does not count, and other programs cannot take the CPUs that the
+//! cgroup's weight reserves.
+//!
 //! While there is traffic, the control core compares the CPU time of all programs with that of this process, and asks cores to
 //! pass clients on (`engine/clients/migration.rs`).
 
+use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::clock::steady_ms;
 use crate::base::pool::Pending;
-use crate::base::sys;
+use crate::base::{control_group, sys};
 use crate::mesh::message::CoreMessage;
 
 use super::context::Context;
@@ -40,6 +44,9 @@ const NEED_TO_GATHER: f64 = 0.55;
 /// A core keeps clients beyond its share up to this part of the share: a difference that small is not worth a move.
 const SURPLUS: usize = 4;
 
+/// Read once, because finding the cgroup parses the mount table.
+static RESERVED_CPUS: LazyLock<f64> = LazyLock::new(control_group::reserved_cpus);
+
 /// A reading of the CPUs at some moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Look {
@@ -48,6 +55,8 @@ struct Look {
     own_ns: u64,
     /// CPU time of all programs, on the CPUs that this process may use.
     cpus: CpuTimes,
+    /// The CPUs that this process gets however busy other programs are.
+    reserved_cpus: f64,
     /// How many steps over several shards have waited for them.
     waits: u64,
     /// How many reads from sockets there were.
@@ -57,7 +66,7 @@ struct Look {
 /// CPU time of some CPUs, in the unit in which the kernel counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct CpuTimes {
-    /// Work of any process. Steal time is not included: it hits every CPU, so moving clients does not avoid it.
+    /// Work of any process, unless it has a lower priority. Steal time is not included: it hits every CPU, so moving clients does not avoid it.
     busy: u64,
     /// All time.
     total: u64,
@@ -152,7 +161,7 @@ impl Balance {
         let is_light = own_ns < now.reads.saturating_sub(last.reads) * LIGHT_NS;
         let others = if is_light { (busy - own).max(0.0) } else { 0.0 };
         let lost = now.waits.saturating_sub(last.waits) as f64 * WAIT_NS / span_ns;
-        let left = count - others - lost;
+        let left = (count - others).max(now.reserved_cpus.min(count)) - lost;
         let (before, enough) = (
             self.serving,
             (own / NEED_TO_GATHER).ceil().max(1.0) as usize,
@@ -211,8 +220,8 @@ fn moves(clients: &[usize], serving: usize) -> Vec<(usize, usize, usize)> {
     moves
 }
 
-/// The CPU time of these CPUs, from the text of `/proc/stat`.
-fn cpu_times(text: &str, cpus: &[usize]) -> CpuTimes {
+/// The CPU time of these CPUs, from the text of `/proc/stat`. Niced work is busy time only if this process `is_niced` too.
+fn cpu_times(text: &str, cpus: &[usize], is_niced: bool) -> CpuTimes {
     let mut times = CpuTimes::default();
     for line in text.lines() {
         let mut words = line.split_ascii_whitespace();
@@ -229,7 +238,7 @@ fn cpu_times(text: &str, cpus: &[usize]) -> CpuTimes {
             *field = word.parse::<u64>().unwrap_or(0);
         }
         let [user, nice, system, ..] = fields;
-        times.busy += user + nice + system;
+        times.busy += user + system + if is_niced { nice } else { 0 };
         times.total += fields.iter().sum::<u64>();
     }
     times
@@ -255,8 +264,9 @@ impl Balance {
                     time_ms: steady_ms(),
                     own_ns: sys::process_cpu_ns(),
                     cpus: std::fs::read_to_string("/proc/stat")
-                        .map(|text| cpu_times(&text, &cpus))
+                        .map(|text| cpu_times(&text, &cpus, sys::is_niced()))
                         .unwrap_or_default(),
+                    reserved_cpus: *RESERVED_CPUS,
                     waits: observatory.sum(|core| core.waits.get()),
                     reads: observatory.sum(|core| core.reads.get()),
                 }
@@ -335,9 +345,9 @@ mod tests {
     #[test]
     fn only_the_cpus_of_the_server_count() {
         let text = "cpu  9 9 9 9 9 9 9 9 0 0\ncpu0 10 1 5 70 3 4 6 1 0 0\ncpu1 1 1 1 1 1 1 1 1 0 0\nintr 5\n";
-        let times = cpu_times(text, &[0]);
+        let times = cpu_times(text, &[0], true);
         assert_eq!((times.busy, times.total), (16, 100));
-        assert_eq!(cpu_times("", &[0]), CpuTimes::default());
+        assert_eq!(cpu_times("", &[0], true), CpuTimes::default());
     }
 
     #[test]
@@ -445,5 +455,40 @@ mod tests {
             1,
             "a single core has no reason to wait"
         );
+    }
+
+    /// The serving cores on 8 CPUs, when this process uses 2 for light requests and other programs use the rest.
+    /// `nice` percent of all time is niced.
+    fn serving_on_a_full_host(nice: u64, is_niced: bool, reserved_cpus: f64) -> usize {
+        let mut balance = Balance::new((0..8).collect(), 16, true);
+        balance.serving = 2;
+        for second in 0..2 {
+            let (user, nice) = ((90 - nice) * second, nice * second);
+            let line = |cpu| format!("cpu{cpu} {user} {nice} {} 0 0 0 0 0\n", 10 * second);
+            let text: String = (0..8).map(line).collect();
+            balance.take(Look {
+                time_ms: 1000 * second as i64,
+                own_ns: 2_000_000_000 * second,
+                cpus: cpu_times(&text, &balance.cpus, is_niced),
+                reserved_cpus,
+                waits: 0,
+                reads: 300_000 * second,
+            });
+        }
+        balance.serving()
+    }
+
+    #[test]
+    fn niced_programs_compete_only_with_a_niced_server() {
+        assert_eq!(serving_on_a_full_host(0, false, 0.0), 2);
+        assert_eq!(serving_on_a_full_host(25, false, 0.0), 4);
+        assert_eq!(serving_on_a_full_host(75, false, 0.0), 8);
+        assert_eq!(serving_on_a_full_host(90, true, 0.0), 2);
+    }
+
+    #[test]
+    fn other_programs_cannot_take_the_cpus_that_the_cgroup_reserves() {
+        let serving = [1.0, 6.0, 100.0].map(|cpus| serving_on_a_full_host(0, false, cpus));
+        assert_eq!(serving, [2, 6, 8]);
     }
 }

@@ -22,6 +22,22 @@ pub fn cpus() -> Option<usize> {
     newer.chain(older).min()
 }
 
+/// The CPUs that this process can expect on a saturated host, estimated from its cgroup's weight; zero if that is unknown.
+///
+/// The default weight is that of one ordinary thread, and counts as one CPU. With v1 the result is a Kubernetes container's CPU
+/// request. With v2, container runtimes compress the scale, so larger requests are underestimated.
+pub fn reserved_cpus() -> f64 {
+    let groups = [directories(None), directories(Some("cpu"))].concat();
+    let of = |group: &PathBuf| weight(|name| fs::read_to_string(group.join(name)).ok());
+    groups.iter().find_map(of).unwrap_or(0.0)
+}
+
+/// A cgroup's CPU weight as a multiple of the default. `read` returns the text of one of its files.
+fn weight(read: impl Fn(&str) -> Option<String>) -> Option<f64> {
+    let scaled = |name, default: f64| Some(read(name)?.trim().parse::<f64>().ok()? / default);
+    scaled("cpu.weight", 100.0).or_else(|| scaled("cpu.shares", 1024.0))
+}
+
 /// Bytes of memory that this process may use before the kernel ends it; zero without a limit.
 pub fn memory_bytes() -> u64 {
     let read = |controller, name: &'static str| {
@@ -127,5 +143,13 @@ mod tests {
         assert_eq!(bytes("268435456\n"), Some(268_435_456));
         assert_eq!(bytes("max\n"), None);
         assert_eq!(bytes("9223372036854771712\n"), None);
+    }
+
+    #[test]
+    fn a_weight_is_relative_to_the_default_of_its_version() {
+        let of = |file: &str, text: &str| weight(|name| (name == file).then(|| text.into()));
+        assert_eq!(of("cpu.weight", "100\n"), Some(1.0));
+        assert_eq!(of("cpu.shares", "4096\n"), Some(4.0));
+        assert_eq!(of("cpu.weight", ""), None);
     }
 }
