@@ -272,7 +272,9 @@ impl Core {
                 shard.blocked.signal_due(self.cx.clock.unix_ms());
             }
             let bytes = shard.sample_key_size();
+            shard.pushes.tracking.publish();
             self.cx.counters().key_bytes.set(bytes);
+            limit_tracking(&mut self.cx);
         }
         if self.cx.index == 0 {
             self.saving.saves_tick(&mut self.cx, &mut self.following);

@@ -22,7 +22,7 @@ pub enum Outgoing {
     /// A message to all subscribers on these cores.
     Publication(Cores, Arc<Publication>),
     /// Tells a client that has read this key, or all keys, that what it has is no longer valid.
-    Invalid(Arc<Tracker>, Option<Box<[u8]>>),
+    Invalid(Tracker, Option<Box<[u8]>>),
     /// A message for the other nodes of the cluster: topic, channel, message.
     ToNodes(Topic, Box<[u8]>, Box<[u8]>),
     /// A key with the prefix of a group has changed.
@@ -148,7 +148,11 @@ impl PendingPushes {
     pub fn flushed(&mut self, tell: bool) {
         self.tracking.clear();
         if tell {
-            let trackers: Vec<Arc<Tracker>> = self.tracking.trackers().cloned().collect();
+            let trackers: Readers = self
+                .tracking
+                .trackers()
+                .map(|it| it.without_prefixes())
+                .collect();
             for tracker in trackers {
                 self.say(Outgoing::Invalid(tracker, None));
             }

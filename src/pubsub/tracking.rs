@@ -3,7 +3,9 @@
 //! Each shard remembers which clients, by number, have read which of its keys, and knows every tracking client and
 //! every broadcast prefix of the server. The entries of a client that has gone are ignored when the key changes.
 //!
-//! `tracking-table-max-keys` limits the sum over all shards, which is kept in one shared counter.
+//! `tracking-table-max-keys` limits the sum over all shards, which is kept in one shared counter. A shard updates it in batches
+//! and at each tick, and never counts more keys than it has. So no key is evicted below the limit, and the sum exceeds the limit by
+//! at most 1/256 until the next tick.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -18,12 +20,15 @@ use crate::resp::Reply;
 
 /// Random places to look at for an entry to drop. After that the first entry found is dropped.
 const DRAWS_MAX: usize = 64;
+/// A shard may leave this fraction of its share of the limit out of the shared counter, and at most `SLACK_MAX` keys.
+const SLACK_DIVISOR: u64 = 256;
+const SLACK_MAX: u64 = 256;
 
 /// Where a client is: its core, and the token of its place there.
 pub type Whereabouts = (u16, u64);
 
 /// The clients that have read a key.
-pub type Readers = SmallVec<[Arc<Tracker>; 2]>;
+pub type Readers = SmallVec<[Tracker; 2]>;
 
 /// A client that tracks keys.
 #[derive(Debug)]
@@ -40,6 +45,16 @@ pub struct Tracker {
     pub noloop: bool,
     /// Its prefixes in broadcast mode.
     pub prefixes: Vec<Box<[u8]>>,
+}
+
+impl Tracker {
+    /// A copy that addresses one invalidation. Cloning the `Arc` instead would write a reference count that all shards share.
+    pub(super) fn without_prefixes(&self) -> Self {
+        Tracker {
+            prefixes: Vec::new(),
+            ..*self
+        }
+    }
 }
 
 /// Clients that track all keys with one prefix.
@@ -63,8 +78,12 @@ pub struct Tracking {
     groups: Vec<Arc<Group>>,
     table: HashTable<Entry>,
     items: usize,
-    /// The number of keys in the tables of all shards.
+    /// The number of keys that all shards have published.
     total: Arc<AtomicU64>,
+    /// This shard's part of `total`.
+    published: u64,
+    /// How many more keys than that it may have.
+    slack: u64,
 }
 
 impl Tracking {
@@ -151,12 +170,10 @@ impl Tracking {
                 clients: SmallVec::new(),
             })
             .into_mut();
-        if entry.clients.is_empty() {
-            self.total.fetch_add(1, Relaxed);
-        }
         if !entry.clients.contains(&client) {
             entry.clients.push(client);
             self.items += 1;
+            self.publish_if_due();
         }
     }
 
@@ -165,11 +182,37 @@ impl Tracking {
         let Some(readers) = self.remove(key) else {
             return Readers::new();
         };
-        self.total.fetch_sub(1, Relaxed);
+        self.publish_if_due();
         readers
     }
 
-    /// Whether all shards together track more than `limit` keys. Zero means no limit.
+    /// Sets this shard's equal share of the limit, if there is one. It decides how exact the shared counter is.
+    pub fn set_share(&mut self, share: Option<u64>) {
+        self.slack = share.map_or(SLACK_MAX, |it| SLACK_MAX.min(it / SLACK_DIVISOR));
+        self.publish_if_due();
+    }
+
+    /// Makes this shard's part of the shared counter exact.
+    pub fn publish(&mut self) {
+        self.publish_as(self.keys() as u64);
+    }
+
+    fn publish_if_due(&mut self) {
+        let keys = self.keys() as u64;
+        if !(self.published..=self.published + self.slack).contains(&keys) {
+            self.publish_as(keys.saturating_sub(self.slack / 2)); // leaves room in both directions
+        }
+    }
+
+    fn publish_as(&mut self, keys: u64) {
+        if keys != self.published {
+            self.total
+                .fetch_add(keys.wrapping_sub(self.published), Relaxed);
+            self.published = keys;
+        }
+    }
+
+    /// Whether all shards together have published more than `limit` keys. Zero means no limit.
     pub fn exceeds(&self, limit: u64) -> bool {
         limit > 0 && self.total.load(Relaxed) > limit
     }
@@ -180,13 +223,18 @@ impl Tracking {
         limit: u64,
         chance: impl FnMut() -> u64,
     ) -> Option<(Box<[u8]>, Readers)> {
-        if !self.exceeds(limit) {
+        let unpublished = self.keys() as u64 - self.published;
+        if limit == 0 || self.total.load(Relaxed) + unpublished <= limit {
             return None;
         }
         let key = self.any_key(chance)?;
-        // Checked and decremented atomically, so that shards evicting concurrently stop exactly at the limit.
-        let decrement = |total| (total > limit).then(|| total - 1);
-        self.total.fetch_update(Relaxed, Relaxed, decrement).ok()?;
+        if unpublished == 0 {
+            // Claims a batch of the excess atomically, so that shards evicting concurrently stop exactly at the limit.
+            let most = self.published.min(self.slack + 1);
+            let claim = |total: u64| (total > limit).then(|| total - most.min(total - limit));
+            let total = self.total.fetch_update(Relaxed, Relaxed, claim).ok()?;
+            self.published -= most.min(total - limit);
+        }
         let readers = self.remove(&key).expect("the key was drawn from the table");
         Some((key, readers))
     }
@@ -201,7 +249,8 @@ impl Tracking {
             self.table.shrink_to_fit(|entry| hash(&entry.key));
         }
         let known = entry.clients.iter().filter_map(|id| self.trackers.get(id));
-        Some(known.filter(|tracker| !tracker.bcast).cloned().collect())
+        let readers = known.filter(|tracker| !tracker.bcast);
+        Some(readers.map(|it| it.without_prefixes()).collect())
     }
 
     /// The groups whose prefix a key has.
@@ -224,7 +273,7 @@ impl Tracking {
 
     /// Forgets what has been read.
     pub fn clear(&mut self) {
-        self.total.fetch_sub(self.table.len() as u64, Relaxed);
+        self.publish_as(0);
         self.table = HashTable::new();
         self.items = 0;
     }
@@ -327,8 +376,8 @@ mod tests {
         }))
     }
 
-    fn clients(all: &[Arc<Tracker>]) -> Vec<u64> {
-        all.iter().map(|tracker| tracker.client).collect()
+    fn clients(all: &[impl std::borrow::Borrow<Tracker>]) -> Vec<u64> {
+        all.iter().map(|it| it.borrow().client).collect()
     }
 
     #[test]
@@ -404,5 +453,55 @@ mod tests {
             all.bytes(Form::Message),
             b"*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n$-1\r\n"
         );
+    }
+
+    #[test]
+    fn an_invalidation_leaves_the_reference_count_of_its_tracker_alone() {
+        let (mut tracking, shared) = (Tracking::default(), tracker(1, &[]).unwrap());
+        tracking.set(1, Some(shared.clone()));
+        tracking.remember(1, b"k");
+        let readers = tracking.forget(b"k");
+        assert_eq!((readers.len(), Arc::strong_count(&shared)), (1, 2));
+    }
+
+    #[test]
+    fn shards_keep_the_limit_and_rarely_write_the_shared_counter() {
+        const LIMIT: u64 = 40_000;
+        let total = Arc::<AtomicU64>::default();
+        let mut shards = [(); 2].map(|()| Tracking::new(total.clone()));
+        for shard in &mut shards {
+            shard.set(1, tracker(1, &[]));
+            shard.set_share(Some(LIMIT / 2));
+        }
+        let sum = |shards: &[Tracking]| shards.iter().map(|it| it.keys() as u64).sum::<u64>();
+        let (mut random, mut last, mut writes) = (crate::base::random::Random::new(1), 0, 0);
+        let mut observe = || {
+            let now = total.load(Relaxed);
+            writes += u64::from(std::mem::replace(&mut last, now) != now);
+        };
+        for _ in 0..4 * LIMIT {
+            let (at, key) = (random.below(2) as usize, random.below(LIMIT).to_le_bytes());
+            match random.below(4) {
+                0 => drop(shards[at].forget(&key)),
+                _ => shards[at].remember(1, &key),
+            }
+            observe();
+            while shards[at].evict(LIMIT, || random.next_u64()).is_some() {
+                assert!(sum(&shards) >= LIMIT);
+                observe();
+            }
+            assert!(sum(&shards) <= LIMIT + LIMIT / SLACK_DIVISOR);
+        }
+        shards.iter_mut().for_each(Tracking::publish);
+        while shards[0]
+            .evict(LIMIT - 5000, || random.next_u64())
+            .is_some()
+        {
+            observe();
+        }
+        assert_eq!(sum(&shards), LIMIT - 5000);
+        assert!(writes < LIMIT / 20, "{writes}");
+        shards.iter_mut().for_each(Tracking::clear);
+        assert_eq!(total.load(Relaxed), 0);
     }
 }

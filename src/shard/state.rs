@@ -482,6 +482,7 @@ impl Shard {
     pub fn limit_tracking(&mut self, most: usize) {
         let limit = self.config.tracking_table_max_keys;
         let share = limit / self.keyspace.shards() as u64;
+        self.pushes.tracking.set_share((limit > 0).then_some(share));
         for _ in 0..most {
             if self.pushes.tracking.keys() as u64 <= share {
                 break;

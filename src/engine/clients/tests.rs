@@ -119,7 +119,7 @@ fn invalidation_for_other_core() -> Outgoing {
         noloop: false,
         prefixes: Default::default(),
     };
-    Outgoing::Invalid(Arc::new(tracker), Some(b"key"[..].into()))
+    Outgoing::Invalid(tracker, Some(b"key"[..].into()))
 }
 
 #[test]

@@ -655,6 +655,16 @@ def test_keys_beyond_the_limit_are_forgotten_and_told_of(server):
         wait_until(lambda: b"tracking_total_keys:100\r" in writer.call("INFO"), 5, "a hundred keys to be left")
 
 
+def test_a_tracking_limit_that_shards_count_in_batches_is_reached_exactly(servers):
+    with servers.slotwise("--tracking-table-max-keys", "20000", shards=4) as server, server.client(resp=3) as client:
+        client.call("CLIENT", "TRACKING", "ON")
+        client.call("EXISTS", *range(20_000))
+        client.send("EXISTS", *range(20_000, 20_010))
+        assert [read(client) for _ in range(11)].count(0) == 1
+        with server.client() as other:
+            wait_until(lambda: b"tracking_total_keys:20000\r" in other.call("INFO"), 30, "the table to be at its limit")
+
+
 def test_the_tracking_limit_applies_to_the_sum_over_all_shards(server):
     with server.client(resp=3) as client, server.client() as writer:
         def expect_tracked(count):
