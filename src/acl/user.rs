@@ -1,5 +1,9 @@
 //! A user: how clients prove to be it, and what it may do.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use ring::digest::{SHA256, digest};
 
 use crate::resp::request::Args;
@@ -26,6 +30,11 @@ pub struct User {
     passwords: Vec<Hash>,
     /// The user's own, then those in parentheses.
     selectors: Vec<Selector>,
+}
+
+thread_local! {
+    /// See [`User::local_copy`]. The key is the user's ID.
+    static COPIES: RefCell<BTreeMap<u64, Arc<User>>> = const { RefCell::new(BTreeMap::new()) };
 }
 
 /// What a client asks permission for: a command with its arguments, and what the command's declaration says of them.
@@ -83,6 +92,23 @@ pub struct Denial {
 }
 
 impl User {
+    /// An equal user whose reference count belongs to the calling thread. The cached copy is compared in full, so it is never stale.
+    pub fn local_copy(&self) -> Arc<User> {
+        COPIES.with_borrow_mut(|copies| match copies.get(&self.id) {
+            Some(copy) if **copy == *self => copy.clone(),
+            _ => {
+                let copy = Arc::new(self.clone());
+                copies.insert(self.id, copy.clone());
+                copy
+            }
+        })
+    }
+
+    /// Frees the calling thread's copies, so that those of deleted users do not accumulate.
+    pub fn drop_local_copies() {
+        COPIES.take();
+    }
+
     /// A user that may do nothing; `all_channels` as `acl-pubsub-default` says.
     pub fn new(name: &[u8], id: u64, all_channels: bool) -> Self {
         User {

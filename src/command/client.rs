@@ -410,7 +410,23 @@ impl Client {
         now: i64,
         users: &Users,
     ) -> Self {
-        let mut client = Client {
+        let user = users.default_user().clone();
+        let mut client = Client::with_user(id, peer, local, unix, fd, now, user);
+        client.become_default(users);
+        client
+    }
+
+    /// A client that is not authenticated yet.
+    fn with_user(
+        id: u64,
+        peer: String,
+        local: String,
+        unix: bool,
+        fd: i32,
+        now: i64,
+        user: Arc<User>,
+    ) -> Self {
+        Client {
             id,
             ipv6: peer.starts_with('['),
             peer,
@@ -424,7 +440,7 @@ impl Client {
             db: 0,
             resp3: false,
             authenticated: false,
-            user: users.default_user().clone(),
+            user,
             proved: false,
             trusted: false,
             has_write_only_keys: false,
@@ -458,9 +474,7 @@ impl Client {
             created_ms: now,
             active_ms: now,
             last_command: None,
-        };
-        client.become_default(users);
-        client
+        }
     }
 
     /// It is the default user again, as a new connection is.
@@ -628,12 +642,14 @@ impl Client {
         })
     }
 
-    /// A copy of what a script may learn about the client, for running it elsewhere.
+    /// A copy of what a script may learn about the client, for running it elsewhere. It writes no reference count that all cores share.
     pub fn stand_in(&self, now: i64, users: &Users) -> Box<Self> {
         let (peer, local) = (self.peer.clone(), self.local.clone());
-        let mut client = Client::new(self.id, peer, local, self.unix, self.fd, now, users);
-        (client.user, client.trusted) = (self.user.clone(), self.trusted);
-        client.primary = self.primary;
+        let user = self.user.local_copy();
+        let mut client = Client::with_user(self.id, peer, local, self.unix, self.fd, now, user);
+        (client.proved, client.primary) = (self.proved, self.primary);
+        client.settle(users);
+        client.trusted = self.trusted;
         Box::new(client)
     }
 

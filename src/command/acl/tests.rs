@@ -85,6 +85,28 @@ fn auth_makes_the_client_another_user() {
 }
 
 #[test]
+fn a_stand_in_has_current_permissions_in_a_copy_that_belongs_to_its_thread() {
+    use std::sync::Arc;
+
+    let mut desk = Desk::new();
+    desk.set_user("u", "on nopass +@all ~* &*");
+    desk.line("AUTH u x");
+    let oldest = desk.client.stand_in(0, &desk.users);
+    for rules in ["on", "-get", "resetkeys ~a", "(+get ~b)"] {
+        desk.set_user("u", rules);
+        let (client, users) = (&desk.client, &desk.users);
+        let [first, second] = [(); 2].map(|()| client.stand_in(0, users));
+        assert_eq!(first.user, client.user);
+        assert_eq!(first.is_trusted(), client.is_trusted());
+        assert!(Arc::ptr_eq(&first.user, &second.user));
+        assert!(!Arc::ptr_eq(&first.user, &client.user));
+        let remote = std::thread::scope(|it| it.spawn(|| first.stand_in(0, users)).join());
+        assert!(!Arc::ptr_eq(&first.user, &remote.unwrap().user));
+        assert_eq!(oldest.stand_in(0, users).user, oldest.user);
+    }
+}
+
+#[test]
 fn a_user_made_anew_under_a_name_is_another_one() {
     let mut desk = Desk::new();
     desk.set_user("u", "on nopass");

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::acl::{self, LogEntry, Reason, Users};
+use crate::acl::{self, LogEntry, Reason, User, Users};
 use crate::command::client::{Client, Queued};
 use crate::command::connection::{ConnectionFacts, client_line};
 use crate::command::permit::{self, Refusal};
@@ -18,6 +18,7 @@ impl Clients {
     /// subscribed to; `asker` only after its reply.
     pub fn set_users(&mut self, cx: &mut Context, users: Arc<Users>, asker: u64) {
         cx.users = users;
+        User::drop_local_copies();
         cx.admission_version += 1;
         let places = self.connections.find(|_| true);
         for place in places {
