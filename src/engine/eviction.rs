@@ -32,12 +32,12 @@ const TOLERANCE_PER_SHARD: u64 = 1 << 20;
 const SMALL_EXCESS_DIVISOR: u64 = 4;
 /// Commands that cannot wait evict keys of any score when the excess is this fraction of the limit beyond the tolerance.
 const EMERGENCY_DIVISOR: u64 = 8;
-/// Bytes that a thread allocates before it reads the sum again, while memory is below and above the limit.
+/// Bytes that a thread allocates or evicts before it reads the sum again, while memory is below and above the limit.
 const RECHECK_BYTES: (u64, u64) = (256 << 10, 16 << 10);
 /// Eviction continues to this fraction below the limit, at most `HEADROOM_MAX` bytes, so that not every command has to evict.
 const HEADROOM_DIVISOR: u64 = 2048;
 const HEADROOM_MAX: u64 = 32 << 10;
-/// Attempts between two reads of the clock and of the other shards' scores (Redis: 16 keys).
+/// Attempts between two reads of the clock and of the other shards' scores and memory (Redis: 16 keys).
 const BATCH: u32 = 16;
 /// Attempts of a batch that may find only keys below the threshold before other cores take over.
 const SPARED_MAX: u32 = 4;
@@ -440,7 +440,8 @@ impl Memory {
                 }
                 threshold = self.threshold.get(cx);
             }
-            for _ in 0..BATCH {
+            let mut freed = 0u64; // since `used` was read, modulo 2^64
+            for attempt in 1..=BATCH {
                 if shard.has_garbage() {
                     shard.free_some(FREE_ELEMENTS);
                 } else if used <= goal.saturating_add(freeing) {
@@ -460,13 +461,22 @@ impl Memory {
                 } else {
                     #[cfg(test)]
                     super::simulation::eviction::check_eviction(cx);
-                    match shard.evict_one(threshold) {
+                    let (before, eviction) = (cx.stored_balance(), shard.evict_one(threshold));
+                    freed = freed.wrapping_add(before.wrapping_sub(cx.stored_balance()));
+                    // With a disk tier, any eviction may make room in the file, which ends the cycle.
+                    let needs_more = freed < RECHECK_BYTES.1.min(used - goal - freeing)
+                        && cx.tiers.disk.get().is_none();
+                    match eviction {
+                        Eviction::Evicted if needs_more && attempt < BATCH => continue,
                         Eviction::Evicted | Eviction::Missed => {}
                         Eviction::BelowThreshold => spared += 1,
-                        Eviction::Nothing => break 'cycle,
+                        Eviction::Nothing => {
+                            used = used.saturating_add_signed(freed.wrapping_neg() as i64);
+                            break 'cycle;
+                        }
                     }
                 }
-                used = data_memory(cx, used_memory(cx, clients));
+                (used, freed) = (data_memory(cx, used_memory(cx, clients)), 0);
                 freeing = freeing.max(freeing_bytes(cx, Some(shard)));
                 if used <= goal || cx.tiers.disk.get().is_some() && can_demote(cx) {
                     break 'cycle;
