@@ -154,12 +154,12 @@ fn flush(
             shard.effects.count(keys as u64);
             shard.blocked.signal_db(db);
         }
-        // Also if the database was empty: a replica may still have keys that this server has lost.
-        shard.effects.record_everywhere(args.db(), &parts);
         if !later {
             let _ = dbs.clone().any(|_| shard.free_some(FREE_BEFORE_REPLY));
         }
     }
+    // Also if the database was empty: a replica may still have keys that this server has lost.
+    shards.record_everywhere(args.db(), &parts);
     note_flush(shards, &catalog);
     reply.ok();
     Ok(())
@@ -202,8 +202,8 @@ fn swapdb(
             shard.blocked.signal_db(first);
             shard.blocked.signal_db(second);
         }
-        shard.effects.record_everywhere(args.db(), &parts);
     }
+    shards.record_everywhere(args.db(), &parts);
     reply.ok();
     Ok(())
 }

@@ -2,6 +2,28 @@
 //!
 //! The bytes are those of the AOF. Marks say where the replication stream differs (`segment.rs`).
 
+use super::order::{PIECES_KEPT, Piece};
+
+/// The capacity for marks that an empty buffer keeps.
+const MARKS_KEPT: usize = 256;
+
+/// Holds the marks and pieces of a block.
+#[derive(Debug, Default)]
+pub struct BlockBuffer {
+    pub(super) marks: Vec<Mark>,
+    pub(super) pieces: Vec<Piece>,
+}
+
+impl BlockBuffer {
+    /// Prepares it for the next block.
+    pub fn clear(&mut self) {
+        self.marks.clear();
+        self.marks.shrink_to(MARKS_KEPT);
+        self.pieces.clear();
+        self.pieces.shrink_to(PIECES_KEPT);
+    }
+}
+
 /// Effects of one shard, whole units.
 #[derive(Debug)]
 pub struct Block<'a> {
@@ -9,6 +31,8 @@ pub struct Block<'a> {
     pub bytes: &'a [u8],
     /// Marks of places in the bytes, in order.
     pub marks: &'a [Mark],
+    /// The pieces of all its parts, in order.
+    pub pieces: &'a [Piece],
     /// The database of the first command, unless a SELECT comes before it.
     pub db: Option<u32>,
 }
@@ -44,11 +68,6 @@ pub enum Marked {
         /// The command, as RESP.
         bytes: Box<[u8]>,
     },
-    /// A command that all shards of a step record alike, and that replicas get once: FLUSHALL, SWAPDB.
-    Everywhere {
-        /// Bytes.
-        length: usize,
-    },
     /// A part of a step over several shards. The marks within it follow.
     Part(Part),
 }
@@ -68,4 +87,6 @@ pub struct Part {
     pub tail: usize,
     /// Number of marks within it. Offsets cannot tell: a mark at its end may belong to the next unit.
     pub marks: usize,
+    /// Number of its pieces.
+    pub pieces: usize,
 }

@@ -5,20 +5,25 @@
 //! stream and nothing else. While there is no reader, recording costs one branch.
 //!
 //! - `block.rs`: the effects that a shard has not yet forwarded to replicas
+//! - `order.rs`: the order of a transaction's commands across its shards
 //! - `segment.rs`: effects in the form of the replication stream
 //! - `stream.rs`: the ordered effect stream of one shard, as the bytes its readers want
 //! - `tap.rs`: a copy of the effects for slot migrations
+//! - `transaction.rs`: assembles the parts of a cross-shard transaction
 //! - `write_stamps.rs`: the last write to each hash slot, for lossless mode
 
 mod block;
+mod order;
 mod segment;
 mod stream;
 mod tap;
+mod transaction;
 mod write_stamps;
 
-pub use block::Mark;
-pub use segment::{CHUNK_MAX, Encoded, SHARED_MIN, Segment, TransactionBody};
+pub use block::BlockBuffer;
+pub use segment::{CHUNK_MAX, Encoded, SHARED_MIN, Segment};
 pub use stream::{
     Audience, EPOCH_MARK, Effects, MOMENT_MARK, SEAL_MARK, Step, TIME_MARK, TRANSACTION_MARK,
 };
+pub use transaction::TransactionBody;
 pub use write_stamps::WriteStamps;

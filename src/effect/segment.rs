@@ -6,20 +6,19 @@
 use smallvec::SmallVec;
 
 use super::block::{Block, Marked};
+use super::transaction::TransactionPart;
 use crate::base::number::format_i64;
 use crate::resp::request::write_parts;
 use crate::structures::entry::class_size;
 
-const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
-const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
+pub(super) const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
+pub(super) const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
 /// The largest chunk of the stream: the largest size class that the allocator packs into slabs. From 16 KB on, each allocation takes
 /// an extra page.
 pub const CHUNK_MAX: usize = 14 * 1024;
 /// Shorter byte ranges are copied instead of shared, which would take a reference count, an index entry and an I/O vector.
 pub const SHARED_MIN: usize = 1024;
-/// The smallest initial buffer of a transaction, which spares a short one any reallocation.
-const TRANSACTION_CAPACITY: usize = 256;
 
 /// Consecutive commands of the stream.
 #[derive(Debug, Default)]
@@ -31,19 +30,8 @@ pub struct Segment {
     dbs: Option<(u32, u32)>,
 }
 
-/// The commands of a cross-shard transaction, or of one shard's part of it.
-///
-/// A command that every shard records, such as FLUSHALL, is sent once: after all that the parts did before it, and before all that
-/// they did afterwards. Such commands therefore divide the body into phases.
-#[derive(Debug, Default)]
-pub struct TransactionBody {
-    phases: SmallVec<[Segment; 1]>,
-    /// The command after each phase but the last.
-    common: Vec<Segment>,
-}
-
 /// A range of a block, encoded.
-pub enum Encoded {
+pub enum Encoded<'a> {
     /// Effects that involve no other shard.
     Local(Segment),
     /// A part of a cross-shard transaction.
@@ -53,21 +41,16 @@ pub enum Encoded {
         /// Its number of parts.
         participants: usize,
         /// The part's commands.
-        body: TransactionBody,
+        body: TransactionPart<'a>,
     },
 }
 
-impl Encoded {
+impl Encoded<'_> {
     /// Bytes of its commands.
     pub fn len(&self) -> usize {
         match self {
             Encoded::Local(segment) => segment.len,
-            Encoded::Part { body, .. } => body
-                .phases
-                .iter()
-                .chain(&body.common)
-                .map(Segment::len)
-                .sum(),
+            Encoded::Part { body, .. } => body.len(),
         }
     }
 }
@@ -122,7 +105,20 @@ impl Segment {
         head.into_iter().chain(self.chunks)
     }
 
-    fn extend(&mut self, mut bytes: &[u8]) {
+    /// Unless the last chunk has room for `next` bytes, makes room for `total`, as far as a chunk allows.
+    #[inline]
+    pub(super) fn reserve(&mut self, next: usize, total: usize) {
+        match self.chunks.last_mut() {
+            Some(last) if last.len() + next <= last.capacity() => {}
+            Some(last) if last.len() < CHUNK_MAX / 2 || last.capacity() == CHUNK_MAX => {
+                last.reserve_exact(total.min(CHUNK_MAX - last.len()));
+            }
+            // Growing a long chunk would copy it.
+            _ => self.chunks.push(Vec::with_capacity(total.min(CHUNK_MAX))),
+        }
+    }
+
+    pub(super) fn extend(&mut self, mut bytes: &[u8]) {
         self.len += bytes.len();
         if let Some(last) = self.chunks.last_mut() {
             let (head, rest) = bytes.split_at(bytes.len().min(CHUNK_MAX - last.len()));
@@ -139,7 +135,7 @@ impl Segment {
     }
 
     /// Makes `db` the database of the next commands.
-    fn select(&mut self, db: u32) {
+    pub(super) fn select(&mut self, db: u32) {
         let (first, last) = self.dbs.unwrap_or((db, db));
         if last != db {
             self.extend(&select(db));
@@ -164,15 +160,11 @@ impl Segment {
         self.extend(bytes);
     }
 
-    /// Appends another segment. Full chunks are moved, not copied.
-    fn append(&mut self, other: Segment) {
-        if let Some((first, last)) = other.dbs {
-            self.select(first);
-            self.dbs = self.dbs.map(|(first, _)| (first, last));
-        }
+    /// Appends the bytes of another segment. Chunks that the backlog can share are moved, not copied.
+    pub(super) fn append(&mut self, other: Segment) {
         for chunk in other.chunks {
-            if chunk.len() == CHUNK_MAX {
-                self.len += CHUNK_MAX;
+            if chunk.len() >= SHARED_MIN {
+                self.len += chunk.len();
                 self.chunks.push(chunk);
             } else {
                 self.extend(&chunk);
@@ -187,46 +179,9 @@ fn select(db: u32) -> Vec<u8> {
     command
 }
 
-impl TransactionBody {
-    /// Adds one of `parts` parts. They touch different keys, so their order does not matter.
-    pub fn add(&mut self, part: TransactionBody, parts: usize) {
-        for (at, commands) in part.phases.into_iter().enumerate() {
-            if at == self.phases.len() {
-                self.phases.push(Segment::default());
-                if at == 0 {
-                    let capacity =
-                        (2 * parts * commands.len).clamp(TRANSACTION_CAPACITY, CHUNK_MAX);
-                    self.phases[0].chunks.push(Vec::with_capacity(capacity));
-                    self.phases[0].extend(MULTI);
-                }
-            }
-            self.phases[at].append(commands);
-        }
-        if part.common.len() > self.common.len() {
-            self.common = part.common;
-        }
-    }
-
-    /// The added parts between MULTI and EXEC. An empty transaction, or one common command alone, gets neither.
-    pub fn finish(mut self) -> Segment {
-        if self.common.len() < 2
-            && self.phases.iter().map(Segment::len).sum::<usize>() <= MULTI.len()
-        {
-            return self.common.pop().unwrap_or_default();
-        }
-        let mut whole = self.phases.remove(0);
-        for (common, phase) in self.common.into_iter().zip(self.phases) {
-            whole.append(common);
-            whole.append(phase);
-        }
-        whole.extend(EXEC);
-        whole
-    }
-}
-
 impl Block<'_> {
     /// Encodes a block, and passes the results to `take` in order.
-    pub fn encode(self, mut take: impl FnMut(Encoded)) {
+    pub fn encode(self, mut take: impl FnMut(Encoded<'_>)) {
         let mut encoder = Encoder { block: self, at: 0 };
         loop {
             let marks = encoder.block.marks;
@@ -239,7 +194,8 @@ impl Block<'_> {
                 });
             let rest = (marks.len(), encoder.block.bytes.len());
             let (count, end) = next.map_or(rest, |(index, at, _)| (index, at));
-            let local = encoder.read(count, end, None);
+            let mut local = Segment::default();
+            encoder.read(count, end, |bytes, db| local.write(bytes, db));
             if local.len > 0 {
                 take(Encoded::Local(local));
             }
@@ -247,9 +203,13 @@ impl Block<'_> {
                 return;
             };
             (encoder.at, encoder.block.marks) = (start + part.head, &marks[count + 1..]);
-            let mut body = TransactionBody::default();
-            let last = encoder.read(part.marks, start + part.length - part.tail, Some(&mut body));
-            body.phases.push(last);
+            let (pieces, later) = encoder.block.pieces.split_at(part.pieces);
+            let (mut body, end) = (
+                TransactionPart::new(pieces),
+                start + part.length - part.tail,
+            );
+            encoder.read(part.marks, end, |bytes, _| body.write(bytes));
+            encoder.block.pieces = later;
             encoder.at += part.tail;
             take(Encoded::Part {
                 number: part.number,
@@ -267,40 +227,23 @@ struct Encoder<'a> {
 }
 
 impl Encoder<'_> {
-    /// Encodes the next `count` marks and the bytes up to `end`. Within a part, all phases but the last go to `body`.
-    fn read(
-        &mut self,
-        count: usize,
-        end: usize,
-        mut body: Option<&mut TransactionBody>,
-    ) -> Segment {
-        let mut segment = Segment::default();
+    /// Reads the next `count` marks and the bytes up to `end`. Passes the commands for replicas to `write`, with their database.
+    fn read(&mut self, count: usize, end: usize, mut write: impl FnMut(&[u8], Option<u32>)) {
         let (marks, rest) = self.block.marks.split_at(count);
         self.block.marks = rest;
         for mark in marks {
-            self.copy_to(mark.at, &mut segment);
+            write(&self.block.bytes[self.at..mark.at], self.block.db);
+            self.at = mark.at;
             match &mark.what {
                 Marked::Select { length, db } => {
                     (self.at, self.block.db) = (self.at + length, Some(*db))
                 }
                 Marked::LogsOnly { length } => self.at += length,
-                Marked::ReplicasOnly { db, bytes } => segment.write(bytes, Some(*db)),
-                Marked::Everywhere { length } => {
-                    if let Some(body) = &mut body {
-                        body.phases.push(std::mem::take(&mut segment));
-                        self.copy_to(self.at + length, &mut segment);
-                        body.common.push(std::mem::take(&mut segment));
-                    }
-                }
+                Marked::ReplicasOnly { db, bytes } => write(bytes, Some(*db)),
                 Marked::Part(_) => unreachable!("parts do not nest"),
             }
         }
-        self.copy_to(end, &mut segment);
-        segment
-    }
-
-    fn copy_to(&mut self, end: usize, segment: &mut Segment) {
-        segment.write(&self.block.bytes[self.at..end], self.block.db);
+        write(&self.block.bytes[self.at..end], self.block.db);
         self.at = end;
     }
 }

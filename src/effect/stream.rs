@@ -9,7 +9,9 @@
 //! There are two readers. The log writes the bytes down and clears them. The stream that replicas follow gets the same
 //! bytes before that, with marks where it differs ([`Block`]).
 
-use super::block::{Block, Mark, Marked, Part};
+use super::block::{Block, BlockBuffer, Mark, Marked, Part};
+use super::order::{Order, Piece, PositionCounter};
+use super::segment::{EXEC, MULTI};
 use super::tap::Tap;
 use super::write_stamps::WriteStamps;
 use crate::base::in_flight::{Buffered, allocated};
@@ -29,10 +31,6 @@ pub const SEAL_MARK: &[u8] = b"#SEAL:";
 pub const MOMENT_MARK: &[u8] = b"#AT:";
 /// First word of Redis's annotation of time, in Unix seconds.
 pub const TIME_MARK: &[u8] = b"#TS:";
-
-/// Begin and end of a unit of several commands.
-const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
-const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
 /// A count of commands that gets a unit framed with MULTI and EXEC.
 const EMPTY_TRANSACTION: usize = 2;
@@ -81,6 +79,7 @@ impl<'a> Step<'a> {
 struct Savepoint {
     bytes: usize,
     marks: usize,
+    pieces: usize,
     commands: usize,
     asides: usize,
     db: Option<u32>,
@@ -113,6 +112,10 @@ pub struct Effects {
     memory: Buffered,
     /// Marks in these bytes for replicas.
     marks: Vec<Mark>,
+    /// The pieces of the parts among these marks.
+    pieces: Vec<Piece>,
+    /// What replicas get of the current unit, in case it becomes a part.
+    order: Order,
     /// How many of the bytes have been sent to replicas.
     handed: usize,
     /// The database selected there.
@@ -151,6 +154,7 @@ impl Effects {
     pub fn set_streamed(&mut self, streamed: bool) {
         self.streamed = streamed;
         self.marks.clear();
+        (self.pieces, self.order) = Default::default();
         self.unit_marks = 0;
         self.handed = self.bytes.len();
         self.handed_db = self.db;
@@ -257,12 +261,22 @@ impl Effects {
         std::mem::replace(&mut self.audience, narrowed)
     }
 
-    /// Called on all shards of a unit: replicas get what any of them has recorded so far before what any records later.
-    pub fn fence(&mut self) {
+    /// In a split transaction: replicas get the following effects at this position among the requests of all its shards.
+    #[inline]
+    pub fn set_position(&mut self, position: u32) {
         if self.streamed && self.in_unit {
-            self.mark(self.bytes.len(), Marked::Everywhere { length: 0 });
-            self.unit_asides += 1;
+            self.order.begin_request(position);
         }
+    }
+
+    /// Replicas get the current units of all shards with this counter in the order of recording. Overrides `set_position`.
+    pub fn order_by(&mut self, counter: &PositionCounter) {
+        self.order.counter = Some(counter.clone());
+    }
+
+    /// Gives the current unit a part in the replication stream, even if it records nothing.
+    pub fn ensure_streamed_part(&mut self) {
+        self.unit_asides += usize::from(self.streamed && self.in_unit);
     }
 
     /// Records `parts` in place of the running command. Called again, it records several.
@@ -273,17 +287,34 @@ impl Effects {
         }
     }
 
-    /// Like `record`, for a command that every shard records, and that is one command of the whole server.
-    pub fn record_everywhere(&mut self, db: usize, parts: &[&[u8]]) {
-        self.said = true;
-        if self.wanted {
-            let to = self.append_for_audience(db as u32, parts.len(), parts.iter().copied());
-            if self.streamed
-                && let Some(at) = to
-            {
-                let length = self.bytes.len() - at;
-                self.mark(at, Marked::Everywhere { length });
-            }
+    /// Like `record`, for a command that replicas get from another shard of the unit.
+    pub fn record_duplicate(&mut self, db: usize, parts: &[&[u8]]) {
+        let audience = self.narrow_audience(Audience::Logs);
+        self.record(db, parts);
+        self.audience = audience;
+        if matches!(audience, Audience::All | Audience::Replicas) {
+            self.ensure_streamed_part();
+        }
+    }
+
+    /// Like `record`, for this shard's share of a multi-key request. `keys` are the indexes of its keys in that request. Replicas
+    /// get one command for consecutive calls with the same `position`, which is `None` at first.
+    pub fn record_share(
+        &mut self,
+        db: usize,
+        parts: &[&[u8]],
+        keys: &[u32],
+        position: &mut Option<u64>,
+    ) {
+        let pieces = self.order.pieces.len();
+        self.record(db, parts);
+        if self.order.pieces.len() > pieces && !keys.is_empty() {
+            let step = (parts.len() - 1) / keys.len();
+            let lengths = parts[1..]
+                .chunks(step)
+                .map(|it| it.iter().copied().map(bulk_bytes).sum());
+            self.order
+                .divide(position, step, keys.iter().copied().zip(lengths));
         }
     }
 
@@ -298,6 +329,7 @@ impl Effects {
             let mut bytes = Vec::new();
             write_parts(&mut bytes, count, parts);
             let (db, bytes) = (db as u32, bytes.into_boxed_slice());
+            self.order.push(db, bytes.len());
             self.mark(self.bytes.len(), Marked::ReplicasOnly { db, bytes });
             self.unit_asides += 1;
         }
@@ -307,31 +339,34 @@ impl Effects {
         self.marks.push(Mark { at, what });
     }
 
-    /// Appends a command for its audience. Returns where it begins if both logs and replicas get it.
+    /// Appends a command for its audience.
     fn append_for_audience<'a>(
         &mut self,
         db: u32,
         count: usize,
         parts: impl Iterator<Item = &'a [u8]> + Clone,
-    ) -> Option<usize> {
+    ) {
         if let Some(tap) = &mut self.tap {
             write_parts(&mut tap.bytes, count, parts.clone());
         }
         match self.audience {
-            Audience::All => Some(self.append(db, count, parts)),
+            Audience::All => self.append_for_all(db, count, parts),
             Audience::Logs if self.logged => {
                 let at = self.append(db, count, parts);
                 if self.streamed {
                     let length = self.bytes.len() - at;
                     self.mark(at, Marked::LogsOnly { length });
                 }
-                None
             }
-            Audience::Replicas => {
-                self.tell_replicas(db as usize, count, parts);
-                None
-            }
-            Audience::Logs | Audience::Nobody => None,
+            Audience::Replicas => self.tell_replicas(db as usize, count, parts),
+            Audience::Logs | Audience::Nobody => {}
+        }
+    }
+
+    fn append_for_all<'a>(&mut self, db: u32, count: usize, parts: impl Iterator<Item = &'a [u8]>) {
+        let at = self.append(db, count, parts);
+        if self.streamed {
+            self.order.push(db, self.bytes.len() - at);
         }
     }
 
@@ -357,7 +392,7 @@ impl Effects {
                 tap.asides.push(tap.bytes.len());
                 write_parts(&mut tap.bytes, parts.len(), parts.iter().copied());
             }
-            self.append(db as u32, parts.len(), parts.iter().copied());
+            self.append_for_all(db as u32, parts.len(), parts.iter().copied());
             if !self.running && !self.in_unit {
                 self.close_unit(None);
             }
@@ -380,7 +415,19 @@ impl Effects {
 
     fn end_wanted(&mut self, args: &Args<'_>, changed: bool) {
         if changed && !self.said {
+            let pieces = self.order.pieces.len();
             self.append_request(args);
+            if self.order.pieces.len() > pieces
+                && let Some((keys, step)) = args.share()
+            {
+                let length = |at: usize| (at..at + step).map(|at| bulk_bytes(args.get(at))).sum();
+                let lengths = (1..args.len()).step_by(step).map(length);
+                self.order.divide(
+                    &mut None,
+                    step,
+                    keys.iter().map(|key| key.index).zip(lengths),
+                );
+            }
         }
         if !self.in_unit {
             self.close_unit(None);
@@ -433,7 +480,9 @@ impl Effects {
             self.marks.split_off(self.unit_marks),
         );
         (self.unit_commands, self.unit_asides, self.before_unit) = (0, 0, None);
+        let order = std::mem::take(&mut self.order);
         self.end_fragment(step);
+        self.order = order;
         marks
             .iter_mut()
             .for_each(|mark| mark.at += self.unit_from - from);
@@ -456,6 +505,7 @@ impl Effects {
         self.savepoint = self.has_streamed_part().then(|| Savepoint {
             bytes: self.bytes.len() - self.unit_from,
             marks: self.marks.len() - self.unit_marks,
+            pieces: self.order.pieces.len(),
             commands: self.unit_commands,
             asides: self.unit_asides,
             db: self.db,
@@ -473,10 +523,12 @@ impl Effects {
         if let Some(kept) = self.savepoint.take() {
             self.bytes.truncate(self.unit_from + kept.bytes);
             self.marks.truncate(self.unit_marks + kept.marks);
+            self.order.pieces.truncate(kept.pieces);
             (self.unit_commands, self.unit_asides) = (kept.commands, kept.asides);
             self.db = kept.db;
             return;
         }
+        self.order.pieces.clear();
         match self.before_unit.take() {
             Some((bytes, marks, db)) => {
                 (self.unit_from, self.unit_marks, self.db) = (bytes, marks, db);
@@ -511,6 +563,14 @@ impl Effects {
     }
 
     fn close_unit(&mut self, step: Option<Step<'_>>) {
+        self.frame_unit(step);
+        if self.streamed {
+            self.order.clear();
+        }
+    }
+
+    #[inline]
+    fn frame_unit(&mut self, step: Option<Step<'_>>) {
         let commands = std::mem::take(&mut self.unit_commands);
         let asides = std::mem::take(&mut self.unit_asides);
         let from = std::mem::replace(&mut self.unit_from, self.bytes.len());
@@ -566,7 +626,9 @@ impl Effects {
                 head,
                 tail: length - head - body,
                 marks: self.marks.len() - within,
+                pieces: self.order.pieces.len(),
             };
+            self.pieces.append(&mut self.order.pieces);
             let what = Marked::Part(part);
             self.marks.insert(within, Mark { at: from, what });
         } else if head > 0 && self.bytes[from] == b'#' {
@@ -634,6 +696,9 @@ impl Effects {
                 }
                 self.bytes.extend_from_slice(bytes);
                 self.unit_commands += 1;
+                if self.streamed {
+                    self.order.push(args.caller.db, bytes.len());
+                }
             }
             _ => {
                 self.append_for_audience(args.caller.db, args.len(), args.iter_from(0));
@@ -647,8 +712,8 @@ impl Effects {
         self.streamed && (self.handed < self.bytes.len() || !self.marks.is_empty())
     }
 
-    /// Takes what replicas have not been sent, with its marks in `buffer`. The current unit is left out until it is whole.
-    pub fn hand_on<'a>(&'a mut self, buffer: &'a mut Vec<Mark>) -> Block<'a> {
+    /// Takes what replicas have not been sent, with the help of an empty `buffer`. The current unit is left out until it is whole.
+    pub fn hand_on<'a>(&'a mut self, buffer: &'a mut BlockBuffer) -> Block<'a> {
         let (to, marks) = if self.in_unit {
             self.before_unit = None;
             (self.unit_from, self.unit_marks)
@@ -661,16 +726,18 @@ impl Effects {
             if let Marked::Select { db, .. } = mark.what {
                 self.handed_db = Some(db);
             }
-            buffer.push(Mark {
+            buffer.marks.push(Mark {
                 at: mark.at - from,
                 what: mark.what,
             });
         }
         self.unit_marks -= marks;
         self.handed = to;
+        std::mem::swap(&mut self.pieces, &mut buffer.pieces);
         Block {
             bytes: &self.bytes[from..to],
-            marks: buffer,
+            marks: &buffer.marks,
+            pieces: &buffer.pieces,
             db,
         }
     }
@@ -723,6 +790,7 @@ impl Effects {
             self.bytes.clear();
             self.bytes.shrink_to(KEEP_BYTES);
             self.memory.set(0);
+            self.order.pieces.clear();
             (self.unit_commands, self.unit_asides) = (0, 0);
         }
         self.unit_from = 0;
@@ -752,6 +820,11 @@ fn line_bytes(number: usize) -> usize {
         100..=999 => 6,
         _ => number.ilog10() as usize + 4,
     }
+}
+
+/// Bytes of an argument as a bulk string.
+fn bulk_bytes(argument: &[u8]) -> usize {
+    line_bytes(argument.len()) + argument.len() + 2
 }
 
 /// Whether the line that ends before `end` has this marker and number.

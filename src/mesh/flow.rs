@@ -16,15 +16,13 @@ pub use super::sequencer::Stamps;
 use super::sequencer::{self, Assembly, Consumer, Producer, sequencer};
 use super::sync::{AtomicBool, AtomicUsize, Ordering};
 use crate::base::allocator::Uncounted;
-use crate::effect::{Effects, Encoded, Mark, Segment, TransactionBody};
+use crate::effect::{BlockBuffer, Effects, Encoded, Segment, TransactionBody};
 use crate::structures::entry::class_size;
 
 /// A shard adds to the shared byte counts in units of at least this, so that most messages do not touch them.
 const CHARGE_MIN: usize = 16 * 1024;
 /// With more unmerged bytes than this, from all shards together, new writes wait.
 const BACKPRESSURE_BYTES: usize = 32 << 20;
-/// The capacity for marks that a flow keeps.
-const MARKS_KEPT: usize = 256;
 /// Distinguishes the group IDs of barriers from those of transactions.
 const BARRIER: u64 = 1 << 61;
 
@@ -112,8 +110,7 @@ pub struct Flow {
     uncharged: usize,
     /// This shard has exceeded the limit.
     is_lost: bool,
-    /// A buffer for the marks of a block.
-    marks: Vec<Mark>,
+    buffer: BlockBuffer,
     /// The stamp that stands for writes in an open unit.
     reserved: Option<u64>,
 }
@@ -139,7 +136,7 @@ pub fn flows(shards: usize, limit: usize, stamps: Stamps) -> (Vec<Flow>, FlowEnd
         unmerged: unmerged.clone(),
         uncharged: 0,
         is_lost: false,
-        marks: Vec::new(),
+        buffer: BlockBuffer::default(),
         reserved: None,
     };
     let flows = producers.into_iter().enumerate().map(flow).collect();
@@ -187,18 +184,17 @@ impl Flow {
     }
 
     fn forward(&mut self, effects: &mut Effects) -> bool {
-        let (mut marks, mut is_new) = (std::mem::take(&mut self.marks), false);
-        let block = effects.hand_on(&mut marks);
+        let (mut buffer, mut is_new) = (std::mem::take(&mut self.buffer), false);
+        let block = effects.hand_on(&mut buffer);
         if !self.is_lost {
             block.encode(|encoded| is_new |= self.send(encoded));
         }
-        marks.clear();
-        marks.shrink_to(MARKS_KEPT);
-        self.marks = marks;
+        buffer.clear();
+        self.buffer = buffer;
         is_new
     }
 
-    fn send(&mut self, encoded: Encoded) -> bool {
+    fn send(&mut self, encoded: Encoded<'_>) -> bool {
         let charge = self.charge(size_of::<Message>() + encoded.len());
         match encoded {
             _ if self.is_lost => true,

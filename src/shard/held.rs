@@ -32,9 +32,13 @@ pub fn shard_for<'a>(
 
 /// Begins an atomic group of effects on these shards, for a transaction or a cross-shard command. False if one has begun already.
 pub fn begin_unit_on(shards: &mut [impl DerefMut<Target = Shard>]) -> bool {
-    let mut begun = false;
+    let (mut begun, mut counter, is_shared) = (false, None, shards.len() > 1);
     for shard in shards {
-        begun |= shard.effects.begin_unit();
+        let begins = shard.effects.begin_unit();
+        if begins && is_shared && shard.effects.streamed() {
+            shard.effects.order_by(counter.get_or_insert_default());
+        }
+        begun |= begins;
     }
     begun
 }

@@ -135,19 +135,24 @@ impl<'a> Shards<'a> {
         if self.held.len() == 1 || !self.held[0].effects.wanted() {
             return;
         }
-        let total = self.total;
+        let (total, mut position) = (self.total, None);
+        let (mut parts, mut keys) = (vec![name], Vec::new());
         for shard in self
             .held
             .iter_mut()
             .filter(|shard| shard.effects.has_changed())
         {
-            let mut parts = vec![name];
+            parts.truncate(1);
+            keys.clear();
             for at in (1..args.len()).step_by(step) {
                 if usize::from(key_slot(args.get(at))) % total == shard.index {
                     parts.extend((at..at + step).filter_map(|at| args.opt(at)));
+                    keys.extend(shard.effects.streamed().then_some(at as u32));
                 }
             }
-            shard.effects.record(args.db(), &parts);
+            shard
+                .effects
+                .record_share(args.db(), &parts, &keys, &mut position);
         }
     }
 
@@ -171,19 +176,28 @@ impl<'a> Shards<'a> {
             self.of(key).effects.set_audience(audience);
         }
         if keys.iter().any(|key| self.at(key).effects.has_changed()) {
-            self.fence();
+            self.ensure_streamed_parts();
             let effects = &mut self.of(&keys[0]).effects;
             effects.narrow_audience(Audience::Replicas);
             effects.record(args.db(), &request.collect::<Vec<_>>());
             effects.set_audience(audiences[0]);
-            self.fence();
         }
         result
     }
 
-    /// Replicas get what any held shard has recorded so far before what any records later.
-    pub fn fence(&mut self) {
-        self.iter_mut().for_each(|shard| shard.effects.fence());
+    /// Records a command of the whole server, such as FLUSHALL: in the AOF of every shard, and once for replicas.
+    pub fn record_everywhere(&mut self, db: usize, parts: &[&[u8]]) {
+        self.held[0].effects.record(db, parts);
+        for shard in &mut self.held[1..] {
+            shard.effects.record_duplicate(db, parts);
+        }
+    }
+
+    /// Keeps the current unit in order with the other writes of every held shard, for a command that one shard sends to replicas
+    /// although it uses the keys of several.
+    pub fn ensure_streamed_parts(&mut self) {
+        self.iter_mut()
+            .for_each(|shard| shard.effects.ensure_streamed_part());
     }
 
     /// How many shards the server has.

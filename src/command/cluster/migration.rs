@@ -304,9 +304,9 @@ fn flush(
         for db in 0..shard.keyspace.databases() {
             shard.flush_slots(db, slots, by_key);
         }
-        if !by_key {
-            shard.effects.record_everywhere(args.db(), &parts);
-        }
+    }
+    if !by_key {
+        shards.record_everywhere(args.db(), &parts);
     }
     reply.ok();
     Ok(())

@@ -209,9 +209,7 @@ pub(super) fn record(shards: &mut Shards<'_>, parts: &[&[u8]]) {
     let name = [&b"_"[..usize::from(is_prefixed)], parts[0]].concat();
     let parts = [&[&name[..]], &parts[1..]].concat();
     any.effects.count(1);
-    shards
-        .iter_mut()
-        .for_each(|shard| shard.effects.record_everywhere(DB, &parts));
+    shards.record_everywhere(DB, &parts);
 }
 
 pub(super) fn install(shards: &mut Shards<'_>, definition: Definition, backfills: bool) {

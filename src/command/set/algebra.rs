@@ -62,7 +62,7 @@ impl Sources {
     /// The sets in the order of their keys, nothing for those that are missing.
     fn sets<'s>(&self, values: &Values<'s, '_>, args: &Args<'_>) -> Vec<Option<&'s Set>> {
         let keys = args.iter_from(self.from).zip(&self.keys);
-        keys.map(|(bytes, &KeyHash { hash, slot })| values.get(&Key { bytes, hash, slot }))
+        keys.map(|(bytes, &KeyHash { hash, slot, .. })| values.get(&Key { bytes, hash, slot }))
             .collect()
     }
 

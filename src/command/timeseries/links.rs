@@ -186,12 +186,9 @@ pub(super) fn propagate(
 ) {
     let (origin, is_logged) = (keys[0], shards.together(keys[0], keys[1]));
     let crosses = !is_logged || edits.iter().any(|edit| !shards.together(origin, &edit.key));
-    let fence = |shards: &mut Shards<'_>| {
-        if crosses && shards.held() > 1 {
-            shards.fence();
-        }
-    };
-    fence(shards);
+    if crosses && shards.held() > 1 {
+        shards.ensure_streamed_parts();
+    }
     for edit in edits {
         let is_derived_by_replay = is_logged && shards.together(origin, &edit.key);
         let is_applied = match shards.get(&edit.key) {
@@ -214,7 +211,6 @@ pub(super) fn propagate(
     only_for(audience, shards.of(origin), |shard| {
         shard.effects.record(caller.db as usize, request)
     });
-    fence(shards);
 }
 
 /// Removes a rule whose destination is gone. Replicas do the same when they run the request that is being handled.

@@ -47,10 +47,7 @@ impl<'a> Key<'a> {
     /// The hash and the slot.
     #[inline]
     pub fn hashed(&self) -> KeyHash {
-        KeyHash {
-            hash: self.hash,
-            slot: self.slot,
-        }
+        KeyHash::new(self.hash, self.slot)
     }
 
     /// The shard that owns the key, out of `shards`.
@@ -67,6 +64,22 @@ pub struct KeyHash {
     pub hash: u64,
     /// See [`Key::slot`].
     pub slot: Slot,
+    /// In one shard's share of a multi-key request: the key's argument index in the whole request. Otherwise zero.
+    pub index: u32,
+}
+
+const _: () = assert!(size_of::<KeyHash>() == 16);
+
+impl KeyHash {
+    /// For a key that is not in a share.
+    #[inline]
+    pub fn new(hash: u64, slot: Slot) -> Self {
+        KeyHash {
+            hash,
+            slot,
+            index: 0,
+        }
+    }
 }
 
 /// The keys of a request that routing has hashed already.
@@ -178,8 +191,17 @@ impl<'a> Args<'a> {
     pub fn hashed_key(&self) -> Option<(usize, KeyHash)> {
         match self.hashed {
             Hashed::One(index, hash, slot) if index > 0 => {
-                Some((index as usize, KeyHash { hash, slot }))
+                Some((index as usize, KeyHash::new(hash, slot)))
             }
+            _ => None,
+        }
+    }
+
+    /// If this is one shard's share of a multi-key request: a slice that begins with its keys, and their distance.
+    #[inline]
+    pub fn share(&self) -> Option<(&'a [KeyHash], usize)> {
+        match self.hashed {
+            Hashed::All(keys, shift) if keys.first()?.index > 0 => Some((keys, 1 << shift)),
             _ => None,
         }
     }
@@ -250,7 +272,7 @@ impl<'a> Args<'a> {
         match self.hashed {
             Hashed::One(known, hash, slot) if known as usize == index => Key { bytes, hash, slot },
             Hashed::All(keys, shift) => {
-                let KeyHash { hash, slot } = keys[(index - 1) >> shift];
+                let KeyHash { hash, slot, .. } = keys[(index - 1) >> shift];
                 Key { bytes, hash, slot }
             }
             _ => Key::new(bytes),

@@ -67,11 +67,25 @@ impl Model {
         let request: OwnedArgs = [&b"FLUSHALL"[..]].into_iter().collect();
         let effects = &mut self.shards[shard];
         effects.begin();
-        effects.record_everywhere(db as usize, &[b"FLUSHALL", name.as_bytes()]);
+        let parts = [b"FLUSHALL", name.as_bytes()];
+        match shard {
+            0 => effects.record(db as usize, &parts),
+            _ => effects.record_duplicate(db as usize, &parts),
+        }
         effects.end(&request.args(Caller::default()));
     }
 
+    /// An exclusive transaction.
     fn step(&mut self, work: impl FnOnce(&mut Self)) {
+        self.split(|model| {
+            let counter = Arc::default();
+            model.shards.iter_mut().for_each(|it| it.order_by(&counter));
+            work(model);
+        });
+    }
+
+    /// A transaction in which `work` sets the positions.
+    fn split(&mut self, work: impl FnOnce(&mut Self)) {
         for effects in &mut self.shards {
             assert!(effects.begin_unit());
         }
@@ -154,8 +168,7 @@ fn a_step_goes_out_once_as_one_block_when_all_its_parts_are_there() {
     );
     assert!(model.hand_on(1) && model.hand_on(0));
     assert!(!model.receive(1) && !model.receive(1) && !model.end.progress().has_passed(&position));
-    let expected =
-        "SELECT 1,SET before,MULTI,SET b,SELECT 2,SET c,SELECT 1,SET a,EXEC,SELECT 2,SET after";
+    let expected = "SELECT 1,SET before,MULTI,SET a,SET b,SELECT 2,SET c,EXEC,SET after";
     assert_eq!(merged(&mut model).join(","), expected);
     assert!(model.end.progress().has_passed(&position));
 }
@@ -190,7 +203,6 @@ fn every_transaction_reaches_replicas_whole_and_alone() {
                     commands.push(format!("SELECT {db} {command} {name}"));
                 }
             });
-            commands.sort();
             expected.push(commands);
         }
         let stream = merged(&mut model);
@@ -204,7 +216,6 @@ fn every_transaction_reaches_replicas_whole_and_alone() {
                 (command, None) => found.push(vec![format!("{select} {command}")]),
             }
         }
-        found.iter_mut().for_each(|commands| commands.sort());
         found.sort();
         expected.sort();
         assert_eq!(found, expected, "{stream:?}");
@@ -235,8 +246,8 @@ fn what_replicas_alone_are_told_is_a_part_of_its_transaction() {
     });
     model.set(0, 0, "e");
     let commands = merged(&mut model).join(",");
-    let expected = "SELECT 0,PUBLISH,MULTI,PUBLISH,SET a,EXEC,MULTI,PUBLISH,SET b,EXEC,\
-                    MULTI,PUBLISH,SET c,SET d,EXEC,SET e";
+    let expected = "SELECT 0,PUBLISH,MULTI,PUBLISH,SET a,EXEC,MULTI,SET b,PUBLISH,EXEC,\
+                    MULTI,SET c,SET d,PUBLISH,EXEC,SET e";
     assert_eq!(commands, expected);
     let log = |shard: usize| {
         let mut model = Model::new(3);
@@ -445,4 +456,71 @@ fn a_write_that_was_not_sent_holds_back_later_stamps() {
         effects.end_unit(None);
         assert_eq!(is_merged(&mut effects, false), !is_lost);
     }
+}
+
+#[test]
+fn a_split_transaction_is_in_request_order_with_its_shares_joined() {
+    for seed in 0..200 {
+        let mut random = Random::new(seed);
+        let shards = 2 + random.below(63) as usize;
+        let (mut model, mut expected) = (Model::new(shards), Vec::new());
+        model.split(|model| {
+            for position in 0..2 + random.below(30) as u32 {
+                let mut shares = vec![(vec!["MSET".to_owned()], Vec::new()); shards];
+                let mut whole = "MSET".to_owned();
+                for key in 0..=random.below(12) as u32 {
+                    let limit = if random.below(20) == 0 { 30_000 } else { 120 };
+                    let value = "v".repeat(1 + random.below(limit) as usize);
+                    whole += &format!(" {key} {value}");
+                    let (parts, keys) = &mut shares[random.below(shards as u64) as usize];
+                    parts.extend([key.to_string(), value]);
+                    keys.push(1 + 2 * key);
+                }
+                let (before, after) = (random.below(8) as usize, random.below(8) as usize);
+                for (shard, (parts, keys)) in
+                    shares.iter().enumerate().filter(|it| !it.1.1.is_empty())
+                {
+                    let effects = &mut model.shards[shard];
+                    effects.set_position(position);
+                    if shard == before {
+                        effects.record_aside(0, &[b"DEL", b"expired"]);
+                        whole.insert_str(0, "DEL expired,");
+                    }
+                    let parts: Vec<_> = parts.iter().map(String::as_bytes).collect();
+                    effects.record_share(0, &parts, keys, &mut None);
+                    if shard == after {
+                        effects.record(0, &[b"LPOP", b"served"]);
+                        whole += ",LPOP served";
+                    }
+                }
+                expected.push(whole);
+            }
+        });
+        for _ in 0..shards {
+            model.hand_on(random.below(shards as u64) as usize);
+        }
+        let expected = format!("MULTI,SELECT 0,{},EXEC", expected.join(","));
+        assert!(merged(&mut model).join(",") == expected, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_rollback_and_an_inserted_part_keep_the_order_of_an_open_unit() {
+    let mut model = Model::new(2);
+    model.step(|model| {
+        model.set(1, 0, "a");
+        for shard in 0..2 {
+            model.shards[shard].set_savepoint();
+            model.set(shard, 1, "undone");
+            assert!(model.shards[shard].insert_empty_part(Step::of(99, &[0, 1])));
+            model.hand_on(shard);
+            model.shards[shard].rollback_unit(0);
+        }
+        model.set(0, 0, "b");
+        model.set(1, 0, "c");
+    });
+    assert_eq!(
+        merged(&mut model).join(","),
+        "MULTI,SELECT 0,SET a,SET b,SET c,EXEC"
+    );
 }
