@@ -133,7 +133,8 @@ pub struct SlowRun {
 /// The commands of one EXEC within a fragment.
 #[derive(Clone, Debug, Default)]
 pub struct ExecUnit {
-    /// The position of its last command, or of its first one if it `is_whole`; zero for transactions of a primary.
+    /// Identifies the EXEC within its group; zero for transactions of a primary. If it spans shards, this is also its own
+    /// position, which follows those of its requests.
     pub number: u32,
     /// Indexes of its requests.
     pub requests: Range<usize>,
@@ -536,7 +537,8 @@ impl Fragment {
         keys: impl Iterator<Item = (usize, KeyHash)>,
     ) {
         self.prefetch_room();
-        for (at, key) in keys {
+        for (at, mut key) in keys {
+            key.index = at as u32;
             prefetch_spare(&self.bytes, 5 * LINE);
             match step {
                 1 => self.copy(args, at..at + 1),

@@ -383,7 +383,7 @@ impl Batch {
         let shards = self.keep_whole(command.id, args);
         let (number, distance) = (self.divided.end as u32, usize::from(step));
         let known = self.share_keys.len();
-        let mut keys = [KeyHash { hash: 0, slot: 0 }; HASHED_TOGETHER];
+        let mut keys = [KeyHash::new(0, 0); HASHED_TOGETHER];
         let (mut parts, mut at) = ([0; HASHED_TOGETHER], 1);
         while at < args.len() {
             // The keys are sorted by shard before any is copied, so that their checksums overlap and each share is written at once.
@@ -449,7 +449,7 @@ impl Batch {
     pub fn begin_exec(&mut self, header: Option<usize>) {
         self.sources
             .extend(header.map(|it| Source::ExecBegin(it as u32)));
-        self.exec = Some(self.group().requests + header.unwrap_or(1) as u32);
+        self.exec = Some(self.group().requests + header.unwrap_or(0) as u32 + 1);
     }
 
     /// The same for a transaction of a primary. Those have no replies, so adjacent ones in a fragment run as one.
@@ -460,7 +460,9 @@ impl Batch {
     /// Ends the commands of an EXEC.
     pub fn end_exec(&mut self, spans_shards: bool) {
         self.sources.extend(spans_shards.then_some(Source::ExecEnd));
-        self.exec = None;
+        if let Some(position) = self.exec.take().filter(|_| spans_shards) {
+            self.group().requests = position;
+        }
     }
 
     /// The fragment for a shard that has one.
@@ -727,7 +729,7 @@ mod tests {
                 ["MSET a 1 c 3", "MGET c a", "INCR a", "DEL c"]
             );
             assert_eq!(lines(&sent[1]), ["MSET b 2", "MGET b", "DEL b"]);
-            assert!(sent[1].requests.iter().map(|it| it.position).eq([1, 2, 4]));
+            assert!(sent[1].requests.iter().map(|it| it.position).eq([1, 2, 5]));
             assert_eq!(sent[0].execs[0].requests, 1..3);
             assert_eq!(sent[1].execs[0].requests, 1..2);
             assert!(sent.iter().all(|it| it.is_atomic));

@@ -62,7 +62,7 @@ pub struct Group {
     has_large_replies: bool,
     /// Counts the changes of the client whose requests are being added.
     pub(super) callers: u32,
-    /// The number of its requests.
+    /// The position of its last request.
     pub(super) requests: u32,
     /// The reply to every EXEC that spans shards, if the group was refused as a whole.
     pub exec_refusal: Option<ErrorReply>,

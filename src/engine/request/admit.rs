@@ -381,7 +381,7 @@ pub(super) fn admits_all(
 ) -> bool {
     let map = cx.slots.map().filter(|_| !client.primary);
     let is_locked = |&Item { hash, slot, .. }: &Item| {
-        let key = KeyHash { hash, slot };
+        let key = KeyHash::new(hash, slot);
         [
             Lock::against_writes(key),
             Lock::against_jobs(key),

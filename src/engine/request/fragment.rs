@@ -306,8 +306,8 @@ impl<'a> Execution<'a> {
         self.prefetch(core);
         let (fragment, start) = (self.fragment, self.out.len());
         let request = &fragment.requests[self.ends.len()];
+        self.set_position(core, request.position);
         let command = core.cx.table.by_id(request.command);
-        core.clients.outbox.position = 2 * request.position;
         let now = core.cx.clock.refresh(core.cx.observatory.scale);
         // Most requests have one key at most, and nothing that could refuse or delay them.
         if let Run::Shard(handler) | Run::Any(handler) = command.spec.run
@@ -329,6 +329,13 @@ impl<'a> Execution<'a> {
             return false;
         }
         self.follow_up(core, request)
+    }
+
+    /// Gives the next effects and pushes their place among those of the other fragments.
+    #[inline(always)]
+    fn set_position(&mut self, core: &mut Core, position: u32) {
+        self.held[0].effects.set_position(position);
+        core.clients.outbox.position = position;
     }
 
     /// Runs any request or EXEC, unless it has to wait. False if the section has to stop.
@@ -694,9 +701,9 @@ impl<'a> Execution<'a> {
                 break;
             }
             self.prefetch(core);
+            self.set_position(core, request.position);
             let mut args = fragment.args(request);
             let (command, start) = (table.by_id(request.command), self.out.len());
-            core.clients.outbox.position = 2 * request.position;
             args.caller.deny_blocking = true;
             args.caller.borrows &= request.is_share(); // other replies can leave the buffer whole
             match self.check_limits(core, command, &args) {
@@ -708,8 +715,9 @@ impl<'a> Execution<'a> {
             self.drop_excess_replies();
             self.measure(core);
         }
-        // The events of the blocked clients that it serves follow those of its commands on all shards.
-        core.clients.outbox.position = core.clients.outbox.position.max(2 * unit.number + 1);
+        if !unit.is_whole {
+            self.set_position(core, unit.number); // for the clients that it unblocks
+        }
         self.shown.extend_from_slice(&unit.shown);
         if self.needs_all {
             assert!(

@@ -185,7 +185,7 @@ impl Reading {
             return;
         };
         let keys = items.iter().filter(|item| item.key > 0);
-        let keys = keys.map(|&Item { hash, slot, .. }| (all.caller.db, KeyHash { hash, slot }));
+        let keys = keys.map(|&Item { hash, slot, .. }| (all.caller.db, KeyHash::new(hash, slot)));
         self.prefetch_keys(shard, keys);
         let reads = |item: &Item| item.command.map_or(Reads::Nothing, |command| command.reads);
         let is_own = |item: &Item| item.key == 1 && shard_of(item.slot, cx.shards) == cx.index;
