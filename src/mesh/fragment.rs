@@ -144,8 +144,6 @@ pub struct ExecUnit {
     pub watch: Option<Box<Watch>>,
     /// One of its scripts may turn out to need other shards. Then the whole EXEC is rolled back.
     pub may_retry: bool,
-    /// The lines that monitors get for EXEC itself, after those of its commands.
-    pub shown: Vec<u8>,
 }
 
 /// A watch whose keys are all on the shards of its EXEC. It ends there, with the EXEC: if a separate message ended it, that could

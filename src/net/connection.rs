@@ -651,7 +651,6 @@ impl Connection {
         let mut next = Vec::with_capacity(self.input.capacity().min(INPUT_STREAM));
         next.extend_from_slice(rest);
         self.input_at = 0;
-        self.drained_input = self.drained_input.saturating_sub(count);
         Bytes::from(std::mem::replace(&mut self.input, next)).slice(start..end)
     }
 
@@ -659,7 +658,6 @@ impl Connection {
     /// to be freed incrementally.
     pub fn consumed(&mut self, bytes: usize) -> Option<Vec<u8>> {
         self.input_at += bytes;
-        self.drained_input = self.drained_input.saturating_sub(bytes);
         if self.input_at == self.input.len() {
             self.input_at = 0;
             let kept = if self.client.primary {

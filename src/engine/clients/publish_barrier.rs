@@ -45,8 +45,6 @@ pub(crate) struct PublishBarrier {
     asked: u64,
     /// For each open question: the number of cores that have not answered.
     open: BTreeMap<u64, usize>,
-    /// Connections that have begun to wait in this turn.
-    fresh: Vec<Place>,
     /// Answers to send when the input that there was has run.
     owed: Vec<Owed>,
 }
@@ -127,7 +125,7 @@ impl Clients {
         question: u64,
     ) -> Flow {
         if connection.batch.is_none() {
-            self.barrier.fresh.push(connection.place);
+            connection.drained_input = usize::MAX; // all input so far
         }
         let reason = Awaited::Subscribers(question);
         self.suspended.defer(cx, connection, reason)
@@ -184,7 +182,7 @@ impl Clients {
     /// Ends a turn: its subscriptions are announced, and the input that was read in it has run, except for what is `unhandled`.
     #[inline]
     pub fn end_input(&mut self, cx: &mut Context, unhandled: &VecDeque<Completion>) {
-        if !self.barrier.owed.is_empty() || !self.barrier.fresh.is_empty() {
+        if !self.barrier.owed.is_empty() {
             self.answer_drained(cx, cx.ring.is_behind() || !unhandled.is_empty());
         }
         cx.clock.next_turn();
@@ -192,12 +190,6 @@ impl Clients {
 
     #[cold]
     fn answer_drained(&mut self, cx: &mut Context, has_input_left: bool) {
-        for place in std::mem::take(&mut self.barrier.fresh) {
-            if let Some(mut connection) = self.connections.take(place) {
-                connection.drained_input = connection.pending_input(); // all of this input came before the question
-                self.put_back(cx, connection);
-            }
-        }
         // Requests that wait for the shard may be subscriptions. The shard's return wakes this core.
         if cx.shard.is_none() && self.connections.ready() > 0 {
             return;

@@ -117,14 +117,13 @@ impl Core {
         }
     }
 
-    /// Adds the commands of an EXEC. In a sequential batch it needs the shards `owners`. `shown` is what monitors see of EXEC itself.
+    /// Adds the commands of an EXEC. In a sequential batch it needs the shards `owners`.
     pub(crate) fn add_exec(
         &mut self,
         connection: &mut Connection,
         (plan, owners): (&Plan, &[u16]),
         queue: &[Queued],
         watching: Option<Box<Watching>>,
-        shown: Vec<u8>,
     ) {
         let is_primary = connection.client.primary;
         let (batch, _) = self
@@ -171,7 +170,7 @@ impl Core {
         if let Some(owner) = only {
             let execs = &mut batch.fragment_for(owner).execs;
             let unit = execs.last_mut().expect("an EXEC was added");
-            (unit.is_whole, unit.may_retry, unit.shown) = (true, may_retry, shown);
+            (unit.is_whole, unit.may_retry) = (true, may_retry);
             unit.watch = watching.map(|watching| {
                 let Watching { token, keys, .. } = *watching;
                 Box::new(Watch { token, keys })

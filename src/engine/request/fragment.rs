@@ -680,7 +680,6 @@ impl<'a> Execution<'a> {
                 None => reply.array(requests.len()),
             }
             if refusal.is_some() || is_broken {
-                self.shown.extend_from_slice(&unit.shown);
                 return self.ends.resize(unit.requests.end, self.out.len());
             }
         }
@@ -718,7 +717,6 @@ impl<'a> Execution<'a> {
         if !unit.is_whole {
             self.set_position(core, unit.number); // for the clients that it unblocks
         }
-        self.shown.extend_from_slice(&unit.shown);
         if self.needs_all {
             assert!(
                 may_retry,

@@ -123,10 +123,9 @@ impl Core {
         if cursor.long.is_some() {
             connection.long = cursor.long;
         }
-        connection.ordered_input = connection
-            .ordered_input
-            .min(bytes.len())
-            .saturating_sub(cursor.bytes);
+        for checked in [&mut connection.ordered_input, &mut connection.drained_input] {
+            *checked = bytes.len().min(*checked).saturating_sub(cursor.bytes);
+        }
         self.exchange.add_credit();
         self.reading
             .count_unbatched(&self.cx, connection, cursor.requests);

@@ -382,10 +382,8 @@ impl<'a> Window<'a> {
 
     fn order_of_exec(&self, span: Span, exec: usize) -> Order {
         let (mut order, mut flags, mut count) = (Order::Split, Flags::NONE, 0);
-        let mut has_keyless = false;
         for (command, args) in self.queued(span, exec) {
             (flags, count) = (flags.and(command.spec.flags), count + 1);
-            has_keyless |= matches!(command.spec.run, Run::Any(_) | Run::Client(_));
             order = order.max(match command.spec.run {
                 Run::Shard(_) if self.is_usual && !command.follows_links => Order::Split,
                 Run::Client(_) if command.is(Behavior::OnlyReplies) => Order::Split,
@@ -412,7 +410,7 @@ impl<'a> Window<'a> {
             || self.core.memory.is_limited() && flags.any(Flags::EXPANDS.and(Flags::MAY_REPLICATE))
             || self.client.tracking.is_some() && flags.any(Flags::CHANGES);
         let need = || self.needs[exec].get_or_init(|| self.need_of_exec(span, exec));
-        match is_whole && (has_keyless || need().owners.len() != 1) {
+        match is_whole && need().owners.len() != 1 {
             true => order.max(Order::Sequential),
             false => order,
         }

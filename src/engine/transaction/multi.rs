@@ -24,7 +24,7 @@ use crate::transaction::plan::{self};
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::monitor::{monitor_lines, send_to_monitors};
-use crate::engine::clients::permissions::{check_again, may_still_run};
+use crate::engine::clients::permissions::check_again;
 use crate::engine::cluster::exec::needs_key_count;
 use crate::engine::cluster::migrate_gate::{CommitWait, MigrateGate};
 use crate::engine::cluster::slots::redirection_on_held;
@@ -192,14 +192,13 @@ impl Core {
         let multi = multi.expect("an EXEC without MULTI was refused");
         let watching = connection.client.watching.take();
         if let Some(planned) = batched {
-            self.add_exec(connection, planned, &multi.queue, watching, shown);
+            self.add_exec(connection, planned, &multi.queue, watching);
             return self
                 .command_log
                 .ran_since(&mut self.cx, command, args, begun, 0);
         }
         let mut owners = Owners::new();
-        // Whether the home core has to run it, and whether a command needs a shard although it has no key.
-        let (mut stays_home, mut keyless) = (false, false);
+        let mut needs_any = false;
         for queued in &multi.queue {
             let (command, args) = (queued.command, queued.args(connection.client.caller()));
             let needs_all = match command.spec.run {
@@ -217,28 +216,14 @@ impl Core {
                 _ => false,
             };
             let need = need_of(&self.cx, command, &args, needs_all);
-            let is_client = matches!(command.spec.run, Run::Client(_));
-            stays_home |= is_client || matches!(command.spec.run, Run::Script { .. });
-            keyless |= need.owners.is_empty() && !is_client;
+            needs_any |= !matches!(command.spec.run, Run::Client(_));
             plan::merge(&mut owners, &need.owners);
         }
         for (_, key) in watching.iter().flat_map(|it| &it.keys) {
             self.cx.add_owner(&mut owners, key);
         }
-        if keyless && (owners.is_empty() || stays_home) {
+        if needs_any && owners.is_empty() {
             plan::merge(&mut owners, &[self.cx.index as u16]);
-        }
-        if let [one] = owners[..]
-            && usize::from(one) != self.cx.index
-            && !stays_home
-            && !multi.queue.is_empty()
-            && may_still_run(&connection.client, &multi.queue)
-        {
-            let plan = Plan::inline(1);
-            self.add_exec(connection, (&plan, &[one]), &multi.queue, watching, shown);
-            self.command_log
-                .ran_since(&mut self.cx, command, args, begun, 0);
-            return;
         }
         let mut exec = Box::new(Exec {
             queue_memory: std::mem::take(&mut connection.pacing.queued),
