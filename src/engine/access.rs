@@ -98,6 +98,7 @@ impl Context {
 impl Core {
     /// Acquires all these shards without waiting, or none. Nothing may be queued for them, or on its way to them from this core.
     pub(crate) fn try_acquire(&mut self, owners: &[u16]) -> Option<Held> {
+        self.clients.outbox.stamp(&self.cx, &[]);
         let (cx, owners) = (&self.cx, owners.iter().map(|it| usize::from(*it)));
         let home_at = owners.clone().position(|it| it == cx.index);
         let is_committed = |commit| cx.links.commits.includes(commit);

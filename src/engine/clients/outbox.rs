@@ -171,6 +171,7 @@ impl Outbox {
 
     /// Fixes the order of the pushes that requests on these shards have caused, or on the home shard if there are none.
     /// Those requests take effect now, or just before the first sequenced transaction that waits for their shards.
+    /// This must precede any later request of their connections on another shard.
     #[inline]
     pub fn stamp(&mut self, cx: &Context, held: &[ShardGuard]) {
         if std::mem::take(&mut self.has_unstamped) {
@@ -180,13 +181,10 @@ impl Outbox {
                 .chain(held.is_empty().then_some(cx.index));
             let passed = shards.map(|it| cx.links.core(it).first_sequence() - 1);
             let sequence = passed.fold(cx.links.barrier(), u64::min);
-            for push in self
-                .pushes
-                .iter_mut()
-                .filter(|it| it.order == Some(UNSTAMPED))
-            {
-                push.order = Some((sequence, AFTER));
-            }
+            let orders = self.pushes.iter_mut().rev().flat_map(|it| &mut it.order);
+            orders
+                .take_while(|it| **it == UNSTAMPED)
+                .for_each(|it| it.0 = sequence);
         }
     }
 

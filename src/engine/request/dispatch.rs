@@ -137,6 +137,7 @@ impl Core {
                 let mut held = vec![shard];
                 self.unblock_held(&mut held);
                 self.release_shards(held);
+                connection.barrier = self.cx.links.barrier(); // it may have seen newer transactions there
             }
         }
         if is_long { Flow::Stop } else { Flow::Next }

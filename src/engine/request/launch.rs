@@ -50,6 +50,7 @@ impl Core {
             return;
         };
         connection.state.wait_for(Awaited::Batch);
+        self.clients.outbox.stamp(&self.cx, &[]);
         let (cx, requests, revisits) = (&self.cx, batch.requests, batch.revisits);
         self.transactions.follows_writes |= connection.unlogged.round == cx.round.number();
         let cause = match batch.order {

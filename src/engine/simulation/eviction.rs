@@ -69,7 +69,7 @@ fn the_accounts_are_read_once_per_batch_of_small_keys_and_after_each_large_one()
             Observatory::new(1, table::commands().all().len(), 16, 0, String::new()).into(),
             Users::new(b"", table::catalog()).into(),
         );
-        let (mut clients, mut memory) = (Clients::new(1), Memory::default());
+        let (mut clients, mut memory) = (Clients::default(), Memory::default());
         cx.begin_serving();
         let (shard, value) = (cx.shard.as_mut().unwrap(), vec![b'v'; bytes]);
         for name in (0..(4 << 20) / bytes).map(usize::to_le_bytes) {

@@ -62,7 +62,10 @@ impl Core {
                 self.collect_pushes(&mut held);
                 held.into_iter().for_each(|home| self.restore_home(home));
             }
-            Some(held) => self.release_shards(held),
+            Some(held) => {
+                self.release_shards(held);
+                connection.barrier = self.cx.links.barrier(); // it may have seen newer transactions there
+            }
             None => {}
         }
     }
