@@ -1,6 +1,7 @@
 """Messages agree with the data in common uses of pub/sub. test_message_history.py checks random histories."""
 
 import random
+import re
 
 import pytest
 from process_kit import repeating
@@ -112,3 +113,31 @@ def test_a_subscriber_joins_and_leaves_a_numbered_stream_without_gaps(server, fo
             assert before < numbers[0] <= joined + 1
             assert leaving <= numbers[-1] <= last()
             assert subscriber.must("PING") == b"PONG"
+
+
+@pytest.mark.shards(4, soak=(2, 16, "2-epoll"))
+def test_subscribers_and_tracking_clients_move_between_cores_and_miss_nothing(servers):
+    server = servers.slotwise("--enable-debug-command", "yes").start()
+    writer, subscriber, cache = server.client(), server.client(), server.client(resp=3)
+    cores = {client.must("CLIENT", "ID"): [] for client in (subscriber, cache)}
+    subscriber.must("SUBSCRIBE", "changes")
+    cache.must("CLIENT", "TRACKING", "ON")
+    writer.must("DEBUG", "MOVE-CLIENTS", "1")
+    for turn in range(50000):
+        key = f"doc:{turn % 50}".encode()
+        cache.must("GET", key)
+        send(writer, [("SET", key, turn), *(("PUBLISH", "changes", 5 * turn + part) for part in range(5))])
+        assert receive(writer, 6) == 1
+        assert [int(receive(subscriber)[2]) for _ in range(5)] == list(range(5 * turn, 5 * turn + 5))
+        assert list(receive(cache)) == [b"invalidate", [key]]
+        if turn % 10 == 0:
+            for client, seen in cores.items():
+                core = re.search(rb"io-thread=(\d+)", writer.must("CLIENT", "LIST", "ID", client))[1]
+                seen += [core] * (seen[-1:] != [core])
+            if min(map(len, cores.values())) > 5:
+                break
+    else:
+        pytest.fail(f"the clients stayed on these cores: {cores}")
+    writer.must("DEBUG", "MOVE-CLIENTS", "0")
+    assert subscriber.must("UNSUBSCRIBE") == [b"unsubscribe", b"changes", 0]
+    assert writer.must("PUBLISH", "changes", "last") == 0
