@@ -20,17 +20,21 @@ impl Holder for Core {
         if self.cx.shards > 1 {
             self.post_pushes(held);
         }
-        held.iter().for_each(|shard| self.cx.publish_shard(shard));
     }
 }
 
 impl Context {
     /// Gives a shard this core's configuration, role, pause and slot map, unless another holder has given it newer ones.
-    pub fn refresh(&mut self, shard: &mut Shard) {
-        self.adopt_term(shard);
-        // Pauses and loads end without a new version, and only the owner applies that.
+    #[inline]
+    fn refresh(&mut self, shard: &mut Shard) {
+        if self.config.cluster_enabled {
+            self.adopt_term(shard);
+        }
         let is_home = shard.index == self.index;
-        if self.settings_version + u64::from(is_home) > shard.settings_version {
+        // Pauses and loads end without a new version, and only the owner applies that.
+        if self.settings_version + u64::from(is_home && self.is_home_stale) > shard.settings_version
+        {
+            self.is_home_stale &= !is_home;
             shard.settings_version = self.settings_version;
             shard.configure(&self.config);
             shard.expiry_paused = self.pause.is_on() || self.gates.loading;
@@ -39,8 +43,9 @@ impl Context {
         }
     }
 
-    /// Refreshes the home shard, if this core holds it.
+    /// Refreshes the home shard now, or when it is back.
     pub fn refresh_home(&mut self) {
+        self.is_home_stale = true;
         self.with_home(Context::refresh);
     }
 
@@ -136,7 +141,7 @@ impl Core {
         if let Some(since) = self.transactions.lent_since.take() {
             self.cx.counters().lent_ns.add(self.cx.ns_since(since));
         }
-        let mut shard = self.acquire(vec![shard]).remove(0);
+        let mut shard = self.acquire_one(shard);
         (shard.wake_for_deadline_before, shard.scan_is_paused) = (None, false);
         if self.tiering.is_on {
             shard.enable_tiers(&self.cx.tiers);
@@ -146,6 +151,7 @@ impl Core {
 
     /// Releases shards, and returns them to their owners.
     pub(crate) fn release_shards(&mut self, held: Held) {
+        held.iter().for_each(|shard| self.cx.publish_shard(shard));
         let shards = self.release(held);
         self.return_shards(shards);
     }

@@ -57,6 +57,8 @@ pub(crate) struct Context {
     pub admission_version: u64,
     /// Counts the changes of the configuration, role, pause or slot map. All cores get them in one order.
     pub settings_version: u64,
+    /// The home shard has missed a change.
+    pub is_home_stale: bool,
     pub table: &'static CommandTable,
     /// The server's clients in MONITOR mode: core and client ID.
     pub monitors: Arc<Vec<(u16, u64)>>,
@@ -115,6 +117,7 @@ impl Context {
             users,
             admission_version: 0,
             settings_version: 0,
+            is_home_stale: true,
             table: commands(),
             monitors: Arc::default(),
             monitor_queue: MonitorQueue::default(),

@@ -53,7 +53,7 @@ impl Core {
         }
         self.catch_up();
         if let Some(shard) = self.cx.take_home() {
-            let shard = self.release(vec![shard]).remove(0);
+            let shard = self.release_one(shard);
             self.transactions.lent_since = Some(ticks());
             match self.cx.lend(shard) {
                 Some(shard) => self.acquire_home(shard),

@@ -366,10 +366,8 @@ impl Core {
             CoreAsk::Monitors(monitors) => self.cx.monitors = monitors,
             CoreAsk::ResetStats => {
                 self.cx.counters().reset();
-                match &mut self.cx.shard {
-                    Some(shard) => shard.reset_stats(),
-                    None => self.cx.slots.reset_later(),
-                }
+                self.cx.slots.reset_later();
+                self.cx.refresh_home();
                 if self.cx.index == 0 {
                     self.cx.observatory.replication.reset_counts();
                     self.cx.observatory.scripts.reset_stats();

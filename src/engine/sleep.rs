@@ -164,7 +164,7 @@ impl Core {
             shard.wake_for_deadline_before = ticks_slowly(&self.cx).then_some(last_in_time);
             shard.scan_is_paused = resumes_scan;
         }
-        let mut shard = shard.and_then(|it| self.release(vec![it]).pop());
+        let mut shard = shard.map(|it| self.release_one(it));
         let stalled = self.needs_shard() || shard.is_none() && self.saving.paused_at.is_some();
         let link = self.cx.link();
         let keeps_shard = !self.cx.config.borrow && shard.is_some();
@@ -230,7 +230,9 @@ impl Core {
             self.abandon_stalled();
         }
         self.reclaim_shard();
-        self.cx.refresh_home(); // it misses changes during a busy script
+        if self.cx.is_home_stale {
+            self.cx.refresh_home(); // a busy script has had it
+        }
         self.cx.refresh_clock();
         if self.cx.shard.is_some() && self.cx.mail.has_deferred() {
             for message in self.cx.mail.take_deferred() {

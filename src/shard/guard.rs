@@ -23,6 +23,22 @@ pub trait Holder: Sized {
         held
     }
 
+    /// Acquires one shard.
+    #[inline]
+    fn acquire_one(&mut self, shard: Box<UnheldShard>) -> ShardGuard {
+        let mut guard = ShardGuard(shard);
+        self.on_acquire(std::slice::from_mut(&mut guard));
+        guard
+    }
+
+    /// Releases one shard. The caller passes it on.
+    #[inline]
+    #[must_use]
+    fn release_one(&mut self, mut guard: ShardGuard) -> Box<UnheldShard> {
+        self.on_release(std::slice::from_mut(&mut guard));
+        guard.0
+    }
+
     /// Releases shards that were used together. The caller passes them on.
     #[must_use]
     fn release(&mut self, mut held: Held) -> Vec<Box<UnheldShard>> {

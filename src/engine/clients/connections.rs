@@ -607,20 +607,7 @@ impl Core {
 
     /// Executes kept input of the connections that are ready, each at most once a turn.
     pub(crate) fn run_ready(&mut self) {
-        for index in 0..self.clients.connections.ready.len() {
-            // A publisher on another core waits for the end of this turn, which input that it does not wait for must not prolong.
-            let connections = &mut self.clients.connections;
-            let first = connections
-                .ready
-                .front()
-                .and_then(|it| connections.get(*it as usize));
-            if index > 0
-                && self.clients.barrier.is_awaited()
-                && first.is_some_and(|it| it.drained_input > 0)
-            {
-                connections.ready.rotate_left(1);
-                continue;
-            }
+        for _ in 0..self.clients.connections.ready.len() {
             self.run_first_ready();
             self.between_inputs();
         }

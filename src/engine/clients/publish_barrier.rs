@@ -62,11 +62,6 @@ struct Owed {
 }
 
 impl PublishBarrier {
-    /// Whether other cores wait for the end of this turn or the next.
-    pub fn is_awaited(&self) -> bool {
-        !self.owed.is_empty()
-    }
-
     /// Whether it is known that no PUBLISH of this turn has to wait.
     #[inline]
     pub fn is_clear(&self, cx: &Context) -> bool {

@@ -78,7 +78,7 @@ impl Slots {
                 .any(|it| it.has_slot(slot) && !knows(it.slot_map.as_ref()))
     }
 
-    /// Makes this core's shard reset its counts when it is back.
+    /// Makes this core's shard reset its counts when it is refreshed.
     pub fn reset_later(&mut self) {
         self.reset_due = true;
     }

@@ -140,6 +140,9 @@ impl Aof {
 
     /// The same for the shards of a transaction, before any of them is returned.
     pub fn flush_all(&mut self, cx: &mut Context, held: &mut [ShardGuard]) {
+        if let [shard] = held {
+            return self.flush(cx, shard);
+        }
         if held.iter().any(|shard| shard.effects.needs_flush()) {
             self.append_all(cx, held);
         }
