@@ -132,7 +132,12 @@ impl Core {
         let is_sequential = plan.order() >= Order::Sequential;
         let only = match is_sequential {
             true => Some(0),
-            false => only_shard(&self.cx, queue, batch.first_shard()),
+            false => {
+                // The planner has checked that a watch and its commands have one shard.
+                let watched = watching.as_ref().and_then(|it| it.keys.first());
+                let watched = watched.map(|(_, key)| self.cx.owner_of(key));
+                only_shard(&self.cx, queue, watched.or(batch.first_shard()))
+            }
         };
         debug_assert!(
             only.is_some() || self.cx.slots.map().is_none() || is_primary,
