@@ -43,7 +43,8 @@ struct Peer {
 /// See the module documentation.
 pub(crate) struct Exchange {
     own: usize,
-    peers: Vec<Peer>,
+    /// By core. An idle core frees them, because their number grows with the square of the shard count.
+    peers: Vec<Option<Box<Peer>>>,
     /// Envelopes that were taken from the inbox and are not handled yet.
     received: VecDeque<Box<Node<Envelope>>>,
     /// The peers with something to send.
@@ -67,7 +68,7 @@ impl Exchange {
     pub fn new(own: usize, cores: usize) -> Self {
         Exchange {
             own,
-            peers: (0..cores).map(|_| Peer::default()).collect(),
+            peers: (0..cores).map(|_| None).collect(),
             received: VecDeque::new(),
             spare_envelopes: Vec::new(),
             pending: SmallVec::new(),
@@ -131,7 +132,7 @@ impl Exchange {
     }
 
     fn pending_peer(&mut self, core: usize) -> &mut Peer {
-        let peer = &mut self.peers[core];
+        let peer = self.peers[core].get_or_insert_default();
         if !std::mem::replace(&mut peer.is_pending, true) {
             self.pending.push(core as u16);
         }
@@ -140,7 +141,7 @@ impl Exchange {
 
     /// Queues a fragment of this core's connection for the shard of a core, which may be this one.
     pub(super) fn request(&mut self, core: usize, mut fragment: Box<Fragment>) {
-        self.peers[core].outstanding += 1;
+        self.peers[core].get_or_insert_default().outstanding += 1;
         fragment.sent_to = Some(core as u16);
         self.pass_to(core, fragment);
     }
@@ -168,21 +169,26 @@ impl Exchange {
     /// Takes the cores for which something waits. `send` or `take_own_replies` must be called for each.
     pub(super) fn take_pending(&mut self) -> SmallVec<[u16; 32]> {
         for &core in &self.pending {
-            self.peers[usize::from(core)].is_pending = false;
+            self.peers[usize::from(core)]
+                .get_or_insert_default()
+                .is_pending = false;
         }
         std::mem::take(&mut self.pending)
     }
 
     /// The fragments that wait here for a shard, the oldest first.
     pub fn queue(&mut self, shard: usize) -> &mut VecDeque<Box<Fragment>> {
-        &mut self.peers[shard].requests
+        &mut self.peers[shard].get_or_insert_default().requests
     }
 
     /// Whether the requests for a core have at most `most` key accesses, and it has no other work from this one.
     pub(super) fn has_only_few_for(&self, core: usize, most: usize) -> bool {
-        let Peer {
+        let Some(Peer {
             requests, replies, ..
-        } = &self.peers[core];
+        }) = self.peers[core].as_deref()
+        else {
+            return false;
+        };
         let is_counted =
             |it: &Fragment| usize::from(it.home) == self.own && it.sent_to == Some(core as u16);
         replies.is_empty()
@@ -192,12 +198,12 @@ impl Exchange {
 
     /// Takes the replies for this core's own connections.
     pub(super) fn take_own_replies(&mut self) -> Fragments {
-        std::mem::take(&mut self.peers[self.own].replies)
+        std::mem::take(&mut self.peers[self.own].get_or_insert_default().replies)
     }
 
     /// Sends what waits for another core to its `inbox`. Returns whether anything was sent.
     pub(super) fn send(&mut self, core: usize, inbox: &Inbox<Envelope>) -> bool {
-        let peer = &mut self.peers[core];
+        let peer = self.peers[core].get_or_insert_default();
         if peer.requests.is_empty() && peer.replies.is_empty() {
             return false;
         }
@@ -230,26 +236,34 @@ impl Exchange {
 
     /// Whether fragments wait for this core's shard.
     pub fn has_inbound(&self) -> bool {
-        !self.peers[self.own].requests.is_empty()
+        self.peers[self.own]
+            .as_ref()
+            .is_some_and(|it| !it.requests.is_empty())
     }
 
     /// Notes that a fragment of this core's connection is back.
     pub(super) fn count_returned(&mut self, fragment: &mut Fragment) {
         if let Some(core) = fragment.sent_to.take() {
-            self.peers[usize::from(core)].outstanding -= 1;
+            self.peers[usize::from(core)]
+                .get_or_insert_default()
+                .outstanding -= 1;
         }
     }
 
     /// Number of this core's fragments for a core that are queued or running.
     pub fn outstanding(&self, core: usize) -> usize {
-        self.peers[core].outstanding as usize
+        self.peers[core]
+            .as_ref()
+            .map_or(0, |it| it.outstanding as usize)
     }
 
     /// Takes the replies that have to wait.
     pub fn take_replies(&mut self, must_wait: impl Fn(&Fragment) -> bool) -> Fragments {
         let mut taken = Vec::new();
         for &core in &self.pending {
-            let replies = &mut self.peers[usize::from(core)].replies;
+            let replies = &mut self.peers[usize::from(core)]
+                .get_or_insert_default()
+                .replies;
             taken.extend(replies.extract_if(.., |it| must_wait(it)));
         }
         taken
@@ -284,8 +298,12 @@ impl Exchange {
         self.pool.release_memory();
         self.spare_envelopes = Vec::new();
         for peer in &mut self.peers {
-            peer.requests.shrink_to_fit();
-            peer.replies.shrink_to_fit();
+            peer.take_if(|it| {
+                it.outstanding == 0
+                    && it.requests.is_empty()
+                    && it.replies.is_empty()
+                    && !it.is_pending
+            });
         }
         self.received.shrink_to_fit();
     }
