@@ -196,6 +196,7 @@ impl Core {
         // Messages first: one that was sent before a client wrote its request must precede the reply.
         if has_mail(&self.cx) {
             self.take_mail();
+            self.answer_publishers();
         }
         self.open_commit_gates();
         if self.cx.shards > 1 {
@@ -227,6 +228,7 @@ impl Core {
         if has_mail(&self.cx) {
             self.take_mail();
         }
+        self.answer_publishers();
         self.open_commit_gates();
         self.schedule();
         self.take_from_cores();
@@ -340,11 +342,17 @@ impl Core {
         self.processed = processed;
     }
 
+    /// Moves the ring's completions to the queue.
+    #[inline]
+    pub(super) fn collect_completions(&mut self) {
+        self.cx.ring.completions(&mut self.fresh_completions);
+        self.completions.extend(self.fresh_completions.drain(..));
+    }
+
     /// Handles the ring's completions in order. A script over its time limit calls this reentrantly; completions for the script's own
     /// connection then stay at the front of the queue.
     pub(crate) fn take_completions(&mut self) {
-        self.cx.ring.completions(&mut self.fresh_completions);
-        self.completions.extend(self.fresh_completions.drain(..));
+        self.collect_completions();
         let mut postponed = Vec::new();
         // Bounded, because nested calls refill the queue for as long as a client keeps sending scripts.
         for _ in 0..self.completions.len() {

@@ -23,6 +23,9 @@ const NAP: Duration = Duration::from_millis(1);
 const ALLOWANCE_NAP: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 20 });
 /// After this long a core that is awake asks for its lent shard, even without work for it.
 const LENT_MAX_NS: u64 = 30_000_000;
+/// The kernel delivers the input of about 20 connections per call. If more has arrived, a core with several peers asks this many
+/// more times, which costs less than another group of batches.
+const EXTRA_POLLS: usize = 2;
 
 impl Core {
     /// Submits operations to the kernel, waits for an event if there is nothing to do, and starts the next turn.
@@ -42,6 +45,11 @@ impl Core {
             self.reclaim_shard();
         } else {
             self.cx.ring.turn(None);
+        }
+        for _ in 0..EXTRA_POLLS {
+            if self.cx.shards > 2 && self.cx.ring.is_behind() {
+                self.cx.ring.turn(None);
+            }
         }
         self.begin_turn();
     }

@@ -6,6 +6,8 @@
 //! others: each reads its pending input, and answers when all shards know its subscriptions. A core that sleeps without input is
 //! not asked (`mesh/probes.rs`), so a PUBLISH on a quiet server wakes no core.
 //!
+//! A busy core does not make the publisher wait until all that input has run. If none of it may subscribe, it answers at once.
+//!
 //! The core also asks itself if its other input may subscribe, because the kernel does not always report sockets in arrival order.
 //!
 //! A client may be on its way from one core to another (`migration.rs`). The core that it leaves answers when the client has
@@ -26,11 +28,14 @@ use crate::ring::{Completion, Operation};
 
 use crate::engine::clients::Clients;
 use crate::engine::context::Context;
+use crate::engine::core::Core;
+use crate::engine::messages::has_mail;
 use crate::engine::request::pipeline::Flow;
 
 /// Fewest connections that one turn reads while more have input (Linux: IO_LOCAL_TW_DEFAULT_MAX).
 const READ_MIN: u64 = 20;
-/// The most bytes that are searched for subscriptions at a time.
+/// The most calls that fetch input for an early answer, and the most bytes that are searched for subscriptions at a time.
+const POLLS_MAX: usize = 4;
 const SEARCHED_BYTES_MAX: usize = 1 << 20;
 const SEARCH_BLOCK_BYTES: usize = 512;
 
@@ -47,6 +52,8 @@ pub(crate) struct PublishBarrier {
     open: BTreeMap<u64, usize>,
     /// Answers to send when the input that there was has run.
     owed: Vec<Owed>,
+    /// A question has come since the last attempt to answer early.
+    has_new_question: bool,
 }
 
 /// An answer that is due.
@@ -59,6 +66,12 @@ struct Owed {
     until: u64,
     /// The last announcement of subscriptions when that input had run.
     announcement: Option<u64>,
+}
+
+impl Owed {
+    fn is_for_publisher(&self) -> bool {
+        matches!(self.answer, CoreMessage::InputDrained { .. })
+    }
 }
 
 impl PublishBarrier {
@@ -170,6 +183,7 @@ impl Clients {
             until,
             announcement: None,
         };
+        self.barrier.has_new_question |= owed.is_for_publisher();
         self.barrier.owed.push(owed);
         cx.poll_again(true);
     }
@@ -197,7 +211,7 @@ impl Clients {
             }
             // Input that was in the kernel when the question came has been read in the turn after it.
             let mut waits = owed.since == turn;
-            if !waits && matches!(owed.answer, CoreMessage::InputDrained { .. }) {
+            if !waits && owed.is_for_publisher() {
                 waits = self.has_departures(cx, owed.since + 1) || {
                     let last = self.subscribers.announced + u64::from(self.subscribers.is_due());
                     let last = *owed.announcement.get_or_insert(last);
@@ -225,6 +239,47 @@ impl Clients {
     pub fn abandon_publish_barriers(&mut self, cx: &mut Context) {
         for number in std::mem::take(&mut self.barrier.open).into_keys() {
             self.retry(cx, Awaited::Subscribers(number));
+        }
+    }
+}
+
+impl Core {
+    /// Answers the publishers' questions without running the input, if none of it may subscribe. Called between two inputs.
+    #[inline]
+    pub(crate) fn answer_publishers(&mut self) {
+        if std::mem::take(&mut self.clients.barrier.has_new_question) {
+            self.answer_publishers_early();
+        }
+    }
+
+    fn answer_publishers_early(&mut self) {
+        let received = self
+            .completions
+            .iter()
+            .filter_map(|it| it.received.as_deref());
+        if self.cx.link().departures.load(SeqCst) > 0
+            || self.cx.scripting.runs()
+            || self.cx.has_backpressure()
+            || received.map(<[u8]>::len).sum::<usize>() > SEARCHED_BYTES_MAX
+        {
+            return;
+        }
+        for _ in 0..POLLS_MAX {
+            self.cx.ring.turn(None);
+            self.collect_completions();
+            if !self.cx.ring.is_behind() {
+                break;
+            }
+        }
+        if !self.clients.may_subscribe(&self.cx, &self.completions) {
+            let owed = &mut self.clients.barrier.owed;
+            for owed in owed.extract_if(.., |it| it.is_for_publisher()) {
+                self.cx.send(owed.to.into(), owed.answer);
+            }
+        }
+        // A message that was sent before the new input must precede the reply to it.
+        if has_mail(&self.cx) {
+            self.take_mail();
         }
     }
 }
