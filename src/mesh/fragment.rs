@@ -693,41 +693,6 @@ impl Fragment {
         prefetch_start(std::slice::from_ref(self));
     }
 
-    /// Prefetches its next requests; if there are many, the CPU prefetches the rest by itself.
-    #[inline]
-    pub fn prefetch_requests(&self) {
-        if self.ends.is_empty() {
-            prefetch_start(&self.keys);
-            prefetch_start(&self.sections);
-            prefetch_start(&self.callers);
-            prefetch_start(&self.requests);
-            prefetch_start(&self.spans);
-            prefetch_start(&self.bytes);
-        } else {
-            prefetch_lines(self.remaining(), 2);
-        }
-        for ahead in [0, LINE] {
-            prefetch_spare(&self.out, ahead);
-            prefetch_spare(&self.ends, ahead);
-        }
-    }
-
-    /// Prefetches the arguments of about `keys` keys from request `first` on, and the index of as many after them.
-    #[inline]
-    pub fn prefetch_window(&self, first: usize, keys: usize) {
-        let request = &self.requests[first];
-        let spans = &self.spans[request.spans_from as usize..];
-        let bytes = self
-            .bytes
-            .get(spans[usize::from(request.key)].start as usize..);
-        let lines = keys * self.bytes.len() / self.keys.len().max(1) / LINE;
-        prefetch_lines(bytes.unwrap_or_default(), lines.min(2 * keys) + 1);
-        prefetch_lines(spans, keys / 2);
-        prefetch_start(self.requests.get(first + keys..).unwrap_or_default());
-        let later = request.keys_from as usize + keys;
-        prefetch_start(self.keys.get(later..).unwrap_or_default());
-    }
-
     /// Prefetches its first replies.
     #[inline]
     pub fn prefetch_replies(&self) {

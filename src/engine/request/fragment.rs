@@ -99,7 +99,6 @@ impl Core {
         if fragment.is_waiting() {
             return Progress::Done; // its request has begun on the home shard
         }
-        fragment.prefetch_requests();
         let slow_before = self.command_log.slow_runs();
         for shard in held.iter_mut() {
             shard.replaying = fragment.is_replayed();
@@ -455,7 +454,6 @@ impl<'a> Execution<'a> {
         let (fragment, index) = (self.fragment, self.ends.len());
         let first = self.prefetched.max(fragment.keys_before(index));
         self.prefetched = fragment.keys_before(self.end).min(first + LOOKAHEAD);
-        fragment.prefetch_window(index, LOOKAHEAD);
         let db = fragment.caller_of(&fragment.requests[index]).db;
         core.reading
             .prefetch_held(self.held, db, &fragment.keys()[first..self.prefetched]);
