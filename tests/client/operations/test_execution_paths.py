@@ -182,9 +182,8 @@ def test_a_sequential_pipeline_of_cheap_commands_that_keeps_changing_shards_is_e
         slots = {binascii.crc_hqx(b"%d" % tag, 0) % 16384: f"{{{tag}}}" for tag in range(200)}
         return [tag for slot, tag in slots.items() if slot % 2 == shard][:15]
 
-    requests = [("LPUSH", tag, 1) for pair in zip(tags_on(0), tags_on(1)) for tag in pair]
-    with servers.slotwise(*STEADY, "--notify-keyspace-events", "El", shards=2) as server, server.client() as client, server.client() as subscriber:
-        subscriber.call("SUBSCRIBE", "__keyevent@0__:lpush")
+    requests = [command for pair in zip(tags_on(0), tags_on(1)) for tag in pair for command in [("LPUSH", tag, 1), ("BLPOP", tag, 1)]]
+    with servers.slotwise(*STEADY, shards=2) as server, server.client() as client:
         wait_until(lambda: client.pipeline(requests) and execution(client)["exclusive_cause_hops"] > 0, 20, "the cause hops")
 
 
