@@ -84,26 +84,6 @@ impl ClientMemory {
         }
     }
 
-    /// The hard output limit of a client and `maxmemory-clients`; `u64::MAX` where one does not apply.
-    fn hard_limits(&self, cx: &Context, connection: &Connection) -> [u64; 2] {
-        let client = &connection.client;
-        let memory = if client.no_evict { 0 } else { self.limit };
-        let limits = [output_limits(cx, connection).hard_bytes, memory];
-        limits.map(|limit| {
-            if limit == 0 || client.primary {
-                u64::MAX
-            } else {
-                limit
-            }
-        })
-    }
-
-    /// The bytes of further replies beyond which a client is closed.
-    pub fn reply_budget(&self, cx: &Context, connection: &Connection) -> usize {
-        let [output, memory] = self.hard_limits(cx, connection);
-        (output.min(memory) as usize).saturating_sub(connection.output.owed())
-    }
-
     /// Bytes that must not cause the eviction of keys: what clients take above their limit, since clients are closed first,
     /// though the core that has to close them may be a busy one. Zero without a limit.
     pub fn excess_of_clients(&self, cx: &Context) -> u64 {
@@ -122,6 +102,32 @@ impl ClientMemory {
             self.called_ms = cx.clock.steady_ms();
             cx.send(core, CoreMessage::Evict);
         }
+    }
+}
+
+impl Context {
+    /// The hard output limit of a client and `maxmemory-clients`; `u64::MAX` where one does not apply.
+    fn hard_limits(&self, connection: &Connection) -> [u64; 2] {
+        let client = &connection.client;
+        let memory = if client.no_evict {
+            0
+        } else {
+            limit_of(&self.config)
+        };
+        let limits = [output_limits(self, connection).hard_bytes, memory];
+        limits.map(|limit| {
+            if limit == 0 || client.primary {
+                u64::MAX
+            } else {
+                limit
+            }
+        })
+    }
+
+    /// The bytes of further replies beyond which a client is closed.
+    pub fn reply_budget(&self, connection: &Connection) -> usize {
+        let [output, memory] = self.hard_limits(connection);
+        (output.min(memory) as usize).saturating_sub(connection.output.owed())
     }
 }
 
@@ -206,7 +212,7 @@ impl Clients {
     #[cold]
     pub fn limit_replies(&mut self, cx: &mut Context, connection: &mut Connection) {
         self.limit_output(cx, connection);
-        if self.memory.reply_budget(cx, connection) == 0 {
+        if cx.reply_budget(connection) == 0 {
             self.close_over_budget(cx, connection);
         }
     }
@@ -214,7 +220,7 @@ impl Clients {
     /// Closes a client whose replies exceed its budget or the available memory.
     #[cold]
     pub fn close_over_budget(&mut self, cx: &mut Context, connection: &mut Connection) {
-        match self.memory.hard_limits(cx, connection) {
+        match cx.hard_limits(connection) {
             _ if connection.state.is_closed() => {}
             [u64::MAX, u64::MAX] => {
                 let client = &connection.client;

@@ -15,7 +15,6 @@ use crate::script::Length;
 use crate::transaction::Owners;
 use crate::transaction::plan::{self, Order};
 
-use crate::engine::clients::Clients;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
 use crate::engine::request::exchange::Exchange;
@@ -71,7 +70,6 @@ impl Core {
         if plan.order() >= Order::Sequential {
             return self.exchange.add_sequential(
                 &self.cx,
-                &self.clients,
                 connection,
                 (plan, owners),
                 command,
@@ -83,15 +81,11 @@ impl Core {
         let spans_shards = |step: u8| args.len() > 1 + usize::from(step) && !is_one_slot;
         match command.spec.run {
             Run::Keys { step, .. } if spans_shards(step) => {
-                let (batch, pool) =
-                    self.exchange
-                        .open_batch(&self.cx, &self.clients, connection, plan);
+                let (batch, pool) = self.exchange.open_batch(&self.cx, connection, plan);
                 batch.push_shares(command, args, step, pool);
             }
             Run::Every { .. } => {
-                let (batch, pool) =
-                    self.exchange
-                        .open_batch(&self.cx, &self.clients, connection, plan);
+                let (batch, pool) = self.exchange.open_batch(&self.cx, connection, plan);
                 batch.push_to_all(command, args, pool);
             }
             _ => {
@@ -105,14 +99,8 @@ impl Core {
                 };
                 let first = || connection.batch.as_ref()?.first_shard();
                 let owner = owner.or_else(first).unwrap_or(self.cx.index);
-                self.exchange.add_request(
-                    &self.cx,
-                    &self.clients,
-                    connection,
-                    plan,
-                    owner,
-                    (command, args),
-                );
+                self.exchange
+                    .add_request(&self.cx, connection, plan, owner, (command, args));
             }
         }
     }
@@ -126,9 +114,7 @@ impl Core {
         watching: Option<Box<Watching>>,
     ) {
         let is_primary = connection.client.primary;
-        let (batch, _) = self
-            .exchange
-            .open_batch(&self.cx, &self.clients, connection, plan);
+        let (batch, _) = self.exchange.open_batch(&self.cx, connection, plan);
         let is_sequential = plan.order() >= Order::Sequential;
         let only = match is_sequential {
             true => Some(0),
@@ -150,20 +136,15 @@ impl Core {
             match only {
                 _ if is_sequential => self.exchange.add_sequential(
                     &self.cx,
-                    &self.clients,
                     connection,
                     (plan, owners),
                     command,
                     &args,
                 ),
-                Some(owner) => self.exchange.add_request(
-                    &self.cx,
-                    &self.clients,
-                    connection,
-                    plan,
-                    owner,
-                    (command, &args),
-                ),
+                Some(owner) => {
+                    self.exchange
+                        .add_request(&self.cx, connection, plan, owner, (command, &args))
+                }
                 None => self.add_to_batch(connection, (plan, owners), command, &args),
             }
             may_retry |= is_sequential
@@ -263,7 +244,6 @@ impl Exchange {
     pub(super) fn open_batch<'a>(
         &mut self,
         cx: &Context,
-        clients: &Clients,
         connection: &'a mut Connection,
         plan: &Plan,
     ) -> (&'a mut Batch, &mut Pool) {
@@ -271,7 +251,7 @@ impl Exchange {
             // Under a slow disk, a fragment returns early only if none of its requests depends on unwritten data.
             let may_share =
                 plan.order() == Order::Split && !connection.client.primary && !cx.gates.notes_reads;
-            connection.batch = Some(self.new_batch(cx, clients, connection, may_share));
+            connection.batch = Some(self.new_batch(cx, connection, may_share));
         }
         let batch = connection.batch.as_deref_mut().expect("it was created");
         batch.follow(connection.client.caller());
@@ -286,7 +266,6 @@ impl Exchange {
     pub(super) fn new_batch(
         &mut self,
         cx: &Context,
-        clients: &Clients,
         connection: &Connection,
         may_share: bool,
     ) -> Box<Batch> {
@@ -300,7 +279,7 @@ impl Exchange {
             caller,
             reply_budget: match client.reply_mode {
                 ReplyMode::Off | ReplyMode::Skip => usize::MAX, // its replies are dropped
-                _ => clients.memory.reply_budget(cx, connection),
+                _ => cx.reply_budget(connection),
             },
         };
         let mut batch = Batch::new(origin, may_share, &mut self.pool);
@@ -313,7 +292,6 @@ impl Exchange {
     pub(crate) fn add_request(
         &mut self,
         cx: &Context,
-        clients: &Clients,
         connection: &mut Connection,
         plan: &Plan,
         owner: usize,
@@ -322,9 +300,9 @@ impl Exchange {
         if plan.order() >= Order::Sequential {
             let mut owners = Owners::from_slice(&[owner as u16]);
             cx.add_linked(&mut owners, command, args);
-            return self.add_sequential(cx, clients, connection, (plan, &owners), command, args);
+            return self.add_sequential(cx, connection, (plan, &owners), command, args);
         }
-        let (batch, pool) = self.open_batch(cx, clients, connection, plan);
+        let (batch, pool) = self.open_batch(cx, connection, plan);
         batch.push(owner, command, args, pool);
         if !command.has_one_key() {
             prepare_request(cx, connection, (plan, owner), command, args);
@@ -336,13 +314,12 @@ impl Exchange {
     pub(super) fn add_admitted(
         &mut self,
         cx: &Context,
-        clients: &Clients,
         connection: &mut Connection,
         plan: &Plan,
         all: &Args<'_>,
         items: &[Item],
     ) {
-        let (batch, pool) = self.open_batch(cx, clients, connection, plan);
+        let (batch, pool) = self.open_batch(cx, connection, plan);
         for item in items {
             let command = item.command.expect("it was admitted");
             let shard = match item.key {
@@ -362,13 +339,12 @@ impl Exchange {
     pub(crate) fn add_sequential(
         &mut self,
         cx: &Context,
-        clients: &Clients,
         connection: &mut Connection,
         (plan, owners): (&Plan, &[u16]),
         command: &'static Registered,
         args: &Args<'_>,
     ) {
-        let (batch, pool) = self.open_batch(cx, clients, connection, plan);
+        let (batch, pool) = self.open_batch(cx, connection, plan);
         let fragment = batch.push(0, command, args, pool);
         let request = fragment.requests.last_mut().expect("it was added");
         request.shard = match owners {

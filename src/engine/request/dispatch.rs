@@ -89,14 +89,8 @@ impl Core {
             {
                 held.remove(0)
             } else {
-                self.exchange.add_request(
-                    &self.cx,
-                    &self.clients,
-                    connection,
-                    plan,
-                    owner,
-                    (command, args),
-                );
+                self.exchange
+                    .add_request(&self.cx, connection, plan, owner, (command, args));
                 return if is_alone { Flow::Stop } else { Flow::Next };
             };
         debug_assert!(
@@ -115,7 +109,6 @@ impl Core {
         if is_long {
             self.long.batch_long_command(
                 &self.cx,
-                &self.clients,
                 &mut self.exchange,
                 connection,
                 owner,

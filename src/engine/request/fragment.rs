@@ -782,10 +782,14 @@ impl<'a> Execution<'a> {
             Run::Script { .. } => {
                 args.caller.borrows = false;
                 let client = client_of(fragment, request);
-                self.needs_all = !match fragment.is_sequential {
-                    true => core.run_script(client, self.held, command, &args, out),
-                    false => core.run_confined_script(client, self.held, command, &args, out),
-                };
+                self.needs_all = !core.run_script(
+                    client,
+                    self.held,
+                    command,
+                    &args,
+                    out,
+                    fragment.is_sequential,
+                );
                 return match args.caller.deny_blocking {
                     true => self.shown.append(core.cx.scripting.lines()),
                     false => show_script(&mut core.cx),

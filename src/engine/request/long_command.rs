@@ -165,14 +165,13 @@ impl LongCommands {
     pub(super) fn batch_long_command(
         &mut self,
         cx: &Context,
-        clients: &Clients,
         exchange: &mut Exchange,
         connection: &mut Connection,
         shard: usize,
         (command, args): (&Registered, &Args<'_>),
     ) {
         let long = self.started.take().expect("the command is long");
-        let mut batch = exchange.new_batch(cx, clients, connection, false);
+        let mut batch = exchange.new_batch(cx, connection, false);
         let fragment = batch.push(shard, command, args, &mut exchange.pool);
         fragment.commit = cx.round.commit(); // the reply leaves in a later round
         let long = reserve_reply(long, &mut fragment.out, &mut fragment.ends);

@@ -253,14 +253,8 @@ impl Core {
                         && connection.output.blocks() == 0
                         && items.len() <= cursor.budget as usize =>
                 {
-                    self.exchange.add_admitted(
-                        &self.cx,
-                        &self.clients,
-                        connection,
-                        &plan,
-                        &all,
-                        items,
-                    );
+                    self.exchange
+                        .add_admitted(&self.cx, connection, &plan, &all, items);
                     cursor.advance(items);
                     Flow::Next
                 }

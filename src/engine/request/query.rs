@@ -187,9 +187,7 @@ impl Core {
                 .suspend(connection, Continuation::Query(running));
             return signal.subscribe(self.cx.callback(CoreMessage::Resume(place)));
         }
-        let mut batch = self
-            .exchange
-            .new_batch(&self.cx, &self.clients, connection, false);
+        let mut batch = self.exchange.new_batch(&self.cx, connection, false);
         let room = self
             .cx
             .allowance
@@ -265,7 +263,7 @@ impl Core {
     }
 
     fn advance_query(&mut self, connection: &mut Connection, mut running: Box<RunningQuery>) {
-        if running.query.reply_bytes() > self.clients.memory.reply_budget(&self.cx, connection) {
+        if running.query.reply_bytes() > self.cx.reply_budget(connection) {
             self.clients.close_over_budget(&mut self.cx, connection);
         }
         if !connection.state.is_closed() {

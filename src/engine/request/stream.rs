@@ -161,16 +161,14 @@ fn add_transaction(
     mut commands: &[Item],
 ) {
     let plan = Plan::Admitted(commands.len());
-    let (batch, _) = core
-        .exchange
-        .open_batch(&core.cx, &core.clients, connection, &plan);
+    let (batch, _) = core.exchange.open_batch(&core.cx, connection, &plan);
     let requests = batch.requests + commands.len() as u64 + 2;
     batch.begin_replayed_exec();
     loop {
         let (simple, rest) =
             commands.split_at(commands.iter().take_while(|it| it.is_simple()).count());
         core.exchange
-            .add_admitted(&core.cx, &core.clients, connection, &plan, all, simple);
+            .add_admitted(&core.cx, connection, &plan, all, simple);
         let [item, rest @ ..] = rest else {
             break;
         };
@@ -182,9 +180,7 @@ fn add_transaction(
         core.add_to_batch(connection, (&plan, &[]), found.command, &args);
         commands = rest;
     }
-    let (batch, _) = core
-        .exchange
-        .open_batch(&core.cx, &core.clients, connection, &plan);
+    let (batch, _) = core.exchange.open_batch(&core.cx, connection, &plan);
     batch.end_exec(false);
     batch.requests = requests;
 }

@@ -58,7 +58,6 @@ impl Core {
                 }
                 (_, owners) => self.exchange.add_sequential(
                     &self.cx,
-                    &self.clients,
                     connection,
                     (planned, owners),
                     command,
@@ -99,7 +98,6 @@ impl Core {
         } else if self.long.started.is_some() {
             self.long.batch_long_command(
                 &self.cx,
-                &self.clients,
                 &mut self.exchange,
                 connection,
                 shard.index,

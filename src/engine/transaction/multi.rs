@@ -333,8 +333,8 @@ impl Core {
                     &mut connection.limit_reached_at,
                 );
                 is_too_large = verdict == Verdict::Refuse;
-                exec.is_over_budget |= verdict == Verdict::Close
-                    || bytes > self.clients.memory.reply_budget(&self.cx, connection);
+                exec.is_over_budget |=
+                    verdict == Verdict::Close || bytes > self.cx.reply_budget(connection);
             }
             let refusal = refusal
                 .map(|it| it.into_exec_reply())
@@ -358,8 +358,14 @@ impl Core {
                         held, out, block, ..
                     } = &mut *exec;
                     if let Run::Script { .. } = other {
-                        let stays =
-                            self.run_script(&connection.client, held, queued.command, &args, out);
+                        let stays = self.run_script(
+                            &connection.client,
+                            held,
+                            queued.command,
+                            &args,
+                            out,
+                            false,
+                        );
                         assert!(stays, "EXEC has all shards that a script can need");
                         block.append(self.cx.scripting.lines());
                     } else {

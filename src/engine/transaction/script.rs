@@ -127,7 +127,6 @@ impl Core {
                 {
                     return self.exchange.add_request(
                         &self.cx,
-                        &self.clients,
                         connection,
                         &plan,
                         owner.into(),
@@ -139,7 +138,6 @@ impl Core {
                     let Some(shard) = &self.cx.shard else {
                         return self.exchange.add_sequential(
                             &self.cx,
-                            &self.clients,
                             connection,
                             (&plan, &[self.cx.index as u16]),
                             command,
@@ -178,14 +176,8 @@ impl Core {
             owners = self.cx.everyone().into();
         }
         let plan = Plan::Inline(1, plan.scripts().with(&known));
-        self.exchange.add_sequential(
-            &self.cx,
-            &self.clients,
-            connection,
-            (&plan, &owners),
-            command,
-            args,
-        );
+        self.exchange
+            .add_sequential(&self.cx, connection, (&plan, &owners), command, args);
     }
 
     /// Runs a script over the held shards. False if it needs others: its effects are undone, and it has to start again with all
@@ -198,30 +190,15 @@ impl Core {
         command: &'static Registered,
         args: &Args<'_>,
         out: &mut Vec<u8>,
+        may_restart: bool,
     ) -> bool {
-        let can_restart = !args.caller.deny_blocking || self.clients.outbox.is_buffering();
-        if !can_restart {
-            return self.run_confined_script(client, held, command, args, out);
-        }
-        let found = self.cx.scripting.scripts().script_of(command, args);
-        self.run_found_script(client, held, command, args, found, out)
-    }
-
-    /// The same for a request that cannot restart, because its script was confined when it was planned. A function may have been
-    /// replaced since.
-    #[must_use]
-    pub(crate) fn run_confined_script(
-        &mut self,
-        client: &Client,
-        held: &mut Held,
-        command: &'static Registered,
-        args: &Args<'_>,
-        out: &mut Vec<u8>,
-    ) -> bool {
+        // A request that cannot restart was confined when it was planned. Its function may have been replaced since.
+        let can_restart =
+            may_restart && (!args.caller.deny_blocking || self.clients.outbox.is_buffering());
         let found = match self.cx.scripting.scripts().script_of(command, args) {
             Ok(it)
                 if it.kind() == Kind::Functions
-                    && !it.known.is_confined
+                    && !(can_restart || it.known.is_confined)
                     && held.len() < self.cx.shards =>
             {
                 Err(ErrorReply::LIBRARY_REPLACED)
