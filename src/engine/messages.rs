@@ -157,6 +157,7 @@ impl Core {
                 self.clients
                     .on_pushes(&mut self.cx, pushes, &needs, &mut None)
             }
+            CoreMessage::Marked(place) => self.continue_batch(place),
             CoreMessage::PushesSynced(writers) => self.clients.outbox.acks.on_synced(writers),
             CoreMessage::PushAck(places) => self.clients.outbox.acks.receive(places),
             CoreMessage::DrainInput { from, number } => self.clients.answer_after_input(

@@ -110,6 +110,8 @@ pub enum CoreMessage {
     Push(Vec<Push>, Durability),
     /// From the receiver itself: the pushes that these connections have caused no longer wait for an fsync.
     PushesSynced(Vec<Writer>),
+    /// From the receiver itself: the messages that precede the replies of this connection's batch are written.
+    Marked(Place),
     /// A new term of lossless mode has begun (`replication/commit.rs`).
     TermChanged,
     /// The sender has passed on the pushes that these connections of the receiver have caused.
@@ -267,6 +269,8 @@ pub enum Push {
     Output(Place, Vec<u8>),
     /// A request that has changed subscriptions or tracking has taken effect.
     Confirmed(Place),
+    /// A subscriber's batch takes effect: its replies belong between the messages before and after this.
+    ReplyMark(Place),
     /// To one client: keys are no longer valid.
     Invalidation {
         /// The client.

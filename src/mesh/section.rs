@@ -26,6 +26,8 @@ pub struct Section {
     pub reply_budget: usize,
     /// The client tracks keys, and gets the invalidations itself.
     pub is_tracked: bool,
+    /// The client has subscriptions, so its replies need a place among its messages.
+    pub is_subscribed: bool,
     /// Its batch has no other section, so it can stop before any request and continue later.
     pub is_whole: bool,
     /// Its first request has waited for the allowance already.
@@ -53,6 +55,8 @@ pub struct Extras {
     pub lent_memory: Buffered,
     /// The replies exceeded the budget and were dropped.
     pub is_over_budget: bool,
+    /// The number of `Push::ReplyMark` that it has caused.
+    pub marks: i32,
     /// The memory of all messages that its requests have caused, with their copies, unless that is little.
     pub pushed_bytes: usize,
     /// The requests that have been passed to workers.

@@ -60,6 +60,8 @@ pub struct Origin {
     pub place: Place,
     /// See [`Section::is_tracked`].
     pub is_tracked: bool,
+    /// See [`Section::is_subscribed`].
+    pub is_subscribed: bool,
     /// See [`Section::is_granted`].
     pub is_granted: bool,
     /// Its client.
@@ -131,6 +133,10 @@ pub struct Batch {
     pub order: Order,
     /// Its requests return to a hash slot after they have left its shard.
     pub revisits: bool,
+    /// Its client's next messages take effect before its requests, so they need not wait for its replies.
+    pub follows_messages: bool,
+    /// The `Push::ReplyMark` of its sections that have not arrived. Negative if they have overtaken their fragments.
+    pub missing_marks: i32,
     /// The number of requests that have been added. They are counted for their path when it is known.
     pub requests: u64,
     /// The bytes of input that they took.
@@ -161,6 +167,7 @@ impl Batch {
         let (mut batch, group) = (pool.batches.take(), pool.join(origin.place, may_share));
         pool.batches.peek(0).inspect(|it| it.prefetch());
         batch.member = group.members.len() as u16 - 1;
+        batch.follows_messages = false;
         (batch.origin, batch.group_id, batch.group) = (origin, group.id, Some(group));
         batch
     }
@@ -294,6 +301,7 @@ impl Batch {
                 place: self.origin.place,
                 reply_budget: self.origin.reply_budget,
                 is_tracked: self.origin.is_tracked,
+                is_subscribed: self.origin.is_subscribed,
                 is_granted: self.origin.is_granted,
                 ..Section::default()
             });

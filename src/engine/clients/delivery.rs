@@ -104,6 +104,16 @@ impl Clients {
                     self.append_with(cx, place, current, |_| Some(&bytes));
                 }
             }
+            Push::ReplyMark(place) => {
+                let served = current.as_deref_mut().filter(|it| it.place == place);
+                let connection = served.or(self.connections.get_mut(place.index as usize));
+                let batch = connection.and_then(|it| it.batch.as_mut());
+                let batch = batch.expect("a batch ends after its marks");
+                (batch.follows_messages, batch.missing_marks) = (false, batch.missing_marks - 1);
+                if batch.missing_marks == 0 {
+                    cx.link().mail(CoreMessage::Marked(place));
+                }
+            }
             Push::Confirmed(place) => self.on_confirmed(cx, place),
             Push::AckRequest(writer) => self.outbox.acks.ask(cx, writer),
             Push::RedirectBroken { place } => {
@@ -155,7 +165,13 @@ impl Clients {
                     && !self.postpone(cx, place, || message().bytes(true))
                 {
                     self.append_with(cx, place, current, |it| {
-                        Some(message().bytes(it.client.resp3))
+                        let bytes = message().bytes(it.client.resp3);
+                        let precedes_replies =
+                            it.batch.as_ref().is_some_and(|it| it.follows_messages);
+                        if precedes_replies {
+                            it.output.buffer().extend_from_slice(bytes);
+                        }
+                        (!precedes_replies).then_some(bytes)
                     });
                 }
             }

@@ -115,6 +115,11 @@ impl Outbox {
         self.has_own() || cx.link().push_backlog.load(SeqCst) > 0
     }
 
+    /// Whether this core's clients have got the messages of all requests that have taken effect.
+    pub fn is_current(&self, cx: &Context) -> bool {
+        cx.links.has_finished(cx.links.barrier()) && !self.has_undelivered(cx)
+    }
+
     /// Notes that the inbox is about to be read, with this core's messages to itself.
     pub fn on_inbox_read(&mut self) {
         self.own_mailed = false;

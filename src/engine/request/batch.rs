@@ -251,7 +251,8 @@ impl Exchange {
             // Under a slow disk, a fragment returns early only if none of its requests depends on unwritten data.
             let may_share =
                 plan.order() == Order::Split && !connection.client.primary && !cx.gates.notes_reads;
-            connection.batch = Some(self.new_batch(cx, connection, may_share));
+            let batch = self.new_batch(cx, connection, may_share);
+            connection.batch.insert(batch).follows_messages = connection.client.subscribed;
         }
         let batch = connection.batch.as_deref_mut().expect("it was created");
         batch.follow(connection.client.caller());
@@ -275,6 +276,7 @@ impl Exchange {
         let origin = Origin {
             place: connection.place,
             is_tracked: connection.tracks && client.resp3 && caller.borrows,
+            is_subscribed: client.subscribed,
             is_granted: connection.may_exceed_allowance(),
             caller,
             reply_budget: match client.reply_mode {

@@ -120,7 +120,12 @@ impl Core {
         let summary = batch.take_group(&mut self.exchange.pool);
         connection.dependency.merge(summary.dependency);
         if summary.has_extras {
+            let mut marks = 0;
             batch.for_each_section(|section| {
+                marks += section
+                    .extras
+                    .as_mut()
+                    .map_or(0, |it| std::mem::take(&mut it.marks));
                 if section.has(|it| !it.ack_cores.is_empty()) {
                     let cores = std::mem::take(&mut section.extras().ack_cores);
                     self.clients
@@ -128,8 +133,9 @@ impl Core {
                         .await_acks(&self.cx, &mut connection, &cores);
                 }
             });
+            batch.missing_marks += marks;
         }
-        if self.has_to_wait(&mut connection, &mut batch, &summary) {
+        if batch.missing_marks > 0 || self.has_to_wait(&mut connection, &mut batch, &summary) {
             batch.return_group(&mut self.exchange.pool);
             connection.batch = Some(batch);
         } else if let Some(query) = batch.query.take() {

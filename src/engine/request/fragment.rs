@@ -12,6 +12,7 @@ use crate::command::table::Registered;
 use crate::command::trace;
 use crate::mesh::Fragment;
 use crate::mesh::fragment::{ExecUnit, FragmentRequest, SEVERAL_SHARDS};
+use crate::mesh::message::Push;
 use crate::mesh::section::Section;
 use crate::resp::request::{Args, KeyHash};
 use crate::resp::{ErrorReply, LENT_MIN, Lent, Reply};
@@ -247,8 +248,20 @@ impl<'a> Execution<'a> {
         self.begun = core.cx.clock.last();
         self.is_section_plain = self.is_plain && !(self.may_stop() && core.cx.has_backpressure());
         if self.section.has_moved {
-            self.ends.resize(self.section_end, self.out.len());
-        } else if self.section.is_tracked {
+            return self.ends.resize(self.section_end, self.out.len());
+        }
+        if self.section.is_subscribed
+            && let Some(next) = self.fragment.requests.get(self.ends.len())
+        {
+            let (outbox, mark) = (
+                &mut core.clients.outbox,
+                Push::ReplyMark(self.section.place),
+            );
+            outbox.position = next.position;
+            outbox.push_to(&core.cx, self.fragment.home.into(), mark);
+            self.section.extras().marks += 1;
+        }
+        if self.section.is_tracked {
             core.clients.outbox.begin_fragment();
         }
     }

@@ -466,8 +466,7 @@ impl Clients {
         }
         connection.ordered_input = usize::MAX; // all input so far
         self.deliver_pending(cx, connection);
-        let must_wait =
-            !cx.links.has_finished(cx.links.barrier()) || self.outbox.has_undelivered(cx);
+        let must_wait = !self.outbox.is_current(cx);
         if must_wait {
             self.subscribers.confirm(connection, Vec::new());
             connection.state.wait_for(Awaited::Confirmation);

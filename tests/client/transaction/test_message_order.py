@@ -141,3 +141,22 @@ def test_subscribers_and_tracking_clients_move_between_cores_and_miss_nothing(se
     writer.must("DEBUG", "MOVE-CLIENTS", "0")
     assert subscriber.must("UNSUBSCRIBE") == [b"unsubscribe", b"changes", 0]
     assert writer.must("PUBLISH", "changes", "last") == 0
+
+
+def test_a_resp3_subscriber_reads_the_value_of_its_last_message(server, size):
+    writers, reader, keys = [server.client() for _ in range(2)], server.client(resp=3), [f"doc:{number}" for number in range(8)]
+    reader.must("SUBSCRIBE", *keys)
+    receive(reader, len(keys) - 1)
+
+    def write(thread, turn):
+        key, value = keys[turn % len(keys)], f"{thread}:{turn}"
+        writers[thread].pipeline(in_form("EXEC", [("SET", key, value), ("PUBLISH", key, value)]))
+
+    mirror = {}
+    with repeating(write, len(writers)):
+        for turn in range(size(600, 10000)):
+            wanted = keys[turn % len(keys) :][: 1 if turn % 3 else 8]
+            reader.send("MGET", *wanted)
+            while (reply := receive(reader))[0] == b"message":
+                mirror[reply[1].decode()] = reply[2]
+            assert reply == [mirror.get(key) for key in wanted]
