@@ -600,7 +600,7 @@ impl Client {
             && !is_restricted
     }
 
-    /// Whether another core could serve it as well: it has begun nothing that its core or the shards know of.
+    /// Whether another core could serve it as well: it has begun nothing that cannot move with it.
     pub fn can_move(&self) -> bool {
         let has_begun =
             self.multi.is_some() || self.watching.is_some() || self.tracking_wanted.is_some();

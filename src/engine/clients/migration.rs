@@ -224,6 +224,7 @@ impl Clients {
 impl Core {
     /// Moves departing clients that get pushes to one core, which releases the shards.
     fn move_with_shards(&mut self, held: &mut Held) {
+        self.collect_pushes(held); // of background work
         self.post_pushes(held);
         let (links, cx, clients) = (self.cx.links.clone(), &mut self.cx, &mut self.clients);
         clients.deliver_mailed(cx, &mut None);

@@ -201,6 +201,9 @@ impl Outbox {
         home: usize,
         announcement: &Announcement,
     ) {
+        if shard.pushes.has_some() {
+            self.collect_pushes(cx, shard, 0); // of background work, for the previous subscribers
+        }
         for change in &announcement.changes {
             shard.pushes.apply(home as u16, change);
             if let Change::Subscription(it) = change

@@ -143,6 +143,18 @@ def test_subscribers_and_tracking_clients_move_between_cores_and_miss_nothing(se
     assert writer.must("PUBLISH", "changes", "last") == 0
 
 
+@pytest.mark.shards(1, 2)
+def test_a_subscriber_that_moves_gets_the_events_of_background_expiry(servers):
+    server = servers.slotwise("--enable-debug-command", "yes", "--notify-keyspace-events", "Ex", "--hz", "500").start()
+    writer, subscriber = server.client(), server.client()
+    subscriber.must("SUBSCRIBE", "__keyevent@0__:expired")
+    writer.must("DEBUG", "MOVE-CLIENTS", "1")
+    for turn in range(20):
+        keys = [f"session:{turn}:{number}".encode() for number in range(1000)]
+        writer.pipeline([("SET", key, 1, "PX", 1 + number // 20) for number, key in enumerate(keys)])
+        assert {receive(subscriber)[2] for _ in keys} == set(keys)
+
+
 def test_a_resp3_subscriber_reads_the_value_of_its_last_message(server, size):
     writers, reader, keys = [server.client() for _ in range(2)], server.client(resp=3), [f"doc:{number}" for number in range(8)]
     reader.must("SUBSCRIBE", *keys)
