@@ -341,6 +341,12 @@ fn clients_that_mix_writes_and_messages_see_one_legal_history() {
 
 #[test]
 #[cfg_attr(miri, ignore = "calls Lua")]
+fn a_new_script_in_an_exec_lets_no_other_client_into_its_pipeline() {
+    simulate_workload(1890, |_| (), Workload::focus_on_messages).unwrap();
+}
+
+#[test]
+#[cfg_attr(miri, ignore = "calls Lua")]
 fn histories_stay_legal_with_16_shards() {
     check_seeds(10, |seed| {
         simulate_with(seed, |config| {

@@ -246,8 +246,9 @@ impl Core {
                 .running(0)
                 .is_some_and(|it| matches!(it.spec.run, Run::Keys { .. }));
         // Only a batch can put a subscriber's replies behind messages that are on their way.
-        let needs_batch =
-            is_remote || connection.client.subscribed && !self.clients.outbox.is_current(cx);
+        let needs_batch = is_remote
+            || connection.client.subscribed && !self.clients.outbox.is_current(cx)
+            || window.has_unconfined_exec();
         let (count, order) = plan::plan(&window.orders, open, home.filter(|_| !needs_batch), need)
             .ok_or(Flow::Hold)?;
         // The home shard's log keeps the order of its own writes.

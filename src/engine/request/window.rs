@@ -438,6 +438,21 @@ impl<'a> Window<'a> {
         need
     }
 
+    /// Whether an EXEC has a script that may use undeclared keys. Outside a batch, it would wait for all shards, and let other
+    /// clients into the pipeline.
+    pub fn has_unconfined_exec(&self) -> bool {
+        let is_unconfined = |(command, args): (&Registered, Args<'_>)| match command.spec.run {
+            Run::Script { source, .. } => {
+                let known = self.core.cx.scripting.scripts().known(source, &args);
+                !known.is_some_and(|it| it.is_confined)
+            }
+            _ => false,
+        };
+        self.roles.iter().enumerate().any(|(index, role)| {
+            matches!(role, Role::Exec(span) if self.queued(*span, index).any(is_unconfined))
+        })
+    }
+
     /// What request `index` needs.
     pub fn need(&self, index: usize) -> &'a Need {
         self.needs[index].get_or_init(|| {

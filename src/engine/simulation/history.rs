@@ -460,9 +460,11 @@ impl History {
                     })
                 };
                 if after.is_some_and(|after| ended.contains(&after)) && !yields() {
+                    let requests = nodes.iter().filter(|it| pipeline(it) == after);
                     return Err(format!(
-                        "another client ran before {}",
-                        nodes[two[1]].name()
+                        "another client ran before {} in the pipeline {:?}",
+                        nodes[two[1]].name(),
+                        requests.map(Node::name).collect::<Vec<_>>()
                     ));
                 }
             }
