@@ -100,7 +100,7 @@ impl Control {
             return self.commit_config(asker, config);
         }
         let observatory = self.cx.observatory.clone();
-        let record = move || note_weaker_durability(&observatory, before, now);
+        let record = move || note_durability(&observatory, now);
         self.admin.offload(&self.cx, record, move |control, ()| {
             control.commit_config(asker, config)
         });
@@ -292,21 +292,12 @@ pub(super) fn relocate_aof(observatory: &Observatory, config: &Config) -> Result
     })
 }
 
-/// If `appendfsync` is no longer `always`, notes that in the manifest. While logs are written, the first core does so after the
-/// next epoch: until then, a rollback to an epoch would lose writes that were acknowledged under `always`.
-fn note_weaker_durability(observatory: &Observatory, before: Durability, now: Durability) {
+/// Tells a startup that is still loading which policy the logs begin with. Later the first core applies a change.
+fn note_durability(observatory: &Observatory, durability: Durability) {
     let log = &observatory.snapshots.log;
-    let mut set = log.lock_set(); // startup reads `always` under this lock
+    let _set = log.lock_set(); // startup reads `always` under this lock
     log.always
-        .store(now == Durability::Always, Ordering::Relaxed);
-    if before == Durability::Always
-        && now != before
-        && !log.on.load(Ordering::Relaxed)
-        && let Some(set) = &mut *set
-        && let Err(error) = set.set_durability(Durability::Relaxed)
-    {
-        log::warn!("Can't record the appendfsync change in the AOF manifest: {error}");
-    }
+        .store(durability == Durability::Always, Ordering::Relaxed);
 }
 
 /// Whether files can be written in a directory. A cluster node that cannot write nodes.conf there would have to stop.

@@ -767,6 +767,16 @@ impl Effects {
         &self.bytes
     }
 
+    /// Takes those bytes without a copy, unless a unit is open. `clear` must follow.
+    pub fn take_recorded(&mut self) -> Vec<u8> {
+        if self.in_unit {
+            return self.recorded().to_vec();
+        }
+        self.close_unit(None);
+        self.handed = 0;
+        std::mem::take(&mut self.bytes)
+    }
+
     /// Whether that includes parts of steps over several shards.
     pub fn has_step(&self) -> bool {
         self.has_step

@@ -146,7 +146,6 @@ impl Core {
                 .next_step_in(&self.cx)
                 .is_some_and(|it| it.is_zero())
             || self.target_links.has_answers()
-            || self.rewriting.is_synced()
     }
 
     /// Whether background work waits for the shard.
@@ -237,11 +236,8 @@ impl Core {
         }
         let until = start + (waited / SHARE_DIVISOR).min(scale.ticks(BURST_MAX_NS));
         self.run_jobs(until);
-        if self.rewriting.is_synced() {
-            let held = self.rewriting.finish_switch(&mut self.cx, &mut self.aof);
-            self.release_shards(held);
-        }
         if self.cx.index == 0 {
+            self.poll_policy();
             self.poll_epoch();
         }
         if !self.cx.due_tasks.is_empty() {
@@ -298,7 +294,6 @@ impl Core {
         self.clients.check_connections(&mut self.cx);
         self.exchange.pool.set_allowance(self.cx.allowance.limit);
         self.exchange.trim();
-        self.clients.outbox.unsynced.add(&[]); // a position keeps its file open
         self.clients.connections.spare_buffers().trim();
         if let Some(keys) = self.popular.publish(self.cx.clock.steady_ms()) {
             self.cx.observatory.hottest.publish(self.cx.index, keys);

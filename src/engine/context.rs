@@ -33,6 +33,7 @@ use crate::engine::clock::Clock;
 use crate::engine::cluster::slots::Slots;
 use crate::engine::core::{Core, SharedLinks};
 use crate::engine::messages::{Mail, deregister};
+use crate::engine::persistence::journal_gates::JournalGates;
 use crate::engine::replication::commit_gates::CommitGates;
 use crate::engine::request::pause::Pause;
 use crate::engine::transaction::pending::AllShardsTask;
@@ -79,6 +80,7 @@ pub(crate) struct Context {
     /// In lossless mode: what the replies of the running requests need, and the output that waits.
     pub dependency: Cell<Dependency>,
     pub commit_gates: CommitGates,
+    pub journal_gates: JournalGates,
     /// Exclusive batches for which this core has brought the last shard, and which it therefore runs.
     pub gathered: Vec<Arc<Transaction>>,
     /// Tasks that start at the end of the turn.
@@ -134,6 +136,7 @@ impl Context {
             round: round::Round::default(),
             dependency: Cell::default(),
             commit_gates: CommitGates::new(),
+            journal_gates: JournalGates::default(),
             gathered: Vec::new(),
             due_tasks: Vec::new(),
             simulated_jobs: Default::default(),

@@ -198,6 +198,7 @@ impl Core {
             self.take_mail();
             self.answer_publishers();
         }
+        self.open_journal_gates();
         self.open_commit_gates();
         if self.cx.shards > 1 {
             // Others wait for this work, while new input keeps only this core busy.
@@ -229,6 +230,7 @@ impl Core {
             self.take_mail();
         }
         self.answer_publishers();
+        self.open_journal_gates();
         self.open_commit_gates();
         self.schedule();
         self.take_from_cores();
@@ -285,7 +287,7 @@ impl Core {
         self.aof.flush_home(&mut self.cx);
         self.aof.end_round(&mut self.cx);
         self.exchange.pass_on(&mut self.cx);
-        if self.aof.has_pending_output(&self.cx) || !self.clients.outbox.for_bus.is_empty() {
+        if self.aof.has_pending_output(&self.cx) {
             self.flush_pushes();
             self.gate_output();
         }
@@ -320,7 +322,8 @@ impl Core {
             self.clients.exchange_acks(&mut self.cx);
         }
         self.clients.connections.send_dirty(&mut self.cx);
-        self.clients.outbox.acks.follow_commit_gates(&mut self.cx);
+        self.clients.outbox.acks.follow_gates(&mut self.cx);
+        self.cx.submit_journal();
         if self.clients.outbox.acks.has_released() {
             self.clients.resume_acknowledged(&mut self.cx);
         }
@@ -408,9 +411,7 @@ impl Core {
                         self.clients.on_readable(&mut self.cx, &completion);
                     }
                 }
-                Operation::Sync => self
-                    .aof
-                    .on_synced(&mut self.cx, &mut self.clients, &completion),
+                Operation::Sync => self.aof.on_synced(&self.cx, &completion),
                 Operation::Read => {
                     if let Some(read) = self.preloads.on_file_read(&mut self.cx, &completion) {
                         self.on_message(CoreMessage::ValueRead(read));
@@ -433,6 +434,12 @@ impl Core {
             .for_each(|shard| shard.check_indexes());
         self.reclaim_shard();
         self.aof.sync_at_end(&mut self.cx, &mut self.clients);
+        if self.cx.uses_journal() {
+            self.clients.connections.send_dirty(&mut self.cx);
+            self.cx.submit_journal();
+            let _ = self.cx.journal().flush(); // what it cannot commit is not answered
+            self.open_journal_gates();
+        }
         self.open_commit_gates();
         self.clients.connections.send_dirty(&mut self.cx);
         self.cx.ring.turn(None);

@@ -158,7 +158,6 @@ impl Core {
                     .on_pushes(&mut self.cx, pushes, &needs, &mut None)
             }
             CoreMessage::Marked(place) => self.continue_batch(place),
-            CoreMessage::PushesSynced(writers) => self.clients.outbox.acks.on_synced(writers),
             CoreMessage::PushAck(places) => self.clients.outbox.acks.receive(places),
             CoreMessage::DrainInput { from, number } => self.clients.answer_after_input(
                 &mut self.cx,
@@ -217,10 +216,6 @@ impl Core {
             } => self
                 .clients
                 .replicas_have(&mut self.cx, place, number, have),
-            CoreMessage::BusPublish(message) => self
-                .cx
-                .links
-                .tell_control(ControlMessage::BusPublish(message)),
             CoreMessage::Stop => self.cx.stopping = true,
         }
     }
@@ -384,8 +379,6 @@ impl Core {
         self.command_log
             .configure(&self.cx.config, self.cx.observatory.scale);
         self.cx.refresh_home();
-        self.aof
-            .configure_logs(&mut self.cx, &mut self.clients.connections);
         self.rewriting.switch_logs(&mut self.cx);
         self.cx.role_configured();
         self.tiering.configure(&mut self.cx);

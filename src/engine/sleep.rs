@@ -99,6 +99,7 @@ impl Core {
         let awaited = [
             self.exchange.awaited_commit(),
             self.aof.awaited_commit(),
+            self.cx.journal_gates.awaited_commit.take(),
             self.transactions.awaited_commit(&self.cx),
         ];
         let awaited = awaited.into_iter().flatten().min();
@@ -108,7 +109,7 @@ impl Core {
             || self.cx.reserved_shard.is_some()
             || self.has_background_work()
             || can_run_deferred(&self.cx)
-            || self.clients.outbox.is_due() || !self.clients.outbox.for_bus.is_empty() || self.cx.links.has_due_pushes() || self.clients.subscribers.is_due()
+            || self.clients.outbox.is_due()  || self.cx.links.has_due_pushes() || self.clients.subscribers.is_due()
 || !self.cx.mail.deregistrations.is_empty()
 || self.transactions.has_new()
 || self.cx.shards == 1 && has_shard && self.cx.link().has_scheduled()
@@ -159,7 +160,7 @@ impl Core {
         if self.cx.shards == 1 {
             let link = self.cx.link();
             link.sleep.going_to_sleep();
-            let has_mail = link.has_mail();
+            let has_mail = link.has_mail() || self.has_journal_news();
             if has_mail {
                 link.sleep.awake();
             }
@@ -187,6 +188,7 @@ impl Core {
                     link.has_mail()
                         || !link.envelopes().is_empty()
                         || self.transactions.has_fragments()
+                        || self.has_journal_news()
                 }
                 // Another core that has the shard looks at the queue when it returns the shard.
                 Waiting::ForShard => {
@@ -198,6 +200,12 @@ impl Core {
             self.acquire_home(shard);
         }
         quiet
+    }
+
+    /// Whether the journal's thread has done something that this core awaits.
+    #[inline]
+    fn has_journal_news(&self) -> bool {
+        self.cx.is_journal_gate_due() || self.aof.has_closed_journal()
     }
 
     /// Whether requests or background work wait for the home shard.

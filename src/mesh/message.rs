@@ -17,7 +17,7 @@ use crate::config::Config;
 use crate::keyspace::Keyspace;
 use crate::keyspace::blocked::Waiter;
 use crate::keyspace::watch::WatchToken;
-use crate::persistence::aof::log::{Log, LogPosition, last_of_each_file};
+use crate::persistence::aof::log::Log;
 use crate::persistence::aof::set::Rewrite;
 use crate::persistence::flow::Shipment;
 use crate::persistence::snapshot::StreamPlace;
@@ -108,8 +108,6 @@ pub enum CoreMessage {
     Watched(Place),
     /// Messages to clients of the receiver, in order.
     Push(Vec<Push>, Durability),
-    /// From the receiver itself: the pushes that these connections have caused no longer wait for an fsync.
-    PushesSynced(Vec<Writer>),
     /// From the receiver itself: the messages that precede the replies of this connection's batch are written.
     Marked(Place),
     /// A new term of lossless mode has begun (`replication/commit.rs`).
@@ -208,8 +206,6 @@ pub enum CoreMessage {
     DropSharedCatalog,
     /// To the first core: a message from another node, for all subscribers here.
     BusDeliver(Box<BusMessage>),
-    /// From the receiver itself: a message for other nodes no longer waits for an fsync.
-    BusPublish(Box<BusMessage>),
     /// The server ends: send the replies that are ready, and stop.
     Stop,
 }
@@ -294,9 +290,7 @@ pub enum Push {
 /// What must be durable before pushes reach their clients.
 #[derive(Clone, Default)]
 pub struct Durability {
-    /// With `appendfsync always`: positions in the logs of the shards that have caused them.
-    pub positions: Vec<LogPosition>,
-    /// The last split transaction on those shards; zero for none.
+    /// The last split transaction on the shards that have caused them; zero for none.
     pub commit: u64,
     /// What they need in lossless mode.
     pub replicas: Dependency,
@@ -305,17 +299,8 @@ pub struct Durability {
 impl Durability {
     /// Adds what other pushes need.
     pub fn merge(&mut self, other: &Durability) {
-        self.add(&other.positions);
         self.commit = self.commit.max(other.commit);
         self.replicas.merge(other.replicas);
-    }
-
-    /// Adds positions, and drops those that are on disk.
-    pub fn add(&mut self, positions: &[LogPosition]) {
-        if !(self.positions.is_empty() && positions.is_empty()) {
-            let all = self.positions.iter().chain(positions);
-            self.positions = last_of_each_file(all.filter(|it| !it.is_reached()));
-        }
     }
 }
 

@@ -23,6 +23,7 @@ use crate::resp::parser::Parser;
 use crate::tls::Channel;
 
 use super::batch::Batch;
+use super::exposure::Exposure;
 use super::long_input::{LONG_MIN, LongInput};
 use super::output::Output;
 use super::pacing::Pacing;
@@ -84,6 +85,10 @@ pub struct Connection {
     pub dependency: Dependency,
     /// While a log is slow: whether this turn's replies depend on unwritten data.
     pub unaffected: Unaffected,
+    /// With `appendfsync always`: what its next output may reveal.
+    pub exposure: Exposure,
+    /// The position of its last journal gate, if that was known when the gate was added.
+    pub journal_position: Option<u64>,
     /// The value of the next RESTORE, as far as it is decoded.
     pub restoring: Option<Box<Restoring>>,
     /// Set while it is blocked by a command.
@@ -176,6 +181,8 @@ impl Held {
     pub const PUSHES: Held = Held(2);
     /// The in-sync replicas have not acknowledged that data, or there is no lease.
     pub const REPLICAS: Held = Held(4);
+    /// The journal has not committed that data.
+    pub const JOURNAL: Held = Held(8);
 
     /// Whether there is any reason.
     #[inline]
@@ -346,6 +353,8 @@ impl Connection {
             gated_to: 0,
             dependency: Dependency::default(),
             unaffected: Unaffected::default(),
+            exposure: Exposure::default(),
+            journal_position: None,
             blocked: None,
             leaving: None,
             arrived: 0,
@@ -530,6 +539,16 @@ impl Connection {
         self.batch.is_some()
             || self.state.waits_for(Awaited::Task)
             || self.blocked.as_ref().is_some_and(|it| it.waiter.is_some())
+    }
+
+    /// Whether replies or messages are on their way that have not reached the journal's gate.
+    pub fn has_pending_output(&self) -> bool {
+        self.state.is_waiting()
+            || self.batch.is_some()
+            || self.blocked.is_some()
+            || self.unconfirmed > 0
+            || !self.late.is_empty()
+            || self.output.has_held(Hold::Disk, 0)
     }
 
     /// Whether it waits for something or for its turn: then its kept input may hold whole requests.

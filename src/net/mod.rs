@@ -2,6 +2,7 @@
 //!
 //! - `batch.rs`: requests of one connection that run on several shards at once, and their replies in order
 //! - `connection.rs`: a connection as its core keeps it
+//! - `exposure.rs`: the shards whose writes a connection's next output may reveal
 //! - `group.rs`: the batches of several connections that travel together
 //! - `long_input.rs`: long arguments of the request at the head of a connection's input
 //! - `output.rs`: replies on their way to a client: filled at one end, sent from the other, in blocks
@@ -13,6 +14,7 @@
 
 mod batch;
 mod connection;
+mod exposure;
 mod group;
 mod long_input;
 mod output;
@@ -24,6 +26,7 @@ mod state;
 
 pub use batch::{Batch, Origin, RunningQuery, Summary};
 pub use connection::{Awaiting, Blocking, Connection, Counted, Held, Leaving, Sent, Written};
+pub use exposure::Exposure;
 pub use group::{Group, Pool};
 pub use long_input::LongInput;
 pub use output::{Hold, Output};

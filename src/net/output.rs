@@ -87,17 +87,19 @@ pub enum Hold {
     Disk,
     /// The in-sync replicas get those writes.
     Replicas,
+    /// The journal commits them.
+    Journal,
 }
 
 /// For each [`Hold`], the number of the first block that waits for it, or `FREE`. Later blocks wait too.
 #[derive(Debug)]
-struct Holds([u64; 4]);
+struct Holds([u64; 5]);
 
 const FREE: u64 = u64::MAX;
 
 impl Default for Holds {
     fn default() -> Self {
-        Holds([FREE; 4])
+        Holds([FREE; 5])
     }
 }
 
@@ -137,6 +139,8 @@ pub struct Output {
     holds: Holds,
     /// Number of blocks up to the last commit gate.
     commit_gated: u64,
+    /// Number of blocks that have a journal gate, or need none.
+    journal_gated: u64,
 }
 
 impl Output {
@@ -372,6 +376,40 @@ impl Output {
         self.pass(
             Hold::Replicas,
             if blocks < self.commit_gated {
+                blocks
+            } else {
+                FREE
+            },
+        );
+    }
+
+    /// Whether there is output after the last journal gate. What waits for [`Hold::Disk`] may depend on appends that are yet to come.
+    #[inline]
+    pub fn needs_journal_gate(&self) -> bool {
+        let blocks = self.taken + (self.full.len() + usize::from(!self.current.is_empty())) as u64;
+        self.journal_gated.max(self.taken) < blocks.min(self.holds.0[Hold::Disk as usize])
+    }
+
+    /// Holds that output, and whatever follows. Returns the argument for `open_journal_gate`.
+    pub fn add_journal_gate(&mut self) -> u64 {
+        let first = &mut self.holds.0[Hold::Journal as usize];
+        *first = self.journal_gated.min(*first);
+        self.journal_gated = self.close().min(self.holds.0[Hold::Disk as usize]);
+        self.journal_gated
+    }
+
+    /// Lets that output pass without a gate.
+    pub fn skip_journal_gate(&mut self) {
+        if !(self.full.is_empty() && self.can_send()) {
+            self.journal_gated = self.close().min(self.holds.0[Hold::Disk as usize]);
+        }
+    }
+
+    /// Opens the oldest journal gate.
+    pub fn open_journal_gate(&mut self, blocks: u64) {
+        self.pass(
+            Hold::Journal,
+            if blocks < self.journal_gated {
                 blocks
             } else {
                 FREE

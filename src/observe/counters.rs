@@ -577,7 +577,7 @@ impl Observatory {
     pub fn uncounted_memory(&self) -> u64 {
         self.replication.uncounted_bytes()
             + self.snapshots.saves.buffered.load(Ordering::Relaxed) as u64
-            + self.snapshots.log.queued_memory.load(Ordering::Relaxed) as u64
+            + self.snapshots.log.buffered_memory() as u64
     }
 
     /// Publishes what a core's thread has allocated; only that core may.

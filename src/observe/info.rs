@@ -400,8 +400,8 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
     lines.put("mem_clients_normal", memory.clients);
     let cluster_links = links.cluster_link_bytes.load(Relaxed);
     lines.put("mem_cluster_links", cluster_links);
-    let queued = &facts.observatory.snapshots.log.queued_memory;
-    lines.put("mem_aof_buffer", queued.load(Relaxed));
+    let queued = facts.observatory.snapshots.log.buffered_memory();
+    lines.put("mem_aof_buffer", queued);
     lines.put("mem_allocator", crate::base::allocator::name());
     lines.put("mem_overhead_db_hashtable_rehashing", 0); // tables grow without a second copy
     let defrag_effort = facts.observatory.max(|core| core.defrag_effort.get());
@@ -498,7 +498,10 @@ fn persistence(lines: &mut Lines, facts: &Facts<'_>) {
         lines.put("aof_current_size", facts.observatory.aof_bytes());
         lines.put("aof_base_size", log.base_bytes.load(Relaxed));
         lines.put("aof_pending_rewrite", u8::from(rewrites.is_scheduled()));
-        lines.put("aof_buffer_length", facts.sums().log_buffer);
+        lines.put(
+            "aof_buffer_length",
+            facts.sums().log_buffer + log.journal.queued_bytes() as u64,
+        );
         lines.put("aof_pending_bio_fsync", log.pending_syncs.load(Relaxed));
         lines.put("aof_delayed_fsync", log.delayed_syncs.load(Relaxed));
         lines.put(

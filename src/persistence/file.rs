@@ -5,11 +5,12 @@
 
 use std::fs;
 use std::io::{self, Read, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::aof::hold::{self, Held};
-use super::aof::log::Growing;
+use super::aof::log::{AppendFile, Growing};
 use crate::base::sys;
 
 /// A growing file is synced each time this many bytes are written (`rdb-save-incremental-fsync`), so that the last fsync is
@@ -24,12 +25,32 @@ pub trait Output: Send {
     fn sync(&mut self) -> io::Result<()>;
 }
 
+/// A file that is overwritten in place.
+pub trait RandomAccess: Send {
+    /// Writes all bytes at an offset.
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+    /// Waits until all writes are on disk.
+    fn sync(&self) -> io::Result<()>;
+}
+
+impl RandomAccess for fs::File {
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.write_all_at(bytes, offset)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.sync_data()
+    }
+}
+
 /// The disk operations that this room needs.
 pub trait Disk: Send + Sync {
     /// Creates a file, or empties an existing one.
     fn create(&self, path: &Path) -> io::Result<Box<dyn Output>>;
     /// Creates a file to append to. An existing file of that name is not valid, and is replaced.
     fn grow(&self, path: &Path) -> io::Result<Box<dyn Growing>>;
+    /// Opens an existing file to overwrite parts of it.
+    fn overwrite(&self, path: &Path) -> io::Result<Box<dyn RandomAccess>>;
     /// Creates a directory unless it exists. It is on disk when this returns, even if another process has created it.
     fn make_directory(&self, path: &Path) -> io::Result<()>;
     /// Renames a file, replacing an existing one.
@@ -120,7 +141,13 @@ impl Disk for RealDisk {
             }
             opened => opened?,
         };
-        Ok(Box::new(file))
+        Ok(Box::new(AppendFile(file, path.to_owned())))
+    }
+
+    fn overwrite(&self, path: &Path) -> io::Result<Box<dyn RandomAccess>> {
+        Ok(Box::new(opened(|| {
+            fs::OpenOptions::new().write(true).open(path)
+        })?))
     }
 
     fn make_directory(&self, path: &Path) -> io::Result<()> {
@@ -359,6 +386,10 @@ pub(crate) mod tests {
             self.operation()?;
             self.files.lock().unwrap().insert(path.into(), Vec::new());
             Ok(Box::new(FaultyFile(self.clone(), path.into())))
+        }
+
+        fn overwrite(&self, _: &Path) -> io::Result<Box<dyn RandomAccess>> {
+            Err(io::ErrorKind::Unsupported.into())
         }
 
         fn make_directory(&self, _: &Path) -> io::Result<()> {

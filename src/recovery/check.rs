@@ -18,11 +18,12 @@ use crate::base::sys;
 use crate::config::Config;
 use crate::persistence::Status;
 use crate::persistence::aof::hold::{Held, hold_for_repair};
+use crate::persistence::aof::journal::Replay;
 use crate::persistence::aof::manifest::Manifest;
 use crate::persistence::file::directory_of;
 use crate::persistence::output_file::{OutputFile, copy_access};
 
-use super::own::{Logs, cut_file, has_lost_power, judge, judge_damaged};
+use super::own::{Logs, cut_file, has_lost_power, judge, judge_damaged, read_journal};
 use super::source::{Found, Latest, Source, databases_used};
 use super::{Halt, Recovered, inspect};
 
@@ -53,7 +54,9 @@ pub struct Mend {
     path: PathBuf,
     /// Files to truncate, each with its new length.
     cuts: Vec<(PathBuf, u64)>,
-    /// The manifest without the generations after the damage, if there are any.
+    /// The journal, which is moved into the logs before they are copied and truncated.
+    journal: Replay,
+    /// The manifest without the journal and the generations after the damage, if it has either.
     manifest: Option<Manifest>,
     /// The files of those generations. A server reuses their names.
     dropped: Vec<PathBuf>,
@@ -69,6 +72,7 @@ impl Mend {
             .iter()
             .map(|(path, keep)| {
                 let size = fs::metadata(path).map_or(0, |facts| facts.len());
+                let size = self.journal.length(path).unwrap_or(size);
                 format!(
                     "truncate {} from {size} to {keep} bytes ({} dropped)",
                     path.display(),
@@ -76,7 +80,7 @@ impl Mend {
                 )
             })
             .collect();
-        if self.manifest.is_some() {
+        if !self.dropped.is_empty() {
             lines.push("remove the generations after the corruption from the manifest".to_owned());
         }
         lines
@@ -85,6 +89,7 @@ impl Mend {
     /// Makes the changes. Each changed file is copied first, to a name with the present time; returns these names. The caller
     /// must have held the [`lock`] since before the check.
     pub fn apply(self) -> io::Result<Vec<PathBuf>> {
+        self.journal.apply()?;
         let stamp = unix_ms();
         let mut copies = Vec::new();
         let mut keep_copy = |path: &Path| -> io::Result<()> {
@@ -250,9 +255,11 @@ fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, H
     let mut all_cuts = Vec::new();
     let mut findings = Findings::default();
     let status = Status::default();
+    let journal = read_journal(directory, manifest)?;
+    findings.lines.clone_from(&journal.problems);
     let last = manifest.generations.len();
     for (at, generation) in manifest.generations.iter().enumerate() {
-        let set = Logs::new(directory, generation, at + 1 == last);
+        let set = Logs::new(directory, generation, at + 1 == last, &journal);
         let missing = generation
             .files
             .iter()
@@ -354,9 +361,10 @@ fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, H
                 manifest
                     .generations
                     .split_at(if is_broken { at + 1 } else { last });
-            let manifest = (!dropped.is_empty()).then(|| Manifest {
+            let manifest = (!dropped.is_empty() || manifest.has_journal).then(|| Manifest {
+                has_journal: false,
                 generations: kept.to_vec(),
-                boot: String::new(), // they were synced before the next generation began
+                boot: String::new(), // they were synced before the next generation began, or with the journal
                 ..manifest.clone()
             });
             let dropped = dropped
@@ -366,6 +374,7 @@ fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, H
             findings.mend = Some(Mend {
                 path: path.to_owned(),
                 cuts: all_cuts.clone(),
+                journal: journal.clone(),
                 loses_writes: is_broken,
                 manifest,
                 dropped: dropped.filter(|file| file.is_file()).collect(),

@@ -46,7 +46,7 @@ impl<'a> Counted<'a> {
         )
     }
 
-    fn new(opened: io::Result<Input>, path: &Path, status: &'a Status) -> Result<Self, Halt> {
+    pub fn new(opened: io::Result<Input>, path: &Path, status: &'a Status) -> Result<Self, Halt> {
         let file = opened
             .map_err(|error| Halt::Fatal(format!("Can't open '{}': {error}", path.display())))?;
         Ok(Counted {
@@ -270,7 +270,8 @@ impl<'a> Feed<'a> {
         self.commands(whole, path, 0)
     }
 
-    fn commands(&mut self, input: impl Read, path: &Path, offset: u64) -> Result<LogEnd, Halt> {
+    /// Replays the commands of a log, which begin at `offset` of its file.
+    pub fn commands(&mut self, input: impl Read, path: &Path, offset: u64) -> Result<LogEnd, Halt> {
         let mut reader = LogReader::new(input, offset);
         self.executor.begin_file();
         let mut end = LogEnd {

@@ -80,6 +80,7 @@ fn read_files(foreign: &Foreign, config: &Arc<Config>, status: &Status) -> Resul
     let (keyspace, mut functions) = feed.executor.into_keyspace();
     drop_repeated(&mut functions);
     Ok(Recovered {
+        pending_replay: None,
         manifest: Manifest {
             taken: foreign.taken.clone(),
             ..Manifest::default()

@@ -75,6 +75,9 @@ pub fn info(path: &Path) -> Result<String, String> {
 
 fn own_info(text: &mut String, directory: &Path, manifest: &Manifest) {
     let durability = match manifest.durability {
+        _ if manifest.has_journal => {
+            "acknowledged writes are on disk, the latest of them in the journal"
+        }
         Durability::Always => "acknowledged writes are on disk",
         Durability::Relaxed => "acknowledged writes are on disk within two seconds",
     };

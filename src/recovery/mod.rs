@@ -39,7 +39,7 @@ pub mod tool;
 pub mod watermark;
 
 #[cfg(test)]
-mod power_disk;
+pub(crate) mod power_disk;
 #[cfg(test)]
 mod power_tests;
 #[cfg(test)]
@@ -55,6 +55,7 @@ use crate::base::clock::unix_ms;
 use crate::config::Config;
 use crate::keyspace::Keyspace;
 use crate::persistence::Status;
+use crate::persistence::aof::journal::Replay;
 use crate::persistence::aof::manifest::Manifest;
 
 use own::Files;
@@ -84,6 +85,8 @@ pub struct Recovered {
     pub failed_commands: u64,
     /// A Redis AOF that ends within a command or transaction, with the offset up to which it was loaded.
     pub truncated: Option<(PathBuf, u64)>,
+    /// The changes to the logs for which the disk had no space.
+    pub pending_replay: Option<Replay>,
 }
 
 /// Why a data set cannot be recovered.
@@ -153,6 +156,7 @@ pub fn recover(
             keys: 0,
             failed_commands: 0,
             truncated: None,
+            pending_replay: None,
         }),
         Choice::Own {
             directory,

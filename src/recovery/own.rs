@@ -5,6 +5,8 @@
 //! uses that, the rest is cut off and what is kept is synced. A single log needs no survey if the machine stayed up: it may be
 //! cut anywhere, and replaying finds its end. Zeros at the end are left by an append before a power loss, whatever the manifest
 //! says about the machine: they are ignored.
+//!
+//! With `appendfsync always`, the journal completes the logs first. They are then as after a process crash, even if the power has failed.
 
 use std::fs::{File, OpenOptions};
 use std::io::Read;
@@ -13,9 +15,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::clock::unix_ms;
+use crate::base::sys::is_disk_full;
 use crate::config::Config;
 use crate::keyspace::Keyspace;
 use crate::persistence::Status;
+use crate::persistence::aof::journal::Replay;
 use crate::persistence::aof::manifest::{Durability, FileKind, Generation, Manifest};
 use crate::persistence::aof::reader::LogProblem;
 use crate::persistence::aof::recovery::{
@@ -41,9 +45,17 @@ pub(super) fn recover(
     config: &Arc<Config>,
     shards: usize,
     status: &Status,
-    files: Files,
+    mut files: Files,
 ) -> Result<Recovered, Halt> {
-    let power_lost = has_lost_power(&manifest);
+    let mut replay = read_journal(directory, &manifest)?;
+    let power_lost = has_lost_power(&manifest) && !replay.is_complete();
+    let mut pending_replay = None;
+    if files == Files::Cut && std::mem::take(&mut manifest.has_journal) {
+        match apply_journal(&replay, directory, config, status)? {
+            true => replay = Replay::default(),
+            false => (files, pending_replay) = (Files::Leave, Some(replay.clone())),
+        }
+    }
     if files == Files::Cut && !power_lost {
         // Do this before reading, which takes time: if the machine goes down during the recovery, nothing is lost that was
         // there at the start.
@@ -59,10 +71,13 @@ pub(super) fn recover(
         } else {
             Keyspace::redistribute(keyspaces, generation.shards)
         };
-        let set = Logs::new(directory, generation, at + 1 == last);
+        let set = Logs::new(directory, generation, at + 1 == last, &replay);
         let mut limits = set.all();
-        let is_surveyed =
-            set.is_last && (generation.shards > 1 || power_lost || set.ends_with_zeros()?);
+        let is_surveyed = set.is_last
+            && (generation.shards > 1
+                || power_lost
+                || replay.is_complete()
+                || set.ends_with_zeros()?);
         if is_surveyed {
             let lost = power_lost.then_some(manifest.durability);
             let judged = judge(&set, lost, status)?;
@@ -74,6 +89,12 @@ pub(super) fn recover(
                 }
                 if power_lost {
                     note_whole(directory, &mut manifest)?;
+                }
+            }
+            if let Some(pending) = &mut pending_replay {
+                for (path, length) in set.cuts(&judged.verdict.keep) {
+                    note_truncation(config, status)?;
+                    pending.truncate(path, length);
                 }
             }
             limits = judged.verdict.keep;
@@ -102,7 +123,46 @@ pub(super) fn recover(
         keys: 0,
         failed_commands,
         truncated: None,
+        pending_replay,
     })
+}
+
+/// What the journal adds to the logs; nothing if the manifest has none.
+pub(super) fn read_journal(directory: &Path, manifest: &Manifest) -> Result<Replay, Halt> {
+    Replay::read(
+        directory,
+        manifest,
+        manifest.has_journal && has_lost_power(manifest),
+    )
+    .map_err(|error| failed("read the AOF journal in", directory, &error))
+}
+
+/// Completes the logs at startup. False if the disk is full.
+fn apply_journal(
+    replay: &Replay,
+    directory: &Path,
+    config: &Config,
+    status: &Status,
+) -> Result<bool, Halt> {
+    for problem in &replay.problems {
+        if !config.aof_load_truncated {
+            return Err(Halt::Fatal(format!(
+                "{problem}. Restore the directory from a backup, or set 'aof-load-truncated yes' to load what is left."
+            )));
+        }
+        log::warn!("{problem}");
+    }
+    if !replay.is_complete() {
+        status.log.was_truncated.store(true, Relaxed);
+    } else if replay.truncates() {
+        note_truncation(config, status)?;
+    }
+    match replay.apply() {
+        Err(error) if !is_disk_full(&error) => {
+            Err(failed("replay the AOF journal in", directory, &error))
+        }
+        applied => Ok(applied.is_ok()),
+    }
 }
 
 /// Where the logs of a generation are cut for a point-in-time restore.
@@ -117,13 +177,14 @@ pub(super) struct Bound {
 pub(super) fn recover_until(
     directory: &Path,
     generations: &[Generation],
+    replay: &Replay,
     bound: &Bound,
     config: &Arc<Config>,
 ) -> Result<(Keyspace, Vec<FunctionChange>), Halt> {
     let status = super::tool::status();
     let (mut keyspaces, mut functions) = (empty(config, 1), Vec::new());
     for (at, generation) in generations.iter().enumerate() {
-        let set = Logs::new(directory, generation, at + 1 == generations.len());
+        let set = Logs::new(directory, generation, at + 1 == generations.len(), replay);
         let limits = match (set.is_last, generation.shards) {
             (false, _) => set.all(),
             (true, 1) => bound.positions.clone(),
@@ -175,7 +236,7 @@ fn note_whole(directory: &Path, manifest: &mut Manifest) -> Result<(), Halt> {
         return Ok(());
     }
     if let Some(generation) = manifest.generations.last() {
-        Logs::new(directory, generation, true).sync()?; // the earlier files were synced when this one began
+        Logs::new(directory, generation, true, &Replay::default()).sync()?; // the earlier files were synced when this one began
     }
     manifest.boot.clear();
     let path = directory.join(manifest.name());
@@ -201,6 +262,8 @@ pub(super) struct Logs<'a> {
     pub is_last: bool,
     /// The incremental files of each shard.
     incrementals: Vec<Vec<PathBuf>>,
+    /// What the journal adds to them.
+    journal: Replay,
 }
 
 /// The result of reading one shard's files.
@@ -250,10 +313,15 @@ struct Surveyed {
 }
 
 impl<'a> Logs<'a> {
-    pub fn new(directory: &'a Path, generation: &'a Generation, is_last: bool) -> Self {
+    pub fn new(
+        directory: &'a Path,
+        generation: &'a Generation,
+        is_last: bool,
+        journal: &Replay,
+    ) -> Self {
         let is_empty = |path: &PathBuf| {
             path.metadata()
-                .is_ok_and(|file| file.is_file() && file.len() == 0)
+                .is_ok_and(|file| file.is_file() && journal.length(path).unwrap_or(file.len()) == 0)
         };
         let of_shard = |shard| {
             let mut files: Vec<PathBuf> = generation
@@ -272,12 +340,25 @@ impl<'a> Logs<'a> {
             generation,
             is_last,
             incrementals: (0..generation.shards).map(of_shard).collect(),
+            journal: journal.clone(),
         }
     }
 
     /// A shard's incremental files in order, up to the last one that was written to.
     pub fn incrementals(&self, shard: usize) -> &[PathBuf] {
         &self.incrementals[shard]
+    }
+
+    /// Opens an incremental file.
+    pub fn open(&self, path: &Path) -> std::io::Result<Box<dyn Read + Send>> {
+        self.journal.open(path)
+    }
+
+    /// The length of an incremental file, without zeros at its end.
+    pub fn length(&self, path: &Path) -> std::io::Result<u64> {
+        self.journal
+            .length(path)
+            .map_or_else(|| damage::end_before_zeros(path), Ok)
     }
 
     pub fn base(&self, shard: usize) -> Option<PathBuf> {
@@ -316,7 +397,10 @@ impl<'a> Logs<'a> {
         for (files, keep) in self.incrementals.iter().zip(keep) {
             for (at, path) in files.iter().enumerate().skip(keep.file).rev() {
                 let length = if at == keep.file { keep.offset } else { 0 };
-                if !path.metadata().is_ok_and(|file| file.len() <= length) {
+                if !path
+                    .metadata()
+                    .is_ok_and(|file| self.journal.length(path).unwrap_or(file.len()) <= length)
+                {
                     cuts.push((path.clone(), length));
                 }
             }
@@ -375,7 +459,14 @@ impl<'a> Logs<'a> {
                 } else {
                     u64::MAX
                 };
-                let end = feed.log(path, bytes)?;
+                let end = match self.journal.length(path) {
+                    Some(_) => feed.commands(
+                        Counted::new(self.open(path), path, status)?.take(bytes),
+                        path,
+                        0,
+                    )?,
+                    None => feed.log(path, bytes)?,
+                };
                 number_max = number_max.max(end.number_max);
                 if end.is_whole {
                     continue;
@@ -400,9 +491,14 @@ impl<'a> Logs<'a> {
 
 /// Drops the incomplete end of a log.
 fn cut_at_startup(path: &Path, length: u64, config: &Config, status: &Status) -> Result<(), Halt> {
-    Watermark::remove(config).map_err(Halt::Fatal)?;
-    status.log.was_truncated.store(true, Relaxed);
+    note_truncation(config, status)?;
     cut_file(path, length)
+}
+
+/// Must precede the truncation of a log.
+fn note_truncation(config: &Config, status: &Status) -> Result<(), Halt> {
+    status.log.was_truncated.store(true, Relaxed);
+    Watermark::remove(config).map_err(Halt::Fatal)
 }
 
 /// Truncates a file and syncs it.
@@ -452,6 +548,7 @@ pub(super) fn judge(
     lost: Option<Durability>,
     status: &Status,
 ) -> Result<Judged, Halt> {
+    let lost = lost.filter(|_| !set.journal.is_complete());
     let manner = Manner {
         tolerance: match lost {
             Some(_) => Tolerance::Torn,
@@ -512,10 +609,10 @@ fn survey_all(set: &Logs<'_>, manner: Manner<'_>, status: &Status) -> Result<Vec
         }
         let limit = manner.limits.map(|limits| limits[shard]);
         if manner.tolerance != Tolerance::Anything {
-            return survey(files, limit, manner, status, &mut |_| Ok(()));
+            return survey(set, files, limit, manner, status, &mut |_| Ok(()));
         }
         let mut examiner = Examiner::new(shard, set.generation.shards);
-        survey(files, limit, manner, status, &mut |args| {
+        survey(set, files, limit, manner, status, &mut |args| {
             examiner.examine(args)
         })
     })
@@ -552,6 +649,7 @@ fn judge_surveyed(
 }
 
 fn survey(
+    set: &Logs<'_>,
     files: &[PathBuf],
     limit: Option<Position>,
     manner: Manner<'_>,
@@ -568,7 +666,9 @@ fn survey(
     for (at, path) in files.iter().enumerate() {
         let is_last = at + 1 == files.len();
         let length = match is_last {
-            true => damage::end_before_zeros(path).map_err(|error| failed("read", path, &error))?,
+            true => set
+                .length(path)
+                .map_err(|error| failed("read", path, &error))?,
             false => u64::MAX,
         };
         let length = match limit {
@@ -576,7 +676,9 @@ fn survey(
             Some(limit) if at == limit.file => length.min(limit.offset),
             _ => length,
         };
-        let file = Counted::open(path, status)?.uncounted().take(length);
+        let file = Counted::new(set.open(path), path, status)?
+            .uncounted()
+            .take(length);
         let ends_whole = match survey.read_examined(at, file, examine) {
             Ok(is_whole) => is_whole,
             Err(LogProblem::Malformed { offset, reason }) => {

@@ -11,9 +11,10 @@ use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use crate::base::allocator::thread_balance;
 use crate::base::random::Random;
 use crate::persistence::aof::log::Growing;
-use crate::persistence::file::{Disk, Output};
+use crate::persistence::file::{Disk, Output, RandomAccess};
 
 const SECTOR: usize = 512;
 
@@ -38,11 +39,32 @@ struct Inode {
     content: Vec<u8>,
     /// Its content at the last sync.
     synced: Vec<u8>,
+    /// It is overwritten in place.
+    is_overwritten: bool,
 }
 
 impl Inode {
     fn left(&self, random: &mut Random) -> Vec<u8> {
-        if self.content.starts_with(&self.synced) {
+        if self.is_overwritten {
+            let mut left = self.synced.clone();
+            left.resize(
+                left.len()
+                    .max(random.below(2) as usize * self.content.len()),
+                0,
+            );
+            let odds = 1 + random.below(6);
+            for (old, new) in left.chunks_mut(SECTOR).zip(self.content.chunks(SECTOR)) {
+                // A sector is old, new, or torn in its middle.
+                let length = if random.below(odds) > 0 {
+                    SECTOR as u64
+                } else {
+                    random.below(2) * random.below(SECTOR as u64)
+                };
+                let length = old.len().min(new.len()).min(length as usize);
+                old[..length].copy_from_slice(&new[..length]);
+            }
+            left
+        } else if self.content.starts_with(&self.synced) {
             torn(&self.content, self.synced.len(), random)
         } else if random.below(2) == 0 {
             self.synced.clone()
@@ -106,12 +128,23 @@ struct State {
     ends_at: usize,
     /// It reports directories as synced without syncing them.
     lies: bool,
+    /// Decides which writes and syncs find the disk full.
+    full: Option<Random>,
+    /// What its operations have allocated, modulo 2^64.
+    memory: u64,
 }
 
 impl State {
     fn change(&mut self, change: Change) {
         self.pending.push(change.clone());
         change.make(&mut self.names, &mut self.directories);
+    }
+
+    fn check_space(&mut self) -> io::Result<()> {
+        match self.full.as_mut().is_some_and(|it| it.below(4) == 0) {
+            true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
+            false => Ok(()),
+        }
     }
 
     fn new_inode(&mut self) -> usize {
@@ -142,6 +175,7 @@ impl PowerDisk {
             state.inodes[inode] = Inode {
                 content: content.clone(),
                 synced: content.clone(),
+                is_overwritten: false,
             };
             state.names.insert(path.clone(), inode);
         }
@@ -157,10 +191,20 @@ impl PowerDisk {
         self.0.lock().unwrap().lies = true;
     }
 
+    /// With a seed, some writes and syncs find the disk full.
+    pub fn set_full(&self, seed: Option<u64>) {
+        self.0.lock().unwrap().full = seed.map(Random::new);
+    }
+
     /// Makes it fail after this many operations.
     pub fn ends_at(&self, operations: usize) {
         let mut state = self.0.lock().unwrap();
         state.ends_at = state.operations.saturating_add(operations);
+    }
+
+    /// The memory of its files, modulo 2^64.
+    pub fn memory(&self) -> u64 {
+        self.0.lock().unwrap().memory
     }
 
     /// Whether it has failed.
@@ -185,7 +229,10 @@ impl PowerDisk {
         if is_last && waits {
             return Err(gone());
         }
-        let done = work(&mut state);
+        let (before, done) = (thread_balance(), work(&mut state));
+        state.memory = state
+            .memory
+            .wrapping_add(thread_balance().wrapping_sub(before));
         if is_last { Err(gone()) } else { done }
     }
 
@@ -228,30 +275,48 @@ impl PowerDisk {
         (files, directories)
     }
 
-    /// A file was truncated and synced without this disk.
-    pub fn was_cut(&self, path: &Path, length: usize) {
+    /// A file was changed and synced without this disk.
+    pub fn was_changed(&self, path: &Path, content: &[u8]) {
         let mut state = self.0.lock().unwrap();
         let inode = state.names[path];
-        state.inodes[inode].content.truncate(length);
+        state.inodes[inode].content = content.to_vec();
         state.inodes[inode].synced = state.inodes[inode].content.clone();
     }
 }
 
-struct PowerFile(PowerDisk, usize);
+struct PowerFile(PowerDisk, usize, PathBuf);
 
 impl PowerFile {
     fn append(&self, bytes: &[u8]) -> io::Result<()> {
         self.0.operation(false, |state| {
-            state.inodes[self.1].content.extend_from_slice(bytes);
-            Ok(())
+            let space = state.check_space();
+            let length = if space.is_ok() {
+                bytes.len()
+            } else {
+                bytes.len() / 2
+            };
+            state.inodes[self.1]
+                .content
+                .extend_from_slice(&bytes[..length]);
+            space
         })
     }
 
     fn sync(&self) -> io::Result<()> {
         self.0.operation(true, |state| {
+            let space = state.check_space();
             let inode = &mut state.inodes[self.1];
-            inode.synced.clone_from(&inode.content);
-            Ok(())
+            if space.is_ok() {
+                inode.synced.clone_from(&inode.content);
+            } else {
+                // The kernel drops the pages that it could not write.
+                inode
+                    .content
+                    .iter_mut()
+                    .skip(inode.synced.len())
+                    .for_each(|it| *it = 0);
+            }
+            space
         })
     }
 }
@@ -286,9 +351,35 @@ impl Growing for PowerFile {
     fn fd(&self) -> Option<RawFd> {
         None
     }
+
+    fn path(&self) -> Option<&Path> {
+        Some(&self.2)
+    }
+}
+
+impl RandomAccess for PowerFile {
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.0.operation(false, |state| {
+            state.check_space()?;
+            let (inode, end) = (&mut state.inodes[self.1], offset as usize + bytes.len());
+            inode.is_overwritten |= self.2.extension().is_some_and(|it| it == "journal");
+            inode.content.resize(inode.content.len().max(end), 0);
+            inode.content[offset as usize..end].copy_from_slice(bytes);
+            Ok(())
+        })
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        PowerFile::sync(self)
+    }
 }
 
 impl Disk for PowerDisk {
+    fn overwrite(&self, path: &Path) -> io::Result<Box<dyn RandomAccess>> {
+        let inode = self.operation(false, |state| state.inode(path))?;
+        Ok(Box::new(PowerFile(self.clone(), inode, path.into())))
+    }
+
     fn create(&self, path: &Path) -> io::Result<Box<dyn Output>> {
         let inode = self.operation(false, |state| match state.inode(path) {
             Ok(inode) => {
@@ -301,7 +392,7 @@ impl Disk for PowerDisk {
                 Ok(inode)
             }
         })?;
-        Ok(Box::new(PowerFile(self.clone(), inode)))
+        Ok(Box::new(PowerFile(self.clone(), inode, path.into())))
     }
 
     fn grow(&self, path: &Path) -> io::Result<Box<dyn Growing>> {
@@ -313,7 +404,7 @@ impl Disk for PowerDisk {
             state.change(Change::Link(path.into(), inode));
             Ok(inode)
         })?;
-        Ok(Box::new(PowerFile(self.clone(), inode)))
+        Ok(Box::new(PowerFile(self.clone(), inode, path.into())))
     }
 
     fn make_directory(&self, path: &Path) -> io::Result<()> {

@@ -4,7 +4,7 @@
 //! between, then each log is synced in its own time, and the next epoch waits for the last of these. The power goes at any
 //! moment. Any unsynced sectors may be missing, also in the middle; the file may end anywhere after the synced part.
 //!
-//! The others run the code that marks epochs and creates, renames and removes files on [`PowerDisk`]: whole lives of a server, each ended by a
+//! The others run the code that marks epochs, commits the journal, and creates, renames and removes files on [`PowerDisk`]: whole lives of a server, each ended by a
 //! power loss or a kill at any operation, and begun by a recovery with another number of shards.
 
 use std::io::{self, Read};
@@ -16,12 +16,12 @@ use super::power_disk::{Files as Content, PowerDisk, torn};
 use super::recover;
 use super::tests::{MANIFEST, Scratch, World, commands, lay_down, manifest_of, start};
 use crate::base::random::Random;
+use crate::base::sys::is_disk_full;
 use crate::config::Config;
 use crate::persistence::Status;
 use crate::persistence::aof::epoch::{DirtyShards, EpochWriter};
-use crate::persistence::aof::log::{
-    Growing, Log, LogPosition, Need, link_transaction, pending_positions,
-};
+use crate::persistence::aof::journal::{CloseReason, Commands, Committer, Sizes};
+use crate::persistence::aof::log::{Growing, Log, LogPosition, Need};
 use crate::persistence::aof::manifest::{Durability, Manifest};
 use crate::persistence::aof::set::{Rewrite, Set, boot_id};
 use crate::persistence::background::Consumer;
@@ -105,7 +105,7 @@ fn relaxed(seed: u64) -> usize {
     moments.len() - 1 - kept
 }
 
-/// Every unit is on disk before the next one: only parts of the last one may be missing.
+/// `always` without a journal, as earlier versions wrote it. Every unit is on disk before the next one: only parts of the last one may be missing.
 fn always(seed: u64) {
     let mut random = Random::new(seed);
     let scratch = Scratch::new();
@@ -143,6 +143,11 @@ fn always(seed: u64) {
     );
 }
 
+thread_local! {
+/// The power failures that have hit a journal.
+static JOURNAL_FAILURES: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+}
+
 /// How a life ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
@@ -168,7 +173,9 @@ struct Life {
     directory: PathBuf,
     always: bool,
     world: World,
-    set: Set,
+    /// It has the set and the journal.
+    status: Arc<Status>,
+    committer: Committer,
     /// `None` while the server has no append-only files.
     logs: Option<Vec<Log>>,
     /// The content after each unit.
@@ -226,6 +233,71 @@ impl Life {
         self.world.harness.shards.len()
     }
 
+    fn with_set<T>(&self, work: impl FnOnce(&mut Set) -> T) -> T {
+        work(self.status.log.lock_set().as_mut().unwrap())
+    }
+
+    /// Gives the current files a journal, if the policy asks for one.
+    fn open_journal(&mut self) {
+        if self.always {
+            self.status.log.journal.open(self.logs.iter_mut().flatten());
+        }
+    }
+
+    /// Commits the journal, which acknowledges all units.
+    fn commit(&mut self) -> io::Result<()> {
+        self.committer.commit()?;
+        if self.always && self.complete {
+            self.safe = self.moments.len() - 1;
+        }
+        Ok(())
+    }
+
+    fn update_logs(&mut self, random: &mut Random) -> io::Result<()> {
+        self.committer
+            .update_logs(random.below(2) == 0, random.below(2) == 0)
+    }
+
+    /// Continues to write while the disk is often full.
+    fn fill_disk(&mut self, random: &mut Random) -> io::Result<()> {
+        self.commit()?;
+        for _ in 0..random.below(6) {
+            self.unit(random, false)?;
+            self.disk.set_full(Some(random.next_u64()));
+            let results = [self.commit(), self.update_logs(random)];
+            self.disk.set_full(None);
+            results
+                .into_iter()
+                .filter(|it| !it.as_ref().is_err_and(is_disk_full))
+                .collect::<io::Result<()>>()?;
+        }
+        Ok(())
+    }
+
+    fn change_policy(&mut self) -> io::Result<()> {
+        let (journal, Some(logs)) = (&self.status.log.journal, &mut self.logs) else {
+            return Ok(());
+        };
+        self.epoch.clear();
+        if !std::mem::replace(&mut self.always, true) {
+            self.open_journal();
+            return self.commit();
+        }
+        self.world.number += 1;
+        assert!(
+            self.writer
+                .mark(self.world.number, &mut Vec::from_iter(logs.iter_mut()))
+        );
+        for (shard, log) in logs.iter_mut().enumerate() {
+            log.append_to_journal((journal, shard), Commands::Borrowed(b""), None, false);
+        }
+        journal.close(CloseReason::PolicyChange);
+        self.commit()?;
+        self.logs.iter_mut().flatten().for_each(Log::leave_journal);
+        self.always = false;
+        Ok(())
+    }
+
     /// The data of each shard, as a snapshot.
     fn bases(&self) -> Vec<Vec<u8>> {
         let shards = self.world.harness.shards.iter();
@@ -240,24 +312,26 @@ impl Life {
 
     fn begin(&mut self, needs_base: bool) -> io::Result<()> {
         let files = if needs_base {
-            let mut rewrite = self.set.begin_anew(self.shards())?;
+            let mut rewrite = self.with_set(|set| set.begin_anew(self.shards()))?;
             for (path, content) in rewrite.bases.iter().zip(self.bases()) {
                 let mut output = self.disk.create(path)?;
                 output.append(&content)?;
                 output.sync()?;
             }
             let files = std::mem::take(&mut rewrite.logs);
-            self.set.finish(rewrite)?;
+            self.with_set(|set| set.finish(rewrite))?;
             files
         } else {
-            self.set.begin(self.shards())?
+            self.with_set(|set| set.begin(self.shards()))?
         };
         self.logs = Some(dated(files));
         self.complete = true;
+        self.open_journal();
         Ok(())
     }
 
-    fn unit(&mut self, random: &mut Random) -> io::Result<()> {
+    /// With `may_commit`, a commit may fall between the parts of the unit.
+    fn unit(&mut self, random: &mut Random, may_commit: bool) -> io::Result<()> {
         let mut lines = commands(random);
         if random.below(8) == 0 {
             let letter = if random.below(2) == 0 { "\0" } else { "v" };
@@ -269,26 +343,22 @@ impl Life {
         let Some(logs) = &mut self.logs else {
             return Ok(());
         };
-        let mut written = Vec::new();
         for (shard, (log, piece)) in logs.iter_mut().zip(&pieces).enumerate() {
             if !piece.is_empty() {
                 self.dirty.insert(shard);
-                if self.always {
-                    log.seal_next();
+                if !self.always {
+                    log.append(piece, None)?;
+                    continue;
                 }
-                log.append(piece, None)?;
-                written.push(log);
+                let commands = match piece.len() < 1000 {
+                    true => Commands::Borrowed(piece),
+                    false => Commands::Owned(piece.clone()),
+                };
+                log.append_to_journal((&self.status.log.journal, shard), commands, None, false);
+                if may_commit && random.below(6) == 0 {
+                    self.committer.commit()?;
+                }
             }
-        }
-        if !self.always {
-            return Ok(());
-        }
-        link_transaction(&mut written, Need::Synced);
-        for position in pending_positions(&mut written, Need::Synced) {
-            position.file.sync_now(position.to)?;
-        }
-        if self.complete {
-            self.safe = self.moments.len() - 1;
         }
         Ok(())
     }
@@ -309,7 +379,10 @@ impl Life {
                     .for_each(|it| self.dirty.remove(usize::from(*it)));
                 self.epoch_moment = self.moments.len() - 1;
             }
-            self.epoch = pending_positions(&mut logs, Need::Synced);
+            self.epoch = logs
+                .iter()
+                .flat_map(|it| it.own_pending(Need::Synced))
+                .collect();
             logs.iter_mut().try_for_each(|log| log.append(b"", None))?;
         }
         while !self.epoch.is_empty() && random.below(5) > 0 {
@@ -328,8 +401,8 @@ impl Life {
     fn rewrite(&mut self, random: &mut Random) -> io::Result<()> {
         let Some(mut at) = self.rewriting.take() else {
             let mut rewrite = match self.logs {
-                Some(_) => self.set.prepare()?,
-                None => self.set.begin_anew(self.shards())?,
+                Some(_) => self.with_set(|set| set.prepare())?,
+                None => self.with_set(|set| set.begin_anew(self.shards()))?,
             };
             let files = std::mem::take(&mut rewrite.logs);
             self.writer = EpochWriter::default();
@@ -342,6 +415,7 @@ impl Life {
                     self.logs = Some(dated(files));
                 }
             }
+            self.open_journal();
             for shard in &mut self.world.harness.shards {
                 shard.effects.forget_db();
             }
@@ -354,7 +428,7 @@ impl Life {
             return Ok(());
         };
         if random.below(12) == 0 {
-            self.set.abandon(&at.rewrite);
+            self.with_set(|set| set.abandon(&at.rewrite));
         } else if let Some(content) = at.contents.get(at.written) {
             let mut output = self.disk.create(&at.rewrite.bases[at.written])?;
             let (one, other) = content.split_at(content.len() / 2);
@@ -364,7 +438,8 @@ impl Life {
             at.written += 1;
             self.rewriting = Some(at);
         } else {
-            self.set.finish(at.rewrite)?;
+            self.commit()?;
+            self.with_set(|set| set.finish(at.rewrite))?;
             let is_first = !std::mem::replace(&mut self.complete, true);
             if self.always && is_first {
                 // Replies sent before it was complete are on disk, too.
@@ -394,6 +469,12 @@ impl Life {
     }
 
     fn stop(&mut self) -> io::Result<()> {
+        if self.always {
+            if self.complete {
+                self.status.log.journal.close(CloseReason::Shutdown);
+            }
+            return self.commit();
+        }
         for log in self.logs.iter_mut().flatten() {
             for position in log.own_pending(Need::Synced) {
                 position.file.sync_now(position.to)?;
@@ -401,7 +482,7 @@ impl Life {
         }
         if self.complete {
             self.safe = self.moments.len() - 1;
-            self.set.end()?;
+            self.with_set(|set| set.end())?;
         }
         Ok(())
     }
@@ -415,7 +496,11 @@ impl Life {
                 0 => self.save(random)?,
                 1 | 2 => (0..=self.shards() / 5).try_for_each(|_| self.rewrite(random))?,
                 3..7 if !self.always => self.epoch(random)?,
-                _ => self.unit(random)?,
+                3..6 => self.commit()?,
+                6 => self.update_logs(random)?,
+                7 if random.below(4) == 0 => self.change_policy()?,
+                7 if self.always => self.fill_disk(random)?,
+                _ => self.unit(random, true)?,
             }
         }
         Ok(())
@@ -441,12 +526,12 @@ fn lay_out(path: &Path, files: &Content, directories: &[PathBuf], boot: &str) {
     }
 }
 
-/// Whether a start would conclude that the machine went down since these files were written.
-fn has_lost_power(files: &Content) -> bool {
+/// Whether a start would conclude that the machine went down since these files were written, or would replay a journal.
+fn is_changed_before_manifest(files: &Content) -> bool {
     let found = files.iter().find(|(path, _)| path.ends_with(MANIFEST));
     found.is_some_and(|(_, text)| {
         let manifest = Manifest::parse(std::str::from_utf8(text).unwrap()).unwrap();
-        !manifest.boot.is_empty() && manifest.boot != boot_id()
+        manifest.has_journal || !manifest.boot.is_empty() && manifest.boot != boot_id()
     })
 }
 
@@ -506,7 +591,7 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
             // be missing. No client has got a reply yet, so the next start may find an earlier moment than this one, but none
             // that is too old.
             let noted = random.below(2) == 0;
-            let all_cut = noted && has_lost_power(&before);
+            let all_cut = noted && is_changed_before_manifest(&before);
             for (path, content) in &before {
                 let is_back = match path.ends_with(MANIFEST) {
                     true => !noted,
@@ -529,7 +614,7 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
             .flat_map(|last| &last.files)
         {
             let path = places.logs().join(&file.name);
-            disk.was_cut(&path, after[&path].len());
+            disk.was_changed(&path, &after[&path]);
         }
         disk.ends_at(usize::MAX);
         if lies {
@@ -554,12 +639,21 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
             false => Durability::Relaxed,
         };
         set.set_run("this-run", durability, world.number + (1 << 40));
+        let status = Arc::new(Status::default());
+        *status.log.lock_set() = Some(set);
+        let sizes = Sizes {
+            segment: 1024 << random.below(4),
+            growth: random.below(2) as usize,
+            block: 300,
+            bypass: 400 << random.below(4),
+        };
         let mut this = Life {
             disk: disk.clone(),
             directory: scratch.path.clone(),
             always,
             world,
-            set,
+            committer: Committer::new(status.clone(), Arc::new(disk.clone()), sizes),
+            status,
             logs: None,
             moments: vec![content],
             safe: 0,
@@ -588,8 +682,11 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
             // A start finds no append-only files yet, so it loads the snapshot.
             this.safe = this.saved;
         }
+        if end == End::Power && this.always && this.complete {
+            JOURNAL_FAILURES.set(JOURNAL_FAILURES.get() + 1);
+        }
         let has_begun = this.logs.is_some() || late;
-        if end == End::Kill && this.complete {
+        if end == End::Kill && this.complete && !this.always {
             // The system has all writes, except perhaps a part of the last unit.
             this.safe = this.safe.max(this.moments.len().saturating_sub(2));
         }
@@ -705,6 +802,8 @@ fn whenever_the_power_goes_or_the_process_is_killed_a_start_finds_all_that_was_p
     // A life costs much more than one log, so the default is a fifth of the seeds.
     let share = std::env::var("SLOTWISE_POWER_SEEDS").map_or(40, |_| usize::MAX);
     let lost: usize = seeds().take(share).map(lives).sum();
+    println!("{} power failures with a journal", JOURNAL_FAILURES.get());
+    assert!(JOURNAL_FAILURES.get() > 0);
     assert!(lost > 0, "the model loses something now and then");
 }
 

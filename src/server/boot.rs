@@ -30,6 +30,7 @@ use crate::control::{
 use crate::engine::{Core, CoreParts, SharedLinks};
 use crate::mesh::Links;
 use crate::observe::{About, Observatory};
+use crate::persistence::aof::journal::Committer;
 use crate::persistence::aof::manifest::Durability;
 use crate::persistence::aof::rewrite::durability;
 use crate::persistence::file;
@@ -563,6 +564,8 @@ fn run(
             true => woken.control().wake_by_event(),
             false => woken.core(core).wake_by_event(),
         }));
+    // In advance, so that `appendfsync` can be changed at the thread limit. A failure is reported when the thread is needed.
+    let _ = Committer::start(&observatory.snapshots);
     let parts = ControlParts {
         links: links.clone(),
         observatory: observatory.clone(),

@@ -13,7 +13,8 @@ use crate::mesh::message::CoreMessage;
 use crate::observe::Observatory;
 use crate::persistence::Status;
 use crate::persistence::aof::hold::Held;
-use crate::persistence::aof::log::{Growing, Log};
+use crate::persistence::aof::journal::{CloseReason, Committer};
+use crate::persistence::aof::log::Log;
 use crate::persistence::aof::manifest::{Durability, FileKind, Manifest};
 use crate::persistence::aof::rewrite::{NUMBERS_OF_A_RUN, durability};
 use crate::persistence::aof::set::{Set, boot_id, is_full, latest, settle_name};
@@ -137,6 +138,7 @@ pub(super) fn start(
         manifest,
         mut keyspaces,
         needs_base,
+        pending_replay,
         ..
     } = recovered;
     let status = &observatory.snapshots.log;
@@ -145,6 +147,7 @@ pub(super) fn start(
     let mut set = Set::new(disk.clone(), directory.clone(), prefix, manifest);
     set.keep(held);
     set.lies_in(others);
+    set.replay_later(pending_replay);
     set.set_run(&boot_id(), durability(config), first + NUMBERS_OF_A_RUN);
     status.numbers_from(first);
     let mut write_first = |set: &mut Set| {
@@ -194,12 +197,16 @@ pub(super) fn start(
     }
     let mut locked = status.lock_set();
     // CONFIG SET may have changed `appendfsync` during the load. A later change finds the AOF on, and records itself.
-    let promised = match status.always.load(Relaxed) {
-        true => Durability::Always,
-        false => Durability::Relaxed,
-    };
-    if promised != durability(config)
-        && let Err(error) = set.set_durability(promised)
+    let mut logs: Vec<Log> = files
+        .into_iter()
+        .map(|it| Log::new(it, 0).dated(shards))
+        .collect();
+    if status.always.load(Relaxed) && !is_full {
+        Committer::start(&observatory.snapshots).map_err(|error| format!("Can't start the thread for 'appendfsync always': {error}. Raise 'ulimit -u' or TasksMax."))?;
+        status.journal.open(logs.iter_mut());
+    } else if !is_full
+        && set.manifest().durability == Durability::Always
+        && let Err(error) = set.set_durability(Durability::Relaxed)
     {
         log::warn!("Can't record the appendfsync change in the AOF manifest: {error}");
     }
@@ -208,7 +215,8 @@ pub(super) fn start(
     status.complete.store(is_complete, Relaxed);
     drop(locked);
     recover::hand_over(keyspaces, links);
-    hand_out(files, links);
+    let _ = status.journal.flush(); // after a failure, writes are refused until its thread succeeds
+    hand_out(logs, links);
     if is_late {
         await_room(observatory.snapshots.clone())?;
     }
@@ -251,8 +259,11 @@ pub(super) fn tell_way_back(config: &Config) {
 /// Returns whether the files are complete.
 pub(super) fn end(observatory: &Observatory) -> bool {
     let log = &observatory.snapshots.log;
-    if !log.complete.load(Relaxed) || log.trouble().is_some() {
+    if log.journal.flush().is_err() || !log.complete.load(Relaxed) || log.trouble().is_some() {
         return false;
+    }
+    if log.journal.is_open() {
+        return *log.journal.close(CloseReason::Shutdown).wait();
     }
     let warn = |error: &io::Error| {
         log::warn!("Can't record in the manifest that the files are complete: {error}")
@@ -266,10 +277,8 @@ pub(super) fn end(observatory: &Observatory) -> bool {
 }
 
 /// Each core gets its log.
-fn hand_out(files: Vec<Box<dyn Growing>>, links: &SharedLinks) {
-    let shards = files.len();
-    for (file, core) in files.into_iter().zip(links.shard_cores()) {
-        let log = Log::new(file, 0).dated(shards);
+fn hand_out(logs: Vec<Log>, links: &SharedLinks) {
+    for (log, core) in logs.into_iter().zip(links.shard_cores()) {
         core.mail(CoreMessage::KeepLog(Box::new(log)));
         core.wake_by_event();
     }

@@ -210,7 +210,7 @@ impl Connections {
         }
         let mut dirty = std::mem::take(&mut self.dirty);
         let (stamp, now, mut moment) = (cx.links.stamps.next(), ticks(), None);
-        let count = dirty.len();
+        let (count, uses_journal) = (dirty.len(), cx.uses_journal());
         for index in 0.. {
             let Some(&place) = dirty.get(index) else {
                 break;
@@ -231,6 +231,9 @@ impl Connections {
                 dirty.push(place);
                 self.put(connection);
                 continue;
+            }
+            if uses_journal && connection.output.needs_journal_gate() {
+                cx.gate_until_durable(&mut connection);
             }
             if connection.needs_commit_gate() {
                 cx.gate_until_committed(&mut connection, &mut moment);
@@ -374,7 +377,11 @@ impl Clients {
             }
             connection.output.has_more()
         } else {
-            connection.output.can_send() || connection.needs_commit_gate()
+            connection.output.can_send()
+                || connection.needs_commit_gate()
+                || cx.journal_gates.is_on
+                    && !connection.pacing.is_congested
+                    && connection.output.needs_journal_gate()
         };
         if sends && !connection.dirty && !connection.state.is_closed() {
             connection.dirty = true;

@@ -12,6 +12,7 @@ use crate::resp::Reply;
 
 use crate::engine::clients::Clients;
 use crate::engine::context::Context;
+use crate::engine::persistence::journal_gates::{JournalWait, Waiting};
 use crate::engine::replication::commit_gates::Gated;
 
 type Current<'a> = Option<&'a mut Connection>;
@@ -89,13 +90,14 @@ impl Clients {
                         .push_to(cx, core.into(), Push::RedirectBroken { place });
                 }
             }
-            Push::Bus(message) if self.outbox.delivered.is_some() => {
-                let condition = self.outbox.delivered.at(cx.covering_stamp());
-                cx.commit_gates.push_back((condition, Gated::Bus(message)));
-            }
             Push::Bus(message) => {
-                self.outbox.has_written = true;
-                self.outbox.for_bus.push(message);
+                let dependency = Some(self.outbox.delivered).filter(|it| it.is_some());
+                let waiting = Waiting::Outgoing(
+                    dependency.map(|it| it.at(cx.covering_stamp())),
+                    Gated::Bus(message),
+                );
+                cx.journal_gates
+                    .push(JournalWait::Commit(self.outbox.unsynced.commit), waiting);
             }
             Push::Subscription(place, change) => self.subscribers.registry.apply(&change, place),
             Push::Listener(change) => self.subscribers.listeners.apply(&change),
@@ -233,17 +235,18 @@ impl Clients {
         current: &mut Current<'_>,
         bytes: impl FnOnce(&mut Connection) -> Option<&'a [u8]>,
     ) -> bool {
-        self.outbox.has_written = true;
         if let Some(connection) = current
             && connection.place == place
         {
             connection.dependency.merge(self.outbox.delivered);
+            connection.exposure.add_all(self.outbox.unsynced.commit);
             return write(connection, bytes); // the caller that serves it closes its block
         }
         let Some(mut connection) = self.connections.take(place) else {
             return false;
         };
         connection.dependency.merge(self.outbox.delivered);
+        connection.exposure.add_all(self.outbox.unsynced.commit);
         let written = write(&mut connection, bytes);
         connection.output.close_reply();
         self.put_back(cx, connection);
@@ -269,7 +272,6 @@ impl Clients {
         if !connection.late.is_empty() && !connection.has_reply_in_transit() {
             connection.output.buffer().append(&mut connection.late);
             connection.output.close_reply();
-            self.outbox.has_written = true;
             self.outbox.acks.end_delay(cx, connection.place);
         }
     }

@@ -123,7 +123,7 @@ fn has_given_up_on_disk(
     if !has_ended || connection.client.primary || !connection.awaits_server() {
         return false;
     }
-    let waited_ms = match connection.held.has(Held::DISK) {
+    let waited_ms = match connection.held.has(Held::DISK) || connection.held.has(Held::JOURNAL) {
         true => idle_ms,
         false => idle_ms.min(stalled_ms), // it may wait for the log of another core
     };

@@ -281,6 +281,7 @@ fn can_move_output(connection: &Connection) -> bool {
     let output = &connection.output;
     let is_gated = output.has_hold(Hold::Disk)
         || output.has_hold(Hold::Replicas)
+        || output.has_hold(Hold::Journal)
         || connection.dependency.is_some();
     !connection.held.is_any()
         && connection.gates == 0

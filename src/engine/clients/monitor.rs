@@ -322,6 +322,7 @@ impl Clients {
                     continue;
                 };
                 connection.dependency.merge(dependency);
+                connection.exposure.add_all(0);
                 let (output, mut rest) = (&mut connection.output, &lines.bytes[..]);
                 if rest.len() >= SHARED_BYTES {
                     output.append_shared(Shared::Reply(lines.clone()));

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
-use crate::config::AppendFsync;
 use crate::mesh::Place;
 use crate::mesh::message::{BusMessage, Durability, Push};
 use crate::mesh::push_queue::{AFTER, Addressed, PushOrder};
@@ -64,10 +63,6 @@ pub(crate) struct Outbox {
     pub(super) delivered: Dependency,
     /// What the messages that this core has collected or received need from the disk.
     pub unsynced: Durability,
-    /// A message was written to a client since the output was last gated.
-    pub(super) has_written: bool,
-    /// Messages for other nodes that wait for an fsync.
-    pub for_bus: Vec<Box<BusMessage>>,
     /// While a script runs: its messages, each with the client that caused it. They are dropped if it is rolled back.
     of_script: Option<Vec<(Outgoing, u64)>>,
     /// The cores that have to acknowledge pushes before a writer gets its reply.
@@ -81,19 +76,13 @@ impl Outbox {
         self.choked
     }
 
-    /// What the messages need that were written to clients since the last call, if there were any.
-    pub fn take_written(&mut self) -> Option<&Durability> {
-        self.unsynced.add(&[]);
-        std::mem::take(&mut self.has_written).then_some(&self.unsynced)
-    }
-
     /// Writes the messages that arrived for a connection during its script.
     #[inline]
     pub fn write_postponed(&mut self, connection: &mut Connection) {
         if let Some((_, bytes, dependency)) = self.postponed.take_if(|it| it.0 == connection.place)
         {
             connection.dependency.merge(dependency);
-            self.has_written = true;
+            connection.exposure.add_all(self.unsynced.commit);
             // A RESP2 client that runs a script has no subscriptions, and gets no messages.
             write(connection, |it| it.client.resp3.then_some(&bytes));
         }
@@ -306,8 +295,7 @@ impl Outbox {
                     message,
                 };
                 // Only a data core can wait for the disk or the replicas. Using the same one keeps the order.
-                let is_gated = self.collected.is_some()
-                    || cx.config.appendfsync == AppendFsync::Always && cx.config.appendonly;
+                let is_gated = self.collected.is_some() || cx.wants_journal();
                 let core = if is_gated { 0 } else { cx.shards };
                 self.push_to(cx, core, Push::Bus(Box::new(message)));
             }
@@ -480,7 +468,8 @@ impl Core {
         if !outbox.is_due() {
             return outbox.collected.is_some() || cx.links.has_due_pushes();
         }
-        self.aof.log_before_pushes(cx, held, &mut outbox.unsynced);
+        self.aof.flush_home(cx);
+        self.aof.flush_all(cx, held);
         outbox.broadcast(cx);
         true
     }

@@ -24,6 +24,7 @@ use crate::pubsub::{Group, Tracker};
 use crate::engine::clients::Clients;
 use crate::engine::clients::outbox::Outbox;
 use crate::engine::context::Context;
+use crate::engine::persistence::journal_gates::Waiting;
 use crate::engine::replication::commit_gates::Gated;
 
 /// Cores by their numbers, each once.
@@ -126,7 +127,7 @@ impl PushAcks {
     }
 
     fn answer(&mut self, cx: &Context, writer: Writer) {
-        match usize::from(writer.home) == cx.index {
+        match usize::from(writer.home) == cx.index && !cx.journal_gates.is_on {
             true => self.answers.push(writer.place), // the pushes are sent together with its reply
             false => self.asked.push(writer),
         }
@@ -154,7 +155,17 @@ impl PushAcks {
 
     /// Called after this turn's output was sent or gated. Answers wait for the gates, which may hold their pushes.
     #[inline]
-    pub fn follow_commit_gates(&mut self, cx: &mut Context) {
+    pub fn follow_gates(&mut self, cx: &mut Context) {
+        if !self.due.is_empty()
+            && let Some(wait) = cx.journal_gates.last()
+        {
+            cx.journal_gates
+                .push(wait, Waiting::PushAcks(std::mem::take(&mut self.due)));
+        }
+        if !self.synced.is_empty() {
+            self.due.append(&mut self.synced);
+            cx.poll_again(true);
+        }
         if let Some(&(condition, _)) = cx.commit_gates.back()
             && !self.due.is_empty()
         {
@@ -165,11 +176,6 @@ impl PushAcks {
             self.due.append(&mut self.committed);
             cx.poll_again(true);
         }
-    }
-
-    /// Takes the questions whose pushes wait for an fsync. `on_synced` returns them.
-    pub fn take_asked(&mut self) -> Vec<Writer> {
-        std::mem::take(&mut self.asked)
     }
 
     /// The pushes before these questions no longer wait for an fsync.
@@ -237,8 +243,7 @@ impl Clients {
             cx.send(writer.home.into(), CoreMessage::PushAck(vec![writer.place]));
         }
         let acks = &mut self.outbox.acks;
-        acks.due = acks.take_asked();
-        acks.due.append(&mut acks.synced);
+        acks.due = std::mem::take(&mut acks.asked);
         cx.poll_again(!self.outbox.acks.due.is_empty());
         for place in std::mem::take(&mut self.outbox.acks.answers) {
             if self.connections.is_being_served(place) {

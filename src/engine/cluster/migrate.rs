@@ -17,6 +17,7 @@ use crate::mesh::Place;
 use crate::mesh::locks::Guard;
 use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
+use crate::persistence::aof::journal::ShardMask;
 use crate::replication::commit::Dependency;
 use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
@@ -25,6 +26,7 @@ use crate::transaction::Owners;
 use crate::engine::cluster::migrate_gate::lock_writers;
 use crate::engine::context::{Context, Held, begin_unit_on};
 use crate::engine::core::{Core, TICK_MS};
+use crate::engine::persistence::journal_gates::{JournalWait, Waiting};
 use crate::engine::persistence::log::end_unit_on;
 use crate::engine::replication::commit_gates::Gated;
 use crate::engine::request::suspend::Continuation;
@@ -281,13 +283,26 @@ impl Core {
                     migrating.held = std::mem::take(&mut held);
                 }
                 let gate = migrating.exec.as_ref().and_then(|exec| exec.migrate_gate);
+                // The journal needs no shard to commit the intents.
+                let intents = JournalWait::Position(cx.journal().position_for(ShardMask::MAX));
+                let is_durable = intents.is_over_at(cx.journal().watermark());
                 if awaits_commit {
                     migrating.locks = lock_writers(cx, *migrating.slot, copy.tries());
                     let condition = dependency.at(cx.covering_stamp());
                     let gated = Gated::Migration(place, pieces, lines);
-                    cx.await_commit(condition, gated, &migrating.held);
+                    match is_durable {
+                        true => cx.await_commit(condition, gated, &migrating.held),
+                        false => cx
+                            .journal_gates
+                            .push(intents, Waiting::Outgoing(Some(condition), gated)),
+                    }
                 } else if gate.is_some_and(|gate| !gate.is_open(cx)) {
                     self.target_links.fail_unsent(place);
+                } else if !is_durable {
+                    cx.journal_gates.push(
+                        intents,
+                        Waiting::Outgoing(None, Gated::Migration(place, pieces, lines)),
+                    );
                 } else {
                     self.target_links.send_keys(
                         cx,

@@ -165,10 +165,6 @@ pub fn step(core: &mut Core) {
             .transfer
             .note_applied(batch.bytes.len(), shard.index, position);
         shard.discard_string(batch.bytes);
-        // The handoff waits for this fsync, and no reply would start it.
-        let mut held = vec![shard];
-        core.aof.sync_if_always(&mut core.cx, &mut held);
-        shard = held.remove(0);
     }
     if let Some(done) = trimmed.and_then(|trim| trim.done) {
         done.arrive();

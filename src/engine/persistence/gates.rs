@@ -1,4 +1,4 @@
-//! Gates hold back replies until the disk has the data that they depend on (`appendfsync always`, slow disks).
+//! Gates hold back replies until the data that they depend on is written (slow disks, uncommitted transactions).
 //!
 //! Each turn puts the output that it adds behind one gate. Logs reach the disk in any order, so gates open in any order, but a
 //! connection's output is sent in the order in which it was written: output behind an open gate waits for the older gates that

@@ -5,11 +5,11 @@
 //! replies or answers other cores: one write a turn. A transaction over several shards writes all its parts before any of the
 //! shards is returned.
 //!
-//! Under `appendfsync always` a turn's replies depend on *log positions* that must be on disk first. The replies are put behind
-//! a gate, which opens when all its positions are reached. A core runs one sync of a file at a time, and whatever is written
-//! during a sync shares the next one. A connection behind a gate executes nothing more until the gate opens, which bounds the
-//! output that is held back. `log/release.rs` has the gates' logic, `log/epoch.rs` the regular syncs under the other policies,
-//! and `log/policy.rs` the changes between policies.
+//! Under a slow disk a turn's replies depend on *log positions* that must be written first. The replies are put behind a gate, which
+//! opens when all its positions are reached (`log/release.rs`). `log/epoch.rs` schedules the regular syncs.
+//!
+//! With `appendfsync always` the journal takes the appends instead, and `journal_gates.rs` holds the replies. `log/policy.rs` switches
+//! between the two.
 
 mod epoch;
 mod policy;
@@ -25,13 +25,13 @@ use smallvec::SmallVec;
 
 use crate::base::clock::ticks;
 use crate::base::sys;
-use crate::config::AppendFsync;
 use crate::effect::Step;
 use crate::keyspace::blocked::Blocked;
 use crate::mesh::fragment::Fragment;
 use crate::mesh::message::CoreMessage;
+use crate::persistence::aof::journal::{Commands, MOVED_MIN};
 use crate::persistence::aof::log::{
-    Log, LogFile, LogPosition, Need, Watch, last_of_each_file, link_transaction, pending_positions,
+    Log, LogFile, LogPosition, Need, Watch, link_transaction, pending_positions,
 };
 use crate::ring::Completion;
 use crate::shard::{Shard, ShardGuard};
@@ -57,9 +57,6 @@ type Arrival = (Arc<Transaction>, usize, Outcome);
 /// This core's view of the logs, and the replies that wait for them.
 #[derive(Default)]
 pub(crate) struct Aof {
-    /// `appendfsync always`: nothing is answered before it is on disk.
-    pub(super) always: bool,
-
     /// A reply of this core depends on data that a thread still has to write, or did a moment ago.
     pub(super) slow: bool,
     /// Log positions that this turn's replies depend on, except those in this core's own log.
@@ -81,16 +78,12 @@ pub(crate) struct Aof {
     /// Syncs under way, by their number.
     syncs: Vec<Option<Sync>>,
     epochs: epoch::Epochs,
+    policy: policy::PolicyChange,
     /// Detects slow appends, and whether the disk is the cause.
     watch: Watch,
 }
 
 impl Aof {
-    /// Whether nothing is answered before it is on disk.
-    pub fn is_always(&self) -> bool {
-        self.always
-    }
-
     /// The oldest transaction for whose commit a gate waits.
     pub fn awaited_commit(&self) -> Option<u64> {
         let commits = self.gates.rests().map(|rest| rest.commit);
@@ -103,13 +96,15 @@ impl Aof {
             self.gates_tick(cx, clients);
         }
         let status = &cx.observatory.snapshots.log;
-        let has_failed = status.write_error.load(Relaxed) != 0;
-        if self.always {
-            // INFO and CONFIG must not wait for a full disk, nor the redirections of a replaced primary for a stalled one.
-            cx.gates.notes_reads =
-                has_failed || cx.role.is_replica && status.is_stalled.load(Relaxed);
-        }
-        if cx.index == 0 && has_failed {
+        if cx.index == 0 && cx.journal().is_open() {
+            let (ms, threshold) = (
+                cx.journal().take_longest_commit_ms(),
+                cx.config.latency_monitor_threshold_ms,
+            );
+            cx.observatory
+                .latency
+                .record("aof-fsync-always", cx.clock.unix_ms(), ms, threshold);
+        } else if cx.index == 0 && status.write_error.load(Relaxed) != 0 {
             self.retry_appends(cx);
         }
     }
@@ -164,7 +159,7 @@ impl Aof {
             cx.uncommitted(shard);
             is_slow |= shard.log.as_ref().is_some_and(|log| log.is_slow());
         }
-        if self.always || is_slow {
+        if is_slow {
             self.depend_on_all(cx, held, &has_part);
         }
     }
@@ -172,15 +167,15 @@ impl Aof {
     /// Links the logs that have a part of a transaction, and makes this turn's replies depend on all logs of `held`.
     #[inline(never)]
     fn depend_on_all(&mut self, cx: &mut Context, held: &mut [ShardGuard], has_part: &[bool]) {
-        let (need, mut has_part) = (reply_need(self.always), has_part.iter());
+        let mut has_part = has_part.iter();
         let mut participants = logs_of(held, |_| has_part.next() == Some(&true));
         if participants.len() > 1 {
-            link_transaction(&mut participants, need);
+            link_transaction(&mut participants);
         }
         let mut others = logs_of(held, |shard| shard.index != cx.index);
-        others.retain(|log| self.always || log.is_slow());
-        let mut positions = pending_positions(&mut others, need);
-        if !positions.is_empty() && others.iter().any(|log| log.is_slow()) {
+        others.retain(|log| log.is_slow());
+        let mut positions = pending_positions(&mut others);
+        if !positions.is_empty() {
             self.begin_gating(cx);
         }
         self.positions.append(&mut positions);
@@ -202,7 +197,9 @@ impl Aof {
         if !shard.effects.is_empty() {
             cx.observatory.snapshots.log.dirty.insert(shard.index);
         }
-        log.prepare_append(self.always);
+        if log.is_journaled() {
+            return append_to_journal(cx, shard);
+        }
         let is_slow = log.is_slow();
         if is_slow && !self.write_deferred(cx, shard) {
             return;
@@ -211,9 +208,9 @@ impl Aof {
             return;
         };
         if !log.may_try(cx.clock.steady_ms()) {
-            return self.hold_unwritten(shard);
+            return;
         }
-        if shard.effects.is_empty() && !log.has_left() && !log.has_to_seal() {
+        if shard.effects.is_empty() && !log.has_left() {
             return;
         }
         let second = shard
@@ -278,35 +275,12 @@ impl Aof {
         if !is_repeated {
             log::warn!("Error writing to the AOF file: {error}");
         }
-        // After a failed sync the file has a gap.
-        let can_wait =
-            sys::is_disk_full(error) && cx.observatory.snapshots.log.sync_error.load(Relaxed) == 0;
-        if self.always && !can_wait {
-            log::error!(
-                "Can't recover from AOF write error when the AOF fsync policy is 'always'. Exiting..."
-            );
-            std::process::exit(1);
-        }
         let errno = error.raw_os_error().unwrap_or(libc::EIO);
         cx.observatory
             .snapshots
             .log
             .write_error
             .store(errno, Relaxed);
-        self.hold_unwritten(shard);
-    }
-
-    /// Under `always`: makes the replies that depend on a shard wait for the commands that its log could not write.
-    #[cold]
-    fn hold_unwritten(&self, shard: &mut Shard) {
-        if let Some(log) = &mut shard.log
-            && self.always
-            && log.has_file()
-            && (!shard.effects.recorded().is_empty() || log.has_to_seal())
-        {
-            log.queue_unwritten(shard.effects.recorded());
-            shard.effects.clear();
-        }
     }
 
     /// Makes this turn's replies depend on what is in the shard's log.
@@ -314,7 +288,7 @@ impl Aof {
     fn depend_on(&mut self, cx: &mut Context, shard: &mut Shard) {
         cx.uncommitted(shard);
         if let Some(log) = &shard.log
-            && (self.always | log.is_slow())
+            && log.is_slow()
         {
             self.depend_on_log(cx, shard);
         }
@@ -333,40 +307,9 @@ impl Aof {
             false => &mut self.positions,
         };
         let before = positions.len();
-        log.add_pending(reply_need(self.always), positions);
+        log.add_pending(positions);
         if log.is_slow() && positions.len() > before {
             self.begin_gating(cx);
-        }
-    }
-
-    /// Under `always`: starts to sync the logs of `held`, and returns the positions that are not on disk yet.
-    pub fn sync_if_always(
-        &mut self,
-        cx: &mut Context,
-        held: &mut [ShardGuard],
-    ) -> Vec<LogPosition> {
-        let mut positions = unsynced(held);
-        let always = self.always || self.epochs.is_relaxing();
-        positions.retain(|position| always && !position.is_reached());
-        if !positions.is_empty() {
-            let positions = positions.clone();
-            self.await_positions(Behind {
-                positions,
-                ..Behind::default()
-            });
-            self.start_syncs(cx);
-        }
-        positions
-    }
-
-    /// Starts the syncs that gates wait for, one for each file.
-    pub fn start_syncs(&mut self, cx: &mut Context) {
-        if self.gates.is_empty() {
-            return;
-        }
-        let positions = self.gates.rests().flat_map(|rest| &rest.positions);
-        for position in last_of_each_file(positions.filter(|it| it.need == Need::Synced)) {
-            self.start_sync(cx, position);
         }
     }
 
@@ -377,16 +320,13 @@ impl Aof {
         let syncs = &mut self.syncs;
         let same = |sync: &Sync| Arc::ptr_eq(&sync.file, &position.file);
         if position.is_synced() {
-            // Another core has synced it, so no completion will open the gate.
+            // No completion will continue the epoch.
             return cx.poll_again(position.to == wanted);
         }
         if syncs.iter().flatten().any(same) {
             return;
         }
         let Some(fd) = position.file.fd() else {
-            return;
-        };
-        let Some(from) = position.file.begin_sync() else {
             return;
         };
         let number = match syncs.iter().position(Option::is_none) {
@@ -397,14 +337,14 @@ impl Aof {
             }
         };
         let LogPosition { file, to, .. } = position;
-        syncs[number] = Some(Sync { file, from, to });
+        syncs[number] = Some(Sync { file, to });
         let status = &cx.observatory.snapshots.log;
         status.pending_syncs.fetch_add(1, Relaxed);
         cx.ring.sync(fd, number as u64);
     }
 
     /// A sync has ended.
-    pub fn on_synced(&mut self, cx: &mut Context, clients: &mut Clients, completion: &Completion) {
+    pub fn on_synced(&mut self, cx: &Context, completion: &Completion) {
         let syncs = &mut self.syncs;
         let Some(sync) = syncs
             .get_mut(completion.token as usize)
@@ -416,23 +356,14 @@ impl Aof {
         status.pending_syncs.fetch_sub(1, Relaxed);
         status.completed_syncs.fetch_add(1, Relaxed);
         let errno = -completion.result;
-        if errno > 0 && self.always {
-            sync.file
-                .repair_or_exit(sync.from, errno, &cx.observatory.snapshots);
-        } else if errno > 0 {
+        if errno > 0 {
             log::warn!(
                 "Fail to fsync the AOF file: {}",
                 std::io::Error::from_raw_os_error(errno)
             );
             status.sync_error.store(errno, Relaxed);
-        }
-        sync.file.end_sync(sync.from);
-        if errno <= 0 {
+        } else {
             sync.file.on_synced(sync.to);
-        }
-        self.open_gates(cx, clients);
-        if !self.always {
-            self.start_syncs(cx); // under `always` the end of the turn does it, together with what the turn adds
         }
     }
 
@@ -446,9 +377,11 @@ impl Aof {
             log.drain();
             self.append(cx, shard); // appends what the thread could not write
         }
+        // The journal is flushed when the core ends.
         for position in shard
             .log
             .iter()
+            .filter(|log| !log.is_journaled())
             .flat_map(|log| log.own_pending(Need::Synced))
         {
             if let Err(error) = position.file.sync_now(position.to) {
@@ -526,8 +459,7 @@ pub(super) struct Behind {
 /// A sync that is running.
 struct Sync {
     file: Arc<LogFile>,
-    /// Bytes of the file that are on disk when it begins, and when it ends.
-    from: u64,
+    /// Bytes of the file that are on disk when it ends.
     to: u64,
 }
 
@@ -550,9 +482,8 @@ pub fn end_unit_on(cx: &Context, shards: &mut [impl DerefMut<Target = Shard>]) {
     type Parts = SmallVec<[u16; 16]>;
     let (mut logged, mut streamed) = (Parts::new(), Parts::new());
     let is_shared = shards.len() > 1 && shards.iter().any(|shard| shard.effects.has_part());
-    let always = cx.config.appendfsync == AppendFsync::Always;
     for shard in shards.iter_mut() {
-        if is_shared && may_lose_data(shard, always) {
+        if is_shared && may_lose_data(shard) {
             shard.effects.ensure_part();
         }
         logged.extend(shard.effects.has_part().then_some(shard.index as u16));
@@ -574,11 +505,11 @@ pub fn end_unit_on(cx: &Context, shards: &mut [impl DerefMut<Target = Shard>]) {
 }
 
 /// Whether a crash can take something from this shard's log that it takes from no other.
-fn may_lose_data(shard: &mut Shard, always: bool) -> bool {
+fn may_lose_data(shard: &mut Shard) -> bool {
     let Some(log) = &mut shard.log else {
         return false;
     };
-    !shard.effects.is_empty() || (always || log.is_slow()) && log.is_pending(reply_need(always))
+    !shard.effects.is_empty() || log.is_slow() && log.is_pending()
 }
 
 /// Forwards what was recorded to the replicas.
@@ -602,9 +533,31 @@ pub fn replicate(cx: &mut Context, shard: &mut Shard) {
     }
 }
 
-/// The positions in these shards' logs that are not on disk yet.
-fn unsynced(held: &mut [ShardGuard]) -> Vec<LogPosition> {
-    pending_positions(&mut logs_of(held, |_| true), Need::Synced)
+/// Queues what a shard has recorded in the journal.
+fn append_to_journal(cx: &mut Context, shard: &mut Shard) {
+    let Some(log) = shard
+        .log
+        .as_mut()
+        .filter(|log| !shard.effects.is_empty() || log.has_left())
+    else {
+        return;
+    };
+    let second = shard
+        .config
+        .aof_timestamp_enabled
+        .then_some(shard.now / 1000);
+    let is_shared = shard.effects.has_step();
+    let commands = match shard.effects.recorded().len() < MOVED_MIN {
+        true => Commands::Borrowed(shard.effects.recorded()),
+        false => Commands::Owned(shard.effects.take_recorded()),
+    };
+    log.append_to_journal((cx.journal(), shard.index), commands, second, is_shared);
+    shard.effects.clear();
+    cx.observatory
+        .core(shard.index)
+        .log_bytes
+        .set(log.file_bytes());
+    cx.journal_gates.has_appended = true;
 }
 
 /// The logs of the selected shards. `is_selected` is called once for each shard, in order.
@@ -613,12 +566,4 @@ fn logs_of(held: &mut [ShardGuard], mut is_selected: impl FnMut(&Shard) -> bool)
     selected
         .filter_map(|shard| shard.log.as_deref_mut())
         .collect()
-}
-
-/// What must have happened to a write before it is acknowledged.
-fn reply_need(always: bool) -> Need {
-    match always {
-        true => Need::Synced,
-        false => Need::Written,
-    }
 }

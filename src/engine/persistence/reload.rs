@@ -249,7 +249,15 @@ fn prepare_logs(cx: &mut Context, aof: &mut Aof, held: &mut Held) -> Result<Read
             "Cannot reload during a snapshot or AOF rewrite. Retry when it has finished".to_owned(),
         );
     }
+    status
+        .log
+        .journal
+        .flush()
+        .map_err(|error| format!("Cannot reload: {error}"))?;
     let set = status.log.lock_set();
+    if set.as_ref().is_some_and(|it| it.has_pending_replay()) {
+        return Err("Cannot reload until there is disk space to complete the AOF".to_owned());
+    }
     let manifest = set.as_ref().map(|set| set.manifest().clone());
     let manifest = manifest.ok_or("There are no append-only files")?;
     let directory = set.as_ref().map(|set| set.directory().to_owned());

@@ -11,7 +11,8 @@ use crate::base::clock::steady_ms;
 use crate::base::reserve_thread;
 use crate::mesh::message::CoreMessage;
 use crate::observe::Observatory;
-use crate::persistence::aof::log::{Log, LogPosition};
+use crate::persistence::aof::journal::CloseReason;
+use crate::persistence::aof::log::Log;
 use crate::persistence::aof::rewrite::{self, Bases, WAIT_MAX_S};
 use crate::persistence::aof::set::Rewrite;
 use crate::persistence::background::{Ending, Layout};
@@ -34,29 +35,12 @@ pub(crate) struct Rewriting {
     of_logs: bool,
     /// New append-only files that wait for a running snapshot to end.
     cut_due: Option<Box<Rewrite>>,
-    /// All shards and their new files, until the old files are on disk up to these positions.
-    syncing: Option<(Held, Box<Rewrite>, Vec<LogPosition>)>,
 }
 
 impl Rewriting {
     /// Drops new files that wait; false if there are none.
     pub fn give_up_cut(&mut self) -> bool {
         self.cut_due.take().is_some()
-    }
-
-    /// Whether the switch to the new files has waited for the disk and can be made now.
-    #[inline]
-    pub fn is_synced(&self) -> bool {
-        let syncing = self.syncing.as_ref();
-        syncing.is_some_and(|(.., positions)| positions.iter().all(LogPosition::is_reached))
-    }
-
-    /// Makes that switch. Returns the shards.
-    #[cold]
-    pub fn finish_switch(&mut self, cx: &mut Context, aof: &mut Aof) -> Held {
-        let (mut held, rewrite, _) = self.syncing.take().expect("the switch has waited");
-        self.cut_held(cx, aof, &mut held, rewrite);
-        held
     }
 
     /// Regular work on the first core: begins a rewrite when one was requested, or when the files have grown enough.
@@ -140,24 +124,11 @@ impl Rewriting {
             return;
         }
         aof.flush_all(cx, held);
-        let is_stuck = |shard: &Shard| {
-            shard
-                .log
-                .as_ref()
-                .is_some_and(|log| log.is_stuck() && log.has_file())
-        };
-        if aof.is_always() && held.iter().any(|shard| is_stuck(shard)) {
+        if cx.journal().is_open() && status.log.write_error.load(Relaxed) != 0 {
             log::warn!(
                 "Can't rewrite the AOF while replies wait for a failed write. Free disk space first."
             );
             status.log.rewrites.end(cx.clock.steady_ms(), false);
-            return;
-        }
-        // Recovery cannot tell that a power failure has taken the end of an old file, and would replay the new one after the gap. The
-        // other policies go back to an epoch, which a new file gets only when the old one is on disk.
-        let positions = aof.sync_if_always(cx, held);
-        if !positions.is_empty() {
-            self.syncing = Some((std::mem::take(held), rewrite, positions));
             return;
         }
         aof.on_new_files(cx);
@@ -165,6 +136,10 @@ impl Rewriting {
         for shard in held.iter_mut() {
             let file = files.get_mut(shard.index).and_then(Option::take);
             switch_log(cx, shard, file.expect("each shard has a file"));
+        }
+        if cx.journal().is_open() {
+            cx.journal()
+                .open(held.iter_mut().filter_map(|it| it.log.as_deref_mut()));
         }
         if cx.config.appendonly && !status.log.on.swap(true, Relaxed) {
             status.log.complete.store(false, Relaxed);
@@ -318,5 +293,8 @@ pub fn end_logs(cx: &mut Context, aof: &mut Aof, held: &mut Held) {
     log.write_error.store(0, Relaxed);
     log.sync_error.store(0, Relaxed);
     log.lacks_room.store(false, Relaxed);
-    *log.lock_set() = None;
+    let set = log.lock_set().take();
+    if log.journal.is_open() {
+        log.journal.close(CloseReason::Disabled(set.map(Box::new)));
+    }
 }

@@ -2,7 +2,7 @@
 //! gate.
 //!
 //! The mode of a log travels with its shard, so every core that gets the shard sees it. A core that gets a log with unwritten
-//! data begins to gate its replies, as it always does under `appendfsync always`, and stops when no reply waits any more. A
+//! data begins to gate its replies, and stops when no reply waits any more. A
 //! client does not wait if it has only read, and only slots whose changes are all written, nor if its commands use no data
 //! (PING, CONFIG GET, CLIENT, INFO).
 
@@ -16,7 +16,6 @@ use crate::base::slot::{Slot, key_slot};
 use crate::command::keys::key_places;
 use crate::command::spec::{Behavior, Command, Extent, Flags, Group, Run};
 use crate::command::table::{CommandTable, Registered};
-use crate::config::AppendFsync;
 use crate::mesh::fragment::Fragment;
 use crate::net::{Connection, Hold};
 use crate::persistence::aof::log::LogPosition;
@@ -100,13 +99,13 @@ impl Aof {
             );
             return true;
         }
-        if !shard.effects.is_empty() || log.has_to_seal() {
+        if !shard.effects.is_empty() {
             let second = shard
                 .config
                 .aof_timestamp_enabled
                 .then_some(shard.now / 1000);
             let bytes = shard.effects.recorded();
-            if !bytes.is_empty() || log.has_to_seal() {
+            if !bytes.is_empty() {
                 log.set_buffer_limit(shard.config.aof_buffer_limit);
                 let slots = slots_of(cx.table.for_effects(), bytes);
                 log.hand_on(bytes, second, slots.as_deref());
@@ -124,7 +123,7 @@ impl Aof {
     pub fn begin_gating(&mut self, cx: &mut Context) {
         self.slow = true;
         cx.round.begin_gating();
-        cx.gates.notes_reads |= !self.always;
+        cx.gates.notes_reads = !cx.journal().is_open();
     }
 
     /// Gates the output of all connections.
@@ -144,12 +143,11 @@ impl Aof {
     #[cold]
     pub fn gates_tick(&mut self, cx: &mut Context, clients: &mut Clients) {
         self.open_gates(cx, clients);
-        self.start_syncs(cx);
         if !self.is_idle() {
             return;
         }
         (self.slow, cx.gates.notes_reads) = (false, false);
-        if self.always || cx.round.is_ungated() {
+        if cx.round.is_ungated() {
             return;
         }
         cx.round.end_gating();
@@ -268,6 +266,7 @@ pub fn note_read_of(
 
 /// Before a request is refused: an error such as MISCONF depends on no data, so it must not wait for the disk.
 pub fn note_refusal(cx: &Context, connection: &mut Connection) {
+    connection.exposure.add(0, 0);
     if cx.gates.notes_reads && connection.batch.is_none() {
         is_unaffected(cx, connection);
     }
@@ -318,7 +317,7 @@ pub fn are_unaffected(fragment: &Fragment, own: Option<&Shard>, table: &CommandT
 }
 
 /// Whether a command's reply depends only on the state of clients and the server.
-fn knows_no_data(spec: &Command) -> bool {
+pub fn knows_no_data(spec: &Command) -> bool {
     matches!(spec.run, Run::Client(_))
         && matches!(spec.docs.group, Group::Connection | Group::Server)
         && spec.behavior != Behavior::InspectsData
@@ -350,7 +349,7 @@ pub fn is_about_topology(spec: &Command) -> bool {
 }
 
 /// The slots of the keys that a command reads, if it does nothing but read and reply; else `None`.
-fn read_slots(spec: &Command, args: &Args<'_>) -> Slots {
+pub fn read_slots(spec: &Command, args: &Args<'_>) -> Slots {
     let reads = matches!(spec.run, Run::Keys { .. } | Run::Plan(_, Extent::Keys))
         && spec.flags.has(Flags::READONLY)
         && !spec.flags.has(Flags::BLOCKING);
@@ -366,13 +365,7 @@ fn read_slots(spec: &Command, args: &Args<'_>) -> Slots {
 
 fn is_clean(own: Option<&Shard>, slot: Slot) -> bool {
     own.is_some_and(|shard| {
-        // A log knows which slots are written, but not which are synced.
-        let needs_sync = shard.config.appendfsync == AppendFsync::Always;
-        shard.uncommitted == 0
-            && shard
-                .log
-                .as_ref()
-                .is_none_or(|log| !needs_sync && log.is_clean(slot))
+        shard.uncommitted == 0 && shard.log.as_ref().is_none_or(|log| log.is_clean(slot))
     })
 }
 

@@ -34,6 +34,7 @@ use crate::engine::clients::connections::Connections;
 use crate::engine::clients::monitor::feed_monitors;
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
+use crate::engine::persistence::journal_gates::JournalWait;
 use crate::engine::persistence::log::Aof;
 use crate::engine::request::long_input::resume_reading;
 use crate::engine::transaction::pending::AllShardsTask;
@@ -99,6 +100,7 @@ struct Unlogged {
     positions: Vec<LogPosition>,
     /// A split transaction that must be committed too; zero for none.
     commit: u64,
+    journal: JournalWait,
 }
 
 impl Feed {
@@ -377,13 +379,35 @@ impl Following {
                     executed,
                     positions,
                     commit,
+                    journal: if cx.uses_journal() {
+                        JournalWait::Commit(commit)
+                    } else {
+                        JournalWait::Position(0)
+                    },
                 });
             }
         }
+        // Those with a position come first, and only the oldest of them needs a wakeup.
+        let new = feed
+            .unlogged
+            .iter_mut()
+            .rev()
+            .take_while(|it| matches!(it.journal, JournalWait::Commit(_)));
+        new.for_each(|it| cx.watch_journal(&mut it.journal));
+        let watermark = cx.journal().watermark();
         let is_logged = |it: &&Unlogged| {
-            it.positions.iter().all(LogPosition::is_reached) && cx.links.commits.includes(it.commit)
+            it.positions.iter().all(LogPosition::is_reached)
+                && cx.links.commits.includes(it.commit)
+                && it.journal.is_over_at(watermark)
         };
         let count = feed.unlogged.iter().take_while(is_logged).count();
+        if let Some(next) = feed
+            .unlogged
+            .get_mut(count)
+            .filter(|it| !it.journal.is_over_at(watermark))
+        {
+            cx.watch_journal(&mut next.journal);
+        }
         let Some(last) = feed.unlogged.drain(..count).next_back() else {
             return;
         };
@@ -749,7 +773,10 @@ fn report_feed_end(cx: &Context, link: u64, db: u32, broken: bool) {
 
 /// Whether the stream has to wait for a busy script or for the disk.
 fn is_stream_blocked(cx: &Context) -> bool {
-    cx.gates.busy || cx.gates.trouble == Some(Trouble::Behind) || cx.gates.snapshot_memory_full
+    cx.gates.busy
+        || cx.gates.trouble == Some(Trouble::Behind)
+        || cx.gates.snapshot_memory_full
+        || cx.is_journal_behind()
 }
 
 /// Marks the shards as replaying the stream: expiry is left to the primary.

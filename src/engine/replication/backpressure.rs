@@ -1,4 +1,5 @@
 //! Makes writers wait while the control core is behind with the replication stream, so that a burst costs no full sync.
+//! They also wait while the journal has more than `aof-buffer-limit` to commit.
 
 use crate::engine::clients::Clients;
 use crate::engine::context::Context;
@@ -14,7 +15,8 @@ impl Clients {
         let was_on = cx.gates.stream_backpressure;
         if let Some(shard) = &cx.shard {
             cx.gates.stream_backpressure =
-                shard.flow.as_ref().is_some_and(|it| it.has_backpressure());
+                shard.flow.as_ref().is_some_and(|it| it.has_backpressure())
+                    || cx.is_journal_behind();
         }
         if cx.gates.stream_backpressure {
             cx.cron.bring_forward(cx.clock.steady_ms() + POLL_MS);

@@ -118,7 +118,8 @@ impl Core {
             .for_each(|it| self.cx.commit_gates.push_front(it));
     }
 
-    fn open_commit_gate(&mut self, gated: Gated, is_released: bool) {
+    /// Releases or discards what a gate has held.
+    pub(crate) fn open_commit_gate(&mut self, gated: Gated, is_released: bool) {
         let (cx, clients) = (&mut self.cx, &mut self.clients);
         match gated {
             Gated::Output {

@@ -56,6 +56,8 @@ impl Clients {
         if error.as_bytes().starts_with(b"MOVED ") || error.as_bytes().starts_with(b"CLUSTERDOWN ")
         {
             note_refusal(cx, connection);
+        } else {
+            connection.exposure.add_all(0);
         }
         cx.counters_of(command).rejected.add(1);
         match transactions::is_exec(command) {
@@ -89,6 +91,7 @@ impl Clients {
     #[inline]
     pub(crate) fn update_gates(&mut self, cx: &mut Context) {
         cx.gates.busy = cx.scripting.is_busy();
+        cx.journal_gates.is_on = cx.uses_journal();
         let config = &cx.config;
         let stops_writes = || config.stop_writes_on_bgsave_error && !config.save.is_empty();
         cx.gates.trouble = cx.observatory.snapshots.trouble(stops_writes);

@@ -10,6 +10,7 @@ use crate::command::table::Registered;
 use crate::command::trace;
 use crate::mesh::fragment::{ANY_SHARD, SEVERAL_SHARDS, StandIn, Watch};
 use crate::net::{Batch, Connection, Origin, Pool};
+use crate::persistence::aof::journal::{ShardMask, mask_of};
 use crate::resp::request::Args;
 use crate::script::Length;
 use crate::transaction::Owners;
@@ -330,10 +331,23 @@ impl Exchange {
             };
             batch.push(shard, command, &item.hashed_args(all), pool);
         }
+
         batch.requests += items.len() as u64;
         let writes = batch.writes();
         connection.commands += items.len() as u64;
         connection.has_written |= writes;
+        if cx.journal_gates.is_on {
+            let shards =
+                |it: &Item| match it.key == 0 || it.command.is_some_and(|it| it.follows_links) {
+                    true => ShardMask::MAX,
+                    false => mask_of(shard_of(it.slot, cx.shards)),
+                };
+            connection.exposure.add(
+                items.len() as u64,
+                items.iter().fold(0, |all, it| all | shards(it)),
+            );
+            connection.exposure.may_write |= writes;
+        }
         connection.client.last_command = items.last().and_then(|item| item.command);
     }
 

@@ -56,6 +56,7 @@ impl Core {
         if has_mail(&self.cx) {
             self.take_mail();
         }
+        self.open_journal_gates();
         self.open_commit_gates();
         self.receive_fragments();
         self.run_queued(false);
@@ -72,6 +73,7 @@ impl Core {
         }
         self.flush_outgoing();
         self.clients.connections.send_dirty(&mut self.cx);
+        self.cx.submit_journal();
         // A send that is still in flight when the script ends would delay an invalidation past the reply to its writer.
         self.cx.ring.turn(None);
         self.take_completions();

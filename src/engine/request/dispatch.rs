@@ -48,6 +48,10 @@ impl Core {
         let flow = match self.admit(connection, found, args, previous, is_alone) {
             Ok(muted) => {
                 connection.commands += 1;
+                if self.cx.journal_gates.is_on {
+                    self.cx
+                        .describe_reply(&mut connection.exposure, command, args, found.slot);
+                }
                 connection.has_written |= command.spec.flags.any(Flags::CHANGES);
                 if let Run::Shard(handler) = command.spec.run {
                     args.caller.borrows = !muted;

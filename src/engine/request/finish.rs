@@ -248,7 +248,7 @@ impl Core {
             });
         }
         connection.timing.execution += summary.spent;
-        if (self.aof.is_always() || self.cx.gates.notes_reads) && summary.ended > 0 {
+        if self.cx.gates.notes_reads && summary.ended > 0 {
             connection.timing.disk += ticks().saturating_sub(summary.ended.max(batch.resumed)); // behind the gates of other cores
         }
         connection

@@ -3,9 +3,10 @@
 //! The incremental files are simulated. The manifest and the base files of a rewrite are real files in a temporary directory. The driver
 //! runs the thread that writes them, at a random moment after the shards have finished their scans.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::RawFd;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,12 +18,14 @@ use crate::base::sim_sockets::File;
 use crate::config::{AppendFsync, Config};
 use crate::keyspace::Value;
 use crate::persistence::Status;
+use crate::persistence::aof::journal::format::{self, Tail};
 use crate::persistence::aof::log::Growing;
 use crate::persistence::aof::reader::{Item, LogReader};
 use crate::persistence::aof::recovery::{self, CutTo, Reading, Survey};
 use crate::persistence::aof::rewrite;
 use crate::persistence::aof::set::Rewrite;
 use crate::persistence::rdb::{Content, Event, Limits, Reader};
+use crate::recovery::power_disk::PowerDisk;
 use crate::structures::quicklist::End;
 
 use super::Verdict;
@@ -30,7 +33,12 @@ use super::history::Command;
 use super::workload::{GROUP, LISTS, OTHER_DB, STRINGS, TOKEN};
 
 /// The simulated file with this index.
-struct LogFile(Arc<World>, usize);
+struct LogFile(Arc<World>, usize, PathBuf);
+
+/// The name of a simulated file, from which that of its journal is derived.
+fn path_of(index: usize) -> PathBuf {
+    format!("/{index}.incr.aof").into()
+}
 
 impl Growing for LogFile {
     fn append(&self, bytes: &[u8]) -> io::Result<usize> {
@@ -55,12 +63,18 @@ impl Growing for LogFile {
     fn fd(&self) -> Option<RawFd> {
         Some(self.1 as RawFd)
     }
+
+    fn path(&self) -> Option<&Path> {
+        Some(&self.2)
+    }
 }
 
 /// The files of one server. File `n` belongs to shard `n % shards`.
 pub(super) struct Disk {
     world: Arc<World>,
     config: Config,
+    /// The files of the journal.
+    pub journal: PowerDisk,
     /// The contents of the base files, and the first simulated file that follows them.
     base: (Vec<Command>, usize),
     /// The same for the running rewrite, with the paths of its base files.
@@ -79,9 +93,12 @@ impl Disk {
         let (process, number) = (std::process::id(), DIRECTORIES.fetch_add(1, Relaxed));
         config.dir =
             std::env::temp_dir().join(format!("slotwise-simulation-{process}-{number:08}"));
+        let journal = PowerDisk::default();
+        journal.ends_at(usize::MAX);
         Disk {
             world,
             config,
+            journal,
             base: (Vec::new(), 0),
             next_base: None,
         }
@@ -97,7 +114,11 @@ impl Disk {
         });
         let files = &mut self.world.state().sockets.files;
         files.push(File { bytes, synced: 0 });
-        Box::new(LogFile(self.world.clone(), files.len() - 1))
+        Box::new(LogFile(
+            self.world.clone(),
+            files.len() - 1,
+            path_of(files.len() - 1),
+        ))
     }
 
     /// Prepares the files of a rewrite, unless one is running.
@@ -121,8 +142,11 @@ impl Disk {
         self.next_base.is_some()
     }
 
-    /// Completes the rewrite if its scans have finished. Returns whether it has.
+    /// Completes the rewrite if its scans have finished. Returns whether it has, or may after the next commit.
     pub fn finish_rewrite(&mut self, status: &Status) -> Verdict<bool> {
+        if status.log.journal.is_submitted() {
+            return Ok(true); // the rewrite would wait for this thread
+        }
         let job = self
             .world
             .state()
@@ -150,14 +174,32 @@ impl Disk {
         Ok(true)
     }
 
+    /// The ends that the latest journal gives to files, by their indexes. `recovery/power_tests.rs` covers torn commits.
+    fn tails(&self, files: usize) -> Verdict<BTreeMap<usize, Tail>> {
+        let ((journals, _), shards) = (self.journal.seen(), self.config.shards as usize);
+        for first in (0..files).step_by(shards).rev() {
+            if let [Some(a), Some(b)] = format::paths(&path_of(first)).map(|it| journals.get(&it)) {
+                return Ok((first..)
+                    .zip(format::read([a, b], shards)?.ok_or("the journal is empty")?)
+                    .collect());
+            }
+        }
+        Ok(BTreeMap::new())
+    }
+
     /// The commands that recovery keeps after a crash at this moment.
     pub fn recover(&self, loses_power: bool, random: &mut Random) -> Verdict<Vec<Command>> {
         let (state, shards) = (self.world.state(), self.config.shards as usize);
         let (mut logs, mut surveys) = (Vec::new(), Vec::new());
+        let tails = self.tails(state.sockets.files.len())?;
         for shard in 0..shards {
             let (mut survey, mut survivors) = (Survey::new(Reading::default()), Vec::new());
-            for file in state.sockets.files[self.base.1 + shard..]
+            for (index, file) in state
+                .sockets
+                .files
                 .iter()
+                .enumerate()
+                .skip(self.base.1 + shard)
                 .step_by(shards)
             {
                 let unsynced = (file.bytes.len() - file.synced) as u64;
@@ -165,8 +207,14 @@ impl Disk {
                     true => file.synced + (random.below(2) * random.below(unsynced + 1)) as usize,
                     false => file.bytes.len(),
                 };
-                let is_whole = survey.read(survivors.len(), &file.bytes[..length]);
-                survivors.push(&file.bytes[..length]);
+                let bytes = match tails.get(&index) {
+                    Some(tail) => {
+                        [&file.bytes[..length][..tail.from as usize], &tail.bytes].concat()
+                    }
+                    None => file.bytes[..length].to_vec(),
+                };
+                let is_whole = survey.read(survivors.len(), &bytes[..]);
+                survivors.push(bytes);
                 if !is_whole.map_err(|problem| format!("{problem:?}"))? {
                     break;
                 }
@@ -176,7 +224,7 @@ impl Disk {
         }
         let cut = match self.config.appendfsync {
             _ if !loses_power => CutTo::Ends,
-            AppendFsync::Always => CutTo::Seals,
+            AppendFsync::Always => CutTo::Ends,
             _ => recovery::cut_to_last_epoch(&surveys).ok_or("no epoch is complete")?,
         };
         let is_epoch = matches!(cut, CutTo::Epoch(_));

@@ -1,9 +1,11 @@
 //! The simulated server: real cores, with the driver in the place of the control core and the disks.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::acl::Users;
+use crate::base::allocator::thread_balance;
 use crate::base::random::Random;
 use crate::base::sim_scheduler::{self, World};
 use crate::shard::job::IS_FORCED;
@@ -14,6 +16,7 @@ use crate::mesh::flow::{FlowEnd, Item, flows};
 use crate::mesh::message::{CoreMessage, SyncWaiter};
 use crate::mesh::{Links, Place};
 use crate::observe::Observatory;
+use crate::persistence::aof::journal::{Committer, Sizes};
 use crate::persistence::aof::log::Log;
 use crate::persistence::loading::Load;
 
@@ -36,6 +39,7 @@ pub(super) struct Server {
     /// Number of segments that the merge has taken.
     merged: usize,
     pub disk: Disk,
+    committer: RefCell<Committer>,
     config: Arc<Config>,
     flows: FlowEnd,
     backlog: Backlog,
@@ -90,7 +94,27 @@ impl Server {
                 Core::new(parts, Ring::simulated()).run()
             });
         }
+        let sizes = Sizes {
+            segment: 16 << 10,
+            growth: 0,
+            block: 1024,
+            bypass: 32 << 10,
+        };
+        let committer = Committer::new(
+            observatory.snapshots.clone(),
+            Arc::new(disk.journal.clone()),
+            sizes,
+        );
+        let woken = Arc::downgrade(&links);
+        observatory.snapshots.saves.set_wake(Arc::new(move |core| {
+            woken
+                .upgrade()
+                .iter()
+                .flat_map(|it| it.shard_cores().get(core))
+                .for_each(|it| it.wake_by_event())
+        }));
         let server = Server {
+            committer: committer.into(),
             world,
             links,
             observatory,
@@ -140,7 +164,7 @@ impl Server {
     fn wait_until_idle(&self) {
         let is_idle =
             |state: &sim_scheduler::State| state.idle_until().is_some() || state.failure.is_some();
-        while !is_idle(&self.world.state()) {
+        while self.commit_journal() || !is_idle(&self.world.state()) {
             sim_scheduler::give_way(1000);
         }
     }
@@ -173,8 +197,32 @@ impl Server {
         self.mail(0, CoreMessage::AwaitSync(Box::new(waiter)));
     }
 
+    /// Commits the journal if a core has asked for that. Returns whether one has.
+    pub fn commit_journal(&self) -> bool {
+        let is_submitted = self.observatory.snapshots.log.journal.is_submitted();
+        if is_submitted {
+            self.run_committer(Committer::commit);
+        }
+        is_submitted
+    }
+
+    /// Runs a step of the journal's thread, which frees memory of the cores.
+    fn run_committer(&self, step: impl FnOnce(&mut Committer) -> std::io::Result<()>) {
+        let balance = || thread_balance().wrapping_sub(self.disk.journal.memory());
+        let before = balance();
+        step(&mut self.committer.borrow_mut()).expect("no write fails");
+        self.world
+            .background_bytes
+            .fetch_add(balance().wrapping_sub(before), Relaxed);
+    }
+
     /// Completes some of the running syncs. Returns whether there are any.
     pub fn advance_disks(&self, random: &mut Random) -> bool {
+        let is_submitted = self.observatory.snapshots.log.journal.is_submitted();
+        if is_submitted && one_in(random, 4) {
+            self.commit_journal();
+            self.run_committer(|it| it.update_logs(true, one_in(random, 8)));
+        }
         let state = &mut *self.world.state();
         let mut running = state
             .sockets
@@ -182,7 +230,7 @@ impl Server {
             .iter_mut()
             .filter(|sync| !sync.is_done)
             .peekable();
-        let has_some = running.peek().is_some();
+        let has_some = is_submitted || running.peek().is_some();
         if let Some(sync) = running.find(|_| one_in(random, 4)) {
             sync.is_done = true;
             let (file, actor) = (&mut state.sockets.files[sync.file], sync.actor);

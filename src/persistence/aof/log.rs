@@ -1,8 +1,8 @@
 //! One shard's log as it is written: the file, how far it is written and how far it is synced.
 //!
 //! A log belongs to its shard and travels with it; the core that holds the shard appends. How far the file is synced is shared,
-//! because any core may have synced it. A reply that promises durability waits for *positions*: places in files up to which
-//! these must be on disk. `log/dependencies.rs` tracks the positions in other logs that a transaction adds to these.
+//! because any core may have synced it. Epochs, and replies under a slow disk, wait for *positions* in the files.
+//! `log/dependencies.rs` tracks the positions in other logs that a transaction adds to these.
 //!
 //! *Seals* are lines with a checksum of all bytes since the last seal (or the beginning of the file), so that a sector that was
 //! lost with the power is not taken for data. Under `always` each append ends with a seal, otherwise each epoch does, and also
@@ -13,17 +13,20 @@
 //! Unix time for point-in-time restore. A single log needs moments only for that, so it has at most one per millisecond.
 //!
 //! On a slow disk a thread writes ([`super::writer`]), and replies wait until their position is *written*.
+//! With `appendfsync always`, appends go through the journal (`log/journaled.rs`).
 
 mod dependencies;
-mod unsynced;
+mod journaled;
 
 pub use dependencies::{last_of_each_file, link_transaction, pending_positions};
+pub(super) use journaled::Handover;
 
 use std::fs;
 use std::io::{self, IoSlice, Write};
 use std::os::fd::{AsRawFd, RawFd};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use smallvec::SmallVec;
@@ -143,34 +146,42 @@ pub trait Growing: Send + Sync {
     fn truncate(&self, length: u64) -> io::Result<()>;
     /// The descriptor, if there is one: then a ring may sync the file.
     fn fd(&self) -> Option<RawFd>;
+    /// Where the file was created. The journal needs that.
+    fn path(&self) -> Option<&Path> {
+        None
+    }
     /// Whether the file exists: not yet if the disk was full at the start.
     fn is_there(&self) -> bool {
         true
     }
 }
 
-/// A file that was opened for appending.
-impl Growing for fs::File {
+/// A file that was opened for appending, and its path.
+pub struct AppendFile(pub fs::File, pub PathBuf);
+
+impl Growing for AppendFile {
     fn append(&self, bytes: &[u8]) -> io::Result<usize> {
-        let mut file = self;
-        file.write(bytes)
+        (&self.0).write(bytes)
     }
 
     fn append_pieces(&self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
-        let mut file = self;
-        file.write_vectored(pieces)
+        (&self.0).write_vectored(pieces)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.sync_data()
+        self.0.sync_data()
     }
 
     fn truncate(&self, length: u64) -> io::Result<()> {
-        self.set_len(length)
+        self.0.set_len(length)
     }
 
     fn fd(&self) -> Option<RawFd> {
-        Some(self.as_raw_fd())
+        Some(self.0.as_raw_fd())
+    }
+
+    fn path(&self) -> Option<&Path> {
+        Some(&self.1)
     }
 }
 
@@ -180,6 +191,7 @@ pub struct LogFile {
     file: Option<Box<dyn Growing>>,
     /// Bytes written to the file.
     written: AtomicU64,
+    /// Bytes that are on disk, in the file or in the journal.
     synced: AtomicU64,
     /// Queued data could not be written, and nothing waits for that any more.
     gave_up: AtomicBool,
@@ -187,9 +199,6 @@ pub struct LogFile {
     lost: AtomicBool,
     /// Cores that wait for a thread to write, a bit for each (modulo 64).
     waiting: AtomicU64,
-    /// Appends are copied to `unsynced`.
-    keeps_unsynced: AtomicBool,
-    unsynced: Mutex<unsynced::Unsynced>,
 }
 
 impl LogFile {
@@ -202,8 +211,6 @@ impl LogFile {
             gave_up: AtomicBool::new(false),
             lost: AtomicBool::new(false),
             waiting: AtomicU64::new(0),
-            keeps_unsynced: AtomicBool::new(false),
-            unsynced: Mutex::default(),
         }
     }
 
@@ -212,7 +219,7 @@ impl LogFile {
         self.file().fd()
     }
 
-    fn file(&self) -> &dyn Growing {
+    pub(super) fn file(&self) -> &dyn Growing {
         &**self.file.as_ref().expect("it goes with the value")
     }
 
@@ -221,10 +228,18 @@ impl LogFile {
         let to = self.written_of(to);
         self.file().sync()?;
         self.on_synced(to);
-        match self.synced.load(Ordering::Acquire) >= to {
-            true => Ok(()),
-            false => Err(io::Error::from_raw_os_error(libc::ENOSPC)), // the file awaits its repair
-        }
+        Ok(())
+    }
+
+    /// Notes that the first `to` bytes are on disk.
+    pub fn on_synced(&self, to: u64) {
+        self.synced.fetch_max(to, Ordering::SeqCst);
+    }
+
+    /// Removes what was written beyond `length`.
+    pub(super) fn truncate(&self, length: u64) -> io::Result<()> {
+        self.written.store(length, Ordering::Release);
+        self.file().truncate(length)
     }
 
     /// How many of the first `to` bytes are written and can be synced.
@@ -240,9 +255,6 @@ impl LogFile {
 
     fn append_pieces(&self, pieces: [&[u8]; 3], length: u64) -> io::Result<()> {
         let end = length + pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
-        if self.keeps_unsynced.load(Ordering::Relaxed) && end > length {
-            self.unsynced().push(length, &pieces, end);
-        }
         let pieces = pieces.into_iter().filter(|piece| !piece.is_empty());
         let mut pieces: SmallVec<[IoSlice<'_>; 3]> = pieces.map(IoSlice::new).collect();
         let mut rest = &mut pieces[..];
@@ -256,7 +268,6 @@ impl LogFile {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => error,
             };
-            self.unsynced().cancel(length);
             // Remove a partly written command, which would damage the next one.
             self.file().truncate(length)?;
             return Err(error);
@@ -357,8 +368,10 @@ pub struct Log {
     length: u64,
     /// The ends of earlier files that may not be on disk yet.
     earlier: Vec<LogPosition>,
-    /// For each [`Need`], what the last cross-shard transaction depends on.
-    dependencies: [Option<Arc<dependencies::Dependencies>>; 2],
+    /// What the last cross-shard transaction depends on.
+    dependencies: Option<Arc<dependencies::Dependencies>>,
+    /// Appends go through the journal.
+    is_journaled: bool,
     /// The second of the last time annotation (`aof-timestamp-enabled`).
     last_second: i64,
     /// After a failed append: no new attempt before this time, in Unix milliseconds.
@@ -404,7 +417,8 @@ impl Log {
             file: Arc::new(LogFile::new(file, length)),
             length,
             earlier: Vec::new(),
-            dependencies: [None, None],
+            dependencies: None,
+            is_journaled: false,
             last_second: 0,
             retry_at: 0,
             slow: false,
@@ -434,20 +448,8 @@ impl Log {
 
     /// Makes the next append end with a seal, if there is anything to seal.
     #[inline]
-    pub fn seal_next(&mut self) {
+    fn seal_next(&mut self) {
         self.seals = true;
-    }
-
-    /// Called before each append. With `appendfsync always` it is sealed, and kept in memory until it is synced.
-    #[inline]
-    pub fn prepare_append(&mut self, always: bool) {
-        self.seals |= always;
-        self.file.keep_unsynced(always);
-    }
-
-    /// Whether an empty append would write a seal.
-    pub fn has_to_seal(&self) -> bool {
-        self.seals && self.unsealed.length() > 0
     }
 
     /// Appends whole commands, preceded by `second` if that is a new one. After an error the file is truncated to its old
@@ -463,7 +465,7 @@ impl Log {
         let frame = self.frame(bytes, second);
         self.file
             .append_pieces([&frame.before, bytes, &frame.behind], self.length)?;
-        self.take_over(frame, bytes);
+        self.take_over(frame, bytes.len());
         Ok(())
     }
 
@@ -476,19 +478,13 @@ impl Log {
         let (frame, length) = (self.frame(line, None), self.length);
         self.left
             .extend([&frame.before, line, &frame.behind].concat());
-        self.take_over(frame, line);
+        self.take_over(frame, line.len());
         self.length = length;
     }
 
-    /// After a failed append: queues whole commands for the next one. Replies that need them synced wait until then.
-    pub fn queue_unwritten(&mut self, bytes: &[u8]) {
-        self.queue_sealed(bytes);
-        self.file.give_up(true);
-    }
-
     /// Updates the state after commands were appended, or given to the thread.
-    fn take_over(&mut self, frame: Frame, bytes: &[u8]) {
-        self.length += (frame.before.len() + bytes.len() + frame.behind.len()) as u64;
+    fn take_over(&mut self, frame: Frame, length: usize) {
+        self.length += (frame.before.len() + length + frame.behind.len()) as u64;
         if !frame.behind.is_empty() {
             self.sealed_us = frame.moment_us;
         }
@@ -586,7 +582,7 @@ impl Log {
         let deferred = self.deferred.as_mut().expect("a thread writes");
         let whole = [&frame.before, bytes, &frame.behind].concat();
         deferred.push(&self.file, &whole, self.length, slots);
-        self.take_over(frame, bytes);
+        self.take_over(frame, bytes.len());
     }
 
     /// Lets the core write the log itself again if the disk has been quick for a while and nothing waits for the thread. True
@@ -660,7 +656,7 @@ impl Log {
 
     /// Whether all changes to the keys of a slot are written.
     pub fn is_clean(&self, slot: Slot) -> bool {
-        let shared = self.dependencies[Need::Written as usize].iter();
+        let shared = self.dependencies.iter();
         let mut awaited = shared.flat_map(|it| it.pending()).chain(&self.earlier);
         !self.slow
             || awaited.all(|it| it.is_written() || Arc::ptr_eq(&it.file, &self.file))
@@ -690,7 +686,9 @@ impl Log {
 
     /// Continues in another file. What follows counts as on disk only when everything in the old file is.
     pub fn switch_to(&mut self, file: Box<dyn Growing>) {
-        self.earlier.push(self.position());
+        if !self.is_journaled {
+            self.earlier.push(self.position());
+        }
         self.file = Arc::new(LogFile::new(file, 0));
         self.length = 0;
         self.unsealed = Unsealed::default();
@@ -857,21 +855,14 @@ mod tests {
         let (_, mut there) = narrow(100);
         here.append(b"part", None).unwrap();
         there.append(b"part", None).unwrap();
-        link_transaction(&mut [&mut here, &mut there], Need::Synced);
+        there.file.truncate(0).unwrap();
+        link_transaction(&mut [&mut here, &mut there]);
         here.append(b"next", None).unwrap();
-        here.position().file.on_synced(8);
-        assert!(
-            here.is_pending(Need::Synced),
-            "the other part is not on disk"
-        );
+        assert!(here.is_pending(), "the other part is not written");
         let mut needed = Vec::new();
-        here.add_pending(Need::Synced, &mut needed);
+        here.add_pending(&mut needed);
         assert_eq!(needed.len(), 1);
-        there.position().file.on_synced(4);
-        assert!(!here.is_pending(Need::Synced) && !there.is_pending(Need::Synced));
-        here.switch_to(Box::new(Arc::new(Narrow(Mutex::new((Vec::new(), 9))))));
-        assert!(!here.is_pending(Need::Synced));
-        here.append(b"x", None).unwrap();
-        assert!(here.is_pending(Need::Synced));
+        there.file.append(b"part", 0).unwrap();
+        assert!(!here.is_pending() && !there.is_pending());
     }
 }

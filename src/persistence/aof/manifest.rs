@@ -20,6 +20,9 @@
 //! end 9d5c0b2f6a1e4477
 //! ```
 //!
+//! While the logs are incomplete without the [journal](super::journal), the version is 4 and the third line is `fsync journal`. Earlier
+//! releases refuse that.
+//!
 //! Earlier versions can be read too. Version 2 differs only in the annotations of its logs ([`super::annotation`]). Version 1 also
 //! noted no checksums, and only the files that had been loaded.
 //!
@@ -37,6 +40,7 @@ pub const NAME: &str = "slotwise.manifest";
 /// The default of `appendfilename`.
 const USUAL_PREFIX: &str = "appendonly.aof";
 const HEADER: &str = "slotwise-manifest 3";
+const HEADER_WITH_JOURNAL: &str = "slotwise-manifest 4";
 const HEADER_OF_VERSION_2: &str = "slotwise-manifest 2";
 const HEADER_OF_VERSION_1: &str = "slotwise-manifest 1";
 /// In the place of an unknown checksum.
@@ -129,6 +133,8 @@ pub struct Manifest {
     pub boot: String,
     /// What an acknowledgement promised.
     pub durability: Durability,
+    /// The ends of the latest logs are in the journal.
+    pub has_journal: bool,
     /// Numbers below this one may have been used for transactions and epochs.
     pub next_number: u64,
     /// Files that were beside the set when it was begun.
@@ -200,8 +206,14 @@ impl Manifest {
 
     /// The text of the file.
     pub fn to_text(&self) -> String {
-        let mut text = format!("{HEADER}\n");
+        let header = if self.has_journal {
+            HEADER_WITH_JOURNAL
+        } else {
+            HEADER
+        };
+        let mut text = format!("{header}\n");
         let durability = match self.durability {
+            _ if self.has_journal => "journal",
             Durability::Relaxed => "relaxed",
             Durability::Always => "always",
         };
@@ -263,7 +275,7 @@ impl Manifest {
             return Err(wrong(body.len(), reason));
         }
         let is_version_1 = match body.first().map(|line| line.trim_end()) {
-            Some(HEADER | HEADER_OF_VERSION_2) => false,
+            Some(HEADER_WITH_JOURNAL | HEADER | HEADER_OF_VERSION_2) => false,
             Some(HEADER_OF_VERSION_1) => true,
             _ => return Err(wrong(0, "not a manifest, or an unsupported version")),
         };
@@ -292,6 +304,9 @@ impl Manifest {
                 ["boot", id] => manifest.boot = id.to_owned(),
                 ["boot"] => {}
                 ["fsync", "always"] => manifest.durability = Durability::Always,
+                ["fsync", "journal"] => {
+                    (manifest.durability, manifest.has_journal) = (Durability::Always, true)
+                }
                 ["fsync", "relaxed"] => manifest.durability = Durability::Relaxed,
                 ["transaction", number] => {
                     manifest.next_number = number
@@ -387,6 +402,7 @@ mod tests {
             is_version_1: false,
             boot: "3f0c".to_owned(),
             durability: Durability::Always,
+            has_journal: true,
             next_number: 17,
             taken: vec![Taken {
                 name: "my dump.rdb".to_owned(),

@@ -4,6 +4,7 @@
 //!
 //! - `annotation.rs`: parses transaction marks and epoch markers
 //! - `epoch.rs`: tracks which logs were written, and marks epochs in them
+//! - `journal/`: the shared journal in front of the logs, for `appendfsync always`
 //! - `log.rs`: writes one shard's log, and knows how far it is written and how far it is synced
 //! - `manifest.rs`: the manifest: which files form the data set, and how they were written
 //! - `reader.rs`: reads a log
@@ -19,6 +20,7 @@
 pub mod annotation;
 pub mod epoch;
 pub mod hold;
+pub mod journal;
 pub mod log;
 pub mod manifest;
 pub mod reader;

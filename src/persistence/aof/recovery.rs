@@ -7,7 +7,7 @@
 //!
 //! After a power loss under a relaxed fsync policy the logs may also end at different times. Then all are cut to the last
 //! complete *epoch* ([`super::epoch`]): each log at its last marker that is not later than that epoch. Under
-//! `always` each append is sealed, and what follows the last seal was not acknowledged.
+//! `always` the journal leaves the logs as after a process crash. Without it, as in earlier versions, what follows the last seal is dropped.
 //!
 //! If a log is damaged, all are read up to the *moment* of the first append that may be damaged ([`Reading::before`]).
 
@@ -417,7 +417,7 @@ mod tests {
     use super::*;
     use crate::base::random::Random;
     use crate::effect::{EPOCH_MARK, Effects, Step};
-    use crate::persistence::aof::log::{Growing, Log, LogPosition, Need, link_transaction};
+    use crate::persistence::aof::log::{Growing, Log, LogPosition, link_transaction};
     use crate::resp::request::{Caller, OwnedArgs};
 
     fn set(effects: &mut Effects, value: &str) {
@@ -683,7 +683,7 @@ mod tests {
         }
     }
 
-    /// A file for which the test decides how far it is on disk.
+    /// A file for which the test decides how far it counts as written, by truncating it.
     struct Slow(Arc<Mutex<Vec<u8>>>);
 
     impl Growing for Slow {
@@ -705,7 +705,7 @@ mod tests {
         }
     }
 
-    /// The disk syncs each log in its own time. The positions that a reply depends on (`Log::add_pending`, with the dependencies
+    /// A slow disk writes each log in its own time. The positions that a reply depends on (`Log::add_pending`, with the dependencies
     /// from transactions) must be enough: once they are on disk, nothing before the reply is dropped, however little of the
     /// other logs is there.
     #[test]
@@ -737,24 +737,27 @@ mod tests {
                 let at: Vec<usize> = shards.iter().map(|&shard| usize::from(shard)).collect();
                 for &shard in &at {
                     let recorded = effects[shard].recorded();
+                    let file = files[shard].position().file;
+                    let before = file.written_of(u64::MAX);
                     files[shard]
                         .append(&recorded[written[shard]..], None)
                         .unwrap();
+                    file.truncate(before).unwrap();
                     written[shard] = recorded.len();
                 }
                 if at.len() > 1 {
                     let parts = files.iter_mut().enumerate().filter(|it| at.contains(&it.0));
-                    link_transaction(&mut parts.map(|it| it.1).collect::<Vec<_>>(), Need::Synced);
+                    link_transaction(&mut parts.map(|it| it.1).collect::<Vec<_>>());
                 }
                 let (mut positions, mut ends) = (Vec::new(), Vec::new());
                 for &shard in &at {
-                    files[shard].add_pending(Need::Synced, &mut positions);
+                    files[shard].add_pending(&mut positions);
                     ends.push((shard, written[shard] as u64));
                 }
                 answers.push((positions, ends));
                 if random.below(4) == 0 {
                     let position = files[random.below(count as u64) as usize].position();
-                    position.file.on_synced(position.to);
+                    position.file.truncate(position.to).unwrap();
                 }
             }
             let left: Vec<Vec<u8>> = files
@@ -769,7 +772,7 @@ mod tests {
                             to,
                             ..position.clone()
                         }
-                        .is_synced()
+                        .is_written()
                     };
                     let length = (0..=content.len()).rev().find(is_there).unwrap_or(0);
                     content[..length].to_vec()
@@ -778,7 +781,7 @@ mod tests {
             let surveys: Vec<Survey> = left.iter().map(|bytes| survey(bytes)).collect();
             let verdict = decide(&surveys, CutTo::Ends);
             for (positions, ends) in &answers {
-                if positions.iter().all(LogPosition::is_synced) {
+                if positions.iter().all(LogPosition::is_written) {
                     acknowledged_in_all += 1;
                     for (shard, end) in ends {
                         assert!(verdict.keep[*shard].offset >= *end, "seed {seed}");

@@ -83,6 +83,7 @@ pub(super) fn retain(
     let mut manifest = Manifest {
         boot: String::new(), // the files are synced below
         taken: Vec::new(),
+        has_journal: false,
         ..old.clone()
     };
     let mut paths = Vec::new();

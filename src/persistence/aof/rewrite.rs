@@ -150,6 +150,9 @@ pub fn durability(config: &Config) -> Durability {
 
 /// Prepares to rewrite the files of `shards` shards, or to write the first ones. Waits for the disk.
 pub fn prepare(status: &Status, config: &Config, shards: usize) -> io::Result<Rewrite> {
+    if !status.log.journal.is_open() {
+        status.log.journal.flush()?; // it may still have the previous set
+    }
     let mut rewrite = prepare_files(status, config, shards)?;
     rewrite.retains = Limits::of(config).is_some();
     Ok(rewrite)
@@ -233,6 +236,7 @@ impl Consumer for Bases {
     }
 
     fn commit(&mut self) -> io::Result<()> {
+        self.status.log.journal.wait_until_opened()?;
         // Taken, so that `abandon` removes nothing: if replacing the manifest has failed, it may name these files all the same.
         match (&mut *self.status.log.lock_set(), self.rewrite.take()) {
             (Some(set), Some(rewrite)) => set.finish(rewrite),

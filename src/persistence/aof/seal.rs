@@ -43,8 +43,14 @@ impl Unsealed {
 
     /// Appends the line that seals them, and begins anew.
     pub fn seal(&mut self, out: &mut Vec<u8>) {
+        let digest = self.hash.digest();
+        out.reserve(SEAL_MARK.len() + 18);
         out.extend_from_slice(SEAL_MARK);
-        out.extend_from_slice(self.text().as_bytes());
+        out.extend(
+            (0..16)
+                .rev()
+                .map(|at| b"0123456789abcdef"[(digest >> (4 * at)) as usize & 15]),
+        );
         out.extend_from_slice(b"\r\n");
         *self = Unsealed::default();
     }

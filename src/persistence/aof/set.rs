@@ -8,12 +8,14 @@ mod place;
 pub use late::is_full;
 pub use place::{latest, newest};
 
+use std::cell::RefCell;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::hold::Held;
+use super::journal::{self, Replay};
 use super::log::Growing;
 use super::manifest::{self, Durability, FileEntry, FileKind, Generation, Manifest, Taken};
 use super::retention;
@@ -39,6 +41,10 @@ pub struct Set {
     late: Vec<late::Late>,
     /// Other directories that contain files of the set, since `dir` was changed.
     others: Vec<place::Other>,
+    /// The files that the shards write to have a journal.
+    is_journaled: bool,
+    /// What recovery could not change on a full disk. Until it has, the manifest on disk has to stay.
+    pending_replay: RefCell<Option<Replay>>,
 }
 
 /// Files that will replace all present ones.
@@ -70,12 +76,36 @@ impl Set {
             strays: Vec::new(),
             late: Vec::new(),
             others: Vec::new(),
+            is_journaled: false,
+            pending_replay: RefCell::default(),
         }
     }
 
     /// Keeps the lock that was taken before the set was read.
     pub fn keep(&mut self, held: Option<Held>) {
         self.held = held;
+    }
+
+    /// Takes over the changes that recovery could not make.
+    pub fn replay_later(&mut self, replay: Option<Replay>) {
+        self.pending_replay = replay.into();
+    }
+
+    /// Whether the logs still lack these changes.
+    pub fn has_pending_replay(&self) -> bool {
+        self.pending_replay.borrow().is_some()
+    }
+
+    /// Removes any journal of these files.
+    fn remove_journals<'a>(&self, files: impl Iterator<Item = &'a FileEntry>) {
+        let first_logs = files.filter(|it| it.shard == 0 && it.kind == FileKind::Incremental);
+        for path in first_logs.flat_map(|it| journal::format::paths(&self.path(&it.name))) {
+            if self.disk.open(&path).is_ok()
+                && let Err(error) = self.disk.remove(&path)
+            {
+                log::warn!("Can't remove the old file '{}': {error}", path.display());
+            }
+        }
     }
 
     fn hold(&mut self) -> io::Result<()> {
@@ -128,6 +158,8 @@ impl Set {
         let files = self.add_incrementals();
         if files.is_err() {
             (self.manifest, self.number) = before; // the next attempt creates the same files
+        } else {
+            self.remove_journals(before.0.generations.iter().flat_map(|it| &it.files));
         }
         files
     }
@@ -193,6 +225,12 @@ impl Set {
         self.disk.sync_directory(&self.directory)?;
         let new = Manifest {
             generations: place::seen_from(&self.directory, &rewrite.home, &[rewrite.generation])?,
+            has_journal: self.is_journaled,
+            durability: if self.is_journaled {
+                Durability::Always
+            } else {
+                Durability::Relaxed
+            },
             ..self.manifest.clone()
         };
         let old = std::mem::replace(&mut self.manifest, new);
@@ -204,6 +242,12 @@ impl Set {
         let was_rewritten = self.beginning.take().is_none();
         let kept = &self.manifest.generations[0].files;
         if rewrite.retains {
+            if !was_rewritten
+                && let Err(error) =
+                    Replay::read(&self.directory, &old, true).and_then(|it| it.apply())
+            {
+                log::warn!("The retained AOF files lack the writes in their journal: {error}");
+            }
             let end_ms = rewrite.switched_ms.filter(|_| was_rewritten);
             retention::retain(
                 &*self.disk,
@@ -215,6 +259,7 @@ impl Set {
             );
         }
         let old = old.generations.iter().flat_map(|old| &old.files);
+        self.remove_journals(old.clone().filter(|it| !kept.contains(it)));
         let strays = std::mem::take(&mut self.strays);
         for name in old.map(|file| &file.name).chain(&strays) {
             if kept.iter().all(|kept| kept.name != *name)
@@ -243,6 +288,30 @@ impl Set {
     pub fn set_durability(&mut self, durability: Durability) -> io::Result<()> {
         self.manifest.durability = durability;
         self.publish()
+    }
+
+    /// Records that the current files have a journal, or are complete without it.
+    pub fn set_journaled(&mut self, is_journaled: bool) -> io::Result<()> {
+        // A set that is beginning records it when it lists these files.
+        if self.is_journaled != is_journaled && !self.is_beginning() {
+            let durability = if is_journaled {
+                Durability::Always
+            } else {
+                Durability::Relaxed
+            };
+            self.replace_manifest(Manifest {
+                has_journal: is_journaled,
+                durability,
+                ..self.manifest.clone()
+            })?;
+        }
+        self.is_journaled = is_journaled;
+        Ok(())
+    }
+
+    fn replace_manifest(&mut self, new: Manifest) -> io::Result<()> {
+        let old = std::mem::replace(&mut self.manifest, new);
+        self.publish().inspect_err(|_| self.manifest = old)
     }
 
     /// Notes more files beside the set, found in another directory that contains a part of it.
@@ -287,8 +356,11 @@ impl Set {
 
     /// Notes a clean stop: all files are synced and no more will be written.
     pub fn end(&mut self) -> io::Result<()> {
-        self.manifest.boot.clear();
-        self.publish()
+        self.replace_manifest(Manifest {
+            boot: String::new(),
+            has_journal: false,
+            ..self.manifest.clone()
+        })
     }
 
     /// Writes the manifest to disk.
@@ -299,6 +371,11 @@ impl Set {
     }
 
     fn publish_in(&self, directory: &Path, manifest: &Manifest) -> io::Result<()> {
+        self.pending_replay
+            .borrow()
+            .iter()
+            .try_for_each(Replay::apply)?;
+        self.pending_replay.take();
         let text = manifest.to_text();
         let name = manifest::name_of(&self.prefix);
         // Servers that share the directory may have the same process number, if each runs in its own container.

@@ -8,6 +8,7 @@ use std::sync::atomic::{
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::epoch::DirtyShards;
+use super::journal::Journal;
 use super::rewrite::Rewrites;
 use super::set::Set;
 
@@ -24,6 +25,8 @@ pub struct LogStatus {
     pub always: AtomicBool,
     /// The shards that the next epoch has to include.
     pub dirty: DirtyShards,
+    /// The journal of `appendfsync always`.
+    pub journal: Journal,
     /// The files; `None` if there are none.
     set: Mutex<Option<Set>>,
     /// The next number for a transaction over several shards, or for an epoch.
@@ -76,6 +79,21 @@ impl LogStatus {
     /// A new number, greater than all before.
     pub fn number(&self) -> u64 {
         self.next_number.fetch_add(1, Relaxed)
+    }
+
+    /// The memory of appends that are not in the files yet. It does not count toward `maxmemory`.
+    pub fn buffered_memory(&self) -> usize {
+        self.queued_memory.load(Relaxed) + self.journal.memory()
+    }
+
+    /// On a thread that writes: sleeps for `write_delay_us`, or until that is set to zero.
+    pub(super) fn simulate_slow_write(&self) {
+        let mut left_us = self.write_delay_us.load(Relaxed);
+        while left_us > 0 && self.write_delay_us.load(Relaxed) > 0 {
+            let step_us = left_us.min(500_000);
+            std::thread::sleep(std::time::Duration::from_micros(step_us));
+            left_us -= step_us;
+        }
     }
 
     /// Why write commands are refused, if they are: an errno.

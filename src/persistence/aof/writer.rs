@@ -153,14 +153,7 @@ impl Writer {
             queue.busy = true;
             drop(queue);
             let (begun, waits) = (Instant::now(), voluntary_waits());
-            // Setting the delay to zero ends a simulated stall.
-            let delay_us = &self.status.log.write_delay_us;
-            let mut left_us = delay_us.load(Relaxed);
-            while left_us > 0 && delay_us.load(Relaxed) > 0 {
-                let step_us = left_us.min(500_000);
-                std::thread::sleep(Duration::from_micros(step_us));
-                left_us -= step_us;
-            }
+            self.status.log.simulate_slow_write();
             let written = chunk.file.append(&chunk.bytes, chunk.from);
             let ns = begun.elapsed().as_nanos() as u64;
             self.longest_ns.fetch_max(ns, Relaxed);
@@ -439,7 +432,7 @@ mod tests {
 
     fn unwritten(log: &mut Log) -> Vec<LogPosition> {
         let mut positions = Vec::new();
-        log.add_pending(Need::Written, &mut positions);
+        log.add_pending(&mut positions);
         positions
     }
 

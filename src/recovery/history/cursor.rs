@@ -1,6 +1,5 @@
 //! Reads one shard's log across its files, tracking the time, the database and the transaction of each command.
 
-use std::fs::File;
 use std::io::{Read, Take};
 use std::path::PathBuf;
 
@@ -10,8 +9,9 @@ use crate::persistence::aof::annotation::{TransactionMark, number_after};
 use crate::persistence::aof::log::CLOCK_MARK;
 use crate::persistence::aof::reader::{Item, LogProblem, LogReader};
 use crate::persistence::aof::recovery::Position;
+use crate::recovery::Halt;
+use crate::recovery::own::Logs;
 use crate::recovery::source::cannot_read;
-use crate::recovery::{Halt, damage};
 use crate::resp::request::Args;
 
 /// What a cursor has just read.
@@ -95,18 +95,20 @@ impl Context {
 
 /// A position in one log that only moves forward.
 pub(super) struct Cursor<'a> {
+    logs: &'a Logs<'a>,
     files: &'a [PathBuf],
     /// Nothing beyond this is read.
     end: Position,
     file: usize,
-    reader: Option<LogReader<Take<File>>>,
+    reader: Option<LogReader<Take<Box<dyn Read + Send>>>>,
     pub context: Context,
 }
 
 impl<'a> Cursor<'a> {
-    pub fn new(files: &'a [PathBuf], end: Position) -> Self {
+    pub fn new(logs: &'a Logs<'a>, shard: usize, end: Position) -> Self {
         Cursor {
-            files,
+            logs,
+            files: logs.incrementals(shard),
             end,
             file: 0,
             reader: None,
@@ -135,11 +137,11 @@ impl<'a> Cursor<'a> {
             let reader = match &mut self.reader {
                 Some(reader) => reader,
                 closed => {
-                    let mut length = damage::end_before_zeros(path).map_err(unreadable)?;
+                    let mut length = self.logs.length(path).map_err(unreadable)?;
                     if file == self.end.file {
                         length = length.min(self.end.offset);
                     }
-                    let input = File::open(path).map_err(unreadable)?.take(length);
+                    let input = self.logs.open(path).map_err(unreadable)?.take(length);
                     *context = Context {
                         complete: context.complete,
                         ..Context::default()

@@ -13,7 +13,7 @@ use crate::persistence::aof::annotation::TransactionMark;
 use crate::persistence::aof::recovery::Position;
 use crate::persistence::output_file::OutputFile;
 use crate::recovery::export::{Written, write_loaded};
-use crate::recovery::own::{Bound, recover_until};
+use crate::recovery::own::{Bound, read_journal, recover_until};
 use crate::recovery::{Halt, functions, in_parallel};
 use crate::script::Scripts;
 
@@ -51,7 +51,8 @@ pub fn write_snapshot(path: &Path, point: &Point, out: &mut OutputFile) -> Resul
         };
         let directory = &located.segment.directory;
         let generations = &located.segment.manifest.generations[..=located.generation];
-        let loaded = recover_until(directory, generations, &located.bound, &config)?;
+        let journal = read_journal(directory, &located.segment.manifest)?;
+        let loaded = recover_until(directory, generations, &journal, &located.bound, &config)?;
         Ok((directory.clone(), loaded))
     })?;
     let scripts = Arc::new(Scripts::default());

@@ -14,7 +14,7 @@ use crate::persistence::file::{RealDisk, directory_of};
 use crate::persistence::parts::Origin;
 use crate::recovery::Halt;
 use crate::recovery::choice::own_manifest;
-use crate::recovery::own::{Logs, has_lost_power, judge};
+use crate::recovery::own::{Logs, has_lost_power, judge, read_journal};
 use crate::recovery::source::{Found, Source, cannot_read};
 
 use super::cursor::{Cursor, Event};
@@ -50,7 +50,7 @@ impl Readable<'_> {
     }
 
     pub fn cursor(&self, shard: usize) -> Cursor<'_> {
-        Cursor::new(self.logs.incrementals(shard), self.ends[shard])
+        Cursor::new(&self.logs, shard, self.ends[shard])
     }
 
     pub fn first_write(&self) -> Result<FirstWrite, Halt> {
@@ -73,9 +73,9 @@ impl Segment {
     /// Its generations, oldest first. After a power loss, the last one ends where startup would truncate it.
     pub fn generations(&self) -> Result<Vec<Readable<'_>>, Halt> {
         let all = &self.manifest.generations;
-        let mut readable = Vec::new();
+        let (mut readable, journal) = (Vec::new(), read_journal(&self.directory, &self.manifest)?);
         for (at, generation) in all.iter().enumerate() {
-            let logs = Logs::new(&self.directory, generation, at + 1 == all.len());
+            let logs = Logs::new(&self.directory, generation, at + 1 == all.len(), &journal);
             let ends = if logs.is_last && has_lost_power(&self.manifest) {
                 let lost = Some(self.manifest.durability);
                 judge(&logs, lost, &Status::default())?.verdict.keep

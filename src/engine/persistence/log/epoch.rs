@@ -3,7 +3,7 @@
 //! The core gathers the dirty shards and then reads the dirty set again. If it holds them all, no other log has changed since the previous
 //! epoch, so the ends of the logs are a consistent state. Clean shards are neither held nor woken. Only one epoch is in progress at a time.
 //!
-//! With `appendfsync always`, recovery needs no epochs. The same steps then run only on request, and sync the logs without marking them.
+//! With `appendfsync always`, recovery needs no epochs. The same steps then run only on request, and wait for the journal instead of marking the logs.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -13,14 +13,14 @@ use crate::config::AppendFsync;
 use crate::mesh::Place;
 use crate::mesh::message::{CoreMessage, SyncWaiter};
 use crate::persistence::aof::epoch::EpochWriter;
-use crate::persistence::aof::log::{LogPosition, Need, pending_positions};
-use crate::persistence::aof::manifest::Durability;
+use crate::persistence::aof::journal::ShardMask;
+use crate::persistence::aof::log::{LogPosition, Need};
 use crate::shard::Shard;
 
-use super::policy::record_durability;
 use super::{Aof, RETRY_MS, logs_of};
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
+use crate::engine::persistence::journal_gates::JournalWait;
 use crate::engine::persistence::slow_disk::defer_all;
 use crate::engine::replication::apply::Following;
 
@@ -35,7 +35,7 @@ const ATTEMPTS_MAX: u32 = 3;
 #[derive(Default)]
 pub(super) struct Epochs {
     stage: Stage,
-    writer: EpochWriter,
+    pub(super) writer: EpochWriter,
     /// When the current interval began, in milliseconds on the steady clock.
     interval_from_ms: i64,
     /// An epoch is to begin as soon as possible.
@@ -46,8 +46,6 @@ pub(super) struct Epochs {
     attempts: u32,
     /// Clients that wait for the next epoch, by core and connection, so that a repeated WAITAOF replaces one that has timed out.
     waiters: BTreeMap<(u16, u32), SyncWaiter>,
-    /// `appendfsync` is no longer `always`, and the manifest has to say so once the next epoch is on disk.
-    is_relaxing: bool,
     /// All shards are being gathered to retry failed appends.
     is_retrying: bool,
 }
@@ -69,30 +67,11 @@ struct Syncing {
     waiters: Vec<SyncWaiter>,
     /// The primary's stream, and the offset that the epoch includes.
     stream: Option<(Place, u64)>,
-    /// The epoch includes every write that was acknowledged under `appendfsync always`.
-    relaxes: bool,
+    /// The position in the journal that has to be committed.
+    journal: u64,
 }
 
 impl Epochs {
-    /// Applies a change of `appendfsync` to or from `always`.
-    pub(super) fn set_always(&mut self, cx: &Context, always: bool) {
-        self.is_relaxing = !always;
-        if let Stage::Syncing(syncing) = &mut self.stage {
-            syncing.relaxes = false;
-        }
-        if !always {
-            // Under `always`, shards have become clean without a marker.
-            let dirty = &cx.observatory.snapshots.log.dirty;
-            (0..cx.shards).for_each(|shard| dirty.insert(shard));
-            self.is_requested = true;
-        }
-    }
-
-    /// Whether the manifest still says `always`, although `appendfsync` has changed.
-    pub(super) fn is_relaxing(&self) -> bool {
-        self.is_relaxing
-    }
-
     fn has_work(&self) -> bool {
         self.is_requested || !self.waiters.is_empty() || matches!(self.stage, Stage::Syncing(_))
     }
@@ -108,7 +87,7 @@ impl Epochs {
         Syncing {
             waiters,
             stream,
-            relaxes: self.is_relaxing,
+            journal: cx.journal().position_for(ShardMask::MAX),
             ..Syncing::default()
         }
     }
@@ -118,7 +97,7 @@ impl Core {
     /// Begins or continues an epoch. Called in every turn of the first core.
     #[inline]
     pub(crate) fn poll_epoch(&mut self) {
-        if self.cx.config.appendonly && !self.aof.always {
+        if self.cx.config.appendonly && !self.cx.journal().is_open() {
             self.aof.check_interval(&mut self.cx);
         }
         if self.aof.epochs.has_work() {
@@ -160,7 +139,7 @@ impl Aof {
     /// Notifies a client in WAITAOF when everything logged so far survives a power failure.
     pub fn add_sync_waiter(&mut self, cx: &mut Context, waiter: SyncWaiter) {
         assert_eq!(cx.index, 0, "the first core schedules epochs");
-        if matches!(self.epochs.stage, Stage::Syncing(_))
+        if matches!(self.epochs.stage, Stage::Syncing(_)) && !cx.journal().is_open()
             || cx.observatory.snapshots.log.trouble().is_some()
         {
             notify(cx, waiter, false);
@@ -176,7 +155,7 @@ impl Aof {
         note_unlogged(cx);
         self.epochs.is_requested |= log.complete.load(Relaxed)
             && matches!(self.epochs.stage, Stage::Idle)
-            && (self.always || log.dirty.list(cx.shards).is_empty());
+            && (cx.journal().is_open() || log.dirty.list(cx.shards).is_empty());
     }
 
     /// Called with all shards held, before they switch to new files or begin their logs.
@@ -272,13 +251,16 @@ impl Aof {
         }
         let mut logs = logs_of(held, is_dirty);
         let mut syncing = Syncing::default();
-        if self.always || self.epochs.writer.mark(status.number(), &mut logs) {
+        if cx.journal().is_open() || self.epochs.writer.mark(status.number(), &mut logs) {
             dirty
                 .iter()
                 .for_each(|it| status.dirty.remove(usize::from(*it)));
             syncing = self.epochs.take_covered(cx, stream);
         }
-        syncing.unsynced = pending_positions(&mut logs, Need::Synced);
+        let direct = logs.iter().filter(|log| !log.is_journaled());
+        syncing.unsynced = direct
+            .flat_map(|log| log.own_pending(Need::Synced))
+            .collect();
         syncing.unstarted = syncing.unsynced.clone();
         self.flush_all(cx, held);
         if !syncing.unsynced.is_empty() {
@@ -322,15 +304,16 @@ impl Aof {
             self.epochs.stage = Stage::Syncing(syncing);
             return;
         }
+        if syncing.journal > cx.journal().watermark() {
+            cx.watch_journal(&mut JournalWait::Position(syncing.journal));
+            self.epochs.stage = Stage::Syncing(syncing);
+            return;
+        }
         for waiter in syncing.waiters {
             notify(cx, waiter, true);
         }
         if let Some((stream, offset)) = syncing.stream {
             following.feed_is_synced(cx, stream, offset);
-        }
-        if syncing.relaxes {
-            self.epochs.is_relaxing = false;
-            record_durability(cx, Durability::Relaxed, Vec::new());
         }
     }
 

@@ -1,82 +1,114 @@
-//! Applies changes of `appendfsync`, and records in the manifest which policy recovery may rely on.
+//! Opens and closes the journal when `appendfsync` changes. The first core does that with all shards held.
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::reserve_thread;
-use crate::config::AppendFsync;
-use crate::net::Hold;
-use crate::persistence::aof::log::LogPosition;
-use crate::persistence::aof::manifest::Durability;
+use crate::base::seldom::Seldom;
+use crate::persistence::aof::journal::{CloseReason, CloseResult, Committer};
 
-use crate::engine::clients::connections::Connections;
+use super::{Aof, RETRY_MS, logs_of};
 use crate::engine::context::{Context, Held};
-use crate::engine::persistence::log::{Aof, unsynced};
+use crate::engine::core::Core;
+
+/// A change of the policy.
+#[derive(Default)]
+pub(super) struct PolicyChange {
+    is_gathering: bool,
+    /// All shards, until the journal's thread has completed their logs.
+    closing: Option<(Held, CloseResult)>,
+    /// After a failure, the next attempt waits until this time.
+    retry_at_ms: i64,
+}
+
+/// Whether the logs are written in another way than configured, and the disk allows a change.
+#[inline]
+fn is_change_due(cx: &Context) -> bool {
+    let log = &cx.observatory.snapshots.log;
+    cx.config.appendonly
+        && cx.wants_journal() != cx.journal().is_open()
+        && log.on.load(Relaxed)
+        && log.trouble().is_none()
+}
 
 impl Aof {
-    /// Applies a change of `appendfsync`.
-    pub fn configure_logs(&mut self, cx: &mut Context, connections: &mut Connections) {
-        let always = cx.config.appendonly && cx.config.appendfsync == AppendFsync::Always;
-        if always == self.always {
-            return;
-        }
-        self.always = always;
-        if cx.index == 0 {
-            self.epochs.set_always(cx, always);
-        }
-        // Replies that wait for the disk now keep waiting. When none is left, replies are sent at once again.
-        self.slow |= !always;
-        cx.gates.notes_reads = !always;
-        if always && cx.index == 0 && cx.observatory.snapshots.log.on.load(Relaxed) {
-            cx.begin_all_shards_task(|core, held| core.aof.begin_always(&mut core.cx, held));
-        }
-        if self.slow {
-            return; // replies wait behind gates already
-        }
-        cx.round.begin_gating();
-        cx.round.all_gated();
-        for connection in connections.iter_mut() {
-            connection.output.hold_new(Hold::Disk);
-        }
+    /// Whether the shards that wait for the journal to close can be released.
+    #[inline]
+    pub fn has_closed_journal(&self) -> bool {
+        self.policy
+            .closing
+            .as_ref()
+            .is_some_and(|(_, result)| result.get().is_some())
     }
 
-    /// Begins `appendfsync always` with all shards held: from now on nothing is answered before it is on disk. The manifest
-    /// says so as soon as everything written earlier is on disk too.
-    fn begin_always(&mut self, cx: &mut Context, held: &mut Held) {
-        for shard in held.iter_mut() {
-            if let Some(log) = &mut shard.log {
-                log.seal_next(); // recovery ignores what is not sealed, and this covers the earlier writes
-            }
-            self.append(cx, shard);
-        }
+    fn change_policy(&mut self, cx: &mut Context, held: &mut Held) {
         self.flush_all(cx, held);
-        let positions = unsynced(held);
-        record_durability(cx, Durability::Always, positions);
+        self.policy.retry_at_ms = cx.clock.steady_ms() + RETRY_MS;
+        let (status, mut logs) = (&cx.observatory.snapshots, logs_of(held, |_| true));
+        let are_usable = logs.len() == cx.shards
+            && logs
+                .iter()
+                .all(|it| it.has_file() && !it.is_stuck() && !it.has_left());
+        if !(is_change_due(cx) && are_usable) {
+            return;
+        }
+        if cx.journal().is_open() {
+            // Without a journal, recovery from a power failure returns to the last epoch.
+            let is_marked = self.epochs.writer.mark(status.log.number(), &mut logs);
+            assert!(is_marked, "the journal has synced all earlier files");
+            self.flush_all(cx, held);
+            self.policy.closing = Some((
+                std::mem::take(held),
+                cx.journal().close(CloseReason::PolicyChange),
+            ));
+        } else if let Err(error) = Committer::start(status) {
+            static LOGGED: Seldom = Seldom::new();
+            if let Some(more) = LOGGED.due() {
+                log::warn!(
+                    "Can't start the thread for 'appendfsync always': {error}. Replies wait until 'ulimit -u' or TasksMax is raised.{more}"
+                );
+            }
+        } else {
+            cx.journal().open(logs.into_iter());
+            (0..cx.shards).for_each(|shard| cx.observatory.core(shard).log_buffer.set(0));
+            self.policy.retry_at_ms = 0;
+        }
     }
 }
 
-/// Notes in the manifest what recovery may rely on, once the logs are synced up to `positions`.
-pub(super) fn record_durability(cx: &Context, promise: Durability, positions: Vec<LogPosition>) {
-    let always = promise == Durability::Always;
-    let failed = move |error: std::io::Error| {
-        let what = if always { "always" } else { "not always" };
-        log::warn!("Can't record in the AOF manifest that appendfsync is {what}: {error}");
-    };
-    let status = cx.observatory.snapshots.clone();
-    let started = reserve_thread::spawn("sync", move || {
-        let synced = positions.iter().try_for_each(|position| {
-            if !position.wait_until_written() {
-                return Err(std::io::Error::other("the AOF could not be written"));
-            }
-            position.file.sync_now(position.to)
-        });
-        let noted = synced.and_then(|()| match &mut *status.log.lock_set() {
-            // The setting may have changed again during the sync.
-            Some(set) if status.log.always.load(Relaxed) == always => set.set_durability(promise),
-            _ => Ok(()),
-        });
-        noted.unwrap_or_else(failed);
-    });
-    if let Err(error) = started {
-        failed(error);
+impl Core {
+    /// Begins or ends a change of the policy. Called in every turn of the first core.
+    #[inline]
+    pub(crate) fn poll_policy(&mut self) {
+        if self.aof.has_closed_journal() {
+            self.end_policy_change();
+        }
+        let policy = &mut self.aof.policy;
+        if is_change_due(&self.cx)
+            && !policy.is_gathering
+            && policy.closing.is_none()
+            && self.cx.clock.steady_ms() >= policy.retry_at_ms
+        {
+            policy.is_gathering = true;
+            self.cx.begin_all_shards_task(|core, held| {
+                core.aof.policy.is_gathering = false;
+                core.aof.change_policy(&mut core.cx, held);
+            });
+        }
+    }
+
+    #[cold]
+    fn end_policy_change(&mut self) {
+        let (mut held, result) = self
+            .aof
+            .policy
+            .closing
+            .take()
+            .expect("the shards have waited");
+        if result.get() == Some(&true) {
+            logs_of(&mut held, |_| true)
+                .into_iter()
+                .for_each(|log| log.leave_journal());
+            self.aof.policy.retry_at_ms = 0;
+        }
+        self.release_shards(held);
     }
 }

@@ -1,13 +1,13 @@
-//! Releases replies, or gates them until the data that they depend on is logged, synced and committed.
+//! Releases replies, or gates them until the data that they depend on is written and committed.
 
 use std::sync::Arc;
 
 use crate::base::clock::ticks;
-use crate::mesh::message::{CoreMessage, Durability};
+use crate::mesh::message::CoreMessage;
 use crate::mesh::{Fragment, Place};
 use crate::net::{Connection, Held as Waits, Hold};
 use crate::persistence::aof::log::{LogPosition, last_of_each_file};
-use crate::shard::{Shard, ShardGuard};
+use crate::shard::Shard;
 use crate::transaction::{Outcome, Transaction};
 
 use super::{Aof, Arrival, Behind, Outcomes};
@@ -24,7 +24,7 @@ impl Aof {
     #[inline]
     pub fn awaits_disk(&self, cx: &Context, connection: &Connection) -> bool {
         let unlogged = connection.unlogged;
-        (self.always | cx.gates.notes_reads) && unlogged.round == cx.round.number()
+        cx.gates.notes_reads && unlogged.round == cx.round.number()
             || !cx.links.commits.includes(unlogged.commit)
     }
 
@@ -32,21 +32,6 @@ impl Aof {
     pub fn flush_earlier_writes(&mut self, cx: &mut Context, connection: &Connection) {
         if connection.unlogged.round == cx.round.number() {
             self.flush_home(cx);
-        }
-    }
-
-    /// Logs the writes that may have caused pushes. Under `always`, adds the positions for whose fsync those have to wait.
-    pub fn log_before_pushes(
-        &mut self,
-        cx: &mut Context,
-        held: &mut [ShardGuard],
-        needs: &mut Durability,
-    ) {
-        self.flush_home(cx);
-        self.flush_all(cx, held);
-        if self.always {
-            needs.add(&self.positions);
-            needs.add(&self.own);
         }
     }
 
@@ -132,11 +117,6 @@ impl Aof {
         clients: &mut Clients,
         exchange: &mut Exchange,
     ) {
-        if !cx.scripting.runs() {
-            let messages = clients.outbox.for_bus.drain(..);
-            self.mails
-                .extend(messages.map(|it| (cx.index, CoreMessage::BusPublish(it))));
-        }
         if !cx.round.is_gating() {
             self.send_mails(cx);
             self.release(exchange);
@@ -170,19 +150,8 @@ impl Aof {
                 ..Behind::default()
             });
         }
-        let pushed = clients.outbox.take_written().filter(|_| self.always);
-        let commit = cx.round.take_commit().max(pushed.map_or(0, |it| it.commit));
-        for position in pushed.iter().flat_map(|it| &it.positions) {
-            self.slow |= !position.is_written();
-            positions.push(position.clone());
-        }
+        let commit = cx.round.take_commit();
         let is_free = positions.is_empty() && cx.links.commits.includes(commit);
-        if pushed.is_some() && !is_free {
-            let writers = clients.outbox.acks.take_asked();
-            if !writers.is_empty() {
-                self.mail_later(cx.index, CoreMessage::PushesSynced(writers));
-            }
-        }
         let notes_reads = cx.gates.notes_reads;
         let shard = cx.shard.as_deref().or(cx.reserved_shard.as_deref());
         clients.connections.for_each_dirty(|connection| {
@@ -199,7 +168,6 @@ impl Aof {
         } else {
             self.add_gate(cx, &mut clients.connections, exchange, positions, commit);
         }
-        self.start_syncs(cx);
         if self.slow {
             self.await_writes(cx);
         }
@@ -223,7 +191,7 @@ impl Aof {
             });
             self.slow |= !cx.round.is_gating();
             cx.round.begin_gating();
-            cx.poll_again(true); // the next round starts the syncs
+            cx.poll_again(true); // the next round asks for a wakeup
         }
         self.applied.clone()
     }

@@ -1,4 +1,4 @@
-//! The log positions that must be written or synced before a reply is sent.
+//! Under a slow disk: the log positions that must be written before a reply is sent.
 //!
 //! Recovery drops an incomplete transaction and everything after it, which can make later transactions incomplete. So what follows a
 //! part in one log depends on all other parts, and on the dependencies of their logs. The participants share one list of these
@@ -30,17 +30,17 @@ impl Dependencies {
 }
 
 impl Log {
-    /// Whether anything appended so far, or anything that it depends on, does not yet meet `need`.
-    pub fn is_pending(&mut self, need: Need) -> bool {
+    /// Whether anything appended so far, or anything that it depends on, is not written yet.
+    pub fn is_pending(&mut self) -> bool {
         self.drop_reached();
-        self.dependencies[need as usize].is_some() || self.own_pending(need).next().is_some()
+        self.dependencies.is_some() || self.own_pending(Need::Written).next().is_some()
     }
 
-    /// Adds the positions that must meet `need` before anything appended so far is acknowledged. A file may occur twice.
-    pub fn add_pending(&mut self, need: Need, into: &mut Vec<LogPosition>) {
+    /// Adds the positions that must be written before anything appended so far is acknowledged. A file may occur twice.
+    pub fn add_pending(&mut self, into: &mut Vec<LogPosition>) {
         self.drop_reached();
-        into.extend(self.own_pending(need));
-        if let Some(shared) = &self.dependencies[need as usize] {
+        into.extend(self.own_pending(Need::Written));
+        if let Some(shared) = &self.dependencies {
             into.extend(
                 shared
                     .pending()
@@ -61,38 +61,36 @@ impl Log {
     /// Forgets the dependencies that are met, and updates [`Log::is_slow`].
     pub(super) fn drop_reached(&mut self) {
         self.earlier.retain(|end| !end.is_synced());
-        for shared in &mut self.dependencies {
-            shared.take_if(|it| it.pending().is_empty());
-        }
+        self.dependencies.take_if(|it| it.pending().is_empty());
         self.slow = self.deferred.is_some()
-            || self.dependencies[Need::Written as usize].is_some()
+            || self.dependencies.is_some()
             || !self.earlier.iter().all(LogPosition::is_written);
     }
 }
 
 /// The [pending positions](Log::add_pending) of several logs, one for each file.
-pub fn pending_positions(logs: &mut [&mut Log], need: Need) -> Vec<LogPosition> {
+pub fn pending_positions(logs: &mut [&mut Log]) -> Vec<LogPosition> {
     let (mut positions, mut seen) = (Vec::new(), HashSet::new());
     for log in logs {
-        match &log.dependencies[need as usize] {
+        match &log.dependencies {
             Some(shared) if !seen.insert(Arc::as_ptr(shared)) => {
                 log.drop_reached();
-                positions.extend(log.own_pending(need));
+                positions.extend(log.own_pending(Need::Written));
             }
-            _ => log.add_pending(need, &mut positions),
+            _ => log.add_pending(&mut positions),
         }
     }
     last_of_each_file(&positions)
 }
 
 /// Makes everything that follows in `logs` depend on the transaction whose parts were just appended to them.
-pub fn link_transaction(logs: &mut [&mut Log], need: Need) {
+pub fn link_transaction(logs: &mut [&mut Log]) {
     let shared = Arc::new(Dependencies {
-        positions: pending_positions(logs, need),
+        positions: pending_positions(logs),
         reached: AtomicUsize::new(0),
     });
     for log in logs {
-        log.dependencies[need as usize] = Some(shared.clone());
+        log.dependencies = Some(shared.clone());
         log.drop_reached();
     }
 }

@@ -5,10 +5,12 @@
 
 use std::io::{self, IoSlice};
 use std::os::fd::RawFd;
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use super::Set;
 use crate::persistence::aof::log::Growing;
+use crate::persistence::aof::manifest::Durability;
 
 /// A file that is created later.
 #[derive(Clone, Default)]
@@ -41,6 +43,10 @@ impl Growing for Late {
         self.0.get()?.fd()
     }
 
+    fn path(&self) -> Option<&Path> {
+        self.0.get()?.path()
+    }
+
     fn is_there(&self) -> bool {
         self.0.get().is_some()
     }
@@ -54,6 +60,7 @@ pub fn is_full(error: &io::Error) -> bool {
 impl Set {
     /// For a start on a full disk: returns files that are created as soon as there is room ([`Set::catch_up`]).
     pub fn begin_late(&mut self, shards: usize) -> Vec<Box<dyn Growing>> {
+        self.manifest.durability = Durability::Relaxed; // until a journal is opened for the files
         self.late = (0..shards).map(|_| Late::default()).collect();
         let files = self.late.iter().cloned();
         files

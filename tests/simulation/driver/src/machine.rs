@@ -2,7 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::io::Read;
-use std::os::unix::fs::{MetadataExt, symlink};
+use std::os::unix::fs::{FileExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::{env, fs, io};
@@ -215,6 +215,15 @@ impl Machine {
             let file = fs::File::options().write(true).open(path).unwrap();
             let metadata = file.metadata().unwrap();
             with(|kernel| {
+                let unsynced = kernel.hosts[self.host]
+                    .disk
+                    .overwritten
+                    .remove(&metadata.ino());
+                for (offset, length) in unsynced.into_iter().flatten() {
+                    let kept = kernel.random.index(length + 1);
+                    file.write_all_at(&vec![0; length - kept], offset + kept as u64)
+                        .unwrap();
+                }
                 let synced = kernel.hosts[self.host]
                     .disk
                     .synced

@@ -51,6 +51,8 @@ pub struct Disk {
     pub is_full: bool,
     /// By inode, the length that survives a power loss.
     pub synced: BTreeMap<u64, u64>,
+    /// By inode of a journal, the offset and length of each unsynced write.
+    pub overwritten: BTreeMap<u64, Vec<(u64, usize)>>,
 }
 
 #[derive(Default)]

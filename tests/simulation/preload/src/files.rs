@@ -22,6 +22,11 @@ pub unsafe fn open(mut args: Args) -> Result<usize> {
             with(|kernel| kernel.host().process.files.insert(fd, is_data));
             if args[1] as i32 & (libc::O_CREAT | libc::O_TRUNC) != 0 {
                 on_truncated(fd);
+                let (inode, _) = inode_and_length(fd)?;
+                with(|kernel| match path.ends_with(b".journal") {
+                    true => kernel.host().disk.overwritten.insert(inode, Vec::new()),
+                    false => kernel.host().disk.overwritten.remove(&inode),
+                });
             }
             return Ok(fd as usize);
         }
@@ -54,17 +59,41 @@ pub unsafe fn call(number: i64, args: Args) -> Result<usize> {
         libc::SYS_read if is_data == Some(true) => {
             wait_for_disk(|disk| std::mem::take(&mut disk.next_read_latency))
         }
-        libc::SYS_write | libc::SYS_writev => {
-            wait_for_disk(|disk| disk.write_latency);
-            stall_while(|disk| disk.stalls_writes);
-            if with(|kernel| kernel.host().disk.is_full) {
-                return Err(libc::ENOSPC);
-            }
-        }
+        libc::SYS_write | libc::SYS_writev => before_write()?,
+        libc::SYS_pwrite64 => before_overwrite(fd, args)?,
         libc::SYS_close => drop(with(|kernel| kernel.host().process.files.remove(&fd))),
         _ => {}
     }
     real(number, args)
+}
+
+fn before_write() -> Result<()> {
+    wait_for_disk(|disk| disk.write_latency);
+    stall_while(|disk| disk.stalls_writes);
+    match with(|kernel| kernel.host().disk.is_full) {
+        true => Err(libc::ENOSPC),
+        false => Ok(()),
+    }
+}
+
+/// Notes a commit to a journal. Preallocation writes zeros, which take no time.
+unsafe fn before_overwrite(fd: i32, [_, bytes, length, offset, ..]: Args) -> Result<()> {
+    let (inode, _) = inode_and_length(fd)?;
+    if with(|kernel| kernel.host().disk.overwritten.contains_key(&inode))
+        && *(bytes as *const u8) != 0
+    {
+        before_write()?;
+        with(|kernel| {
+            kernel
+                .host()
+                .disk
+                .overwritten
+                .entry(inode)
+                .or_default()
+                .push((offset as u64, length))
+        });
+    }
+    Ok(())
 }
 
 fn wait_for_disk(latency: fn(&mut Disk) -> Time) {
@@ -101,6 +130,12 @@ unsafe fn sync(fd: i32) -> Result<usize> {
     with(|kernel| {
         let synced = kernel.host().disk.synced.entry(inode).or_default();
         *synced = length.max(*synced);
+        kernel
+            .host()
+            .disk
+            .overwritten
+            .entry(inode)
+            .and_modify(Vec::clear);
     });
     Ok(0)
 }

@@ -73,7 +73,8 @@ wrappers! {
     read => SYS_read,
     recv => SYS_recvfrom,
     recvmsg => SYS_recvmsg,
-    rename => SYS_rename,
+    pwrite64 => SYS_pwrite64,
+rename => SYS_rename,
     sched_getaffinity => SYS_sched_getaffinity,
     sched_setaffinity => SYS_sched_setaffinity,
     sched_yield => SYS_sched_yield,
@@ -168,7 +169,7 @@ unsafe fn simulate(number: i64, args: Args) -> Result<usize> {
         // A thread that waited on one of these in the real kernel would stop the simulation.
         SYS_pipe2 | SYS_socketpair | SYS_io_uring_setup => return Err(ENOSYS),
         SYS_read | SYS_write | SYS_writev | SYS_close | SYS_fcntl | SYS_ioctl | SYS_fsync
-        | SYS_fdatasync | SYS_ftruncate
+        | SYS_fdatasync | SYS_ftruncate | SYS_pwrite64
             if (a as i32) < descriptor::FIRST =>
         {
             return files::call(number, args);

@@ -1,0 +1,250 @@
+//! The names and bytes of a journal (docs/internals/formats.md).
+//!
+//! Two files take turns to hold a *segment*, a sequence of commits. A commit states its segment and its offset, and has a salted checksum.
+//! So neither a stale commit in recycled space nor a value that imitates one is valid.
+
+use std::path::{Path, PathBuf};
+
+use xxhash_rust::xxh3::xxh3_64;
+
+const MAGIC: &[u8; 24] = b"slotwise-journal 1\n\0\0\0\0\0";
+/// The magic, followed by the checksum, salt, segment, offset and length.
+pub(super) const HEADER_BYTES: usize = MAGIC.len() + 5 * 8;
+/// Commits begin at multiples of this, so that none shares a sector with an earlier one.
+pub(super) const SECTOR: usize = 512;
+
+/// The files of the journal for the incremental files of which `first_log` is that of shard 0.
+pub fn paths(first_log: &Path) -> [PathBuf; 2] {
+    ["a.journal", "b.journal"].map(|ending| first_log.with_extension("").with_extension(ending))
+}
+
+/// Bytes at an offset of a shard's log. Without bytes, it states the length of that log.
+#[derive(Clone, Copy)]
+pub(super) struct Record<'a> {
+    pub shard: usize,
+    pub offset: u64,
+    pub bytes: &'a [u8],
+}
+
+/// Encodes a record with the bytes of all `pieces`.
+pub(super) fn write_record(out: &mut Vec<u8>, shard: usize, offset: u64, pieces: &[&[u8]]) {
+    let length: usize = pieces.iter().map(|it| it.len()).sum();
+    let length = u32::try_from(length).expect("large appends bypass the journal");
+    out.extend_from_slice(&(shard as u32).to_le_bytes());
+    out.extend_from_slice(&length.to_le_bytes());
+    out.extend_from_slice(&offset.to_le_bytes());
+    pieces.iter().for_each(|it| out.extend_from_slice(it));
+}
+
+/// Decodes consecutive records.
+pub(super) fn records(mut rest: &[u8]) -> impl Iterator<Item = Record<'_>> {
+    std::iter::from_fn(move || {
+        let shard = u32::from_le_bytes(take(&mut rest)?) as usize;
+        let length = u32::from_le_bytes(take(&mut rest)?) as usize;
+        let offset = u64::from_le_bytes(take(&mut rest)?);
+        let bytes = rest.split_off(..length)?;
+        Some(Record {
+            shard,
+            offset,
+            bytes,
+        })
+    })
+}
+
+fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
+    rest.split_off(..N)?.try_into().ok()
+}
+
+/// The place of a commit. Later commits of a journal compare greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Address {
+    pub salt: u64,
+    pub segment: u64,
+    pub offset: u64,
+}
+
+/// Completes a commit, which consists of room for its header and of its records.
+pub(super) fn finish_commit(commit: &mut Vec<u8>, at: Address) {
+    let length = (commit.len() - HEADER_BYTES) as u64;
+    let (head, checked) = commit.split_at_mut(MAGIC.len() + 8);
+    let fields = [at.salt, at.segment, at.offset, length].map(u64::to_le_bytes);
+    checked[..size_of_val(&fields)].copy_from_slice(fields.as_flattened());
+    head[..MAGIC.len()].copy_from_slice(MAGIC);
+    head[MAGIC.len()..].copy_from_slice(&xxh3_64(checked).to_le_bytes());
+    commit.resize(commit.len().next_multiple_of(SECTOR), 0);
+}
+
+/// The valid commit at an offset of a file, if `is_wanted` accepts its address: that address and its records.
+fn commit_at(
+    file: &[u8],
+    at: usize,
+    is_wanted: impl Fn(Address) -> bool,
+) -> Option<(Address, &[u8])> {
+    let mut rest = file.get(at..)?.strip_prefix(MAGIC)?;
+    let (checksum, checked) = (u64::from_le_bytes(take(&mut rest)?), rest);
+    let mut field = || take(&mut rest).map(u64::from_le_bytes);
+    let (salt, segment, offset, length) = (field()?, field()?, field()?, field()?);
+    let (address, body) = (
+        Address {
+            salt,
+            segment,
+            offset,
+        },
+        rest.get(..usize::try_from(length).ok()?)?,
+    );
+    let checked = &checked[..checked.len() - rest.len() + body.len()];
+    (offset == at as u64 && is_wanted(address) && xxh3_64(checked) == checksum)
+        .then_some((address, body))
+}
+
+/// The end of a log. What precedes it was synced in the log itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tail {
+    /// Its offset in the log.
+    pub from: u64,
+    /// Its bytes.
+    pub bytes: Vec<u8>,
+}
+
+impl Tail {
+    /// The committed length of the log.
+    pub fn end(&self) -> u64 {
+        self.from.saturating_add(self.bytes.len() as u64)
+    }
+
+    fn add(&mut self, record: Record<'_>) {
+        if !(self.from..=self.end()).contains(&record.offset) {
+            self.from = record.offset;
+        }
+        // Records overlap if a commit was repeated after a failed fsync.
+        self.bytes.truncate((record.offset - self.from) as usize);
+        self.bytes.extend_from_slice(record.bytes);
+    }
+}
+
+/// Reads the contents of a journal's files, and returns the tail of each of `shards` logs. `None` if there is no commit.
+pub fn read(files: [&[u8]; 2], shards: usize) -> Result<Option<Vec<Tail>>, &'static str> {
+    let mut starts =
+        files.map(|file| commit_at(file, 0, |_| true).map(|(address, _)| (address, file)));
+    starts.sort_by_key(|it| it.map(|(address, _)| address));
+    if matches!(starts, [Some((older, _)), Some((newer, _))] if older.salt != newer.salt) {
+        return Err("its two files belong to different journals");
+    }
+    let (mut tails, mut end) = (vec![Tail::default(); shards], None);
+    for (mut next, file) in starts.into_iter().flatten() {
+        while let Some((_, body)) = commit_at(file, next.offset as usize, |it| it == next) {
+            for record in records(body) {
+                tails
+                    .get_mut(record.shard)
+                    .ok_or("it has more shards than the manifest")?
+                    .add(record);
+            }
+            next.offset += (HEADER_BYTES + body.len()).next_multiple_of(SECTOR) as u64;
+        }
+        end = Some(next);
+    }
+    // A commit begins when its predecessor is on disk, so a power failure can tear only the last one.
+    let is_later = |it: Address| end.is_none_or(|end| it.salt == end.salt && it > end);
+    let has_later = |file: &[u8]| {
+        (0..file.len())
+            .step_by(SECTOR)
+            .any(|at| commit_at(file, at, is_later).is_some())
+    };
+    match files.into_iter().any(has_later) {
+        true => Err("a commit in its middle is corrupt"),
+        false => Ok(end.map(|_| tails)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::random::Random;
+
+    /// Overwrites the start of a file with commits of one record each.
+    fn write_segment(file: &mut Vec<u8>, (salt, segment): (u64, u64), records: &[(u64, &[u8])]) {
+        let mut new = Vec::new();
+        for (offset, bytes) in records {
+            let mut commit = vec![0; HEADER_BYTES];
+            write_record(&mut commit, 0, *offset, &[bytes]);
+            finish_commit(
+                &mut commit,
+                Address {
+                    salt,
+                    segment,
+                    offset: new.len() as u64,
+                },
+            );
+            new.extend(commit);
+        }
+        file.splice(..new.len().min(file.len()), new);
+    }
+
+    fn tail(a: &[u8], b: &[u8]) -> Result<(u64, String), &'static str> {
+        let Tail { from, bytes } = read([a, b], 1)?.ok_or("no commit")?.remove(0);
+        Ok((from, String::from_utf8_lossy(&bytes).into_owned()))
+    }
+
+    fn recycled() -> (Vec<u8>, Vec<u8>) {
+        let (mut a, mut b) = (Vec::new(), Vec::new());
+        write_segment(
+            &mut a,
+            (7, 0),
+            &[(0, b"a"), (1, b"b"), (2, b"c"), (3, b"d")],
+        );
+        write_segment(&mut b, (7, 1), &[(4, b"e")]);
+        write_segment(&mut a, (7, 2), &[(5, b"f"), (6, b"g")]);
+        (a, b)
+    }
+
+    #[test]
+    fn stale_commits_in_recycled_space_are_ignored() {
+        let (a, b) = recycled();
+        assert_eq!(tail(&a, &b), Ok((4, "efg".to_owned())));
+    }
+
+    #[test]
+    fn a_value_cannot_imitate_a_commit_without_the_salt() {
+        let mut a = Vec::new();
+        write_segment(&mut a, (8, 0), &[(0, b"x"), (1, b"y"), (2, b"z")]);
+        write_segment(&mut a, (7, 0), &[(0, b"a")]);
+        assert_eq!(tail(&a, b""), Ok((0, "a".to_owned())));
+    }
+
+    #[test]
+    fn only_the_last_commit_may_be_torn() {
+        let (mut a, b) = recycled();
+        a[SECTOR + HEADER_BYTES] ^= 1;
+        assert_eq!(tail(&a, &b), Ok((4, "ef".to_owned())));
+        a[SECTOR + HEADER_BYTES] ^= 1;
+        a[HEADER_BYTES] ^= 1;
+        assert_eq!(tail(&a, &b), Err("a commit in its middle is corrupt"));
+    }
+
+    #[test]
+    fn a_repeated_commit_keeps_the_earlier_ones() {
+        let (mut a, mut b) = (Vec::new(), Vec::new());
+        write_segment(&mut a, (7, 0), &[(0, b"a"), (1, b"b")]);
+        write_segment(&mut b, (7, 1), &[(1, b"bc")]);
+        assert_eq!(tail(&a, &b), Ok((0, "abc".to_owned())));
+    }
+
+    #[test]
+    fn random_damage_never_yields_wrong_bytes() {
+        let mut random = Random::new(1);
+        for _ in 0..5000 {
+            let mut files = <[Vec<u8>; 2]>::from(recycled());
+            for _ in 0..=random.below(8) {
+                let file = &mut files[random.below(2) as usize];
+                let at = random.below(4) as usize * SECTOR + random.below(90) as usize;
+                match file.get_mut(at).filter(|_| random.below(8) > 0) {
+                    Some(byte) => *byte = random.next_u64() as u8,
+                    None => file.truncate(at),
+                }
+            }
+            if let Ok((from, text)) = tail(&files[0], &files[1]) {
+                assert!("abcdefg"[from as usize..].starts_with(&text));
+            }
+        }
+    }
+}

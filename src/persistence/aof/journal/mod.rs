@@ -1,0 +1,339 @@
+//! The journal of `appendfsync always`: one fsync makes the appends of all shards durable.
+//!
+//! Cores queue their appends here, in one order. A thread *commits* the queue to the journal, and writes it to the shards' logs later. So
+//! a power failure leaves a prefix of that order, which is what a process crash leaves under the other policies. Each append gets a
+//! *position*, and replies wait until the *watermark* has passed it (docs/internals/design/persistence.md).
+//!
+//! - `committer.rs`: the thread, its schedule, and its handling of disk errors
+//! - `format.rs`: the names and bytes of the journal's files
+//! - `open.rs`: an open journal: commits, write-back to the logs, and checkpoints
+//! - `replay.rs`: the ends of the logs according to the journal, for recovery
+
+mod committer;
+pub mod format;
+mod open;
+mod replay;
+
+pub use committer::Committer;
+pub use open::Sizes;
+pub use replay::Replay;
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use super::log::{Handover, Log};
+use super::set::Set;
+use format::Record;
+
+/// From this size on, commands are moved into the queue instead of being copied under its lock.
+pub const MOVED_MIN: usize = 64 * 1024;
+/// The initial capacity of a buffer of records.
+const BUFFER_BYTES: usize = 4096;
+/// How often a thread that waits for the journal checks it.
+const POLL: Duration = Duration::from_millis(1);
+
+/// A set of shards, modulo 64.
+pub type ShardMask = u64;
+
+/// The set with one shard.
+#[inline]
+pub fn mask_of(shard: usize) -> ShardMask {
+    1 << (shard % ShardMask::BITS as usize)
+}
+
+/// Whole commands of one append.
+pub enum Commands<'a> {
+    /// They are copied.
+    Borrowed(&'a [u8]),
+    /// They have at least [`MOVED_MIN`] bytes.
+    Owned(Vec<u8>),
+}
+
+impl Commands<'_> {
+    pub(super) fn bytes(&self) -> &[u8] {
+        match self {
+            Commands::Borrowed(bytes) => bytes,
+            Commands::Owned(bytes) => bytes,
+        }
+    }
+}
+
+/// Why the journal is closed.
+pub enum CloseReason {
+    /// `appendfsync` has changed. All logs end with an epoch.
+    PolicyChange,
+    /// The server stops.
+    Shutdown,
+    /// The AOF was turned off. If the disk fails, what is not committed is dropped.
+    Disabled(Option<Box<Set>>),
+}
+
+/// Whether the journal could be closed; empty until that is known. After a failure it stays open.
+pub type CloseResult = Arc<OnceLock<bool>>;
+
+/// Work for the committer.
+enum Item {
+    /// Encoded records.
+    Records(Vec<u8>),
+    /// One record: its shard, offset and bytes.
+    Large(usize, u64, Vec<u8>),
+    /// Later records belong to these files.
+    Open(Vec<Handover>),
+    Close(CloseReason, CloseResult),
+}
+
+impl Item {
+    fn has_records(&self) -> bool {
+        matches!(self, Item::Records(_) | Item::Large(..))
+    }
+
+    fn records(&self) -> impl Iterator<Item = Record<'_>> {
+        let (encoded, large) = match *self {
+            Item::Records(ref bytes) => (&bytes[..], None),
+            Item::Large(shard, offset, ref bytes) => (
+                &[][..],
+                Some(Record {
+                    shard,
+                    offset,
+                    bytes,
+                }),
+            ),
+            _ => (&[][..], None),
+        };
+        format::records(encoded).chain(large)
+    }
+}
+
+#[derive(Default)]
+struct Queue {
+    /// Each with the position of its end.
+    items: VecDeque<(u64, Item)>,
+    /// The last position, and that of the last `Item::Open`.
+    end: u64,
+    opened: u64,
+    /// The committer is to take the items. Until then the cores complete their rounds.
+    is_submitted: bool,
+    is_committer_asleep: bool,
+    /// The cores to wake, each with the position that it awaits.
+    waiters: Vec<(usize, u64)>,
+}
+
+impl Queue {
+    fn push(&mut self, item: Item) -> u64 {
+        self.end += 1;
+        self.items.push_back((self.end, item));
+        self.end
+    }
+
+    fn push_record(&mut self, shard: usize, offset: u64, pieces: &[&[u8]]) {
+        if !matches!(self.items.back(), Some((_, Item::Records(it))) if it.len() < MOVED_MIN) {
+            self.push(Item::Records(Vec::with_capacity(BUFFER_BYTES)));
+        }
+        if let Some((_, Item::Records(buffer))) = self.items.back_mut() {
+            format::write_record(buffer, shard, offset, pieces);
+        }
+    }
+}
+
+/// What the cores share with the committer.
+#[repr(align(128))]
+pub struct Journal {
+    queue: Mutex<Queue>,
+    submitted: Condvar,
+    has_committer: AtomicBool,
+    /// The shards append through the journal. It changes only while all of them are held.
+    is_open: AtomicBool,
+    watermark: AtomicU64,
+    /// The positions of the last append: of any shard, with a part of a cross-shard transaction, and for each bit of a [`ShardMask`].
+    last: AtomicU64,
+    last_shared: AtomicU64,
+    last_by_shard: [AtomicU64; ShardMask::BITS as usize],
+    /// Bytes that are not committed, and the memory of those that are committed but not in the logs.
+    queued_bytes: AtomicUsize,
+    block_bytes: AtomicUsize,
+    /// The disk has refused the oldest item.
+    is_blocked: AtomicBool,
+    longest_commit_ms: AtomicU64,
+}
+
+impl Default for Journal {
+    fn default() -> Self {
+        Journal {
+            queue: Mutex::default(),
+            submitted: Condvar::new(),
+            has_committer: false.into(),
+            is_open: false.into(),
+            watermark: 0.into(),
+            last: 0.into(),
+            last_shared: 0.into(),
+            last_by_shard: std::array::from_fn(|_| 0.into()),
+            queued_bytes: 0.into(),
+            block_bytes: 0.into(),
+            is_blocked: false.into(),
+            longest_commit_ms: 0.into(),
+        }
+    }
+}
+
+impl Journal {
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        // A panic ends the process, so a poisoned lock is never met.
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the shards append through the journal.
+    #[inline]
+    pub fn is_open(&self) -> bool {
+        self.is_open.load(SeqCst)
+    }
+
+    /// Takes over the current files of all logs, in the order of their shards. Called again when they have switched files.
+    pub fn open<'a>(&self, logs: impl Iterator<Item = &'a mut Log>) {
+        let logs: Vec<Handover> = logs.map(Log::enter_journal).collect();
+        let has_writes = logs
+            .iter()
+            .any(|it| it.length > 0 || !it.earlier.is_empty());
+        let mut queue = self.queue();
+        let position = queue.push(Item::Open(logs));
+        queue.opened = position;
+        if has_writes {
+            self.last.store(position, Release);
+            self.last_shared.store(position, Release);
+        }
+        self.is_open.store(true, SeqCst);
+        self.wake_committer(queue);
+    }
+
+    /// Asks for the logs to be completed and the journal to be removed. Nothing may be appended until the result is known, which wakes
+    /// the first core.
+    pub fn close(&self, reason: CloseReason) -> CloseResult {
+        let (mut queue, result) = (self.queue(), CloseResult::default());
+        if matches!(reason, CloseReason::Disabled(_)) {
+            self.is_open.store(false, SeqCst);
+        }
+        queue.push(Item::Close(reason, result.clone()));
+        self.wake_committer(queue);
+        result
+    }
+
+    /// Queues commands and the lines around them for the log of `shard`. `is_shared` says that they include a part of a cross-shard
+    /// transaction.
+    pub(super) fn append(
+        &self,
+        (shard, offset): (usize, u64),
+        [before, behind]: [&[u8]; 2],
+        commands: Commands<'_>,
+        is_shared: bool,
+    ) {
+        let length = before.len() + commands.bytes().len();
+        let mut queue = self.queue();
+        self.queued_bytes.fetch_add(length + behind.len(), Relaxed);
+        match commands {
+            Commands::Borrowed(bytes) => queue.push_record(shard, offset, &[before, bytes, behind]),
+            Commands::Owned(bytes) => {
+                queue.push_record(shard, offset, &[before]);
+                queue.push(Item::Large(shard, offset + before.len() as u64, bytes));
+                queue.push_record(shard, offset + length as u64, &[behind]);
+            }
+        }
+        self.last.store(queue.end, Release);
+        self.last_by_shard[shard % self.last_by_shard.len()].store(queue.end, Release);
+        if is_shared {
+            self.last_shared.store(queue.end, Release);
+        }
+    }
+
+    /// The position that makes all appends to these shards so far durable. Recovery keeps them only together with the other parts of
+    /// their transactions, which must have been appended.
+    #[inline]
+    pub fn position_for(&self, mut shards: ShardMask) -> u64 {
+        let mut position = match shards {
+            0 => return 0,
+            ShardMask::MAX => return self.last.load(Acquire),
+            _ => self.last_shared.load(Acquire),
+        };
+        while shards != 0 {
+            position =
+                position.max(self.last_by_shard[shards.trailing_zeros() as usize].load(Acquire));
+            shards &= shards - 1;
+        }
+        position
+    }
+
+    /// The position up to which everything survives a power failure.
+    #[inline]
+    pub fn watermark(&self) -> u64 {
+        self.watermark.load(SeqCst)
+    }
+
+    /// Starts to commit the queue. A `waiter` is a core, and the position at which to wake it. It must check the watermark once more
+    /// after it has announced its sleep.
+    pub fn submit(&self, waiter: Option<(usize, u64)>) {
+        let mut queue = self.queue();
+        if let Some(waiter) =
+            waiter.filter(|it| it.1 > self.watermark() && !queue.waiters.contains(it))
+        {
+            queue.waiters.push(waiter);
+        }
+        self.wake_committer(queue);
+    }
+
+    fn wake_committer(&self, mut queue: MutexGuard<'_, Queue>) {
+        queue.is_submitted = !queue.items.is_empty();
+        if queue.is_submitted && std::mem::take(&mut queue.is_committer_asleep) {
+            drop(queue);
+            self.submitted.notify_one();
+        }
+    }
+
+    /// Blocks until all that is queued has been carried out.
+    pub fn flush(&self) -> io::Result<()> {
+        let end = self.queue().end;
+        self.submit(None);
+        self.wait_for(end)
+    }
+
+    /// Blocks until the current files have their journal, and the previous ones are complete.
+    pub fn wait_until_opened(&self) -> io::Result<()> {
+        let opened = self.queue().opened;
+        self.wait_for(opened)
+    }
+
+    fn wait_for(&self, position: u64) -> io::Result<()> {
+        while self.watermark() < position {
+            #[cfg(test)]
+            crate::base::sim_scheduler::give_way(1000);
+            if self.is_blocked.load(SeqCst) {
+                return Err(io::Error::other("the AOF journal cannot be written"));
+            }
+            std::thread::sleep(POLL);
+        }
+        Ok(())
+    }
+
+    /// Whether the committer has work.
+    #[cfg(test)]
+    pub fn is_submitted(&self) -> bool {
+        self.queue().is_submitted
+    }
+
+    /// Bytes that are not committed.
+    #[inline]
+    pub fn queued_bytes(&self) -> usize {
+        self.queued_bytes.load(Relaxed)
+    }
+
+    /// The memory of the appends that are not in the logs yet. It does not count toward `maxmemory`.
+    pub fn memory(&self) -> usize {
+        self.queued_bytes() + self.block_bytes.load(Relaxed)
+    }
+
+    /// The duration of the longest commit since the last call.
+    pub fn take_longest_commit_ms(&self) -> u64 {
+        self.longest_commit_ms.swap(0, Relaxed)
+    }
+}

@@ -1,0 +1,180 @@
+//! Completes the logs from the journal after a crash. Startup changes the files; tools, and a server on a full disk, read them as if it had.
+
+use std::collections::BTreeMap;
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use bytes::{Buf, Bytes};
+
+use super::format::{self, Tail};
+use crate::persistence::aof::manifest::{FileKind, Manifest};
+use crate::persistence::file::{Disk, RealDisk, opened};
+
+/// The journal of a running server changes while it is read, which can look like corruption.
+const READS_MAX: usize = 20;
+
+/// Reads the journal of the incremental files that begin with `first_log`. `None` if there is none.
+pub(super) fn read_tails(
+    disk: &dyn Disk,
+    first_log: &Path,
+    shards: usize,
+) -> io::Result<Option<Vec<Tail>>> {
+    let (paths, mut reason) = (format::paths(first_log), "");
+    for _ in 0..READS_MAX {
+        let mut contents = [Vec::new(), Vec::new()];
+        for (path, content) in paths.iter().zip(&mut contents) {
+            match disk.open(path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+                file => file?.0.read_to_end(content)?,
+            };
+        }
+        match format::read([&contents[0], &contents[1]], shards) {
+            Ok(tails) => return Ok(tails),
+            Err(text) => reason = text,
+        }
+    }
+    let [a, b] = paths.each_ref().map(|it| it.display());
+    Err(io::Error::other(format!(
+        "{reason}. Restore the directory from a backup, or move '{a}' and '{b}' away to start without the last seconds of writes"
+    )))
+}
+
+/// The change to one log.
+#[derive(Clone, Debug)]
+struct Patch {
+    from: u64,
+    bytes: Bytes,
+    /// The length of the log afterwards.
+    length: u64,
+}
+
+/// The changes that a journal makes to the logs.
+#[derive(Clone, Debug, Default)]
+pub struct Replay {
+    patches: BTreeMap<PathBuf, Patch>,
+    /// Why acknowledged writes may be missing, one sentence each.
+    pub problems: Vec<String>,
+}
+
+fn length_of(path: &Path) -> io::Result<u64> {
+    path.metadata().map(|it| it.len())
+}
+
+impl Replay {
+    /// Reads the journal, if the manifest says that there is one. After a power failure, what follows its last commit in a log is torn.
+    pub fn read(directory: &Path, manifest: &Manifest, has_lost_power: bool) -> io::Result<Self> {
+        let mut replay = Replay::default();
+        let Some(generation) = manifest.generations.last().filter(|_| manifest.has_journal) else {
+            return Ok(replay);
+        };
+        let mut logs = vec![Vec::new(); generation.shards];
+        for file in generation
+            .files
+            .iter()
+            .filter(|it| it.kind == FileKind::Incremental)
+        {
+            logs[file.shard].push(directory.join(&file.name));
+        }
+        // A rewrite lists its files before they have a journal.
+        while let Some(paths) = logs.iter_mut().map(Vec::pop).collect::<Option<Vec<_>>>() {
+            if let Some(tails) = read_tails(&RealDisk, &paths[0], paths.len())? {
+                paths
+                    .into_iter()
+                    .zip(tails)
+                    .for_each(|(path, tail)| replay.add(path, tail, has_lost_power));
+                return Ok(replay);
+            }
+            if paths
+                .iter()
+                .any(|it| length_of(it).is_ok_and(|length| length > 0))
+            {
+                break;
+            }
+        }
+        replay.problems.push(format!(
+            "The AOF journal in '{}' is missing, so the last writes may be lost",
+            directory.display()
+        ));
+        Ok(replay)
+    }
+
+    fn add(&mut self, path: PathBuf, tail: Tail, has_lost_power: bool) {
+        match length_of(&path) {
+            Err(_) => {} // the reader of the log reports that
+            Ok(length) if length < tail.from => self.problems.push(format!(
+                "'{}' has {length} of the {} bytes that the AOF journal records, so its last writes are lost",
+                path.display(),
+                tail.end()
+            )),
+            Ok(length) => {
+                let length = tail.end().max(if has_lost_power { 0 } else { length });
+                self.patches.insert(path, Patch { from: tail.from, bytes: tail.bytes.into(), length });
+            }
+        }
+    }
+
+    /// Whether it covers all logs, which are then as a process crash leaves them.
+    pub fn is_complete(&self) -> bool {
+        !self.patches.is_empty() && self.problems.is_empty()
+    }
+
+    /// Whether it shortens a file.
+    pub fn truncates(&self) -> bool {
+        self.patches
+            .iter()
+            .any(|(path, patch)| length_of(path).is_ok_and(|it| it > patch.length))
+    }
+
+    /// The length that it gives to a file; `None` if it does not cover that.
+    pub fn length(&self, path: &Path) -> Option<u64> {
+        self.patches.get(path).map(|it| it.length)
+    }
+
+    /// Reads a file as it is after the replay.
+    pub fn open(&self, path: &Path) -> io::Result<Box<dyn Read + Send>> {
+        let file = File::open(path)?;
+        let Some(patch) = self.patches.get(path) else {
+            return Ok(Box::new(file));
+        };
+        let mut rest = File::open(path)?;
+        rest.seek(SeekFrom::Start(patch.from + patch.bytes.len() as u64))?;
+        Ok(Box::new(
+            file.take(patch.from)
+                .chain(patch.bytes.clone().reader())
+                .chain(rest)
+                .take(patch.length),
+        ))
+    }
+
+    /// Makes it also truncate a file.
+    pub fn truncate(&mut self, path: PathBuf, length: u64) {
+        let patch = self.patches.entry(path).or_insert(Patch {
+            from: length,
+            bytes: Bytes::new(),
+            length,
+        });
+        patch.length = length;
+        patch
+            .bytes
+            .truncate(length.saturating_sub(patch.from) as usize);
+    }
+
+    /// Changes the files and syncs them. It can be repeated.
+    pub fn apply(&self) -> io::Result<()> {
+        self.patches.iter().try_for_each(|(path, patch)| {
+            let file = opened(|| OpenOptions::new().write(true).open(path))?;
+            file.write_all_at(&patch.bytes, patch.from)?;
+            if file.metadata()?.len() > patch.length {
+                log::warn!(
+                    "Truncating the AOF {} at offset {}",
+                    path.display(),
+                    patch.length
+                );
+                file.set_len(patch.length)?;
+            }
+            file.sync_all()
+        })
+    }
+}
