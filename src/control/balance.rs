@@ -1,15 +1,12 @@
-//! Decides how many cores serve clients, and which clients move.
-//!
-//! Light requests are cheaper on fewer cores: each core handles more of them per wakeup, and borrows the parked shards of the others.
-//! So clients gather if fewer cores would still be half idle, or if other programs, such as a load generator, take part of the CPUs.
-//! The latter does not apply to pipelines and slow commands, whose work is sent to the owning core anyway. Time that exclusive transactions spend waiting for each other counts as one more program,
-//! because a single core runs them without waiting.
+//! Samples the load, and moves clients to the cores that `balance/rule.rs` lets serve.
 //!
 //! Programs of lower priority yield to this one. So niced work does not count, and other programs cannot take the CPUs that the
 //! cgroup's weight reserves.
 //!
 //! While there is traffic, the control core compares the CPU time of all programs with that of this process, and asks cores to
 //! pass clients on (`engine/clients/migration.rs`).
+
+mod rule;
 
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,29 +15,17 @@ use crate::base::clock::steady_ms;
 use crate::base::pool::Pending;
 use crate::base::{control_group, sys};
 use crate::mesh::message::CoreMessage;
+use crate::observe::{Observatory, Path, PathTotals};
 
 use super::context::Context;
+use rule::{Load, Rule};
 
-/// How long a look at the CPUs takes while the load changes. The kernel counts in steps of 10 ms.
-const LOOK_MS: i64 = 200;
+/// How long a sample takes while the load changes. The kernel counts in steps of 10 ms.
+const SAMPLE_MS: i64 = 200;
 /// The same while nothing changes.
-const LOOK_STEADY_MS: i64 = 500;
-/// With fewer commands than this in that time, clients stay where they are, and nothing is looked at.
+const SAMPLE_STEADY_MS: i64 = 500;
+/// With fewer commands than this in that time, clients stay where they are, and nothing is sampled.
 const COMMANDS_MIN: u64 = 400;
-/// CPU time that is lost when a step over several shards waits for those of another core: both cores sleep and wake, and the data
-/// move to the other CPU's caches.
-const WAIT_NS: f64 = 50_000.0;
-/// Requests are light if the process uses less CPU time than this for each read from a socket.
-const LIGHT_NS: u64 = 30_000;
-/// A core serves clients as long as it lacks less than this part of a CPU.
-const LACK_MAX: f64 = 0.6;
-/// A core begins to serve clients when it lacks at most this part of a CPU.
-const LACK_TO_BEGIN: f64 = 0.45;
-/// It does so only when the process uses this much of a CPU for each core that serves clients now: fewer cores disturb each other
-/// less.
-const NEED_MIN: f64 = 0.7;
-/// Clients gather on fewer cores if each of these would then use at most this much of a CPU.
-const NEED_TO_GATHER: f64 = 0.55;
 /// A core keeps clients beyond its share up to this part of the share: a difference that small is not worth a move.
 const SURPLUS: usize = 4;
 
@@ -49,7 +34,7 @@ static RESERVED_CPUS: LazyLock<f64> = LazyLock::new(control_group::reserved_cpus
 
 /// A reading of the CPUs at some moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct Look {
+struct Sample {
     time_ms: i64,
     /// CPU time of this process, nanoseconds.
     own_ns: u64,
@@ -57,8 +42,11 @@ struct Look {
     cpus: CpuTimes,
     /// The CPUs that this process gets however busy other programs are.
     reserved_cpus: f64,
-    /// How many steps over several shards have waited for them.
-    waits: u64,
+    /// All requests, and those that have held several shards or waited for the journal.
+    requests: u64,
+    contending: u64,
+    /// The time that commands have taken, in nanoseconds.
+    command_ns: u64,
     /// How many reads from sockets there were.
     reads: u64,
 }
@@ -78,18 +66,15 @@ pub(super) struct Balance {
     /// The CPUs that the shards share with other programs; none if each shard has a CPU of its own.
     cpus: Vec<usize>,
     shards: usize,
-    /// The number of cores that serve clients: the first ones.
-    serving: usize,
-    /// When it was time to look, and how many commands the server had run.
+    rule: Rule,
+    /// When it was time to sample, and how many commands the server had run.
     last_time: (i64, u64),
-    /// The last look; none if there was no traffic.
-    last: Option<Look>,
-    /// The look that the sampler is taking.
-    next: Option<Pending<Look>>,
-    /// The last look has changed nothing.
+    /// The last sample; none if there was no traffic.
+    last: Option<Sample>,
+    /// The sample that the sampler is taking.
+    next: Option<Pending<Sample>>,
+    /// The last sample has changed nothing.
     is_steady: bool,
-    /// The last look has found that fewer cores should serve. Clients move only if the next one confirms that.
-    was_crowded: bool,
     /// The number of commands at the last call of `is_due`.
     commands: u64,
 }
@@ -105,22 +90,21 @@ impl Balance {
         Balance {
             cpus: if shards > 1 { cpus } else { Vec::new() },
             shards,
-            serving,
+            rule: Rule::new(shards, serving),
             last_time: (0, 0),
             last: None,
             next: None,
             is_steady: false,
-            was_crowded: false,
             commands: 0,
         }
     }
 
     /// How many cores serve clients.
     pub(super) fn serving(&self) -> usize {
-        self.serving
+        self.rule.serving
     }
 
-    /// Whether it is time to look at the CPUs: now and then, while there is traffic. `commands` counts those run so far.
+    /// Whether it is time to sample the CPUs: now and then, while there is traffic. `commands` counts those run so far.
     fn is_due(&mut self, now_ms: i64, commands: u64) -> bool {
         if std::mem::replace(&mut self.commands, commands) == commands {
             // What other processes use while this one is idle says nothing about competition.
@@ -128,8 +112,8 @@ impl Balance {
         }
         let (last_ms, before) = self.last_time;
         let span = match self.is_steady {
-            true => LOOK_STEADY_MS,
-            false => LOOK_MS,
+            true => SAMPLE_STEADY_MS,
+            false => SAMPLE_MS,
         };
         if now_ms - last_ms < span {
             return false;
@@ -143,50 +127,57 @@ impl Balance {
         is_busy
     }
 
-    /// Takes a look into account. False if there is none to compare it with.
-    fn take(&mut self, now: Look) -> bool {
-        let was_crowded = std::mem::take(&mut self.was_crowded);
-        let Some(last) = self.last.replace(now) else {
+    /// Takes a sample into account. False if there is none to compare it with.
+    fn take(&mut self, now: Sample) -> bool {
+        let last = self.last.replace(now);
+        let Some(load) = last.and_then(|last| now.load_since(&last, self.cpus.len() as f64)) else {
+            self.rule.wants_fewer = false;
             return false;
         };
-        let span_ns = (now.time_ms - last.time_ms) as f64 * 1e6;
-        let total = now.cpus.total.saturating_sub(last.cpus.total);
-        if total == 0 {
-            return false; // a system that does not count it
-        }
-        let count = self.cpus.len() as f64;
-        let busy = now.cpus.busy.saturating_sub(last.cpus.busy) as f64 / total as f64 * count;
-        let own_ns = now.own_ns.saturating_sub(last.own_ns);
-        let own = own_ns as f64 / span_ns;
-        let is_light = own_ns < now.reads.saturating_sub(last.reads) * LIGHT_NS;
-        let others = if is_light { (busy - own).max(0.0) } else { 0.0 };
-        let lost = now.waits.saturating_sub(last.waits) as f64 * WAIT_NS / span_ns;
-        let left = (count - others).max(now.reserved_cpus.min(count)) - lost;
-        let (before, enough) = (
-            self.serving,
-            (own / NEED_TO_GATHER).ceil().max(1.0) as usize,
-        );
-        let mut wanted = serving(before, self.shards, left);
-        if enough < before {
-            wanted = wanted.min(enough);
-        }
-        self.was_crowded = wanted < before;
-        let moves = match self.was_crowded {
-            true => was_crowded,
-            false => own >= NEED_MIN * before as f64,
-        };
-        if moves {
-            self.serving = wanted;
-        }
-        self.is_steady = self.serving == before && !self.was_crowded;
+        let before = self.rule.serving;
+        self.rule.update(load);
+        log::debug!("{} cores serve clients: {load:.2?}", self.rule.serving);
+        self.is_steady = self.rule.serving == before && !self.rule.wants_fewer;
         true
     }
 }
 
-/// The number of cores that should serve clients: `now` do, and other programs leave `left` CPUs to this process.
-fn serving(now: usize, shards: usize, left: f64) -> usize {
-    let cores = |lack: f64| ((left + lack).floor().max(1.0) as usize).min(shards);
-    now.clamp(cores(LACK_TO_BEGIN), cores(LACK_MAX))
+impl Sample {
+    /// Reads files, so it does not run on a core.
+    fn read(cpus: &[usize], observatory: &Observatory) -> Self {
+        let paths = PathTotals::of(observatory).paths;
+        let command_ticks =
+            observatory.sum(|core| core.commands.used().map(|it| it.1.ticks.get()).sum());
+        Sample {
+            time_ms: steady_ms(),
+            own_ns: sys::process_cpu_ns(),
+            cpus: std::fs::read_to_string("/proc/stat")
+                .map(|text| cpu_times(&text, cpus, sys::is_niced()))
+                .unwrap_or_default(),
+            reserved_cpus: *RESERVED_CPUS,
+            requests: paths.iter().sum(),
+            contending: paths[Path::Exclusive as usize]
+                + observatory.sum(|core| core.journal_waits.get()),
+            command_ns: observatory.scale.ns(command_ticks),
+            reads: observatory.sum(|core| core.reads.get()),
+        }
+    }
+
+    /// The load since an earlier sample. `None` if the system does not count CPU time.
+    fn load_since(&self, last: &Sample, cpus: f64) -> Option<Load> {
+        let growth = |of: fn(&Sample) -> u64| of(self).saturating_sub(of(last)) as f64;
+        let ratio = |part, whole| growth(part) / growth(whole).max(1.0);
+        let used = ratio(|it| it.own_ns, |it| it.time_ms as u64) / 1e6;
+        let others = (ratio(|it| it.cpus.busy, |it| it.cpus.total) * cpus - used).max(0.0);
+        (self.cpus.total > last.cpus.total).then(|| Load {
+            cpus,
+            used,
+            available: (cpus - others).max(self.reserved_cpus.min(cpus)),
+            contending: ratio(|it| it.contending, |it| it.requests),
+            requests_per_read: ratio(|it| it.requests, |it| it.reads),
+            command_share: ratio(|it| it.command_ns, |it| it.own_ns),
+        })
+    }
 }
 
 /// Which clients move, if the first `serving` cores are to have them all: from which core, to which, and how many.
@@ -245,32 +236,24 @@ fn cpu_times(text: &str, cpus: &[usize], is_niced: bool) -> CpuTimes {
 }
 
 impl Balance {
-    /// Looks at the CPUs now and then, and moves clients where that serves them faster. To be called regularly.
+    /// Samples the CPUs now and then, and moves clients where that serves them faster. To be called regularly.
     pub(super) fn balance_clients(&mut self, cx: &Context, now_ms: i64) {
         if cx.observatory.clients_wander.load(Relaxed) {
             move_all_clients(cx);
         }
         if !cx.config.move_clients {
-            self.serving = self.shards;
+            self.rule.serving = self.shards;
             return;
         }
         let commands = cx.observatory.sum(|core| core.processed.get());
-        let look = self.next.as_ref().and_then(Pending::take);
-        let is_compared = look.is_some_and(|look| self.take(look));
+        let sample = self.next.as_ref().and_then(Pending::take);
+        let is_compared = sample.is_some_and(|sample| self.take(sample));
         if !self.cpus.is_empty() && self.is_due(now_ms, commands) {
             let (cpus, observatory) = (self.cpus.clone(), cx.observatory.clone());
-            self.next = Some(cx.sampler.compute(move || {
-                Look {
-                    time_ms: steady_ms(),
-                    own_ns: sys::process_cpu_ns(),
-                    cpus: std::fs::read_to_string("/proc/stat")
-                        .map(|text| cpu_times(&text, &cpus, sys::is_niced()))
-                        .unwrap_or_default(),
-                    reserved_cpus: *RESERVED_CPUS,
-                    waits: observatory.sum(|core| core.waits.get()),
-                    reads: observatory.sum(|core| core.reads.get()),
-                }
-            }));
+            self.next = Some(
+                cx.sampler
+                    .compute(move || Sample::read(&cpus, &observatory)),
+            );
         }
         if !is_compared {
             return;
@@ -281,7 +264,7 @@ impl Balance {
             .iter()
             .map(|core| core.connections.load(Relaxed))
             .collect();
-        for (from, to, count) in moves(&clients, self.serving) {
+        for (from, to, count) in moves(&clients, self.serving()) {
             move_clients(cx, from, to, count);
         }
     }
@@ -305,17 +288,6 @@ fn move_all_clients(cx: &Context) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn clients_are_served_by_as_many_cores_as_there_are_cpus_left() {
-        assert_eq!(serving(2, 2, 2.0), 2);
-        assert_eq!(serving(2, 2, 1.0), 1, "a load generator takes a CPU");
-        assert_eq!(serving(1, 2, 1.0), 1);
-        assert_eq!(serving(1, 2, 1.9), 2, "it has ended");
-        assert_eq!((serving(2, 2, 1.5), serving(1, 2, 1.5)), (2, 1), "stays");
-        assert_eq!(serving(16, 16, 2.0), 2, "more shards than CPUs");
-        assert_eq!(serving(4, 4, -0.3), 1);
-    }
 
     #[test]
     fn clients_move_to_the_cores_that_serve_until_all_have_a_like_share() {
@@ -355,17 +327,17 @@ mod tests {
         assert_eq!(Balance::new(vec![0, 1], 16, true).serving(), 2);
         assert_eq!(Balance::new(vec![0, 1], 16, false).serving(), 16);
         let mut balance = Balance::new(vec![0, 1], 2, true);
-        let mut look = Look::default();
+        let mut sample = Sample::default();
         let mut commands = 0;
         let mut pass = |balance: &mut Balance, more: u64, own_share: f64, idle_share: f64| {
-            look.time_ms += LOOK_STEADY_MS;
+            sample.time_ms += SAMPLE_STEADY_MS;
             commands += more;
-            look.reads += more;
-            look.own_ns += (own_share * LOOK_STEADY_MS as f64 * 1e6) as u64;
-            look.cpus.total += 100;
-            look.cpus.busy += ((1.0 - idle_share / 2.0) * 100.0) as u64;
-            if balance.is_due(look.time_ms, commands) {
-                balance.take(look);
+            sample.reads += more;
+            sample.own_ns += (own_share * SAMPLE_STEADY_MS as f64 * 1e6) as u64;
+            sample.cpus.total += 100;
+            sample.cpus.busy += ((1.0 - idle_share / 2.0) * 100.0) as u64;
+            if balance.is_due(sample.time_ms, commands) {
+                balance.take(sample);
             }
             balance.serving()
         };
@@ -394,14 +366,15 @@ mod tests {
     #[test]
     fn pipelines_stay_on_all_cores_beside_another_program() {
         let mut balance = Balance::new(vec![0, 1], 2, true);
-        let mut look = Look::default();
+        let mut sample = Sample::default();
         let mut pass = |reads: u64| {
-            look.time_ms += 1000;
-            look.own_ns += 1_200_000_000;
-            look.cpus.total += 200;
-            look.cpus.busy += 200; // others take 0.8 CPUs
-            look.reads += reads;
-            balance.take(look);
+            sample.time_ms += 1000;
+            sample.own_ns += 1_200_000_000;
+            sample.cpus.total += 200;
+            sample.cpus.busy += 200; // others take 0.8 CPUs
+            sample.reads += reads;
+            sample.requests += if reads < 100_000 { 100 * reads } else { reads };
+            balance.take(sample);
             balance.serving()
         };
         assert_eq!([10_000; 4].map(&mut pass), [2; 4]);
@@ -412,13 +385,13 @@ mod tests {
     #[test]
     fn a_light_load_gathers_the_clients_and_a_heavier_one_spreads_them() {
         let mut balance = Balance::new((0..8).collect(), 8, true);
-        let mut look = Look::default();
+        let mut sample = Sample::default();
         let mut pass = |percent: u64| {
-            look.time_ms += 1000;
-            look.own_ns += percent * 10_000_000;
-            look.cpus.total += 800;
-            look.cpus.busy += percent;
-            balance.take(look);
+            sample.time_ms += 1000;
+            sample.own_ns += percent * 10_000_000;
+            sample.cpus.total += 800;
+            sample.cpus.busy += percent;
+            balance.take(sample);
             balance.serving()
         };
         assert_eq!([40, 40, 40, 60].map(&mut pass), [8, 8, 1, 1]);
@@ -428,51 +401,26 @@ mod tests {
     #[test]
     fn a_pause_in_the_traffic_discards_the_sample() {
         let mut balance = Balance::new(vec![0, 1], 2, true);
-        assert!(balance.is_due(1000, 50_000) && !balance.take(Look::default()));
+        assert!(balance.is_due(1000, 50_000) && !balance.take(Sample::default()));
         assert!(!balance.is_due(1100, 50_000));
         assert!(balance.is_due(1200, 100_000) && balance.last.is_none());
-    }
-
-    #[test]
-    fn steps_that_wait_for_those_of_another_core_gather_the_clients() {
-        let mut balance = Balance::new(vec![0, 1], 16, true);
-        let mut look = Look::default();
-        let mut pass = |balance: &mut Balance, waits: u64| {
-            look.time_ms += 1000;
-            look.own_ns += 1_400_000_000;
-            look.cpus.total += 200;
-            look.cpus.busy += 190; // others take 0.5 CPUs
-            look.waits += waits;
-            look.reads += 100_000;
-            balance.take(look);
-            balance.serving()
-        };
-        pass(&mut balance, 0);
-        assert_eq!(pass(&mut balance, 500), 2, "now and then one waits");
-        assert_eq!([9000, 9000].map(|waits| pass(&mut balance, waits)), [2, 1]);
-        assert_eq!(
-            pass(&mut balance, 0),
-            1,
-            "a single core has no reason to wait"
-        );
     }
 
     /// The serving cores on 8 CPUs, when this process uses 2 for light requests and other programs use the rest.
     /// `nice` percent of all time is niced.
     fn serving_on_a_full_host(nice: u64, is_niced: bool, reserved_cpus: f64) -> usize {
         let mut balance = Balance::new((0..8).collect(), 16, true);
-        balance.serving = 2;
+        balance.rule.serving = 2;
         for second in 0..2 {
             let (user, nice) = ((90 - nice) * second, nice * second);
             let line = |cpu| format!("cpu{cpu} {user} {nice} {} 0 0 0 0 0\n", 10 * second);
             let text: String = (0..8).map(line).collect();
-            balance.take(Look {
+            balance.take(Sample {
                 time_ms: 1000 * second as i64,
                 own_ns: 2_000_000_000 * second,
                 cpus: cpu_times(&text, &balance.cpus, is_niced),
                 reserved_cpus,
-                waits: 0,
-                reads: 300_000 * second,
+                ..Sample::default()
             });
         }
         balance.serving()

@@ -35,7 +35,7 @@ impl CountersByCommand {
     }
 
     /// The counters that exist, with their commands.
-    pub(super) fn used(&self) -> impl Iterator<Item = (usize, &CommandCounters)> {
+    pub fn used(&self) -> impl Iterator<Item = (usize, &CommandCounters)> {
         let rows = self.rows.iter().enumerate();
         rows.filter_map(|(index, row)| Some((index * ROW..self.len).zip(row.get()?.iter())))
             .flatten()

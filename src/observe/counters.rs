@@ -221,6 +221,8 @@ core_counters! {
     log_bytes,
     /// Bytes that wait to be appended to it (a gauge).
     log_buffer,
+    /// Output that has waited for the journal.
+    journal_waits,
     /// Links to other servers that MIGRATE keeps (a gauge).
     migrate_links,
     /// Bytes that this core's interpreter of EVAL uses (a gauge).
