@@ -17,6 +17,7 @@ tools/install-test-deps.sh installs BullMQ and Redis 8.8 ($REDIS8 names another 
 
 import argparse
 import os
+import shlex
 import shutil
 import signal
 import statistics
@@ -140,9 +141,12 @@ def measure(library: Library, tagged: bool, options: argparse.Namespace) -> list
     """The results of Redis, then of each shard count."""
     jobs = options.jobs or library.jobs
     with ExitStack() as stack:
-        deployments = [Deployment(stack, support.redis(programs.peer("r8"), name="Redis 8.8"), library, tagged, options.workers)]
+        peer = support.redis(programs.peer("r8"), name="Redis 8.8")
+        peer.command += options.server_options
+        deployments = [Deployment(stack, peer, library, tagged, options.workers)]
         for shards in options.shards:
             server = support.slotwise(options.slotwise, shards, name=f"{shards} shard" + "s" * (shards > 1))
+            server.command += options.server_options
             deployments.append(Deployment(stack, server, library, tagged, options.workers))
         for deployment in deployments:
             support.wait_until(deployment.workers_are_blocked, 30, "the workers to start")
@@ -185,6 +189,7 @@ def parse_options() -> argparse.Namespace:
     add("--workers", type=positive, default=3, help="workers for each server, each running one job at a time (default: %(default)s)")
     add("--jobs", type=positive, help="per round (default: " + ", ".join(f"{library.jobs} for {library.title}" for library in LIBRARIES.values()) + ")")
     add("--rounds", type=positive, default=5, help="measurements of each server (default: %(default)s)")
+    add("--server-options", type=shlex.split, default=[], metavar="TEXT", help="for every server: '--appendonly yes', for example")
     options = parser.parse_args()
     if not os.access(options.slotwise, os.X_OK):
         parser.error(f"{options.slotwise} is not an executable: run `cargo build --release`, or pass --slotwise")

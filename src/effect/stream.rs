@@ -122,6 +122,10 @@ pub struct Effects {
     handed_db: Option<u32>,
     /// Parts of steps over several shards are among them.
     has_step: bool,
+    /// The last exclusive transaction with a part here.
+    last_exclusive: Option<u64>,
+    /// An exclusive transaction that recovery keeps only together with this many of the bytes.
+    tied: Option<(u64, usize)>,
     /// Where the current unit begins in `bytes`, after a SELECT that precedes it.
     unit_from: usize,
     /// Commands recorded in the current unit.
@@ -187,7 +191,7 @@ impl Effects {
             self.handed = 0;
             self.unit_from = 0;
             (self.unit_commands, self.unit_asides) = (0, 0);
-            self.has_step = false;
+            (self.has_step, self.tied) = (false, None);
             self.in_unit = false;
         }
     }
@@ -499,6 +503,24 @@ impl Effects {
         }
     }
 
+    /// Notes that recovery keeps an exclusive transaction, which has just ended, only together with all that is recorded here.
+    pub fn tie_to(&mut self, number: u64, has_part: bool) {
+        self.tied = Some((number, self.bytes.len()));
+        if has_part {
+            self.last_exclusive = Some(number);
+        }
+    }
+
+    /// The last of these transactions that the current unit follows in this log, if it has a part here.
+    pub fn followed_transaction(&self) -> Option<u64> {
+        self.last_exclusive.filter(|_| self.has_part())
+    }
+
+    /// Whether nothing was recorded since `tie_to` was called for this transaction.
+    pub fn is_tied_to(&self, number: u64) -> bool {
+        self.tied == Some((number, self.bytes.len()))
+    }
+
     /// Notes how much of the current unit `rollback_unit` keeps: a script may be a part of a larger unit.
     pub fn set_savepoint(&mut self) {
         self.tap.iter_mut().for_each(|tap| tap.begin_unit());
@@ -784,7 +806,7 @@ impl Effects {
 
     /// Drops what has been recorded, after it was read.
     pub fn clear(&mut self) {
-        self.has_step = false;
+        (self.has_step, self.tied) = (false, None);
         let gone = match self.in_unit {
             true => self.unit_from,
             false => self.bytes.len(),

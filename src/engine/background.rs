@@ -286,7 +286,6 @@ impl Core {
         self.cx.scripting.scripts().follow_flush(); // an idle core frees evicted scripts too
         self.expiry.begin_tick(TICK_MS as u64);
         self.expire_some();
-        self.aof.retry_lent_logs(&mut self.cx, &self.transactions);
         self.aof.logs_tick(&mut self.cx, &mut self.clients);
         self.target_links
             .links_tick(&self.cx, &mut self.clients.connections);

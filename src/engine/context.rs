@@ -93,6 +93,8 @@ pub(crate) struct Context {
     pub tasks_after_loading: Vec<AllShardsTask>,
     /// The core must not sleep before its next turn.
     pub polls_again: bool,
+    /// The last turn in which it has left work for another core.
+    pub contact_turn: u64,
     pub stopping: bool,
     pub allowance: allowance::AllowanceView,
     /// `ulimit -v`.
@@ -143,6 +145,7 @@ impl Context {
             claims: Vec::new(),
             tasks_after_loading: Vec::new(),
             polls_again: false,
+            contact_turn: 0,
             stopping: false,
             allowance: Default::default(),
             address_space: crate::base::system::address_space_bytes(),
@@ -176,6 +179,7 @@ impl Context {
 
     /// Wakes another data core if it sleeps.
     pub fn wake(&mut self, core: usize) {
+        self.contact_turn = self.clock.turn();
         let link = self.links.core(core);
         if link.sleep.must_be_woken()
             && let Some(handle) = link.wake_handle()

@@ -107,11 +107,4 @@ impl UnheldShard {
     pub fn is_background_work_overdue(&self, steady_ms: i64) -> bool {
         self.0.is_background_work_overdue(steady_ms)
     }
-
-    /// Completes its last release by calling `append`, if the write to its log failed then.
-    pub fn retry_append(&mut self, append: impl FnOnce(&mut Shard)) {
-        if self.0.log.as_ref().is_some_and(|log| log.is_stuck()) {
-            append(&mut self.0);
-        }
-    }
 }

@@ -121,6 +121,9 @@ pub fn hops_cost_more(hops: usize, weight: usize, cpus: usize) -> bool {
 /// Adds shards to a set.
 #[inline]
 pub fn merge(set: &mut Owners, shards: &[u16]) {
+    if set.is_empty() && shards.is_sorted_by(|a, b| a < b) {
+        return set.extend_from_slice(shards);
+    }
     for shard in shards {
         if let Err(at) = set.binary_search(shard) {
             set.insert(at, *shard);

@@ -266,6 +266,11 @@ impl Transaction {
         lock(fragment).take()
     }
 
+    /// Whether it is a batch without a request that is known to be slow.
+    pub fn is_quick_batch(&self) -> bool {
+        matches!(&self.work, Work::Batch { fragment, .. } if lock(fragment).as_ref().is_some_and(|it| !it.is_slow))
+    }
+
     /// Whether its participants each run a part, instead of lending their shards.
     pub fn is_split(&self) -> bool {
         matches!(self.work, Work::Split(_) | Work::Announce(_))
@@ -390,15 +395,6 @@ impl Transaction {
     /// what it has read or written on another.
     pub fn may_run(&self, commits: &Commits) -> bool {
         self.is_complete() && commits.includes(self.uncommitted())
-    }
-
-    /// Visits the shards that have been lent so far, and not taken yet.
-    pub fn for_lent_shards(&self, mut visit: impl FnMut(&mut UnheldShard)) {
-        for outcome in self.outcomes.iter() {
-            if let Some(Outcome::Lent(shard)) = &mut *lock(outcome) {
-                visit(shard);
-            }
-        }
     }
 
     /// Takes one lent shard, unless another core has.

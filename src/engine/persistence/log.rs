@@ -43,7 +43,6 @@ use crate::engine::context::Context;
 use crate::engine::persistence::gates::{Gate, Gates};
 use crate::engine::persistence::reload::end_reload;
 use crate::engine::persistence::slow_disk::defer_log;
-use crate::engine::transaction::pending::Transactions;
 
 /// Milliseconds before a failed write is tried again.
 const RETRY_MS: i64 = 100;
@@ -103,7 +102,7 @@ impl Aof {
             );
             cx.observatory
                 .latency
-                .record("aof-fsync-always", cx.clock.unix_ms(), ms, threshold);
+                .record("aof-write", cx.clock.unix_ms(), ms, threshold);
         } else if cx.index == 0 && status.write_error.load(Relaxed) != 0 {
             self.retry_appends(cx);
         }
@@ -409,17 +408,6 @@ impl Aof {
         }
     }
 
-    /// Retries the failed appends of shards that are lent to this core's transactions. Such a transaction may wait for exactly these
-    /// appends to commit an earlier one, and no other task can get the shards meanwhile.
-    pub(crate) fn retry_lent_logs(&mut self, cx: &mut Context, transactions: &Transactions) {
-        if !cx.config.appendonly {
-            return;
-        }
-        for transaction in transactions.all().filter(|it| !it.is_split()) {
-            transaction.for_lent_shards(|it| it.retry_append(|shard| self.append(cx, shard)));
-        }
-    }
-
     /// Syncs everything before the server ends and the last replies are sent.
     pub(crate) fn sync_at_end(&mut self, cx: &mut Context, clients: &mut Clients) {
         cx.clock.read();
@@ -477,13 +465,17 @@ impl Aof {
 /// Ends the unit. If several shards have recorded a part of it, each part says so.
 ///
 /// The unit may have computed its writes from any of the shards. One whose log can still lose data gets an empty part, so that recovery
-/// keeps the writes only together with that data.
+/// keeps the writes only together with that data. It needs none if the unit follows a transaction that is tied to the same data.
 pub fn end_unit_on(cx: &Context, shards: &mut [impl DerefMut<Target = Shard>]) {
     type Parts = SmallVec<[u16; 16]>;
     let (mut logged, mut streamed) = (Parts::new(), Parts::new());
     let is_shared = shards.len() > 1 && shards.iter().any(|shard| shard.effects.has_part());
+    let followed = shards
+        .iter()
+        .filter_map(|shard| shard.effects.followed_transaction())
+        .max();
     for shard in shards.iter_mut() {
-        if is_shared && may_lose_data(shard) {
+        if is_shared && may_lose_data(shard, followed) {
             shard.effects.ensure_part();
         }
         logged.extend(shard.effects.has_part().then_some(shard.index as u16));
@@ -496,20 +488,25 @@ pub fn end_unit_on(cx: &Context, shards: &mut [impl DerefMut<Target = Shard>]) {
     }
     let number = (streamed.len() > 1).then(|| cx.observatory.snapshots.log.number());
     for shard in shards {
+        let has_part = shard.effects.has_part();
         shard.effects.end_unit(number.map(|number| Step {
             number,
             logged: &logged,
             streamed: &streamed,
         }));
+        if let Some(number) = number.filter(|_| is_shared) {
+            shard.effects.tie_to(number, has_part);
+        }
     }
 }
 
-/// Whether a crash can take something from this shard's log that it takes from no other.
-fn may_lose_data(shard: &mut Shard) -> bool {
+/// Whether a crash can take something from this shard's log while the transaction `followed` survives.
+fn may_lose_data(shard: &mut Shard, followed: Option<u64>) -> bool {
     let Some(log) = &mut shard.log else {
         return false;
     };
-    !shard.effects.is_empty() || log.is_slow() && log.is_pending()
+    !(shard.effects.is_empty() || followed.is_some_and(|it| shard.effects.is_tied_to(it)))
+        || log.is_slow() && log.is_pending()
 }
 
 /// Forwards what was recorded to the replicas.

@@ -13,11 +13,16 @@ use crate::mesh::{Commits, Envelope, Fragment, Inbox, Node, Place};
 use crate::net::Pool;
 
 use crate::engine::context::Context;
+use crate::engine::request::forward::BORROW_MAX;
 
 /// The longest time between two exchanges, apart from the input of one connection. An exchange costs a fragment for each other
 /// core, so the time grows with their number. A turn that ends earlier exchanges then.
 const EXCHANGE_NS_PER_PEER: u64 = 40_000;
 const EXCHANGE_NS_MAX: u64 = 600_000;
+/// A core that has needed no other for this many turns runs everything on borrowed shards. An exchange then overlaps nothing, and costs
+/// an append to each log. So it waits for the longest time, or for this many requests, which can still be borrowed.
+const SOLO_TURNS: u64 = 4;
+const SOLO_REQUESTS_MAX: usize = BORROW_MAX / 2;
 /// The same for replies to clients. Each send wakes a client, so they are better sent together.
 const REPLY_NS: u64 = 1_000_000;
 /// After this time a turn limits the work that it takes from other cores. Otherwise their clients could refill the queues between
@@ -59,6 +64,8 @@ pub(crate) struct Exchange {
     /// Clock ticks at the last exchange with the other cores, and at the last sending of replies.
     exchanged: u64,
     replied: u64,
+    /// The weight of the requests that have begun since the last exchange.
+    pub(super) begun: usize,
     /// The limits of a long turn: the forwarded batches that may still run, and the last split transaction.
     credit: isize,
     horizon: u64,
@@ -77,6 +84,7 @@ impl Exchange {
             pool: Pool::new(own, cores),
             exchanged: 0,
             replied: 0,
+            begun: 0,
             credit: 0,
             horizon: 0,
         }
@@ -84,7 +92,7 @@ impl Exchange {
 
     /// Notes an exchange with the other cores at this time, in clock ticks.
     pub fn note(&mut self, now: u64) {
-        self.exchanged = now;
+        (self.exchanged, self.begun) = (now, 0);
     }
 
     /// Whether the next exchange within a turn is due.
@@ -92,7 +100,17 @@ impl Exchange {
     pub fn is_due(&self, cx: &Context) -> bool {
         let last = self.exchanged.max(cx.clock.begun());
         let interval_ns = EXCHANGE_NS_MAX.min(EXCHANGE_NS_PER_PEER * (cx.shards as u64 - 1).max(1));
-        ticks().wrapping_sub(last) > cx.observatory.scale.ticks(interval_ns)
+        let (elapsed, scale) = (ticks().wrapping_sub(last), cx.observatory.scale);
+        elapsed > scale.ticks(interval_ns)
+            && (elapsed > scale.ticks(EXCHANGE_NS_MAX) || !self.is_solo(cx))
+    }
+
+    fn is_solo(&self, cx: &Context) -> bool {
+        let link = cx.link();
+        cx.clock.turn() > cx.contact_turn + SOLO_TURNS
+            && self.begun < SOLO_REQUESTS_MAX
+            && link.envelopes().is_empty()
+            && !(link.has_mail() || link.has_scheduled() || self.has_inbound())
     }
 
     /// Whether this exchange also sends the finished replies to clients.
@@ -105,7 +123,7 @@ impl Exchange {
 
     /// Begins a turn. It has the credit of one input, so that it always makes progress.
     pub fn begin_turn(&mut self) {
-        (self.horizon, self.credit) = (0, 0);
+        (self.horizon, self.credit, self.begun) = (0, 0, 0);
         self.add_credit();
     }
 

@@ -127,6 +127,7 @@ impl Core {
             *checked = bytes.len().min(*checked).saturating_sub(cursor.bytes);
         }
         self.exchange.add_credit();
+        self.exchange.begun += cursor.weight;
         self.reading
             .count_unbatched(&self.cx, connection, cursor.requests);
         if let Some(batch) = &mut connection.batch {

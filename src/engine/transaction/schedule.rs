@@ -128,6 +128,9 @@ impl Core {
             self.transactions.add(self.clients.announce(&mut self.cx));
         }
         if self.transactions.has_new() {
+            self.run_new_batches();
+        }
+        if self.transactions.has_new() {
             self.enqueue_new(true);
             self.run_queued(true);
             // This core may have been the last participant, and no other core will wake it.
