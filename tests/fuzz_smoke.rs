@@ -526,6 +526,7 @@ fn manifests_damaged_at_random() {
         10_000,
         &[
             b"file appendonly.aof.1.base.rdb seq 1 type b\nfile \"a\\x41 b\" seq 2 type i\n# x\n",
+            &[&b"slotwise-journal 1\n"[..], &[0; 80]].concat(),
             b"slotwise-manifest 1\nboot 3f0c\nfsync always\ntransaction 17\ntaken 4 5 my dump\ngeneration 1 shards 1\nfile a shard 0 type b\nend 0000000000000000\n",
         ],
     );

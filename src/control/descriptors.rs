@@ -7,7 +7,7 @@
 use std::sync::LazyLock;
 
 use crate::base::sys;
-use crate::config::{Config, SetContext, SnapshotFiles};
+use crate::config::{AppendFsync, Config, SetContext, SnapshotFiles};
 use crate::mesh::Probes;
 use crate::ring::{Backend, Ring};
 use crate::tls::Handshakes;
@@ -50,8 +50,12 @@ impl Budget {
                 Probes::descriptors(shards, io_backend != Backend::Epoll.name()),
             ),
             ("directory lock", 1),
-            // The logs, and the locks of their directory and their set.
-            ("AOF", usize::from(config.appendonly) * (shards + 2)),
+            // The logs, the locks of their directory and their set, and the journal.
+            (
+                "AOF",
+                usize::from(config.appendonly)
+                    * (shards + 2 + 2 * usize::from(config.appendfsync == AppendFsync::Always)),
+            ),
             ("spares for saving", spares(config, shards)),
             (
                 "cluster",

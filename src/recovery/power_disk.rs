@@ -11,7 +11,7 @@ use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use crate::base::allocator::thread_balance;
+use crate::base::allocator::Allocation;
 use crate::base::random::Random;
 use crate::persistence::aof::log::Growing;
 use crate::persistence::file::{Disk, Output, RandomAccess};
@@ -229,10 +229,10 @@ impl PowerDisk {
         if is_last && waits {
             return Err(gone());
         }
-        let (before, done) = (thread_balance(), work(&mut state));
+        let (before, done) = (Allocation::of_this_thread().balance(), work(&mut state));
         state.memory = state
             .memory
-            .wrapping_add(thread_balance().wrapping_sub(before));
+            .wrapping_add(Allocation::of_this_thread().balance().wrapping_sub(before));
         if is_last { Err(gone()) } else { done }
     }
 

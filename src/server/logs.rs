@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use crate::base::affinity::Helper;
+use crate::base::sys::is_disk_full;
 use crate::config::Config;
 use crate::engine::SharedLinks;
 use crate::mesh::message::CoreMessage;
@@ -17,7 +18,7 @@ use crate::persistence::aof::journal::{CloseReason, Committer};
 use crate::persistence::aof::log::Log;
 use crate::persistence::aof::manifest::{Durability, FileKind, Manifest};
 use crate::persistence::aof::rewrite::{NUMBERS_OF_A_RUN, durability};
-use crate::persistence::aof::set::{Set, boot_id, is_full, latest, settle_name};
+use crate::persistence::aof::set::{Set, boot_id, latest, settle_name};
 use crate::persistence::file::{Disk, RealDisk};
 use crate::persistence::loading::StartupData;
 use crate::recovery::check::repair_marker;
@@ -164,7 +165,7 @@ pub(super) fn start(
         false => set.begin(shards),
     };
     // Reading needs no room, and what needs some is refused until there is (MISCONF).
-    let is_full = made.as_ref().err().is_some_and(is_full);
+    let is_full = made.as_ref().err().is_some_and(is_disk_full);
     let files = match made {
         Ok(files) => files,
         Err(error) if is_full => {

@@ -52,6 +52,8 @@ pub(crate) struct JournalGates {
     pub is_on: bool,
     /// This core has appended since it last submitted the queue.
     pub has_appended: bool,
+    /// The clients whose writes have got a gate since then.
+    new_writers: usize,
     /// The closed gates, oldest first.
     gates: Vec<(JournalWait, Waiting)>,
     /// The lowest position and the oldest transaction for which anything on this core waits.
@@ -195,6 +197,8 @@ impl Context {
             !connection.held.has(Held::JOURNAL),
         );
         connection.held.add(Held::JOURNAL);
+        self.journal_gates.new_writers += usize::from(exposure.may_write);
+        self.counters().journal_waits.add(1);
         self.journal_gates.push(
             wait,
             Waiting::Output {
@@ -244,7 +248,9 @@ impl Context {
             }
         }
         (self.journal_gates.gates, self.journal_gates.has_appended) = (gates, false);
+        let writers = std::mem::take(&mut self.journal_gates.new_writers);
         self.journal().submit(
+            writers,
             self.journal_gates
                 .awaited_position
                 .map(|it| (self.index, it)),

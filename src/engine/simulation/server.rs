@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::acl::Users;
-use crate::base::allocator::thread_balance;
+use crate::base::allocator::Allocation;
 use crate::base::random::Random;
 use crate::base::sim_scheduler::{self, World};
 use crate::shard::job::IS_FORCED;
@@ -208,7 +208,11 @@ impl Server {
 
     /// Runs a step of the journal's thread, which frees memory of the cores.
     fn run_committer(&self, step: impl FnOnce(&mut Committer) -> std::io::Result<()>) {
-        let balance = || thread_balance().wrapping_sub(self.disk.journal.memory());
+        let balance = || {
+            Allocation::of_this_thread()
+                .balance()
+                .wrapping_sub(self.disk.journal.memory())
+        };
         let before = balance();
         step(&mut self.committer.borrow_mut()).expect("no write fails");
         self.world

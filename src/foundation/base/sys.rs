@@ -521,6 +521,12 @@ pub fn voluntary_waits() -> i64 {
     }
 }
 
+/// Starts to write the dirty pages of a file to disk, without waiting. The fsync that must follow reports any error.
+pub fn start_writeback(fd: RawFd) {
+    // SAFETY: no memory is involved.
+    unsafe { libc::sync_file_range(fd, 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+}
+
 /// What the system says about an errno: `No space left on device`.
 pub fn error_text(errno: i32) -> String {
     let text = std::io::Error::from_raw_os_error(errno).to_string();

@@ -37,7 +37,7 @@ use crate::base::background_drop;
 use crate::base::clock::{origin_unix_us, uptime_us};
 use crate::base::number::{format_i64, format_u64};
 use crate::base::slot::Slot;
-use crate::base::sys::voluntary_waits;
+use crate::base::sys::{start_writeback, voluntary_waits};
 use crate::effect::{MOMENT_MARK, TIME_MARK};
 
 /// Begins the annotation with the Unix microseconds of moment zero. It precedes the first moment of a file, and the first one
@@ -142,6 +142,8 @@ pub trait Growing: Send + Sync {
     }
     /// Returns when everything written before the call is on disk.
     fn sync(&self) -> io::Result<()>;
+    /// Lets the disk begin with what a later `sync` waits for.
+    fn start_writeback(&self) {}
     /// Truncates the file.
     fn truncate(&self, length: u64) -> io::Result<()>;
     /// The descriptor, if there is one: then a ring may sync the file.
@@ -170,6 +172,10 @@ impl Growing for AppendFile {
 
     fn sync(&self) -> io::Result<()> {
         self.0.sync_data()
+    }
+
+    fn start_writeback(&self) {
+        start_writeback(self.0.as_raw_fd());
     }
 
     fn truncate(&self, length: u64) -> io::Result<()> {

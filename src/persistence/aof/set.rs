@@ -5,7 +5,6 @@
 mod late;
 mod place;
 
-pub use late::is_full;
 pub use place::{latest, newest};
 
 use std::cell::RefCell;

@@ -161,14 +161,18 @@ def test_a_frequent_script_stays_listed_among_many_rare_ones(client, keys):
 
 @pytest.mark.parametrize("cause, options, order", [
     ("repeated_slot", STEADY, (0, 1, 0)),
-    ("disk", (*STEADY, "--appendonly", "yes", "--appendfsync", "always"), (0, 1)),
+    ("disk", (*STEADY, "--appendonly", "yes", "--enable-debug-command", "yes"), (0, 1)),
 ])
 def test_a_sequential_pipeline_reports_why_it_is_exclusive(servers, keys, cause, options, order):
     with servers.slotwise(*options) as server, server.client() as client:
         sha = client.must("SCRIPT", "LOAD", COMPUTED_KEY)
         client.must("CONFIG", "RESETSTAT")
+        if cause == "disk":
+            client.must("DEBUG", "AOF-FLUSH-SLEEP", 20_000)
 
         def counted():  # the pipeline has to arrive in one read
+            for key in keys:
+                client.must("SET", key, 1)
             client.pipeline([("EVALSHA", sha, 1, keys[shard]) for shard in order])
             return execution(client)[f"exclusive_cause_{cause}"] > 0
         wait_until(counted, 20, f"the cause {cause}")

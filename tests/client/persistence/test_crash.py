@@ -205,7 +205,7 @@ def test_kills_lose_no_acknowledged_write_and_split_no_transaction(servers, seed
                 writer.look(client)
 
     for _ in range(size(20, 300)):
-        restart("--shards", str(source.choice((1, 2, 3, 4, 5))), "--appendfsync", source.choice(("always", "everysec")))
+        restart("--shards", str(source.choice((1, 2, 3, 4, 5, 16))), "--appendfsync", source.choice(("always", "everysec")))
         # The disk is slow at times, so that threads write the logs.
         delay_us, most_steps = source.choice(((0, 2000), (0, 2000), (6000, 600), (20_000, 250), (60_000, 100)))
         with server.client() as client:

@@ -45,8 +45,9 @@ def test_writes_to_one_key_append_to_and_sync_one_log_and_hold_no_other_shard(se
         return counts[:77] + counts[78:]
 
     with servers.slotwise(*AOF, "--appendfsync", policy, "--borrow", "no") as server, server.client() as client:
-        set_all(client, "old")
-        sync(client)
+        if policy != "always":  # there a checkpoint of all logs would follow
+            set_all(client, "old")
+            sync(client)
         before, lent, log = sizes(server.dir), lends(), log_of(server.dir, 77)
         trace = ["-f", "-y", "-o", scratch / "trace", "-e", "trace=fdatasync,fsync", "-p", str(server.pid)]
         with subprocess.Popen([programs.require("strace"), *trace], stderr=subprocess.PIPE) as tracer:
@@ -57,10 +58,11 @@ def test_writes_to_one_key_append_to_and_sync_one_log_and_hold_no_other_shard(se
                     wait_until(lambda: b"#EPOCH" in log.read_bytes(), 10, "a regular epoch")
                 client.must("SET", key_in(77), 2)
                 sync(client)
+                wait_until(lambda: log.name in (scratch / "trace").read_text(), 10, "the fsync of the log")
             finally:
                 tracer.terminate()
-        assert set(re.findall(r"sync\(\d+<[^>]*/([^>]*)>", (scratch / "trace").read_text())) == {log.name}
-        assert {path for path, _ in sizes(server.dir).items() - before.items()} == {str(log)}
+        assert set(re.findall(r"sync\(\d+<[^>]*/([^>]*)(?<!journal)>", (scratch / "trace").read_text())) == {log.name}
+        assert {path for path, _ in sizes(server.dir).items() - before.items() if not path.endswith(".journal")} == {str(log)}
         assert lends() == lent
 
 

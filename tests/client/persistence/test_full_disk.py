@@ -1,6 +1,7 @@
 """With `appendfsync always`, requests wait while the disk is full, and complete when it has space."""
 
 import contextlib
+import re
 import resource
 import subprocess
 from pathlib import Path
@@ -25,11 +26,19 @@ def refuses_writes(server):
     return False
 
 
+def drop(path, value):
+    """Zeroes a value in a file, as the kernel may after a failed fsync."""
+    with path.open("r+b") as file:
+        for found in re.finditer(value, file.read()):
+            file.seek(found.start())
+            file.write(bytes(len(value)))
+
+
 @contextlib.contextmanager
-def failing_fsync(server, scratch):
+def failing_fsync(server, scratch, *options):
     # If strace ends during an injection, the server sees the result of the substituted call: 0 from getuid, instead of ENOSYS.
     fail = ["-f", "-o", scratch / "trace", "-e", "trace=fdatasync", "-e", "inject=fdatasync:error=ENOSPC:syscall=getuid", "-p", str(server.pid)]
-    with subprocess.Popen([programs.require("strace"), *fail], stderr=subprocess.PIPE) as tracer:
+    with subprocess.Popen([programs.require("strace"), *fail, *options], stderr=subprocess.PIPE) as tracer:
         try:
             assert b"attached" in tracer.stderr.readline()
             yield
@@ -47,11 +56,10 @@ def test_data_that_a_failed_fsync_has_dropped_is_written_again(servers, scratch)
             with failing_fsync(server, scratch):
                 writer.send(*mset(value))
                 wait_until(lambda: refuses_writes(server), 10, "MISCONF")
-                logs = [path for path in Path(server.dir).glob("appendonlydir/*.aof") if value in path.read_bytes()]
-                with logs[0].open("r+b") as file:
-                    file.seek(file.read().index(value))
-                    file.write(bytes(len(value)))
-                wait_until(lambda log=logs[0]: log.read_bytes().count(0) == 0, 10, "the repair")
+                journals = list(Path(server.dir).glob("appendonlydir/*.journal"))
+                for path in journals:
+                    drop(path, value)
+                wait_until(lambda paths=journals, value=value: any(value in it.read_bytes() for it in paths), 10, "the repair")
                 assert not readable(writer)
             assert writer.read()[0].value() == b"OK"
             wait_until(lambda: writer.call("SET", "other", 1) == b"OK", 10, "writes to resume")
@@ -61,18 +69,30 @@ def test_data_that_a_failed_fsync_has_dropped_is_written_again(servers, scratch)
         assert client.call("MGET", *KEYS) == [b"third"] * 4
 
 
+@pytest.mark.root
+@pytest.mark.shards("1-epoll")
+def test_a_log_whose_fsync_has_failed_is_repaired_from_the_journal(servers, scratch):
+    server = servers.slotwise(*ALWAYS).start()
+    [log] = Path(server.dir).glob("appendonlydir/*.aof")
+    with failing_fsync(server, scratch, "-P", log):
+        server.client().must("SET", "key", "value")
+        wait_until(lambda: refuses_writes(server), 10, "MISCONF")
+        drop(log, b"value")
+        wait_until(lambda: b"value" in log.read_bytes(), 10, "the repair")
+    wait_until(lambda: not refuses_writes(server), 10, "writes to resume")
+
+
 @pytest.mark.shards(4)
-def test_a_failed_write_is_retried_while_a_transaction_holds_its_shard(servers):
-    """The script gets all shards, and then waits for the MSET to be logged on them."""
+def test_a_script_that_reads_a_failed_write_waits_for_its_retry(servers):
     server = servers.slotwise(*ALWAYS).start()
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
     with server.client() as writer, server.client() as reader:
         writer.must(*mset("x" * 100_000))
         resource.prlimit(server.pid, resource.RLIMIT_FSIZE, (100_000, limits[1]))
-        writer.send(*mset("new"))
+        writer.send(*mset("new" * 50_000))
         wait_until(lambda: "Error writing to the AOF" in server.log_tail(), 10, "the failed write")
         reader.send("EVAL_RO", "return redis.call('MGET', unpack(KEYS))", 4, *KEYS)
         assert not readable(reader, 0.3) and not readable(writer)
         resource.prlimit(server.pid, resource.RLIMIT_FSIZE, limits)
         assert writer.read()[0].value() == b"OK"
-        assert reader.read()[0].value() == [b"new"] * 4
+        assert reader.read()[0].value() == [b"new" * 50_000] * 4

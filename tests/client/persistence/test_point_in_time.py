@@ -273,7 +273,8 @@ def test_corruption_before_the_point_is_refused_with_file_and_offset(servers, re
         for value in ("first", "second", "third", "fourth"):
             client.must("SET", "key", value)
             times.append(instant())
-        kill(server)
+        server.process.terminate()  # after a crash, the journal would repair the log
+        server.process.wait(30)
         [log] = [Path(path) for path in files(server.dir, "*.incr.aof") if b"third" in Path(path).read_bytes()]
         log.write_bytes(log.read_bytes().replace(b"third", b"thirD"))
         assert re.search(f"{log.name}: at offset \\d+", fails("restore", server.dir, scratch / "new", "--time", times[2]))

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use slotwise::config::Config;
 use slotwise::keyspace::{Keyspace, Value};
+use slotwise::persistence::aof::journal;
 use slotwise::persistence::aof::manifest::Manifest;
 use slotwise::persistence::aof::reader::{Item, LogReader};
 use slotwise::persistence::aof::recovery::Survey;
@@ -149,6 +150,7 @@ fn items(data: &[u8], piece: usize) -> (Vec<Vec<Vec<u8>>>, String) {
 /// Manifests, ours and Redis's: one that is read says the same again.
 pub fn manifest(data: &[u8]) {
     let _ = RedisManifest::parse(data);
+    let _ = journal::format::read([data, &data[data.len() / 2..]], 2);
     let text = String::from_utf8_lossy(data);
     if let Ok(manifest) = Manifest::parse(&text) {
         assert_eq!(Manifest::parse(&manifest.to_text()), Ok(manifest));

@@ -5,13 +5,13 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 
 use super::open::{OpenJournal, Sizes};
-use super::{CloseReason, Item};
+use super::{CloseReason, Item, Queue};
 use crate::base::affinity::Helper;
 use crate::base::sys::is_disk_full;
 use crate::persistence::Status;
@@ -21,6 +21,8 @@ use crate::persistence::file::{Disk, RealDisk};
 /// How long a commit may be missing from the logs, and how long it may be unsynced there.
 const WRITE_BACK_AFTER: Duration = Duration::from_millis(20);
 const CHECKPOINT_AFTER: Duration = Duration::from_secs(1);
+/// A commit waits for more clients no longer than the last one has taken, and no longer than this.
+const GATHER_MAX: Duration = Duration::from_millis(2);
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// See the module documentation.
@@ -34,6 +36,9 @@ pub struct Committer {
     write_back_at: Option<Instant>,
     checkpoint_at: Option<Instant>,
     has_failed: bool,
+    /// The clients of the last commit, and until when the next one waits for more.
+    last_clients: usize,
+    gather_until: Option<Instant>,
 }
 
 impl Committer {
@@ -60,6 +65,8 @@ impl Committer {
             write_back_at: None,
             checkpoint_at: None,
             has_failed: false,
+            last_clients: 0,
+            gather_until: None,
         }
     }
 
@@ -84,32 +91,49 @@ impl Committer {
         if self.has_failed {
             return std::thread::sleep(RETRY_AFTER);
         }
-        let journal = &self.status.log.journal;
-        let deadline = self.write_back_at.or(self.checkpoint_at);
-        let mut queue = journal.queue();
-        if !queue.is_submitted {
-            queue.is_committer_asleep = true;
-            queue = match deadline.map(|it| it.saturating_duration_since(Instant::now())) {
-                Some(limit) => {
-                    journal
-                        .submitted
-                        .wait_timeout(queue, limit)
-                        .unwrap_or_else(PoisonError::into_inner)
-                        .0
-                }
-                None => journal
-                    .submitted
-                    .wait(queue)
-                    .unwrap_or_else(PoisonError::into_inner),
-            };
-            queue.is_committer_asleep = false;
+        let mut queue = self.status.log.journal.queue();
+        // Clients that await their replies form two groups, which alternate. The cores and the disk overlap best if these are equal.
+        // Requests that arrive at a steady rate meet this condition without waiting.
+        queue.wanted_clients = (self.last_clients + queue.clients) / 2;
+        if let Some(until) = self
+            .gather_until
+            .filter(|_| queue.clients < queue.wanted_clients)
+        {
+            queue = self.sleep(queue, Some(until));
         }
+        queue.wanted_clients = 0;
+        if !queue.is_submitted {
+            drop(self.sleep(queue, self.write_back_at.or(self.checkpoint_at)));
+        }
+    }
+
+    fn sleep<'a>(
+        &self,
+        mut queue: MutexGuard<'a, Queue>,
+        until: Option<Instant>,
+    ) -> MutexGuard<'a, Queue> {
+        let submitted = &self.status.log.journal.submitted;
+        queue.is_committer_asleep = true;
+        queue = match until.map(|it| it.saturating_duration_since(Instant::now())) {
+            Some(limit) => {
+                submitted
+                    .wait_timeout(queue, limit)
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .0
+            }
+            None => submitted
+                .wait(queue)
+                .unwrap_or_else(PoisonError::into_inner),
+        };
+        queue.is_committer_asleep = false;
+        queue
     }
 
     /// Carries out all that is queued.
     pub fn commit(&mut self) -> io::Result<()> {
         let mut queue = self.status.log.journal.queue();
         queue.is_submitted = false;
+        self.last_clients = std::mem::take(&mut queue.clients);
         self.items.append(&mut queue.items);
         drop(queue);
         loop {
@@ -144,9 +168,11 @@ impl Committer {
             .expect("logs append only to an open journal");
         open.commit(self.items.iter().take(count).flat_map(|it| it.1.records()))?;
         log.journal.block_bytes.store(open.block_bytes(), Relaxed);
+        let spent = begun.elapsed();
+        self.gather_until = Some(begun + spent + spent.min(GATHER_MAX));
         log.journal
             .longest_commit_ms
-            .fetch_max(begun.elapsed().as_millis() as u64, Relaxed);
+            .fetch_max(spent.as_millis() as u64, Relaxed);
         self.write_back_at.get_or_insert(begun + WRITE_BACK_AFTER);
         self.checkpoint_at.get_or_insert(begun + CHECKPOINT_AFTER);
         Ok(())
@@ -256,6 +282,7 @@ impl Committer {
             );
             std::process::exit(1);
         }
+        self.status.log.write_error.store(errno, Relaxed);
         if !std::mem::replace(&mut self.has_failed, true) {
             log::warn!("Error writing to the AOF file: {error}");
         }
@@ -276,7 +303,6 @@ impl Committer {
             self.status.log.write_error.store(0, Relaxed);
             return self.complete(at + 1);
         }
-        self.status.log.write_error.store(errno, Relaxed);
         self.status
             .log
             .journal

@@ -118,6 +118,9 @@ struct Queue {
     /// The committer is to take the items. Until then the cores complete their rounds.
     is_submitted: bool,
     is_committer_asleep: bool,
+    /// The clients that have begun to wait since the last commit began, and how many of them the committer awaits for the next.
+    clients: usize,
+    wanted_clients: usize,
     /// The cores to wake, each with the position that it awaits.
     waiters: Vec<(usize, u64)>,
 }
@@ -270,10 +273,11 @@ impl Journal {
         self.watermark.load(SeqCst)
     }
 
-    /// Starts to commit the queue. A `waiter` is a core, and the position at which to wake it. It must check the watermark once more
-    /// after it has announced its sleep.
-    pub fn submit(&self, waiter: Option<(usize, u64)>) {
+    /// Starts to commit the queue, for which `clients` more clients wait. A `waiter` is a core, and the position at which to wake it.
+    /// It must check the watermark once more after it has announced its sleep.
+    pub fn submit(&self, clients: usize, waiter: Option<(usize, u64)>) {
         let mut queue = self.queue();
+        queue.clients += clients;
         if let Some(waiter) =
             waiter.filter(|it| it.1 > self.watermark() && !queue.waiters.contains(it))
         {
@@ -284,7 +288,10 @@ impl Journal {
 
     fn wake_committer(&self, mut queue: MutexGuard<'_, Queue>) {
         queue.is_submitted = !queue.items.is_empty();
-        if queue.is_submitted && std::mem::take(&mut queue.is_committer_asleep) {
+        if queue.is_submitted
+            && queue.clients >= queue.wanted_clients
+            && std::mem::take(&mut queue.is_committer_asleep)
+        {
             drop(queue);
             self.submitted.notify_one();
         }
@@ -293,7 +300,7 @@ impl Journal {
     /// Blocks until all that is queued has been carried out.
     pub fn flush(&self) -> io::Result<()> {
         let end = self.queue().end;
-        self.submit(None);
+        self.submit(0, None);
         self.wait_for(end)
     }
 

@@ -38,7 +38,7 @@ impl Default for Sizes {
             segment: 8 << 20,
             growth: 256 << 10,
             block: 64 << 10,
-            bypass: 512 << 10,
+            bypass: 128 << 10,
         }
     }
 }
@@ -86,6 +86,11 @@ pub(super) struct OpenJournal {
 }
 
 fn sync_all(files: &[Arc<LogFile>]) -> io::Result<()> {
+    // The disk then works on all of them together.
+    files
+        .iter()
+        .rev()
+        .for_each(|it| it.file().start_writeback());
     files.iter().try_for_each(|it| it.file().sync())
 }
 
@@ -167,9 +172,14 @@ impl OpenJournal {
             .map(|it| self.logs[*it].file.clone())
             .collect();
         // In the order of the queue, of which a process crash must leave a prefix.
-        let written = records
-            .iter()
-            .try_for_each(|it| self.logs[it.shard].file.append(it.bytes, it.offset));
+        let written = records.iter().try_for_each(|it| {
+            let (file, step) = (&self.logs[it.shard].file, self.sizes.bypass as u64);
+            file.append(it.bytes, it.offset)?;
+            if it.offset / step < (it.offset + it.bytes.len() as u64) / step {
+                file.file().start_writeback();
+            }
+            Ok(())
+        });
         if let Err(error) = written
             .and_then(|()| sync_all(&files).inspect_err(|_| self.checkpoint = Checkpoint::Failed))
         {

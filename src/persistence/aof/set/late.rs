@@ -52,11 +52,6 @@ impl Growing for Late {
     }
 }
 
-/// Whether an error means that the disk is full.
-pub fn is_full(error: &io::Error) -> bool {
-    matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT))
-}
-
 impl Set {
     /// For a start on a full disk: returns files that are created as soon as there is room ([`Set::catch_up`]).
     pub fn begin_late(&mut self, shards: usize) -> Vec<Box<dyn Growing>> {

@@ -1,0 +1,189 @@
+"""With `appendfsync always`, all shards share the fsyncs of one journal, and no crash loses what a client has seen."""
+
+import contextlib
+import os
+import re
+import resource
+import signal
+import subprocess
+from pathlib import Path
+
+import programs
+import pytest
+from cluster_kit import key_in
+from persistence_kit import AOF, DEBUG, files, in_threads, info, kill, refusal, rewritten, succeeds, tool
+from power_kit import lose_power, manifest
+from support import readable, wait_until
+
+ALWAYS = (*AOF, *DEBUG, "--appendfsync", "always", "--save", "")
+KEYS = [key_in(slot) for slot in range(16)]
+STALL_US = 600_000_000
+
+
+def mset(value):
+    return ("MSET", *(word for key in KEYS for word in (key, value)))
+
+
+def has_journal(server):
+    return manifest(server.dir).read_text().startswith("slotwise-manifest 4\n")
+
+
+def crash_before_write_back(server, value):
+    """Leaves one acknowledged MSET that only the journal has."""
+    server.start().client().must(*mset(value))
+    lose_power(server)
+    for path in files(server.dir, "*.incr.aof"):
+        os.truncate(path, 0)
+
+
+@contextlib.contextmanager
+def stalled(server):
+    with server.client() as client:
+        client.must("DEBUG", "AOF-FLUSH-SLEEP", STALL_US)
+        yield
+        client.must("DEBUG", "AOF-FLUSH-SLEEP", 0)
+
+
+@pytest.mark.root
+@pytest.mark.shards("16-epoll")
+def test_a_write_to_all_shards_takes_one_fsync_and_none_on_a_core(servers, scratch):
+    with servers.slotwise(*ALWAYS) as server, server.client() as client:
+        trace = ["-f", "-Y", "-y", "-o", scratch / "trace", "-e", "trace=fdatasync,fsync", "-p", str(server.pid)]
+        with subprocess.Popen([programs.require("strace"), *trace], stderr=subprocess.PIPE) as tracer:
+            try:
+                assert b"attached" in tracer.stderr.readline()
+                for number in range(100):
+                    client.must(*mset(number))
+            finally:
+                tracer.terminate()
+    threads = re.findall(r"(?m)^\d+<(.*?)> +f\w*sync\(", (scratch / "trace").read_text())
+    assert set(threads) <= {"aof-journal", "aof-checkpoint"}
+    assert 100 <= threads.count("aof-journal") < 400, "a commit may begin between two parts of a write"
+
+
+@pytest.mark.shards(1, 16)
+def test_recovery_and_tools_read_writes_that_only_the_journal_has(servers, scratch):
+    server = servers.slotwise(*ALWAYS)
+    crash_before_write_back(server, "kept")
+    succeeds("check", server.dir)
+    assert "kept" in succeeds("log", server.dir).stdout
+    succeeds("export", server.dir, scratch / "export")
+    assert servers.slotwise("--dir", str(scratch / "export")).start().client().must("MGET", *KEYS) == [b"kept"] * 16
+    server.command += ["--shards", "3", "--appendfsync", "everysec"]
+    assert server.start().client().must("MGET", *KEYS) == [b"kept"] * 16
+    assert not has_journal(server) and not files(server.dir, "*.journal")
+
+
+@pytest.mark.shards(1, 4)
+def test_a_server_on_a_full_disk_serves_the_journal_and_replays_it_later(servers):
+    server, value = servers.slotwise(*ALWAYS), b"x" * 20_000
+    crash_before_write_back(server, value)
+    command, server.command = server.command, [programs.require("prlimit"), "--fsize=50000:", *server.command]
+    with server.start().client() as client:
+        assert client.must("MGET", *KEYS) == [value] * 16
+        assert client.call("SET", "new", 1).startswith(b"MISCONF")
+        resource.prlimit(server.pid, resource.RLIMIT_FSIZE, resource.getrlimit(resource.RLIMIT_FSIZE))
+        wait_until(lambda: client.call("SET", "new", 1) == b"OK", 10, "writes to resume")
+    lose_power(server)
+    server.command = command
+    assert server.start().client().must("MGET", "new", *KEYS) == [b"1", *[value] * 16]
+
+
+@pytest.mark.shards(4)
+def test_nothing_reveals_an_uncommitted_write_and_other_shards_stay_readable(servers):
+    server = servers.slotwise(*ALWAYS, "--notify-keyspace-events", "El").start()
+    writer, subscriber, blocked, other, *readers = (server.client() for _ in range(8))
+    subscriber.must("SUBSCRIBE", "__keyevent@0__:rpush")
+    blocked.send("BLPOP", KEYS[1], 0)
+    wait_until(lambda: b"blocked_clients:1" in other.must("INFO", "clients"), 10, "the blocked client")
+    with stalled(server):
+        writer.send("RPUSH", KEYS[1], "a", "b")
+        wait_until(lambda: b"flags=b" not in other.must("CLIENT", "LIST"), 10, "the write")
+        reads = [("LLEN", KEYS[1]), ("EXISTS", *KEYS), ("DBSIZE",), ("EVAL", "return redis.call('DBSIZE')", 0)]
+        for reader, request in zip(readers, reads, strict=True):
+            reader.send(*request)
+        assert other.must("GET", KEYS[0]) is None and other.must("MGET", *KEYS[2:5]) == [None] * 3
+        assert not any(readable(client, 0.05) for client in (writer, subscriber, blocked, *readers))
+    assert [client.read()[0].value() for client in (writer, *readers)] == [2, 1, 1, 1, 1]
+    assert blocked.read()[0].value()[1] == b"a" and subscriber.read()[0].value()[0] == b"message"
+
+
+@pytest.mark.shards(1, 4)
+def test_values_larger_than_the_journal_survive_and_do_not_grow_it(servers):
+    server = servers.slotwise(*ALWAYS, "--aof-buffer-limit", "1mb", "--auto-aof-rewrite-percentage", "0").start()
+    sizes = [100, 30 << 20, 100, *[100_000] * 300, 1 << 20, 100]
+    with server.client() as client:
+        for number, size in enumerate(sizes):
+            client.must("SET", number, "x" * size)
+        digest = client.must("DEBUG", "DIGEST")
+    lose_power(server)
+    assert sum(map(os.path.getsize, files(server.dir, "*.journal"))) < 18 << 20
+    assert server.start().client().must("DEBUG", "DIGEST") == digest
+
+
+@pytest.mark.shards(1, 4)
+def test_changes_of_the_policy_and_rewrites_under_load_lose_nothing(servers):
+    server, counts = servers.slotwise(*ALWAYS).start(), [0] * 4
+
+    def write(index):
+        with contextlib.suppress(ConnectionError), server.client() as client:
+            while True:
+                counts[index] = client.must("INCR", KEYS[index])
+
+    with in_threads(server, *(lambda _, index=index: write(index) for index in range(4))), server.client() as client:
+        for policy in ("everysec", "always", "no", "always") * 3:
+            client.must("BGREWRITEAOF")
+            client.must("CONFIG", "SET", "appendfsync", policy)
+            wait_until(lambda policy=policy: has_journal(server) == (policy == "always"), 10, "the manifest")
+            rewritten(client)
+        assert len(files(server.dir, "*.journal")) == 2
+        lose_power(server)
+    found = server.start().client().must("MGET", *KEYS[:4])
+    assert all(0 < count <= int(value) <= count + 1 for count, value in zip(counts, found, strict=True))
+
+
+@pytest.mark.shards(4)
+@pytest.mark.parametrize("end", ["shutdown", "appendonly", "appendfsync"])
+def test_an_orderly_end_leaves_the_format_of_earlier_releases(servers, end):
+    server = servers.slotwise(*ALWAYS).start()
+    server.client().must(*mset("kept"))
+    assert has_journal(server)
+    if end == "shutdown":
+        server.process.send_signal(signal.SIGTERM)
+    else:
+        server.client().must("CONFIG", "SET", end, "no")
+    wait_until(lambda: not files(server.dir, "*.journal"), 10, "the removal of the journal")
+    assert manifest(server.dir).read_text().startswith("slotwise-manifest 3\n")
+    lose_power(server)
+    assert server.start().client().must("MGET", *KEYS) == [b"kept"] * 16
+
+
+@pytest.mark.shards(4)
+def test_turning_the_aof_off_ends_the_wait_for_a_full_disk(servers):
+    server = servers.slotwise(*ALWAYS).start()
+    writer, operator = server.client(), server.client()
+    resource.prlimit(server.pid, resource.RLIMIT_FSIZE, (100_000, 100_000))
+    writer.send("SET", "key", "x" * 200_000)
+    wait_until(lambda: "Error writing to the AOF" in server.log_tail(), 10, "the failed write")
+    assert info(operator, "aof_last_write_status") == "err" and not readable(writer)
+    operator.must("CONFIG", "SET", "appendonly", "no")
+    assert writer.read()[0].value() == b"OK"
+    wait_until(lambda: writer.call("SET", "key", 1) == b"OK", 10, "writes to resume")
+
+
+@pytest.mark.shards(1)
+def test_a_corrupt_journal_stops_startup_and_a_missing_one_is_reported(servers):
+    server = servers.slotwise(*ALWAYS).start()
+    for number in range(50):
+        server.client().must("SET", "key", f"value-{number}")
+    kill(server)
+    journals = [Path(path) for path in files(server.dir, "*.journal")]
+    for path in journals:
+        path.write_bytes(path.read_bytes().replace(b"value-4", b"VALUE-4", 2))
+    again = (*ALWAYS, "--dir", server.dir)
+    assert journals[0].name in refusal(servers.slotwise(*again))
+    for path in journals:
+        path.unlink()
+    assert "is missing" in tool("check", server.dir).stdout
+    assert "is missing" in refusal(servers.slotwise(*again, "--aof-load-truncated", "no"))
+    assert "is missing" in server.start().log_tail(100)
