@@ -120,17 +120,10 @@ impl Rewriting {
         }
         if self.of_logs && !cx.config.appendonly {
             log::info!("Killing AOF child: appendonly was turned off");
-            status.log.rewrites.end(cx.clock.steady_ms(), false);
+            status.log.rewrites.abort(cx.clock.steady_ms());
             return;
         }
         aof.flush_all(cx, held);
-        if cx.journal().is_open() && status.log.write_error.load(Relaxed) != 0 {
-            log::warn!(
-                "Can't rewrite the AOF while replies wait for a failed write. Free disk space first."
-            );
-            status.log.rewrites.end(cx.clock.steady_ms(), false);
-            return;
-        }
         aof.on_new_files(cx);
         let mut files: Vec<_> = rewrite.logs.drain(..).map(Some).collect();
         for shard in held.iter_mut() {
@@ -174,7 +167,10 @@ impl Rewriting {
                     Ending::Cancelled => log::warn!("Background AOF rewrite was aborted"),
                 }
                 let rewrites = &observatory.snapshots.log.rewrites;
-                rewrites.end(steady_ms(), matches!(ending, Ending::Done { .. }));
+                match ending {
+                    Ending::Cancelled => rewrites.abort(steady_ms()),
+                    _ => rewrites.end(steady_ms(), matches!(ending, Ending::Done { .. })),
+                }
             });
         match begun {
             Ok(_) => {
@@ -201,7 +197,7 @@ impl Rewriting {
                 log::info!("Killing AOF child: appendonly was turned off");
             }
             if self.cut_due.take().is_some() {
-                status.log.rewrites.end(cx.clock.steady_ms(), false);
+                status.log.rewrites.abort(cx.clock.steady_ms());
             }
             cx.begin_all_shards_task(|core, held| end_logs(&mut core.cx, &mut core.aof, held));
         }

@@ -96,6 +96,12 @@ impl Rewrites {
         self.state.store(IDLE, Release);
     }
 
+    /// Notes that the rewrite was aborted. Unlike a failure, that does not delay the next one.
+    pub fn abort(&self, now_ms: i64) {
+        self.end(now_ms, false);
+        self.failures.store(0, Relaxed);
+    }
+
     /// Whether a rewrite is running, or begins at once.
     pub fn is_under_way(&self) -> bool {
         matches!(self.state.load(Acquire), DUE | UNDER_WAY)
@@ -236,12 +242,13 @@ impl Consumer for Bases {
     }
 
     fn commit(&mut self) -> io::Result<()> {
-        self.status.log.journal.wait_until_opened()?;
+        let log = &self.status.log;
         // Taken, so that `abandon` removes nothing: if replacing the manifest has failed, it may name these files all the same.
-        match (&mut *self.status.log.lock_set(), self.rewrite.take()) {
-            (Some(set), Some(rewrite)) => set.finish(rewrite),
-            _ => Err(io::Error::other("the AOF was turned off")),
-        }
+        log.journal
+            .end_rewrite(|| match (&mut *log.lock_set(), self.rewrite.take()) {
+                (Some(set), Some(rewrite)) => set.finish(rewrite),
+                _ => Err(io::Error::other("the AOF was turned off")),
+            })
     }
 
     fn abandon(&mut self) {

@@ -40,8 +40,8 @@ pub struct Set {
     late: Vec<late::Late>,
     /// Other directories that contain files of the set, since `dir` was changed.
     others: Vec<place::Other>,
-    /// The files that the shards write to have a journal.
-    is_journaled: bool,
+    /// The first of the logs that have a journal.
+    journaled_log: Option<PathBuf>,
     /// What recovery could not change on a full disk. Until it has, the manifest on disk has to stay.
     pending_replay: RefCell<Option<Replay>>,
 }
@@ -75,7 +75,7 @@ impl Set {
             strays: Vec::new(),
             late: Vec::new(),
             others: Vec::new(),
-            is_journaled: false,
+            journaled_log: None,
             pending_replay: RefCell::default(),
         }
     }
@@ -99,8 +99,8 @@ impl Set {
     fn remove_journals<'a>(&self, files: impl Iterator<Item = &'a FileEntry>) {
         let first_logs = files.filter(|it| it.shard == 0 && it.kind == FileKind::Incremental);
         for path in first_logs.flat_map(|it| journal::format::paths(&self.path(&it.name))) {
-            if self.disk.open(&path).is_ok()
-                && let Err(error) = self.disk.remove(&path)
+            if let Err(error) = self.disk.remove(&path)
+                && error.kind() != io::ErrorKind::NotFound
             {
                 log::warn!("Can't remove the old file '{}': {error}", path.display());
             }
@@ -222,14 +222,15 @@ impl Set {
     /// The bases are on disk: from now on they and the files written since the cut are the set, and all others are removed.
     pub fn finish(&mut self, rewrite: Rewrite) -> io::Result<()> {
         self.disk.sync_directory(&self.directory)?;
+        let journaled = self.journaled_log.as_ref().and_then(|it| it.file_name());
+        let has_journal = rewrite
+            .generation
+            .of_shard(0)
+            .any(|it| Path::new(&it.name).file_name() == journaled);
         let new = Manifest {
             generations: place::seen_from(&self.directory, &rewrite.home, &[rewrite.generation])?,
-            has_journal: self.is_journaled,
-            durability: if self.is_journaled {
-                Durability::Always
-            } else {
-                Durability::Relaxed
-            },
+            has_journal,
+            durability: durability_with(has_journal),
             ..self.manifest.clone()
         };
         let old = std::mem::replace(&mut self.manifest, new);
@@ -241,7 +242,7 @@ impl Set {
         let was_rewritten = self.beginning.take().is_none();
         let kept = &self.manifest.generations[0].files;
         if rewrite.retains {
-            if !was_rewritten
+            if !(was_rewritten && has_journal)
                 && let Err(error) =
                     Replay::read(&self.directory, &old, true).and_then(|it| it.apply())
             {
@@ -289,22 +290,18 @@ impl Set {
         self.publish()
     }
 
-    /// Records that the current files have a journal, or are complete without it.
-    pub fn set_journaled(&mut self, is_journaled: bool) -> io::Result<()> {
+    /// Records that the logs beginning with `first_log` have a journal, or that all logs are complete without one.
+    pub fn set_journal(&mut self, first_log: Option<&Path>) -> io::Result<()> {
+        let has_journal = first_log.is_some();
         // A set that is beginning records it when it lists these files.
-        if self.is_journaled != is_journaled && !self.is_beginning() {
-            let durability = if is_journaled {
-                Durability::Always
-            } else {
-                Durability::Relaxed
-            };
+        if self.manifest.has_journal != has_journal && !self.is_beginning() {
             self.replace_manifest(Manifest {
-                has_journal: is_journaled,
-                durability,
+                has_journal,
+                durability: durability_with(has_journal),
                 ..self.manifest.clone()
             })?;
         }
-        self.is_journaled = is_journaled;
+        self.journaled_log = first_log.map(Path::to_owned);
         Ok(())
     }
 
@@ -456,6 +453,13 @@ impl Set {
             files,
         };
         (generation, bases)
+    }
+}
+
+fn durability_with(has_journal: bool) -> Durability {
+    match has_journal {
+        true => Durability::Always,
+        false => Durability::Relaxed,
     }
 }
 

@@ -4,6 +4,7 @@ import contextlib
 import os
 import re
 import resource
+import shutil
 import signal
 import subprocess
 from pathlib import Path
@@ -169,6 +170,45 @@ def test_turning_the_aof_off_ends_the_wait_for_a_full_disk(servers):
     operator.must("CONFIG", "SET", "appendonly", "no")
     assert writer.read()[0].value() == b"OK"
     wait_until(lambda: writer.call("SET", "key", 1) == b"OK", 10, "writes to resume")
+
+
+@pytest.mark.shards(1, 4)
+def test_a_rewrite_ends_the_wait_for_files_that_cannot_grow(servers):
+    server, value = servers.slotwise(*ALWAYS).start(), b"x" * 200_000
+    writer = server.client()
+    resource.prlimit(server.pid, resource.RLIMIT_FSIZE, (100_000, 100_000))
+    writer.send("SET", "compressible", value)
+    wait_until(lambda: "Error writing to the AOF" in server.log_tail(), 10, "the failed write")
+    server.client().must("BGREWRITEAOF")
+    assert writer.read()[0].value() == b"OK"
+    wait_until(lambda: writer.call("SET", "next", 1) == b"OK", 10, "writes to resume")
+    lose_power(server)
+    assert server.start().client().must("MGET", "compressible", "next") == [value, b"1"]
+
+
+@pytest.mark.shards(4)
+def test_a_change_to_always_creates_a_removed_directory_again(servers):
+    server = servers.slotwise(*AOF).start()
+    client = server.client()
+    client.must(*mset("kept"))
+    shutil.rmtree(manifest(server.dir).parent)
+    client.must("CONFIG", "SET", "appendfsync", "always")
+    wait_until(lambda: manifest(server.dir).exists() and has_journal(server), 10, "the new AOF")
+    lose_power(server)
+    assert server.start().client().must("MGET", *KEYS) == [b"kept"] * 16
+
+
+@pytest.mark.shards(16)
+def test_writes_that_wait_for_the_journal_do_not_empty_a_full_cache(servers):
+    server = servers.slotwise(*ALWAYS, "--maxmemory", "30mb", "--maxmemory-policy", "allkeys-lru", "--auto-aof-rewrite-percentage", "0").start()
+    client, writers = server.client(), [server.client() for _ in range(50)]
+    client.must("DEBUG", "AOF-FLUSH-SLEEP", 20_000)
+    for turn in range(8):
+        for index, writer in enumerate(writers):
+            for number in range(16):
+                writer.send("SET", f"{turn}:{index}:{number}", "x" * 10_000)
+        assert all(writer.read()[0].value() == b"OK" for writer in writers for _ in range(16))
+        assert client.must("DBSIZE") >= min(800 * (turn + 1), 2200)
 
 
 @pytest.mark.shards(1)

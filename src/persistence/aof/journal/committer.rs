@@ -135,7 +135,11 @@ impl Committer {
         queue.is_submitted = false;
         self.last_clients = std::mem::take(&mut queue.clients);
         self.items.append(&mut queue.items);
+        let obsolete = self.items.iter().position(|it| it.0 == queue.rewritten);
         drop(queue);
+        if let Some(count) = obsolete {
+            self.abandon(count);
+        }
         loop {
             let count = self
                 .items
@@ -166,7 +170,10 @@ impl Committer {
             .open
             .as_mut()
             .expect("logs append only to an open journal");
-        open.commit(self.items.iter().take(count).flat_map(|it| it.1.records()))?;
+        open.commit(
+            self.items.iter().take(count).flat_map(|it| it.1.records()),
+            &log.journal.block_bytes,
+        )?;
         log.journal.block_bytes.store(open.block_bytes(), Relaxed);
         let spent = begun.elapsed();
         self.gather_until = Some(begun + spent + spent.min(GATHER_MAX));
@@ -183,7 +190,7 @@ impl Committer {
         let (journal, watermark) = (&self.status.log.journal, self.items[count - 1].0);
         let mut cores = SmallVec::<[usize; 16]>::new();
         for (_, item) in self.items.drain(..count) {
-            let bytes = item.records().map(|it| it.bytes.len()).sum();
+            let bytes = item.memory();
             if let Item::Close(_, result) = &item {
                 result.get_or_init(|| true);
                 cores.push(0);
@@ -203,6 +210,14 @@ impl Committer {
         self.wake(&cores);
     }
 
+    /// Drops the open journal, and the first `count` items.
+    fn abandon(&mut self, count: usize) {
+        self.open.take().into_iter().for_each(OpenJournal::abandon);
+        if count > 0 {
+            self.complete(count);
+        }
+    }
+
     fn wake(&self, cores: &[usize]) {
         if let Some(wake) = self.status.saves.wake() {
             cores.iter().for_each(|core| wake(*core));
@@ -215,7 +230,7 @@ impl Committer {
         logs.iter_mut().try_for_each(Handover::sync)?;
         let new = OpenJournal::create(self.disk.clone(), self.sizes, logs)?;
         if let Some(set) = &mut *self.status.log.lock_set() {
-            set.set_journaled(true)?;
+            set.set_journal(Some(new.first_log()))?;
         }
         self.open
             .replace(new)
@@ -231,7 +246,7 @@ impl Committer {
             CloseReason::PolicyChange => {
                 log.lock_set()
                     .iter_mut()
-                    .try_for_each(|set| set.set_journaled(false))?;
+                    .try_for_each(|set| set.set_journal(None))?;
                 log.journal.is_open.store(false, SeqCst);
             }
             CloseReason::Shutdown => log.lock_set().iter_mut().try_for_each(|set| set.end())?,
@@ -285,6 +300,9 @@ impl Committer {
         self.status.log.write_error.store(errno, Relaxed);
         if !std::mem::replace(&mut self.has_failed, true) {
             log::warn!("Error writing to the AOF file: {error}");
+            if errno == libc::ENOENT {
+                self.status.log.rewrites.want(true); // it creates the directory again
+            }
         }
         let mut disabled = None;
         for (at, (_, item)) in self.items.iter_mut().enumerate() {
@@ -298,10 +316,9 @@ impl Committer {
             }
         }
         if let Some(at) = disabled {
-            self.open.take().into_iter().for_each(OpenJournal::abandon);
             self.has_failed = false;
             self.status.log.write_error.store(0, Relaxed);
-            return self.complete(at + 1);
+            return self.abandon(at + 1);
         }
         self.status
             .log

@@ -29,6 +29,7 @@ pub(super) struct Record<'a> {
 /// Encodes a record with the bytes of all `pieces`.
 pub(super) fn write_record(out: &mut Vec<u8>, shard: usize, offset: u64, pieces: &[&[u8]]) {
     let length: usize = pieces.iter().map(|it| it.len()).sum();
+    out.reserve(size_of::<(u32, u32, u64)>() + length);
     let length = u32::try_from(length).expect("large appends bypass the journal");
     out.extend_from_slice(&(shard as u32).to_le_bytes());
     out.extend_from_slice(&length.to_le_bytes());

@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use super::log::{Handover, Log};
 use super::set::Set;
+use crate::base::in_flight::allocated;
 use format::Record;
 
 /// From this size on, commands are moved into the queue instead of being copied under its lock.
@@ -87,6 +88,13 @@ enum Item {
 }
 
 impl Item {
+    fn memory(&self) -> usize {
+        match self {
+            Item::Records(bytes) | Item::Large(_, _, bytes) => allocated(bytes),
+            _ => 0,
+        }
+    }
+
     fn has_records(&self) -> bool {
         matches!(self, Item::Records(_) | Item::Large(..))
     }
@@ -115,6 +123,8 @@ struct Queue {
     /// The last position, and that of the last `Item::Open`.
     end: u64,
     opened: u64,
+    /// A rewrite has stored everything before the `Item::Open` at this position.
+    rewritten: u64,
     /// The committer is to take the items. Until then the cores complete their rounds.
     is_submitted: bool,
     is_committer_asleep: bool,
@@ -132,13 +142,18 @@ impl Queue {
         self.end
     }
 
-    fn push_record(&mut self, shard: usize, offset: u64, pieces: &[&[u8]]) {
+    /// Returns the bytes that it has allocated.
+    fn push_record(&mut self, shard: usize, offset: u64, pieces: &[&[u8]]) -> usize {
         if !matches!(self.items.back(), Some((_, Item::Records(it))) if it.len() < MOVED_MIN) {
-            self.push(Item::Records(Vec::with_capacity(BUFFER_BYTES)));
+            self.push(Item::Records(Vec::new()));
         }
-        if let Some((_, Item::Records(buffer))) = self.items.back_mut() {
-            format::write_record(buffer, shard, offset, pieces);
-        }
+        let Some((_, Item::Records(buffer))) = self.items.back_mut() else {
+            unreachable!("the last item takes records");
+        };
+        let before = allocated(buffer);
+        buffer.reserve(BUFFER_BYTES.saturating_sub(buffer.len()));
+        format::write_record(buffer, shard, offset, pieces);
+        allocated(buffer) - before
     }
 }
 
@@ -155,7 +170,7 @@ pub struct Journal {
     last: AtomicU64,
     last_shared: AtomicU64,
     last_by_shard: [AtomicU64; ShardMask::BITS as usize],
-    /// Bytes that are not committed, and the memory of those that are committed but not in the logs.
+    /// The memory of the appends that are not committed, and of the committer's copies.
     queued_bytes: AtomicUsize,
     block_bytes: AtomicUsize,
     /// The disk has refused the oldest item.
@@ -234,15 +249,15 @@ impl Journal {
     ) {
         let length = before.len() + commands.bytes().len();
         let mut queue = self.queue();
-        self.queued_bytes.fetch_add(length + behind.len(), Relaxed);
-        match commands {
+        let memory = match commands {
             Commands::Borrowed(bytes) => queue.push_record(shard, offset, &[before, bytes, behind]),
             Commands::Owned(bytes) => {
-                queue.push_record(shard, offset, &[before]);
+                let memory = allocated(&bytes) + queue.push_record(shard, offset, &[before]);
                 queue.push(Item::Large(shard, offset + before.len() as u64, bytes));
-                queue.push_record(shard, offset + length as u64, &[behind]);
+                memory + queue.push_record(shard, offset + length as u64, &[behind])
             }
-        }
+        };
+        self.queued_bytes.fetch_add(memory, Relaxed);
         self.last.store(queue.end, Release);
         self.last_by_shard[shard % self.last_by_shard.len()].store(queue.end, Release);
         if is_shared {
@@ -304,10 +319,16 @@ impl Journal {
         self.wait_for(end)
     }
 
-    /// Blocks until the current files have their journal, and the previous ones are complete.
-    pub fn wait_until_opened(&self) -> io::Result<()> {
+    /// Calls `publish`, which ends a rewrite, once the replaced files are complete or the disk has refused that. In the latter case,
+    /// the appends to them are dropped afterwards: the new bases have their data.
+    pub fn end_rewrite(&self, publish: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let opened = self.queue().opened;
-        self.wait_for(opened)
+        let is_refused = self.wait_for(opened).is_err();
+        publish()?;
+        if is_refused {
+            self.queue().rewritten = opened;
+        }
+        Ok(())
     }
 
     fn wait_for(&self, position: u64) -> io::Result<()> {
@@ -328,7 +349,7 @@ impl Journal {
         self.queue().is_submitted
     }
 
-    /// Bytes that are not committed.
+    /// The memory of the appends that are not committed.
     #[inline]
     pub fn queued_bytes(&self) -> usize {
         self.queued_bytes.load(Relaxed)

@@ -7,11 +7,13 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread::JoinHandle;
 
 use super::format::{self, Address, HEADER_BYTES, Record};
 use super::replay::read_tails;
 use crate::base::affinity::Helper;
+use crate::base::in_flight::allocated;
 use crate::base::sys;
 use crate::persistence::aof::log::{Handover, LogFile};
 use crate::persistence::file::{Disk, RandomAccess, directory_of};
@@ -136,8 +138,17 @@ impl OpenJournal {
         Ok(journal)
     }
 
-    /// Makes records durable.
-    pub fn commit<'a>(&mut self, records: impl Iterator<Item = Record<'a>>) -> io::Result<()> {
+    /// The log of shard 0, after which it is named.
+    pub fn first_log(&self) -> &Path {
+        &self.first_log
+    }
+
+    /// Makes records durable. `memory` gets a bound for its copies before these are made, so that they cause no eviction.
+    pub fn commit<'a>(
+        &mut self,
+        records: impl Iterator<Item = Record<'a>>,
+        memory: &AtomicUsize,
+    ) -> io::Result<()> {
         if self.next.offset >= self.sizes.segment as u64 {
             self.begin_checkpoint()?;
         }
@@ -151,6 +162,9 @@ impl OpenJournal {
             if bytes >= (shards.len() * self.sizes.bypass).min(self.sizes.segment) {
                 self.bypass(&std::mem::take(&mut records), &shards)?;
             }
+        }
+        if !records.is_empty() {
+            memory.store(self.block_bytes() + 2 * bytes, Relaxed);
         }
         self.write_commit(&records)?;
         for record in records {
@@ -251,7 +265,7 @@ impl OpenJournal {
 
     /// The memory of the blocks.
     pub fn block_bytes(&self) -> usize {
-        self.logs.iter().map(|it| it.block.capacity()).sum()
+        self.logs.iter().map(|it| allocated(&it.block)).sum()
     }
 
     /// Whether the logs have all commits on disk.
