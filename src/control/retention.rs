@@ -54,7 +54,10 @@ impl Pruning {
             rewrites.begun.load(Relaxed),
             rewrites.is_under_way(),
         ));
-        let aof_bytes = cx.observatory.aof_bytes();
+        let aof_bytes = cx
+            .observatory
+            .aof_bytes()
+            .saturating_sub(log.journal.memory() as u64);
         let elapsed_ms = now_ms - self.checked_ms;
         let may_be_known =
             log.recoverable_since_ms.load(Relaxed) == 0 && aof_bytes != self.aof_bytes;

@@ -39,6 +39,8 @@ pub mod tool;
 pub mod watermark;
 
 #[cfg(test)]
+mod journal_tests;
+#[cfg(test)]
 pub(crate) mod power_disk;
 #[cfg(test)]
 mod power_tests;

@@ -20,7 +20,8 @@ pub fn describe_range(path: &Path) -> Result<String, String> {
 
 /// The start of the period that reaches to the present, for the server that writes this AOF. Reads only the beginning of each file.
 pub fn recoverable_since(directory: &Path, prefix: &str) -> Option<i64> {
-    let manifest = own_manifest(&directory.join(manifest::name_of(prefix))).ok()??;
+    let mut manifest = own_manifest(&directory.join(manifest::name_of(prefix))).ok()??;
+    manifest.has_journal = false; // a copy of it in memory would evict keys
     let segments = segments_in(directory, manifest, Some(i64::MAX)).ok()?;
     let (start, end) = ranges_of(&segments).ok()?.pop()?;
     (end == i64::MAX).then_some(start)

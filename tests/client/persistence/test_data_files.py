@@ -147,11 +147,15 @@ def test_a_kill_at_each_stage_of_a_rewrite_loses_nothing(servers, shards, fsync)
         server.client().must("BGREWRITEAOF")
         wait_until(lambda: listed(place) != before, 20, "the next manifest")
 
+    def write_to_logs(server, name):
+        write(server.client(), name)
+        wait_until(lambda: b"mem_aof_buffer:0" in server.client().must("INFO", "memory"), 20, "the journal's write-back")
+
     stages = {
         "requested": lambda server, _: server.client().must("BGREWRITEAOF"),
         "listed": listed_only,
         "switched": lambda server, _: stall_rewrite(server),
-        "appended": lambda server, _: (stall_rewrite(server), write(server.client(), "appended")),
+        "appended": lambda server, _: (stall_rewrite(server), write_to_logs(server, "appended")),
         "finished": lambda server, _: finish(server.client(), "BGREWRITEAOF"),
     }
     with Place() as place:
@@ -159,7 +163,7 @@ def test_a_kill_at_each_stage_of_a_rewrite_loses_nothing(servers, shards, fsync)
         server = start(servers, place, *arguments)
         for name, reach in stages.items():
             current = listed(place)[-1]
-            write(server.client(), name)
+            write_to_logs(server, name)
             digest = server.client().must("DEBUG", "DIGEST")
             reach(server, place)
             killed(server)

@@ -77,9 +77,9 @@ def test_recovery_and_tools_read_writes_that_only_the_journal_has(servers, scrat
 
 @pytest.mark.shards(1, 4)
 def test_a_server_on_a_full_disk_serves_the_journal_and_replays_it_later(servers):
-    server, value = servers.slotwise(*ALWAYS), b"x" * 20_000
+    server, value = servers.slotwise(*ALWAYS), b"x" * 6000
     crash_before_write_back(server, value)
-    command, server.command = server.command, [programs.require("prlimit"), "--fsize=50000:", *server.command]
+    command, server.command = server.command, [programs.require("prlimit"), "--fsize=20000:", *server.command]
     with server.start().client() as client:
         assert client.must("MGET", *KEYS) == [value] * 16
         assert client.call("SET", "new", 1).startswith(b"MISCONF")

@@ -52,7 +52,7 @@ def test_a_shard_has_one_thread(server, shards):
     def count():
         return sum(not name.startswith("jemalloc") for name, _ in threads(server))
 
-    expected = shards + len(["main", "control", "report", "reserve", "sync"])
+    expected = shards + len(["main", "control", "report", "reserve", "sync", "aof-journal"])
     wait_until(lambda: count() == expected, 5, f"{expected} threads, once the idle workers have ended")
 
 

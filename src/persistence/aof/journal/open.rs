@@ -12,6 +12,7 @@ use std::thread::JoinHandle;
 
 use super::format::{self, Address, HEADER_BYTES, Record};
 use super::replay::read_tails;
+use crate::base::accounting::InFlight;
 use crate::base::affinity::Helper;
 use crate::base::in_flight::allocated;
 use crate::base::sys;
@@ -307,7 +308,7 @@ impl OpenJournal {
             Checkpoint::Done => {}
             Checkpoint::Running(thread) => thread.join().expect("a panic ends the process")?,
             Checkpoint::Pending(files) => sync_all(&files)?,
-            Checkpoint::Failed => self.repair_logs()?,
+            Checkpoint::Failed => InFlight::default().measure(|| self.repair_logs())?,
         }
         self.checkpoint = Checkpoint::Done;
         Ok(())
