@@ -88,6 +88,7 @@ def written_formats():
         fields, body = split_snapshot(snapshot)
         create(client, SAMPLES)
         client.must("MSET", *range(20))
+        wait_until(lambda: b"mem_aof_buffer:0" in client.must("INFO", "memory"), 20, "the journal's write-back")
         aof = Path(server.dir, "appendonlydir")
         logs = b"".join(path.read_bytes() for path in aof.glob("*.incr.aof"))
         # Epochs are written by a timer.
