@@ -109,7 +109,7 @@ impl Core {
             || self.cx.reserved_shard.is_some()
             || self.has_background_work()
             || can_run_deferred(&self.cx)
-            || self.clients.outbox.is_due()  || self.cx.links.has_due_pushes() || self.clients.subscribers.is_due()
+            || self.clients.outbox.is_due() || self.cx.links.has_due_pushes() || self.clients.subscribers.is_due()
 || !self.cx.mail.deregistrations.is_empty()
 || self.transactions.has_new()
 || self.cx.shards == 1 && has_shard && self.cx.link().has_scheduled()

@@ -1,6 +1,7 @@
 //! A connection as its core keeps it.
 
 use std::io;
+use std::num::NonZeroU64;
 use std::os::fd::RawFd;
 use std::sync::Arc;
 
@@ -84,11 +85,11 @@ pub struct Connection {
     /// In lossless mode: what the output after its last commit gate needs, including replies that are not written yet.
     pub dependency: Dependency,
     /// While a log is slow: whether this turn's replies depend on unwritten data.
-    pub unaffected: Unaffected,
+    pub unaffected: Option<Box<Unaffected>>,
     /// With `appendfsync always`: what its next output may reveal.
     pub exposure: Exposure,
     /// The position of its last journal gate, if that was known when the gate was added.
-    pub journal_position: Option<u64>,
+    pub journal_position: Option<NonZeroU64>,
     /// The value of the next RESTORE, as far as it is decoded.
     pub restoring: Option<Box<Restoring>>,
     /// Set while it is blocked by a command.
@@ -244,8 +245,6 @@ impl Default for Written {
 /// Replies that do not depend on unwritten data: they use no data, or only slots whose changes are all written.
 #[derive(Clone, Debug, Default)]
 pub struct Unaffected {
-    /// Nothing answered in this turn depends on unwritten data so far.
-    pub is: bool,
     /// Number of commands that the connection had run before.
     pub commands: u64,
     /// Number of commands noted since then.
@@ -352,7 +351,7 @@ impl Connection {
             gates: 0,
             gated_to: 0,
             dependency: Dependency::default(),
-            unaffected: Unaffected::default(),
+            unaffected: None,
             exposure: Exposure::default(),
             journal_position: None,
             blocked: None,

@@ -4,7 +4,8 @@
 //! between, then each log is synced in its own time, and the next epoch waits for the last of these. The power goes at any
 //! moment. Any unsynced sectors may be missing, also in the middle; the file may end anywhere after the synced part.
 //!
-//! The others run the code that marks epochs, commits the journal, and creates, renames and removes files on [`PowerDisk`]: whole lives of a server, each ended by a
+//! The others run the code that marks epochs, commits the journal, and creates, renames and removes files on [`PowerDisk`]:
+//! whole lives of a server, each ended by a
 //! power loss or a kill at any operation, and begun by a recovery with another number of shards.
 
 use std::io::{self, Read};
@@ -144,8 +145,8 @@ fn always(seed: u64) {
 }
 
 thread_local! {
-/// The power failures that have hit a journal.
-static JOURNAL_FAILURES: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+    /// The power failures that have hit a journal.
+    static JOURNAL_FAILURES: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
 }
 
 /// How a life ends.

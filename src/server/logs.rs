@@ -203,7 +203,9 @@ pub(super) fn start(
         .map(|it| Log::new(it, 0).dated(shards))
         .collect();
     if status.always.load(Relaxed) && !is_full {
-        Committer::start(&observatory.snapshots).map_err(|error| format!("Can't start the thread for 'appendfsync always': {error}. Raise 'ulimit -u' or TasksMax."))?;
+        Committer::start(&observatory.snapshots).map_err(|error| {
+            format!("Can't start the thread for 'appendfsync always': {error}. Raise 'ulimit -u' or TasksMax.")
+        })?;
         status.journal.open(logs.iter_mut());
     } else if !is_full
         && set.manifest().durability == Durability::Always

@@ -3,6 +3,7 @@
 //! A gate is added at the point where the other policies send the output. All writes that it depends on have been appended by then, on
 //! whichever core, so the journal's last position covers them. Nothing before that point knows the policy.
 
+use std::num::NonZeroU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::clock::ticks;
@@ -172,7 +173,7 @@ impl Context {
         let is_gated = connection.output.has_hold(Hold::Journal);
         if is_gated {
             wait = wait.and(match connection.journal_position {
-                Some(position) => JournalWait::Position(position),
+                Some(position) => JournalWait::Position(position.get()),
                 None => JournalWait::Commit(exposure.commit),
             });
         }
@@ -186,7 +187,7 @@ impl Context {
             {
                 return connection.output.skip_journal_gate();
             }
-            JournalWait::Position(position) => Some(position),
+            JournalWait::Position(position) => NonZeroU64::new(position),
             JournalWait::Commit(_) => None,
         };
         if !connection.held.is_any() {

@@ -234,9 +234,10 @@ pub fn note_read(
     if let Some(slots) = slots
         && slots.iter().all(is_own)
         && is_unaffected(cx, connection)
+        && let Some(unaffected) = &mut connection.unaffected
     {
-        connection.unaffected.noted += 1;
-        connection.unaffected.slots.extend_from_slice(&slots);
+        unaffected.noted += 1;
+        unaffected.slots.extend_from_slice(&slots);
     }
 }
 
@@ -257,9 +258,11 @@ pub fn note_read_of(
     if let Some(slots) = read_slots(command.spec, args)
         && slots.iter().all(|&slot| is_clean_in(slot))
     {
-        let others = u64::from(connection.unaffected.is);
-        if is_unaffected(cx, connection) {
-            connection.unaffected.noted += others; // the first read is among the earlier commands
+        let others = u64::from(connection.unaffected.is_some());
+        if is_unaffected(cx, connection)
+            && let Some(unaffected) = &mut connection.unaffected
+        {
+            unaffected.noted += others; // the first read is among the earlier commands
         }
     }
 }
@@ -274,7 +277,7 @@ pub fn note_refusal(cx: &Context, connection: &mut Connection) {
 
 /// Whether all output that this connection still has to get is independent of unwritten data.
 pub fn is_unaffected(cx: &Context, connection: &mut Connection) -> bool {
-    if connection.unaffected.is {
+    if connection.unaffected.is_some() {
         return true;
     }
     let client = &connection.client;
@@ -283,19 +286,17 @@ pub fn is_unaffected(cx: &Context, connection: &mut Connection) -> bool {
     if is_owed || client.subscriptions.is_some() || client.tracking.is_some() {
         return false;
     }
-    connection.unaffected.is = true;
-    connection.unaffected.commands = connection.commands;
-    connection.unaffected.noted = 0;
-    connection.unaffected.slots.clear();
+    connection.unaffected.insert(Box::default()).commands = connection.commands;
     true
 }
 
 /// Whether this turn's replies to a connection depend only on slots whose changes are all written. `own` is the shard of this
 /// core, unless it is lent.
 pub fn take_unaffected(connection: &mut Connection, own: Option<&Shard>) -> bool {
-    let unaffected = &mut connection.unaffected;
-    std::mem::take(&mut unaffected.is)
-        && connection.commands == unaffected.commands + unaffected.noted
+    let Some(unaffected) = connection.unaffected.take() else {
+        return false;
+    };
+    connection.commands == unaffected.commands + unaffected.noted
         && unaffected.slots.iter().all(|&slot| is_clean(own, slot))
 }
 
