@@ -157,4 +157,4 @@ def test_a_change_of_appendfsync_during_startup_reaches_the_manifest(clusters):
         assert ask(node, "CONFIG", "SET", "appendfsync", "always") == b"OK"
         started.result()
     manifests = Path(node.dir, "appendonlydir")
-    wait_until(lambda: any("fsync always" in path.read_text() for path in manifests.glob("*manifest")), 20, "the manifest")
+    wait_until(lambda: any("fsync journal" in path.read_text() for path in manifests.glob("*manifest")), 20, "the manifest")

@@ -88,6 +88,7 @@ def test_a_script_that_reads_a_failed_write_waits_for_its_retry(servers):
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)
     with server.client() as writer, server.client() as reader:
         writer.must(*mset("x" * 100_000))
+        wait_until(lambda: b"mem_aof_buffer:0" in writer.must("INFO", "memory"), 10, "the journal's write-back")
         resource.prlimit(server.pid, resource.RLIMIT_FSIZE, (100_000, limits[1]))
         writer.send(*mset("new" * 50_000))
         wait_until(lambda: "Error writing to the AOF" in server.log_tail(), 10, "the failed write")

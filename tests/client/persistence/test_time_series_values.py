@@ -166,7 +166,7 @@ def test_slot_migration_keeps_rules(clusters):
 
 @pytest.mark.parametrize("shards", [4, 3, 1])
 def test_a_deferred_write_to_a_linked_key_is_completed_after_a_crash(servers, tmp_path, shards):
-    options = (*OPTIONS, "--dir", str(tmp_path), "--appendonly", "yes", "--appendfsync", "always")
+    options = (*OPTIONS, "--dir", str(tmp_path), "--appendonly", "yes")
 
     def source(client):
         info = client.must("TS.INFO", "b")

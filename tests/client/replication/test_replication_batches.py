@@ -80,5 +80,7 @@ def test_the_offset_follows_the_data_while_a_replica_catches_up(topology):
 
         with repeating(sample):
             link.raw(unit * units)
-            wait_until(lambda: applied() == len(unit) * units, 60, "the whole stream")
+            with replica.client() as client:  # the connection of `applied` belongs to the other thread
+                end = b"slave_repl_offset:%d\r" % (100 + len(unit) * units)
+                wait_until(lambda: end in client.must("INFO", "replication"), 60, "the whole stream")
     assert max(lags) < 3 << 20
