@@ -20,7 +20,7 @@ use crate::observe::{Observatory, Path, PathTotals};
 use super::context::Context;
 use rule::{Load, Rule};
 
-/// How long a sample takes while the load changes. The kernel counts in steps of 10 ms.
+/// The sampling interval while the load changes. Kernel CPU times have 10 ms resolution.
 const SAMPLE_MS: i64 = 200;
 /// The same while nothing changes.
 const SAMPLE_STEADY_MS: i64 = 500;

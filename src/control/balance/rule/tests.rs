@@ -72,7 +72,7 @@ impl Workload {
 }
 
 #[test]
-fn contending_clients_share_a_core_beside_their_load_generator() {
+fn contending_clients_share_a_core_with_a_local_load_generator() {
     assert_eq!(QUEUE.settled(2), [1, 1]);
     assert_eq!(
         Workload {
@@ -132,7 +132,7 @@ fn clients_spread_when_one_core_is_the_limit_and_cpus_are_free() {
 }
 
 #[test]
-fn deep_pipelines_stay_on_all_cores_beside_another_program() {
+fn deep_pipelines_stay_on_all_cores_while_another_program_runs() {
     let single = Workload {
         clients: 0.9,
         ..SATURATING
