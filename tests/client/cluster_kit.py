@@ -283,6 +283,8 @@ def fail_over(nodes, successor, *how):
     wait_until(lambda: len({field(node, "cluster_current_epoch", ("CLUSTER", "INFO")) for node in nodes}) == 1, 15, "one epoch")
     wait_until(lambda: ask(successor, "CLUSTER", "FAILOVER", *how) == b"OK", 5, "the failover to begin")
     wait_until(lambda: is_primary(successor) and not is_primary(old), 12, "the replica to be a primary")
+    # CLUSTER NODES shows the decision before the shards have changed their role.
+    wait_until(lambda: [ask(node, "ROLE")[0] for node in (successor, old)] == [b"master", b"slave"], 12, "both to change their role")
 
 
 def fail_over_in_every_way(nodes):
