@@ -21,6 +21,8 @@ use crate::persistence::file::{Disk, RandomAccess, directory_of};
 
 /// Space is preallocated in writes of this size. Longer ones would get large pages in the cache, which each fsync has to scan.
 const ZEROS: [u8; 4096] = [0; 4096];
+/// A log goes to the disk in steps of this size. Otherwise commits would queue behind a whole segment at each checkpoint.
+const WRITEBACK_BYTES: u64 = 128 << 10;
 
 /// The sizes that govern a journal, in bytes.
 #[derive(Clone, Copy)]
@@ -86,6 +88,14 @@ pub(super) struct OpenJournal {
     has_new_lengths: bool,
     /// A failure may have left uncommitted bytes at the ends of logs.
     needs_rollback: bool,
+}
+
+fn append(log: &LogFile, bytes: &[u8], offset: u64) -> io::Result<()> {
+    log.append(bytes, offset)?;
+    if offset / WRITEBACK_BYTES < (offset + bytes.len() as u64) / WRITEBACK_BYTES {
+        log.file().start_writeback();
+    }
+    Ok(())
 }
 
 fn sync_all(files: &[Arc<LogFile>]) -> io::Result<()> {
@@ -187,14 +197,9 @@ impl OpenJournal {
             .map(|it| self.logs[*it].file.clone())
             .collect();
         // In the order of the queue, of which a process crash must leave a prefix.
-        let written = records.iter().try_for_each(|it| {
-            let (file, step) = (&self.logs[it.shard].file, self.sizes.bypass as u64);
-            file.append(it.bytes, it.offset)?;
-            if it.offset / step < (it.offset + it.bytes.len() as u64) / step {
-                file.file().start_writeback();
-            }
-            Ok(())
-        });
+        let written = records
+            .iter()
+            .try_for_each(|it| append(&self.logs[it.shard].file, it.bytes, it.offset));
         if let Err(error) = written
             .and_then(|()| sync_all(&files).inspect_err(|_| self.checkpoint = Checkpoint::Failed))
         {
@@ -256,8 +261,7 @@ impl OpenJournal {
             self.needs_rollback = false;
         }
         for log in self.logs.iter_mut().filter(|it| it.block.len() > min_bytes) {
-            log.file
-                .append(&log.block, log.written)
+            append(&log.file, &log.block, log.written)
                 .inspect_err(|_| self.needs_rollback = true)?;
             log.written += std::mem::take(&mut log.block).len() as u64;
         }
