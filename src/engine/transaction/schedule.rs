@@ -177,6 +177,10 @@ impl Core {
     /// them awake and could not borrow either, for as long as the load lasts.
     fn fetch_shards(&mut self, transaction: &Transaction) {
         let most = match &transaction.work {
+            // The replication stream is always one batch. Sharing its work would take a wake-up for each other participant.
+            Work::Split(_) if self.following.is_on() => {
+                BORROW_MAX.min((transaction.participants.len().max(2) - 1) * BORROW_MAX / 8)
+            }
             Work::Split(split) => BORROW_MAX.min(split.batches * BORROW_MAX / 8),
             // All replies of this round would wait for the logs of all shards.
             Work::Announce(_) if self.cx.round.is_gating() => return,
