@@ -33,6 +33,8 @@ const FIRST_WAIT_MAX_S: u64 = 10;
 pub(crate) struct Rewriting {
     /// `appendonly` was on when it began.
     of_logs: bool,
+    /// The shards had logs when it began, which its files continue.
+    continues_logs: bool,
     /// New append-only files that wait for a running snapshot to end.
     cut_due: Option<Box<Rewrite>>,
 }
@@ -75,6 +77,7 @@ impl Rewriting {
         let status = cx.observatory.snapshots.clone();
         status.log.rewrites.begin(cx.clock.steady_ms());
         self.of_logs = cx.config.appendonly;
+        self.continues_logs = status.log.on.load(Relaxed);
         let (links, config, shards) = (cx.links.clone(), cx.config.clone(), cx.shards);
         let prepares = status.clone();
         let prepare = move || match rewrite::prepare(&prepares, &config, shards) {
@@ -118,9 +121,10 @@ impl Rewriting {
             self.cut_due = Some(rewrite); // a snapshot began while the shards were gathered
             return;
         }
-        if self.of_logs && !cx.config.appendonly {
+        let has_gap = self.continues_logs && !status.log.on.load(Relaxed);
+        if has_gap || self.of_logs && !cx.config.appendonly {
             log::info!("Killing AOF child: appendonly was turned off");
-            status.log.rewrites.abort(cx.clock.steady_ms());
+            status.log.rewrites.abort();
             return;
         }
         aof.flush_all(cx, held);
@@ -137,6 +141,7 @@ impl Rewriting {
         if cx.config.appendonly && !status.log.on.swap(true, Relaxed) {
             status.log.complete.store(false, Relaxed);
             status.log.earlier_bytes.store(0, Relaxed);
+            status.log.rewrites.unschedule(); // this one has begun the logs
         }
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let bases = Bases::new(disk.clone(), status.clone(), *rewrite);
@@ -168,7 +173,7 @@ impl Rewriting {
                 }
                 let rewrites = &observatory.snapshots.log.rewrites;
                 match ending {
-                    Ending::Cancelled => rewrites.abort(steady_ms()),
+                    Ending::Cancelled => rewrites.abort(),
                     _ => rewrites.end(steady_ms(), matches!(ending, Ending::Done { .. })),
                 }
             });
@@ -191,15 +196,25 @@ impl Rewriting {
         }
         let is_on = status.log.on.load(Relaxed);
         if cx.config.appendonly && !is_on {
-            status.log.rewrites.want(status.saves.under_way().is_some());
+            // A rewrite that is past its snapshot point has no logs for the later writes.
+            status
+                .log
+                .rewrites
+                .want_another(status.saves.under_way().is_some());
+            if status.saves.cancel(Purpose::Rewrite) {
+                log::info!("Restarting the AOF rewrite: appendonly was turned on");
+            }
         } else if !cx.config.appendonly && is_on {
             if status.saves.cancel(Purpose::Rewrite) {
                 log::info!("Killing AOF child: appendonly was turned off");
             }
             if self.cut_due.take().is_some() {
-                status.log.rewrites.abort(cx.clock.steady_ms());
+                status.log.rewrites.abort();
             }
-            cx.begin_all_shards_task(|core, held| end_logs(&mut core.cx, &mut core.aof, held));
+            cx.begin_all_shards_task(|core, held| {
+                end_logs(&mut core.cx, &mut core.aof, held);
+                core.rewriting.switch_logs(&mut core.cx); // `appendonly` may be on again
+            });
         }
     }
 }
@@ -209,7 +224,7 @@ fn publish_rewrite(observatory: &Observatory, base_bytes: u64) {
     let log = &observatory.snapshots.log;
     log.sync_error.store(0, Relaxed);
     log.lacks_room.store(false, Relaxed);
-    log.complete.store(true, Relaxed);
+    log.complete.store(log.on.load(Relaxed), Relaxed);
     log.earlier_bytes.store(base_bytes, Relaxed);
     // Growth is measured from the end of the rewrite, so writes during it count as base.
     log.base_bytes.store(observatory.aof_bytes(), Relaxed);
@@ -218,7 +233,7 @@ fn publish_rewrite(observatory: &Observatory, base_bytes: u64) {
 /// Whether the files have to be rewritten without a request.
 fn wants_rewrite(cx: &Context) -> bool {
     let log = &cx.observatory.snapshots.log;
-    if !log.complete.load(Relaxed) {
+    if !(log.on.load(Relaxed) && log.complete.load(Relaxed)) {
         return cx.config.appendonly; // they could not be created when `appendonly` was switched on
     }
     if log.sync_error.load(Relaxed) != 0 {

@@ -30,7 +30,7 @@ impl Rewriting {
             status.saves.cancel(purpose);
         }
         if self.give_up_cut() {
-            status.log.rewrites.abort(cx.clock.steady_ms());
+            status.log.rewrites.abort();
         }
         if status.log.on.load(Relaxed) {
             end_logs(cx, aof, held);

@@ -27,6 +27,8 @@ const IDLE: u8 = 0;
 const SCHEDULED: u8 = 1;
 const DUE: u8 = 2;
 const UNDER_WAY: u8 = 3;
+/// One is running, and another is scheduled after it.
+const REPEATING: u8 = 4;
 
 /// The state of rewriting.
 #[derive(Debug, Default)]
@@ -55,19 +57,27 @@ impl Rewrites {
         self.change(IDLE, if later { SCHEDULED } else { DUE })
     }
 
+    /// Like [`Self::want`], but a running rewrite does not satisfy the request.
+    pub fn want_another(&self, later: bool) {
+        if !self.change(UNDER_WAY, REPEATING) {
+            self.want(later);
+        }
+    }
+
     /// Whether the first core has to begin a rewrite.
     #[inline]
     pub fn is_due(&self) -> bool {
         self.state.load(Relaxed) == DUE
     }
 
-    /// Whether a rewrite follows the running snapshot.
+    /// Whether a rewrite follows the running snapshot or rewrite.
     pub fn is_scheduled(&self) -> bool {
-        self.state.load(Relaxed) == SCHEDULED
+        matches!(self.state.load(Relaxed), SCHEDULED | REPEATING)
     }
 
-    /// Cancels a rewrite that waits for the running snapshot.
+    /// Cancels a rewrite that waits for the running snapshot or rewrite.
     pub fn unschedule(&self) {
+        self.change(REPEATING, UNDER_WAY);
         self.change(SCHEDULED, IDLE);
     }
 
@@ -93,24 +103,29 @@ impl Rewrites {
         } else {
             self.failures.fetch_add(1, Relaxed);
         }
-        self.state.store(IDLE, Release);
+        self.leave_running_state();
     }
 
-    /// Notes that the rewrite was aborted. Unlike a failure, that does not delay the next one.
-    pub fn abort(&self, now_ms: i64) {
-        self.end(now_ms, false);
+    fn leave_running_state(&self) {
+        let next = |state| Some(if state == REPEATING { SCHEDULED } else { IDLE });
+        let _ = self.state.fetch_update(Release, Relaxed, next); // `next` accepts every state
+    }
+
+    /// Notes that the rewrite was aborted. As in Redis, that is not a failure.
+    pub fn abort(&self) {
         self.failures.store(0, Relaxed);
+        self.leave_running_state();
     }
 
     /// Whether a rewrite is running, or begins at once.
     pub fn is_under_way(&self) -> bool {
-        matches!(self.state.load(Acquire), DUE | UNDER_WAY)
+        matches!(self.state.load(Acquire), DUE | UNDER_WAY | REPEATING)
     }
 
     /// Seconds since the running rewrite began; -1 if there is none.
     pub fn seconds(&self, now_ms: i64) -> i64 {
         match self.state.load(Relaxed) {
-            UNDER_WAY => now_ms / 1000 - self.began_at.load(Relaxed),
+            UNDER_WAY | REPEATING => now_ms / 1000 - self.began_at.load(Relaxed),
             _ => -1,
         }
     }
@@ -172,7 +187,11 @@ fn prepare_files(status: &Status, config: &Config, shards: usize) -> io::Result<
         if set.has_moved() {
             set.lies_beside(taken::beside(config));
         }
-        let rewrite = set.prepare()?;
+        let rewrite = match status.log.on.load(Relaxed) {
+            true => set.prepare()?,
+            // New logs must not continue these files, which lack the writes since their bases.
+            false => set.begin_anew(shards)?,
+        };
         if set.is_beginning() {
             status.log.complete.store(false, Relaxed);
         }
