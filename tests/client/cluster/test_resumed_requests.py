@@ -38,6 +38,7 @@ def suspend(node, client, rest=WRITES):
             return
         ask(node, "CLIENT", "UNPAUSE")
         replies(client, 1 + len(rest))
+        client.pipeline([("DISCARD",), ("SELECT", 0)])  # `rest` may leave a transaction open, in another database
         ask(node, "DEL", OUTPUT)
     pytest.fail("no pause has arrived during the write")
 
