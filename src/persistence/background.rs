@@ -1,7 +1,7 @@
 //! Writes a snapshot while the server keeps running: the shards' walks send chunks, and one thread writes them.
 //!
 //! Every shard's walk (`shard/snapshot_scan.rs`) fills chunks and puts them into the [`Feed`], a bounded queue. No core ever waits for
-//! the queue: when it is half full the walk pauses, and the writer wakes the core when there is room. The other half is for
+//! the queue: when the walks have used their share they pause, and the writer wakes the core when there is room. The rest is for
 //! what commands force a walk to send or keep, which has to be accepted at once. When that fills up, the feed's memory is
 //! *full* ([`Bound`]): commands that would make a walk keep more have to wait until the disk has caught up; or, if the snapshot
 //! is for replicas that are too slow, it is aborted. The walk continues in the meantime, so the queue empties.
@@ -40,6 +40,11 @@ use crate::search::catalog::Catalog;
 
 /// The walk may fill one part in this many of the queue; the rest is for what writes force it to send or keep.
 const WALK_SHARE: usize = 2;
+/// The scans queue at most this many bytes, which is enough to keep the writer busy.
+const SCAN_AHEAD_MAX: usize = 2 << 20;
+/// The unsent chunks of all scans take about this fraction of the limit, and so do the records that wait for a large value.
+const BUFFER_DIVISOR: usize = 4;
+const CHUNK_BYTES_MIN: usize = 16 << 10;
 /// The walks queue at most this many bytes of cold values, because their space in the disk tier cannot be reused meanwhile.
 const COLD_AHEAD: usize = 4 << 20;
 /// Bytes written between two reads of the clock.
@@ -276,10 +281,19 @@ impl Feed {
         if self.claims.len() == 1 { 0 } else { shard }
     }
 
+    fn scan_ahead(&self) -> usize {
+        (self.limit / WALK_SHARE).min(SCAN_AHEAD_MAX)
+    }
+
+    /// How many bytes a scan may gather before it sends them.
+    pub fn chunk_bytes(&self) -> usize {
+        (self.limit / BUFFER_DIVISOR / self.waiting.len()).max(CHUNK_BYTES_MIN)
+    }
+
     /// Whether a walk may send more. If not, its core will be woken when it may.
     pub fn has_room(&self, shard: usize) -> bool {
         let full = || {
-            self.in_flight.load(Ordering::SeqCst) >= self.limit / WALK_SHARE
+            self.in_flight.load(Ordering::SeqCst) >= self.scan_ahead()
                 || self.cold_bytes.load(Ordering::SeqCst) >= COLD_AHEAD
         };
         if !full() {
@@ -503,7 +517,7 @@ impl Feed {
         let cold = chunk.cold.value_bytes();
         let cold_left = self.cold_bytes.fetch_sub(cold, Ordering::SeqCst) - cold;
         // Wake the walks when the queue is half empty: if they were woken for every chunk they would run and pause in turns.
-        if before - weight <= self.limit / WALK_SHARE / 2 && cold_left <= COLD_AHEAD / 2 {
+        if before - weight <= self.scan_ahead() / 2 && cold_left <= COLD_AHEAD / 2 {
             self.wake_waiting();
         }
         self.progress.fetch_add(1, Ordering::Relaxed);
@@ -651,7 +665,7 @@ impl<'a> Writing<'a> {
         let committing = self.feed.commit_lock();
         let ending = match written {
             _ if self.feed.was_outrun() => Ending::Failed(io::Error::other(
-                "concurrent writes exceeded the buffer limit (client-output-buffer-limit)",
+                "concurrent writes exceeded the buffer limit (client-output-buffer-limit) or half of the free memory",
             )),
             _ if self.feed.is_over() => Ending::Cancelled,
             Err(error) => Ending::Failed(error),
@@ -685,7 +699,11 @@ impl<'a> Writing<'a> {
                 sum: 0,
                 bytes: 0,
                 is_open: false,
-                spill: Spill::new(self.plan.disk.clone(), name.into(), self.plan.memory_limit),
+                spill: Spill::new(
+                    self.plan.disk.clone(),
+                    name.into(),
+                    self.plan.memory_limit / BUFFER_DIVISOR / self.outputs,
+                ),
                 packing: None,
             });
             self.begin(number)?;

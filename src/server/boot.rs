@@ -376,11 +376,12 @@ fn serve(line: &CommandLine) -> Result<(), String> {
 
 /// The kernel ends a server that outgrows its control group, with all its data in memory, before `maxmemory` evicts a key.
 fn warn_of_memory_limit(config: &Config, limit: u64) {
-    if limit > 0 && config.maxmemory > limit {
+    let advised = limit.saturating_sub(40 << 20) / 5 * 3; // the rule of docs/memory.md
+    if limit > 0 && config.maxmemory > advised {
         log::warn!(
             "maxmemory is {} bytes, but the cgroup memory limit of this process (set by a container or systemd's \
-             MemoryMax=) is {limit}. The kernel's OOM killer ends the server above that limit. Set maxmemory to about \
-             three quarters of the limit, or raise the limit.",
+             MemoryMax=) is {limit}. The kernel's OOM killer ends the server above that limit. To leave room for bursts \
+             and snapshots, subtract 40 MB from the limit and set maxmemory to 60 % of the rest ({advised}), or raise the limit.",
             config.maxmemory
         );
     }

@@ -12,7 +12,9 @@ use std::time::Duration;
 use super::access::usage;
 use super::shards::Shards;
 use super::state::Shard;
+use crate::base::budget::process_bytes_max;
 use crate::base::sort::ColdSort;
+use crate::base::system::resident_bytes;
 use crate::config::{Config, RdbVersion};
 use crate::persistence::aof::{redis_set, taken};
 use crate::persistence::background::{self, Bound, Consumer, Ending, Feed, Layout, Plan, Wake};
@@ -84,11 +86,12 @@ pub fn start_snapshot_scans(
     };
     let nobody: Wake = Arc::new(|_| ());
     status.set_key_delay(&config);
-    let memory_limit = config.snapshot_memory_limit as usize * shards.total();
-    // What is kept for a slow receiver counts like its output buffer.
+    let memory_limit = config.snapshot_budget(shards.total());
+    // What is kept for a slow receiver counts like its output buffer. The replication stream grows meanwhile, so it gets half of what is free.
+    let spare = (process_bytes_max().saturating_sub(resident_bytes()) / 2) as usize;
     let output_limit = match config.client_output_buffer_limit[1].hard_bytes {
-        0 => usize::MAX,
-        bytes => bytes as usize,
+        0 => spare,
+        bytes => spare.min(bytes as usize),
     };
     let wait_beyond = |headroom| Bound::Wait {
         headroom,

@@ -40,7 +40,7 @@ const BYTES_AT_ONCE: usize = 64 * 1024;
 const DEFER_COMPRESSION_FROM: usize = 16 * 1024;
 /// Strings from this length on are written in pieces: copying one of them at once would be a pause.
 const LONG_STRING: usize = 1 << 20;
-/// Bytes gathered before they are sent.
+/// The most bytes gathered before they are sent.
 const CHUNK: usize = 128 * 1024;
 /// Size of the blocks in which a long string is kept when some of its bytes change.
 const BLOCK: usize = 64 * 1024;
@@ -122,6 +122,8 @@ impl Open {
 /// The scan of one shard; see the module documentation.
 pub struct SnapshotScan {
     feed: Arc<Feed>,
+    /// Whole records are sent in chunks of this size.
+    chunk_bytes: usize,
     shard: usize,
     stamp: u8,
     writer: Writer,
@@ -193,6 +195,7 @@ impl SnapshotScan {
         keyspace.set_stamp(stamp);
         SnapshotScan {
             writer: new_writer(&feed, config).putting_off(DEFER_COMPRESSION_FROM),
+            chunk_bytes: feed.chunk_bytes().min(CHUNK),
             feed,
             shard,
             stamp,
@@ -470,7 +473,7 @@ impl SnapshotScan {
         while !self.writer.walked(value, usize::MAX, &Limits::of(config)) {}
         self.trash.extend(value.end_walk(&Limits::of(config)));
         self.keys += 1;
-        self.flush_if(CHUNK);
+        self.flush_if(self.chunk_bytes);
     }
 
     /// Called when two databases are swapped.
@@ -554,7 +557,11 @@ impl SnapshotScan {
             self.writer.value(&payload, |_| {});
         }
         self.keys += 1;
-        self.flush_if(if self.cold.is_full() { 0 } else { CHUNK });
+        self.flush_if(if self.cold.is_full() {
+            0
+        } else {
+            self.chunk_bytes
+        });
     }
 
     /// Writes the database of the next record; `None` if the record contains it.
@@ -638,7 +645,10 @@ impl SnapshotScan {
             shard: self.shard,
             part: Part::Whole,
             long: None,
-            bytes: std::mem::replace(&mut self.writer.out, Vec::with_capacity(CHUNK + 1024)),
+            bytes: std::mem::replace(
+                &mut self.writer.out,
+                Vec::with_capacity(self.chunk_bytes + 1024),
+            ),
             strings: std::mem::take(&mut self.writer.put_off),
             cold: std::mem::take(&mut self.cold),
             keys: std::mem::take(&mut self.keys),

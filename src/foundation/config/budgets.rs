@@ -1,4 +1,4 @@
-//! The memory budgets of a request, as they follow from the configuration. docs/internals/design/memory.md says where they are charged.
+//! The memory budgets of requests and snapshots, as they follow from the configuration. docs/internals/design/memory.md says where they are charged.
 
 use crate::base::budget::{Budget, process_bytes_max};
 
@@ -14,6 +14,10 @@ const PROCESS_DIVISOR: u64 = 4;
 /// By default this fraction of the server's memory may be in flight, and at least the second size.
 const IN_FLIGHT_DIVISOR: u64 = 10;
 const IN_FLIGHT_BYTES_MIN: u64 = 16 << 20;
+/// By default a background snapshot may use this fraction of the server's memory, within these bounds.
+const SNAPSHOT_DIVISOR: u64 = 32;
+const SNAPSHOT_BYTES_MIN: u64 = 1 << 20;
+const SNAPSHOT_BYTES_MAX: u64 = 64 << 20;
 
 /// A limit for which the configuration uses zero to mean none.
 #[inline]
@@ -58,6 +62,16 @@ impl Config {
             0 => (server_bytes / IN_FLIGHT_DIVISOR).max(IN_FLIGHT_BYTES_MIN),
             bytes => bytes,
         }) as usize
+    }
+
+    /// The memory of the one save, rewrite or full sync that runs at a time.
+    pub fn snapshot_budget(&self, shards: usize) -> usize {
+        let server_bytes = or_unlimited(self.maxmemory).min(process_bytes_max());
+        let bytes = match self.snapshot_memory_limit {
+            0 => (server_bytes / SNAPSHOT_DIVISOR).min(SNAPSHOT_BYTES_MAX),
+            per_shard => per_shard * shards as u64,
+        };
+        bytes.max(SNAPSHOT_BYTES_MIN) as usize
     }
 
     /// `maxmemory-clients` in bytes; zero for no limit.

@@ -61,8 +61,8 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     Directive::new(
         "snapshot-memory-limit",
         None,
-        Kind::Memory(1 << 20, 1 << 40),
-        "4mb",
+        Kind::Memory(0, 1 << 40),
+        "0",
         AtRunTime,
         Honoured,
     ),
