@@ -11,19 +11,26 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::clock::unix_ms;
 use crate::base::sort::ColdSort;
 use crate::base::sys;
 use crate::config::Config;
 use crate::persistence::Status;
+use crate::persistence::aof::dropped;
 use crate::persistence::aof::hold::{Held, hold_for_repair};
 use crate::persistence::aof::journal::Replay;
 use crate::persistence::aof::manifest::Manifest;
 use crate::persistence::file::directory_of;
 use crate::persistence::output_file::{OutputFile, copy_access};
 
-use super::own::{Logs, cut_file, has_lost_power, judge, judge_damaged, read_journal};
+use super::choice::own_manifest;
+use super::foreign::log_corrupt_tail;
+use super::own::{
+    Logs, failed, has_lost_power, judge, judge_damaged, note_truncation, read_journal,
+};
+use super::rebuild::lost_manifest;
 use super::source::{Found, Latest, Source, databases_used};
 use super::{Halt, Recovered, inspect};
 
@@ -48,7 +55,7 @@ impl Findings {
 }
 
 /// Changes that make files loadable.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Mend {
     /// The manifest's name.
     path: PathBuf,
@@ -56,12 +63,14 @@ pub struct Mend {
     cuts: Vec<(PathBuf, u64)>,
     /// The journal, which is moved into the logs before they are copied and truncated.
     journal: Replay,
-    /// The manifest without the journal and the generations after the damage, if it has either.
+    /// The new manifest, if it changes: rebuilt, or without the journal and the generations after the damage.
     manifest: Option<Manifest>,
     /// The files of those generations. A server reuses their names.
     dropped: Vec<PathBuf>,
     /// The repair may drop acknowledged writes, not just an incomplete end.
     loses_writes: bool,
+    /// The manifest was lost.
+    is_rebuilt: bool,
 }
 
 impl Mend {
@@ -71,8 +80,7 @@ impl Mend {
             .cuts
             .iter()
             .map(|(path, keep)| {
-                let size = fs::metadata(path).map_or(0, |facts| facts.len());
-                let size = self.journal.length(path).unwrap_or(size);
+                let size = self.length(path);
                 format!(
                     "truncate {} from {size} to {keep} bytes ({} dropped)",
                     path.display(),
@@ -83,7 +91,34 @@ impl Mend {
         if !self.dropped.is_empty() {
             lines.push("remove the generations after the corruption from the manifest".to_owned());
         }
+        for generation in self
+            .manifest
+            .iter()
+            .filter(|_| self.is_rebuilt)
+            .flat_map(|it| &it.generations)
+        {
+            let (number, files, shards) =
+                (generation.number, generation.files.len(), generation.shards);
+            lines.push(format!(
+                "list generation {number} in a new manifest: {files} files of {shards} shards"
+            ));
+        }
         lines
+    }
+
+    fn length(&self, path: &Path) -> u64 {
+        self.journal
+            .length(path)
+            .unwrap_or_else(|| fs::metadata(path).map_or(0, |it| it.len()))
+    }
+
+    fn dropped_bytes(&self) -> u64 {
+        let ends = self
+            .cuts
+            .iter()
+            .map(|(path, keep)| self.length(path).saturating_sub(*keep));
+        ends.chain(self.dropped.iter().map(|path| self.length(path)))
+            .sum()
     }
 
     /// Makes the changes. Each changed file is copied first, to a name with the present time; returns these names. The caller
@@ -106,13 +141,37 @@ impl Mend {
         for path in self.cuts.iter().map(|(path, _)| path).chain(&self.dropped) {
             keep_copy(path)?;
         }
+        if self.manifest.is_some() && self.path.exists() {
+            keep_copy(&self.path)?;
+        }
+        self.change_files(|path, length| {
+            let file = fs::OpenOptions::new().write(true).open(path)?;
+            file.set_len(length.min(file.metadata()?.len()))?;
+            file.sync_all()
+        })?;
+        self.dropped.iter().try_for_each(fs::remove_file)?;
+        Ok(copies)
+    }
+
+    fn change_files(&self, truncate: fn(&Path, u64) -> io::Result<()>) -> io::Result<()> {
+        let mut files = self
+            .manifest
+            .iter()
+            .flat_map(|it| &it.generations)
+            .flat_map(|it| &it.files);
+        if let Some(model) = files.next().filter(|_| !self.path.exists()) {
+            // The server may run as another user.
+            copy_access(
+                &self.path.with_file_name(&model.name),
+                &fs::File::create(&self.path)?,
+            )?;
+        }
         if self.loses_writes {
             copy_access(&self.path, &fs::File::create(repair_marker(&self.path))?)?;
         }
         sys::sync_directory(directory_of(&self.path))?;
         // The manifest comes first: if the repair is interrupted, later generations must not be loaded over truncated logs.
         if let Some(manifest) = &self.manifest {
-            keep_copy(&self.path)?;
             let replace = |mut output: OutputFile| {
                 output.write(manifest.to_text().as_bytes())?;
                 output.finish()?;
@@ -121,11 +180,60 @@ impl Mend {
             let replaced = OutputFile::replacing(&self.path, None).and_then(replace);
             replaced.map_err(io::Error::other)?;
         }
-        for (path, length) in &self.cuts {
-            cut_file(path, *length).map_err(|halt| io::Error::other(halt.text(true)))?;
-        }
-        Ok(copies)
+        self.cuts
+            .iter()
+            .try_for_each(|(path, length)| truncate(path, *length))
     }
+}
+
+/// After `halt` has stopped startup, repairs the AOF if that drops less than `aof-load-corrupt-tail-max-size` from all logs together.
+/// Returns the manifest to load, or else `halt`.
+pub(super) fn drop_corrupt_tail(
+    halt: Halt,
+    directory: &Path,
+    mut manifest: Manifest,
+    config: &Config,
+    status: &Status,
+) -> Result<Manifest, Halt> {
+    let (Halt::Malformed { path: corrupt, .. }, limit @ 1..) =
+        (&halt, config.aof_load_corrupt_tail_max_size)
+    else {
+        return Err(halt);
+    };
+    let path = directory.join(manifest.name());
+    // The first attempt may have applied the journal.
+    if let Ok(Some(stored)) = own_manifest(&path) {
+        (manifest.boot, manifest.has_journal) = (stored.boot, stored.has_journal);
+    }
+    let Some(repair) = explain(&path, &manifest, false)?.mend else {
+        return Err(halt);
+    };
+    let bytes = repair.dropped_bytes();
+    if bytes >= limit {
+        log::warn!(
+            "A repair would drop {bytes} bytes, but aof-load-corrupt-tail-max-size is {limit}"
+        );
+        return Err(halt);
+    }
+    log_corrupt_tail(corrupt, bytes);
+    note_truncation(config, status)?;
+    let repaired = repair
+        .journal
+        .apply()
+        .and_then(|()| repair.change_files(dropped::truncate));
+    repaired.map_err(|error| failed("repair the AOF in", directory, &error))?;
+    status.load_done.store(0, Relaxed);
+    Ok(repair.manifest.unwrap_or(manifest))
+}
+
+/// Finds the data set at a path, and says whether its manifest had to be rebuilt.
+fn find(path: &Path) -> Result<(Found, bool), String> {
+    Found::at(path)
+        .map(|found| (found, false))
+        .or_else(|problem| {
+            let (path, manifest) = lost_manifest(path)?.ok_or(problem)?;
+            Ok((Found::named(Source::Own(path, manifest)), true))
+        })
 }
 
 /// The empty file by which a repair tells the next startup that the AOF with this manifest lacks acknowledged writes.
@@ -137,7 +245,7 @@ pub fn repair_marker(manifest: &Path) -> PathBuf {
 
 /// Keeps servers away from the AOF at a path until the result is dropped. Fails if one is using it.
 pub fn lock(path: &Path) -> Result<Vec<Held>, String> {
-    let source = Found::at(path)?.source;
+    let source = find(path)?.0.source;
     let Source::Own(path, manifest) = &source else {
         return Ok(Vec::new()); // other files are never repaired
     };
@@ -164,7 +272,7 @@ pub fn lock(path: &Path) -> Result<Vec<Held>, String> {
 
 /// Checks the files at a path.
 pub fn check(path: &Path) -> Result<Findings, String> {
-    let found = Found::at(path)?;
+    let (found, is_rebuilt) = find(path)?;
     let loaded = found.source.load();
     let loaded = loaded.map(|(data, _)| (databases_used(&data.keyspaces[0]), lost_writes(&data)));
     let mut findings = match &found.source {
@@ -176,8 +284,20 @@ pub fn check(path: &Path) -> Result<Findings, String> {
         findings.lines.extend_from_slice(lost);
         findings.notes.extend(databases_note(*databases));
     }
+    if let (true, Source::Own(path, manifest)) = (is_rebuilt, &found.source) {
+        findings.lines.insert(
+            0,
+            format!("{}: the manifest is missing or invalid", path.display()),
+        );
+        if loaded.is_ok() || findings.mend.is_some() {
+            let repair = findings.mend.get_or_insert_default();
+            (repair.path, repair.is_rebuilt) = (path.clone(), true);
+            repair.manifest.get_or_insert_with(|| manifest.clone());
+            findings.notes.push("A rebuilt manifest lists the files that are present. It cannot tell whether others were deleted.".to_owned());
+        }
+    }
     let refusals = [loaded.err(), found.check_conflicts().err()];
-    findings.stops_start = refusals.iter().any(Option::is_some);
+    findings.stops_start = is_rebuilt || refusals.iter().any(Option::is_some);
     let refusals = refusals.iter().flatten();
     findings
         .lines
@@ -221,7 +341,13 @@ fn check_snapshot_beside(found: &Found, path: &Path, findings: &mut Findings) {
     match found.rival() {
         Ok(None) => {}
         Ok(Some((snapshot, latest))) => {
-            if matches!(latest, Latest::Snapshot | Latest::Unknown) {
+            if findings.mend.as_ref().is_some_and(|it| it.loses_writes) {
+                findings.notes.push(format!(
+                    "The snapshot '{}' may have writes that a repair drops; after a clean shutdown with save points, it has all. To load it instead, \
+                     move the AOF directory away. Otherwise the next startup preserves it.",
+                    snapshot.path().display()
+                ));
+            } else if matches!(latest, Latest::Snapshot | Latest::Unknown) {
                 findings.notes.push(format!(
                     "'{}' may be newer than the AOF, or restored. A server with 'appendonly yes' does not load it.",
                     snapshot.path().display()
@@ -338,6 +464,9 @@ fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, H
             findings.lines.push(format!("{why} epoch {epoch}"));
         }
         let mut cuts = set.cuts(&judged.verdict.keep);
+        if lost && findings.is_clean() && !cuts.is_empty() {
+            findings.lines.push("the machine crashed or lost power; the writes after the first missing one are dropped".to_owned());
+        }
         let is_damaged = |path: &Path| judged.damaged.iter().any(|(_, other, _)| other == path);
         if judged.verdict.cut_to_epoch.is_none()
             && is_broken
@@ -376,6 +505,7 @@ fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, H
                 cuts: all_cuts.clone(),
                 journal: journal.clone(),
                 loses_writes: is_broken,
+                is_rebuilt: false,
                 manifest,
                 dropped: dropped.filter(|file| file.is_file()).collect(),
             });

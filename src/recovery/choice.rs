@@ -218,7 +218,7 @@ pub fn own_manifest(path: &Path) -> Result<Option<Manifest>, String> {
     match Manifest::parse(&text) {
         Ok(manifest) => Ok(Some(manifest)),
         Err(problem) => Err(format!(
-            "The manifest '{}' is invalid: {problem}. It lists the files of the data set: restore it from a backup, or \
+            "The manifest '{}' is invalid: {problem}. It lists the files of the data set: rebuild it with 'slotwise-dump check --fix', restore it from a backup, or \
              move the directory away to start without the AOF.",
             path.display()
         )),
@@ -305,7 +305,7 @@ pub(super) fn orphans(places: &Places) -> Result<(), String> {
         if is_log_of(&places.log_name, &name) && entry.metadata().is_ok_and(|facts| facts.len() > 0)
         {
             return Err(format!(
-                "There are append-only files in '{}' (such as {name}) but no manifest. Restore {} (or Redis's \
+                "There are append-only files in '{}' (such as {name}) but no manifest. Rebuild it with 'slotwise-dump check --fix', restore {} (or Redis's \
                  {}.manifest) from a backup, or move the directory away to start without them.",
                 logs.display(),
                 manifest::name_of(&places.log_name),

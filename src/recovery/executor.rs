@@ -23,7 +23,7 @@ use super::script::Stage;
 
 /// Errors of replayed commands that are logged one by one.
 const ERRORS_LOGGED_MAX: u64 = 10;
-/// Elements freed after a command that has released something big.
+/// Elements freed at a time after a command that has released something big.
 const FREE_BUDGET: usize = 4096;
 
 /// Why a command cannot be replayed.
@@ -108,6 +108,10 @@ impl Executor {
 
     pub(super) fn now(&self) -> i64 {
         self.shard.now
+    }
+
+    pub(super) fn db(&self) -> usize {
+        self.caller.db as usize
     }
 
     /// Whether this shard holds all keys.
@@ -204,7 +208,7 @@ impl Executor {
         }
         self.shard.demote_while_loading();
         self.shard.snapshots.await_tier();
-        if self.shard.has_garbage() {
+        while self.shard.has_garbage() {
             self.shard.free_some(FREE_BUDGET);
         }
         Ok(())

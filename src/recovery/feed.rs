@@ -8,19 +8,25 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::base::slot::key_slot;
 use crate::codec::code::AUX_MIGRATE_INTENT;
 use crate::config::Config;
+use crate::effect::MOMENT_MARK;
 use crate::persistence::Status;
-use crate::persistence::aof::annotation::{EpochMarker, TransactionMark};
+use crate::persistence::aof::annotation::{EpochMarker, TransactionMark, number_after};
 use crate::persistence::aof::reader::{Item, LogProblem, LogReader};
 use crate::persistence::compression::{Input, is_compressed};
 use crate::persistence::rdb::{Content, Event, Limits, Reader};
 use crate::persistence::streams::{MARK_BYTES, is_mark, is_stream, open_input};
+use crate::resp::request::{Args, Key};
+use crate::shard::key_bytes;
 
 use super::Halt;
 use super::executor::{Executor, Fault};
 use super::functions::FunctionChange;
+use super::pace::{Paced, Runner};
 
 /// Bytes of a snapshot read at a time.
-const CHUNK: usize = 1 << 20;
+const CHUNK: usize = 128 << 10;
+/// Elements that are sampled to estimate the size of a value.
+const SIZE_SAMPLES: usize = 5;
 /// Bytes that tell a snapshot from a log.
 pub(super) const MAGIC_BYTES: u64 = 6;
 
@@ -97,6 +103,8 @@ pub(super) struct Feed<'a> {
     limits: Limits,
     /// Keys loaded from snapshots.
     pub keys: u64,
+    /// Keeps the replay in step with that of other logs.
+    pub runner: Option<&'a Runner<'a>>,
 }
 
 impl<'a> Feed<'a> {
@@ -108,6 +116,7 @@ impl<'a> Feed<'a> {
             status,
             limits: Limits::of(config),
             keys: 0,
+            runner: None,
         }
     }
 
@@ -175,7 +184,7 @@ impl<'a> Feed<'a> {
             match event {
                 Event::More => {
                     let got = loop {
-                        match file.read(&mut chunk) {
+                        match Paced(&mut file, self.runner).read(&mut chunk) {
                             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                             Err(error) => return Err(self.disk(path, &error)),
                             Ok(got) => break got,
@@ -272,7 +281,8 @@ impl<'a> Feed<'a> {
 
     /// Replays the commands of a log, which begin at `offset` of its file.
     pub fn commands(&mut self, input: impl Read, path: &Path, offset: u64) -> Result<LogEnd, Halt> {
-        let mut reader = LogReader::new(input, offset);
+        let mut reader = LogReader::new(Paced(input, self.runner), offset);
+        let mut moment = 0u64;
         self.executor.begin_file();
         let mut end = LogEnd {
             offset,
@@ -284,6 +294,11 @@ impl<'a> Feed<'a> {
             let at = reader.offset();
             match reader.next_item() {
                 Ok(Some(Item::Command(args))) => {
+                    if let Some(runner) = self.runner
+                        && copies_values(args.get(0))
+                    {
+                        runner.await_turn(self.source_bytes(&args));
+                    }
                     let taken = self.executor.take(&args);
                     if let Err(fault) = taken {
                         return Err(Halt::Fatal(fault.of_file(path, at)));
@@ -291,7 +306,10 @@ impl<'a> Feed<'a> {
                     announced &= self.executor.is_midway();
                 }
                 Ok(Some(Item::Annotation(text))) => {
-                    if let Some(mark) = TransactionMark::parse(text) {
+                    if let Some(since) = number_after(MOMENT_MARK, text) {
+                        moment = moment.saturating_add(since);
+                        self.runner.inspect(|it| it.begin_append(moment));
+                    } else if let Some(mark) = TransactionMark::parse(text) {
                         end.number_max = end.number_max.max(mark.number);
                         announced = true;
                     } else if let Some(marker) = EpochMarker::parse(text) {
@@ -319,6 +337,34 @@ impl<'a> Feed<'a> {
         self.executor.abandon();
         Ok(end)
     }
+
+    /// Estimates the size of a command's arguments, and of the values that they name.
+    fn source_bytes(&mut self, args: &Args<'_>) -> u64 {
+        let db = self.executor.db();
+        let keyspace = &self.executor.shard().keyspace;
+        let bytes = |key: Key<'_>| {
+            let is_local = usize::from(key.slot) % keyspace.shards() == keyspace.index();
+            let entry = is_local.then(|| keyspace.find(db, &key)).flatten();
+            key.bytes.len() + entry.map_or(0, |it| key_bytes(it, SIZE_SAMPLES))
+        };
+        args.iter_from(1)
+            .map(|it| {
+                if it.len() > CHUNK {
+                    it.len()
+                } else {
+                    bytes(Key::new(it))
+                }
+            })
+            .sum::<usize>() as u64
+    }
+}
+
+/// Whether a command of this name builds a whole value in one step.
+#[inline]
+fn copies_values(name: &[u8]) -> bool {
+    let ends_with =
+        |end: &[u8]| name[name.len().saturating_sub(end.len())..].eq_ignore_ascii_case(end);
+    ends_with(b"store") || ends_with(b"copy") || ends_with(b"sort") || ends_with(b"bitop")
 }
 
 impl Fault {

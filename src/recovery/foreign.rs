@@ -60,7 +60,20 @@ fn read_files(foreign: &Foreign, config: &Arc<Config>, status: &Status) -> Resul
             continue;
         }
         let began = Instant::now();
-        let end = feed.log(path, u64::MAX)?;
+        let tail_bytes = |offset| {
+            path.metadata()
+                .map_or(u64::MAX, |it| it.len().saturating_sub(offset))
+        };
+        let end = match feed.log(path, u64::MAX) {
+            Err(Halt::Malformed { offset, .. })
+                if at == last && tail_bytes(offset) < config.aof_load_corrupt_tail_max_size =>
+            {
+                log_corrupt_tail(path, tail_bytes(offset));
+                truncated_at = Some((path.clone(), offset));
+                break;
+            }
+            end => end?,
+        };
         if !end.is_whole {
             truncated(path, end.offset, at == last, config)?;
             truncated_at = Some((path.clone(), end.offset));
@@ -120,6 +133,14 @@ pub(super) fn truncated(
         "AOF {name} loaded anyway because aof-load-truncated is enabled: up to offset {offset}"
     );
     Ok(())
+}
+
+pub(super) fn log_corrupt_tail(path: &Path, dropped_bytes: u64) {
+    log::warn!("!!! Warning: corrupt AOF file tail!!!");
+    log::warn!(
+        "AOF {} loaded anyway because aof-load-corrupt-tail-max-size is enabled: {dropped_bytes} bytes are not loaded",
+        name_of(path)
+    );
 }
 
 fn name_of(path: &Path) -> String {

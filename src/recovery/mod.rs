@@ -11,6 +11,8 @@
 //! server gives these shards to its cores and continues writing as [`Recovered::manifest`] says.
 //!
 //! - `check.rs`: checks files without a server, and repairs what can be repaired (`slotwise-dump check`)
+//! - `rebuild.rs`: rebuilds a lost manifest
+//! - `pace.rs`: keeps the threads that replay the logs in step
 //! - `source.rs`: finds and loads the data set at a path given to `slotwise-dump`
 //! - `history/`: lists logged commands, and loads the data set as it was at an earlier point
 //! - `skipped.rs`: reports the files that startup does not load
@@ -32,6 +34,8 @@ pub mod functions;
 pub mod history;
 pub mod inspect;
 mod own;
+mod pace;
+mod rebuild;
 mod script;
 mod skipped;
 mod source;
@@ -163,7 +167,15 @@ pub fn recover(
         Choice::Own {
             directory,
             manifest,
-        } => own::recover(&directory, manifest, config, shards, status, Files::Cut),
+        } => {
+            let load =
+                |manifest| own::recover(&directory, manifest, config, shards, status, Files::Cut);
+            load(manifest.clone()).or_else(|halt| {
+                load(check::drop_corrupt_tail(
+                    halt, &directory, manifest, config, status,
+                )?)
+            })
+        }
         Choice::Foreign(files) => foreign::recover(&files, config, shards, status),
     };
     match outcome {

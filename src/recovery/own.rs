@@ -2,14 +2,14 @@
 //!
 //! All generations but the last were cut when the next one began. The logs of the last one end where a crash has left them:
 //! their ends are surveyed together, `persistence/aof/recovery.rs` decides how much of each is valid, and before the server
-//! uses that, the rest is cut off and what is kept is synced. A single log needs no survey if the machine stayed up: it may be
+//! uses that, the rest is set aside and what is kept is synced. A single log needs no survey if the machine stayed up: it may be
 //! cut anywhere, and replaying finds its end. Zeros at the end are left by an append before a power loss, whatever the manifest
 //! says about the machine: they are ignored.
 //!
 //! With `appendfsync always`, the journal completes the logs first. They are then as after a process crash, even if the power has failed.
 
-use std::fs::{File, OpenOptions};
-use std::io::Read;
+use std::fs::File;
+use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -26,6 +26,7 @@ use crate::persistence::aof::recovery::{
     CutTo, Position, Reading, Survey, Verdict, cut_to_last_epoch, decide,
 };
 use crate::persistence::aof::set::boot_id;
+use crate::persistence::aof::{dropped, prefix};
 use crate::persistence::file::{self, RealDisk};
 use crate::resp::request::Args;
 
@@ -33,6 +34,7 @@ use super::examiner::Examiner;
 use super::executor::Executor;
 use super::feed::{Counted, Feed};
 use super::foreign::truncated;
+use super::pace::Pace;
 use super::watermark::Watermark;
 use super::{FunctionChange, Halt, Recovered, damage, empty, in_parallel};
 
@@ -45,7 +47,7 @@ pub(super) fn recover(
     config: &Arc<Config>,
     shards: usize,
     status: &Status,
-    mut files: Files,
+    files: Files,
 ) -> Result<Recovered, Halt> {
     let mut replay = read_journal(directory, &manifest)?;
     let power_lost = has_lost_power(&manifest) && !replay.is_complete();
@@ -53,10 +55,10 @@ pub(super) fn recover(
     if files == Files::Cut && std::mem::take(&mut manifest.has_journal) {
         match apply_journal(&replay, directory, config, status)? {
             true => replay = Replay::default(),
-            false => (files, pending_replay) = (Files::Leave, Some(replay.clone())),
+            false => pending_replay = Some(replay.clone()),
         }
     }
-    if files == Files::Cut && !power_lost {
+    if files == Files::Cut && pending_replay.is_none() && !power_lost {
         // Do this before reading, which takes time: if the machine goes down during the recovery, nothing is lost that was
         // there at the start.
         note_whole(directory, &mut manifest)?;
@@ -82,32 +84,33 @@ pub(super) fn recover(
             let lost = power_lost.then_some(manifest.durability);
             let judged = judge(&set, lost, status)?;
             number_max = number_max.max(judged.number_max);
-            report(&set, &judged, config)?;
+            report(&set, &judged, power_lost, config)?;
             if files == Files::Cut {
-                for (path, length) in set.cuts(&judged.verdict.keep) {
-                    cut_at_startup(&path, length, config, status)?;
-                }
-                if power_lost {
+                cut_at_startup(
+                    set.cuts(&judged.verdict.keep),
+                    &mut pending_replay,
+                    config,
+                    status,
+                )?;
+                if power_lost && pending_replay.is_none() {
                     note_whole(directory, &mut manifest)?;
-                }
-            }
-            if let Some(pending) = &mut pending_replay {
-                for (path, length) in set.cuts(&judged.verdict.keep) {
-                    note_truncation(config, status)?;
-                    pending.truncate(path, length);
                 }
             }
             limits = judged.verdict.keep;
         }
-        let read = set.replay(keyspaces, &limits, (is_surveyed, files), config, status)?;
+        let read = set.replay(keyspaces, &limits, is_surveyed, config, status)?;
         keyspaces = Vec::new();
         for share in read {
+            if files == Files::Cut {
+                cut_at_startup(share.incomplete_end, &mut pending_replay, config, status)?;
+            }
             number_max = number_max.max(share.number_max);
             failed_commands += share.failed_commands;
             functions.extend(share.functions);
             keyspaces.push(share.keyspace);
         }
-        if set.is_last && files == Files::Cut {
+        // Logs that still wait for their journal are synced when it is applied.
+        if set.is_last && files == Files::Cut && !replay.is_complete() {
             set.sync()?;
         }
     }
@@ -199,7 +202,7 @@ pub(super) fn recover_until(
             }
         };
         let shares = Keyspace::redistribute(std::mem::take(&mut keyspaces), generation.shards);
-        for share in set.replay(shares, &limits, (true, Files::Leave), config, &status)? {
+        for share in set.replay(shares, &limits, true, config, &status)? {
             functions.extend(share.functions);
             keyspaces.push(share.keyspace);
         }
@@ -272,6 +275,8 @@ struct Share {
     functions: Vec<FunctionChange>,
     number_max: u64,
     failed_commands: u64,
+    /// The file that ends within a unit, and where that begins.
+    incomplete_end: Option<(PathBuf, u64)>,
 }
 
 /// How much of the logs is valid, and what was found.
@@ -408,6 +413,22 @@ impl<'a> Logs<'a> {
         cuts
     }
 
+    /// See [`prefix::extend`].
+    fn extend(&self, surveys: &[Survey], cut: CutTo) -> Result<CutTo, Halt> {
+        let open = |shard, from: Position| -> std::io::Result<Box<dyn Read>> {
+            let path = &self.incrementals(shard)[from.file];
+            if self.journal.length(path).is_some() {
+                let mut input = self.open(path)?;
+                std::io::copy(&mut input.by_ref().take(from.offset), &mut std::io::sink())?;
+                return Ok(input);
+            }
+            let mut file = File::open(path)?;
+            file.seek(SeekFrom::Start(from.offset))?;
+            Ok(Box::new(file))
+        };
+        prefix::extend(surveys, cut, &open).map_err(|error| failed("read", self.directory, &error))
+    }
+
     /// Syncs all logs.
     fn sync(&self) -> Result<(), Halt> {
         // Empty files too: a truncation may not be on disk yet.
@@ -425,16 +446,20 @@ impl<'a> Logs<'a> {
         &self,
         keyspaces: Vec<Keyspace>,
         limits: &[Position],
-        (is_surveyed, cut): (bool, Files),
+        is_surveyed: bool,
         config: &Arc<Config>,
         status: &Status,
     ) -> Result<Vec<Share>, Halt> {
         let now = unix_ms();
-        in_parallel(keyspaces, status, |keyspace| {
+        let pace = Pace::new(keyspaces.len());
+        let logs = keyspaces.into_iter().zip(pace.lanes()).collect();
+        in_parallel(logs, status, |(keyspace, lane): (Keyspace, _)| {
+            let runner = lane.start();
             let shard = keyspace.index();
             let mut executor = Executor::new(keyspace, config, now);
             executor.shard().replays_own_log = true;
             let mut feed = Feed::new(executor, config, status);
+            feed.runner = Some(&runner);
             if let Some(path) = self.base(shard) {
                 let bytes = std::fs::metadata(&path).map_or(0, |facts| facts.len());
                 let end = feed.log(&path, u64::MAX)?;
@@ -448,7 +473,7 @@ impl<'a> Logs<'a> {
                 }
             }
             let limit = limits[shard];
-            let mut number_max = 0;
+            let (mut number_max, mut incomplete_end) = (0, None);
             let files = self.incrementals(shard);
             for (at, path) in files.iter().enumerate() {
                 if at > limit.file {
@@ -473,9 +498,7 @@ impl<'a> Logs<'a> {
                 }
                 let is_last = self.is_last && at + 1 == files.len() && !is_surveyed;
                 truncated(path, end.offset, is_last, config)?;
-                if cut == Files::Cut {
-                    cut_at_startup(path, end.offset, config, status)?;
-                }
+                incomplete_end = Some((path.clone(), end.offset));
             }
             let failed_commands = feed.executor.errors;
             let (keyspace, functions) = feed.executor.into_keyspace();
@@ -484,44 +507,44 @@ impl<'a> Logs<'a> {
                 functions,
                 number_max,
                 failed_commands,
+                incomplete_end,
             })
         })
     }
 }
 
-/// Drops the incomplete end of a log.
-fn cut_at_startup(path: &Path, length: u64, config: &Config, status: &Status) -> Result<(), Halt> {
-    note_truncation(config, status)?;
-    cut_file(path, length)
+/// Truncates logs. If the disk has no space to save their ends, that is left to `pending`.
+fn cut_at_startup(
+    cuts: impl IntoIterator<Item = (PathBuf, u64)>,
+    pending: &mut Option<Replay>,
+    config: &Config,
+    status: &Status,
+) -> Result<(), Halt> {
+    for (path, length) in cuts {
+        note_truncation(config, status)?;
+        match pending.is_none().then(|| dropped::truncate(&path, length)) {
+            Some(Ok(())) => {}
+            Some(Err(error)) if !is_disk_full(&error) => {
+                return Err(failed("truncate", &path, &error));
+            }
+            _ => pending.get_or_insert_default().truncate(path, length),
+        }
+    }
+    Ok(())
 }
 
 /// Must precede the truncation of a log.
-fn note_truncation(config: &Config, status: &Status) -> Result<(), Halt> {
+pub(super) fn note_truncation(config: &Config, status: &Status) -> Result<(), Halt> {
     status.log.was_truncated.store(true, Relaxed);
     Watermark::remove(config).map_err(Halt::Fatal)
 }
 
-/// Truncates a file and syncs it.
-pub(super) fn cut_file(path: &Path, length: u64) -> Result<(), Halt> {
-    let cut = || {
-        let file = OpenOptions::new().write(true).open(path)?;
-        let before = file.metadata()?.len();
-        if before > length {
-            log::warn!("Truncating the AOF {} at offset {length}", path.display());
-            file.set_len(length)?;
-            file.sync_all()?;
-        }
-        Ok(())
-    };
-    cut().map_err(|error| failed("truncate", path, &error))
-}
-
-fn failed(what: &str, path: &Path, error: &std::io::Error) -> Halt {
+pub(super) fn failed(what: &str, path: &Path, error: &std::io::Error) -> Halt {
     Halt::Fatal(format!("Can't {what} '{}': {error}", path.display()))
 }
 
 /// Logs what is dropped, or fails if that is not allowed.
-fn report(set: &Logs<'_>, judged: &Judged, config: &Config) -> Result<(), Halt> {
+fn report(set: &Logs<'_>, judged: &Judged, power_lost: bool, config: &Config) -> Result<(), Halt> {
     for (shard, (end, is_whole)) in judged.ends.iter().enumerate() {
         if !is_whole && let Some(path) = set.incrementals(shard).get(end.file) {
             truncated(path, end.offset, true, config)?;
@@ -537,6 +560,10 @@ fn report(set: &Logs<'_>, judged: &Judged, config: &Config) -> Result<(), Halt> 
         log::warn!(
             "The machine lost power, and appendfsync was not 'always'. All shards were restored to epoch {epoch}, \
              the last one complete on all of them; later writes are lost."
+        );
+    } else if power_lost && !set.cuts(&judged.verdict.keep).is_empty() {
+        log::warn!(
+            "The machine went down before all writes were on disk. All shards were restored to the time of the first missing write."
         );
     }
     Ok(())
@@ -566,7 +593,9 @@ pub(super) fn judge(
     judge_surveyed(surveyed, cut)
 }
 
-/// The same for logs that may be damaged anywhere: all are cut to the moment before the first damaged append, or to the last
+/// The same for logs that may be damaged anywhere: all are cut before the first append that may depend on a damaged one.
+///
+/// Logs without numbered appends are cut to the moment before the first damaged append, or to the last
 /// complete epoch if that is later or the moment is unknown. Without either, each keeps all that can be read: shards may then
 /// differ in their last writes, and nothing else is lost.
 pub(super) fn judge_damaged(set: &Logs<'_>, status: &Status) -> Result<Judged, Halt> {
@@ -582,6 +611,21 @@ pub(super) fn judge_damaged(set: &Logs<'_>, status: &Status) -> Result<Judged, H
     let Some(moment) = first.filter(|_| surveyed.len() > 1) else {
         return judge_surveyed(surveyed, |_| Ok(CutTo::Ends));
     };
+    if surveyed.iter().any(|one| one.survey.is_numbered) {
+        let judged = judge_surveyed(surveyed, |surveys| {
+            set.extend(surveys, cut_to_last_epoch(surveys).unwrap_or(CutTo::Start))
+        })?;
+        // A survey remembers only the transactions near its end.
+        let limited = Manner {
+            limits: Some(&judged.verdict.keep),
+            ..manner
+        };
+        let kept = judge_surveyed(survey_all(set, limited, status)?, |_| Ok(CutTo::Ends))?;
+        return Ok(Judged {
+            damaged: judged.damaged,
+            ..kept
+        });
+    }
     // The last readable moment of a rarely written log can be long before the damage. A later epoch proves that it was idle.
     let judged = judge_surveyed(surveyed, |surveys| {
         let is_later = |cut: &CutTo| matches!(cut, CutTo::Epoch(epoch) if epoch.moment >= moment);
@@ -754,7 +798,7 @@ fn is_torn(survey: &Survey, path: &Path, offset: u64) -> Result<bool, Halt> {
     look().map_err(|error| failed("read", path, &error))
 }
 
-/// Where to cut after a power loss: at the last complete epoch.
+/// Where to cut after a power loss: at the last complete epoch, or as far after it as is provably consistent.
 fn cut_after_loss(set: &Logs<'_>, surveys: &[Survey]) -> Result<CutTo, Halt> {
     let Some(cut) = cut_to_last_epoch(surveys) else {
         return Err(Halt::Fatal(format!(
@@ -766,7 +810,7 @@ fn cut_after_loss(set: &Logs<'_>, surveys: &[Survey]) -> Result<CutTo, Halt> {
     if let [survey] = surveys {
         // A single log may be kept to its end if nothing is missing after the last epoch. That holds only within the epoch's
         // file, since the next file may exist although the end of this one is lost. A value full of zeros looks like missing
-        // data; then the log is cut at the epoch, which loses no more than is promised.
+        // data; then the numbers of the appends decide.
         let proven = match &cut {
             CutTo::Epoch(epoch) => epoch.ends[0],
             _ => Position::default(),
@@ -777,7 +821,7 @@ fn cut_after_loss(set: &Logs<'_>, surveys: &[Survey]) -> Result<CutTo, Halt> {
             return Ok(CutTo::Ends);
         }
     }
-    Ok(cut)
+    set.extend(surveys, cut)
 }
 
 /// Whether a shard's log has a hole between two positions.

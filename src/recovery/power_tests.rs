@@ -208,10 +208,10 @@ fn about() -> About<'static> {
 
 /// Logs as a server writes them.
 fn dated(files: Vec<Box<dyn Growing>>) -> Vec<Log> {
-    let shards = files.len();
+    let (shards, order) = (files.len(), Arc::default());
     files
         .into_iter()
-        .map(|file| Log::new(file, 0).dated(shards))
+        .map(|file| Log::new(file, 0).dated(shards).numbered(&order))
         .collect()
 }
 
@@ -696,7 +696,8 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
             _ => disk.left(&mut random),
         };
         let boot = match end {
-            End::Kill => boot_id(),
+            // Some container runtimes invent a boot ID at each start.
+            End::Kill if random.below(2) == 0 => boot_id(),
             _ => "an-earlier-run".to_owned(),
         };
         lay_out(&scratch.path, &files, &directories, &boot);

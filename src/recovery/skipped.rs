@@ -19,6 +19,8 @@ pub struct Skipped {
     path: PathBuf,
     /// Those with data that may be in no loaded file.
     unloaded: Vec<PathBuf>,
+    /// Those that the AOF supersedes as long as it is intact.
+    superseded: Vec<PathBuf>,
 }
 
 impl Skipped {
@@ -65,14 +67,20 @@ impl Skipped {
 
     /// Gives the files that were not loaded names that no save replaces. This cannot wait for a save: the next manifest
     /// records them as superseded.
-    pub fn preserve(self) {
+    pub fn preserve(&self) {
         guard::preserve(&self.path, &self.unloaded);
     }
 
+    /// Preserves the other files too, after the AOF has lost writes that they may have.
+    pub fn preserve_superseded(&self) {
+        guard::preserve(&self.path, &self.superseded);
+    }
+
     fn beside_aof(places: &Places, aof: &Path, superseded: &[Taken]) -> Skipped {
-        let (skipped, known) = Skipped::split(places, |file| {
+        let (mut skipped, known) = Skipped::split(places, |file| {
             taken::is_known(superseded, file, &taken::name_below(&places.dir, file))
         });
+        skipped.superseded.clone_from(&known);
         let (level, file, reason) = match (skipped.unloaded.first(), known.first()) {
             (Some(file), _) => (
                 log::Level::Warn,
@@ -114,6 +122,13 @@ impl Skipped {
         let path = places.snapshot_file();
         let (covered, unloaded): (Vec<_>, _) = parts::all(&path).into_iter().partition(is_covered);
         guard::accept(&covered);
-        (Skipped { path, unloaded }, covered)
+        (
+            Skipped {
+                path,
+                unloaded,
+                superseded: Vec::new(),
+            },
+            covered,
+        )
     }
 }

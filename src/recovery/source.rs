@@ -171,7 +171,8 @@ impl Found {
         })
     }
 
-    fn named(source: Source) -> Found {
+    /// A data set that was given by its own path.
+    pub fn named(source: Source) -> Found {
         let places = places_of(directory_of(source.path()), "");
         // The parent of a directory with another name, such as a backup, need not be a server's.
         let is_in_place = has_extension(source.path(), "manifest")

@@ -13,6 +13,7 @@ use crate::engine::SharedLinks;
 use crate::mesh::message::CoreMessage;
 use crate::observe::Observatory;
 use crate::persistence::Status;
+use crate::persistence::aof::dropped::set_aside_unlisted;
 use crate::persistence::aof::hold::Held;
 use crate::persistence::aof::journal::{CloseReason, Committer};
 use crate::persistence::aof::log::Log;
@@ -115,13 +116,18 @@ pub(super) fn start(
         }
         other => (other, Vec::new()),
     };
-    Skipped::with_aof(config, &choice).preserve();
+    let skipped = Skipped::with_aof(config, &choice);
+    skipped.preserve();
+    let may_lose_writes = matches!(&choice, Choice::Own { manifest, .. } if manifest.boot != boot_id() && !manifest.has_journal);
     let mut data = startup_data(&choice);
     let has_rebooted = matches!(choice, Choice::Own { .. }) && data != StartupData::Complete;
     let Some(recovered) = recover::bring_back(choice, config, shards, observatory)? else {
         return Ok(()); // told to stop meanwhile
     };
     let marker = repair_marker(&Places::of(config).manifest());
+    if marker.exists() || may_lose_writes && observatory.snapshots.log.was_truncated.load(Relaxed) {
+        skipped.preserve_superseded();
+    }
     let was_repaired = match config.cluster_enabled {
         true => marker.exists(), // removed once this node has compared its data with its replicas'
         false => std::fs::remove_file(marker).is_ok(),
@@ -145,6 +151,7 @@ pub(super) fn start(
     let status = &observatory.snapshots.log;
     let first = manifest.next_number.max(1);
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    set_aside_unlisted(&directory, prefix, &manifest).map_err(failed)?;
     let mut set = Set::new(disk.clone(), directory.clone(), prefix, manifest);
     set.keep(held);
     set.lies_in(others);
@@ -186,6 +193,9 @@ pub(super) fn start(
     let bases = bytes_of(&directory, set.manifest(), |kind| kind == FileKind::Base);
     status.base_bytes.store(bases, Relaxed);
     status.earlier_bytes.store(before, Relaxed);
+    status
+        .added_generations
+        .store(set.manifest().generations.len().saturating_sub(1), Relaxed);
     let is_late = set.is_late();
     if is_full {
         let error = if is_complete {
@@ -200,7 +210,7 @@ pub(super) fn start(
     // CONFIG SET may have changed `appendfsync` during the load. A later change finds the AOF on, and records itself.
     let mut logs: Vec<Log> = files
         .into_iter()
-        .map(|it| Log::new(it, 0).dated(shards))
+        .map(|it| Log::new(it, 0).dated(shards).numbered(&status.order))
         .collect();
     if status.always.load(Relaxed) && !is_full {
         Committer::start(&observatory.snapshots).map_err(|error| {

@@ -27,6 +27,8 @@ use crate::engine::persistence::log::Aof;
 
 /// Longest wait in seconds before the first files are tried again.
 const FIRST_WAIT_MAX_S: u64 = 10;
+/// Each restart adds a file per shard. After this many, a rewrite replaces them.
+const ADDED_GENERATIONS_MAX: usize = 10;
 
 /// A rewrite as this core knows it.
 #[derive(Default)]
@@ -224,6 +226,7 @@ fn publish_rewrite(observatory: &Observatory, base_bytes: u64) {
     let log = &observatory.snapshots.log;
     log.sync_error.store(0, Relaxed);
     log.lacks_room.store(false, Relaxed);
+    log.added_generations.store(0, Relaxed);
     log.complete.store(log.on.load(Relaxed), Relaxed);
     log.earlier_bytes.store(base_bytes, Relaxed);
     // Growth is measured from the end of the rewrite, so writes during it count as base.
@@ -241,6 +244,10 @@ fn wants_rewrite(cx: &Context) -> bool {
         return true;
     }
     let percent = cx.config.auto_aof_rewrite_percentage;
+    if percent > 0 && log.added_generations.load(Relaxed) >= ADDED_GENERATIONS_MAX {
+        log::info!("Rewriting the AOF to replace the files that restarts have added");
+        return true;
+    }
     let bytes = cx.observatory.aof_bytes();
     if percent == 0 || bytes <= cx.config.auto_aof_rewrite_min_size {
         return false;
@@ -278,7 +285,9 @@ fn switch_log(
             log.switch_to(file);
         }
         None if cx.config.appendonly => {
-            shard.log = Some(Box::new(Log::new(file, 0).dated(cx.shards)));
+            shard.log = Some(Box::new(
+                Log::new(file, 0).dated(cx.shards).numbered(&status.order),
+            ));
             shard.effects.set_logged(true);
         }
         None => {} // BGREWRITEAOF with `appendonly no` only needs the bases

@@ -20,6 +20,7 @@ use crate::keyspace::Value;
 use crate::persistence::Status;
 use crate::persistence::aof::journal::format::{self, Tail};
 use crate::persistence::aof::log::Growing;
+use crate::persistence::aof::prefix;
 use crate::persistence::aof::reader::{Item, LogReader};
 use crate::persistence::aof::recovery::{self, CutTo, Reading, Survey};
 use crate::persistence::aof::rewrite;
@@ -228,10 +229,15 @@ impl Disk {
             _ => recovery::cut_to_last_epoch(&surveys).ok_or("no epoch is complete")?,
         };
         let is_epoch = matches!(cut, CutTo::Epoch(_));
-        let verdict = recovery::decide(&surveys, cut);
-        if is_epoch && verdict.steps_dropped > 0 {
+        if is_epoch && recovery::decide(&surveys, cut.clone()).steps_dropped > 0 {
             return Err("an epoch divides a transaction".to_owned());
         }
+        let cut = prefix::extend(&surveys, cut, &|shard, from| {
+            Ok(Box::new(std::io::Cursor::new(
+                logs[shard][from.file][from.offset as usize..].to_vec(),
+            )))
+        });
+        let verdict = recovery::decide(&surveys, cut.map_err(|error| error.to_string())?);
         let mut recovered = self.base.0.clone();
         for (files, keep) in logs.iter().zip(verdict.keep) {
             for bytes in &files[..keep.file] {

@@ -73,7 +73,9 @@ impl Server {
             shard.scripts = observatory.scripts.clone();
             shard.pushes.tracking = Tracking::new(Arc::clone(&tracked_keys));
             if config.appendonly {
-                shard.log = Some(Box::new(Log::new(disk.create(), 0)));
+                shard.log = Some(Box::new(
+                    Log::new(disk.create(), 0).numbered(&observatory.snapshots.log.order),
+                ));
                 shard.effects.set_logged(true);
             }
             if has_replica {

@@ -523,7 +523,7 @@ fields! {
     rdb_key_save_delay_us: i64 = "rdb-key-save-delay";
     /// Whether writes are refused when the last snapshot has failed.
     stop_writes_on_bgsave_error: bool = "stop-writes-on-bgsave-error";
-    /// Bytes of a snapshot that may be under way for each shard.
+    /// The memory of a background snapshot for each shard; zero to derive the total.
     snapshot_memory_limit: u64 = "snapshot-memory-limit";
     /// Bytes for each shard that may wait to be written to its log before commands that write are refused.
     aof_buffer_limit: u64 = "aof-buffer-limit";
@@ -561,6 +561,8 @@ fields! {
     auto_aof_rewrite_min_size: u64 = "auto-aof-rewrite-min-size";
     /// Whether a start goes on when a file ends within a command.
     aof_load_truncated: bool = "aof-load-truncated";
+    /// Startup repairs a corrupt AOF if that drops fewer bytes than this.
+    aof_load_corrupt_tail_max_size: u64 = "aof-load-corrupt-tail-max-size";
     /// Whether they bear the time.
     aof_timestamp_enabled: bool = "aof-timestamp-enabled";
     /// How long AOF files are retained after a rewrite has replaced them; 0 disables retention.

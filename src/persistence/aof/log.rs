@@ -8,8 +8,8 @@
 //! lost with the power is not taken for data. Under `always` each append ends with a seal, otherwise each epoch does, and also
 //! any append after enough unsealed bytes or time, so that damage costs no more than that.
 //!
-//! If there are several logs, each append begins with its *moment* (`MOMENT_MARK`). When one log is damaged, the others are cut
-//! at the moment of the damage; without these lines they could only be cut at the last epoch. [`CLOCK_MARK`] converts moments to
+//! Each append has a [number](super::order). If there are several logs, it also has its *moment* (`MOMENT_MARK`), by which they are
+//! replayed in step. [`CLOCK_MARK`] converts moments to
 //! Unix time for point-in-time restore. A single log needs moments only for that, so it has at most one per millisecond.
 //!
 //! On a slow disk a thread writes ([`super::writer`]), and replies wait until their position is *written*.
@@ -31,6 +31,7 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
+use super::order::{AppendOrder, Numbering, SEALED_BYTES_MIN, Ticket};
 use super::seal::Unsealed;
 use super::writer::{Deferred, Failure, Writer};
 use crate::base::background_drop;
@@ -205,6 +206,7 @@ pub struct LogFile {
     lost: AtomicBool,
     /// Cores that wait for a thread to write, a bit for each (modulo 64).
     waiting: AtomicU64,
+    numbering: Option<Numbering>,
 }
 
 impl LogFile {
@@ -217,6 +219,7 @@ impl LogFile {
             gave_up: AtomicBool::new(false),
             lost: AtomicBool::new(false),
             waiting: AtomicU64::new(0),
+            numbering: None,
         }
     }
 
@@ -256,10 +259,20 @@ impl LogFile {
     /// Appends whole commands to a file of `length` bytes. After an error the file is truncated to that length, if the disk
     /// allows it.
     pub(super) fn append(&self, bytes: &[u8], length: u64) -> io::Result<()> {
-        self.append_pieces([bytes, b"", b""], length)
+        let end = self.write_pieces([bytes, b"", b""], length)?;
+        self.numbering.iter().for_each(|it| it.release_up_to(end));
+        self.written.store(end, Ordering::Release);
+        Ok(())
     }
 
-    fn append_pieces(&self, pieces: [&[u8]; 3], length: u64) -> io::Result<()> {
+    fn release(&self, ticket: Option<Ticket>) {
+        if let Some((numbering, ticket)) = self.numbering.as_ref().zip(ticket) {
+            numbering.release(ticket);
+        }
+    }
+
+    /// Returns the new length, which the caller publishes.
+    fn write_pieces(&self, pieces: [&[u8]; 3], length: u64) -> io::Result<u64> {
         let end = length + pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
         let pieces = pieces.into_iter().filter(|piece| !piece.is_empty());
         let mut pieces: SmallVec<[IoSlice<'_>; 3]> = pieces.map(IoSlice::new).collect();
@@ -278,12 +291,16 @@ impl LogFile {
             self.file().truncate(length)?;
             return Err(error);
         }
-        self.written.store(end, Ordering::Release);
-        Ok(())
+        Ok(end)
     }
 
     /// Notes that data could not be written, so that nothing waits for it; or that it can be again.
     pub(super) fn give_up(&self, has: bool) {
+        if has {
+            self.numbering
+                .iter()
+                .for_each(|it| it.release_up_to(u64::MAX));
+        }
         self.gave_up.store(has, Ordering::SeqCst);
     }
 
@@ -402,6 +419,8 @@ pub struct Log {
     has_siblings: bool,
     /// The last moment written to this file.
     stamp: Option<Stamp>,
+    /// The number of the last append to this file.
+    number: Option<u64>,
     /// The moments of the last append and of the last seal.
     moment_us: u64,
     sealed_us: u64,
@@ -414,6 +433,8 @@ struct Frame {
     unsealed: Unsealed,
     moment_us: u64,
     stamp: Option<Stamp>,
+    number: Option<u64>,
+    ticket: Option<Ticket>,
 }
 
 impl Log {
@@ -437,6 +458,7 @@ impl Log {
             is_dated: false,
             has_siblings: false,
             stamp: None,
+            number: None,
             moment_us: 0,
             sealed_us: 0,
         }
@@ -450,6 +472,14 @@ impl Log {
             has_siblings: shards > 1,
             ..self
         }
+    }
+
+    /// Numbers the appends of a new log together with those of the other logs.
+    #[must_use]
+    pub fn numbered(mut self, order: &Arc<AppendOrder>) -> Self {
+        let file = Arc::get_mut(&mut self.file).expect("a new file is not shared");
+        file.numbering = Some(Numbering::new(order));
+        self
     }
 
     /// Makes the next append end with a seal, if there is anything to seal.
@@ -468,9 +498,12 @@ impl Log {
             self.length += self.left.len() as u64;
             self.left = Vec::new();
         }
-        let frame = self.frame(bytes, second);
-        self.file
-            .append_pieces([&frame.before, bytes, &frame.behind], self.length)?;
+        let mut frame = self.frame(bytes, second);
+        let end = self
+            .file
+            .write_pieces([&frame.before, bytes, &frame.behind], self.length);
+        self.file.release(frame.ticket.take());
+        self.file.written.store(end?, Ordering::Release);
         self.take_over(frame, bytes.len());
         Ok(())
     }
@@ -478,10 +511,11 @@ impl Log {
     /// Adds an annotation and its seal, which the writer thread or the next append writes. No write error can separate the two.
     pub(super) fn queue_sealed(&mut self, line: &[u8]) {
         self.seal_next();
+        // It has no number, because a log that the epoch does not include may take a lower one meanwhile.
+        let (frame, length) = (self.frame_with(line, None, false), self.length);
         if self.is_deferred() {
-            return self.hand_on(line, None, Some(&[]));
+            return self.queue_frame(frame, line, Some(&[]));
         }
-        let (frame, length) = (self.frame(line, None), self.length);
         self.left
             .extend([&frame.before, line, &frame.behind].concat());
         self.take_over(frame, line.len());
@@ -496,12 +530,18 @@ impl Log {
         }
         self.moment_us = frame.moment_us;
         self.stamp = frame.stamp;
+        self.number = frame.number;
+        debug_assert!(frame.ticket.is_none(), "the ticket is released or queued");
         self.unsealed = frame.unsealed;
         self.seals = false;
     }
 
-    /// The lines around whole commands: their moment, the second if it is new, and a seal if one was requested or is due.
+    /// The lines around whole commands: their moment, the second if it is new, their number, and a seal if one was requested or is due.
     fn frame(&mut self, bytes: &[u8], second: Option<i64>) -> Frame {
+        self.frame_with(bytes, second, !bytes.is_empty())
+    }
+
+    fn frame_with(&mut self, bytes: &[u8], second: Option<i64>, is_numbered: bool) -> Frame {
         let moment_us = match self.is_dated {
             true => steady_us().max(self.moment_us),
             false => 0,
@@ -533,6 +573,14 @@ impl Log {
             self.last_second = second;
             line(TIME_MARK, format_i64(second).as_bytes());
         }
+        let (mut number, mut ticket) = (self.number, None);
+        if let Some(numbering) = self.file.numbering.as_ref().filter(|_| is_numbered) {
+            let begun = numbering.begin(number, bytes.len() as u64, |it| {
+                before.extend_from_slice(it)
+            });
+            (number, ticket) = (Some(begun.0), begun.1);
+            self.seals |= bytes.len() as u64 >= SEALED_BYTES_MIN;
+        }
         let mut unsealed = self.unsealed.clone();
         unsealed.update(&before);
         unsealed.update(bytes);
@@ -548,6 +596,8 @@ impl Log {
             unsealed,
             moment_us,
             stamp,
+            number,
+            ticket,
         }
     }
 
@@ -585,8 +635,15 @@ impl Log {
     /// Gives whole commands to the thread. They have changed keys of `slots`; `None` means any slot.
     pub fn hand_on(&mut self, bytes: &[u8], second: Option<i64>, slots: Option<&[Slot]>) {
         let frame = self.frame(bytes, second);
+        self.queue_frame(frame, bytes, slots);
+    }
+
+    fn queue_frame(&mut self, mut frame: Frame, bytes: &[u8], slots: Option<&[Slot]>) {
         let deferred = self.deferred.as_mut().expect("a thread writes");
         let whole = [&frame.before, bytes, &frame.behind].concat();
+        if let Some((numbering, ticket)) = self.file.numbering.as_ref().zip(frame.ticket.take()) {
+            numbering.release_at(self.length + whole.len() as u64, ticket);
+        }
         deferred.push(&self.file, &whole, self.length, slots);
         self.take_over(frame, bytes.len());
     }
@@ -695,7 +752,10 @@ impl Log {
         if !self.is_journaled {
             self.earlier.push(self.position());
         }
-        self.file = Arc::new(LogFile::new(file, 0));
+        let mut file = LogFile::new(file, 0);
+        file.numbering = self.file.numbering.as_ref().map(Numbering::for_next_file);
+        self.file = Arc::new(file);
+        self.number = None;
         self.length = 0;
         self.unsealed = Unsealed::default();
         self.stamp = None;

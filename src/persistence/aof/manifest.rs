@@ -31,6 +31,7 @@
 //! ([`name_of`]).
 
 use std::fmt::Write;
+use std::path::Path;
 
 use crate::base::crc64::crc64;
 use crate::base::words;
@@ -60,6 +61,40 @@ pub fn is_manifest(name: &str) -> bool {
         || name
             .strip_suffix(NAME)
             .is_some_and(|rest| rest.ends_with('.'))
+}
+
+/// Whether the text of a manifest is as it was written, even if a later release wrote it.
+pub fn has_valid_checksum(text: &[u8]) -> bool {
+    let body = memchr::memrchr(b'\n', text.trim_ascii_end()).map_or(0, |at| at + 1);
+    text[body..] == *format!("end {:016x}\n", crc64(&text[..body])).as_bytes()
+}
+
+/// The parts of a name that [`Manifest::file_name`] has made.
+#[derive(Clone, Copy)]
+pub(crate) struct FileName<'a> {
+    pub prefix: &'a str,
+    pub generation: u64,
+    pub shard: usize,
+    pub sequence: u64,
+    pub kind: FileKind,
+}
+
+impl<'a> FileName<'a> {
+    pub fn of(path: &'a Path) -> Option<Self> {
+        let name = path.file_name()?.to_str()?;
+        let (stem, kind) = match name.strip_suffix(".base.rdb") {
+            Some(stem) => (stem, FileKind::Base),
+            None => (name.strip_suffix(".incr.aof")?, FileKind::Incremental),
+        };
+        let mut parts = stem.rsplitn(4, '.');
+        Some(FileName {
+            sequence: parts.next()?.parse().ok()?,
+            shard: parts.next()?.parse().ok()?,
+            generation: parts.next()?.parse().ok()?,
+            prefix: parts.next()?,
+            kind,
+        })
+    }
 }
 
 /// Whether acknowledged writes survive a power loss, as far as the files can tell.
@@ -264,9 +299,7 @@ impl Manifest {
         let Some((last, body)) = lines.split_last() else {
             return Err(wrong(0, "the file is empty"));
         };
-        let body_bytes: usize = body.iter().map(|line| line.len()).sum();
-        let expected = format!("end {:016x}\n", crc64(&text.as_bytes()[..body_bytes]));
-        if *last != expected {
+        if !has_valid_checksum(text.as_bytes()) {
             let reason = if last.starts_with("end ") {
                 "checksum mismatch"
             } else {

@@ -3,10 +3,13 @@
 //! `hold.rs` keeps other servers away from them, `taken.rs` detects files of other formats beside them.
 //!
 //! - `annotation.rs`: parses transaction marks and epoch markers
+//! - `dropped.rs`: sets aside what recovery removes or would overwrite
 //! - `epoch.rs`: tracks which logs were written, and marks epochs in them
 //! - `journal/`: the shared journal in front of the logs, for `appendfsync always`
 //! - `log.rs`: writes one shard's log, and knows how far it is written and how far it is synced
 //! - `manifest.rs`: the manifest: which files form the data set, and how they were written
+//! - `order.rs`: numbers the appends of all logs
+//! - `prefix.rs`: finds the consistent appends after the last epoch
 //! - `reader.rs`: reads a log
 //! - `recovery.rs`: decides which part of the logs is the data set
 //! - `redis_set.rs`: the append-only directory of Redis
@@ -18,11 +21,14 @@
 //! - `writer.rs`: a log on a slow disk
 
 pub mod annotation;
+pub mod dropped;
 pub mod epoch;
 pub mod hold;
 pub mod journal;
 pub mod log;
 pub mod manifest;
+pub mod order;
+pub mod prefix;
 pub mod reader;
 pub mod recovery;
 pub mod redis_set;

@@ -9,7 +9,9 @@ use crate::resp::request::{Args, Caller, Span};
 use super::seal::Unsealed;
 
 /// Bytes read at a time.
-const CHUNK: usize = 256 * 1024;
+const CHUNK: usize = 128 * 1024;
+/// A larger buffer is released after its command, since the thread may then wait for other logs.
+const KEPT_BYTES_MAX: usize = 1 << 20;
 /// The longest annotation line that Redis's own reader takes.
 const ANNOTATION_MAX: usize = 1024;
 
@@ -110,6 +112,10 @@ impl<R: Read> LogReader<R> {
     /// The next item; `None` at the end of the file.
     pub fn next_item(&mut self) -> Result<Option<Item<'_>>, LogProblem> {
         self.spans.clear();
+        if self.at > KEPT_BYTES_MAX.max(self.buffer.len() / 2) {
+            self.buffer = self.buffer[self.at..].to_vec();
+            self.base += std::mem::take(&mut self.at) as u64;
+        }
         // Keep offsets within the buffer, since the returned item may borrow from it only at the very end.
         let (start, end) = loop {
             let start = self.at;
@@ -223,8 +229,8 @@ impl<R: Read> LogReader<R> {
             self.at = 0;
         }
         let held = self.buffer.len();
-        // The buffer doubles as a big command's bytes arrive: a length in a header allocates nothing by itself.
-        let room = CHUNK.max(held);
+        // The buffer grows as a big command's bytes arrive: a length in a header allocates nothing by itself.
+        let room = CHUNK.max(held / 16);
         self.buffer.resize(held + room, 0);
         let got = loop {
             match self.input.read(&mut self.buffer[held..]) {

@@ -6,15 +6,17 @@
 //! another transaction incomplete, so this is repeated until nothing changes.
 //!
 //! After a power loss under a relaxed fsync policy the logs may also end at different times. Then all are cut to the last
-//! complete *epoch* ([`super::epoch`]): each log at its last marker that is not later than that epoch. Under
+//! complete *epoch* ([`super::epoch`]): each log at its last marker that is not later than that epoch.
+//! [`super::prefix`] then adds the later appends that are provably consistent. Under
 //! `always` the journal leaves the logs as after a process crash. Without it, as in earlier versions, what follows the last seal is dropped.
 //!
-//! If a log is damaged, all are read up to the *moment* of the first append that may be damaged ([`Reading::before`]).
+//! If a log without numbered appends is damaged, all are read up to the *moment* of the first append that may be damaged ([`Reading::before`]).
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io::Read;
 
 use super::annotation::{EpochMarker, TransactionMark, number_after};
+use super::order::AppendHeader;
 use super::reader::{Item, LogProblem, LogReader};
 use crate::effect::{MOMENT_MARK, SEAL_MARK};
 use crate::resp::request::Args;
@@ -50,6 +52,8 @@ struct Epoch {
     end: Position,
     /// The markers in its file up to and including this one.
     ordinal: u64,
+    /// The number of the last append before it in its file, or zero.
+    append: u64,
     moment: Option<u64>,
 }
 
@@ -88,6 +92,8 @@ pub struct Survey {
     sealed: Position,
     /// The greatest number seen.
     pub number_max: u64,
+    /// Whether the appends have numbers, which those of earlier versions lack.
+    pub is_numbered: bool,
 }
 
 /// A unit that is being read.
@@ -162,7 +168,7 @@ impl Survey {
             reader = reader.strict();
         }
         // The moments in a file count from the server's start.
-        let mut moment = 0;
+        let (mut moment, mut append) = (0, 0);
         self.unsealed_moment = None;
         let mut unit = Unit::default();
         self.end = Position { file, offset: 0 };
@@ -194,6 +200,8 @@ impl Survey {
                         }
                         self.moment = Some(moment);
                         self.unsealed_moment.get_or_insert(moment);
+                    } else if let Some(header) = AppendHeader::parse(text, append) {
+                        (append, self.is_numbered) = (header.number, true);
                     } else if let Some(marker) = EpochMarker::parse(text) {
                         self.number_max = self.number_max.max(marker.number);
                         marked = Some(marker);
@@ -201,7 +209,7 @@ impl Survey {
                         self.sealed.offset = reader.offset();
                         self.unsealed_moment = None;
                         if let Some(marker) = marked.take() {
-                            self.on_epoch(marker);
+                            self.on_epoch(marker, append);
                         }
                     } else if let Some(part) = TransactionMark::parse(text) {
                         unit.from.get_or_insert(at);
@@ -243,7 +251,7 @@ impl Survey {
         }
     }
 
-    fn on_epoch(&mut self, marker: EpochMarker) {
+    fn on_epoch(&mut self, marker: EpochMarker, append: u64) {
         let open = self.parts.iter_mut().rev();
         for part in open.take_while(|part| part.epoch.is_none()) {
             part.epoch = Some(marker.number);
@@ -255,6 +263,7 @@ impl Survey {
         self.epochs.push_back(Epoch {
             marker,
             end: self.sealed,
+            append,
             ordinal: 1 + previous.map_or(0, |it| it.ordinal),
             moment: self.moment,
         });
@@ -272,6 +281,14 @@ impl Survey {
     /// The number of the last epoch that has a marker in this log.
     pub fn last_epoch(&self) -> Option<u64> {
         self.epochs.back().map(|it| it.marker.number)
+    }
+
+    /// The number of the last append in the file before the epoch marker that ends at `end`, or zero.
+    pub(super) fn append_before_epoch(&self, end: Position) -> u64 {
+        self.epochs
+            .iter()
+            .rfind(|it| it.end == end)
+            .map_or(0, |it| it.append)
     }
 
     /// The last marker in `file` whose number is at most `number`.
@@ -301,6 +318,8 @@ pub enum CutTo {
     Seals,
     /// At a complete epoch.
     Epoch(CompleteEpoch),
+    /// After the last append of each log that depends on no missing one.
+    Positions(Vec<Position>),
     /// At the start of each log: after a power loss before the first epoch was on disk everywhere.
     Start,
 }
@@ -372,6 +391,7 @@ pub fn decide(surveys: &[Survey], cut: CutTo) -> Verdict {
         CutTo::Epoch(epoch) => {
             (verdict.cut_to_epoch, verdict.keep) = (Some(epoch.number), epoch.ends)
         }
+        CutTo::Positions(ends) => verdict.keep = ends,
         CutTo::Start => verdict.keep.fill(Position::default()),
     }
     if surveys.len() < 2 {

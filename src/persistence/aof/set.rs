@@ -144,10 +144,11 @@ impl Set {
         self.rewrite_into(number, names)
     }
 
-    /// At the start of the server: creates the files that the shards write to. The present files stay.
+    /// At the start of the server: creates the files that the shards write to, and removes those of earlier runs that wrote nothing.
     pub fn begin(&mut self, shards: usize) -> io::Result<Vec<Box<dyn Growing>>> {
         self.hold()?;
         let before = (self.manifest.clone(), self.number);
+        let unused = self.take_empty_generations();
         let number = self.next_generation();
         self.manifest.generations.push(Generation {
             number,
@@ -159,8 +160,32 @@ impl Set {
             (self.manifest, self.number) = before; // the next attempt creates the same files
         } else {
             self.remove_journals(before.0.generations.iter().flat_map(|it| &it.files));
+            for file in unused.iter().flat_map(|it| &it.files) {
+                if let Err(error) = self.disk.remove(&self.path(&file.name)) {
+                    log::warn!("Can't remove the old file '{}': {error}", file.name);
+                }
+            }
         }
         files
+    }
+
+    /// Unlists the generations whose files are all empty. The first stays, to show where the set begins if the manifest is lost.
+    fn take_empty_generations(&mut self) -> Vec<Generation> {
+        if self.has_pending_replay()
+            || !self.others.is_empty()
+            || self.manifest.generations.is_empty()
+        {
+            return Vec::new();
+        }
+        let is_empty = |file: &FileEntry| {
+            self.disk
+                .open(&self.directory.join(&file.name))
+                .is_ok_and(|(_, bytes)| bytes == 0)
+        };
+        self.manifest
+            .generations
+            .extract_if(1.., |it| it.files.iter().all(is_empty))
+            .collect()
     }
 
     /// Prepares to replace all files: creates a new file for each shard to continue in. Such a file is valid as soon as

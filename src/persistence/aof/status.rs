@@ -5,10 +5,11 @@
 use std::sync::atomic::{
     AtomicBool, AtomicI32, AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed,
 };
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::epoch::DirtyShards;
 use super::journal::Journal;
+use super::order::AppendOrder;
 use super::rewrite::Rewrites;
 use super::set::Set;
 
@@ -25,6 +26,10 @@ pub struct LogStatus {
     pub always: AtomicBool,
     /// The shards that the next epoch has to include.
     pub dirty: DirtyShards,
+    /// Numbers the appends.
+    pub order: Arc<AppendOrder>,
+    /// The generations that restarts have added since the last rewrite.
+    pub added_generations: AtomicUsize,
     /// The journal of `appendfsync always`.
     pub journal: Journal,
     /// The files; `None` if there are none.

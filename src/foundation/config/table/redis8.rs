@@ -163,7 +163,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Kind::Memory(0, LONG_MAX),
         "0",
         AtRunTime,
-        Accepted("a corrupt AOF, unlike a truncated one, always fails startup"),
+        Honoured,
     )
     .hidden(),
     Directive::new(

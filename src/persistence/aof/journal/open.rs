@@ -21,7 +21,7 @@ use crate::persistence::file::{Disk, RandomAccess, directory_of};
 
 /// Space is preallocated in writes of this size. Longer ones would get large pages in the cache, which each fsync has to scan.
 const ZEROS: [u8; 4096] = [0; 4096];
-/// A log goes to the disk in steps of this size. Otherwise commits would queue behind a whole segment at each checkpoint.
+/// The step of a log's incremental writeback. Without that, commits would queue behind a whole segment at each checkpoint.
 const WRITEBACK_BYTES: u64 = 128 << 10;
 
 /// The sizes that govern a journal, in bytes.

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use bytes::{Buf, Bytes};
 
 use super::format::{self, Tail};
+use crate::persistence::aof::dropped;
 use crate::persistence::aof::manifest::{FileKind, Manifest};
 use crate::persistence::file::{Disk, RealDisk, opened};
 
@@ -156,9 +157,6 @@ impl Replay {
             length,
         });
         patch.length = length;
-        patch
-            .bytes
-            .truncate(length.saturating_sub(patch.from) as usize);
     }
 
     /// Changes the files and syncs them. It can be repeated.
@@ -166,14 +164,7 @@ impl Replay {
         self.patches.iter().try_for_each(|(path, patch)| {
             let file = opened(|| OpenOptions::new().write(true).open(path))?;
             file.write_all_at(&patch.bytes, patch.from)?;
-            if file.metadata()?.len() > patch.length {
-                log::warn!(
-                    "Truncating the AOF {} at offset {}",
-                    path.display(),
-                    patch.length
-                );
-                file.set_len(patch.length)?;
-            }
+            dropped::truncate(path, patch.length)?;
             file.sync_all()
         })
     }

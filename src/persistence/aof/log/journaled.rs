@@ -95,7 +95,8 @@ impl Log {
         let length = commands.bytes().len();
         if length > 0 {
             self.seal_next();
-            let frame = self.frame(commands.bytes(), second);
+            let mut frame = self.frame(commands.bytes(), second);
+            self.file.release(frame.ticket.take()); // the journal has its own order
             journal.append(
                 (shard, self.length),
                 [&frame.before, &frame.behind],

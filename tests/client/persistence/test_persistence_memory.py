@@ -1,0 +1,63 @@
+"""Loading and saving need little more memory than serving."""
+
+import os
+import re
+from pathlib import Path
+
+import pytest
+from cluster_kit import key_in
+from persistence_kit import AOF, info, kill, rewritten
+from support import wait_until
+
+
+def peak_mb(server):
+    return int(re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{server.pid}/status").read_text())[1]) / 1024
+
+
+def fill(client, key, megabytes):
+    for batch in range(megabytes * 10):
+        client.must("HSET", key, *(word for at in range(25) for word in (f"{batch}:{at}", os.urandom(4000))))
+
+
+def delete(client, key):
+    client.must("UNLINK", key)
+    wait_until(lambda: b"lazyfree_pending_objects:0" in client.must("INFO", "memory"), 20, "the value to be freed")
+    client.must("MEMORY", "PURGE")
+
+
+@pytest.mark.shards(4)
+@pytest.mark.parametrize("history", ["one log", "rewrite", "restart", "strings"])
+def test_values_that_never_existed_together_are_not_loaded_together(servers, history):
+    server = servers.slotwise(*AOF, "--auto-aof-rewrite-percentage", "0", "--rdbcompression", "no").start()
+    client = server.client()
+    fill(client, key_in(0), 50)
+    if history == "rewrite":
+        client.must("BGREWRITEAOF")
+        rewritten(client)
+    elif history == "restart":
+        kill(server)
+        client = server.start().client()
+    for slot in (1, 2):
+        delete(client, key_in(slot - 1))
+        if history == "strings":
+            client.must("SET", key_in(slot), b"x" * (30 << 20))
+        else:
+            fill(client, key_in(slot), 50)
+    serving = peak_mb(server)
+    kill(server)
+    assert server.start().client().must("DBSIZE") == 1
+    assert peak_mb(server) < 1.25 * serving
+
+
+@pytest.mark.shards(16)
+@pytest.mark.parametrize("command", ["BGSAVE", "BGREWRITEAOF"])
+def test_the_buffers_of_a_snapshot_follow_maxmemory(servers, command):
+    with servers.slotwise("--maxmemory", "64mb", "--rdbcompression", "no", "--rdb-key-save-delay", "100") as server, server.client() as client:
+        for batch in range(500):
+            client.must("MSET", *(word for at in range(25) for word in (f"{batch}:{at}", os.urandom(4000))))
+        before = peak_mb(server)
+        client.must(command)
+        wait_until(lambda: info(client, "rdb_bgsave_in_progress") == "0", 60, "the snapshot")
+        rewritten(client)
+        assert info(client, "rdb_last_bgsave_status") == info(client, "aof_last_bgrewrite_status") == "ok"
+        assert peak_mb(server) - before < 12
