@@ -75,7 +75,9 @@ def test_an_mset_over_many_shards_logs_at_most_twice_its_size(servers, seed):
         for request in requests:
             client.must(*request)
         sync(client)
-        assert sum(sizes(server.dir).values()) - before <= 2 * sum(len(encode(*request)) for request in requests)
+        # The number of seals depends on the time between the requests.
+        seals = sum(len(seal) for path in sizes(server.dir) for seal in re.findall(rb"#SEAL:.*\n", Path(path).read_bytes()))
+        assert sum(sizes(server.dir).values()) - before - seals <= 2 * sum(len(encode(*request)) for request in requests)
 
 
 @pytest.mark.shards(1, 8, "8-epoll")
@@ -109,7 +111,8 @@ def test_writes_confirmed_by_waitaof_survive_a_power_failure(servers, event):
 
 @pytest.mark.shards(8)
 @pytest.mark.parametrize("losers", [[2], [2, 5]], ids=["one marker", "all markers"])
-def test_an_epoch_that_lost_markers_is_rolled_back_and_idle_logs_are_kept(servers, losers):
+@pytest.mark.parametrize("loses_writes", [False, True])
+def test_an_epoch_that_lost_writes_is_rolled_back_and_idle_logs_are_kept(servers, losers, loses_writes):
     server = servers.slotwise(*RARE_EPOCHS).start()
     client = server.client()
     set_all(client, 0)
@@ -122,8 +125,9 @@ def test_an_epoch_that_lost_markers_is_rolled_back_and_idle_logs_are_kept(server
     lose_power(server)
     for shard in losers:
         log = log_of(server.dir, shard)
-        log.write_bytes(log.read_bytes().rpartition(b"#EPOCH")[0])
-    assert server.start().client().must("MGET", *KEYS) == [b"0", b"0", b"100", *[b"0"] * 5]
+        log.write_bytes(log.read_bytes().rpartition(b"#TX" if loses_writes else b"#EPOCH")[0])
+    expected = b"0 0 100 0 0 0 0 0" if loses_writes else b"0 0 101 0 0 1 0 1"
+    assert server.start().client().must("MGET", *KEYS) == expected.split()
 
 
 @pytest.mark.shards(16)
