@@ -322,9 +322,15 @@ impl Context {
         }
     }
 
-    /// A name for a new history.
+    /// The ID of a new history. In a cluster it is dated later than that of the data, whatever the clocks say.
     pub(super) fn new_replid(&mut self) -> Replid {
-        Replid::new(&mut self.random)
+        if !self.config.cluster_enabled {
+            return Replid::new(&mut self.random);
+        }
+        let current = self.observatory.snapshots.position.current().id;
+        let date = current.and_then(|id| Replid::parse(&id)?.date());
+        let now_ms = crate::base::clock::unix_ms().max(1) as u64;
+        Replid::dated(&mut self.random, now_ms.max(date.unwrap_or(0) + 1))
     }
 
     /// Lets the writes go on that were held back for a subcommand. The cores get this after the new map.

@@ -53,6 +53,8 @@ enum Content {
 pub struct Message {
     content: Content,
     charges: Vec<Charge>,
+    /// The length of a transaction, less that of its parts.
+    growth: i64,
     /// Moves its memory from the sender's balance to that of the control core, which frees it.
     _memory: Uncounted,
 }
@@ -67,6 +69,7 @@ impl Message {
         Message {
             content: Content::Item(item),
             charges,
+            growth: 0,
             _memory: Uncounted::new(memory),
         }
     }
@@ -76,6 +79,8 @@ impl Message {
 #[derive(Default)]
 pub struct Gathered {
     body: TransactionBody,
+    /// The length of the parts.
+    bytes: usize,
     barrier: Option<u64>,
     charges: Vec<Charge>,
 }
@@ -84,11 +89,18 @@ impl Assembly for Gathered {
     type Message = Message;
 
     fn finish(self) -> Message {
-        let item = match self.barrier {
-            Some(number) => Item::Barrier(number),
-            None => Item::Segment(self.body.finish()),
-        };
-        Message::new(item, self.charges)
+        if let Some(number) = self.barrier {
+            return Message::new(Item::Barrier(number), self.charges);
+        }
+        let segment = self.body.finish();
+        Message {
+            growth: segment.len() as i64 - self.bytes as i64,
+            ..Message::new(Item::Segment(segment), self.charges)
+        }
+    }
+
+    fn growth(message: &Message) -> i64 {
+        message.growth
     }
 }
 
@@ -113,12 +125,16 @@ pub struct Flow {
     buffer: BlockBuffer,
     /// The stamp that stands for writes in an open unit.
     reserved: Option<u64>,
+    /// The bytes of its effects since the last `take_sent`.
+    sent: usize,
 }
 
 /// The consuming end of all flows.
 pub struct FlowEnd {
     consumer: Consumer<Gathered>,
     unmerged: Arc<Unmerged>,
+    /// The length of all received segments, plus the initial value that the creator of the flows has set.
+    pub received: i64,
 }
 
 /// Creates a flow for each shard, with at most `limit` unmerged bytes, and their common end.
@@ -138,9 +154,15 @@ pub fn flows(shards: usize, limit: usize, stamps: Stamps) -> (Vec<Flow>, FlowEnd
         is_lost: false,
         buffer: BlockBuffer::default(),
         reserved: None,
+        sent: 0,
     };
     let flows = producers.into_iter().enumerate().map(flow).collect();
-    (flows, FlowEnd { consumer, unmerged })
+    let end = FlowEnd {
+        consumer,
+        unmerged,
+        received: 0,
+    };
+    (flows, end)
 }
 
 impl Flow {
@@ -148,6 +170,12 @@ impl Flow {
     #[inline]
     pub fn hand_on(&mut self, effects: &mut Effects) -> bool {
         effects.has_to_hand_on() && self.forward(effects)
+    }
+
+    /// The bytes that this shard has added to the stream since the last call. Those of all shards add up to the segments' lengths.
+    #[inline]
+    pub fn take_sent(&mut self) -> i64 {
+        std::mem::take(&mut self.sent) as i64 + std::mem::take(&mut self.producer.growth)
     }
 
     /// Whether new writes should wait for the control core.
@@ -167,6 +195,7 @@ impl Flow {
             self.producer.send(Message {
                 content: Content::Release(stamp),
                 charges: Vec::new(),
+                growth: 0,
                 _memory: Uncounted::new(0),
             })
         })
@@ -195,7 +224,9 @@ impl Flow {
     }
 
     fn send(&mut self, encoded: Encoded<'_>) -> bool {
-        let charge = self.charge(size_of::<Message>() + encoded.len());
+        let bytes = encoded.len();
+        let charge = self.charge(size_of::<Message>() + bytes);
+        self.sent += bytes;
         match encoded {
             _ if self.is_lost => true,
             Encoded::Local(segment) => self
@@ -207,6 +238,7 @@ impl Flow {
                 body,
             } => self.producer.join(number, participants, |group| {
                 group.body.add(body, participants);
+                group.bytes += bytes;
                 group.charges.extend(charge);
             }),
         }
@@ -247,6 +279,7 @@ impl FlowEnd {
                 Content::Item(Item::Segment(segment)) => segment.len(),
                 _ => 0,
             };
+            self.received += bytes as i64;
             match message.content {
                 Content::Item(item) => take(item),
                 Content::Release(stamp) => released.push(stamp),

@@ -49,6 +49,11 @@ pub trait Assembly: Default {
 
     /// Called when all parts have been added.
     fn finish(self) -> Self::Message;
+
+    /// By how many bytes the result of `finish` is longer than its parts.
+    fn growth(_message: &Self::Message) -> i64 {
+        0
+    }
 }
 
 type Stripes<T> = Box<[Padded<Mutex<T>>]>;
@@ -83,6 +88,8 @@ pub struct Producer<A: Assembly> {
     shared: Arc<Shared<A>>,
     /// The last group that it has joined, until that is known to be sent.
     last: Option<Arc<Group<A>>>,
+    /// The [growth](Assembly::growth) of the groups that it has sent, until the owner resets it.
+    pub growth: i64,
 }
 
 /// The receiving end.
@@ -114,6 +121,7 @@ pub fn sequencer<A: Assembly>(producers: usize, stamps: Stamps) -> (Vec<Producer
     let producer = |_| Producer {
         shared: shared.clone(),
         last: None,
+        growth: 0,
     };
     let producers = (0..producers).map(producer).collect();
     let consumer = Consumer {
@@ -144,13 +152,15 @@ impl<A: Assembly> Shared<A> {
         stamp
     }
 
-    /// Sends a group without pending members, and then everything that waited only for it.
-    fn send_group(&self, first: Arc<Group<A>>) {
-        let (mut first, mut ready) = (Some(first), VecDeque::new());
+    /// Sends a group without pending members, and then everything that waited only for it. Returns the growth of these groups.
+    fn send_group(&self, first: Arc<Group<A>>) -> i64 {
+        let (mut first, mut ready, mut growth) = (Some(first), VecDeque::new(), 0);
         while let Some(group) = first.take().or_else(|| ready.pop_front()) {
             // The lock keeps the members' next messages behind these.
             let mut state = lock(&group.state);
-            let mut stamp = self.send(std::mem::take(&mut state.assembly).finish());
+            let message = std::mem::take(&mut state.assembly).finish();
+            growth += A::growth(&message);
+            let mut stamp = self.send(message);
             for message in std::mem::take(&mut state.held) {
                 stamp = self.send(message);
             }
@@ -167,6 +177,7 @@ impl<A: Assembly> Shared<A> {
                 }
             }
         }
+        growth
     }
 }
 
@@ -243,7 +254,7 @@ impl<A: Assembly> Producer<A> {
             .is_some_and(|last| last.add_successor(&group));
         let is_ready = !is_held && group.release(1);
         match is_ready {
-            true => self.shared.send_group(group),
+            true => self.growth += self.shared.send_group(group),
             false => self.last = Some(group),
         }
         is_ready

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::file::Disk;
+use super::position::{AUX_POSITION, Position};
 use super::rdb::code::{AUX_MIGRATE_INTENT, AUX_SLOT_MIGRATION};
 use super::rdb::{Content, Event, Limits, Loaded, Problem, Reader};
 use super::status::Status;
@@ -136,6 +137,35 @@ pub struct StreamFacts {
     pub offset: Option<u64>,
     /// The database selected in the stream.
     pub db: Option<u32>,
+    /// The position that a cluster node has recorded.
+    recorded: Option<Position>,
+}
+
+impl StreamFacts {
+    /// Reads an AUX field. False if it is of another kind.
+    pub fn read(&mut self, name: &[u8], value: &[u8]) -> bool {
+        let (is, text) = (
+            |other: &[u8]| name.eq_ignore_ascii_case(other),
+            String::from_utf8_lossy(value),
+        );
+        if is(b"repl-id") {
+            self.id = Some(value.to_vec());
+        } else if is(b"repl-offset") {
+            self.offset = text.parse().ok();
+        } else if is(b"repl-stream-db") {
+            self.db = text.parse().ok(); // -1 stands for none
+        } else if is(AUX_POSITION) {
+            self.recorded = Position::parse(value);
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// How new the file's data is.
+    pub fn position(&self) -> Position {
+        Position::of_snapshot(self.recorded, self.id.as_deref(), self.offset)
+    }
 }
 
 impl Report {
@@ -294,17 +324,11 @@ fn aux(name: &[u8], value: &[u8], plan: &Plan, status: &Status, stream: &mut Str
             );
             status.load_used_memory.store(bytes, Relaxed);
         }
-    } else if is("repl-id") {
-        stream.id = Some(value.to_vec());
-    } else if is("repl-offset") {
-        stream.offset = text.parse().ok();
-    } else if is("repl-stream-db") {
-        stream.db = text.parse().ok(); // -1 stands for none
     } else if name.starts_with(b"%") {
         log::info!("RDB '{}': {text}", String::from_utf8_lossy(name));
     } else if is("lua") {
         log::warn!("Skipping a script in the snapshot: scripts are not persisted since Redis 7.0");
-    } else {
+    } else if !stream.read(name, value) {
         log::debug!(
             "Ignoring the snapshot's AUX field '{}'",
             String::from_utf8_lossy(name)

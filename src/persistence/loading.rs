@@ -9,6 +9,8 @@
 use std::sync::atomic::AtomicU8;
 use std::sync::atomic::Ordering::{AcqRel, Acquire};
 
+use super::position::Position;
+
 /// A kind of load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Load {
@@ -27,14 +29,25 @@ pub enum Load {
 pub enum StartupData {
     /// It is still loading.
     Loading,
-    /// It had no data files.
+    /// It had no data files, or only those of a startup without data.
     Nothing,
-    /// An AOF from which a repair has dropped acknowledged writes.
+    /// An AOF from which a repair has dropped acknowledged writes. Unlike other files, it cannot be a restored backup.
     Repaired,
-    /// Files that may lack the last writes, with their replication offset, or 0 if they have none.
+    /// Files that may lack the last writes, with their replication offset.
     UpTo(u64),
-    /// An AOF with every acknowledged write.
+    /// Files than which no replica is provably newer: an AOF with every acknowledged write, or data without a position.
     Complete,
+}
+
+impl StartupData {
+    /// For loaded files with `keys` keys. `is_complete` says that they have every write of the previous run.
+    pub fn of(position: Position, keys: u64, is_complete: bool) -> Self {
+        match position == Position::default() {
+            true if keys == 0 => StartupData::Nothing,
+            false if !is_complete => StartupData::UpTo(position.offset),
+            _ => StartupData::Complete,
+        }
+    }
 }
 
 /// The value of the state without a load.

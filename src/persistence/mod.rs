@@ -4,7 +4,8 @@
 //! running (with `cold_keys.rs`, `parts.rs`, `spill.rs`, `packing.rs`); `load.rs` reads a file back, `flow.rs` sends its keys to the cores that
 //! own them; `aof/` is the append-only files; `file.rs` is the only place where a server creates files; `status.rs` publishes the state
 //! of all that, and `loading.rs` which load is in progress; `guard.rs` preserves snapshots that were never loaded. `streams.rs`,
-//! `compression.rs` and `output_file.rs` are the inputs and outputs of `slotwise-dump`. `backup.rs` has the state of BACKUP.
+//! `compression.rs` and `output_file.rs` are the inputs and outputs of `slotwise-dump`. `backup.rs` has the state of BACKUP, and
+//! `position.rs` the replication position that the files of a cluster node store.
 
 pub mod aof;
 pub mod background;
@@ -19,6 +20,7 @@ pub mod loading;
 pub mod output_file;
 mod packing;
 pub mod parts;
+pub mod position;
 pub mod rdb;
 pub mod snapshot;
 mod spill;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::background::Consumer;
 use super::file::{Output, Syncing};
+use super::position::{AUX_POSITION, Position};
 use super::rdb::{Dialect, Newer, Usage, Writer};
 use crate::base::accounting::count_at_once;
 use crate::base::crc64;
@@ -163,6 +164,8 @@ pub struct Header {
     pub functions: Vec<Vec<u8>>,
     /// Its offset in the replication stream, if there is one.
     pub stream: Option<StreamPlace>,
+    /// In a cluster: how new its data is.
+    pub position: Option<Position>,
     /// The kind of server that writes that stream: see `Status::upstream`.
     pub upstream: Option<&'static str>,
 }
@@ -206,6 +209,9 @@ pub fn header(writer: &mut Writer, about: &Header, newer: Newer) {
         writer.aux(b"repl-stream-db", &format_u64(place.db.into()));
         writer.aux(b"repl-id", &place.id);
         writer.aux(b"repl-offset", &format_u64(place.offset));
+    }
+    if let Some(position) = about.position {
+        writer.aux(AUX_POSITION, &position.to_text());
     }
     writer.aux(b"aof-base", if about.aof_base { b"1" } else { b"0" });
     for source in &about.functions {

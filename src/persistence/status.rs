@@ -13,6 +13,7 @@ use super::aof::status::LogStatus;
 use super::background::{Feed, Wake};
 use super::backup::BackupStatus;
 use super::loading::{Load, StartupData};
+use super::position::PositionTracker;
 use super::snapshot::StreamPlace;
 use crate::base::clock::steady_ms;
 use crate::config::Config;
@@ -276,6 +277,8 @@ pub struct Status {
     pub functions: Functions,
     /// Markers in the replication stream.
     pub moments: Moments,
+    /// In a cluster: how new the data is.
+    pub position: Arc<PositionTracker>,
     /// The append-only files.
     pub log: LogStatus,
     /// Unix seconds of the last snapshot that was written (LASTSAVE); the start of the server before the first.

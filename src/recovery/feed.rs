@@ -11,8 +11,10 @@ use crate::config::Config;
 use crate::effect::MOMENT_MARK;
 use crate::persistence::Status;
 use crate::persistence::aof::annotation::{EpochMarker, TransactionMark, number_after};
+use crate::persistence::aof::offsets::FileOffsets;
 use crate::persistence::aof::reader::{Item, LogProblem, LogReader};
 use crate::persistence::compression::{Input, is_compressed};
+use crate::persistence::load::StreamFacts;
 use crate::persistence::rdb::{Content, Event, Limits, Reader};
 use crate::persistence::streams::{MARK_BYTES, is_mark, is_stream, open_input};
 use crate::resp::request::{Args, Key};
@@ -103,6 +105,8 @@ pub(super) struct Feed<'a> {
     limits: Limits,
     /// Keys loaded from snapshots.
     pub keys: u64,
+    /// What each file so far says about the replication position.
+    pub offsets: Vec<FileOffsets>,
     /// Keeps the replay in step with that of other logs.
     pub runner: Option<&'a Runner<'a>>,
 }
@@ -116,6 +120,7 @@ impl<'a> Feed<'a> {
             status,
             limits: Limits::of(config),
             keys: 0,
+            offsets: Vec::new(),
             runner: None,
         }
     }
@@ -168,7 +173,7 @@ impl<'a> Feed<'a> {
     ) -> Result<(Counted<'a>, Vec<u8>, u64), Halt> {
         let check_sum = self.config.rdbchecksum && !self.status.skip_checksums.load(Relaxed);
         let mut reader = Reader::new(self.limits, check_sum);
-        let mut chunk = vec![0; CHUNK];
+        let (mut chunk, mut stream) = (vec![0; CHUNK], StreamFacts::default());
         let databases = self.executor.shard().keyspace.databases() as u64;
         let (index, total) = {
             let keyspace = &self.executor.shard().keyspace;
@@ -200,6 +205,7 @@ impl<'a> Feed<'a> {
                     self.executor.shard().keyspace.extend_intents(&[key.into()]);
                 }
                 Event::Aux(name, value) => {
+                    stream.read(&name, &value);
                     self.executor.shard().snapshots.note_writer(&name, &value);
                     if name.eq_ignore_ascii_case(b"redis-ver")
                         || name.eq_ignore_ascii_case(b"valkey-ver")
@@ -254,6 +260,8 @@ impl<'a> Feed<'a> {
                 Event::End => break,
             }
         }
+        self.offsets
+            .push(FileOffsets::of_snapshot(stream.position()));
         let (rest, offset) = (reader.rest().to_vec(), reader.offset());
         Ok((file, rest, offset))
     }
@@ -282,7 +290,7 @@ impl<'a> Feed<'a> {
     /// Replays the commands of a log, which begin at `offset` of its file.
     pub fn commands(&mut self, input: impl Read, path: &Path, offset: u64) -> Result<LogEnd, Halt> {
         let mut reader = LogReader::new(Paced(input, self.runner), offset);
-        let mut moment = 0u64;
+        let (mut moment, mut offsets) = (0u64, FileOffsets::default());
         self.executor.begin_file();
         let mut end = LogEnd {
             offset,
@@ -299,6 +307,7 @@ impl<'a> Feed<'a> {
                     {
                         runner.await_turn(self.source_bytes(&args));
                     }
+                    offsets.has_data = true;
                     let taken = self.executor.take(&args);
                     if let Err(fault) = taken {
                         return Err(Halt::Fatal(fault.of_file(path, at)));
@@ -314,6 +323,8 @@ impl<'a> Feed<'a> {
                         announced = true;
                     } else if let Some(marker) = EpochMarker::parse(text) {
                         end.number_max = end.number_max.max(marker.number);
+                    } else {
+                        offsets.read(text);
                     }
                 }
                 Ok(None) => {
@@ -335,6 +346,7 @@ impl<'a> Feed<'a> {
             }
         }
         self.executor.abandon();
+        self.offsets.push(offsets);
         Ok(end)
     }
 

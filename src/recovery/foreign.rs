@@ -12,6 +12,7 @@ use crate::config::Config;
 use crate::keyspace::Keyspace;
 use crate::persistence::Status;
 use crate::persistence::aof::manifest::Manifest;
+use crate::persistence::aof::offsets::position_after;
 
 use super::choice::Foreign;
 use super::executor::Executor;
@@ -94,6 +95,7 @@ fn read_files(foreign: &Foreign, config: &Arc<Config>, status: &Status) -> Resul
     drop_repeated(&mut functions);
     Ok(Recovered {
         pending_replay: None,
+        position: position_after(Default::default(), &[feed.offsets]),
         manifest: Manifest {
             taken: foreign.taken.clone(),
             ..Manifest::default()

@@ -17,7 +17,8 @@
 //! - `history/`: lists logged commands, and loads the data set as it was at an earlier point
 //! - `skipped.rs`: reports the files that startup does not load
 //! - `tool.rs`: the settings for loads by `slotwise-dump`
-//! - `checkpoints.rs`: estimates how new the data in a shortened AOF is
+//! - `markers.rs`: remembers across restarts that an AOF may lack writes
+//! - `checkpoints.rs`: estimates the position of an AOF of version 0.4
 //! - `watermark.rs`: detects that the AOF of a lossless node has become shorter
 //! - `power_disk.rs`: a simulated disk that knows what a power loss would leave
 
@@ -33,6 +34,7 @@ mod foreign;
 pub mod functions;
 pub mod history;
 pub mod inspect;
+pub mod markers;
 mod own;
 mod pace;
 mod rebuild;
@@ -63,6 +65,7 @@ use crate::keyspace::Keyspace;
 use crate::persistence::Status;
 use crate::persistence::aof::journal::Replay;
 use crate::persistence::aof::manifest::Manifest;
+use crate::persistence::position::Position;
 
 use own::Files;
 
@@ -93,6 +96,8 @@ pub struct Recovered {
     pub truncated: Option<(PathBuf, u64)>,
     /// The changes to the logs for which the disk had no space.
     pub pending_replay: Option<Replay>,
+    /// How new the data is.
+    pub position: Position,
 }
 
 /// Why a data set cannot be recovered.
@@ -163,6 +168,7 @@ pub fn recover(
             failed_commands: 0,
             truncated: None,
             pending_replay: None,
+            position: Position::default(),
         }),
         Choice::Own {
             directory,

@@ -21,6 +21,7 @@ use crate::keyspace::Keyspace;
 use crate::persistence::Status;
 use crate::persistence::aof::journal::Replay;
 use crate::persistence::aof::manifest::{Durability, FileKind, Generation, Manifest};
+use crate::persistence::aof::offsets::{FileOffsets, position_after};
 use crate::persistence::aof::reader::LogProblem;
 use crate::persistence::aof::recovery::{
     CutTo, Position, Reading, Survey, Verdict, cut_to_last_epoch, decide,
@@ -64,7 +65,7 @@ pub(super) fn recover(
         note_whole(directory, &mut manifest)?;
     }
     let mut keyspaces: Vec<Keyspace> = Vec::new();
-    let mut functions = Vec::new();
+    let (mut functions, mut position) = (Vec::new(), Default::default());
     let (mut number_max, mut failed_commands) = (0, 0);
     let last = manifest.generations.len();
     for (at, generation) in manifest.generations.clone().iter().enumerate() {
@@ -99,6 +100,8 @@ pub(super) fn recover(
             limits = judged.verdict.keep;
         }
         let read = set.replay(keyspaces, &limits, is_surveyed, config, status)?;
+        let offsets: Vec<_> = read.iter().map(|share| share.offsets.clone()).collect();
+        position = position_after(position, &offsets);
         keyspaces = Vec::new();
         for share in read {
             if files == Files::Cut {
@@ -127,6 +130,7 @@ pub(super) fn recover(
         failed_commands,
         truncated: None,
         pending_replay,
+        position,
     })
 }
 
@@ -277,6 +281,7 @@ struct Share {
     failed_commands: u64,
     /// The file that ends within a unit, and where that begins.
     incomplete_end: Option<(PathBuf, u64)>,
+    offsets: Vec<FileOffsets>,
 }
 
 /// How much of the logs is valid, and what was found.
@@ -508,6 +513,7 @@ impl<'a> Logs<'a> {
                 number_max,
                 failed_commands,
                 incomplete_end,
+                offsets: feed.offsets,
             })
         })
     }

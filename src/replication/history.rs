@@ -7,6 +7,10 @@ use std::fmt;
 
 use crate::base::random::Random;
 
+/// A dated ID has random digits, then its date from this index, and ends with [`DATED_SUFFIX`].
+const DATE_AT: usize = 21;
+const DATED_SUFFIX: &[u8] = b"5107da7e";
+
 /// The name of a history: forty lower-case hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Replid([u8; 40]);
@@ -26,6 +30,20 @@ impl Replid {
         Replid(std::array::from_fn(|_| {
             b"0123456789abcdef"[(random.next_u64() >> 60) as usize]
         }))
+    }
+
+    /// A new ID with a date, by which the nodes of a group can tell which of two histories began later.
+    pub fn dated(random: &mut Random, unix_ms: u64) -> Self {
+        let mut id = Self::new(random);
+        let date = format!("{:011x}", unix_ms % (1 << 44));
+        id.0[DATE_AT..].copy_from_slice(&[date.as_bytes(), DATED_SUFFIX].concat());
+        id
+    }
+
+    /// The date of a [dated](Self::dated) ID, in Unix milliseconds.
+    pub fn date(&self) -> Option<u64> {
+        let digits = self.0[DATE_AT..].strip_suffix(DATED_SUFFIX)?;
+        u64::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
     }
 
     /// A name as a peer or a file writes it, in either case of letters; `None` unless it has forty hexadecimal digits.
@@ -110,6 +128,15 @@ mod tests {
         }
         let mut random = Random::new(7);
         assert_ne!(Replid::new(&mut random), Replid::new(&mut random));
+    }
+
+    #[test]
+    fn only_a_dated_id_has_a_date() {
+        let mut random = Random::new(7);
+        let id = Replid::dated(&mut random, 1_800_000_000_000);
+        assert_eq!(Replid::parse(id.as_bytes()), Some(id));
+        assert_eq!(id.date(), Some(1_800_000_000_000));
+        assert_eq!(Replid::new(&mut random).date(), None);
     }
 
     #[test]

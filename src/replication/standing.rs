@@ -72,6 +72,11 @@ impl Standing {
         self.is_up
     }
 
+    /// Whether the data comes from the primary's stream.
+    pub fn has_followed(&self) -> bool {
+        self.origin == Origin::Primary
+    }
+
     /// When the link went down; `None` while it is up, and when it has never been.
     pub fn down_since_ms(&self) -> Option<i64> {
         self.down_since_ms

@@ -22,9 +22,10 @@ use crate::persistence::aof::rewrite::{NUMBERS_OF_A_RUN, durability};
 use crate::persistence::aof::set::{Set, boot_id, latest, settle_name};
 use crate::persistence::file::{Disk, RealDisk};
 use crate::persistence::loading::StartupData;
+use crate::persistence::position::Position;
 use crate::recovery::check::repair_marker;
 use crate::recovery::choice::Places;
-use crate::recovery::{self, Choice, Recovered, Skipped, export};
+use crate::recovery::{self, Choice, Recovered, Skipped, checkpoints, export, markers};
 
 use super::recover;
 
@@ -71,10 +72,10 @@ fn cannot_open(directory: &Path, error: &io::Error) -> String {
     )
 }
 
-/// How much of what the previous run acknowledged is in the chosen files.
-fn startup_data(choice: &Choice) -> StartupData {
-    let is_complete = match choice {
-        Choice::Nothing => return StartupData::Nothing,
+/// Whether the chosen files have all that the previous run acknowledged.
+fn has_all_writes(choice: &Choice) -> bool {
+    match choice {
+        Choice::Nothing => false,
         Choice::Own { manifest, .. } => {
             // A clean shutdown syncs the files and removes the boot ID.
             manifest.durability == Durability::Always
@@ -82,10 +83,6 @@ fn startup_data(choice: &Choice) -> StartupData {
                 || manifest.boot == boot_id()
         }
         Choice::Foreign(files) => !files.is_snapshot,
-    };
-    match is_complete {
-        true => StartupData::Complete,
-        false => StartupData::UpTo(0),
     }
 }
 
@@ -119,28 +116,36 @@ pub(super) fn start(
     let skipped = Skipped::with_aof(config, &choice);
     skipped.preserve();
     let may_lose_writes = matches!(&choice, Choice::Own { manifest, .. } if manifest.boot != boot_id() && !manifest.has_journal);
-    let mut data = startup_data(&choice);
-    let has_rebooted = matches!(choice, Choice::Own { .. }) && data != StartupData::Complete;
+    let manifest_path = Places::of(config).manifest();
+    let is_complete = has_all_writes(&choice) && !markers::is_incomplete(&manifest_path);
+    if config.cluster_enabled
+        && !is_complete
+        && let Err(error) = markers::mark_incomplete(&manifest_path)
+    {
+        log::warn!("Can't record that the AOF may lack the last writes: {error}");
+    }
+    let is_own = matches!(choice, Choice::Own { .. });
     let Some(recovered) = recover::bring_back(choice, config, shards, observatory)? else {
         return Ok(()); // told to stop meanwhile
     };
-    let marker = repair_marker(&Places::of(config).manifest());
-    if marker.exists() || may_lose_writes && observatory.snapshots.log.was_truncated.load(Relaxed) {
+    let was_repaired = repair_marker(&manifest_path).exists();
+    if was_repaired || may_lose_writes && observatory.snapshots.log.was_truncated.load(Relaxed) {
         skipped.preserve_superseded();
     }
-    let was_repaired = match config.cluster_enabled {
-        true => marker.exists(), // removed once this node has compared its data with its replicas'
-        false => std::fs::remove_file(marker).is_ok(),
-    };
-    if was_repaired {
-        data = StartupData::Repaired;
-    } else if data == StartupData::Complete && recovered.keys == 0 {
-        // An empty AOF may have been created by a previous start that had lost the data.
-        data = StartupData::UpTo(0);
-    } else if has_rebooted && recovered.keys > 0 {
-        data = StartupData::UpTo(recovery::checkpoints::recovered_offset(config));
+    let (mut position, tracker) = (recovered.position, &observatory.snapshots.position);
+    if config.cluster_enabled {
+        match is_own && position == Position::default() {
+            true => position = checkpoints::estimate(config, is_complete && !was_repaired),
+            false => checkpoints::remove(config),
+        }
+        tracker.set(position, 0);
+    } else {
+        markers::remove(&manifest_path);
     }
-    observatory.snapshots.set_startup_data(data);
+    observatory.snapshots.set_startup_data(match was_repaired {
+        true => StartupData::Repaired,
+        false => StartupData::of(position, recovered.keys, is_complete),
+    });
     let Recovered {
         manifest,
         mut keyspaces,
@@ -212,6 +217,12 @@ pub(super) fn start(
         .into_iter()
         .map(|it| Log::new(it, 0).dated(shards).numbered(&status.order))
         .collect();
+    if config.cluster_enabled {
+        let start = tracker.begin_files();
+        for log in &mut logs {
+            log.record_offsets(tracker, start);
+        }
+    }
     if status.always.load(Relaxed) && !is_full {
         Committer::start(&observatory.snapshots).map_err(|error| {
             format!("Can't start the thread for 'appendfsync always': {error}. Raise 'ulimit -u' or TasksMax.")

@@ -61,6 +61,7 @@ pub(super) fn write_bases(
                     Vec::new()
                 },
                 stream: None,
+                position: observatory.snapshots.position.known(),
                 upstream: None,
             },
             dialect: Dialect::Redis,

@@ -62,7 +62,11 @@ pub(super) fn load(
         }
     }
     add_libraries(&functions, &observatory.scripts)?;
-    status.set_startup_data(StartupData::UpTo(stream.offset.unwrap_or(0)));
+    let position = stream.position();
+    if config.cluster_enabled {
+        status.position.set(position, 0);
+    }
+    status.set_startup_data(StartupData::of(position, keys, false));
     restore_history(&stream, ends.commands, links, status);
     log::info!(
         "DB loaded from disk: {:.3} seconds, {keys} keys",

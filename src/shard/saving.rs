@@ -213,6 +213,7 @@ fn header(
         aof_enabled: (!aof_base).then(|| status.log.on.load(Relaxed)),
         functions: status.functions.sources(),
         stream: status.followed(),
+        position: status.position.known(),
         upstream: status.upstream().filter(|_| is_replica),
     }
 }

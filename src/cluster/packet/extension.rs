@@ -21,6 +21,7 @@ const CLIENT_PORT: u16 = 6;
 const CLIENT_TLS_PORT: u16 = 7;
 /// Slotwise's own, far from the numbers of Redis and Valkey.
 const QUERY_SECRET: u16 = 0x5301;
+const HISTORY_DATE: u16 = 0x5302;
 
 /// One extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +51,8 @@ pub enum Extension<'a> {
     Secret(Secret),
     /// The password for distributed queries on the sender. Only Slotwise nodes get it.
     QuerySecret(Secret),
+    /// The date in the replication ID of a replica's data. Only its primary gets it, if that is a Slotwise node.
+    HistoryDate(u64),
     /// A type of another version, or one with invalid data: ignored.
     Unknown(u16),
 }
@@ -88,6 +91,7 @@ impl<'a> Extension<'a> {
             QUERY_SECRET if data.len() == size_of::<Secret>() => {
                 Extension::QuerySecret(Secret(array_at(data, 0)))
             }
+            HISTORY_DATE if data.len() == 8 => Extension::HistoryDate(u64_at(data, 0)),
             CLIENT_PORT if data.len() >= 2 => Extension::ClientPort(u16_at(data, 0)),
             CLIENT_TLS_PORT if data.len() >= 2 => Extension::ClientTlsPort(u16_at(data, 0)),
             _ => Extension::Unknown(kind),
@@ -104,7 +108,9 @@ impl<'a> Extension<'a> {
             Extension::Secret(secret) | Extension::QuerySecret(secret) => {
                 EXTENSION_HEADER + secret.0.len()
             }
-            Extension::ClientPort(_) | Extension::ClientTlsPort(_) => EXTENSION_HEADER + 8,
+            Extension::ClientPort(_) | Extension::ClientTlsPort(_) | Extension::HistoryDate(_) => {
+                EXTENSION_HEADER + 8
+            }
             Extension::Forgotten { .. } => EXTENSION_FORGOTTEN,
             Extension::ShardId(_) => EXTENSION_SHARD_ID,
             Extension::Unknown(_) => EXTENSION_HEADER,
@@ -123,6 +129,7 @@ impl<'a> Extension<'a> {
             Extension::ClientPort(_) => CLIENT_PORT,
             Extension::ClientTlsPort(_) => CLIENT_TLS_PORT,
             Extension::QuerySecret(_) => QUERY_SECRET,
+            Extension::HistoryDate(_) => HISTORY_DATE,
             Extension::Unknown(kind) => *kind,
         };
         to.extend_from_slice(&(self.length() as u32).to_be_bytes());
@@ -146,6 +153,7 @@ impl<'a> Extension<'a> {
             Extension::Secret(secret) | Extension::QuerySecret(secret) => {
                 to.extend_from_slice(&secret.0)
             }
+            Extension::HistoryDate(date) => to.extend_from_slice(&date.to_be_bytes()),
             Extension::Unknown(_) => {}
         }
         to.resize(end, 0);

@@ -424,6 +424,7 @@ impl World {
         let machine = &mut self.machines[at];
         let observed = Observed {
             repl_offset: machine.offset,
+            history_date: None,
             is_replicating: machine.replicates.is_some(),
             is_linked: machine.is_linked,
             is_loading: machine.startup == StartupData::Loading,

@@ -45,6 +45,7 @@ impl Env {
             settings: Settings::default(),
             observed: Observed {
                 repl_offset: 0,
+                history_date: None,
                 is_replicating: false,
                 is_linked: false,
                 is_loading: false,

@@ -92,6 +92,8 @@ pub const HANDSHAKES_MAX: usize = 1024;
 pub struct Observed {
     /// A primary's replication offset, or what a replica has processed.
     pub repl_offset: u64,
+    /// The date of the replication ID of its data, if that has one.
+    pub history_date: Option<u64>,
     /// A replica is connected or connecting to a primary.
     pub is_replicating: bool,
     /// A replica follows its primary, so that the offsets of both count the same bytes.

@@ -233,7 +233,7 @@ impl Cluster {
         }
         if !self.is_lossless() {
             self.on_claims(sender, header);
-            self.on_replica_report(sender, header);
+            self.on_replica_report(sender, header, extensions);
             self.env.todo.election |= self.election.is_delayed();
             // During a handoff, a new epoch would beat the claim of the target.
             if !self.jobs.is_handing_off() {

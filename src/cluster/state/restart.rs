@@ -1,4 +1,4 @@
-//! A primary that restarts with less data than one of its replicas yields its slots to that replica.
+//! A primary that restarts yields its slots to a replica that is provably newer.
 //!
 //! Until it has compared its data with its replicas', it serves neither clients nor replicas, since a full sync would
 //! overwrite the better copy. To yield, it sends FAIL about itself and votes for the replica. Redis and Valkey accept that
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::super::flags::NodeFlags;
 use super::super::node_id::NodeId;
-use super::super::packet::{self, Header, Kind, MessageFlags};
+use super::super::packet::{self, Extension, Extensions, Header, Kind, MessageFlags};
 use super::Cluster;
 use super::health::WRITABLE_MS;
 use super::table::NodeKey;
@@ -19,12 +19,19 @@ const REPEAT_MS: i64 = 1000;
 /// The least time that a replica gets to take over.
 const YIELD_MS_MIN: i64 = 5000;
 
+/// What a replica's last ping says about its data.
+#[derive(Clone, Copy, Debug)]
+struct Report {
+    offset: u64,
+    history_date: Option<u64>,
+    flags: MessageFlags,
+}
+
 /// The state of a restarted primary that does not serve yet.
 #[derive(Debug)]
 pub(super) struct Restart {
     started_ms: i64,
-    /// The offset and flags in the last ping of each replica.
-    reports: BTreeMap<NodeId, (u64, MessageFlags)>,
+    reports: BTreeMap<NodeId, Report>,
     /// When each node was first and last sent FAIL.
     told_ms: BTreeMap<NodeId, (i64, i64)>,
     is_yielding: bool,
@@ -77,12 +84,24 @@ impl Cluster {
     }
 
     /// Records what a ping says about the data of a replica.
-    pub(super) fn on_replica_report(&mut self, sender: NodeKey, header: &Header) {
+    pub(super) fn on_replica_report(
+        &mut self,
+        sender: NodeKey,
+        header: &Header,
+        extensions: Extensions<'_>,
+    ) {
         let node = &self.members.nodes[sender];
         if let Some(restart) = &mut self.restart
             && node.primary == Some(self.members.myself)
         {
-            let report = (header.offset, header.message);
+            let report = Report {
+                offset: header.offset,
+                history_date: extensions.iter().find_map(|it| match it {
+                    Extension::HistoryDate(date) => Some(date),
+                    _ => None,
+                }),
+                flags: header.message,
+            };
             restart.reports.insert(node.id, report);
         }
     }
@@ -132,8 +151,8 @@ impl Cluster {
             .partition(|key| self.members.nodes[*key].flags.has(NodeFlags::NO_FAILOVER));
         // Replicas that have restarted can differ by any amount, so the first to load its files must not win for that reason.
         let has_kept_running = |key: &NodeKey| {
-            let (_, flags) = restart.reports[&self.members.nodes[*key].id];
-            !flags.has(MessageFlags::FROM_FILES)
+            let report = restart.reports[&self.members.nodes[*key].id];
+            !report.flags.has(MessageFlags::FROM_FILES)
         };
         let is_decided = restart.is_yielding && !successors.is_empty()
             || successors.iter().any(has_kept_running);
@@ -153,7 +172,7 @@ impl Cluster {
                 let offset = self.env.observed.repl_offset;
                 self.env.note(
                     log::Level::Warn,
-                    format!("The repaired AOF, which ends near offset {offset}, is the best reachable copy. This node remains the primary."),
+                    format!("The repaired AOF, which ends at offset {offset}, is the best reachable copy. This node remains the primary."),
                 );
             } else if let StartupData::UpTo(offset @ 1..) = self.env.observed.startup {
                 self.env.note(
@@ -170,17 +189,24 @@ impl Cluster {
         false
     }
 
+    /// Whether a replica is provably newer than this node's files.
     fn has_newer_data(&self, restart: &Restart, key: NodeKey) -> bool {
-        let Some((offset, flags)) = restart.reports.get(&self.members.nodes[key].id) else {
+        let Some(report) = restart.reports.get(&self.members.nodes[key].id) else {
             return false;
         };
-        let is_from_files = flags.has(MessageFlags::FROM_FILES);
-        match self.env.observed.startup {
-            // If both have started from files, the primary's win: they may be a restored backup.
-            StartupData::UpTo(own) => *offset > own && !is_from_files,
-            // Its own offset is an estimate, so the replica wins a tie. Zero means that an offset is unknown.
-            StartupData::Repaired if *offset > 0 => *offset >= self.env.observed.repl_offset,
-            _ => *offset > 0 || is_from_files,
+        let observed = &self.env.observed;
+        let is_from_files = report.flags.has(MessageFlags::FROM_FILES);
+        let offset = match observed.startup {
+            // If both have started from files, the primary's may be a restored backup.
+            StartupData::UpTo(_) if is_from_files => return false,
+            StartupData::UpTo(offset) => offset,
+            StartupData::Repaired => observed.repl_offset,
+            _ => return report.offset > 0 || report.history_date.is_some() || is_from_files,
+        };
+        // A primary that has continued with less data has used some offsets twice, in different histories.
+        match report.history_date.zip(observed.history_date) {
+            Some((theirs, own)) => (theirs, report.offset) > (own, offset),
+            None => report.offset > offset,
         }
     }
 
@@ -192,8 +218,8 @@ impl Cluster {
             StartupData::Nothing | StartupData::Repaired
         );
         let is_reachable = !node.flags.has(NodeFlags::PFAIL | NodeFlags::FAIL);
-        if let Some((_, flags)) = restart.reports.get(&node.id) {
-            return lacks_data && is_reachable && flags.has(MessageFlags::LOADING);
+        if let Some(report) = restart.reports.get(&node.id) {
+            return lacks_data && is_reachable && report.flags.has(MessageFlags::LOADING);
         }
         // A replica that is not running does not delay a primary that has data.
         let is_running = (node.outbound).is_some_and(|link| self.members.links[&link].is_connected);

@@ -6,10 +6,8 @@ use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Bus;
-use super::aof_offset::AofOffset;
 use super::asks::{Asker, is_word};
 use super::file::LockedFile;
-use super::progress::last_write;
 use super::raft_file::{self, FinalState};
 use super::writer::FileWriter;
 use crate::base::clock::{boot_ms, steady_ms};
@@ -333,7 +331,6 @@ impl Bus {
         has_snapshot: bool,
     ) -> Option<FinalState> {
         self.flush();
-        AofOffset::finish(cx, replication, &self.cluster, self.progress.worker());
         let position = self.progress.finish(replication);
         if !self.lossless.writer.as_ref().is_none_or(FileWriter::flush) {
             return None; // the writer thread is still retrying
@@ -349,7 +346,6 @@ impl Bus {
             config: cx.config.clone(),
             has_snapshot,
             position,
-            checkpoint: last_write(replication, &self.cluster),
         })
     }
 }

@@ -21,7 +21,6 @@
 //! - `setslot.rs`: CLUSTER SETSLOT, which replicas apply before their primary does
 //! - `silence.rs`: cuts a node that cannot serve off from the bus
 
-mod aof_offset;
 mod asks;
 mod cached;
 mod departure;
@@ -32,6 +31,7 @@ mod links;
 mod lossless;
 mod measure;
 mod migration;
+mod position;
 mod progress;
 mod raft_file;
 mod rebalance;
@@ -47,7 +47,6 @@ use crate::base::clock::steady_ms;
 use crate::base::sys;
 use crate::cluster::address::{ClientAddress, IpText};
 use crate::cluster::lossless::file::DurableState;
-use crate::cluster::lossless::policy::DataPosition;
 use crate::cluster::nodes_conf::NodesConf;
 use crate::cluster::slot_map::Endpoint;
 use crate::cluster::{Action, Cluster, LinkId, NodeFlags, Observed, Settings, SlotSet};
@@ -59,7 +58,7 @@ use crate::control::replication::Replication;
 use crate::mesh::message::{BusMessage, CoreAsk, CoreMessage};
 use crate::observe::ClusterView;
 use crate::persistence::aof::set::boot_id;
-use crate::recovery::checkpoints;
+use crate::replication::Replid;
 use crate::replication::handshake::ExpectedNode;
 
 use super::listen::{Listener, listen_bus};
@@ -86,8 +85,6 @@ pub struct ClusterBoot {
     file: LockedFile,
     conf: Option<NodesConf>,
     lossless: Option<DurableState>,
-    /// The estimated position of the AOF.
-    position: DataPosition,
     boot_id: String,
     listeners: Vec<Listener>,
 }
@@ -128,10 +125,6 @@ impl ClusterBoot {
         Ok(ClusterBoot {
             file,
             conf,
-            position: checkpoints::estimate(
-                config,
-                lossless.as_ref().is_some_and(DurableState::is_on),
-            ),
             lossless,
             boot_id: boot_id(),
             listeners,
@@ -245,7 +238,7 @@ pub(in crate::control) struct Bus {
     migration: migration::Driver,
     lossless: lossless::Driver,
     progress: progress::Progress,
-    aof_offset: aof_offset::AofOffset,
+    positions: position::Positions,
     meter: measure::Meter,
 }
 
@@ -284,12 +277,9 @@ impl Bus {
         });
         let primary = cluster.me().primary.filter(|_| cluster.me().is_replica());
         let primary = primary.map(|key| cluster.nodes()[key].address);
-        if !boot.lossless.as_ref().is_some_and(DurableState::is_on) {
-            replication.stream.history.offset = boot.position.offset;
-        }
         cluster.with_lossless(|it, cx| it.start(cx, boot.lossless));
         let progress = progress::Progress::new(&cx.config, &boot.boot_id);
-        cluster.with_lossless(|it, _| it.restore_position(boot.position.max(progress.loaded())));
+        cluster.with_lossless(|it, _| it.restore_position(progress.loaded()));
         let seen = cluster.observed();
         let waker = cx.waker.clone();
         let writer = FileWriter::start("nodes-conf", boot.file, move || waker.wake());
@@ -317,7 +307,7 @@ impl Bus {
             disk: health::DiskMonitor::default(),
             migration: migration::Driver::default(),
             progress,
-            aof_offset: aof_offset::AofOffset::default(),
+            positions: position::Positions::default(),
             lossless: lossless::Driver::new(boot.boot_id),
             meter: measure::Meter::new(cx),
         };
@@ -350,8 +340,8 @@ impl Bus {
         self.continue_slot_changes(cx, replication);
         self.observe_for(cx, replication);
         self.observe_resources(cx, replication, now);
-        self.aof_offset
-            .tick(cx, replication, &self.cluster, self.progress.worker());
+        self.positions
+            .tick(cx, &self.cluster, self.progress.worker());
         self.close_overflowing(cx.config.cluster_link_sendbuf_limit, now);
         // Pings that are held cannot be answered, so a tick would blame other nodes for this node's disk.
         if !self.saves.is_stalled() {
@@ -364,19 +354,28 @@ impl Bus {
     }
 
     /// Tells the state machine the state of replication, if that has changed.
-    fn observe_for(&mut self, cx: &Context, replication: &Replication) {
+    fn observe_for(&mut self, cx: &mut Context, replication: &mut Replication) {
         // Read first: if the load ends in between, a replica must not appear to have finished it without data.
         let startup = cx.observatory.snapshots.startup_data();
+        self.positions
+            .update(cx, replication, &self.cluster, startup);
         let is_loading = replication.upstream.is_loading(cx);
         let has_diverged = cx.has_diverged();
-        let lacks_data = is_loading || has_diverged || !replication.upstream.has_primary_data(cx);
+        let lacks_data = is_loading
+            || has_diverged
+            || !replication.upstream.has_primary_data(cx)
+            || self.positions.is_leftover(cx, &self.cluster);
+        let position = self.positions.last();
+        let is_known = !(replication.upstream.is_replica() && lacks_data);
         let observed = Observed {
             // A replica that lacks data of its primary reports offset 0. Clients are then not sent to it, and in an
             // election replicas with data come first.
-            repl_offset: match replication.upstream.is_replica() && lacks_data {
-                true => 0,
-                false => replication.stream.history.offset,
+            repl_offset: match is_known {
+                true => replication.stream.history.offset,
+                false => 0,
             },
+            history_date: (position.id.filter(|_| is_known))
+                .and_then(|id| Replid::parse(&id)?.date()),
             is_replicating: replication.upstream.is_replica(),
             is_linked: replication.upstream.is_linked(),
             is_loading,

@@ -12,7 +12,7 @@ use crate::config::Config;
 use crate::control::context::Context;
 use crate::control::replication::Replication;
 use crate::persistence::loading::StartupData;
-use crate::recovery::checkpoints;
+use crate::persistence::position::Position;
 use crate::recovery::watermark::Watermark;
 
 /// The interval at which the watermark is updated without new writes, and synced under `appendfsync always`.
@@ -32,8 +32,6 @@ pub(super) struct Progress {
     refresh_ms: i64,
     /// The state machine knows what startup has loaded.
     has_reported_load: bool,
-    /// The last position that was observed in the current epoch.
-    checkpoint: DataPosition,
 }
 
 impl Progress {
@@ -48,11 +46,10 @@ impl Progress {
             recorded: loaded,
             refresh_ms: 0,
             has_reported_load: false,
-            checkpoint: DataPosition::default(),
         }
     }
 
-    /// The thread that writes the watermark and the checkpoints.
+    /// The thread that writes the watermark.
     pub fn worker(&self) -> &Pool {
         &self.worker
     }
@@ -68,13 +65,9 @@ impl Progress {
         let startup = status.startup_data();
         if startup != StartupData::Loading && !std::mem::replace(&mut self.has_reported_load, true)
         {
-            let offset = match startup {
-                StartupData::UpTo(offset) => offset,
-                _ => 0,
-            };
-            cluster.with_lossless(|it, _| {
-                it.on_files_loaded(offset, status.keys_loaded.load(Relaxed))
-            });
+            let Position { epoch, offset, .. } = status.position.current();
+            let keys = status.keys_loaded.load(Relaxed);
+            cluster.with_lossless(|it, _| it.on_files_loaded(DataPosition { epoch, offset }, keys));
         }
         let streamed = replication.data_position();
         cluster.with_lossless(|it, cx| it.compare_copies(cx, streamed));
@@ -98,21 +91,8 @@ impl Progress {
         cluster.with_lossless(|it, cx| it.compare_data(cx, position, self.streamed.is_none()));
         self.describe_copy(cx, replication, cluster);
 
-        let checkpoint = last_write(replication, cluster);
-        let previous = std::mem::replace(&mut self.checkpoint, checkpoint);
         let refreshes = now_ms >= self.refresh_ms;
         let is_due = (refreshes || position != self.recorded) && self.worker.unfinished() == 0;
-        let begins_epoch = previous.epoch < checkpoint.epoch;
-        if *proof != Proof::None && cluster.is_lossless() && (begins_epoch || refreshes && is_due) {
-            let config = cx.config.clone();
-            let ended = Some(previous).filter(|it| begins_epoch && it.epoch > 0);
-            self.worker.submit(move || {
-                let mut positions = ended.into_iter().chain([checkpoint]);
-                if let Err(error) = positions.try_for_each(|it| checkpoints::record(&config, it)) {
-                    log::debug!("Can't record the position of the AOF: {error}");
-                }
-            });
-        }
         if !is_due || *proof == Proof::None || !cluster.is_lossless() {
             return;
         }
@@ -137,16 +117,5 @@ impl Progress {
             .data_position()
             .or(self.streamed)
             .unwrap_or(self.loaded)
-    }
-}
-
-/// The position of this node's copy. On a primary it excludes the pings after the last write, which are not in the AOF.
-pub(super) fn last_write(replication: &Replication, cluster: &Cluster) -> DataPosition {
-    match replication.data_position() {
-        Some(position) => DataPosition {
-            offset: replication.stream.offset_of_changes(),
-            ..position
-        },
-        None => cluster.lossless().copy_position(),
     }
 }

@@ -16,7 +16,6 @@ use crate::persistence::aof::set::boot_id;
 use crate::persistence::file::RealDisk;
 use crate::persistence::parts;
 use crate::recovery::check::repair_marker;
-use crate::recovery::checkpoints;
 use crate::recovery::choice::Places;
 use crate::recovery::watermark::Watermark;
 
@@ -86,8 +85,6 @@ pub struct FinalState {
     /// The shutdown has saved a snapshot.
     pub(super) has_snapshot: bool,
     pub(super) position: DataPosition,
-    /// The position of the last write, which may be an estimate.
-    pub(super) checkpoint: DataPosition,
 }
 
 impl FinalState {
@@ -100,11 +97,6 @@ impl FinalState {
         if let Some(proof) = proof {
             if let Err(error) = Watermark::advance(&self.config, &boot_id(), self.position, true) {
                 log::warn!("Can't update the watermark: {error}");
-            }
-            if self.config.appendonly
-                && let Err(error) = checkpoints::record(&self.config, self.checkpoint)
-            {
-                log::warn!("Can't record the position of the AOF: {error}");
             }
             self.state.proof = proof;
             write(&self.config, &self.state).unwrap_or_else(|error| log::warn!("{error}"));

@@ -8,12 +8,14 @@ use std::sync::mpsc;
 use crate::control::context::Context;
 use crate::control::replication::Replication;
 use crate::mesh::message::CoreMessage;
+use crate::persistence::position::Position;
 use crate::replication::{Backlog, Replid, Streaming};
 
 impl Replication {
     /// The data set matches no known offset. Neither this server nor its replicas can continue with a partial resync.
     pub(super) fn discard_history(&mut self, cx: &mut Context) {
         self.stream.history.break_off(cx.new_replid());
+        self.stream.is_unknown = true;
         self.upstream.cached_db = None;
         self.replicas
             .drop_replicas(cx, &mut self.stream, &self.upstream);
@@ -32,6 +34,21 @@ impl Replication {
         cx.tell_core(0, CoreMessage::DropAllKeys);
         self.discard_history(cx);
         self.upstream.drop_keys_when_unlinked();
+    }
+
+    /// In a cluster, when startup has loaded the files: returns their position. With `keeps_offset`, this node's offset continues
+    /// from theirs, so that the offsets of a group rank its copies.
+    pub fn continue_from_files(&mut self, cx: &mut Context, keeps_offset: bool) -> Position {
+        let tracker = cx.observatory.snapshots.position.clone();
+        let loaded = tracker.current();
+        if keeps_offset && self.stream.backlog.is_none() {
+            self.stream.history.offset = loaded.offset;
+        }
+        if !self.upstream.is_replica() && self.replicas.count() == 0 {
+            self.stream.history.id = cx.new_replid();
+        }
+        (self.stream.tracker, self.stream.is_unknown) = (Some(tracker), false);
+        loaded
     }
 
     /// Takes over the history of the snapshot that was loaded at start. `begun` is notified when the stream has begun,

@@ -442,6 +442,11 @@ impl Upstream {
         standing.has_data(cx.observatory.snapshots.keys_loaded.load(Relaxed))
     }
 
+    /// Whether this replica has followed its primary, and its data still matches its offset.
+    pub fn is_at_known_offset(&self) -> bool {
+        self.cached_db.is_some() && self.standing.has_followed()
+    }
+
     /// Whether this server is a replica whose link is down.
     pub fn is_cut_off(&self) -> bool {
         self.is_replica() && !self.is_linked()

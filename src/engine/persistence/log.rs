@@ -13,6 +13,7 @@
 
 mod epoch;
 mod policy;
+mod position;
 mod release;
 
 use std::ops::DerefMut;
@@ -78,6 +79,7 @@ pub(crate) struct Aof {
     syncs: Vec<Option<Sync>>,
     epochs: epoch::Epochs,
     policy: policy::PolicyChange,
+    position: position::Seen,
     /// Detects slow appends, and whether the disk is the cause.
     watch: Watch,
 }
@@ -93,6 +95,9 @@ impl Aof {
     pub fn logs_tick(&mut self, cx: &mut Context, clients: &mut Clients) {
         if self.slow || !self.gates.is_empty() {
             self.gates_tick(cx, clients);
+        }
+        if cx.index == 0 && cx.config.cluster_enabled && cx.config.appendonly {
+            self.position_tick(cx);
         }
         let status = &cx.observatory.snapshots.log;
         if cx.index == 0 && cx.journal().is_open() {
@@ -189,6 +194,9 @@ impl Aof {
             transfer::forward(shard);
         }
         replicate(cx, shard);
+        if cx.config.cluster_enabled {
+            position::count_streamed(cx, shard);
+        }
         let Some(log) = &mut shard.log else {
             shard.effects.clear();
             return;
@@ -368,6 +376,9 @@ impl Aof {
 
     /// Writes and syncs all that a shard has recorded, and waits for it.
     pub(crate) fn sync_log(&mut self, cx: &mut Context, shard: &mut Shard) {
+        if cx.observatory.snapshots.position.has_unlogged() {
+            position::queue_position(cx, shard);
+        }
         self.append(cx, shard);
         self.depend_on(cx, shard);
         if let Some(log) = &shard.log

@@ -109,7 +109,8 @@ fn must_wait(cx: &Context, cut: &Cut) -> bool {
 
 /// Makes the shards forward their changes from now on.
 fn begin_flows(cx: &Context, held: &mut Held, limit: usize) {
-    let (producers, end) = flows(held.len(), limit, cx.links.stamps.clone());
+    let (producers, mut end) = flows(held.len(), limit, cx.links.stamps.clone());
+    end.received = cx.observatory.snapshots.position.counted();
     held.sort_unstable_by_key(|shard| shard.index);
     for (shard, producer) in held.iter_mut().zip(producers) {
         shard.effects.set_streamed(true);

@@ -80,7 +80,7 @@ pub(super) fn split(text: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {
     memchr::memchr(separator, text).map(|at| (&text[..at], &text[at + 1..]))
 }
 
-pub(super) fn unsigned(text: &[u8]) -> Option<u64> {
+pub(in crate::persistence) fn unsigned(text: &[u8]) -> Option<u64> {
     u64::try_from(parse_i64(text)?).ok()
 }
 

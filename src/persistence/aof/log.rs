@@ -17,6 +17,7 @@
 
 mod dependencies;
 mod journaled;
+mod offsets;
 
 pub use dependencies::{last_of_each_file, link_transaction, pending_positions};
 pub(super) use journaled::Handover;
@@ -31,6 +32,7 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
+use super::offsets::{OffsetWriter, Recorded};
 use super::order::{AppendOrder, Numbering, SEALED_BYTES_MIN, Ticket};
 use super::seal::Unsealed;
 use super::writer::{Deferred, Failure, Writer};
@@ -424,12 +426,15 @@ pub struct Log {
     /// The moments of the last append and of the last seal.
     moment_us: u64,
     sealed_us: u64,
+    /// In a cluster: appends record their replication offset.
+    offsets: Option<Box<OffsetWriter>>,
 }
 
 /// Lines before and after some commands, and the unsealed bytes after them.
 struct Frame {
     before: SmallVec<[u8; 48]>,
-    behind: Vec<u8>,
+    behind: SmallVec<[u8; 48]>,
+    recorded: Option<Recorded>,
     unsealed: Unsealed,
     moment_us: u64,
     stamp: Option<Stamp>,
@@ -461,6 +466,7 @@ impl Log {
             number: None,
             moment_us: 0,
             sealed_us: 0,
+            offsets: None,
         }
     }
 
@@ -525,8 +531,11 @@ impl Log {
     /// Updates the state after commands were appended, or given to the thread.
     fn take_over(&mut self, frame: Frame, length: usize) {
         self.length += (frame.before.len() + length + frame.behind.len()) as u64;
-        if !frame.behind.is_empty() {
+        if frame.unsealed.length() == 0 {
             self.sealed_us = frame.moment_us;
+        }
+        if let Some((offsets, recorded)) = self.offsets.as_mut().zip(frame.recorded) {
+            offsets.on_appended(&recorded);
         }
         self.moment_us = frame.moment_us;
         self.stamp = frame.stamp;
@@ -573,26 +582,37 @@ impl Log {
             self.last_second = second;
             line(TIME_MARK, format_i64(second).as_bytes());
         }
+        let mut behind = SmallVec::new();
+        let offsets = self.offsets.as_mut().filter(|_| is_numbered);
+        let recorded = offsets.map(|offsets| {
+            offsets.annotate(
+                bytes.len(),
+                |it| before.extend_from_slice(it),
+                |it| behind.extend_from_slice(it),
+            )
+        });
         let (mut number, mut ticket) = (self.number, None);
         if let Some(numbering) = self.file.numbering.as_ref().filter(|_| is_numbered) {
-            let begun = numbering.begin(number, bytes.len() as u64, |it| {
-                before.extend_from_slice(it)
-            });
+            let length = (bytes.len() + behind.len()) as u64;
+            let begun = numbering.begin(number, length, |it| before.extend_from_slice(it));
             (number, ticket) = (Some(begun.0), begun.1);
-            self.seals |= bytes.len() as u64 >= SEALED_BYTES_MIN;
+            self.seals |= length >= SEALED_BYTES_MIN;
         }
         let mut unsealed = self.unsealed.clone();
         unsealed.update(&before);
         unsealed.update(bytes);
+        unsealed.update(&behind);
         let is_due = self.is_dated
             && (unsealed.length() >= SEAL_BYTES || moment_us - self.sealed_us >= SEAL_US);
-        let mut behind = Vec::new();
         if (self.seals || is_due) && unsealed.length() > 0 {
-            unsealed.seal(&mut behind);
+            let mut seal = Vec::new();
+            unsealed.seal(&mut seal);
+            behind.extend_from_slice(&seal);
         }
         Frame {
             before,
             behind,
+            recorded,
             unsealed,
             moment_us,
             stamp,

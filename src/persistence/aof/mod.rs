@@ -8,6 +8,7 @@
 //! - `journal/`: the shared journal in front of the logs, for `appendfsync always`
 //! - `log.rs`: writes one shard's log, and knows how far it is written and how far it is synced
 //! - `manifest.rs`: the manifest: which files form the data set, and how they were written
+//! - `offsets.rs`: the annotations with a cluster node's replication position
 //! - `order.rs`: numbers the appends of all logs
 //! - `prefix.rs`: finds the consistent appends after the last epoch
 //! - `reader.rs`: reads a log
@@ -27,6 +28,7 @@ pub mod hold;
 pub mod journal;
 pub mod log;
 pub mod manifest;
+pub mod offsets;
 pub mod order;
 pub mod prefix;
 pub mod reader;

@@ -65,8 +65,6 @@ def test_the_better_of_a_rebooted_primary_and_a_running_replica_serves(clusters,
     ask(primary, "CLIENT", "KILL", "TYPE", "replica")
     write(primary, "third", 0)
     write(primary, "fourth", 0)
-    uptime = field(primary, "uptime_in_seconds")
-    wait_until(lambda: field(primary, "uptime_in_seconds") > uptime + 1, 20, "a checkpoint")
     lose_power(primary)
     if lost:  # the file keeps its length, but its last blocks were never written
         path, offset = log_with(primary, lost)

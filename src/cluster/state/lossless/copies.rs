@@ -68,11 +68,12 @@ impl Lossless {
         self.copies.own.position = position;
     }
 
-    /// Without such a position, the offset in the loaded snapshot ranks the copy, or else its number of keys.
-    pub fn on_files_loaded(&mut self, offset: u64, keys: u64) {
+    /// The position in the loaded files ranks the copy, unless the recorded one is later. Without either, its number of keys does.
+    pub fn on_files_loaded(&mut self, position: DataPosition, keys: u64) {
         let own = &mut self.copies.own;
+        own.position = own.position.max(position);
         if own.position == DataPosition::default() {
-            (own.position.offset, own.keys) = (offset, if offset == 0 { keys } else { 0 });
+            own.keys = keys;
         }
     }
 

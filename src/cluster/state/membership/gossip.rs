@@ -68,7 +68,8 @@ impl Membership {
                 Extension::ClientTlsPort(port) => client.tls_port = port,
                 Extension::Secret(secret) => self.nodes[sender].secret = Some(secret),
                 Extension::QuerySecret(secret) => access = Access::Granted(secret),
-                Extension::Forgotten { .. } | Extension::Unknown(_) => {}
+                Extension::Forgotten { .. } | Extension::HistoryDate(_) | Extension::Unknown(_) => {
+                }
             }
         }
         self.nodes.aside(sender).access = access;
@@ -150,6 +151,11 @@ impl Membership {
             && !extensions.is_empty()
         {
             extensions.extend(self.query_secret().map(Extension::QuerySecret));
+            let date = env
+                .observed
+                .history_date
+                .filter(|_| receiver == self.me().primary);
+            extensions.extend(date.map(Extension::HistoryDate));
         }
         let bytes = packet::gossip(kind, header, &entries, &extensions);
         self.send(env, link, kind, bytes.into());
@@ -236,7 +242,7 @@ impl Membership {
             ];
             extensions.extend(announced.into_iter().flatten());
         }
-        for (id, until_ms) in self.forgotten.iter().take(ENTRIES_MAX - 9) {
+        for (id, until_ms) in self.forgotten.iter().take(ENTRIES_MAX - 10) {
             // In whole seconds: an entry with less than one left is not sent.
             let ttl_s = (until_ms - env.now_ms) / 1000;
             if ttl_s > 0 {

@@ -217,6 +217,7 @@ impl Replicas {
             aof_enabled: None,
             functions,
             stream: Some(start.stream.clone()),
+            position: None,
             upstream: None,
         };
         let reporter = reporter(cx, number);

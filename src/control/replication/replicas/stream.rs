@@ -3,6 +3,7 @@
 //!
 //! While this server is a replica the stream is its primary's, byte for byte.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::control::context::Context;
@@ -11,6 +12,7 @@ use crate::control::replication::replicas::verification::PendingCount;
 
 use crate::mesh::flow::{FlowEnd, Item, Position};
 use crate::mesh::message::CoreMessage;
+use crate::persistence::position::PositionTracker;
 use crate::replication::{Backlog, Copy, Cut, History, Merge, Milestones, Status, Streaming};
 
 /// Bytes of one shard's effects that may wait for this core, at least. Backpressure begins far earlier, so only a huge transaction
@@ -50,6 +52,10 @@ pub(in crate::control) struct ReplicationStream {
     moved: usize,
     /// The backlog has more to free than was done at once.
     pub(in crate::control::replication) is_trimming: bool,
+    /// In a cluster: the position for the files. The control core updates it in every turn (`control/cluster/position.rs`).
+    pub(in crate::control::replication) tracker: Option<Arc<PositionTracker>>,
+    /// Since that update, the data has ceased to match any offset.
+    pub is_unknown: bool,
 }
 
 impl ReplicationStream {
@@ -70,6 +76,8 @@ impl ReplicationStream {
             count: None,
             moved: 0,
             is_trimming: false,
+            tracker: None,
+            is_unknown: false,
         }
     }
 
@@ -106,6 +114,11 @@ impl ReplicationStream {
         self.flows
             .as_ref()
             .map_or(0, |flows| flows.unmerged_bytes())
+    }
+
+    /// How many of the bytes that the shards have counted are merged; `None` unless they send their changes here.
+    pub fn merged_count(&self) -> Option<i64> {
+        self.flows.as_ref().map(|flows| flows.received)
     }
 
     /// Whether the shards send their changes here.
@@ -159,6 +172,10 @@ impl ReplicationStream {
         let from = self.offset_of_changes();
         self.append(bytes);
         self.own = Some((from, self.history.offset));
+        // A data core may do this while the control core sleeps.
+        if let Some(tracker) = &self.tracker {
+            tracker.add(bytes.len() as u64);
+        }
     }
 
     /// Appends to the stream.

@@ -1,0 +1,95 @@
+//! Tells the files the [position](crate::persistence::position) of this node's data, and continues from theirs after a restart.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::base::pool::Pool;
+use crate::cluster::Cluster;
+use crate::control::context::Context;
+use crate::control::replication::Replication;
+use crate::persistence::loading::StartupData;
+use crate::persistence::position::Position;
+use crate::recovery::choice::Places;
+use crate::recovery::markers;
+
+/// See the module documentation.
+#[derive(Default)]
+pub(super) struct Positions {
+    /// The position of the data; `None` until startup has loaded it.
+    last: Option<Position>,
+    /// The bytes that the shards had counted at the last update.
+    counted: i64,
+    /// This process has served as a primary, or has followed one.
+    has_advanced: bool,
+    has_removed_markers: bool,
+}
+
+impl Positions {
+    /// The position as of the last update.
+    pub fn last(&self) -> Position {
+        self.last.unwrap_or_default()
+    }
+
+    /// Whether the data is only what a node without persistence has found on disk: the file of its last full sync, of any age.
+    pub fn is_leftover(&self, cx: &Context, cluster: &Cluster) -> bool {
+        let is_persistent = cx.config.appendonly || !cx.config.save.is_empty();
+        !(is_persistent || self.has_advanced || cluster.is_lossless())
+    }
+
+    /// Called in every turn, before the state machine observes replication.
+    pub fn update(
+        &mut self,
+        cx: &mut Context,
+        replication: &mut Replication,
+        cluster: &Cluster,
+        startup: StartupData,
+    ) {
+        if startup == StartupData::Loading {
+            return;
+        }
+        let last = match self.last {
+            // The data of a replica has been dropped or has diverged.
+            Some(_) if std::mem::take(&mut replication.stream.is_unknown) => Position::default(),
+            Some(last) => last,
+            None => replication.continue_from_files(cx, !cluster.is_lossless()),
+        };
+        let (tracker, stream) = (&cx.observatory.snapshots.position, &mut replication.stream);
+        let counted = stream.merged_count().unwrap_or_else(|| tracker.counted());
+        let growth = counted - std::mem::replace(&mut self.counted, counted);
+        let is_primary = !replication.upstream.is_replica();
+        let is_current = match is_primary {
+            true => !cx.may_be_stale && !cluster.may_be_stale(),
+            false => replication.upstream.is_at_known_offset(),
+        };
+        // Without a stream, writes would leave the offset equal to that of an absent replica.
+        if is_primary && is_current && stream.backlog.is_none() && !stream.is_streaming() {
+            stream.history.offset += growth.max(0) as u64;
+        }
+        let (id, offset) = (Some(*stream.history.id.as_bytes()), stream.history.offset);
+        let epoch = match replication.data_position() {
+            _ if !is_current => None,
+            _ if !cluster.is_lossless() => Some(0),
+            Some(position) => Some(position.epoch),
+            None => (last.id == id).then_some(last.epoch),
+        };
+        let position = match epoch {
+            _ if cx.has_diverged() => Position::default(),
+            Some(epoch) => Position { id, epoch, offset },
+            None => last,
+        };
+        self.has_advanced |= is_current;
+        self.last = Some(position);
+        tracker.set(position, counted);
+    }
+
+    /// Called ten times a second. If this node restarts before it has compared its data with its replicas', it must compare again.
+    pub fn tick(&mut self, cx: &Context, cluster: &Cluster, worker: &Pool) {
+        if cluster.observed().startup != StartupData::Loading
+            && !(cx.may_be_stale || cluster.may_be_stale())
+            && cx.observatory.snapshots.log.on.load(Relaxed)
+            && !std::mem::replace(&mut self.has_removed_markers, true)
+        {
+            let manifest = Places::of(&cx.config).manifest();
+            worker.submit(move || markers::remove(&manifest));
+        }
+    }
+}

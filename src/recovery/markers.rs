@@ -1,0 +1,37 @@
+//! Empty files beside the manifest, which tell a startup that the AOF may lack acknowledged writes.
+//!
+//! A cluster node keeps them until it has compared its data with its replicas', however often it restarts before that.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::check::repair_marker;
+use crate::base::sys::sync_directory;
+use crate::persistence::file::directory_of;
+
+fn incomplete_marker(manifest: &Path) -> PathBuf {
+    let mut path = manifest.as_os_str().to_owned();
+    path.push(".incomplete");
+    path.into()
+}
+
+/// Whether an earlier startup has found the AOF incomplete.
+pub fn is_incomplete(manifest: &Path) -> bool {
+    incomplete_marker(manifest).exists()
+}
+
+/// Must precede recovery, which removes the signs of a power failure.
+pub fn mark_incomplete(manifest: &Path) -> io::Result<()> {
+    let directory = directory_of(manifest);
+    fs::create_dir_all(directory)?;
+    File::create(incomplete_marker(manifest))?;
+    sync_directory(directory)
+}
+
+/// Removes the markers that exist. One that remains only causes another comparison.
+pub fn remove(manifest: &Path) {
+    for path in [repair_marker(manifest), incomplete_marker(manifest)] {
+        let _ = fs::remove_file(path);
+    }
+}
