@@ -119,7 +119,7 @@ pub(super) fn start(
     let manifest_path = Places::of(config).manifest();
     let is_complete = has_all_writes(&choice) && !markers::is_incomplete(&manifest_path);
     if config.cluster_enabled
-        && !is_complete
+        && !(is_complete || choice.is_nothing())
         && let Err(error) = markers::mark_incomplete(&manifest_path)
     {
         log::warn!("Can't record that the AOF may lack the last writes: {error}");

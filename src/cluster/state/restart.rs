@@ -205,8 +205,8 @@ impl Cluster {
         };
         // A primary that has continued with less data has used some offsets twice, in different histories.
         match report.history_date.zip(observed.history_date) {
-            Some((theirs, own)) => (theirs, report.offset) > (own, offset),
-            None => report.offset > offset,
+            Some((theirs, own)) if theirs != own => theirs > own && report.offset >= offset,
+            _ => report.offset > offset,
         }
     }
 
