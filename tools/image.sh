@@ -29,20 +29,23 @@ fi
 builder=${BUILDER:-$(command -v docker || command -v podman || command -v buildah)} ||
     fail "Building the image requires docker, podman or buildah. Install one of them."
 
+context=.
 if [ -n "$program" ]; then
-    # A directory of its own, because the builder may read everything in a build context.
-    binaries=$(mktemp -d "${TMPDIR:-/tmp}/slotwise-image.XXXXXX")
-    trap 'rm -rf "$binaries"' EXIT
+    # A context with only the last stage: Docker 20.10 has no --build-context, and runs even the stages that nothing uses.
+    context=$(mktemp -d "${TMPDIR:-/tmp}/slotwise-image.XXXXXX")
+    trap 'rm -rf "$context"' EXIT
     trap 'exit 1' INT TERM
-    install -m755 "$program" "$binaries/slotwise"
-    install -m755 "$(dirname "$program")/slotwise-dump" "$binaries/"
-    tools/notices.sh >"$binaries/THIRD-PARTY-NOTICES"
-    set -- --build-context "binaries=$binaries" "$@"
+    install -D -m755 "$program" "$context/binaries/slotwise"
+    install -m755 "$(dirname "$program")/slotwise-dump" "$context/binaries/"
+    tools/notices.sh >"$context/binaries/THIRD-PARTY-NOTICES"
+    cp -RL --parents --preserve=mode LICENSE config/slotwise.conf deploy/docker "$context"
+    last_stage=$(grep -n '^FROM ' Dockerfile | tail -n 1 | cut -d : -f 1)
+    { printf 'FROM scratch AS binaries\nCOPY binaries/ /\n\n' && tail -n "+$last_stage" Dockerfile; } >"$context/Dockerfile"
 fi
 
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 name=docker.io/library/slotwise # what "slotwise" means to Docker and containerd; Podman would prefix localhost/
-"$builder" build --tag "$name:$version" --tag "$name:latest" --label "org.opencontainers.image.version=$version" "$@" .
+"$builder" build --tag "$name:$version" --tag "$name:latest" --label "org.opencontainers.image.version=$version" "$@" "$context"
 
 archive=target/slotwise-image.tar
 mkdir -p target

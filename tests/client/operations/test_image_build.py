@@ -60,6 +60,42 @@ def test_the_setup_script_replaces_a_toolchain_that_cargo_would_refuse(scratch):
     assert f"Rust {required_rust()} or newer" in (ROOT / "docs/install.md").read_text()
 
 
+# Like Docker 20.10, it knows no named build contexts. It keeps a copy of the context that it is given.
+OLD_DOCKER = """#!/bin/sh -e
+case "$*" in *--build-context*) echo "unknown flag: --build-context" >&2 && exit 125 ;; esac
+for context; do :; done
+[ "$1" != build ] || cp -a "$context" "$(dirname "$0")/context"
+"""
+
+
+def test_an_image_of_built_programs_needs_no_named_context_and_no_stage_that_compiles(scratch):
+    checkout, built, temporary = scratch / "check out", scratch / "built programs", scratch / "tmp dir"
+    for directory in (checkout / "tools", built, temporary):
+        directory.mkdir(parents=True)
+    for name in ("tools/image.sh", "Dockerfile", "Cargo.toml", "LICENSE", "config", "deploy"):
+        (checkout / name).symlink_to(ROOT / name)
+    for file, text in ((scratch / "docker", OLD_DOCKER), (checkout / "tools/notices.sh", "#!/bin/sh\necho notices\n"),
+                       (built / "slotwise", "server"), (built / "slotwise-dump", "tool")):
+        file.write_text(text)
+        file.chmod(0o755)
+    run(checkout / "tools/image.sh", "--program", built / "slotwise", env={**os.environ, "BUILDER": str(scratch / "docker"), "TMPDIR": str(temporary)})
+    assert not list(temporary.iterdir())
+
+    context = scratch / "context"
+    first, last = (context / "Dockerfile").read_text().split("\nFROM ")
+    assert first == "FROM scratch AS binaries\nCOPY binaries/ /\n"
+    assert last == (ROOT / "Dockerfile").read_text().rsplit("\nFROM ", 1)[1]
+    binaries = {f"/{file.name}": file.read_text() for file in (context / "binaries").iterdir()}
+    assert binaries == {"/slotwise": "server", "/slotwise-dump": "tool", "/THIRD-PARTY-NOTICES": "notices\n"}
+    for stage, sources in re.findall(r"^COPY (--from=binaries )?(.*) \S+$", last, re.M):
+        for source in sources.split():
+            if stage:
+                assert source in binaries
+            else:
+                copy, original = context / source, ROOT / source
+                assert (copy.read_bytes(), copy.lstat().st_mode) == (original.read_bytes(), original.stat().st_mode)
+
+
 @pytest.mark.soak
 @pytest.mark.root
 @pytest.mark.timeout(BUILD_SECONDS + 600)
