@@ -5,6 +5,8 @@
 #
 # Clients run in the same network, since nodes tell their addresses in it. These are fixed, so that a cluster that was stopped finds
 # itself again. A primary that is stopped hands over first. To lose no write in a crash either, see compose-cluster-lossless.yaml.
+#
+# To set a password, export REDISCLI_AUTH before every "up".
 
 x-node: &node
   image: slotwise:latest
@@ -12,9 +14,13 @@ x-node: &node
   stop_grace_period: 60s
   # Without --shards, a server starts a thread for each CPU of the host.
   command: ["--shards", "2", "--cluster-enabled", "yes", "--appendonly", "yes", "--shutdown-on-sigterm", "failover"]
+  environment:
+    - REDISCLI_AUTH # for redis-cli
+    - SLOTWISE_PASSWORD=${REDISCLI_AUTH:-}
   healthcheck:
     test: ["CMD-SHELL", "redis-cli ping | grep -q PONG"]
     interval: 10s
+    start_period: 1h # a large data set takes its time to load
 
 services:
   node-1:
@@ -45,6 +51,7 @@ services:
   create:
     image: slotwise:latest
     depends_on: [node-1, node-2, node-3, node-4, node-5, node-6]
+    environment: [REDISCLI_AUTH]
     command:
       - sh
       - -euc

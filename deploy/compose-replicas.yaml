@@ -6,14 +6,20 @@
 # Clients run in the same network and ask sentinel-1, sentinel-2 and sentinel-3 for "mymaster" (docs/replication.md). Servers know each
 # other by name, so containers may get other addresses. Who is the primary changes; each server keeps its part in a file of its own
 # volume, which "roles" writes before the first start.
+#
+# To set a password, export REDISCLI_AUTH before every "up".
 
 x-server: &server
   image: slotwise:latest
   restart: unless-stopped
   stop_grace_period: 60s
+  environment:
+    - REDISCLI_AUTH # for redis-cli
+    - SLOTWISE_PASSWORD=${REDISCLI_AUTH:-}
   healthcheck:
     test: ["CMD-SHELL", "redis-cli ping | grep -q PONG"]
     interval: 10s
+    start_period: 1h # a large data set takes its time to load
   depends_on:
     roles:
       condition: service_completed_successfully
@@ -22,8 +28,11 @@ x-sentinel: &sentinel
   image: slotwise:latest
   restart: unless-stopped
   command: ["redis-sentinel", "/data/sentinel.conf"]
+  environment:
+    - REDISCLI_AUTH # for redis-cli
+    - SLOTWISE_PASSWORD=${REDISCLI_AUTH:-}
   healthcheck:
-    test: ["CMD", "redis-cli", "-p", "26379", "ping"]
+    test: ["CMD-SHELL", "redis-cli -p 26379 ping | grep -q PONG"]
     interval: 10s
   depends_on:
     roles:

@@ -20,6 +20,7 @@ spec:
             - sh
             - -euc
             - |
+              [ -n "${REDISCLI_AUTH:-}" ] || unset REDISCLI_AUTH # redis-cli would log in with the empty password
               nodes=
               for n in 0 1 2 3 4 5; do
                   name=slotwise-$n.slotwise
@@ -29,6 +30,9 @@ spec:
               if redis-cli -h slotwise-0.slotwise cluster info | grep -q cluster_slots_assigned:0; then
                   redis-cli --cluster create $nodes --cluster-replicas 1 --cluster-yes
               fi
+          env:
+            - name: REDISCLI_AUTH
+              valueFrom: { secretKeyRef: { name: slotwise, key: password, optional: true } }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -85,6 +85,10 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: IP
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
+            - name: SLOTWISE_PASSWORD
+              valueFrom: { secretKeyRef: { name: slotwise, key: password, optional: true } }
+            - name: REDISCLI_AUTH
+              valueFrom: { secretKeyRef: { name: slotwise, key: password, optional: true } }
           ports:
             - { name: redis, containerPort: 6379 }
             - { name: bus, containerPort: 16379 }
@@ -124,6 +128,9 @@ spec:
                       [ -z "$ip" ] || timeout 5 redis-cli cluster meet "$ip" 6379 >/dev/null
                   done
               done
+          env:
+            - name: REDISCLI_AUTH
+              valueFrom: { secretKeyRef: { name: slotwise, key: password, optional: true } }
           resources:
             requests: { cpu: 5m, memory: 8Mi }
             limits: { memory: 32Mi }

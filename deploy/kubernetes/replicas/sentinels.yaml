@@ -77,6 +77,11 @@ spec:
         - name: sentinel
           image: slotwise
           args: ["redis-sentinel", "/data/sentinel.conf"]
+          env:
+            - name: SLOTWISE_PASSWORD
+              valueFrom: { secretKeyRef: { name: slotwise, key: password, optional: true } }
+            - name: REDISCLI_AUTH
+              valueFrom: { secretKeyRef: { name: slotwise, key: password, optional: true } }
           ports:
             - { name: sentinel, containerPort: 26379 }
           readinessProbe:

@@ -72,6 +72,11 @@ spec:
         - name: slotwise
           image: slotwise
           args: ["/data/slotwise.conf", "--shards", "2", "--appendonly", "yes", "--protected-mode", "no", "--http-port", "9121", "--http-bind", "*"]
+          env:
+            - name: SLOTWISE_PASSWORD
+              valueFrom: { secretKeyRef: { name: slotwise, key: password, optional: true } }
+            - name: REDISCLI_AUTH
+              valueFrom: { secretKeyRef: { name: slotwise, key: password, optional: true } }
           ports:
             - { name: redis, containerPort: 6379 }
             - { name: metrics, containerPort: 9121 }

@@ -33,8 +33,13 @@ spec:
       containers:
         - name: slotwise
           image: slotwise
-          # Other pods connect, so protected mode is off: let a NetworkPolicy or a password (requirepass) keep strangers out.
+          # Other pods connect, so protected mode is off: let a NetworkPolicy or the password of the Secret "slotwise" keep strangers out.
           args: ["--shards", "2", "--appendonly", "yes", "--protected-mode", "no", "--http-port", "9121", "--http-bind", "*"]
+          env:
+            - name: SLOTWISE_PASSWORD
+              valueFrom: { secretKeyRef: { name: slotwise, key: password, optional: true } }
+            - name: REDISCLI_AUTH
+              valueFrom: { secretKeyRef: { name: slotwise, key: password, optional: true } }
           ports:
             - { name: redis, containerPort: 6379 }
             - { name: metrics, containerPort: 9121 }
