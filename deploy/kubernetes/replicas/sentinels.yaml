@@ -71,6 +71,10 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: NAMESPACE # clients in other namespaces must resolve the announced names
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /data }
       containers:

@@ -66,12 +66,18 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: NAMESPACE # clients in other namespaces must resolve the announced names
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /data }
       containers:
         - name: slotwise
           image: slotwise
-          args: ["/data/slotwise.conf", "--shards", "2", "--appendonly", "yes", "--protected-mode", "no", "--http-port", "9121", "--http-bind", "*"]
+          # A primary that no replica has answered for 4 s refuses writes: the Sentinels replace it after 5 s, and it may not know.
+          args: ["/data/slotwise.conf", "--shards", "2", "--appendonly", "yes", "--min-replicas-to-write", "1", "--min-replicas-max-lag", "3",
+                 "--protected-mode", "no", "--http-port", "9121", "--http-bind", "*"]
           env:
             - name: SLOTWISE_PASSWORD
               valueFrom: { secretKeyRef: { name: slotwise, key: password, optional: true } }

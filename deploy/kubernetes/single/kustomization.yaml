@@ -1,7 +1,7 @@
 # One server that keeps its data:  kubectl apply -k deploy/kubernetes/single
 resources:
   - slotwise.yaml
-  - monitoring.yaml # remove this line where there is no Prometheus operator
+  # - monitoring.yaml # needs the Prometheus operator; with a password, apply ../monitoring-password.yaml instead
 images:
   - name: slotwise
     newTag: latest
