@@ -1,7 +1,7 @@
-# Six nodes of a cluster: three primaries with a replica each. "create" forms it once and then rests.
+# Six nodes of a cluster: three primaries with a replica each. "create" forms it once, and "ready" is healthy while it is up.
 #
-#   docker compose -f deploy/compose-cluster.yaml up -d
-#   docker compose -f deploy/compose-cluster.yaml logs -f create
+#   docker compose -f deploy/compose-cluster.yaml up -d --wait
+#   docker compose -f deploy/compose-cluster.yaml exec node-1 redis-cli -c set greeting hello
 #
 # Clients run in the same network, since nodes tell their addresses in it. These are fixed, so that a cluster that was stopped finds
 # itself again. A primary that is stopped hands over first. To lose no write in a crash either, see compose-cluster-lossless.yaml.
@@ -63,6 +63,27 @@ services:
         if redis-cli -h 172.30.0.11 cluster info | grep -q cluster_slots_assigned:0; then
             redis-cli --cluster create $$nodes --cluster-replicas 1 --cluster-yes
         fi
+    networks: [cluster]
+
+  # "up --wait" fails when a service exits, unless another one waits for that.
+  ready:
+    image: slotwise:latest
+    restart: unless-stopped
+    depends_on:
+      create:
+        condition: service_completed_successfully
+    environment: [REDISCLI_AUTH]
+    command: ["sh", "-c", "sleep infinity"]
+    healthcheck: # every node serves, and in lossless mode every group has two copies
+      test:
+        - CMD-SHELL
+        - |
+          for n in 1 2 3 4 5 6; do
+              info=$$(redis-cli -h 172.30.0.1$$n cluster info)
+              case $$info in *single_copy_groups:[1-9]*) exit 1 ;; *cluster_state:ok*) ;; *) exit 1 ;; esac
+          done
+      interval: 5s
+      start_period: 1h
     networks: [cluster]
 
 networks:

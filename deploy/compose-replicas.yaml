@@ -3,9 +3,11 @@
 #   docker compose -f deploy/compose-replicas.yaml up -d
 #   docker compose -f deploy/compose-replicas.yaml exec sentinel-1 redis-cli -p 26379 sentinel get-master-addr-by-name mymaster
 #
-# Clients run in the same network and ask sentinel-1, sentinel-2 and sentinel-3 for "mymaster" (docs/replication.md). Servers know each
-# other by name, so containers may get other addresses. Who is the primary changes; each server keeps its part in a file of its own
-# volume, which "roles" writes before the first start.
+# A failover can lose acknowledged writes. The cluster of compose-cluster-lossless.yaml loses none.
+#
+# Clients run in the network "replicas" and ask sentinel-1, sentinel-2 and sentinel-3 for "mymaster" (docs/replication.md). Addresses
+# are fixed, so that a restarted container is found at once. Who is the primary changes; each server keeps its part in a file of its
+# own volume, which "roles" writes before the first start.
 #
 # To set a password, export REDISCLI_AUTH before every "up".
 
@@ -13,6 +15,9 @@ x-server: &server
   image: slotwise:latest
   restart: unless-stopped
   stop_grace_period: 60s
+  # Without --shards, a server starts a thread for each CPU of the host.
+  # A primary that no replica has answered for 4 s refuses writes: the Sentinels replace it after 5 s, and it may not know.
+  command: ["/data/slotwise.conf", "--shards", "2", "--appendonly", "yes", "--min-replicas-to-write", "1", "--min-replicas-max-lag", "3"]
   environment:
     - REDISCLI_AUTH # for redis-cli
     - SLOTWISE_PASSWORD=${REDISCLI_AUTH:-}
@@ -49,16 +54,13 @@ services:
         for n in 1 2 3; do
             file=/server-$$n/slotwise.conf
             if [ ! -f $$file ]; then
-                echo "replica-announce-ip server-$$n" >$$file
-                [ $$n = 1 ] || echo "replicaof server-1 6379" >>$$file
+                touch $$file
+                [ $$n = 1 ] || echo "replicaof 172.30.1.11 6379" >$$file
             fi
             file=/sentinel-$$n/sentinel.conf
             [ -f $$file ] || cat >$$file <<END
         port 26379
-        sentinel resolve-hostnames yes
-        sentinel announce-hostnames yes
-        sentinel announce-ip sentinel-$$n
-        sentinel monitor mymaster server-1 6379 2
+        sentinel monitor mymaster 172.30.1.11 6379 2
         sentinel down-after-milliseconds mymaster 5000
         sentinel failover-timeout mymaster 60000
         END
@@ -71,30 +73,40 @@ services:
       - sentinel-1:/sentinel-1
       - sentinel-2:/sentinel-2
       - sentinel-3:/sentinel-3
+    network_mode: none
 
-  # Without --shards, a server starts a thread for each CPU of the host.
   server-1:
     <<: *server
-    command: ["/data/slotwise.conf", "--shards", "2", "--appendonly", "yes"]
     volumes: ["server-1:/data"]
+    networks: { replicas: { ipv4_address: 172.30.1.11 } }
   server-2:
     <<: *server
-    command: ["/data/slotwise.conf", "--shards", "2", "--appendonly", "yes"]
     volumes: ["server-2:/data"]
+    networks: { replicas: { ipv4_address: 172.30.1.12 } }
   server-3:
     <<: *server
-    command: ["/data/slotwise.conf", "--shards", "2", "--appendonly", "yes"]
     volumes: ["server-3:/data"]
+    networks: { replicas: { ipv4_address: 172.30.1.13 } }
 
   sentinel-1:
     <<: *sentinel
     volumes: ["sentinel-1:/data"]
+    networks: { replicas: { ipv4_address: 172.30.1.21 } }
   sentinel-2:
     <<: *sentinel
     volumes: ["sentinel-2:/data"]
+    networks: { replicas: { ipv4_address: 172.30.1.22 } }
   sentinel-3:
     <<: *sentinel
     volumes: ["sentinel-3:/data"]
+    networks: { replicas: { ipv4_address: 172.30.1.23 } }
+
+networks:
+  replicas:
+    ipam:
+      config:
+        - subnet: 172.30.1.0/24
+          ip_range: 172.30.1.128/25 # for clients, so that none takes the address of a stopped server
 
 volumes:
   server-1:

@@ -24,7 +24,7 @@ class Network:
             ip("link", "add", bridge, "type", "bridge")
             ip("link", "set", bridge, "up")
 
-    def add(self):
+    def add(self, address=None):
         number = len(self.hosts)
         name, outer, inner = f"{self.tag}-{number}", f"{self.tag}o{number}", f"{self.tag}i{number}"
         self.hosts.append((name, outer))
@@ -32,7 +32,7 @@ class Network:
         ip("link", "add", outer, "type", "veth", "peer", "name", inner)
         ip("link", "set", inner, "netns", name)
         ip("link", "set", outer, "master", self.bridges[0], "up")
-        ip("-n", name, "addr", "add", f"{self.address(number)}/24", "dev", inner)
+        ip("-n", name, "addr", "add", f"{address or self.address(number)}/24", "dev", inner)
         ip("-n", name, "link", "set", inner, "up")
         ip("-n", name, "link", "set", "lo", "up")
         return number

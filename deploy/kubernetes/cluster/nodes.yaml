@@ -62,8 +62,6 @@ spec:
             - "yes"
             - --shutdown-on-sigterm # a primary hands over before it stops
             - failover
-            - --cluster-rebalance # a failover during a slot handoff can lose writes, except with ../cluster-lossless
-            - "on"
             - --cluster-allow-replica-migration # scale.sh adds and removes the two pods of a group together
             - "no"
             - --cluster-announce-ip

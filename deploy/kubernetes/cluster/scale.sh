@@ -1,5 +1,5 @@
 #!/bin/sh
-# Scales the cluster example to a number of pods. The rebalancer moves the slots.
+# Scales the example ../cluster-lossless to a number of pods. The rebalancer moves the slots.
 # Pods 6 and 7 form one group, 8 and 9 the next, and so on. After an interruption, run the script again.
 set -eu
 
@@ -98,8 +98,11 @@ remove() {
 is_balanced() { has_info 0 "cluster_size:$((wanted / 2))" && [ "$(status state)" = idle ]; }
 
 current=$(kube get statefulset slotwise -o 'jsonpath={.spec.replicas}')
-if ! has_info 0 cluster_state:ok || ! cli 0 config get cluster-rebalance | grep -qx on; then
-    echo "The cluster must be up, with 'cluster-rebalance on'. Check slotwise-0." >&2
+if ! has_info 0 cluster_state:ok; then
+    echo "The cluster must be up. Check slotwise-0." >&2
+    exit 1
+elif ! cli 0 config get cluster-rebalance | grep -qx on; then
+    echo "The rebalancer is off. Turn it on, with lossless mode: kubectl apply -k deploy/kubernetes/cluster-lossless" >&2
     exit 1
 fi
 

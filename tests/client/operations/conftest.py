@@ -1,8 +1,18 @@
 """This folder's fixtures, and pytest's detailed assertion messages in its shared modules."""
 
+from contextlib import ExitStack
+
 import pytest
 
-pytest.register_assert_rewrite("image_kit", "manual_kit", "packaging_kit", "web_kit")
+pytest.register_assert_rewrite("example_kit", "image_kit", "manual_kit", "packaging_kit", "web_kit")
+
+
+@pytest.fixture(scope="module")
+def image(request):
+    from image_kit import build_on_host, build_with_buildah  # after its registration above
+
+    with ExitStack() as stack:
+        yield (build_with_buildah if request.config.option.soak else build_on_host)(stack)
 
 
 @pytest.fixture

@@ -118,10 +118,11 @@ class Container:
     """A container with a read-only root and a network of its own, which has only the loopback interface.
 
     `volumes` maps paths in the container to directories. Like Docker's, `entrypoint` replaces the image's. `beside` is a container
-    whose network this one joins.
+    whose network this one joins, and `network` the name of a network namespace to join instead.
     """
 
-    def __init__(self, image, volumes, *arguments, entrypoint=None, uid=0, capabilities=CAPABILITIES, cwd=None, beside=None, env=()):
+    def __init__(self, image, volumes, *arguments, entrypoint=None, uid=0, capabilities=CAPABILITIES, cwd=None, beside=None, env=(),
+                 network=None):
         root, config = image
         self.bundle = Path(tempfile.mkdtemp(prefix="bundle-", dir=support.scratch_root()))
         capabilities = capabilities if uid == 0 else []
@@ -136,8 +137,8 @@ class Container:
                   {"destination": "/dev", "type": "tmpfs", "source": "tmpfs", "options": ["nosuid", "mode=755"]},
                   *({"destination": path, "type": "bind", "source": str(source), "options": ["bind", "rw"]} for path, source in volumes.items())]
         linux = {"namespaces": [{"type": kind} for kind in ("pid", "mount", "ipc", "network")], "seccomp": seccomp()}
-        if beside:
-            linux["namespaces"][-1]["path"] = f"/proc/{beside.pid}/ns/net"
+        if beside or network:
+            linux["namespaces"][-1]["path"] = f"/proc/{beside.pid}/ns/net" if beside else f"/run/netns/{network}"
         specification = {"ociVersion": "1.0.2", "process": process, "root": {"path": str(root), "readonly": True}, "mounts": mounts, "linux": linux}
         (self.bundle / "config.json").write_text(json.dumps(specification))
         # crun needs a cgroup v2 view, also on a machine that still mounts v1.
@@ -161,15 +162,18 @@ class Container:
     def status(self, field):
         return re.search(rf"^{field}:\s*(\S+)", Path(f"/proc/{self.pid}/status").read_text(), re.M)[1]
 
-    def shell(self, script, shell="sh"):
-        """The output of a script in the container, as with `docker exec` or a CMD-SHELL health check."""
-        done = subprocess.run([*self.crun, "exec", "test", shell, "-c", script], stdin=subprocess.DEVNULL, capture_output=True, text=True,
-                              timeout=WAIT_SECONDS_MIN)
-        return done.stdout.strip()
+    def execute(self, *command):
+        """Runs a command in the container, as `docker exec` does."""
+        return subprocess.run([*self.crun, "exec", "test", *command], stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=WAIT_SECONDS_MIN)
 
-    def http(self, address, path):
+    def shell(self, script, shell="sh"):
+        """The output of a script in the container, as with a CMD-SHELL health check."""
+        return self.execute(shell, "-c", script).stdout.strip()
+
+    def http(self, address, path, header="Accept: */*"):
         """The response of port 9121 in the container; empty if nothing listens."""
-        return self.shell(rf"exec 3<>/dev/tcp/{address}/9121 && printf 'GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n' >&3 && cat <&3", "bash")
+        request = rf"GET {path} HTTP/1.0\r\nHost: localhost\r\n{header}\r\n\r\n"
+        return self.shell(f"exec 3<>/dev/tcp/{address}/9121 && printf '{request}' >&3 && cat <&3", "bash")
 
     def wait_until_healthy(self, port=6379):
         def healthy():

@@ -1,7 +1,7 @@
 """The files under deploy/ start what they promise.
 
 Each server is started on this machine with the very arguments and start scripts of the compose and Kubernetes files; only names,
-addresses and ports differ, since all of them share the loopback address here.
+addresses and ports differ, since all of them share the loopback address here. test_examples.py runs them unchanged, as root.
 """
 
 import os
@@ -14,18 +14,12 @@ import programs
 import pytest
 import support
 from cluster_kit import SLOTS, Load, address, ask, cli, fail_over, is_ok, is_primary, lines, ready, shut_down
+from example_kit import DEPLOY, documents, kustomize, pod_of
 from lossless_kit import LOSSLESS, PATIENT, wait_until_in_sync
 from rebalance_kit import QUICK, Counters, slots_of
 from support import wait_until
 
-yaml = pytest.importorskip("yaml")
-
-DEPLOY = support.ROOT / "deploy"
-
-
-def documents(*parts):
-    """All objects of a YAML file."""
-    return [document for document in yaml.safe_load_all((DEPLOY.joinpath(*parts)).read_text()) if document]
+EXAMPLES = sorted(file.parent.name for file in DEPLOY.glob("kubernetes/*/kustomization.yaml"))
 
 
 def pod(objects, name):
@@ -126,9 +120,8 @@ def test_compose_starts_replicas_and_sentinels_that_find_each_other(machine):
     # One container writes the files of all others, into their volumes.
     script = services["roles"]["command"][-1].replace("$$", "$").replace("chown -R 999:0", ": ")
     script = script.replace("/server-$n", f"{machine.dir}/server-$n").replace("/sentinel-$n", f"{machine.dir}/sentinel-$n")
-    for name in ("server-$n", "sentinel-$n"):
-        script = script.replace(f"announce-ip {name}", "announce-ip 127.0.0.1")
-    script = script.replace("server-1 6379", f"127.0.0.1 {machine.ports['server-1']}")
+    primary = services["server-1"]["networks"]["replicas"]["ipv4_address"]
+    script = script.replace(f"{primary} 6379", f"127.0.0.1 {machine.ports['server-1']}")
     subprocess.run(["sh", "-euc", script], check=True, timeout=60)
     for name in sentinels:
         file = machine.dir / name / "sentinel.conf"
@@ -172,7 +165,7 @@ def test_the_nodes_of_a_cluster_form_one(machine, name):
 
 def test_the_lossless_compose_file_only_adds_the_mode():
     plain, lossless = (documents(name)[0]["services"] for name in ("compose-cluster.yaml", "compose-cluster-lossless.yaml"))
-    assert lossless == {name: {"command": [*node["command"], *LOSSLESS]} for name, node in plain.items() if name != "create"}
+    assert lossless == {name: {"command": [*node["command"], *LOSSLESS]} for name, node in plain.items() if name.startswith("node-")}
 
 
 SCALE = DEPLOY / "kubernetes/cluster/scale.sh"
@@ -191,8 +184,9 @@ esac
 class StatefulSet:
     """The pods of the cluster example as processes, and a kubectl that scales them and runs redis-cli against them."""
 
-    def __init__(self, machine):
+    def __init__(self, machine, example):
         self.machine, self.pods, self.replicas = machine, [], machine.bin / "replicas"
+        self.arguments = pod(kustomize(example), "slotwise")["containers"][0]["args"]
         (machine.bin / "kubectl").write_text(KUBECTL)
         (machine.bin / "kubectl").chmod(0o755)
         self.replicas.write_text("6")
@@ -202,10 +196,10 @@ class StatefulSet:
         machine = self.machine
         if name in machine.servers:
             return machine.servers[name].start()  # on its old volume
-        arguments = pod(documents("kubernetes", "cluster", "nodes.yaml"), "slotwise")["containers"][0]["args"]
-        own = [argument.replace("$(IP)", "127.0.0.1").replace("$(POD)", name).replace("$(NAMESPACE)", "shop") for argument in arguments]
+        own = [argument.replace("$(IP)", "127.0.0.1").replace("$(POD)", name).replace("$(NAMESPACE)", "shop") for argument in self.arguments]
         machine.name(name)
-        machine.start(name, own, *QUICK, "--cluster-rebalance-interval", "500", "--repl-diskless-sync-delay", "0", "--cluster-ping-interval", "500")
+        machine.start(name, own, *QUICK, *PATIENT, "--cluster-rebalance-interval", "500",
+                      "--repl-diskless-sync-delay", "0", "--cluster-ping-interval", "500")
         (machine.bin / f"{name}.port").write_text(str(machine.ports[name]))
         return machine.servers[name]
 
@@ -232,9 +226,10 @@ class StatefulSet:
 
 
 def test_the_kubernetes_cluster_scales_out_and_in_without_losing_a_write(machine, size):
-    cluster = StatefulSet(machine)
+    cluster = StatefulSet(machine, "cluster-lossless")
     cli("--cluster", "create", *map(address, cluster.pods), "--cluster-replicas", 1, "--cluster-yes")
     ready(cluster.pods, 3)
+    wait_until_in_sync(cluster.pods)
     with Counters(cluster.pods, range(0, SLOTS, 1024)) as counters:
         cluster.scale(8)
         counters.ports += [node.port for node in cluster.pods[6:]]
@@ -244,15 +239,18 @@ def test_the_kubernetes_cluster_scales_out_and_in_without_losing_a_write(machine
 
 
 def test_a_rolling_update_turns_lossless_mode_on_without_an_unready_pod(machine):
-    pods = StatefulSet(machine).pods
+    cluster = StatefulSet(machine, "cluster")
+    pods = cluster.pods
     cli("--cluster", "create", *map(address, pods), "--cluster-replicas", 1, "--cluster-yes")
     ready(pods, 3)
-    [patch] = documents("kubernetes", "cluster-lossless", "kustomization.yaml")[0]["patches"]
+    refused = subprocess.run([SCALE, "8", "-n", "shop"], env={"PATH": f"{machine.bin}:{os.environ['PATH']}"}, capture_output=True, text=True, timeout=60)
+    assert refused.returncode == 1 and "apply -k deploy/kubernetes/cluster-lossless" in refused.stderr
+    added = pod(kustomize("cluster-lossless"), "slotwise")["containers"][0]["args"][len(cluster.arguments):]
     with Load(pods) as writer:
         for node in reversed(pods):
             assert ask(node, "CONFIG", "SET", "cluster-manual-failover-timeout", 60000) == b"OK"
             shut_down(node)
-            node.command += (*(change["value"] for change in yaml.safe_load(patch["patch"])), *PATIENT)
+            node.command += added
             node.start()
             ready(pods, 3)
             wait_until(lambda: all(map(is_ok, pods)), 30, "all pods to be ready")
@@ -287,6 +285,29 @@ def test_every_kubernetes_server_has_a_readiness_probe():
     assert len(sets) == 4
     for one in sets:
         assert "readinessProbe" in one["spec"]["template"]["spec"]["containers"][0], one["metadata"]
+
+
+@pytest.mark.parametrize("example", EXAMPLES)
+def test_a_kubernetes_example_needs_no_operator(example):
+    assert {one["apiVersion"] for one in kustomize(example)} <= {"v1", "apps/v1", "batch/v1", "policy/v1"}
+
+
+@pytest.mark.parametrize("example", EXAMPLES)
+def test_a_kubernetes_example_meets_the_restricted_pod_security_level(example):
+    pods = list(filter(None, map(pod_of, kustomize(example))))
+    assert pods
+    for one in pods:
+        context = one["securityContext"]
+        assert context["runAsNonRoot"] and context["runAsUser"] != 0 and context["seccompProfile"] == {"type": "RuntimeDefault"}
+        assert not any(key.startswith("host") for part in (one, *one.get("volumes", ())) for key in part)
+        for container in (*one.get("initContainers", ()), *one["containers"]):
+            assert container["securityContext"] == {"allowPrivilegeEscalation": False, "readOnlyRootFilesystem": True, "capabilities": {"drop": ["ALL"]}}
+
+
+def test_only_the_lossless_kubernetes_example_rebalances():
+    def having(option):
+        return [name for name in EXAMPLES for one in filter(None, map(pod_of, kustomize(name))) if option in one["containers"][0].get("args", ())]
+    assert having("--cluster-rebalance") == having("--cluster-lossless") == ["cluster-lossless"]
 
 
 def test_the_manifests_fit_the_schemas_of_kubernetes():

@@ -10,21 +10,14 @@ import runpy
 import signal
 import subprocess
 import sys
-from contextlib import ExitStack
 
 import programs
 import pytest
 import support
 import tls_kit
 import yaml
-from image_kit import FILTERED, REFUSED, Container, build_on_host, build_with_buildah
+from image_kit import FILTERED, REFUSED, Container
 from support import WAIT_SECONDS_MIN, wait_until
-
-
-@pytest.fixture(scope="module")
-def image(request):
-    with ExitStack() as stack:
-        yield (build_with_buildah if request.config.option.soak else build_on_host)(stack)
 
 
 @pytest.fixture
