@@ -1,7 +1,7 @@
 # The Slotwise image. It follows the conventions of the official Redis image; see docs/install.md.
 #
 #   docker build -t slotwise .
-#   docker run -d -p 127.0.0.1:6379:6379 -v slotwise:/data slotwise
+#   docker run -d --stop-timeout 120 -p 127.0.0.1:6379:6379 -v slotwise:/data slotwise
 
 FROM rust:1-slim-bookworm AS build
 # The build script of glommio runs git.
