@@ -98,7 +98,8 @@ pub enum Step {
     },
     /// Apply the commands that arrive on this channel. Its messages are reported only after the commands before them have run.
     Receive(Ticket, ChannelId),
-    /// Report [`Event::Secured`] when the data imported so far is on disk and on the replicas.
+    /// Report [`Event::Secured`] when the data imported so far is on disk and on the replicas. Only the wait for electable replicas
+    /// has no time limit.
     Secure(Ticket),
     /// In a lossless cluster: report [`Event::Committed`] when the in-sync set has all writes that have been executed.
     Commit(Ticket),

@@ -13,6 +13,7 @@
 //!
 //! - `context.rs`: what the migration jobs and the rebalancer can read and request
 //! - `cron.rs`: work done ten times a second
+//! - `electable.rs`: the replicas that could replace this primary
 //! - `env.rs`: the inputs and outputs of a turn, which all parts share
 //! - `gossip.rs`: what a packet tells of other nodes (specification, 3.3)
 //! - `health.rs`: whether the cluster is up, which decides what clients get (specification, 5.6)
@@ -35,6 +36,7 @@ mod claims;
 mod commands;
 mod context;
 mod cron;
+mod electable;
 mod election;
 mod env;
 mod failure;

@@ -73,6 +73,8 @@ pub struct Node {
     pub orphaned_ms: Option<i64>,
     /// Its last replication offset.
     pub repl_offset: u64,
+    /// When that changed.
+    pub offset_changed_ms: i64,
     /// Who says that it cannot be reached, and when they last said so.
     pub reports: Vec<(NodeKey, i64)>,
     /// The link that this node opened to it.
@@ -115,6 +117,7 @@ impl Node {
             last_vote: None,
             orphaned_ms: None,
             repl_offset: 0,
+            offset_changed_ms: now_ms,
             reports: Vec::new(),
             outbound: None,
             inbound: None,

@@ -145,7 +145,9 @@ impl Cluster {
             .supports_lossless
             .replace(header.message.has(MessageFlags::LOSSLESS));
         node.data_received_ms = now_ms;
-        node.repl_offset = header.offset;
+        if std::mem::replace(&mut node.repl_offset, header.offset) != header.offset {
+            node.offset_changed_ms = now_ms;
+        }
         // A replica sends its primary's epoch, which says nothing of the replica and is no reason to save. Otherwise a
         // large cluster that starts would write as many files as it has replicas.
         if header.primary.is_none()

@@ -452,12 +452,13 @@ impl Jobs {
         self.ticked_ms = now_ms;
     }
 
-    /// Sends the Valkey dialect's keepalive, and describes the job again for replicas that have connected since it began.
+    /// Sends a keepalive if the peer accepts one, and describes the job again for replicas that have connected since it began.
     fn remind(&mut self, cx: &mut Context<'_>, at: usize) {
         let job = &self.active[at];
         let is_established = !matches!(job.stage, Stage::Preparing | Stage::Proposing);
         let task = job.attempt.is_announced.then(|| task_of(job, None));
-        if job.dialect == Dialect::Valkey && is_established {
+        let delays_slotwise_source = job.stage == Stage::Securing && job.attempt.accepts_refusal;
+        if job.dialect == Dialect::Valkey && is_established || delays_slotwise_source {
             self.send_on_main(cx, at, Message::Alive);
         }
         // The replication offset must stand still during a manual failover.

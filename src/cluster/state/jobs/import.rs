@@ -11,8 +11,6 @@ use crate::cluster::state::{Context, Jobs};
 use crate::cluster::{NodeId, SlotSet};
 use crate::resp::ErrorReply;
 
-/// How long the handoff waits for the disk and the replicas. Replication is asynchronous, so a slow replica must not prevent it.
-const SECURE_MS_MAX: i64 = 5 * SECOND_MS;
 /// How long a takeover waits for this node's own handoff. Of two nodes that wait for each other, one gives up after half of it.
 const HANDOFF_WAIT_MS: i64 = 800;
 /// Valkey 9 keeps writes paused for at least this long after its grant, whatever its configuration.
@@ -203,6 +201,12 @@ impl Jobs {
         Ok(())
     }
 
+    /// Asks this node's replicas for their offsets.
+    pub fn ping_replicas(&self, cx: &mut Context<'_>) {
+        let myself = cx.myself;
+        cx.ping(|node| node.primary == Some(myself));
+    }
+
     /// Tells the source that this node has the snapshot.
     fn request_pause(&mut self, cx: &mut Context<'_>, at: usize) {
         self.active[at].attempt.is_secured = true;
@@ -311,8 +315,13 @@ impl Jobs {
         let waited_ms = cx.now_ms - job.changed_ms;
         match job.stage {
             Stage::Retrying if waited_ms >= SECOND_MS => self.retry_import(cx, at),
-            Stage::Securing if job.attempt.is_secured || waited_ms >= SECURE_MS_MAX => {
-                self.request_pause(cx, at)
+            Stage::Securing if job.attempt.is_secured => self.request_pause(cx, at),
+            Stage::Securing => {
+                // A Redis-dialect source is silent until it gets an ACK, so the wait must not count as a timeout.
+                if job.dialect == Dialect::Redis {
+                    self.active[at].heard_ms = cx.now_ms;
+                }
+                self.ping_replicas(cx);
             }
             // After a stall of this process, a STREAM-EOF in the socket may be older than the source's pause timeout.
             Stage::Streaming if self.is_stale(cx, self.ticked_ms.max(job.changed_ms)) => {

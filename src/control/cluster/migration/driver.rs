@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use socket2::Socket;
 
 use super::channel::{Channel, Origin, Surroundings};
+use super::securing::Securing;
 use crate::base::clock::steady_ms;
 use crate::base::sys;
 use crate::cluster::migration::transfer::{
@@ -42,13 +43,6 @@ pub(in crate::control::cluster) fn limits(config: &Config) -> Limits {
         valkey_history_max: config.migration_log_max_len as usize,
         tls: config.tls_replication,
     }
-}
-
-/// What an import waits for before it asks for the handoff.
-struct Securing {
-    /// The replication offset after the snapshot.
-    offset: u64,
-    positions: Vec<LogPosition>,
 }
 
 /// What a handoff in a lossless cluster waits for.
@@ -194,10 +188,10 @@ impl Bus {
             Step::Secure(ticket) => {
                 let transfer = self.migration.transfers.get(&ticket);
                 let transfer = transfer.filter(|_| cx.config.appendfsync != AppendFsync::No);
-                let securing = Securing {
-                    offset: replication.ask_replicas_for_offset(cx),
-                    positions: transfer.map(|it| it.log_positions()).unwrap_or_default(),
-                };
+                let securing = Securing::new(
+                    replication.ask_replicas_for_offset(cx),
+                    transfer.map(|it| it.log_positions()).unwrap_or_default(),
+                );
                 self.migration.securing.insert(ticket, securing);
             }
             Step::Commit(ticket) => {
@@ -314,9 +308,7 @@ impl Bus {
             );
         }
         self.migration.securing.retain(|ticket, securing| {
-            let is_secured = securing.positions.iter().all(LogPosition::is_synced)
-                && replication.replicas.have_replicas_reached(securing.offset)
-                && !self.cluster.lacks_group();
+            let is_secured = securing.advance(&mut self.cluster, replication);
             if is_secured {
                 self.cluster.with_jobs(steady_ms(), |jobs, cx| {
                     jobs.transfer_event(cx, *ticket, Event::Secured)

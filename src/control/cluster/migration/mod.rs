@@ -5,12 +5,14 @@
 //! - `driver.rs`: performs the steps of the state machine, and reports what happens
 //! - `probe.rs`: asks a Redis or Valkey target which modules it has
 //! - `reader.rs`: the thread that reads a connection
+//! - `securing.rs`: the wait of an import for its disk and its replicas
 
 mod channel;
 mod commands;
 mod driver;
 mod probe;
 mod reader;
+mod securing;
 
 pub(super) use commands::run_subcommand;
 pub(super) use driver::{Driver, limits, trim_slots};
