@@ -75,6 +75,8 @@ pub struct MapFacts {
     pub is_handing_off: bool,
     /// This replica is saving its final snapshot, and redirects all requests for keys.
     pub is_exiting: bool,
+    /// This replica may be about to replace its primary, which would then redirect clients back to it.
+    pub awaits_promotion: bool,
     /// The held slots whose readers wait too, because the membership record may already have another owner.
     pub frozen: SlotSet,
     /// The reply for this node's slots, while lossless failover keeps it from serving them.
@@ -293,6 +295,11 @@ impl SlotMap {
     pub fn is_of_my_group(&self, slot: Slot) -> bool {
         let owner = self.owner_at(slot);
         owner == Some(self.facts.myself) || owner.is_some() && owner == self.facts.primary
+    }
+
+    /// Whether a request for the slot waits for this node's promotion instead of being redirected.
+    pub fn delays_redirection(&self, slot: Slot) -> bool {
+        self.facts.awaits_promotion && !self.facts.is_down && self.is_of_my_group(slot)
     }
 
     /// Whether this node or its primary owns every slot.

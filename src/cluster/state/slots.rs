@@ -91,6 +91,7 @@ impl Cluster {
                 .missing_primary(&self.members, self.health.is_down),
             is_handing_off: self.jobs.is_handing_off(),
             is_exiting: self.env.is_exiting,
+            awaits_promotion: self.lossless.awaits_promotion(),
             hidden: self
                 .jobs
                 .hidden_slots(&self.members.nodes[self.members.primary_of(self.members.myself)]),

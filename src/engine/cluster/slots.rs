@@ -30,6 +30,7 @@ use crate::engine::clients::Clients;
 use crate::engine::clients::blocked::cancel_wait;
 use crate::engine::cluster::transfer::TransferWork;
 use crate::engine::context::Context;
+use crate::engine::replication::role::is_being_promoted;
 
 /// The decision of the client's home core.
 pub(crate) enum Routing {
@@ -37,6 +38,8 @@ pub(crate) enum Routing {
     Proceed,
     /// The decision depends on this core's shard, which is lent.
     Wait,
+    /// The request waits for the outcome of this node's promotion.
+    AwaitPromotion,
     /// The request does not run here.
     Refused(ErrorReply),
 }
@@ -140,7 +143,9 @@ impl Clients {
         if old.as_ref().is_some_and(|old| map.drops_channels_of(old)) {
             self.end_unserved_subscriptions(cx);
         }
-        if old.is_some_and(|old| old.holds_writes()) {
+        // After a promotion the change of the role resumes the requests. Other shards may still have the old map now.
+        let is_cancelled = |old: &SlotMap| old.facts().awaits_promotion && !is_being_promoted(cx);
+        if old.is_some_and(|old| old.holds_writes() || is_cancelled(&old)) {
             self.retry(cx, Awaited::Pause);
         }
     }
@@ -267,6 +272,9 @@ pub fn route_by_slot(
     let Err(error) = route::decide(map, &placed, &request, there) else {
         return Routing::Proceed;
     };
+    if map.delays_redirection(placed.slot) {
+        return Routing::AwaitPromotion;
+    }
     if let Some(shard) = &cx.shard {
         cx.note_redirection(shard, keys[0], &error);
     }

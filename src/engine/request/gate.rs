@@ -103,6 +103,7 @@ pub(super) fn check_slot(
     }
     match route_by_slot(cx, client, command, args) {
         Routing::Refused(error) => Err(Obstacle::Redirected(error)),
+        Routing::AwaitPromotion => Err(Obstacle::Paused),
         _ if holds_back(cx, command, args, client) => Err(Obstacle::Paused),
         Routing::Wait => Err(Obstacle::NeedsShard),
         Routing::Proceed => Ok(()),

@@ -7,7 +7,7 @@ use crate::cluster::lossless::message::{Grant, Heartbeat, Message};
 use crate::cluster::lossless::policy::{
     CommitRule, LinkToken, Policy, ReplicaState, ReplicationStatus,
 };
-use crate::cluster::lossless::record::{Group, Record};
+use crate::cluster::lossless::record::{Group, Phase, Record};
 use crate::cluster::lossless::report::NodeHealth;
 use crate::cluster::lossless::suspicion::{Probes, Suspicion};
 use crate::cluster::lossless::tenure::{Inputs, Tenure};
@@ -48,6 +48,7 @@ pub(super) struct Role {
     logged: Vec<Change>,
     policy: Policy,
     outage: Option<ErrorReply>,
+    awaits_promotion: bool,
 }
 
 impl Role {
@@ -74,10 +75,27 @@ impl Lossless {
 
     /// Whether this node is or may soon be a primary, so that a full sync must not replace its data.
     pub fn is_being_promoted(&self, members: &Membership) -> bool {
-        members.me().is_primary()
-            || self.is_pending(|change| {
-                matches!(change, Change::Promote { .. } | Change::TakeOver { .. })
-            })
+        members.me().is_primary() || self.has_proposed_promotion()
+    }
+
+    fn has_proposed_promotion(&self) -> bool {
+        self.is_pending(|change| matches!(change, Change::Promote { .. } | Change::TakeOver { .. }))
+    }
+
+    /// Whether other nodes may already redirect clients to this replica, which has yet to learn or save its promotion.
+    pub(in crate::cluster) fn awaits_promotion(&self) -> bool {
+        self.role.awaits_promotion
+    }
+
+    /// With a stalled disk, the wait would have no end.
+    fn derive_awaits_promotion(&self, members: &Membership) -> bool {
+        let latest = self.latest.as_ref().filter(|it| it.phase == Phase::On);
+        let is_recorded = latest
+            .and_then(|record| record.led_by(self.node))
+            .is_some_and(|group| group.primary == self.identity() && !group.is_empty());
+        members.me().is_replica()
+            && self.own_health().can_take_role()
+            && (is_recorded || self.has_proposed_promotion())
     }
 
     /// At startup: the previous run may have granted a lease just before it ended.
@@ -501,6 +519,9 @@ impl Lossless {
             self.role.policy = policy.clone();
             cx.env.act(Action::SetPolicy(Box::new(policy)));
         }
+        let awaits_promotion = self.derive_awaits_promotion(cx.members);
+        cx.env.todo.map |= awaits_promotion != self.role.awaits_promotion;
+        self.role.awaits_promotion = awaits_promotion;
         if outage != self.role.outage {
             if let Some(error) = outage.as_ref().filter(|_| self.is_on()) {
                 cx.env.note(
