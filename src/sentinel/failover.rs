@@ -205,6 +205,9 @@ impl Sentinel {
                     self.replica(name, &key).reconfigured = Reconfigured::Done;
                     self.say_of_replica(name, &key, "-slave-reconf-sent-timeout");
                 }
+                Reconfigured::No if self.is_same_process(name, &key, &to) => {
+                    self.replica(name, &key).reconfigured = Reconfigured::Done;
+                }
                 Reconfigured::No
                     if !self.own.links.get(link).is_broken()
                         && self.follow(name, &key, Some(&to)) =>
@@ -307,8 +310,20 @@ impl Sentinel {
 
     /// Tells a replica which primary to follow, or to be a primary.
     pub(super) fn follow(&mut self, name: &str, key: &str, to: Option<&Address>) -> bool {
+        if to.is_some_and(|to| self.is_same_process(name, key, to)) {
+            return false;
+        }
         let it = &self.primaries[name].replicas[key].it;
         self.send_role(it.link, &who(name, key), to, it.is_failing_over)
+    }
+
+    /// Whether a replica reports the run ID of the server at `to`, as when a name has an outdated address. It must not replicate itself.
+    fn is_same_process(&self, name: &str, key: &str, to: &Address) -> bool {
+        let primary = &self.primaries[name];
+        let runid = &primary.replicas[key].it.runid;
+        let promoted = primary.promoted().map(|replica| &replica.it);
+        let mut targets = promoted.into_iter().chain([&primary.it]);
+        runid.is_some() && targets.any(|it| it.address == *to && it.runid == *runid)
     }
 
     /// Sends the transaction that sets a server's role, saves it in the configuration file and disconnects the clients,

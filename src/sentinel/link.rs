@@ -61,6 +61,15 @@ pub(super) struct Open {
     pub waiting: VecDeque<(Asked, Who)>,
 }
 
+/// The lookup that precedes an attempt to connect.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Lookup {
+    /// From `Surroundings::mark`.
+    pub mark: u64,
+    /// Until when the attempt waits for it; `None` once the attempt has used the previous address instead.
+    pub awaited_until: Option<i64>,
+}
+
 /// The link to one server.
 #[derive(Debug)]
 pub(super) struct Link {
@@ -82,6 +91,8 @@ pub(super) struct Link {
     pub pong_at: i64,
     /// When a connection was last tried.
     pub tried_at: i64,
+    /// The lookup of the server's name for that attempt, until it has ended.
+    pub lookup: Option<Lookup>,
 }
 
 impl Link {
@@ -96,6 +107,7 @@ impl Link {
             ping_at: 0,
             pong_at: now,
             tried_at: 0,
+            lookup: None,
         }
     }
 
@@ -112,7 +124,7 @@ impl Link {
     /// Forgets earlier silence. The server is connected to at once, since the time until the next attempt would count
     /// as silence.
     pub fn forget(&mut self, now: i64) {
-        self.tried_at = 0;
+        (self.tried_at, self.lookup) = (0, None);
         (self.ping_since, self.ping_at) = (now, 0);
         (self.available_at, self.pong_at) = (now, now);
     }

@@ -11,7 +11,7 @@
 //! `handover.rs` is the old primary's part in a manual failover. `settings.rs`
 //! reads and writes the `sentinel` lines of the configuration file, `commands.rs` answers SENTINEL, `change.rs` changes
 //! its settings, `show.rs` writes instances for it. `scripts.rs` is the queue of the operator's scripts, `address.rs`
-//! where a server is, `text.rs` how bytes are kept in strings.
+//! where a server is, `names.rs` when its name is resolved again, `text.rs` how bytes are kept in strings.
 //! `status.rs` copies the state for the metrics and the dashboard.
 
 mod address;
@@ -22,6 +22,7 @@ mod handover;
 mod hello;
 mod instance;
 mod link;
+mod names;
 mod own;
 mod primary;
 mod report;

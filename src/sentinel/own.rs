@@ -17,6 +17,12 @@ pub trait Surroundings {
     fn known(&self, host: &str) -> Option<IpAddr>;
     /// Looks a host name up in the background. True if a lookup has just ended, with or without an address.
     fn refresh(&mut self, host: &str) -> bool;
+    /// Marks the present moment for [`Surroundings::renew`].
+    fn mark(&self) -> u64;
+    /// Looks a host name up in the background, ignoring earlier answers. True once a lookup that began after `mark` has ended.
+    fn renew(&mut self, host: &str, mark: u64) -> bool;
+    /// Whether a host name has known addresses, and `ip` is not among them.
+    fn has_left(&self, host: &str, ip: IpAddr) -> bool;
     /// Whether a file can be run as a program.
     fn is_executable(&self, path: &str) -> bool;
 }
@@ -328,7 +334,7 @@ impl Own {
     /// Closes the connections to a server, which are made again at the next tick: a delay would count as downtime.
     pub fn drop_connections(&mut self, link: u64) {
         let link = self.links.get_mut(link);
-        link.tried_at = 0;
+        (link.tried_at, link.lookup) = (0, None);
         let open = [link.commands.take(), link.hello.take()];
         for open in open.into_iter().flatten() {
             self.act(Action::Close(open.number));

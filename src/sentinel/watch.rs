@@ -3,6 +3,7 @@
 use super::address::Address;
 use super::instance::{Instance, Kind};
 use super::link::{Asked, Open, Place, Who};
+use super::names;
 use super::own::{Action, Level, Own, Surroundings, request_of};
 use super::primary::{Primary, Step};
 use super::state::Sentinel;
@@ -125,19 +126,17 @@ fn reconnect(
     place: &Place,
     now: i64,
 ) {
-    let it = instance(primary, place);
+    let down_after_ms = primary.down_after_ms;
+    let it = instance_mut(primary, place);
     let (key, kind) = (it.link, it.kind);
-    let link = own.links.get(key);
-    if !link.is_broken() || it.address.port == 0 || now - link.tried_at < own.periods.ping {
-        return;
+    if !own.links.get(key).is_broken() {
+        names::check_address(own, outside, it);
     }
-    own.links.get_mut(key).tried_at = now;
-    if own.resolve_hostnames {
-        // A server that was restarted may have another address under the same name.
-        let it = instance_mut(primary, place);
-        if let Some(address) = Address::resolve(&it.address.host, it.address.port, true, outside) {
-            it.address = address;
-        }
+    if !own.links.get(key).is_broken()
+        || it.address.port == 0
+        || !names::is_attempt_due(own, outside, it, down_after_ms, now)
+    {
+        return;
     }
     let address = &instance(primary, place).address;
     if address.ip.is_empty() {

@@ -18,7 +18,10 @@ const FRESH: Duration = Duration::from_secs(1);
 const LOOKUPS_MAX: usize = 64;
 
 struct Known {
-    address: Option<IpAddr>,
+    /// From the last lookup that found any.
+    addresses: Vec<IpAddr>,
+    /// The number of the last lookup.
+    number: u64,
     /// When the last lookup ended.
     at: Instant,
 }
@@ -28,6 +31,8 @@ struct Known {
 struct Outside {
     names: HashMap<String, Known>,
     lookups: HashMap<String, JoinHandle<Known>>,
+    /// How many lookups have begun.
+    begun: u64,
 }
 
 /// The system as a Sentinel asks it. Blocks until `hosts` have been looked up, and leaves no thread behind, so the process may fork.
@@ -47,26 +52,25 @@ impl Outside {
             .is_some_and(|it| it.at.elapsed() <= FRESH)
     }
 
-    /// Starts a lookup if one is due.
+    /// Starts a lookup, unless one is running for this name or there are too many.
     fn look_up(&mut self, host: &str) {
-        if self.is_fresh(host)
-            || self.lookups.contains_key(host)
-            || self.lookups.len() == LOOKUPS_MAX
-        {
+        if self.lookups.contains_key(host) || self.lookups.len() == LOOKUPS_MAX {
             return;
         }
-        let name = host.to_owned();
-        let ended = |address| Known {
-            address,
+        self.begun += 1;
+        let (name, number) = (host.to_owned(), self.begun);
+        let ended = move |addresses| Known {
+            addresses,
+            number,
             at: Instant::now(),
         };
         let begun = Helper::named("names").spawn(move || {
-            let mut found = (name.as_str(), 0).to_socket_addrs().into_iter().flatten();
-            ended(found.next().map(|address| address.ip()))
+            let found = (name.as_str(), 0).to_socket_addrs().into_iter().flatten();
+            ended(found.map(|address| address.ip()).collect())
         });
         match begun {
             Ok(thread) => _ = self.lookups.insert(host.to_owned(), thread),
-            Err(_) => self.remember(host.to_owned(), ended(None)),
+            Err(_) => self.remember(host.to_owned(), ended(Vec::new())),
         }
     }
 
@@ -79,20 +83,44 @@ impl Outside {
     }
 
     fn remember(&mut self, host: String, mut result: Known) {
-        result.address = result.address.or(self.known(&host));
+        if result.addresses.is_empty()
+            && let Some(old) = self.names.remove(&host)
+        {
+            result.addresses = old.addresses;
+        }
         self.names.insert(host, result);
     }
 }
 
 impl Surroundings for Outside {
     fn known(&self, host: &str) -> Option<IpAddr> {
-        self.names.get(host)?.address
+        self.names.get(host)?.addresses.first().copied()
     }
 
     fn refresh(&mut self, host: &str) -> bool {
         self.collect(JoinHandle::is_finished);
-        self.look_up(host);
+        if !self.is_fresh(host) {
+            self.look_up(host);
+        }
         self.is_fresh(host)
+    }
+
+    fn mark(&self) -> u64 {
+        self.begun
+    }
+
+    fn renew(&mut self, host: &str, mark: u64) -> bool {
+        self.collect(JoinHandle::is_finished);
+        let is_renewed = self.names.get(host).is_some_and(|it| it.number > mark);
+        if !is_renewed {
+            self.look_up(host);
+        }
+        is_renewed
+    }
+
+    fn has_left(&self, host: &str, ip: IpAddr) -> bool {
+        let known = self.names.get(host);
+        known.is_some_and(|it| !it.addresses.is_empty() && !it.addresses.contains(&ip))
     }
 
     fn is_executable(&self, path: &str) -> bool {

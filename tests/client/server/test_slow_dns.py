@@ -1,6 +1,7 @@
-"""A slow name server delays only what needs its answer, and makes no valid name invalid."""
+"""A slow name server delays only what needs its answer, and makes no valid name invalid. A name's old address is not relied on."""
 
 import contextlib
+import re
 import socket
 import struct
 import threading
@@ -16,10 +17,11 @@ RESOLVES = "sentinel resolve-hostnames yes\n"
 
 
 class NameServer:
-    """Answers while `answers` is set, after `delay` seconds. Every name except unknown.test is 127.0.0.1."""
+    """Answers while `answers` is set, after `delay` seconds. Every name except unknown.test is 127.0.0.N, with N from `hosts` or 1."""
 
     def __init__(self, directory):
         self.directory, self.delay, self.queries, self.repliers = directory, 0, [], []
+        self.hosts = {}
         self.answers, self.stops = threading.Event(), threading.Event()
         self.socket = socket.socket(type=socket.SOCK_DGRAM)
         self.socket.bind(("127.0.0.1", 53))
@@ -41,7 +43,8 @@ class NameServer:
         self.stops.wait(self.delay)
         question, exists = query[12:query.index(0, 12) + 5], b"unknown" not in query
         is_ipv4 = question[-3] == 1
-        record = struct.pack(">3HIH4B", 0xC00C, 1, 1, 0, 4, 127, 0, 0, 1) if exists and is_ipv4 else b""
+        host = self.hosts.get(question[1:1 + question[0]].decode(), 1)
+        record = struct.pack(">3HIH4B", 0xC00C, 1, 1, 0, 4, 127, 0, 0, host) if exists and is_ipv4 else b""
         self.socket.sendto(query[:2] + struct.pack(">5H", 0x8180 if exists else 0x8183, 1, bool(record), 0, 0) + question + record, peer)
 
     def wait_for_query(self, label):
@@ -124,3 +127,70 @@ def test_the_lookup_does_not_count_against_the_timeout_of_migrate(dns, servers):
         assert client.read()[0].value() == b"OK"
         other.must("SET", "key", 2)
         assert client.call("MIGRATE", "unknown.test", target.port, "key", 0, 3000).startswith(b"IOERR")
+
+
+def move(client, host, port):
+    """Makes a server listen at 127.0.0.`host`. Returns its run ID."""
+    client.must("CONFIG", "SET", "bind", f"127.0.0.{host}")
+    client.must("CONFIG", "SET", "port", port)
+    return re.search(rb"run_id:(\w+)", client.must("INFO", "server"))[1]
+
+
+def calls(client, command):
+    found = re.search(rf"cmdstat_{command}:calls=(\d+)", client.must("INFO", "commandstats").decode())
+    return int(found[1]) if found else 0
+
+
+@pytest.mark.parametrize("case", ["reconnection", "slow lookup", "announced name"])
+def test_a_sentinel_follows_a_name_to_its_new_address(dns, servers, port, case):
+    dns.hosts["primary"] = 2
+    dns.answers.set()
+    lines = f"{RESOLVES}sentinel monitor mine primary.test {port} 2\n" + "sentinel announce-hostnames yes\n" * (case == "announced name")
+    with servers.slotwise() as first, first.client() as old, servers.slotwise() as second, second.client() as new:
+        old_id, new_id = move(old, 2, port), move(new, 3, port)
+        with dns.used_by(new_sentinel("s", lines)) as sentinel:
+            def wait_for_server(run_id):
+                wait_until(lambda: fields(ask(sentinel, "MASTER", "mine"))[b"runid"] == run_id, 30, "INFO of the server")
+
+            ask(sentinel, "DEBUG", "info-period", 200, "publish-period", 600_000)
+            wait_for_server(old_id)
+            if case == "slow lookup":
+                dns.answers.clear()
+            dns.hosts["primary"] = 3
+            if case != "announced name":
+                assert old.must("CLIENT", "KILL", "TYPE", "normal") == 1
+            if case == "slow lookup":
+                wait_until(lambda: b"-cmd" in old.must("CLIENT", "LIST"), 30, "monitoring to continue at the old address")
+                dns.answers.set()
+            wait_for_server(new_id)
+            wait_until(lambda: b"sentinel-" not in old.must("CLIENT", "LIST"), 30, "the old connections to close")
+
+
+def test_a_sentinel_does_not_make_a_primary_replicate_itself(dns, servers):
+    dns.hosts["replica"] = 2
+    dns.answers.set()
+    with servers.slotwise() as primary, primary.client() as client:
+        lines = (f"{RESOLVES}sentinel announce-hostnames yes\nsentinel monitor mine primary.test {primary.port} 2\n"
+                 f"sentinel known-replica mine replica.test {primary.port}\n")
+        with dns.used_by(new_sentinel("s", lines)) as sentinel:
+            ask(sentinel, "DEBUG", "info-period", 200, "publish-period", 50, "tilt-trigger", 600_000)
+            dns.hosts["replica"] = 1
+            wait_until(lambda: replicas_known_to(sentinel)[primary.port][b"runid"], 30, "both names to lead to the primary")
+            goal = calls(client, "publish") + 40
+            wait_until(lambda: calls(client, "publish") >= goal, 30, "many publish periods, of which a conversion takes four")
+            assert (calls(client, "slaveof"), client.must("ROLE")[0]) == (0, b"master")
+
+
+def test_a_replica_resolves_its_primary_for_each_connection(dns, servers, port):
+    dns.hosts["primary"] = 2
+    dns.answers.set()
+    options = ("--repl-diskless-sync-delay", "0")
+    with servers.slotwise(*options) as first, first.client() as old, servers.slotwise(*options) as second, second.client() as new:
+        for client, host in ((old, 2), (new, 3)):
+            move(client, host, port)
+            client.must("SET", "host", host)
+        with dns.used_by(servers.slotwise("--replicaof", f"primary.test {port}")) as replica, replica.client() as client:
+            wait_until(lambda: client.call("GET", "host") == b"2", 30, "the first sync")
+            dns.hosts["primary"] = 3
+            assert old.must("CLIENT", "KILL", "TYPE", "replica") == 1
+            wait_until(lambda: client.call("GET", "host") == b"3", 30, "a sync from the new address")
