@@ -265,7 +265,12 @@ impl Control {
             ));
             let hangs = self.heartbeat.check_cores(&self.cx);
             if let Some(bus) = &mut self.bus {
-                bus.check_health(&mut self.cx, hangs, self.shutdown.is_under_way());
+                bus.check_health(
+                    &mut self.cx,
+                    &self.replication,
+                    hangs,
+                    self.shutdown.is_under_way(),
+                );
             }
             self.backup.expire(&self.cx);
             self.pruning.prune_retained(&self.cx, now);
@@ -555,6 +560,10 @@ impl Control {
             }
             ControlAsk::DebugStream(command) => {
                 self.replication.debug_stream(&mut self.cx, command);
+                self.cx.answer(from, ticket, CoreAnswer::Done);
+            }
+            ControlAsk::StallCommits => {
+                self.cx.links.stamps.reserve();
                 self.cx.answer(from, ticket, CoreAnswer::Done);
             }
             ControlAsk::Save {

@@ -168,6 +168,8 @@ pub enum ControlAsk {
     /// DEBUG REPLICATE with a command that is put into the stream unchanged; `None` for DEBUG
     /// CHANGE-REPL-ID.
     DebugStream(Option<Vec<u8>>),
+    /// DEBUG STALL-COMMITS: reserves a stamp that is never released.
+    StallCommits,
     /// REPLICAOF. The answer is `Known` if nothing changes, and `Failed` if it is impossible.
     ReplicaOf {
         /// Host and port; `None` for NO ONE.

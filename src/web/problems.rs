@@ -364,6 +364,13 @@ impl Problems {
                 "Free space or repair the disk. The log has the error.",
             );
         }
+        if info.text("health") == Some("commits-stalled") {
+            self.symptom(
+                Critical,
+                "This node's commits are stalled.",
+                "It hands over to an in-sync replica. Restart it if it does not recover.",
+            );
+        }
         let count = |name| info.count(name).unwrap_or(0);
         let (keepers, reachable) = (count("keepers"), count("keepers_reachable"));
         if reachable < keepers {

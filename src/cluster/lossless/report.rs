@@ -27,6 +27,8 @@ pub enum NodeHealth {
     Stopping,
     /// Its disk has completed nothing for half of the node timeout.
     DiskStalled,
+    /// Its own replication stream has stood still for the node timeout, so no write can be committed.
+    CommitsStalled,
 }
 
 impl NodeHealth {
@@ -39,6 +41,7 @@ impl NodeHealth {
             NodeHealth::DiskError => "disk-error",
             NodeHealth::Stopping => "stopping",
             NodeHealth::DiskStalled => "disk-stalled",
+            NodeHealth::CommitsStalled => "commits-stalled",
         }
     }
 
@@ -49,7 +52,10 @@ impl NodeHealth {
 
     /// Whether the node could take up a role as a primary or keeper, if there is no better one.
     pub(in crate::cluster) fn can_take_role(self) -> bool {
-        !matches!(self, NodeHealth::Stopping | NodeHealth::DiskStalled)
+        !matches!(
+            self,
+            NodeHealth::Stopping | NodeHealth::DiskStalled | NodeHealth::CommitsStalled
+        )
     }
 }
 

@@ -411,6 +411,10 @@ fn help(reply: &mut Reply<'_>) {
                 &["Stops atomic slot migrations before the source pauses, or before the target takes over."],
             ),
             (
+                "STALL-COMMITS",
+                &["Keeps a lossless primary from committing writes until it becomes a replica."],
+            ),
+            (
                 "STALL-SHARD <shard> <seconds>",
                 &["Blocks one shard's core (numbered from 0) for the given time. Other cores keep running."],
             ),

@@ -48,6 +48,12 @@ pub(super) fn run(
     if is("CLIENT-EVICTION", 2) {
         return Some(super::client_classes::client_eviction(context));
     }
+    if is("STALL-COMMITS", 2) {
+        return Some(Ok(Step::Ask {
+            ask: Ask::Control(ControlAsk::StallCommits),
+            then: ok_or_failed,
+        }));
+    }
     if is("STALL-SHARD", 4) {
         return Some(stall_shard(context, args, reply));
     }

@@ -1,4 +1,4 @@
-//! Judges this node by the progress of its disk, and acts on the verdict (docs/internals/design/failover.md, "Health").
+//! Judges this node by the progress of its disk and its commits, and acts on the verdict (docs/internals/design/failover.md, "Health").
 //!
 //! Only work that something waits for counts, and any completion is progress. A slow disk with a long queue is therefore healthy.
 
@@ -10,6 +10,7 @@ use crate::cluster::lossless::report::NodeHealth;
 use crate::config::{AppendFsync, Config};
 use crate::control::context::Context;
 use crate::control::core::CRON;
+use crate::control::replication::Replication;
 use crate::tier::{Stat, Tier};
 
 /// A disk is slow after this many times `cluster-lossless-timeout` without progress.
@@ -17,7 +18,7 @@ const SLOW_LEASES: i64 = 4;
 /// A save of nodes.conf counts as stalled after a third of the node timeout, and at least this long.
 const SAVE_STALL_MS_MIN: i64 = 1000;
 
-/// Measures how long one kind of disk work has made no progress. It counts ticks, so a pause of the process adds nothing.
+/// Measures how long one kind of work has made no progress. It counts ticks, so a pause of the process adds nothing.
 #[derive(Default)]
 pub(super) struct Stall {
     completed: Option<u64>,
@@ -38,7 +39,7 @@ impl Stall {
     }
 }
 
-/// The disk work of a cluster node.
+/// The disk work and the commits of a cluster node.
 #[derive(Default)]
 pub(super) struct DiskMonitor {
     aof_writes: Stall,
@@ -46,6 +47,7 @@ pub(super) struct DiskMonitor {
     raft_file: Stall,
     nodes_conf: Stall,
     tier: TierMonitor,
+    stream: Stall,
 }
 
 impl DiskMonitor {
@@ -74,6 +76,16 @@ impl DiskMonitor {
             stalled_ms,
             log.trouble().is_some() || lacks_snapshot,
         )
+    }
+
+    /// Whether writes have been stuck before the replication stream for too long. Delays after it are the fault of a replica.
+    fn are_commits_stalled(&mut self, cx: &Context, replication: &Replication) -> bool {
+        // A script may run for any time, and later commits wait for it.
+        let awaited = replication
+            .unmerged_stamp(cx)
+            .filter(|_| cx.observatory.scripts.busy_ones().is_empty());
+        let slow_ms = SLOW_LEASES * cx.config.cluster_lossless_timeout_ms;
+        self.stream.tick(awaited) >= slow_ms.max(cx.config.cluster_node_timeout_ms)
     }
 }
 
@@ -124,20 +136,26 @@ fn verdict(config: &Config, stalled_ms: i64, has_failed: bool) -> NodeHealth {
 
 impl Bus {
     /// Called ten times a second, before [`Bus::cron`]. `hangs` says that a shard is unresponsive.
-    pub fn check_health(&mut self, cx: &mut Context, hangs: bool, is_stopping: bool) {
+    pub fn check_health(
+        &mut self,
+        cx: &mut Context,
+        replication: &Replication,
+        hangs: bool,
+        is_stopping: bool,
+    ) {
         let is_lossless = self.cluster.is_lossless();
         let held_ms = self.saves.check_stall(cx, self.cluster.nodes().len() > 1);
         let files = self.disk.tick(cx, self.lossless.running_save(), held_ms);
         let disk = files.max(self.disk.tier.tick(cx));
-        self.cluster.with_lossless(|it, cx| {
-            it.observe_health(
-                cx,
-                match is_stopping {
-                    true => disk.max(NodeHealth::Stopping),
-                    false => disk,
-                },
-            )
-        });
+        let are_commits_stalled = self.disk.are_commits_stalled(cx, replication);
+        let health = match disk {
+            NodeHealth::DiskStalled => disk,
+            _ if are_commits_stalled => NodeHealth::CommitsStalled,
+            _ if is_stopping => NodeHealth::Stopping,
+            _ => disk,
+        };
+        self.cluster
+            .with_lossless(|it, cx| it.observe_health(cx, health));
 
         let log = &cx.observatory.snapshots.log;
         log.is_stalled

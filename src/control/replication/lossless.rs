@@ -216,6 +216,13 @@ impl Replication {
         }
     }
 
+    /// The first stamp that the stream lacks, if commits wait for replicas and the shards have drawn that stamp.
+    pub fn unmerged_stamp(&self, cx: &Context) -> Option<u64> {
+        let rule = self.lossless.rule()?;
+        let stamp = self.stream.milestones.stamp_at(u64::MAX)?;
+        (!rule.waits_for.is_empty() && stamp < cx.links.stamps.next()).then_some(stamp)
+    }
+
     /// The time from the merge of a batch of writes to its commit.
     pub fn commit_stats(&self) -> CommitStats {
         self.lossless.latency.stats()

@@ -7,7 +7,7 @@ import socket
 import subprocess
 
 import pytest
-from cluster_kit import ask, configure, field, is_primary, key_in, kill, node_id, shut_down, stalled_file
+from cluster_kit import ask, configure, field, is_primary, key_in, kill, log_of, node_id, shut_down, stalled_file
 from history_kit import History
 from lossless_kit import AOF, LOSSLESS, PATIENT, groups, in_sync, join, lossless_cluster, primary_first, status, wait_until_in_sync
 from support import readable, wait_until
@@ -95,6 +95,32 @@ def test_a_reset_does_not_empty_a_replica_that_is_being_promoted(clusters):
             assert not readable(client, 0.1)
         assert b"containing keys" in client.read()[0].value()
     wait_until(lambda: reply(new, "GET", KEY) == b"kept", 20, "the value")
+
+
+def test_a_primary_whose_commits_make_no_progress_gives_way_and_returns(clusters):
+    nodes = lossless_cluster(clusters, extra=("--cluster-node-timeout", "8000"))
+    old, *others = primary_first(nodes)
+    assert ask(old, "SET", f"{{{KEY}}}old", "kept") == b"OK"
+    with old.client() as client:
+        client.must("DEBUG", "STALL-COMMITS")
+        client.send("INCR", KEY)
+        assert not readable(client, 0.2)
+        wait_for_write(others)
+    assert "Node health changed: commits-stalled" in log_of(old)
+    wait_until_in_sync(nodes)
+    wait_for_health(old, "ok")
+    assert ask(primary_first(others)[0], "GET", f"{{{KEY}}}old") == b"kept"
+
+
+def test_a_script_that_delays_commits_causes_no_failover(clusters):
+    nodes = lossless_cluster(clusters, extra=("--cluster-node-timeout", "8000", "--busy-reply-threshold", "100"))
+    primary = primary_first(nodes)[0]
+    script = """redis.call('incr', KEYS[1])
+                local from = redis.call('time')[1]
+                while redis.call('time')[1] - from < 11 do end
+                return redis.call('incr', KEYS[1])"""
+    assert ask(primary, "EVAL", script, 1, KEY) == 2
+    assert is_primary(primary) and "commits-stalled" not in log_of(primary)
 
 
 def test_a_slow_aof_causes_no_failover_but_a_stalled_one_does(clusters):
