@@ -8,6 +8,7 @@
 //! - `core.rs`: the control core's own loop: accepted connections, questions from the cores, signals, the clock
 //! - `descriptors.rs`: the file descriptor budget and the open file limit
 //! - `heartbeat.rs`: detects cores that hang
+//! - `linger.rs`: a stopping cluster primary redirects its clients after its handover
 //! - `listen.rs`: the sockets the server listens on: one for each address, never shared with another process
 //! - `logging.rs`: the log, in Redis's line format: `pid:role date time level message`
 //! - `oom.rs`: the score by which the kernel picks a process to kill when the machine has no memory left
@@ -33,6 +34,7 @@ mod context;
 mod core;
 pub mod descriptors;
 mod heartbeat;
+mod linger;
 mod listen;
 pub mod logging;
 mod oom;

@@ -1,6 +1,6 @@
 //! SHUTDOWN: waiting for replicas, the last snapshot, the stop.
 //!
-//! A cluster node first hands over (`cluster/departure.rs`).
+//! A cluster node first hands over (`cluster/departure.rs`), and then redirects its clients for a moment (`linger.rs`).
 //! The server waits for replicas that lag, for `shutdown-timeout` seconds at most, and pauses writes meanwhile;
 //! SHUTDOWN ABORT cancels the stop. Then it writes the last snapshot, if one is wanted, and stops the cores.
 
@@ -18,6 +18,7 @@ use crate::resp::ErrorReply;
 use super::cluster::{Bus, Departure};
 use super::context::Context;
 use super::core::FINAL_SAVE;
+use super::linger::Linger;
 use super::listen::Acceptor;
 use super::replication::Replication;
 
@@ -29,6 +30,7 @@ struct Waiting {
     way: ShutdownWay,
     departure: Option<Departure>,
     has_departed: bool,
+    linger: Linger,
     holds_writes: bool,
     askers: Vec<(u16, u64)>,
     /// When to stop waiting, in milliseconds on the steady clock.
@@ -139,6 +141,7 @@ impl Shutdown {
             way,
             departure,
             has_departed: false,
+            linger: Linger::default(),
             holds_writes: false,
             askers,
             until_ms,
@@ -191,9 +194,14 @@ impl Shutdown {
         let Some(waiting) = &mut self.waiting_to_stop else {
             return;
         };
+        if let Some(bus) = &bus {
+            let askers = waiting.askers.len();
+            waiting.linger.observe(cx, bus, replication, askers, now);
+        }
         if let (Some(departure), Some(bus)) = (&mut waiting.departure, &mut bus) {
             if departure.advance(cx, bus, replication) {
                 (waiting.departure, waiting.has_departed) = (None, true);
+                waiting.linger.begin(replication, now);
                 if !replication.upstream.is_replica() && !replicas_are_ready(cx, replication) {
                     replication.replicas.ack_wanted = true;
                 }
@@ -206,6 +214,7 @@ impl Shutdown {
         let is_over = waiting.until_ms <= now;
         if !is_over
             && (cx.is_spreading_pause()
+                || waiting.linger.is_running(replication, now)
                 || waiting.holds_writes && !replicas_are_ready(cx, replication))
         {
             return;

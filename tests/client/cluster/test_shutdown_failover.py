@@ -6,7 +6,10 @@ from pathlib import Path
 import pytest
 from cluster_kit import address, ask, configure, first_slot, is_primary, key_in, kill, log_of, node_id, ready, shut_down, up_to_date
 from migration_kit import fill, form
+from process_kit import wait_for_clients
 from support import STOP_SECONDS_MAX, ErrorReply, wait_until
+
+LINGERS = "Redirecting clients"
 
 
 @pytest.mark.parametrize("kind", "sv")
@@ -37,6 +40,23 @@ def test_a_safe_shutdown_needs_a_successor(clusters):
         client.send("SHUTDOWN", "SAFE", "FAILOVER")
         assert primary.process.wait(STOP_SECONDS_MAX) == 0
     assert is_primary(replica)
+
+
+@pytest.mark.parametrize("has_client", [True, False])
+def test_a_primary_that_has_handed_over_stays_only_for_its_clients(clusters, has_client):
+    primary, replica = form(clusters, "s", ("--cluster-manual-failover-timeout", "60000", "--shutdown-timeout", "60"), replicas=[("s", 0)])
+    up_to_date(primary)
+    with primary.client() as admin, primary.client() as client:
+        client.must("PING")
+        if not has_client:
+            client.close()
+            wait_for_clients(admin, 1)
+        admin.send("SHUTDOWN", "NOSAVE", "FAILOVER")
+        if has_client:
+            wait_until(lambda: LINGERS in log_of(primary), 60, "the handover")
+            assert client.call("SET", key_in(0), 1) == ask(primary, "GET", key_in(0)) == f"MOVED 0 {address(replica)}".encode()
+        assert primary.process.wait(STOP_SECONDS_MAX) == 0
+    assert is_primary(replica) and (LINGERS in log_of(primary)) == has_client
 
 
 def test_a_primary_that_has_handed_over_redirects_while_it_saves(clusters):
