@@ -206,7 +206,7 @@ def test_logs_with_the_earlier_annotations_are_loaded_continued_and_restored(ser
     server = servers.slotwise(*AOF, "--dir", str(directory)).start()
     client = server.client()
     assert client.must("MGET", *KEYS) == [value] * 8
-    assert manifest(directory).read_text().startswith("slotwise-manifest 3\n")
+    assert manifest(directory).read_text().startswith("slotwise-manifest 4\n")
     set_all(client, "new", KEYS[:2])
     sync(client)
     lose_power(server, directory)

@@ -26,7 +26,7 @@ def mset(value):
 
 
 def has_journal(server):
-    return manifest(server.dir).read_text().startswith("slotwise-manifest 4\n")
+    return manifest(server.dir).read_text().splitlines()[:3:2] == ["slotwise-manifest 4", "fsync journal"]
 
 
 def crash_before_write_back(server, value):
