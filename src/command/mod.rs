@@ -8,6 +8,7 @@
 //! - `cold.rs`: loads the cold values that a request needs
 //! - `deadline.rs`: when a key or a field of a hash expires, as clients write it
 //! - `decimal.rs`: floating-point arguments in a notation that every replica accepts
+//! - `derived.rs`: propagates a value that a command has moved, copied or computed from other keys
 //! - `draw.rs`: drawing elements at random: what HRANDFIELD, SRANDMEMBER and ZRANDMEMBER have in common
 //! - `flush.rs`: whole databases: counting, emptying and exchanging them
 //! - `keys.rs`: which arguments of a request are its keys, read off the key specifications
@@ -59,6 +60,7 @@ pub mod admit;
 pub(crate) mod charge;
 pub mod client;
 pub mod connection;
+pub(crate) mod derived;
 pub mod distributed;
 pub mod keys;
 pub mod merge;

@@ -5,6 +5,7 @@
 //! stream and nothing else. While there is no reader, recording costs one branch.
 //!
 //! - `block.rs`: the effects that a shard has not yet forwarded to replicas
+//! - `loan.rs`: the log records of a command that is replayed with several shards
 //! - `order.rs`: the order of a transaction's commands across its shards
 //! - `segment.rs`: effects in the form of the replication stream
 //! - `stream.rs`: the ordered effect stream of one shard, as the bytes its readers want
@@ -13,6 +14,7 @@
 //! - `write_stamps.rs`: the last write to each hash slot, for lossless mode
 
 mod block;
+mod loan;
 mod order;
 mod segment;
 mod stream;
@@ -21,6 +23,7 @@ mod transaction;
 mod write_stamps;
 
 pub use block::BlockBuffer;
+pub use loan::Loan;
 pub use segment::{CHUNK_MAX, Encoded, SHARED_MIN, Segment};
 pub use stream::{
     Audience, EPOCH_MARK, Effects, MOMENT_MARK, SEAL_MARK, Step, TIME_MARK, TRANSACTION_MARK,

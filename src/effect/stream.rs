@@ -10,6 +10,7 @@
 //! bytes before that, with marks where it differs ([`Block`]).
 
 use super::block::{Block, BlockBuffer, Mark, Marked, Part};
+use super::loan::Loan;
 use super::order::{Order, Piece, PositionCounter};
 use super::segment::{EXEC, MULTI};
 use super::tap::Tap;
@@ -124,6 +125,8 @@ pub struct Effects {
     has_step: bool,
     /// The last exclusive transaction with a part here.
     last_exclusive: Option<u64>,
+    /// The number of the last loan that was recorded here.
+    last_loan: u64,
     /// An exclusive transaction that recovery keeps only together with this many of the bytes.
     tied: Option<(u64, usize)>,
     /// Where the current unit begins in `bytes`, after a SELECT that precedes it.
@@ -206,6 +209,22 @@ impl Effects {
     #[inline]
     pub fn wanted(&self) -> bool {
         self.wanted
+    }
+
+    /// Whether the log gets what is recorded now.
+    pub fn reaches_log(&self) -> bool {
+        self.logged && matches!(self.audience, Audience::All | Audience::Logs)
+    }
+
+    /// Whether any reader does.
+    pub fn reaches_reader(&self) -> bool {
+        let is_for_replicas = matches!(self.audience, Audience::All | Audience::Replicas);
+        self.reaches_log() || self.streamed && is_for_replicas || self.is_tapped()
+    }
+
+    /// Whether slot migrations read the effects.
+    pub fn is_tapped(&self) -> bool {
+        self.tap.is_some()
     }
 
     /// Counts `n` changes to data. Every handler that changes something calls it, through `Shard::changed`.
@@ -299,6 +318,20 @@ impl Effects {
         if matches!(audience, Audience::All | Audience::Replicas) {
             self.ensure_streamed_part();
         }
+    }
+
+    /// Logs this shard's record of a loan in place of the running command.
+    pub fn record_loan(&mut self, db: usize, loan: &Loan<'_>) {
+        assert!(self.in_unit, "a loan is a part of a transaction");
+        self.last_loan = loan.number();
+        let audience = self.narrow_audience(Audience::Logs);
+        loan.encode(|parts| self.record(db, parts));
+        self.audience = audience;
+    }
+
+    /// The number of the last loan that was recorded here, or zero.
+    pub fn last_loan(&self) -> u64 {
+        self.last_loan
     }
 
     /// Like `record`, for this shard's share of a multi-key request. `keys` are the indexes of its keys in that request. Replicas

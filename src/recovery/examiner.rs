@@ -10,6 +10,7 @@ use crate::base::number::parse_i64;
 use crate::command::keys::key_places;
 use crate::command::spec::Run;
 use crate::config::Config;
+use crate::effect::Loan;
 use crate::keyspace::Keyspace;
 use crate::resp::request::Args;
 
@@ -39,12 +40,10 @@ impl Examiner {
 
     /// Returns what is wrong with a command, if anything is.
     pub fn examine(&mut self, args: &Args<'_>) -> Result<(), String> {
-        let command = match self.executor.find(args) {
-            Ok(command) => command,
-            Err(Fault::Unknown(name)) => return Err(format!("unknown command '{name}'")),
-            Err(Fault::Request(error)) => return Err(error),
-            Err(_) => return Err("the command cannot be replayed".to_owned()),
-        };
+        if let Some(loan) = Loan::parse(args) {
+            return self.executor.check_loan(&loan).map(drop).map_err(reason);
+        }
+        let command = self.executor.find(args).map_err(reason)?;
         if command.name == "select" {
             return match parse_i64(args.get(1)) {
                 Some(0..DATABASES) => Ok(()),
@@ -57,12 +56,21 @@ impl Examiner {
         for (place, _) in key_places(command.spec, args).unwrap_or_default() {
             let key = args.key(place as usize);
             if usize::from(key.slot) % self.shards != self.shard {
-                return Err(format!(
-                    "the key '{}' belongs in the log of another shard",
-                    String::from_utf8_lossy(key.bytes)
-                ));
+                return Err(reason(Fault::Foreign(key.bytes.to_vec(), key.slot)));
             }
         }
         Ok(())
+    }
+}
+
+fn reason(fault: Fault) -> String {
+    match fault {
+        Fault::Unknown(name) => format!("unknown command '{name}'"),
+        Fault::Request(error) => error,
+        Fault::Foreign(key, _) => format!(
+            "the key '{}' belongs in the log of another shard",
+            String::from_utf8_lossy(&key)
+        ),
+        _ => "the command cannot be replayed".to_owned(),
     }
 }

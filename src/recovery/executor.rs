@@ -3,6 +3,7 @@
 //! There is no client, engine or reply: the table's handler is called as the engine would call it, on one shard that holds
 //! either all keys, or the share of the shard whose log it is. Expired keys stay (`Shard::replaying`); nothing is evicted,
 //! recorded or published. Commands between MULTI and EXEC run when EXEC has been read, so an incomplete unit has no effect.
+//! A command that was logged with a loan also gets the shards of other logs (`rendezvous.rs`).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,18 +14,25 @@ use crate::command::query::{Query, Reader};
 use crate::command::spec::{Flags, Run};
 use crate::command::table::{Registered, commands};
 use crate::config::{Config, PropagationErrors};
+use crate::effect::Loan;
 use crate::keyspace::Keyspace;
-use crate::resp::request::{Args, Caller, OwnedArgs};
+use crate::resp::request::{Args, Caller, Key, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, Shards};
+use crate::shard::{Shard, Shards, key_bytes};
 
 use super::functions::FunctionChange;
+use super::pace::Runner;
+use super::rendezvous::{Absence, Seat};
 use super::script::Stage;
 
 /// Errors of replayed commands that are logged one by one.
 const ERRORS_LOGGED_MAX: u64 = 10;
 /// Elements freed at a time after a command that has released something big.
 const FREE_BUDGET: usize = 4096;
+/// Elements that are sampled to estimate the size of a value.
+const SIZE_SAMPLES: usize = 5;
+/// A longer argument is not looked up as a key for that estimate.
+const KEY_BYTES_MAX: usize = 128 << 10;
 
 /// Why a command cannot be replayed.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,11 +47,24 @@ pub enum Fault {
     Foreign(Vec<u8>, Slot),
     /// A database that this server does not have.
     Database(Vec<u8>),
+    /// A loan between shards whose logs are not replayed together.
+    Loan,
+    /// The replay of another log has failed, and this one depends on it.
+    Interrupted,
+}
+
+/// A thread's connection to those that replay the other logs of its generation.
+#[derive(Clone, Copy)]
+pub(super) struct Peers<'a> {
+    pub runner: &'a Runner<'a>,
+    pub seat: &'a Seat<'a>,
 }
 
 /// Runs commands; see the head of the file.
 pub struct Executor {
     shard: Box<Shard>,
+    /// An empty shard that stands in while `shard` is lent.
+    spare: Option<Box<Shard>>,
     total: usize,
     caller: Caller,
     out: Vec<u8>,
@@ -76,6 +97,7 @@ impl Executor {
         let original = commands().top().iter().filter(|_| renamed);
         Executor {
             shard,
+            spare: None,
             total,
             caller: Caller {
                 deny_blocking: true,
@@ -110,10 +132,6 @@ impl Executor {
         self.shard.now
     }
 
-    pub(super) fn db(&self) -> usize {
-        self.caller.db as usize
-    }
-
     /// Whether this shard holds all keys.
     pub(super) fn holds_all(&self) -> bool {
         self.total == 1
@@ -146,8 +164,17 @@ impl Executor {
         self.queued = 0;
     }
 
-    /// Takes the next command of the log.
+    /// Takes the next command of a log that is replayed alone.
     pub fn take(&mut self, args: &Args<'_>) -> Result<(), Fault> {
+        self.take_among(args, None)
+    }
+
+    /// Takes the next command of the log. With `peers`, it may wait for them.
+    pub(super) fn take_among(
+        &mut self,
+        args: &Args<'_>,
+        peers: Option<Peers<'_>>,
+    ) -> Result<(), Fault> {
         // MULTI and EXEC need no look-up in the table.
         match args.get(0).len() {
             5 if args.is(0, "multi") => {
@@ -155,7 +182,7 @@ impl Executor {
                 self.in_multi = true;
                 return Ok(());
             }
-            4 if self.in_multi && args.is(0, "exec") => return self.run_queue(),
+            4 if self.in_multi && args.is(0, "exec") => return self.run_queue(peers),
             _ => {}
         }
         if self.in_multi {
@@ -168,25 +195,28 @@ impl Executor {
             self.queued += 1;
             return Ok(());
         }
-        self.run(args)
+        self.run(args, peers)
     }
 
-    fn run_queue(&mut self) -> Result<(), Fault> {
+    fn run_queue(&mut self, peers: Option<Peers<'_>>) -> Result<(), Fault> {
         let queue = std::mem::take(&mut self.queue);
         let count = std::mem::take(&mut self.queued);
         self.in_multi = false;
         let outcome = queue[..count].iter().try_for_each(|owned| {
             let args = owned.args(Caller::default());
-            self.run(&args)
+            self.run(&args, peers)
         });
         self.queue = queue;
         outcome
     }
 
-    fn run(&mut self, args: &Args<'_>) -> Result<(), Fault> {
+    fn run(&mut self, args: &Args<'_>, peers: Option<Peers<'_>>) -> Result<(), Fault> {
         let mut args = *args;
         args.caller = self.caller;
-        let command = self.find(&args)?;
+        let command = match self.find(&args) {
+            Ok(command) => command,
+            Err(fault) => return self.run_loan(&Loan::parse(&args).ok_or(fault)?, peers),
+        };
         self.commands += 1;
         if command.name.starts_with("function|") {
             // Libraries belong to the server, not to a shard.
@@ -199,6 +229,9 @@ impl Executor {
         if !command.spec.flags.has(Flags::WRITE) && !keeps {
             return self.run_other(command, &args);
         }
+        if let Some(peers) = peers {
+            await_turn(peers.runner, &[&mut *self.shard], &args);
+        }
         let mut out = std::mem::take(&mut self.out);
         out.clear();
         let outcome = self.execute(command, &args, &mut out);
@@ -206,10 +239,112 @@ impl Executor {
         if let Err(error) = outcome? {
             self.failed(command, &error);
         }
-        self.shard.demote_while_loading();
-        self.shard.snapshots.await_tier();
-        while self.shard.has_garbage() {
-            self.shard.free_some(FREE_BUDGET);
+        release_memory(&mut self.shard);
+        Ok(())
+    }
+
+    /// Checks a loan's record without running it. Returns the command of a borrower.
+    pub(super) fn check_loan(&self, loan: &Loan<'_>) -> Result<Option<&'static Registered>, Fault> {
+        let (own, partners) = (self.shard.index, loan.partners());
+        if partners.iter().any(|it| *it >= self.total || *it == own) {
+            return Err(Fault::Loan);
+        }
+        let Loan::Borrow { command: args, .. } = loan else {
+            return Ok(None);
+        };
+        let command = self.find(args)?;
+        if !command.spec.flags.has(Flags::WRITE)
+            || !matches!(command.spec.run, Run::Plan(..))
+            || command.is_global()
+        {
+            return Err(Fault::Request(format!(
+                "'{}' cannot borrow shards",
+                command.name
+            )));
+        }
+        self.check_keys(command, args, partners)
+            .map(|()| Some(command))
+    }
+
+    /// Checks that each key belongs to this shard or to one of the `others`.
+    fn check_keys(
+        &self,
+        command: &Registered,
+        args: &Args<'_>,
+        others: &[usize],
+    ) -> Result<(), Fault> {
+        for (place, _) in key_places(command.spec, args).unwrap_or_default() {
+            let key = args.key(place as usize);
+            let owner = key.shard(self.total);
+            if owner != self.shard.index && !others.contains(&owner) {
+                return Err(Fault::Foreign(key.bytes.to_vec(), key.slot));
+            }
+        }
+        Ok(())
+    }
+
+    /// Lends the shard, or runs a command with borrowed ones. If a log has lost its record of the loan, the command fails.
+    #[cold]
+    fn run_loan(&mut self, loan: &Loan<'_>, peers: Option<Peers<'_>>) -> Result<(), Fault> {
+        let (command, peers) = (self.check_loan(loan)?, peers.ok_or(Fault::Loan)?);
+        let outcome = match (loan, command) {
+            (Loan::Borrow { command: args, .. }, Some(command)) => {
+                self.borrow(loan, command, args, peers)
+            }
+            _ => self.lend(loan, peers.seat),
+        };
+        match outcome {
+            Err(Absence::Failed) => return Err(Fault::Interrupted),
+            Err(Absence::Missing(shard)) => {
+                let name = command.map_or("of another shard", |it| &it.name);
+                self.count_failure(
+                    name,
+                    &format!("the log of shard {shard} lacks its part of the command"),
+                );
+            }
+            Ok(()) => {}
+        }
+        Ok(())
+    }
+
+    fn lend(&mut self, loan: &Loan<'_>, seat: &Seat<'_>) -> Result<(), Absence> {
+        let spare = self.spare.take().unwrap_or_else(|| {
+            let keyspace = Keyspace::new(self.shard.index, self.total, 1);
+            Box::new(Shard::with_keyspace(keyspace, self.config(), 0))
+        });
+        let shard = std::mem::replace(&mut self.shard, spare);
+        let (shard, outcome) = seat.lend((loan.number(), loan.partners()[0]), shard);
+        self.spare = Some(std::mem::replace(
+            &mut self.shard,
+            shard.ok_or(Absence::Failed)?,
+        ));
+        outcome
+    }
+
+    fn borrow(
+        &mut self,
+        loan: &Loan<'_>,
+        command: &'static Registered,
+        args: &Args<'_>,
+        peers: Peers<'_>,
+    ) -> Result<(), Absence> {
+        let Run::Plan(plan, _) = command.spec.run else {
+            unreachable!("the loan has been checked")
+        };
+        self.out.clear();
+        let outcome = peers.seat.borrow(loan.number(), loan.partners(), |lent| {
+            let mut held: Vec<&mut Shard> = lent.into_iter().map(|it| &mut *it).collect();
+            let at = held.partition_point(|it| it.index < self.shard.index);
+            held.insert(at, &mut self.shard);
+            await_turn(peers.runner, &held, args);
+            let mut shards = Shards::new(&mut held, self.total);
+            let outcome = plan(&mut shards, args, &mut Reply::new(&mut self.out, false));
+            shards.iter_mut().for_each(release_memory);
+            outcome
+        })?;
+        self.commands += 1;
+        if let Err(error) = outcome {
+            self.failed(command, &error);
         }
         Ok(())
     }
@@ -234,12 +369,7 @@ impl Executor {
             }
             Run::Keys { plan, .. } | Run::Plan(plan, _) => {
                 if self.total > 1 && !command.is_global() {
-                    for (place, _) in key_places(command.spec, args).unwrap_or_default() {
-                        let key = args.key(place as usize);
-                        if usize::from(key.slot) % self.total != self.shard.index {
-                            return Err(Fault::Foreign(key.bytes.to_vec(), key.slot));
-                        }
-                    }
+                    self.check_keys(command, args, &[])?;
                 }
                 let mut held = [&mut *self.shard];
                 plan(&mut Shards::new(&mut held, self.total), args, &mut reply)
@@ -306,20 +436,55 @@ impl Executor {
         Ok(())
     }
 
-    #[cold]
     fn failed(&mut self, command: &'static Registered, error: &ErrorReply) {
+        self.count_failure(&command.name, &String::from_utf8_lossy(error.as_bytes()));
+    }
+
+    #[cold]
+    fn count_failure(&mut self, name: &str, error: &str) {
         self.errors += 1;
         if self.errors <= ERRORS_LOGGED_MAX {
             log::warn!(
-                "== CRITICAL == The append-only file has a command that fails: '{}' after processing the command '{}'",
-                String::from_utf8_lossy(error.as_bytes()),
-                command.name
+                "== CRITICAL == The append-only file has a command that fails: '{error}' after processing the command '{name}'"
             );
         }
         assert!(
             self.shard.config.propagation_error_behavior != PropagationErrors::Panic,
-            "This server panicked sending an error to its AOF-loading-client after processing the command '{}'",
-            command.name
+            "This server panicked sending an error to its AOF-loading-client after processing the command '{name}'"
         );
     }
+}
+
+/// Demotes and frees what a command has left, before the next one allocates.
+#[inline]
+fn release_memory(shard: &mut Shard) {
+    shard.demote_while_loading();
+    shard.snapshots.await_tier();
+    while shard.has_garbage() {
+        shard.free_some(FREE_BUDGET);
+    }
+}
+
+/// Lets a command that builds a whole value in one step wait for the earlier appends of all logs.
+#[inline]
+fn await_turn(runner: &Runner<'_>, held: &[&mut Shard], args: &Args<'_>) {
+    let name = args.get(0);
+    let ends_with =
+        |end: &[u8]| name[name.len().saturating_sub(end.len())..].eq_ignore_ascii_case(end);
+    if ends_with(b"store") || ends_with(b"copy") || ends_with(b"sort") || ends_with(b"bitop") {
+        let bytes = args
+            .iter_from(1)
+            .map(|it| source_bytes(held, args.db(), it));
+        runner.await_turn(bytes.sum::<usize>() as u64);
+    }
+}
+
+/// Estimates the size of an argument, and of the value that it names.
+fn source_bytes(held: &[&mut Shard], db: usize, argument: &[u8]) -> usize {
+    let key = (argument.len() <= KEY_BYTES_MAX).then(|| Key::new(argument));
+    let entry = key.and_then(|key| {
+        let owns = |it: &&&mut Shard| it.index == key.shard(it.keyspace.shards());
+        held.iter().find(owns)?.keyspace.find(db, &key)
+    });
+    argument.len() + entry.map_or(0, |it| key_bytes(it, SIZE_SAMPLES))
 }

@@ -17,18 +17,15 @@ use crate::persistence::compression::{Input, is_compressed};
 use crate::persistence::load::StreamFacts;
 use crate::persistence::rdb::{Content, Event, Limits, Reader};
 use crate::persistence::streams::{MARK_BYTES, is_mark, is_stream, open_input};
-use crate::resp::request::{Args, Key};
-use crate::shard::key_bytes;
 
 use super::Halt;
-use super::executor::{Executor, Fault};
+use super::executor::{Executor, Fault, Peers};
 use super::functions::FunctionChange;
 use super::pace::{Paced, Runner};
+use super::rendezvous::Seat;
 
 /// Bytes of a snapshot read at a time.
 const CHUNK: usize = 128 << 10;
-/// Elements that are sampled to estimate the size of a value.
-const SIZE_SAMPLES: usize = 5;
 /// Bytes that tell a snapshot from a log.
 pub(super) const MAGIC_BYTES: u64 = 6;
 
@@ -109,6 +106,8 @@ pub(super) struct Feed<'a> {
     pub offsets: Vec<FileOffsets>,
     /// Keeps the replay in step with that of other logs.
     pub runner: Option<&'a Runner<'a>>,
+    /// Lets it meet them.
+    pub seat: Option<&'a Seat<'a>>,
 }
 
 impl<'a> Feed<'a> {
@@ -122,6 +121,7 @@ impl<'a> Feed<'a> {
             keys: 0,
             offsets: Vec::new(),
             runner: None,
+            seat: None,
         }
     }
 
@@ -291,6 +291,8 @@ impl<'a> Feed<'a> {
     pub fn commands(&mut self, input: impl Read, path: &Path, offset: u64) -> Result<LogEnd, Halt> {
         let mut reader = LogReader::new(Paced(input, self.runner), offset);
         let (mut moment, mut offsets) = (0u64, FileOffsets::default());
+        let peers = self.runner.zip(self.seat);
+        let peers = peers.map(|(runner, seat)| Peers { runner, seat });
         self.executor.begin_file();
         let mut end = LogEnd {
             offset,
@@ -302,15 +304,11 @@ impl<'a> Feed<'a> {
             let at = reader.offset();
             match reader.next_item() {
                 Ok(Some(Item::Command(args))) => {
-                    if let Some(runner) = self.runner
-                        && copies_values(args.get(0))
-                    {
-                        runner.await_turn(self.source_bytes(&args));
-                    }
                     offsets.has_data = true;
-                    let taken = self.executor.take(&args);
-                    if let Err(fault) = taken {
-                        return Err(Halt::Fatal(fault.of_file(path, at)));
+                    match self.executor.take_among(&args, peers) {
+                        Ok(()) => {}
+                        Err(Fault::Interrupted) => return Err(Halt::Stopped),
+                        Err(fault) => return Err(Halt::Fatal(fault.of_file(path, at))),
                     }
                     announced &= self.executor.is_midway();
                 }
@@ -349,34 +347,6 @@ impl<'a> Feed<'a> {
         self.offsets.push(offsets);
         Ok(end)
     }
-
-    /// Estimates the size of a command's arguments, and of the values that they name.
-    fn source_bytes(&mut self, args: &Args<'_>) -> u64 {
-        let db = self.executor.db();
-        let keyspace = &self.executor.shard().keyspace;
-        let bytes = |key: Key<'_>| {
-            let is_local = usize::from(key.slot) % keyspace.shards() == keyspace.index();
-            let entry = is_local.then(|| keyspace.find(db, &key)).flatten();
-            key.bytes.len() + entry.map_or(0, |it| key_bytes(it, SIZE_SAMPLES))
-        };
-        args.iter_from(1)
-            .map(|it| {
-                if it.len() > CHUNK {
-                    it.len()
-                } else {
-                    bytes(Key::new(it))
-                }
-            })
-            .sum::<usize>() as u64
-    }
-}
-
-/// Whether a command of this name builds a whole value in one step.
-#[inline]
-fn copies_values(name: &[u8]) -> bool {
-    let ends_with =
-        |end: &[u8]| name[name.len().saturating_sub(end.len())..].eq_ignore_ascii_case(end);
-    ends_with(b"store") || ends_with(b"copy") || ends_with(b"sort") || ends_with(b"bitop")
 }
 
 impl Fault {
@@ -399,6 +369,11 @@ impl Fault {
                 "The file {file} has at offset {offset} the key '{}' of slot {slot}, which belongs to another shard's file",
                 String::from_utf8_lossy(key)
             ),
+            Fault::Loan => format!(
+                "The append only file {file} has a command at offset {offset} that needs the log of another shard, which is not \
+                 being loaded. Load the AOF through its manifest."
+            ),
+            Fault::Interrupted => format!("Reading {file} was interrupted at offset {offset}"),
             Fault::Database(number) => format!(
                 "The append only file {file} selects database '{}' at offset {offset}, which does not exist. If \
                  'databases' was lowered, raise it again.",

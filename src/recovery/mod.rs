@@ -13,6 +13,7 @@
 //! - `check.rs`: checks files without a server, and repairs what can be repaired (`slotwise-dump check`)
 //! - `rebuild.rs`: rebuilds a lost manifest
 //! - `pace.rs`: keeps the threads that replay the logs in step
+//! - `rendezvous.rs`: lets these threads meet for a command that needs several shards
 //! - `source.rs`: finds and loads the data set at a path given to `slotwise-dump`
 //! - `history/`: lists logged commands, and loads the data set as it was at an earlier point
 //! - `skipped.rs`: reports the files that startup does not load
@@ -38,6 +39,7 @@ pub mod markers;
 mod own;
 mod pace;
 mod rebuild;
+mod rendezvous;
 mod script;
 mod skipped;
 mod source;
@@ -226,7 +228,7 @@ fn empty(config: &Config, shards: usize) -> Vec<Keyspace> {
 }
 
 /// Processes each of `items` on a thread of its own, and logs the progress of reading that `status` has. Returns the first
-/// error in the order of the items.
+/// error in the order of the items. [`Halt::Stopped`] comes last, because another error can cause it.
 fn in_parallel<T: Send, R: Send>(
     items: Vec<T>,
     status: &Status,
@@ -259,14 +261,18 @@ fn in_parallel<T: Send, R: Send>(
                 log_progress(status, started);
             }
         }
-        threads
-            .into_iter()
-            .map(|thread| {
-                thread?
-                    .join()
-                    .map_err(|_| Halt::Fatal("A loader thread failed".to_owned()))?
-            })
-            .collect()
+        let (mut results, mut is_stopped) = (Vec::new(), false);
+        for thread in threads {
+            let failed = |_| Halt::Fatal("A loader thread failed".to_owned());
+            match thread?.join().map_err(failed)? {
+                Err(Halt::Stopped) => is_stopped = true,
+                result => results.push(result?),
+            }
+        }
+        match is_stopped {
+            true => Err(Halt::Stopped),
+            false => Ok(results),
+        }
     })
 }
 

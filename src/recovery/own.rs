@@ -36,6 +36,7 @@ use super::executor::Executor;
 use super::feed::{Counted, Feed};
 use super::foreign::truncated;
 use super::pace::Pace;
+use super::rendezvous::Rendezvous;
 use super::watermark::Watermark;
 use super::{FunctionChange, Halt, Recovered, damage, empty, in_parallel};
 
@@ -457,14 +458,16 @@ impl<'a> Logs<'a> {
     ) -> Result<Vec<Share>, Halt> {
         let now = unix_ms();
         let pace = Pace::new(keyspaces.len());
-        let logs = keyspaces.into_iter().zip(pace.lanes()).collect();
-        in_parallel(logs, status, |(keyspace, lane): (Keyspace, _)| {
+        let rendezvous = Rendezvous::new(keyspaces.len(), &pace);
+        let entries = pace.lanes().zip(rendezvous.seats());
+        let logs = keyspaces.into_iter().zip(entries).collect();
+        in_parallel(logs, status, |(keyspace, (lane, seat)): (Keyspace, _)| {
             let runner = lane.start();
             let shard = keyspace.index();
             let mut executor = Executor::new(keyspace, config, now);
             executor.shard().replays_own_log = true;
             let mut feed = Feed::new(executor, config, status);
-            feed.runner = Some(&runner);
+            (feed.runner, feed.seat) = (Some(&runner), Some(&seat));
             if let Some(path) = self.base(shard) {
                 let bytes = std::fs::metadata(&path).map_or(0, |facts| facts.len());
                 let end = feed.log(&path, u64::MAX)?;
@@ -505,15 +508,16 @@ impl<'a> Logs<'a> {
                 truncated(path, end.offset, is_last, config)?;
                 incomplete_end = Some((path.clone(), end.offset));
             }
-            let failed_commands = feed.executor.errors;
+            let (failed_commands, offsets) = (feed.executor.errors, feed.offsets);
             let (keyspace, functions) = feed.executor.into_keyspace();
+            seat.finish();
             Ok(Share {
                 keyspace,
                 functions,
                 number_max,
                 failed_commands,
                 incomplete_end,
-                offsets: feed.offsets,
+                offsets,
             })
         })
     }

@@ -35,6 +35,8 @@ struct Progress {
     moment: u64,
     /// The thread waits until all have reached this moment.
     awaited: Option<u64>,
+    /// The thread waits for a loan (`rendezvous.rs`), so none waits for its moment.
+    is_suspended: bool,
 }
 
 impl Pace {
@@ -50,6 +52,33 @@ impl Pace {
     /// One for each log, in order.
     pub fn lanes(&self) -> impl Iterator<Item = Lane<'_>> {
         (0..self.wakers.len()).map(|index| Lane { pace: self, index })
+    }
+
+    /// Lets the other logs pass the moment of this one, until [`Pace::resume`].
+    pub fn suspend(&self, index: usize) {
+        let mut threads = self.lock();
+        threads[index].is_suspended = true;
+        self.wake_due(&mut threads);
+    }
+
+    pub fn resume(&self, index: usize) {
+        self.lock()[index].is_suspended = false;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<Progress>> {
+        self.threads.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Wakes the threads whose wait is over, and returns the moment of the slowest log.
+    fn wake_due(&self, threads: &mut [Progress]) -> u64 {
+        let running = threads.iter().filter(|it| !it.is_suspended);
+        let slowest = running.fold(u64::MAX, |least, it| least.min(it.moment));
+        for (thread, waker) in threads.iter_mut().zip(&self.wakers) {
+            if thread.awaited.take_if(|it| *it <= slowest).is_some() {
+                waker.notify_one();
+            }
+        }
+        slowest
     }
 
     fn allowance(&self) -> u64 {
@@ -90,21 +119,9 @@ impl<'a> Lane<'a> {
 
     /// Records the log's moment, and returns that of the slowest log.
     fn publish(&self, moment: u64) -> (u64, MutexGuard<'a, Vec<Progress>>) {
-        let mut threads = self
-            .pace
-            .threads
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut threads = self.pace.lock();
         threads[self.index].moment = moment;
-        let slowest = threads
-            .iter()
-            .fold(moment, |least, it| least.min(it.moment));
-        for (thread, waker) in threads.iter_mut().zip(&self.pace.wakers) {
-            if thread.awaited.take_if(|it| *it <= slowest).is_some() {
-                waker.notify_one();
-            }
-        }
-        (slowest, threads)
+        (self.pace.wake_due(&mut threads), threads)
     }
 
     /// Publishes `moment`, and waits until all logs have reached `awaited`.

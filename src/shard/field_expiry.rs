@@ -48,21 +48,22 @@ impl Shard {
         self.on_fields_expired(db, key, &dropped, access);
     }
 
-    /// The same for a read command, unless this shard may not expire anything now.
+    /// The same for a read command, unless this shard may not expire anything now. Returns whether it may.
     #[cold]
     pub fn expire_read_fields<'a>(
         &mut self,
         db: usize,
         key: &Key<'_>,
         fields: impl Iterator<Item = &'a [u8]>,
-    ) {
-        if !(self.expiry_paused
+    ) -> bool {
+        let may_expire = !(self.expiry_paused
             || self.is_replica
             || self.is_in_use(db, key)
-            || self.watched.postpones_expiry(db, key.bytes))
-        {
+            || self.watched.postpones_expiry(db, key.bytes));
+        if may_expire {
             self.expire_fields(db, key, fields, FieldAccess::Read);
         }
+        may_expire
     }
 
     /// Active expiry of hash fields or stream idempotency records. Visits about `budget` of them; true if no expired one is left.

@@ -1,11 +1,10 @@
-//! Values from other shards and from files. The former are propagated by value, so that this shard's effects alone reproduce its
-//! keys.
+//! Whole values: propagating one where its command cannot be (`command/derived.rs`), and storing those of a file.
 
 use std::collections::BTreeMap;
 
 use super::state::Shard;
 use crate::base::number::format_i64;
-use crate::effect::Effects;
+use crate::effect::{Audience, Effects};
 use crate::keyspace::{Downcast, KeyLookup};
 use crate::persistence::load::LoadError;
 use crate::persistence::rdb::{self, Dialect, Loaded, code::FIELD_TIME_MAX};
@@ -19,13 +18,20 @@ use crate::structures::stream::Extras;
 const FIELDS_MAX: usize = 1024;
 
 impl Shard {
-    /// Propagates the current value of a key that came from another shard, or was computed from keys on other shards.
+    /// Runs `record` with the effects restricted to an audience.
+    pub fn record_for(&mut self, audience: Audience, record: impl FnOnce(&mut Shard)) {
+        let before = self.effects.narrow_audience(audience);
+        record(self);
+        self.effects.set_audience(before);
+    }
+
+    /// Propagates the current value of a key.
     ///
     /// A string is recorded as SET, anything else as RESTORE in the format of Redis 7.0, the newest that all supported
     /// replicas read. What that format cannot hold follows in further commands.
     pub fn record_value(&mut self, db: usize, key: &Key<'_>) {
         self.effects.suppress();
-        if !self.effects.wanted() {
+        if !self.effects.reaches_reader() {
             return;
         }
         let Some(entry) = self.keyspace.find(db, key) else {

@@ -157,7 +157,7 @@ impl<'a> Shards<'a> {
     }
 
     /// Runs a move from the first key of `args` to the second. If they are on different shards, what `run` records goes only to
-    /// the AOFs, each of which must replay alone. Replicas get `request`, and so send the same keyspace notifications.
+    /// the AOFs. Replicas get `request`, and so send the same keyspace notifications.
     #[inline]
     pub fn replicate_as_move<'r, T>(
         &mut self,

@@ -112,7 +112,7 @@ def source(folder):
 def declared_formats():
     """What only a cluster writes: the names of versioned formats, and the types from which Borsh derives the layout of files."""
     formats = {
-        "names": sorted(set(re.findall(r'"(slotwise-[a-z-]+[ -]\d+)', source("src")))),
+        "names": sorted(set(re.findall(r'"(slotwise-[a-z-]+[ -]\d+)', source("src"), re.I))),
         "cluster backup": re.search(r"const VERSION: \w+ = (\d+)", (ROOT / "src/backup/index.rs").read_text())[1],
     }
     recovery = source("src/recovery")

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use crate::base::number::format_i64;
+use crate::command::derived::{self, Replayable};
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
@@ -89,9 +90,8 @@ fn bitop(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Han
     for key in &keys {
         bytes += with_bytes(shards.of(key).read(&args.caller, key), <[u8]>::len)?;
     }
-    // Valkey and Redis before 8.2 lack the other operators, so their result is propagated instead.
-    let (is_portable, destination) = (matches!(word, "AND" | "OR" | "XOR" | "NOT"), args.key(2));
-    let together = is_portable && keys.iter().all(|key| shards.together(&destination, key));
+    // Valkey and Redis before 8.2 lack the other operators, so replicas get their result.
+    let replayable = Replayable::portable_if(matches!(word, "AND" | "OR" | "XOR" | "NOT"));
     job::write(
         shards,
         args,
@@ -111,14 +111,20 @@ fn bitop(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Han
         },
         move |shards, args, reply, result| {
             reply.count(result.len());
-            store(shards, args, &args.key(2), result, together);
+            store(shards, args, &args.key(2), result, replayable);
             Ok(())
         },
     )
 }
 
 /// Replaces the value of the key by the result; an empty one deletes the key.
-fn store(shards: &mut Shards<'_>, args: &Args<'_>, key: &Key<'_>, result: Vec<u8>, together: bool) {
+fn store(
+    shards: &mut Shards<'_>,
+    args: &Args<'_>,
+    key: &Key<'_>,
+    result: Vec<u8>,
+    replayable: Replayable,
+) {
     let shard = shards.of(key);
     if !result.is_empty() {
         let value = if result.len() > INLINE_MAX {
@@ -131,13 +137,10 @@ fn store(shards: &mut Shards<'_>, args: &Args<'_>, key: &Key<'_>, result: Vec<u8
             entry.set_raw(true); // it was computed, not given by a client
         }
         shard.changed(args.db(), key, Class::String, "set");
-        if !together {
-            shard.record_value(args.db(), key);
-        }
     } else if shard.delete(args.db(), key) {
         shard.changed(args.db(), key, Class::Generic, "del");
-        if !together {
-            shard.effects.record(args.db(), &[b"DEL", key.bytes]);
-        }
+    } else {
+        return;
     }
+    derived::record_result(shards, args, (args.db(), key), replayable);
 }

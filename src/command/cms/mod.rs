@@ -1,5 +1,6 @@
 //! Count-min sketch commands: `CMS.*`.
 
+use super::derived::{self, Replayable};
 use super::sketch::{self, INSERTS, MERGES, READS, READS_AND_UPDATES, find_option, integer_in};
 use super::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
 use crate::base::number::{parse_f64, parse_i64};
@@ -265,15 +266,12 @@ fn merge(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Han
             let key = args.key(1);
             let sum = sum.map_err(|_| ErrorReply::CMS_MERGE_OVERFLOW)?;
 
-            let is_local = (3..3 + count).all(|at| shards.together(&key, &args.key(at)));
             let shard = shards.of(&key);
             let destination = shard.edit(args.db(), &key).and_then(KeyEntry::boxed_mut);
             let destination = destination.and_then(CountMin::of_mut);
             destination.expect("it has just been found").assign(sum);
             sketch::changed(shard, args);
-            if !is_local {
-                shard.record_value(args.db(), &key);
-            }
+            derived::record_result(shards, args, (args.db(), &key), Replayable::Anywhere);
             reply.ok();
             Ok(())
         },

@@ -2,6 +2,7 @@
 
 use crate::base::module::Module;
 use crate::base::number::parse_i64;
+use crate::command::derived::{self, Replayable};
 use crate::command::timeseries::{Renaming, check_rule_access};
 use crate::keyspace::cold::ColdEntry;
 use crate::keyspace::{KeyEntry, Value, series_in_mut};
@@ -183,17 +184,15 @@ fn rename_key(
     settle(target, db, &to, entry.renamed(to.bytes));
     let source = shards.of(&from);
     source.changed(db, &from, Class::Generic, "rename_from");
-    if !together && linked.is_none() {
-        source.effects.record(db, &[b"DEL", from.bytes]);
-    }
     let target = shards.of(&to);
     // The move is one change, counted where the key was.
     target.changed_by(db, &to, Class::Generic, "rename_to", u64::from(!together));
     target.notify_replaced(db, &to, replaced);
+    if !together {
+        derived::log_move(shards, args, &to);
+    }
     if let Some(linked) = linked {
         linked.finish(shards, &args.caller, &from, &to);
-    } else if !together {
-        target.record_value(db, &to);
     }
     Ok(true)
 }
@@ -269,7 +268,8 @@ fn copy(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Hand
             .elements()
             .max(value.allocated(1) / job::BYTES_PER_ELEMENT),
         Payload::Int(_) => 0,
-    }; // A Redis replica refuses to copy the types of the other modules.
+    };
+    // A Redis replica refuses to copy the types of the other modules.
     let is_portable = matches!(
         found.module(),
         None | Some(Module::Json | Module::TimeSeries)
@@ -293,12 +293,10 @@ fn copy(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Hand
             // A destination in another database is not among the values that a job has seen.
             let to = args.key(2);
             let is_free = replace || shards.of(&to).peek(to_db, &to).is_none();
-            let store =
-                |shards: &mut Shards<'_>| store_copy(shards, args, to_db, entry, is_portable);
-            match is_portable {
-                _ if !is_free => {}
-                true => shards.replicate_as_move(args, args.iter_from(0), store),
-                false => store(shards),
+            if is_free {
+                store_copy(shards, args, to_db, entry);
+                let replayable = Replayable::portable_if(is_portable);
+                derived::record_result(shards, args, (to_db, &to), replayable);
             }
             reply.integer(is_free.into());
             Ok(())
@@ -306,14 +304,8 @@ fn copy(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Hand
     )
 }
 
-/// Stores the entry of COPY. Unless the request `is_portable`, its result is propagated instead.
-fn store_copy(
-    shards: &mut Shards<'_>,
-    args: &Args<'_>,
-    db: usize,
-    mut entry: KeyEntry,
-    is_portable: bool,
-) {
+/// Stores the entry of COPY.
+fn store_copy(shards: &mut Shards<'_>, args: &Args<'_>, db: usize, mut entry: KeyEntry) {
     let (from, to) = (args.key(1), args.key(2));
     // The expiry may have changed while a worker made the copy.
     entry.set_expire_at(
@@ -323,16 +315,12 @@ fn store_copy(
             .find(args.db(), &from)
             .and_then(KeyEntry::expire_at),
     );
-    let together = shards.together(&from, &to);
     let target = shards.of(&to);
     let replaced = target.delete_replaced(db, &to);
     target.free_for_built(entry.boxed().map_or(0, Value::elements));
     settle(target, db, &to, entry);
     target.changed(db, &to, Class::Generic, "copy_to");
     target.notify_replaced(db, &to, replaced);
-    if !(is_portable && together) {
-        target.record_value(db, &to);
-    }
 }
 
 /// The same value and expiry under another key.

@@ -8,6 +8,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use crate::base::number::parse_f64;
+use crate::command::derived;
 use crate::command::parse;
 use crate::command::spec::{
     Access, Acl, Argument, ArgumentKind, Arity, Begin, Behavior, Command, Docs, Find, Flags, Group,
@@ -22,6 +23,7 @@ use crate::resp::{ErrorReply, Reply};
 use crate::shard::job::{self, Handled, Values, long};
 use crate::shard::{Class, Shards};
 use crate::structures::entry::NewValue;
+use crate::structures::list::List;
 use crate::structures::listpack::{Item, TextBuffer};
 use crate::structures::quicklist::End;
 
@@ -290,6 +292,8 @@ impl<'a> Request<'a> {
 struct Elements {
     bytes: Vec<u8>,
     ends: Vec<usize>,
+    /// They come from a set, whose order differs after a restart.
+    is_unordered: bool,
 }
 
 impl Elements {
@@ -329,7 +333,8 @@ fn sort_any(
     reply: &mut Reply<'_>,
 ) -> Handled {
     let request = Request::read(args, may_store)?;
-    if shards.any().config.cluster_enabled {
+    // The log may be from before the server became a cluster node.
+    if shards.any().config.cluster_enabled && !shards.any().replays_own_log {
         let knows_tags = shards
             .any()
             .config
@@ -354,8 +359,10 @@ fn sort_any(
     if request.reaches_everything() {
         let elements = load(entry, &request)?;
         let sorted = settings.sort(&request, &elements, Lookups::new(Some(shards), args), reply)?;
-        if let Some(at) = request.store {
-            store(shards, args, &args.key(at), sorted, reply);
+        if let Some(key) = request.store.map(|at| args.key(at))
+            && store(shards, args, &key, sorted.list, reply)
+        {
+            derived::record_result_of_all_shards(shards, args, &key, sorted.replayable);
         }
         return Ok(None);
     }
@@ -388,23 +395,23 @@ fn sort_any(
                 .then(|| sort(values, args, &mut Reply::new(&mut Vec::new(), false)))
         },
         move |shards, args, reply, sorted| {
-            sorted.map(|it| store(shards, args, &args.key(at), it, reply))
+            let (Sorted { list, replayable }, key) = (sorted?, args.key(at));
+            if store(shards, args, &key, list, reply) {
+                derived::record_result(shards, args, (args.db(), &key), replayable);
+            }
+            Ok(())
         },
     )
 }
 
-/// Puts the result in place of whatever the key held; an empty one deletes the key.
+/// Puts the result in place of whatever the key held; an empty one deletes the key. False if nothing has changed.
 fn store(
     shards: &mut Shards<'_>,
     args: &Args<'_>,
     key: &Key<'_>,
-    sorted: Sorted,
+    result: List,
     reply: &mut Reply<'_>,
-) {
-    let (result, together) = (
-        sorted.list,
-        sorted.is_replayable && shards.together(&args.key(1), key),
-    );
+) -> bool {
     reply.count(result.len());
     let shard = shards.of(key);
     if !result.is_empty() {
@@ -412,15 +419,12 @@ fn store(
         let value = NewValue::<Value>::Boxed(Box::new(result.into_value()));
         shard.put(&args.caller, key, value, false);
         shard.changed_by(args.db(), key, Class::List, "sortstore", elements);
-        if !together {
-            shard.record_value(args.db(), key);
-        }
     } else if shard.delete(args.db(), key) {
         shard.changed(args.db(), key, Class::Generic, "del");
-        if !together {
-            shard.effects.record(args.db(), &[b"DEL", key.bytes]);
-        }
+    } else {
+        return false;
     }
+    true
 }
 
 /// Copies the elements. Where nothing is to be sorted they come in the order asked for, and only those that LIMIT leaves.
@@ -455,6 +459,7 @@ fn load(entry: Option<&KeyEntry>, request: &Request<'_>) -> Result<Elements, Err
         }
         Value::Zset(zset) => zset.iter(wanted).for_each(|(name, _)| elements.push(name)),
         Value::Set(set) => {
+            elements.is_unordered = true;
             let items = set.iter().skip(wanted.start).take(wanted.len());
             items.for_each(|item| elements.push(item));
         }

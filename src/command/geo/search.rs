@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 
 use crate::base::geo::{Extent, Point, Shape};
 use crate::base::number::parse_f64;
+use crate::command::derived::{self, Replayable};
 use crate::command::sorted_set::{in_order, pack_limits};
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
@@ -535,18 +536,11 @@ pub(super) fn search_and_store(
                 "georadiusstore"
             };
             let destination = args.key(destination);
-            let together = shards.together(&args.key(form.source()), &destination)
-                && decimal::all_portable(args, form.source() + 1);
+            let replayable =
+                Replayable::portable_if(decimal::all_portable(args, form.source() + 1));
             let result = Some(result).filter(|zset| !zset.is_empty());
             reply.count(result.as_ref().map_or(0, Zset::len));
-            store(
-                shards.of(&destination),
-                args,
-                &destination,
-                result,
-                event,
-                together,
-            );
+            store(shards, args, &destination, result, event, replayable);
             Ok(())
         },
     )
@@ -554,27 +548,25 @@ pub(super) fn search_and_store(
 
 /// Replaces the value of a key by a result; an empty one deletes the key.
 fn store(
-    shard: &mut Shard,
+    shards: &mut Shards<'_>,
     args: &Args<'_>,
     key: &Key<'_>,
     result: Option<Zset>,
     event: &'static str,
-    together: bool,
+    replayable: Replayable,
 ) {
+    let shard = shards.of(key);
     if let Some(zset) = result {
         let members = zset.len() as u64;
         let value = NewValue::<Value>::Boxed(Box::new(zset.into_value()));
         shard.put(&args.caller, key, value, false);
         shard.changed_by(args.db(), key, Class::Zset, event, members);
-        if !together {
-            shard.record_value(args.db(), key);
-        }
     } else if shard.delete(args.db(), key) {
         shard.changed(args.db(), key, Class::Generic, "del");
-        if !together {
-            shard.effects.record(args.db(), &[b"DEL", key.bytes]);
-        }
+    } else {
+        return;
     }
+    derived::record_result(shards, args, (args.db(), key), replayable);
 }
 
 fn geosearch(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {

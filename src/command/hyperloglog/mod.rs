@@ -10,6 +10,7 @@ use crate::structures::entry::{NewValue, Payload};
 use crate::structures::hyperloglog::{self as hll, Corrupted, REGISTERS, Registers, Run as Runs};
 
 use super::client::{Context, Step};
+use super::derived::{self, Replayable};
 use super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::string::edit;
 
@@ -253,7 +254,6 @@ fn pfmerge(
     let mut registers = [0; REGISTERS];
     let any_dense = merge_keys(shards, args, &mut registers)?;
     let key = args.key(1);
-    let together = (2..args.len()).all(|at| shards.together(&key, &args.key(at)));
     let shard = shards.of(&key);
     let sparse_bytes_max = sparse_bytes_max(shard);
     let (entry, _) = shard.write_or_put(&args.caller, &key, || NewValue::Bytes(&hll::EMPTY));
@@ -264,9 +264,7 @@ fn pfmerge(
     merged?;
     outdate(entry);
     shard.changed(args.db(), &key, Class::String, "pfadd");
-    if !together {
-        shard.record_value(args.db(), &key);
-    }
+    derived::record_result(shards, args, (args.db(), &key), Replayable::Anywhere);
     reply.ok();
     Ok(())
 }

@@ -5,7 +5,6 @@
 
 use hashbrown::HashSet;
 
-use crate::base::slot::shard_of;
 use crate::keyspace::Value;
 use crate::resp::request::{Args, Key, KeyHash};
 use crate::resp::{ErrorReply, Reply};
@@ -16,6 +15,7 @@ use crate::structures::item_map::ItemMap;
 use crate::structures::listpack::Item;
 use crate::structures::set::{Set, SetLimits};
 
+use super::super::derived::{self, Replayable};
 use super::super::parse;
 use super::super::spec::{
     Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
@@ -95,13 +95,6 @@ impl Sources {
         let mut sets: Vec<&Set> = self.sets(values, args).into_iter().collect::<Option<_>>()?;
         sets.sort_by_key(|set| set.len());
         Some(sets)
-    }
-
-    /// Whether all keys and `key` are on one shard, so that the command itself reproduces what it did.
-    fn all_with(&self, shards: &Shards<'_>, key: &Key<'_>) -> bool {
-        self.keys
-            .iter()
-            .all(|other| shard_of(other.slot, shards.total()) == key.shard(shards.total()))
     }
 }
 
@@ -309,7 +302,6 @@ fn compute_and_store(
         limits(shards.any()),
         Sources::look_up(shards, args, 2, args.len())?,
     );
-    let together = sources.all_with(shards, &args.key(1));
     job::write(
         shards,
         args,
@@ -320,7 +312,7 @@ fn compute_and_store(
                 .then(|| compute(&sources, values, args, limits).unwrap_or_default())
         },
         move |shards, args, reply, result| {
-            store(shards, args, together, result, event, reply);
+            store(shards, args, result, event, reply);
             Ok(())
         },
     )
@@ -330,7 +322,6 @@ fn compute_and_store(
 fn store(
     shards: &mut Shards<'_>,
     args: &Args<'_>,
-    together: bool,
     result: Set,
     event: &'static str,
     reply: &mut Reply<'_>,
@@ -338,22 +329,17 @@ fn store(
     let (key, db) = (args.key(1), args.db());
     let shard = shards.of(&key);
     let len = result.len();
-    if len == 0 {
-        if shard.delete(db, &key) {
-            shard.changed(db, &key, Class::Generic, "del");
-            if !together {
-                shard.effects.record(db, &[b"DEL", key.bytes]);
-            }
-        }
-    } else {
+    reply.count(len);
+    if len > 0 {
         let value = NewValue::Boxed(Box::new(Value::Set(result)));
         shard.put(&args.caller, &key, value, false);
         shard.changed(db, &key, Class::Set, event);
-        if !together {
-            shard.record_value(db, &key);
-        }
+    } else if shard.delete(db, &key) {
+        shard.changed(db, &key, Class::Generic, "del");
+    } else {
+        return;
     }
-    reply.count(len);
+    derived::record_result(shards, args, (db, &key), Replayable::Anywhere);
 }
 
 pub(super) const SINTER: Command = Command {

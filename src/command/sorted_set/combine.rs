@@ -6,6 +6,7 @@
 use std::ops::ControlFlow;
 
 use crate::base::number::parse_f64;
+use crate::command::derived::Replayable;
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
@@ -300,11 +301,11 @@ fn combine(
             Ok(())
         });
     }
-    let (destination, limits) = (args.key(1), pack_limits(shards.any()));
-    // Valkey and Redis before 8.8 lack AGGREGATE COUNT, so its result is propagated instead.
+    let limits = pack_limits(shards.any());
+    // Valkey and Redis before 8.8 lack AGGREGATE COUNT, so replicas get its result.
     let is_portable = !matches!(options.aggregate, Aggregate::Count)
         && decimal::all_portable(args, 3 + keys.len());
-    let together = is_portable && keys.iter().all(|key| shards.together(&destination, key));
+    let replayable = Replayable::portable_if(is_portable);
     job::write(
         shards,
         args,
@@ -314,7 +315,7 @@ fn combine(
             Some(Zset::of_ascending(result.iter().copied(), limits))
         },
         move |shards, args, reply, result| {
-            store(shards, args, &args.key(1), result, name, together, reply);
+            store(shards, args, &args.key(1), result, name, replayable, reply);
             Ok(())
         },
     )

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
+use crate::command::derived::Replayable;
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
@@ -444,9 +445,10 @@ fn zrangestore(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) 
         Some(zset) => query.ranks(zset),
         None => 0..0,
     };
-    // With a negative offset, Valkey selects other members than Redis.
-    let is_portable = query.offset >= 0 && decimal::all_portable(args, 3);
-    let together = is_portable && shards.together(&destination, &source);
+    let replayable = match query.offset {
+        ..0 => Replayable::Never, // Valkey selects other members than Redis, and replay may follow either
+        _ => Replayable::portable_if(decimal::all_portable(args, 3)),
+    };
     job::write(
         shards,
         args,
@@ -464,7 +466,7 @@ fn zrangestore(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) 
                 &args.key(1),
                 result,
                 "zrangestore",
-                together,
+                replayable,
                 reply,
             );
             Ok(())

@@ -1,5 +1,6 @@
 //! Where results of ZRANGESTORE, ZUNIONSTORE and their like go.
 
+use crate::command::derived::{self, Replayable};
 use crate::keyspace::{Downcast, Value};
 use crate::resp::Reply;
 use crate::resp::request::{Args, Key};
@@ -8,30 +9,27 @@ use crate::structures::entry::NewValue;
 use crate::structures::zset::Zset;
 
 /// Puts a result in place of whatever `key` held, or deletes the key when the result is empty, and replies the number
-/// of members. `together` says that the keys the result was made of lie on the shard of `key`.
+/// of members.
 pub(super) fn store(
     shards: &mut Shards<'_>,
     args: &Args<'_>,
     key: &Key<'_>,
     result: Zset,
     event: &'static str,
-    together: bool,
+    replayable: Replayable,
     reply: &mut Reply<'_>,
 ) {
     let count = result.len();
+    reply.count(count);
     let shard = shards.of(key);
     if count > 0 {
         let value = NewValue::<Value>::Boxed(Box::new(result.into_value()));
         shard.put(&args.caller, key, value, false);
         shard.changed(args.db(), key, Class::Zset, event);
-        if !together {
-            shard.record_value(args.db(), key);
-        }
     } else if shard.delete(args.db(), key) {
         shard.changed(args.db(), key, Class::Generic, "del");
-        if !together {
-            shard.effects.record(args.db(), &[b"DEL", key.bytes]);
-        }
+    } else {
+        return;
     }
-    reply.count(count);
+    derived::record_result(shards, args, (args.db(), key), replayable);
 }

@@ -7,6 +7,7 @@
 use smallvec::SmallVec;
 
 use crate::base::number::{format_i64, parse_f64, parse_i64};
+use crate::command::derived::{self, Replayable};
 use crate::command::sketch::{self, DELETES, INSERTS, MERGES, find_option};
 use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 use crate::keyspace::{Downcast, KeyEntry};
@@ -244,14 +245,11 @@ fn merge_sources(shards: &mut Shards<'_>, args: &Args<'_>, count: usize) -> Resu
         .chain(sources)
         .try_for_each(|it| merged.merge(it))?;
 
-    let is_local = (3..3 + count).all(|at| shards.together(&key, &args.key(at)));
     let shard = shards.of(&key);
     // As in Redis, the destination is a new key, without an expiry.
     shard.delete(args.db(), &key);
     merged.set_replayed(shard.replaying);
     sketch::store(shard, args, merged);
-    if !is_local {
-        shard.record_value(args.db(), &key);
-    }
+    derived::record_result(shards, args, (args.db(), &key), Replayable::Anywhere);
     Ok(())
 }

@@ -153,18 +153,11 @@ impl<'a> Edit<'a> {
 
 /// Records a command for the shard's AOF only.
 fn log<'a>(shard: &mut Shard, caller: &Caller, parts: impl IntoIterator<Item = &'a [u8]>) {
-    only_for(Audience::Logs, shard, |shard| {
+    shard.record_for(Audience::Logs, |shard| {
         shard
             .effects
             .record(caller.db as usize, &Vec::from_iter(parts))
     });
-}
-
-/// Runs `record` with the shard's effects restricted to an audience.
-pub(super) fn only_for(audience: Audience, shard: &mut Shard, record: impl FnOnce(&mut Shard)) {
-    let before = shard.effects.narrow_audience(audience);
-    record(shard);
-    shard.effects.set_audience(before);
 }
 
 pub(super) fn has_source(series: &Series, source: &[u8]) -> bool {
@@ -208,7 +201,7 @@ pub(super) fn propagate(
     } else {
         Audience::Replicas
     };
-    only_for(audience, shards.of(origin), |shard| {
+    shards.of(origin).record_for(audience, |shard| {
         shard.effects.record(caller.db as usize, request)
     });
 }

@@ -1,13 +1,12 @@
 //! TS.CREATERULE and TS.DELETERULE, and what RENAME does for a series.
 
-use super::links::{Change, Edit, drop_ended_rule, has_source, only_for, propagate};
+use super::links::{Change, Edit, drop_ended_rule, has_source, propagate};
 use super::request::{bucket_duration, time};
 use crate::base::number::format_i64;
-use crate::effect::Audience;
 use crate::keyspace::{Downcast, KeyEntry, Value, series_in, series_in_mut};
 use crate::resp::request::{Args, Caller, Key};
 use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard, Shards};
+use crate::shard::{Class, Shards};
 use crate::structures::series::{Aggregator, Buckets, Link, RULES_MAX, Rule, Series};
 
 /// The series that a lookup has found.
@@ -218,15 +217,10 @@ impl Renaming {
         Some(Renaming(series.links().cloned().collect()))
     }
 
-    /// Updates the linked series, and records all effects of the command. Replicas need the RENAME itself to do the same.
+    /// Updates the linked series, and records that. Replicas need the RENAME itself to do the same.
     pub fn finish(self, shards: &mut Shards<'_>, caller: &Caller, from: &Key<'_>, to: &Key<'_>) {
-        let db = caller.db as usize;
-        if !shards.together(from, to) {
-            let delete = |shard: &mut Shard| shard.effects.record(db, &[b"DEL", from.bytes]);
-            only_for(Audience::Logs, shards.of(from), delete);
-            only_for(Audience::Logs, shards.of(to), |shard| {
-                shard.record_value(db, to)
-            });
+        if !shards.together(from, to) && shards.any().replays_own_log {
+            return; // each change of a link has its own record
         }
         let edits = self.0.iter().map(|link| Edit {
             key: Key::new(link.target()),

@@ -4,7 +4,7 @@ use std::io::{Read, Take};
 use std::path::PathBuf;
 
 use crate::base::number::parse_i64;
-use crate::effect::{EPOCH_MARK, MOMENT_MARK, SEAL_MARK};
+use crate::effect::{EPOCH_MARK, Loan, MOMENT_MARK, SEAL_MARK};
 use crate::persistence::aof::annotation::{TransactionMark, number_after};
 use crate::persistence::aof::log::CLOCK_MARK;
 use crate::persistence::aof::reader::{Item, LogProblem, LogReader};
@@ -121,7 +121,7 @@ impl<'a> Cursor<'a> {
         self.advance_with(|_, _| {})
     }
 
-    /// The same, and shows the item to `visit` if it is an [`Event::Command`].
+    /// The same, and shows the item to `visit` if it is an [`Event::Command`]. Of a loan, it shows only the borrower's command.
     pub fn advance_with(
         &mut self,
         visit: impl FnOnce(&Context, &Args<'_>),
@@ -163,8 +163,10 @@ impl<'a> Cursor<'a> {
                 Ok(Some(Item::Annotation(text))) => context.on_annotation(text),
                 Ok(Some(Item::Command(args))) => {
                     let event = context.on_command(&args);
-                    if event == Event::Command {
-                        visit(context, &args);
+                    match Loan::parse(&args) {
+                        Some(Loan::Borrow { command, .. }) => visit(context, &command),
+                        None if event == Event::Command => visit(context, &args),
+                        _ => {}
                     }
                     event
                 }

@@ -103,6 +103,8 @@ pub(super) struct Lookups<'a, 's> {
     shards: Option<&'a mut Shards<'s>>,
     caller: Caller,
     name: Vec<u8>,
+    /// A lookup has skipped an expired key or field that could not be deleted. A replay would find it.
+    pub has_found_expired: bool,
 }
 
 impl<'l, 's> Lookups<'l, 's> {
@@ -111,6 +113,7 @@ impl<'l, 's> Lookups<'l, 's> {
             shards,
             caller: args.caller,
             name: Vec::new(),
+            has_found_expired: false,
         }
     }
 
@@ -144,8 +147,10 @@ impl<'l, 's> Lookups<'l, 's> {
             .as_mut()
             .expect("a SORT with key patterns has all shards")
             .of(&key);
-        let now = shard.fields_now();
+        let (db, now) = (self.caller.db as usize, shard.fields_now());
         let Some(entry) = shard.read(&self.caller, &key) else {
+            self.has_found_expired |= (shard.is_replica || shard.expiry_paused)
+                && shard.keyspace.find(db, &key).is_some();
             return use_value(None);
         };
         let copy = entry.loaded_copy()?;
@@ -161,7 +166,8 @@ impl<'l, 's> Lookups<'l, 's> {
         };
         let Some(value) = hash.get(field, now) else {
             if hash.earliest() <= now {
-                shard.expire_read_fields(self.caller.db as usize, &key, std::iter::once(field));
+                self.has_found_expired |=
+                    !shard.expire_read_fields(db, &key, std::iter::once(field));
             }
             return use_value(None);
         };

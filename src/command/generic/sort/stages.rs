@@ -1,8 +1,11 @@
 //! The stages of SORT after its elements are loaded: look up their weights, sort, and write the result.
 
+use std::cell::Cell;
+
 use crate::base::budget::Budget;
 use crate::base::collate::Collation;
 use crate::command::decimal;
+use crate::command::derived::Replayable;
 use crate::command::list::fill;
 use crate::resp::{ErrorReply, Reply};
 use crate::shard::Shard;
@@ -21,13 +24,13 @@ pub(super) struct Settings {
     value_budget: Budget,
     fill: Fill,
     locale: String,
+    is_cluster: bool,
 }
 
 /// The result for STORE.
 pub(super) struct Sorted {
     pub list: List,
-    /// A replica that runs the request stores the same list.
-    pub is_replayable: bool,
+    pub replayable: Replayable,
 }
 
 impl Settings {
@@ -37,6 +40,7 @@ impl Settings {
             value_budget: shard.value_budget(),
             fill: fill(shard),
             locale: shard.config.locale_collate.clone(),
+            is_cluster: shard.config.cluster_enabled,
         }
     }
 
@@ -48,7 +52,8 @@ impl Settings {
         mut lookups: Lookups<'_, '_>,
         reply: &mut Reply<'_>,
     ) -> Result<Sorted, ErrorReply> {
-        let (order, mut list) = (self.order(request, elements, &mut lookups)?, List::new());
+        let (order, mut replayable) = self.order(request, elements, &mut lookups)?;
+        let mut list = List::new();
         let (width, total) = (request.get.len(), request.get.len() * order.len());
         if request.store.is_none() {
             reply.array(total.max(order.len()));
@@ -80,28 +85,28 @@ impl Settings {
                 Ok(reply.check()?)
             })?;
         }
-        let is_replayable = request.store.is_some()
-            && !request.reaches_everything()
-            && elements.iter().all(decimal::is_portable);
-        Ok(Sorted {
-            list,
-            is_replayable,
-        })
+        // In a cluster, the keys of patterns are in one slot, and Redis before 7.4 refuses them.
+        if lookups.has_found_expired || self.is_cluster && request.reaches_everything() {
+            replayable = Replayable::Never;
+        }
+        Ok(Sorted { list, replayable })
     }
 
-    /// The indexes of the elements that LIMIT leaves, sorted. All weights are looked up even if one is no number, since a lookup is an access.
+    /// The indexes of the elements that LIMIT leaves, sorted, and who would store them in the same order. All weights are looked up
+    /// even if one is no number, since a lookup is an access.
     fn order(
         &self,
         request: &Request<'_>,
         elements: &Elements,
         lookups: &mut Lookups<'_, '_>,
-    ) -> Result<Vec<usize>, ErrorReply> {
+    ) -> Result<(Vec<usize>, Replayable), ErrorReply> {
         let by_element = |one, other| elements.get(one).cmp(elements.get(other));
         if request.keeps_order() {
-            return Ok((0..elements.len()).collect());
+            return Ok(((0..elements.len()).collect(), Replayable::Anywhere));
         }
         if request.compares_bytes() {
-            return Ok(request.arrange(heads(elements.iter()), by_element));
+            let order = request.arrange(heads(elements.iter()), by_element);
+            return Ok((order, Replayable::Anywhere));
         }
         // A stored result must not depend on the locale.
         let collation = match request.texts && request.store.is_none() {
@@ -109,7 +114,7 @@ impl Settings {
             false => Collation::bytes(),
         };
         let (by, mut budget) = (request.by.unwrap_or(Pattern::Element), self.budget);
-        let (mut scores, mut texts) = (Vec::new(), Vec::new());
+        let (mut scores, mut texts, mut is_portable) = (Vec::new(), Vec::new(), true);
         match request.texts {
             true => texts.reserve_exact(elements.len()),
             false => scores.reserve_exact(elements.len()),
@@ -123,6 +128,7 @@ impl Settings {
                     budget.charge(value.filter(|_| by.is_key()).map_or(0, <[u8]>::len))?;
                     texts.push(value.map(|it| collation.key(it)));
                 } else {
+                    is_portable &= value.is_none_or(decimal::is_portable);
                     scores.push(value.map_or(Some(0.0), score_of).unwrap_or(f64::NAN));
                 }
                 Ok(())
@@ -130,11 +136,22 @@ impl Settings {
         }
         if request.texts {
             let heads = heads(texts.iter().map(|it| it.as_deref().unwrap_or_default()));
-            Ok(request.arrange(heads, |one, other| texts[one].cmp(&texts[other])))
+            let has_tie = Cell::new(false);
+            let order = request.arrange(heads, |one, other| {
+                let ordering = texts[one].cmp(&texts[other]);
+                has_tie.set(has_tie.get() || ordering.is_eq());
+                ordering
+            });
+            // Equal weights keep the order of the source. Redis's sort is not stable.
+            match has_tie.get() {
+                true if elements.is_unordered => Ok((order, Replayable::Never)),
+                has_tie => Ok((order, Replayable::portable_if(!has_tie))),
+            }
         } else if scores.iter().any(|it| it.is_nan()) {
             Err(ErrorReply::SORT_SCORES)
         } else {
-            Ok(request.arrange(scores.into_iter().map(head_of_score), by_element))
+            let order = request.arrange(scores.into_iter().map(head_of_score), by_element);
+            Ok((order, Replayable::portable_if(is_portable)))
         }
     }
 }
