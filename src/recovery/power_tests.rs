@@ -7,6 +7,8 @@
 //! The others run the code that marks epochs, commits the journal, and creates, renames and removes files on [`PowerDisk`]:
 //! whole lives of a server, each ended by a
 //! power loss or a kill at any operation, and begun by a recovery with another number of shards.
+//!
+//! With an odd seed every value counts as large, so the logs contain loans (`effect/loan.rs`).
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -18,6 +20,7 @@ use super::recover;
 use super::tests::{MANIFEST, Scratch, World, commands, lay_down, manifest_of, start};
 use crate::base::random::Random;
 use crate::base::sys::is_disk_full;
+use crate::command::derived::IS_ALWAYS_LARGE;
 use crate::config::Config;
 use crate::persistence::Status;
 use crate::persistence::aof::epoch::{DirtyShards, EpochWriter};
@@ -39,9 +42,60 @@ fn shard_count(random: &mut Random) -> usize {
     }
 }
 
+/// The random source of a run, which also chooses how values cross shards.
+fn begin_run(seed: u64) -> Random {
+    IS_ALWAYS_LARGE.set(seed % 2 == 1);
+    Random::new(seed)
+}
+
+/// The commands of one unit. Often they end with a write to a source, a command that derives a value from it, and another write.
+fn unit_commands(random: &mut Random) -> Vec<String> {
+    let mut lines = commands(random);
+    let (a, b, c) = (random.below(6), random.below(6), random.below(6));
+    let (write, derive) = match random.below(20) {
+        0 => (format!("HINCRBY h:{a} f 1"), format!("RENAME h:{a} h:{b}")),
+        1 => (format!("RPUSH l:{a} {c}"), format!("RENAMENX l:{a} l:{b}")),
+        2 => (
+            format!("XADD x:{a} * f {c}"),
+            format!("COPY x:{a} x:{b} DB 1 REPLACE"),
+        ),
+        3 => (
+            format!("SADD t:{a} {c}"),
+            format!("SDIFFSTORE t:{b} t:{a} t:{c}"),
+        ),
+        4 => (
+            format!("ZINCRBY z:{a} 0.1 m{c}"),
+            format!("ZUNIONSTORE z:{b} 3 z:{a} z:{b} z:{c} WEIGHTS 0.3 1 7"),
+        ),
+        5 => (
+            format!("ZINCRBY z:{a} 1 m{c}"),
+            format!("ZRANGESTORE z:{b} z:{a} 0 3"),
+        ),
+        6 => (
+            format!("SETBIT s:{a} 1{c} 1"),
+            format!("BITOP ONE s:{b} s:{a} s:{c}"),
+        ),
+        7 => (
+            format!("RPUSH l:{a} {b} {c}"),
+            format!("SORT l:{a} BY s:* ALPHA GET h:*->f STORE l:{b}"),
+        ),
+        8 => (
+            format!("SADD t:{a} {b} {c}"),
+            format!("SORT t:{a} BY s:* ALPHA STORE l:{b}"),
+        ),
+        9 => (
+            format!("PFADD p:{a} {c}"),
+            format!("PFMERGE p:{b} p:{a} p:{c}"),
+        ),
+        _ => return lines,
+    };
+    lines.extend([write.clone(), derive, write]);
+    lines
+}
+
 /// Runs one history; returns the number of lost units.
 fn relaxed(seed: u64) -> usize {
-    let mut random = Random::new(seed);
+    let mut random = begin_run(seed);
     let scratch = Scratch::new();
     let mut world = World::new(shard_count(&mut random), 0);
     world.is_legacy = seed.is_multiple_of(3);
@@ -50,7 +104,7 @@ fn relaxed(seed: u64) -> usize {
     let (mut moments, mut safe, mut pending) = (vec![world.content()], 0, 0);
     let units = 20 + random.below(60);
     for _ in 0..units {
-        let mut lines = commands(&mut random);
+        let mut lines = unit_commands(&mut random);
         if random.below(4) == 0 {
             lines.push(format!(
                 "SET s:long {}",
@@ -108,16 +162,16 @@ fn relaxed(seed: u64) -> usize {
 
 /// `always` without a journal, as earlier versions wrote it. Every unit is on disk before the next one: only parts of the last one may be missing.
 fn always(seed: u64) {
-    let mut random = Random::new(seed);
+    let mut random = begin_run(seed);
     let scratch = Scratch::new();
     let mut world = World::new(shard_count(&mut random), 0);
     world.is_legacy = seed.is_multiple_of(3);
     for _ in 0..20 + random.below(30) {
-        world.unit(&commands(&mut random));
+        world.unit(&unit_commands(&mut random));
         world.seal();
     }
     let (before, synced) = (world.content(), world.logs.clone());
-    let mut last = commands(&mut random);
+    let mut last = unit_commands(&mut random);
     if random.below(2) == 0 {
         last.push(format!(
             "SET s:long {}",
@@ -147,6 +201,8 @@ fn always(seed: u64) {
 thread_local! {
     /// The power failures that have hit a journal.
     static JOURNAL_FAILURES: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+    /// The recoveries of logs with loans.
+    static LOAN_RECOVERIES: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
 }
 
 /// How a life ends.
@@ -333,7 +389,7 @@ impl Life {
 
     /// With `may_commit`, a commit may fall between the parts of the unit.
     fn unit(&mut self, random: &mut Random, may_commit: bool) -> io::Result<()> {
-        let mut lines = commands(random);
+        let mut lines = unit_commands(random);
         if random.below(8) == 0 {
             let letter = if random.below(2) == 0 { "\0" } else { "v" };
             let length = random.below(2000) as usize;
@@ -552,7 +608,7 @@ fn read_directory(path: &Path) -> Content {
 /// Runs several lives of a server in the same directory. Returns the number of lost units, or an error. With `lies` the disk
 /// reports syncs that it has not done.
 fn lives(seed: u64, lies: bool) -> Result<usize, String> {
-    let mut random = Random::new(seed);
+    let mut random = begin_run(seed);
     let scratch = Scratch::new();
     let places = Places {
         dir: scratch.path.clone(),
@@ -572,6 +628,9 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
             let recovered = recover(choice, &config, shards, &Status::default());
             let recovered = recovered.map_err(|text| failed(&text))?;
             let recovered = recovered.expect("nobody stops it");
+            if recovered.failed_commands > 0 {
+                return Err(failed("a command fails on replay"));
+            }
             let (manifest, needs_base) = (recovered.manifest, recovered.needs_base);
             let mut world = World::with(recovered.keyspaces, manifest.next_number);
             let content = world.content();
@@ -606,6 +665,8 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
         }
         let (manifest, needs_base, world, content, kept) = started;
         let after = read_directory(&scratch.path);
+        let has_loan = |bytes: &Vec<u8>| memchr::memmem::find(bytes, b"SLOTWISE-LEND-1").is_some();
+        LOAN_RECOVERIES.set(LOAN_RECOVERIES.get() + u64::from(after.values().any(has_loan)));
         lost += moments.len() - 1 - kept;
         // The files that recovery has cut and synced; then it has noted that all of it is on disk.
         for file in manifest
@@ -806,6 +867,8 @@ fn whenever_the_power_goes_or_the_process_is_killed_a_start_finds_all_that_was_p
     let lost: usize = seeds().take(share).map(lives).sum();
     println!("{} power failures with a journal", JOURNAL_FAILURES.get());
     assert!(JOURNAL_FAILURES.get() > 0);
+    println!("{} recoveries of logs with loans", LOAN_RECOVERIES.get());
+    assert!(LOAN_RECOVERIES.get() > 0);
     assert!(lost > 0, "the model loses something now and then");
 }
 
