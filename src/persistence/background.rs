@@ -77,7 +77,7 @@ pub enum Part {
 
 /// Bytes on their way from a walk to the writer.
 pub struct Chunk {
-    /// The shard whose walk has filled it.
+    /// The shard that had its keys at the snapshot point.
     pub shard: usize,
     /// What it is.
     pub part: Part,
@@ -243,7 +243,7 @@ pub struct Feed {
     committing: Mutex<()>,
     /// Shards that wait for room or for an output.
     waiting: Vec<AtomicBool>,
-    /// For each output, the shard that is sending a big value.
+    /// For each output, the shard that has claimed it for a big value.
     claims: Vec<AtomicUsize>,
     wake: Wake,
     keys_total: u64,
@@ -303,9 +303,9 @@ impl Feed {
         !full()
     }
 
-    /// Claims the output for a big value of a shard. If another shard has claimed it, the core will be woken when it is free.
-    pub fn claim(&self, shard: usize) -> bool {
-        let claim = &self.claims[self.output_of(shard)];
+    /// Claims the output of `origin` for a big value that `shard` sends. If it is claimed, the core will be woken when it is free.
+    pub fn claim(&self, shard: usize, origin: usize) -> bool {
+        let claim = &self.claims[self.output_of(origin)];
         let take = || claim.compare_exchange(NOBODY, shard, Ordering::SeqCst, Ordering::SeqCst);
         if take().is_ok() {
             return true;
@@ -315,8 +315,8 @@ impl Feed {
     }
 
     /// Whether a claim would succeed. If not, the core will be woken when it may.
-    pub fn is_claimable(&self, shard: usize) -> bool {
-        let claim = &self.claims[self.output_of(shard)];
+    pub fn is_claimable(&self, shard: usize, origin: usize) -> bool {
+        let claim = &self.claims[self.output_of(origin)];
         if claim.load(Ordering::SeqCst) == NOBODY {
             return true;
         }
@@ -430,6 +430,16 @@ impl Feed {
     pub fn end(&self) {
         self.queue().ended += 1;
         self.arrived.notify_one();
+    }
+
+    /// A walk that has finished continues, with a value from one that has not.
+    pub fn resume(&self) {
+        let mut queue = self.queue();
+        assert!(
+            queue.ended < self.waiting.len(),
+            "the snapshot is incomplete"
+        );
+        queue.ended -= 1;
     }
 
     /// Aborts the snapshot. When this returns, its outputs are either valid already or will never be, so the next writer of the

@@ -28,7 +28,7 @@
 //! - `load/`: load accounting by slot and by key
 //! - `slots.rs`: the keys of one hash slot, for a cluster
 //! - `snapshot.rs`: a shard's interface to its snapshot scan
-//! - `snapshot_scan.rs`: the snapshot scan, which serializes a shard as of the snapshot point
+//! - `snapshot_scan.rs`, `snapshot_scan/`: the snapshot scan, which serializes a shard as of the snapshot point
 //! - `state.rs`: the `Shard` type and the side effects of a change: watches, propagation, lazy free
 //! - `transfers.rs`: the atomic slot migrations that a shard takes part in
 //! - `undo.rs`: the undo log, which rolls back a script

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::search;
-use super::snapshot_scan::{Progress, SnapshotScan};
+use super::snapshot_scan::{Progress, SnapshotScan, Unwritten};
 use super::state::Shard;
 use crate::keyspace::KeyEntry;
 use crate::persistence::background::Feed;
@@ -125,20 +125,43 @@ impl Shard {
         }
     }
 
-    /// Removes a key that a write command has found, to reinsert it under another name. `stays` means on this shard.
-    pub fn remove_to_move(&mut self, db: usize, key: &Key<'_>, stays: bool) -> Option<KeyEntry> {
-        let mut entry = self.keyspace.remove(db, key)?;
+    /// Removes a key that a write command has found, to reinsert it under another name. `stays` means on this shard. Otherwise the
+    /// other shard may have to [take over](Shard::take_over) what the snapshot has not written yet.
+    pub fn remove_to_move(
+        &mut self,
+        db: usize,
+        key: &Key<'_>,
+        stays: bool,
+    ) -> Option<(KeyEntry, Option<Unwritten>)> {
+        let (mut entry, mut unwritten) = (self.keyspace.remove(db, key)?, None);
         if let Some(cow) = &mut self.cow {
             if cow.undo.is_on() {
                 entry = cow.undo.taken(db, entry, stays);
             }
-            match (&mut cow.scan, stays) {
-                (None, _) => {}
-                (Some(scan), true) => scan.taken(db, &entry),
-                (Some(scan), false) => scan.leaves(db, &mut entry, &self.config, self.now),
+            match &mut cow.scan {
+                None => {}
+                Some(scan) if stays => scan.taken(db, &entry),
+                // A rollback could not hand it back.
+                Some(scan) if cow.undo.is_on() => {
+                    scan.leaves(db, &mut entry, &self.config, self.now)
+                }
+                Some(scan) => unwritten = scan.hand_over(db, &mut entry, &self.config, self.now),
             }
         }
-        Some(entry)
+        Some((entry, unwritten))
+    }
+
+    /// Lets this shard's scan finish a value that has just come from another shard to `key`.
+    pub fn take_over(&mut self, db: usize, key: &Key<'_>, value: Unwritten) {
+        let cow = self.cow.get_or_insert_default();
+        assert!(
+            !cow.undo.is_on(),
+            "all shards of a script have an undo log, or none"
+        );
+        let resume = || Box::new(SnapshotScan::resume(&value, &self.keyspace, &self.config));
+        let scan = cow.scan.get_or_insert_with(resume);
+        let entry = self.keyspace.find_to_move(db, key);
+        scan.take_over(db, entry.expect("it has been inserted"), value);
     }
 
     /// Inserts an entry under a key that does not exist.

@@ -12,11 +12,13 @@
 //! long string, the blocks about to change are copied. A flushed database is passed to the scan as a whole.
 //!
 //! **Names.** Databases keep the numbers that they had at the snapshot point (`numbers`), regardless of SWAPDB. Open values are
-//! found by database and name, and by `Value::address` if RENAME or MOVE moves them.
+//! found by database and name, and by `Value::address` if RENAME or MOVE moves them (`moves.rs`).
 //!
 //! Only the shard's own core advances the scan, but any holder of the shard may trigger a copy. All output goes to the `Feed`,
 //! which also accounts for retained memory: blocks, the old content of open values, and a part of the removed values (but not
 //! flushed databases, which commands cannot enlarge). [`SnapshotScan::would_retain`] is called before a command that would add to it.
+
+mod moves;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -31,6 +33,8 @@ use crate::resp::request::{Key, KeyHash};
 use crate::structures::entry::{Payload, STAMPS};
 
 use super::access::usage;
+
+pub use moves::Unwritten;
 
 /// Values with more elements are written in pieces.
 const ELEMENTS_AT_ONCE: usize = 512;
@@ -87,6 +91,10 @@ struct Open {
     /// Its record up to the first element, or byte.
     head: Vec<u8>,
     head_sent: bool,
+    /// The shard that had it at the snapshot point.
+    origin: usize,
+    /// The output of that shard is claimed for it.
+    has_claim: bool,
     source: Source,
     /// `Value::address`, or zero for a string.
     address: usize,
@@ -111,6 +119,11 @@ struct Position {
 }
 
 impl Open {
+    /// Whether it is the long string under this key.
+    fn is_string(&self, db: usize, key: &[u8]) -> bool {
+        matches!(&self.source, Source::LiveString(of, name) if *of == db && **name == *key)
+    }
+
     /// Reports how many bytes are now retained for it because of writes.
     fn keeps(&mut self, feed: &Feed, bytes: usize) {
         if bytes != self.kept {
@@ -191,14 +204,17 @@ impl SnapshotScan {
             keyspace.stamp_all();
             *aborted = 0;
         }
-        let stamp = (keyspace.stamp() + 1) % STAMPS;
-        keyspace.set_stamp(stamp);
+        keyspace.set_stamp((keyspace.stamp() + 1) % STAMPS);
+        Self::new(feed, shard, keyspace, config)
+    }
+
+    fn new(feed: Arc<Feed>, shard: usize, keyspace: &Keyspace, config: &Config) -> Self {
         SnapshotScan {
             writer: new_writer(&feed, config).putting_off(DEFER_COMPRESSION_FROM),
             chunk_bytes: feed.chunk_bytes().min(CHUNK),
             feed,
             shard,
-            stamp,
+            stamp: keyspace.stamp(),
             keys: 0,
             cold: ColdKeys::default(),
             selected: None,
@@ -228,10 +244,8 @@ impl SnapshotScan {
             return false;
         }
         let scanning = self.position.number < self.numbers.len() && self.open.len() < OPEN_MAX;
-        self.current.is_some()
-            || scanning
-            || self.open.is_empty()
-            || self.feed.is_claimable(self.shard)
+        let may_send = |it: &Open| it.has_claim || self.feed.is_claimable(self.shard, it.origin);
+        self.current.is_some() || scanning || self.open.front().is_none_or(may_send)
     }
 
     // Hooks for writes.
@@ -408,74 +422,6 @@ impl SnapshotScan {
         None
     }
 
-    /// Called when an entry is removed that will be inserted elsewhere.
-    #[cold]
-    pub(super) fn taken(&mut self, db: usize, entry: &KeyEntry) {
-        let waits = entry.stamp() != self.stamp && is_long_string(entry);
-        self.moving = waits.then(|| (db, entry.key().into(), entry.stamp()));
-    }
-
-    /// Called when an open value was inserted elsewhere: RENAME, MOVE.
-    #[cold]
-    pub(super) fn moved(&mut self, db: usize, entry: &mut KeyEntry) {
-        if let Some((from, key, stamp)) = self.moving.take()
-            && let Some(open) = self.live_string(from, &key)
-        {
-            open.source = Source::LiveString(db, entry.key().into());
-            entry.set_stamp(stamp); // so that changes are still noticed
-            return;
-        }
-        if let Some(value) = entry.boxed_in_memory()
-            && value.is_walking()
-        {
-            let (address, key) = (address_of(value), entry.key().into());
-            if let Some(open) = self.find_open(|open| open.address == address) {
-                open.source = Source::Live(db, key);
-            }
-        }
-    }
-
-    /// Writes all of a value now, because it moves to another shard and out of this scan's reach.
-    #[cold]
-    pub(super) fn leaves(&mut self, db: usize, entry: &mut KeyEntry, config: &Config, now: i64) {
-        self.before_change(db, entry, config, now); // keeps the unwritten part of a long string
-        let Some(value) = entry.boxed_to_maintain().filter(|value| value.is_walking()) else {
-            return;
-        };
-        let address = address_of(value);
-        let claimed = self
-            .current
-            .as_ref()
-            .is_some_and(|open| open.address == address);
-        let open = match self.open.iter().position(|open| open.address == address) {
-            Some(position) => self.open.remove(position),
-            None if claimed => self.current.take(),
-            None => None,
-        };
-        let Some(mut open) = open else {
-            self.trash.extend(value.end_walk(&Limits::of(config)));
-            return;
-        };
-        open.keeps(&self.feed, 0); // it is written now, not kept
-        if claimed {
-            // Part of it has been sent: the rest follows as pieces.
-            while !self.piece(value, &mut open, config, usize::MAX) {}
-            self.trash.extend(value.end_walk(&Limits::of(config)));
-            return;
-        }
-        // No other value can claim the output before this record is complete, so it can be among the other records.
-        self.select(None);
-        let mut records = std::mem::take(&mut self.writer.out);
-        let strings = std::mem::take(&mut self.writer.put_off);
-        records.append(&mut open.head);
-        self.writer.out = records;
-        self.writer.put_off = strings;
-        while !self.writer.walked(value, usize::MAX, &Limits::of(config)) {}
-        self.trash.extend(value.end_walk(&Limits::of(config)));
-        self.keys += 1;
-        self.flush_if(self.chunk_bytes);
-    }
-
     /// Called when two databases are swapped.
     pub(super) fn swapped(&mut self, a: usize, b: usize) {
         self.numbers.swap(a, b);
@@ -552,7 +498,7 @@ impl SnapshotScan {
         if entry.is_cold() {
             self.cold.push(number, entry, usage(entry, config, now));
         } else {
-            self.select(Some(number));
+            self.select(number);
             let payload = begin_entry(&mut self.writer, entry, config, now);
             self.writer.value(&payload, |_| {});
         }
@@ -564,20 +510,19 @@ impl SnapshotScan {
         });
     }
 
-    /// Writes the database of the next record; `None` if the record contains it.
-    fn select(&mut self, number: Option<usize>) {
-        if let Some(number) = number
-            && self.selected != Some(number)
-        {
+    /// Writes the database of the next record.
+    fn select(&mut self, number: usize) {
+        if self.selected.replace(number) != Some(number) {
             self.writer.database(number);
         }
-        self.selected = number;
     }
 
     fn push_open(&mut self, head: Vec<u8>, source: Source, address: usize) {
         self.open.push_back(Open {
             head,
             head_sent: false,
+            origin: self.shard,
+            has_claim: false,
             source,
             address,
             at: 0,
@@ -605,9 +550,15 @@ impl SnapshotScan {
     }
 
     fn live_string(&mut self, db: usize, key: &[u8]) -> Option<&mut Open> {
-        self.find_open(
-            |open| matches!(&open.source, Source::LiveString(of, name) if *of == db && **name == *key),
-        )
+        self.find_open(|open| open.is_string(db, key))
+    }
+
+    /// Claims the output for the next open value.
+    fn claim_next(&mut self) -> bool {
+        self.open.front_mut().is_some_and(|open| {
+            open.has_claim = open.has_claim || self.feed.claim(self.shard, open.origin);
+            open.has_claim
+        })
     }
 
     /// A record up to the first element, with its database.
@@ -634,15 +585,19 @@ impl SnapshotScan {
             .iter()
             .map(|(_, string)| string.len())
             .sum();
-        if self.writer.out.len() + strings + self.cold.memory() < at_least.max(1) {
-            return;
+        if self.writer.out.len() + strings + self.cold.memory() >= at_least.max(1) {
+            self.flush_to(self.shard);
         }
+    }
+
+    /// Sends the records in the buffer to the output of a shard.
+    fn flush_to(&mut self, shard: usize) {
         self.selected = None;
         if self.cold.memory() > 0 {
             self.writer.out.shrink_to_fit(); // the queue is limited by length
         }
         self.feed.send(Chunk {
-            shard: self.shard,
+            shard,
             part: Part::Whole,
             long: None,
             bytes: std::mem::replace(
@@ -675,7 +630,7 @@ impl SnapshotScan {
             }
             if let Some(open) = self.current.take() {
                 self.current = self.continue_value(keyspace, open, config);
-            } else if !self.open.is_empty() && self.feed.claim(self.shard) {
+            } else if self.claim_next() {
                 self.current = self.open.pop_front();
             } else if let Some((number, db)) = self.flushed.pop() {
                 self.scan_flushed(number, db, config, now);
@@ -869,7 +824,7 @@ impl SnapshotScan {
         let over = self.writer.walked(value, elements, &Limits::of(config));
         let bytes = std::mem::replace(&mut self.writer.out, records);
         let strings = std::mem::replace(&mut self.writer.put_off, strings);
-        self.send_piece(bytes, strings, None, over);
+        self.send_piece(open.origin, bytes, strings, None, over);
         over
     }
 
@@ -897,19 +852,20 @@ impl SnapshotScan {
             open.at = until;
         }
         let over = end == open.length;
-        self.send_piece(bytes, Vec::new(), Some(long), over);
+        self.send_piece(open.origin, bytes, Vec::new(), Some(long), over);
         over
     }
 
     fn send_piece(
         &mut self,
+        shard: usize,
         bytes: Vec<u8>,
         strings: Vec<(usize, Box<[u8]>)>,
         long: Option<(usize, usize)>,
         over: bool,
     ) {
         self.feed.send(Chunk {
-            shard: self.shard,
+            shard,
             part: if over { Part::Last } else { Part::Piece },
             long,
             bytes,

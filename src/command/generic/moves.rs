@@ -174,7 +174,7 @@ fn rename_key(
         return Ok(false);
     }
     let together = shards.together(&from, &to);
-    let mut entry = shards
+    let (mut entry, unwritten) = shards
         .of(&from)
         .remove_to_move(db, &from, together)
         .ok_or(ErrorReply::NO_SUCH_KEY)?;
@@ -182,6 +182,9 @@ fn rename_key(
     let target = shards.of(&to);
     let replaced = taken.then(|| target.delete_replaced(db, &to)).flatten();
     settle(target, db, &to, entry.renamed(to.bytes));
+    if let Some(value) = unwritten {
+        target.take_over(db, &to, value);
+    }
     let source = shards.of(&from);
     source.changed(db, &from, Class::Generic, "rename_from");
     let target = shards.of(&to);
@@ -212,7 +215,7 @@ fn move_key(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
     };
     let free = shard.write_bytes(&args.caller, &key, 0..0).is_some()
         && shard.write_bytes(&there, &key, 0..0).is_none();
-    if free && let Some(entry) = shard.remove_to_move(from, &key, true) {
+    if free && let Some((entry, _)) = shard.remove_to_move(from, &key, true) {
         settle(shard, to, &key, entry);
         shard.changed(from, &key, Class::Generic, "move_from");
         shard.changed_by(to, &key, Class::Generic, "move_to", 0);

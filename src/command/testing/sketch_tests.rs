@@ -44,19 +44,16 @@ fn a_snapshot_holds_the_values_at_its_start() {
         let mut world = filled(seed, random);
         let expected = state(&world.h.shards);
         let (_, ended) = world.begin(Layout::Joined);
-        let mut running: Vec<usize> = (0..world.h.shards.len()).collect();
-        while !running.is_empty() {
+        while !world.is_scanned() {
             (0..random.below(20)).for_each(|_| run_random(&mut world.h, random));
             if random.below(8) == 0 {
                 run_script(&mut world, random);
             }
-            running.retain(|shard| {
-                let progress = world.step(*shard, 1 + random.below(3));
-                if progress == Progress::Waiting {
+            for shard in 0..world.h.shards.len() {
+                if world.step(shard, 1 + random.below(3)) == Progress::Waiting {
                     std::thread::sleep(Duration::from_micros(200));
                 }
-                progress != Progress::Over
-            });
+            }
         }
         assert!(ended.recv().unwrap());
         assert_same(&world.read(Layout::Joined), &expected);

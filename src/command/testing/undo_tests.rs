@@ -93,10 +93,10 @@ fn a_snapshot_holds_its_cut_though_changes_are_taken_back_meanwhile() {
             }
             for (shard, over) in over.iter_mut().enumerate() {
                 let steps = 1 + world.below(20);
-                match world.step(shard, steps) {
-                    Progress::Over => *over = true,
-                    Progress::Going => {}
-                    Progress::Waiting => std::thread::sleep(Duration::from_micros(200)),
+                let progress = world.step(shard, steps);
+                *over = progress == Progress::Over;
+                if progress == Progress::Waiting {
+                    std::thread::sleep(Duration::from_micros(200));
                 }
             }
         }

@@ -180,6 +180,11 @@ impl World {
         })
     }
 
+    /// Whether all walks have finished. One that has may continue while another runs.
+    pub(super) fn is_scanned(&self) -> bool {
+        self.h.shards.iter().all(|it| it.snapshot_scan().is_none())
+    }
+
     pub(super) fn below(&mut self, bound: u64) -> u64 {
         self.random.below(bound)
     }
@@ -341,6 +346,7 @@ impl World {
                     Content::Value(value) => canonical(&Payload::Boxed(value)),
                     other => panic!("{other:?}"),
                 };
+                assert_eq!(Key::new(&loaded.key).shard(files), number);
                 let name = (loaded.db as usize, loaded.key.clone());
                 let old = state.insert(name, (loaded.expire_at, content));
                 assert!(old.is_none(), "a key is written once");
@@ -419,10 +425,10 @@ fn what_is_written_is_the_data_set_at_the_cut() {
                 }
                 for (shard, over) in over.iter_mut().enumerate() {
                     let steps = 1 + world.below(steps);
-                    match world.step(shard, steps) {
-                        Progress::Over => *over = true,
-                        Progress::Going => {}
-                        Progress::Waiting => std::thread::sleep(Duration::from_micros(200)),
+                    let progress = world.step(shard, steps);
+                    *over = progress == Progress::Over;
+                    if progress == Progress::Waiting {
+                        std::thread::sleep(Duration::from_micros(200));
                     }
                 }
             }
@@ -552,15 +558,61 @@ fn long_strings_are_written_as_they_were_at_the_cut() {
             }
             for (shard, over) in over.iter_mut().enumerate() {
                 let steps = 1 + world.below(4);
-                match world.step(shard, steps) {
-                    Progress::Over => *over = true,
-                    Progress::Going => {}
-                    Progress::Waiting => std::thread::sleep(Duration::from_micros(200)),
+                let progress = world.step(shard, steps);
+                *over = progress == Progress::Over;
+                if progress == Progress::Waiting {
+                    std::thread::sleep(Duration::from_micros(200));
                 }
             }
         }
         assert!(ended.recv().unwrap(), "seed {seed}");
         assert_same(&world.read(Layout::Joined), &expected);
+    }
+}
+
+#[test]
+fn a_large_value_that_moves_between_shards_is_not_written_at_once() {
+    for seed in 0..16 {
+        let layout = [Layout::Joined, Layout::Apart][seed as usize % 2];
+        let mut world = World::new(3, seed, &[]);
+        let names: Vec<String> = (0..2000).map(|it| format!("member:{it}")).collect();
+        let names: Vec<&str> = names.iter().map(String::as_str).collect();
+        let mut keys = ["string", "set", "hash", "list"].map(str::to_owned);
+        world.h.run(&["SET", "string", &"long".repeat(300_000)]);
+        for start in [["SADD", "set"], ["HSET", "hash"], ["RPUSH", "list"]] {
+            world.h.run(&[&start, &names[..]].concat());
+        }
+        let expected = state(&world.h.shards);
+        let (feed, ended) = world.begin(layout);
+        let mut turn = 0;
+        while !world.is_scanned() {
+            turn += 1;
+            let (at, key, copied) = (
+                world.below(4) as usize,
+                format!("key:{turn}"),
+                feed.copied(),
+            );
+            assert_eq!(world.h.run(&["RENAME", &keys[at], &key]), "+OK\r\n");
+            assert_eq!(feed.copied(), copied, "seed {seed}");
+            let index = world.below(1900) as usize;
+            match at {
+                0 => world
+                    .h
+                    .run(&["SETRANGE", &key, &(600 * index).to_string(), "x"]),
+                1 => world.h.run(&["SREM", &key, names[index]]),
+                2 => world.h.run(&["HSET", &key, names[index], "new"]),
+                _ => world.h.run(&["LSET", &key, &index.to_string(), "new"]),
+            };
+            keys[at] = key;
+            let (shard, steps) = (world.below(3) as usize, 1 + world.below(12));
+            if turn < 20 {
+                assert_eq!(feed.progress().0, 0, "seed {seed}: only steps write");
+            } else if world.step(shard, steps) == Progress::Waiting {
+                std::thread::sleep(Duration::from_micros(200));
+            }
+        }
+        assert!(ended.recv().unwrap(), "seed {seed}");
+        assert_same(&world.read(layout), &expected);
     }
 }
 
@@ -600,10 +652,10 @@ fn walks_that_are_given_up_leave_nothing_behind_and_the_next_one_is_right() {
         }
         let expected = state(&world.h.shards);
         let (_, ended) = world.begin(Layout::Joined);
-        for shard in 0..2 {
-            while world.step(shard, 100) != Progress::Over {
-                world.write(true);
-            }
+        while !world.is_scanned() {
+            world.write(true);
+            world.step(0, 100);
+            world.step(1, 100);
         }
         assert!(ended.recv().unwrap());
         assert_same(&world.read(Layout::Joined), &expected);

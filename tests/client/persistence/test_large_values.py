@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from cluster_kit import key_in
-from persistence_kit import AOF, DEBUG, files, in_threads, kill, refusal, rewritten, stall_rewrite, succeeds, tool
+from persistence_kit import AOF, DEBUG, HOLD_US, files, in_threads, info, kill, refusal, rewritten, stall_rewrite, succeeds, tool
 from power_kit import manifest
 from replication_kit import QUICK, FakeReplica, Node, wait_same, wait_same_offset
 from support import wait_until
@@ -75,8 +75,8 @@ def digest(client):
     return client.must("DEBUG", "DIGEST")
 
 
-def peak_mb(server):
-    return int(re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{server.pid}/status").read_text())[1]) / 1024
+def memory_mb(server, field="VmHWM"):
+    return int(re.search(rf"{field}:\s+(\d+)", Path(f"/proc/{server.pid}/status").read_text())[1]) / 1024
 
 
 def shut_down(server):
@@ -251,6 +251,32 @@ def test_a_rewrite_may_begin_between_the_commands(server, start):
     assert_restarts(server, start, 2)
 
 
+@pytest.mark.parametrize("command", ["BGSAVE", "BGREWRITEAOF"])
+@pytest.mark.parametrize("kind", ["hash", "string"])
+def test_a_rename_during_a_snapshot_needs_no_copy(server, start, command, kind):
+    client = server.client()
+    for batch in range(400):
+        fields = [word for at in range(25) for word in (f"{batch}:{at}", random.randbytes(4000))]
+        client.must(*(("APPEND", A, random.randbytes(100_000)) if kind == "string" else ("HSET", A, *fields)))
+    client.must("SET", D, 1)  # the writer pauses after this key
+    saved = digest(client)
+    client.must("CONFIG", "SET", "rdb-key-save-delay", HOLD_US)
+    client.must(command)
+    wait_until(lambda: info(client, "current_save_keys_total") == "2", 20, "the snapshot to start")
+    before = memory_mb(server, "VmRSS")
+    client.must("RENAME", A, B)
+    client.must(*(("SETRANGE", B, 39_000_000, "new") if kind == "string" else ("HSET", B, "399:0", "new")))
+    client.must("RENAME", B, C)
+    assert memory_mb(server, "VmRSS") - before < 15
+    client.must("CONFIG", "SET", "rdb-key-save-delay", 0)
+    rewritten(client)
+    wait_until(lambda: info(client, "rdb_bgsave_in_progress") == "0", 60, "the snapshot")
+    assert info(client, "rdb_last_bgsave_status") == info(client, "aof_last_bgrewrite_status") == "ok"
+    kill(assert_restarts(server, start, 4))
+    if command == "BGSAVE":
+        assert digest(start("--appendonly", "no").client()) == saved
+
+
 @pytest.mark.parametrize("policy", ["everysec", "always"])
 def test_a_kill_during_renames_leaves_one_copy_with_all_acknowledged_writes(start, policy):
     server, keys, done = start("--appendfsync", policy), [A, B, C, D], []
@@ -358,14 +384,14 @@ def test_random_large_values_are_equal_after_restarts_and_load_in_the_memory_of_
         replies = source.choice([client.transaction, client.pipeline])(commands)
         assert all(isinstance(reply, int) or reply == b"OK" for reply in replies), (lines, replies)
     wait_same_offset(primary, replica)
-    serving = [peak_mb(server), peak_mb(replica.server)]
+    serving = [memory_mb(server), memory_mb(replica.server)]
     expected = digest(client)
     assert digest(replica) == expected
     kill(replica.server)
     kill(server)
     for shards, more, peak in ((4, (), serving[0]), (7, (), serving[0]), (2, ("--dir", str(scratch / "replica")), serving[1])):
         server = start(*more, shards=shards)
-        print(f"{shards} shards: {peak_mb(server):.0f} MB to load, {peak:.0f} MB to serve")
-        assert peak_mb(server) < 1.25 * peak
+        print(f"{shards} shards: {memory_mb(server):.0f} MB to load, {peak:.0f} MB to serve")
+        assert memory_mb(server) < 1.25 * peak
         assert digest(server.client()) == expected
         kill(server)
