@@ -8,7 +8,8 @@
 //! whole lives of a server, each ended by a
 //! power loss or a kill at any operation, and begun by a recovery with another number of shards.
 //!
-//! With an odd seed every value counts as large, so the logs contain loans (`effect/loan.rs`).
+//! With an odd seed every value counts as large, so the logs contain loans (`effect/loan.rs`). In the lives, each unit advances the
+//! replication offset by one, and the offset that a start finds must be that of its data.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -31,6 +32,7 @@ use crate::persistence::aof::set::{Rewrite, Set, boot_id};
 use crate::persistence::background::Consumer;
 use crate::persistence::file::{self, Disk, Output};
 use crate::persistence::parts::{self, Files};
+use crate::persistence::position::Position;
 use crate::persistence::rdb::{Dialect, Usage};
 use crate::persistence::snapshot::{self, About, Header};
 
@@ -250,9 +252,12 @@ struct Life {
     complete: bool,
 }
 
-fn about() -> About<'static> {
+fn about(status: &Status) -> About<'static> {
     About {
-        header: Header::default(),
+        header: Header {
+            position: status.position.known(),
+            ..Header::default()
+        },
         dialect: Dialect::Redis,
         compress: false,
         check_sum: true,
@@ -292,6 +297,13 @@ impl Life {
 
     fn with_set<T>(&self, work: impl FnOnce(&mut Set) -> T) -> T {
         work(self.status.log.lock_set().as_mut().unwrap())
+    }
+
+    fn record_offsets(&mut self) {
+        let start = self.status.position.begin_files();
+        for log in self.logs.iter_mut().flatten() {
+            log.record_offsets(&self.status.position, start);
+        }
     }
 
     /// Gives the current files a journal, if the policy asks for one.
@@ -361,7 +373,7 @@ impl Life {
         shards
             .map(|shard| {
                 let mut base = Memory(Vec::new());
-                snapshot::write(&mut base, &[&shard.keyspace], &about()).unwrap();
+                snapshot::write(&mut base, &[&shard.keyspace], &about(&self.status)).unwrap();
                 base.0
             })
             .collect()
@@ -382,6 +394,7 @@ impl Life {
             self.with_set(|set| set.begin(self.shards()))?
         };
         self.logs = Some(dated(files));
+        self.record_offsets();
         self.complete = true;
         self.open_journal();
         Ok(())
@@ -397,12 +410,14 @@ impl Life {
         }
         let pieces = self.world.unit(&lines);
         self.moments.push(self.world.content());
+        self.status.position.add(1);
         let Some(logs) = &mut self.logs else {
             return Ok(());
         };
         for (shard, (log, piece)) in logs.iter_mut().zip(&pieces).enumerate() {
             if !piece.is_empty() {
                 self.dirty.insert(shard);
+                log.on_streamed(Some(0));
                 if !self.always {
                     log.append(piece, None)?;
                     continue;
@@ -472,6 +487,7 @@ impl Life {
                     self.logs = Some(dated(files));
                 }
             }
+            self.record_offsets();
             self.open_journal();
             for shard in &mut self.world.harness.shards {
                 shard.effects.forget_db();
@@ -514,12 +530,16 @@ impl Life {
             .map(|shard| &shard.keyspace)
             .collect();
         if random.below(2) == 0 {
-            snapshot::save(&mut Files::alone(disk, path), &[&keyspaces], &about())?;
+            snapshot::save(
+                &mut Files::alone(disk, path),
+                &[&keyspaces],
+                &about(&self.status),
+            )?;
         } else {
             let each: Vec<_> = keyspaces.chunks(1).collect();
             let number = 1000 + self.moments.len() as i64;
             let mut files = Files::set(disk, path, number, each.len());
-            snapshot::save(&mut files, &each, &about())?;
+            snapshot::save(&mut files, &each, &about(&self.status))?;
         }
         self.saved = self.moments.len() - 1;
         Ok(())
@@ -621,6 +641,8 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
     let mut lost = 0;
     // What a start may find: moments, and the index of the first one that is recent enough.
     let (mut moments, mut safe) = (vec![World::new(1, 0).content()], 0);
+    // The offset of the first moment, and whether a kill may have separated the last append from its offset.
+    let (mut first_offset, mut was_killed) = (0, false);
     for life in 0..4 {
         let failed = |text: &str| format!("seed {seed}, life {life}: {text}");
         let start = |shards| {
@@ -634,12 +656,20 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
             let (manifest, needs_base) = (recovered.manifest, recovered.needs_base);
             let mut world = World::with(recovered.keyspaces, manifest.next_number);
             let content = world.content();
+            let offset = recovered.position.offset;
+            let stated = offset.checked_sub(first_offset);
+            let mut from_stated = moments.iter().skip(stated.unwrap_or(u64::MAX) as usize);
+            let at_offset = from_stated.next();
+            let next = from_stated.find(|it| was_killed && Some(*it) != at_offset);
+            if ![at_offset, next].contains(&Some(&content)) {
+                return Err(failed(&format!("offset {offset} is not that of the data")));
+            }
             let kept = moments.iter().rposition(|moment| *moment == content);
             match kept.ok_or_else(|| failed("what is left never was"))? {
                 kept if kept < safe => Err(failed(&format!(
                     "{kept} units are left, {safe} were on disk"
                 ))),
-                kept => Ok((manifest, needs_base, world, content, kept)),
+                kept => Ok((manifest, needs_base, world, content, kept, offset)),
             }
         };
         let shards = shard_count(&mut random);
@@ -663,7 +693,7 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
             }
             started = start(1 + shards % 4)?;
         }
-        let (manifest, needs_base, world, content, kept) = started;
+        let (manifest, needs_base, world, content, kept, offset) = started;
         let after = read_directory(&scratch.path);
         let has_loan = |bytes: &Vec<u8>| memchr::memmem::find(bytes, b"SLOTWISE-LEND-1").is_some();
         LOAN_RECOVERIES.set(LOAN_RECOVERIES.get() + u64::from(after.values().any(has_loan)));
@@ -702,6 +732,12 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
         };
         set.set_run("this-run", durability, world.number + (1 << 40));
         let status = Arc::new(Status::default());
+        let position = Position {
+            id: Some([b'1' + life; 40]),
+            epoch: 0,
+            offset,
+        };
+        status.position.set(position, 0);
         *status.log.lock_set() = Some(set);
         let sizes = Sizes {
             segment: 1024 << random.below(4),
@@ -767,6 +803,7 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
         }
         if has_begun {
             (moments, safe) = (this.moments, this.safe);
+            (first_offset, was_killed) = (offset, end == End::Kill);
         }
     }
     Ok(lost)

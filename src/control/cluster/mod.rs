@@ -6,13 +6,13 @@
 //! returns what is to be done: nodes.conf is saved first, and only then are packets and replies sent. `links.rs` has
 //! the connections, `asks.rs` the subcommands of CLUSTER, `file.rs` nodes.conf.
 //!
-//! - `aof_offset.rs`: keeps the replication offset across a restart from the AOF
 //! - `cached.rs`: CLUSTER SLOTS, SHARDS and NODES, which clients ask for by the thousand when they connect again
 //! - `departure.rs`: the handover at the start of a shutdown
 //! - `health.rs`: judges this node by the progress of its disk
 //! - `held.rs`: the actions and replies that wait until nodes.conf is saved
 //! - `lossless.rs`: the driver of lossless failover
 //! - `raft_file.rs`: its file at startup and shutdown
+//! - `position.rs`: the replication position that the files store
 //! - `progress.rs`: the position of a lossless node's data
 //! - `writer.rs`: the thread that saves a state file
 //! - `migration/`: atomic slot migration
