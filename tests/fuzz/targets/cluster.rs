@@ -137,6 +137,18 @@ impl slotwise::sentinel::Surroundings for NoNames {
         None
     }
 
+    fn mark(&self) -> u64 {
+        0
+    }
+
+    fn renew(&mut self, _: &str, _: u64) -> bool {
+        true
+    }
+
+    fn has_left(&self, _: &str, _: std::net::IpAddr) -> bool {
+        false
+    }
+
     fn is_executable(&self, _: &str) -> bool {
         false
     }
