@@ -520,7 +520,7 @@ pub(super) fn search_and_store(
     let Some(destination) = request.store else {
         return reply_hits(there, args, reply, request, version);
     };
-    let limits = pack_limits(shard);
+    let (limits, count) = (pack_limits(shard), request.count);
     job::write(
         shards,
         args,
@@ -536,8 +536,10 @@ pub(super) fn search_and_store(
                 "georadiusstore"
             };
             let destination = args.key(destination);
-            let replayable =
-                Replayable::portable_if(decimal::all_portable(args, form.source() + 1));
+            // At the limit of COUNT, other servers may choose other members among equally distant ones.
+            let is_limited = count == Some(result.len());
+            let is_portable = !is_limited && decimal::all_portable(args, form.source() + 1);
+            let replayable = Replayable::portable_if(is_portable);
             let result = Some(result).filter(|zset| !zset.is_empty());
             reply.count(result.as_ref().map_or(0, Zset::len));
             store(shards, args, &destination, result, event, replayable);

@@ -438,7 +438,14 @@ fn zrangestore(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) 
     let follows_valkey = is_replayed && shards.any().snapshots.is_from_valkey.load(Relaxed);
     let shard = shards.of(&source);
     let limits = pack_limits(shard);
-    let ranks = match shard.read_as::<Zset>(&args.caller, &source)? {
+    let found = shard.read_as::<Zset>(&args.caller, &source)?;
+    // With unequal scores, a range of names depends on how the set is laid out in memory.
+    let is_unspecified = matches!(query.bounds, Bounds::Lex(..))
+        && found.is_some_and(|zset| {
+            let score = |rank| zset.get(rank).map(|(_, score)| score);
+            score(0) != score(zset.len().saturating_sub(1))
+        });
+    let ranks = match found {
         Some(zset) if has_stored || follows_valkey && zset.encoding_name() == "skiplist" => {
             query.ranks_from_end(zset)
         }
@@ -447,6 +454,7 @@ fn zrangestore(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) 
     };
     let replayable = match query.offset {
         ..0 => Replayable::Never, // Valkey selects other members than Redis, and replay may follow either
+        _ if is_unspecified => Replayable::Never,
         _ => Replayable::portable_if(decimal::all_portable(args, 3)),
     };
     job::write(

@@ -161,6 +161,14 @@ def test_redis_and_valkey_replicas_compute_the_same_values(servers, peer):
         for at, line in enumerate((*COMBINATIONS[kind], *ties, *MOVES)):
             client.must(*words(line, D=f"{{{D}}}{kind}{at}"))
     wait_same(primary, replica)
+    client.must("FLUSHALL")
+    client.must("GEOADD", A, *(word for at in range(3000) for word in (1, 1, f"member{at}")))
+    client.must("GEOSEARCHSTORE", B, A, "FROMLONLAT", 1, 1, "BYRADIUS", 1, "km", "COUNT", 1500)
+    client.must("ZADD", C, *(word for at in range(3000) for word in (at * 7 % 100, f"member{at}")))
+    client.must("ZRANGESTORE", D, C, "[member2", "+", "BYLEX")
+    client.must("RPUSH", "numbers", 2, "", 1)
+    client.must("SORT", "numbers", "STORE", "sorted")
+    wait_same(primary, replica)
 
 
 def test_transactions_scripts_and_pipelines_keep_their_order(server, start):

@@ -128,7 +128,8 @@ impl Settings {
                     budget.charge(value.filter(|_| by.is_key()).map_or(0, <[u8]>::len))?;
                     texts.push(value.map(|it| collation.key(it)));
                 } else {
-                    is_portable &= value.is_none_or(decimal::is_portable);
+                    is_portable &=
+                        value.is_none_or(|it| !it.is_empty() && decimal::is_portable(it));
                     scores.push(value.map_or(Some(0.0), score_of).unwrap_or(f64::NAN));
                 }
                 Ok(())
