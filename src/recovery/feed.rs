@@ -302,7 +302,8 @@ impl<'a> Feed<'a> {
         let mut announced = false;
         loop {
             let at = reader.offset();
-            match reader.next_item() {
+            let runner = self.runner;
+            match reader.next_item_with(|bytes| runner.iter().for_each(|it| it.await_turn(bytes))) {
                 Ok(Some(Item::Command(args))) => {
                     offsets.has_data = true;
                     match self.executor.take_among(&args, peers) {

@@ -111,6 +111,17 @@ impl<R: Read> LogReader<R> {
 
     /// The next item; `None` at the end of the file.
     pub fn next_item(&mut self) -> Result<Option<Item<'_>>, LogProblem> {
+        self.next_item_with(|_| {})
+    }
+
+    /// The same. Before the buffer grows for a large command, calls `on_large` with the size that the command has at least. That
+    /// is repeated whenever the size has doubled.
+    #[inline]
+    pub fn next_item_with(
+        &mut self,
+        mut on_large: impl FnMut(u64),
+    ) -> Result<Option<Item<'_>>, LogProblem> {
+        let mut announced = KEPT_BYTES_MAX / 2;
         self.spans.clear();
         if self.at > KEPT_BYTES_MAX.max(self.buffer.len() / 2) {
             self.buffer = self.buffer[self.at..].to_vec();
@@ -165,7 +176,13 @@ impl<R: Read> LogReader<R> {
                                 reason: String::from_utf8_lossy(&reason).into_owned(),
                             });
                         }
-                        Parsed::Incomplete { .. } => {}
+                        Parsed::Incomplete { missing } => {
+                            let bytes = (self.buffer.len() - start).saturating_add(missing);
+                            if bytes / 2 > announced {
+                                announced = bytes;
+                                on_large(bytes as u64);
+                            }
+                        }
                     }
                 }
                 Some(b'#') => {

@@ -14,10 +14,12 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io::Read;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::annotation::{EpochMarker, TransactionMark, number_after};
 use super::order::AppendHeader;
 use super::reader::{Item, LogProblem, LogReader};
+use crate::base::allocator;
 use crate::effect::{MOMENT_MARK, SEAL_MARK};
 use crate::resp::request::Args;
 
@@ -96,6 +98,26 @@ pub struct Survey {
     pub is_numbered: bool,
 }
 
+/// The right to hold a large command. The logs are surveyed in parallel, and their buffers must not add up.
+struct LargeCommand {
+    _lock: MutexGuard<'static, ()>,
+}
+
+impl LargeCommand {
+    fn begin() -> Self {
+        static LOCK: Mutex<()> = Mutex::new(());
+        let _lock = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        LargeCommand { _lock }
+    }
+}
+
+impl Drop for LargeCommand {
+    /// The allocator would keep the freed buffer for this thread.
+    fn drop(&mut self) {
+        allocator::purge();
+    }
+}
+
 /// A unit that is being read.
 #[derive(Default)]
 struct Unit {
@@ -163,6 +185,7 @@ impl Survey {
         input: impl Read,
         examine: &mut dyn FnMut(&Args<'_>) -> Result<(), String>,
     ) -> Result<bool, LogProblem> {
+        let mut large = None; // dropped after the reader
         let mut reader = LogReader::new(input, 0);
         if self.reading.strict {
             reader = reader.strict();
@@ -180,7 +203,12 @@ impl Survey {
                 file,
                 offset: reader.offset(),
             };
-            match reader.next_item() {
+            let mut previous = large.take();
+            let item = reader.next_item_with(|_| {
+                large.get_or_insert_with(|| previous.take().unwrap_or_else(LargeCommand::begin));
+            });
+            drop(previous); // the reader has released its buffer
+            match item {
                 Ok(None) => return Ok(unit.from.is_none()),
                 Err(LogProblem::Truncated { .. }) => return Ok(false),
                 Err(LogProblem::Malformed { offset, reason }) => {

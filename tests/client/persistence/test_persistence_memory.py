@@ -50,6 +50,20 @@ def test_values_that_never_existed_together_are_not_loaded_together(servers, his
 
 
 @pytest.mark.shards(16)
+def test_the_large_commands_of_all_logs_are_not_read_at_once(servers):
+    server = servers.slotwise(*AOF, "--auto-aof-rewrite-percentage", "0").start()
+    client = server.client()
+    fill(client, "resident", 50)
+    for slot in range(16):
+        client.must("SET", key_in(slot), b"x" * (8 << 20))
+        delete(client, key_in(slot))
+    serving = peak_mb(server)
+    kill(server)
+    assert server.start().client().must("DBSIZE") == 1
+    assert peak_mb(server) < 1.25 * serving
+
+
+@pytest.mark.shards(16)
 @pytest.mark.parametrize("command", ["BGSAVE", "BGREWRITEAOF"])
 def test_the_buffers_of_a_snapshot_follow_maxmemory(servers, command):
     with servers.slotwise("--maxmemory", "64mb", "--rdbcompression", "no", "--rdb-key-save-delay", "100") as server, server.client() as client:
