@@ -73,7 +73,7 @@ pub struct MapFacts {
     pub held: SlotSet,
     /// Some of these are being handed off, so that no write may reach them by any way.
     pub is_handing_off: bool,
-    /// This replica is saving its final snapshot, and redirects all requests for keys.
+    /// This replica is about to exit, and redirects all requests for keys.
     pub is_exiting: bool,
     /// This replica may be about to replace its primary, which would then redirect clients back to it.
     pub awaits_promotion: bool,

@@ -73,6 +73,8 @@ pub(super) struct Context {
     pub oom_score: OomScore,
     /// The final snapshot is being written, so the replication offset must not move.
     pub is_in_final_save: bool,
+    /// A stopping node only redirects its clients (`linger.rs`).
+    pub is_lingering: bool,
     /// The event loop ends after this iteration.
     pub stopping: bool,
     /// Until when a manual cluster failover pauses writes, in milliseconds on the steady clock.
@@ -121,6 +123,7 @@ impl Context {
             handshakes: Handshakes::default(),
             oom_score,
             is_in_final_save: false,
+            is_lingering: false,
             stopping: false,
             bus_pause_until_ms: 0,
             may_be_stale: false,

@@ -170,6 +170,7 @@ impl Shutdown {
     /// Ends the wait for replicas, if there is one.
     fn end_wait(&mut self, cx: &mut Context) -> Option<Waiting> {
         let waiting = self.waiting_to_stop.take()?;
+        cx.is_lingering = false;
         if waiting.holds_writes {
             cx.release_write_hold();
         }
@@ -212,9 +213,10 @@ impl Shutdown {
             }
         }
         let is_over = waiting.until_ms <= now;
+        cx.is_lingering = waiting.linger.is_running(replication, now);
         if !is_over
             && (cx.is_spreading_pause()
-                || waiting.linger.is_running(replication, now)
+                || cx.is_lingering
                 || waiting.holds_writes && !replicas_are_ready(cx, replication))
         {
             return;

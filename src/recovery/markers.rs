@@ -3,7 +3,6 @@
 //! A cluster node keeps them until it has compared its data with its replicas', however often it restarts before that.
 
 use std::fs::{self, File};
-use std::io;
 use std::path::{Path, PathBuf};
 
 use super::check::repair_marker;
@@ -16,17 +15,20 @@ fn incomplete_marker(manifest: &Path) -> PathBuf {
     path.into()
 }
 
-/// Whether an earlier startup has found the AOF incomplete.
+/// Whether an earlier run has found the AOF incomplete.
 pub fn is_incomplete(manifest: &Path) -> bool {
     incomplete_marker(manifest).exists()
 }
 
-/// Must precede recovery, which removes the signs of a power failure.
-pub fn mark_incomplete(manifest: &Path) -> io::Result<()> {
+/// Records that the AOF may lack writes. At startup this must precede recovery, which removes the signs of a power failure.
+pub fn mark_incomplete(manifest: &Path) {
     let directory = directory_of(manifest);
-    fs::create_dir_all(directory)?;
-    File::create(incomplete_marker(manifest))?;
-    sync_directory(directory)
+    let marked = fs::create_dir_all(directory)
+        .and_then(|()| File::create(incomplete_marker(manifest)))
+        .and_then(|_| sync_directory(directory));
+    if let Err(error) = marked {
+        log::warn!("Can't record that the AOF may lack the last writes: {error}");
+    }
 }
 
 /// Removes the markers that exist. One that remains only causes another comparison.

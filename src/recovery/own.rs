@@ -87,6 +87,8 @@ pub(super) fn recover(
             let judged = judge(&set, lost, status)?;
             number_max = number_max.max(judged.number_max);
             report(&set, &judged, power_lost, config)?;
+            let is_torn = judged.ends.iter().any(|(_, is_whole)| !is_whole);
+            status.log.was_torn.fetch_or(is_torn, Relaxed);
             if files == Files::Cut {
                 cut_at_startup(
                     set.cuts(&judged.verdict.keep),
@@ -506,6 +508,7 @@ impl<'a> Logs<'a> {
                 }
                 let is_last = self.is_last && at + 1 == files.len() && !is_surveyed;
                 truncated(path, end.offset, is_last, config)?;
+                status.log.was_torn.store(true, Relaxed);
                 incomplete_end = Some((path.clone(), end.offset));
             }
             let (failed_commands, offsets) = (feed.executor.errors, feed.offsets);

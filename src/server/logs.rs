@@ -117,12 +117,9 @@ pub(super) fn start(
     skipped.preserve();
     let may_lose_writes = matches!(&choice, Choice::Own { manifest, .. } if manifest.boot != boot_id() && !manifest.has_journal);
     let manifest_path = Places::of(config).manifest();
-    let is_complete = has_all_writes(&choice) && !markers::is_incomplete(&manifest_path);
-    if config.cluster_enabled
-        && !(is_complete || choice.is_nothing())
-        && let Err(error) = markers::mark_incomplete(&manifest_path)
-    {
-        log::warn!("Can't record that the AOF may lack the last writes: {error}");
+    let mut is_complete = has_all_writes(&choice) && !markers::is_incomplete(&manifest_path);
+    if config.cluster_enabled && !(is_complete || choice.is_nothing()) {
+        markers::mark_incomplete(&manifest_path);
     }
     let is_own = matches!(choice, Choice::Own { .. });
     let Some(recovered) = recover::bring_back(choice, config, shards, observatory)? else {
@@ -134,6 +131,11 @@ pub(super) fn start(
     }
     let (mut position, tracker) = (recovered.position, &observatory.snapshots.position);
     if config.cluster_enabled {
+        // A crash of the process leaves whole appends, so something else has shortened the log.
+        if is_complete && observatory.snapshots.log.was_torn.load(Relaxed) {
+            is_complete = false;
+            markers::mark_incomplete(&manifest_path);
+        }
         match is_own && position == Position::default() {
             true => position = checkpoints::estimate(config, is_complete && !was_repaired),
             false => checkpoints::remove(config),

@@ -211,9 +211,9 @@ impl Cluster {
         }
     }
 
-    /// Reports whether the final snapshot of a shutdown is being saved.
-    pub fn observe_final_save(&mut self, is_saving: bool) {
-        let is_exiting = is_saving && self.me().is_replica();
+    /// Reports whether a shutdown only redirects clients or saves its final snapshot. A replica must not be promoted then.
+    pub fn observe_exit(&mut self, is_stopping: bool) {
+        let is_exiting = is_stopping && self.me().is_replica();
         if std::mem::replace(&mut self.env.is_exiting, is_exiting) != is_exiting {
             (self.env.todo.map, self.env.todo.pong) = (true, true);
         }

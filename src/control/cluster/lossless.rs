@@ -331,6 +331,10 @@ impl Bus {
         has_snapshot: bool,
     ) -> Option<FinalState> {
         self.flush();
+        let has_served = self.cluster.me().is_voter() && !cx.may_be_stale;
+        if has_snapshot && has_served && !cx.config.appendonly && !self.cluster.is_lossless() {
+            super::final_snapshot::record(&cx.config);
+        }
         let position = self.progress.finish(replication);
         if !self.lossless.writer.as_ref().is_none_or(FileWriter::flush) {
             return None; // the writer thread is still retrying

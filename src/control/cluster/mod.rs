@@ -8,6 +8,7 @@
 //!
 //! - `cached.rs`: CLUSTER SLOTS, SHARDS and NODES, which clients ask for by the thousand when they connect again
 //! - `departure.rs`: the handover at the start of a shutdown
+//! - `final_snapshot.rs`: remembers that the snapshot is that of a clean shutdown
 //! - `health.rs`: judges this node by the progress of its disk
 //! - `held.rs`: the actions and replies that wait until nodes.conf is saved
 //! - `lossless.rs`: the driver of lossless failover
@@ -25,6 +26,7 @@ mod asks;
 mod cached;
 mod departure;
 mod file;
+mod final_snapshot;
 mod health;
 mod held;
 mod links;
@@ -58,6 +60,7 @@ use crate::control::replication::Replication;
 use crate::mesh::message::{BusMessage, CoreAsk, CoreMessage};
 use crate::observe::ClusterView;
 use crate::persistence::aof::set::boot_id;
+use crate::persistence::loading::StartupData;
 use crate::replication::Replid;
 use crate::replication::handshake::ExpectedNode;
 
@@ -85,6 +88,7 @@ pub struct ClusterBoot {
     file: LockedFile,
     conf: Option<NodesConf>,
     lossless: Option<DurableState>,
+    has_final_snapshot: bool,
     boot_id: String,
     listeners: Vec<Listener>,
 }
@@ -126,6 +130,7 @@ impl ClusterBoot {
             file,
             conf,
             lossless,
+            has_final_snapshot: final_snapshot::take(config),
             boot_id: boot_id(),
             listeners,
         })
@@ -239,6 +244,8 @@ pub(in crate::control) struct Bus {
     lossless: lossless::Driver,
     progress: progress::Progress,
     positions: position::Positions,
+    /// Startup loads the snapshot of a clean shutdown.
+    has_final_snapshot: bool,
     meter: measure::Meter,
 }
 
@@ -308,6 +315,7 @@ impl Bus {
             migration: migration::Driver::default(),
             progress,
             positions: position::Positions::default(),
+            has_final_snapshot: boot.has_final_snapshot,
             lossless: lossless::Driver::new(boot.boot_id),
             meter: measure::Meter::new(cx),
         };
@@ -356,7 +364,10 @@ impl Bus {
     /// Tells the state machine the state of replication, if that has changed.
     fn observe_for(&mut self, cx: &mut Context, replication: &mut Replication) {
         // Read first: if the load ends in between, a replica must not appear to have finished it without data.
-        let startup = cx.observatory.snapshots.startup_data();
+        let startup = match cx.observatory.snapshots.startup_data() {
+            StartupData::UpTo(_) if self.has_final_snapshot => StartupData::Complete,
+            startup => startup,
+        };
         self.positions
             .update(cx, replication, &self.cluster, startup);
         let is_loading = replication.upstream.is_loading(cx);
@@ -388,7 +399,8 @@ impl Bus {
                 .primary_seen_ms()
                 .filter(|_| !self.saves.holds_role_change()),
         };
-        self.cluster.observe_final_save(cx.is_in_final_save);
+        self.cluster
+            .observe_exit(cx.is_in_final_save || cx.is_lingering || cx.stopping);
         if observed != self.seen {
             self.seen = observed;
             self.cache.clear_live();

@@ -20,7 +20,8 @@ pub(super) struct Positions {
     counted: i64,
     /// This process has served as a primary, or has followed one.
     has_advanced: bool,
-    has_removed_markers: bool,
+    /// What the markers of the AOF were last set to say.
+    is_aof_complete: Option<bool>,
 }
 
 impl Positions {
@@ -81,15 +82,24 @@ impl Positions {
         tracker.set(position, counted);
     }
 
-    /// Called ten times a second. If this node restarts before it has compared its data with its replicas', it must compare again.
+    /// Called ten times a second. Once this node has compared its data with its replicas', the AOF is marked only while it lacks writes.
     pub fn tick(&mut self, cx: &Context, cluster: &Cluster, worker: &Pool) {
-        if cluster.observed().startup != StartupData::Loading
-            && !(cx.may_be_stale || cluster.may_be_stale())
-            && cx.observatory.snapshots.log.on.load(Relaxed)
-            && !std::mem::replace(&mut self.has_removed_markers, true)
+        if cluster.observed().startup == StartupData::Loading
+            || cx.may_be_stale
+            || cluster.may_be_stale()
         {
-            let manifest = Places::of(&cx.config).manifest();
-            worker.submit(move || markers::remove(&manifest));
+            return;
         }
+        let log = &cx.observatory.snapshots.log;
+        let is_complete = log.complete.load(Relaxed) && log.trouble().is_none();
+        if self.is_aof_complete.replace(is_complete) == Some(is_complete) {
+            return;
+        }
+        let manifest = Places::of(&cx.config).manifest();
+        worker.submit(move || match is_complete {
+            true => markers::remove(&manifest),
+            false if manifest.exists() => markers::mark_incomplete(&manifest),
+            false => {}
+        });
     }
 }

@@ -69,7 +69,7 @@ pub(super) fn load(config: &Config) -> Result<Option<DurableState>, String> {
 }
 
 /// Identifies the snapshot that a start would load.
-fn snapshot_proof(config: &Config) -> Option<Proof> {
+pub(super) fn snapshot_proof(config: &Config) -> Option<Proof> {
     let files = parts::find(&RealDisk, &config.dir.join(&config.dbfilename)).ok()?;
     let file = File::open(files.first()?).ok()?;
     let (bytes, mut checksum) = (file.metadata().ok()?.len(), [0; 8]);

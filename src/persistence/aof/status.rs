@@ -22,6 +22,8 @@ pub struct LogStatus {
     pub complete: AtomicBool,
     /// Startup has dropped the incomplete end of a log.
     pub was_truncated: AtomicBool,
+    /// Startup has found a log that ends within a command or a transaction.
+    pub was_torn: AtomicBool,
     /// Replies wait for the disk, as configured now.
     pub always: AtomicBool,
     /// The shards that the next epoch has to include.

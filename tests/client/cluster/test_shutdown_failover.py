@@ -4,7 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from cluster_kit import address, ask, configure, first_slot, is_primary, key_in, kill, log_of, node_id, ready, shut_down, up_to_date
+from cluster_kit import address, ask, configure, first_slot, flags, is_primary, key_in, kill, log_of, node_id, ready, shut_down, up_to_date
 from migration_kit import fill, form
 from process_kit import wait_for_clients
 from support import STOP_SECONDS_MAX, ErrorReply, wait_until
@@ -57,6 +57,17 @@ def test_a_primary_that_has_handed_over_stays_only_for_its_clients(clusters, has
             assert client.call("SET", key_in(0), 1) == ask(primary, "GET", key_in(0)) == f"MOVED 0 {address(replica)}".encode()
         assert primary.process.wait(STOP_SECONDS_MAX) == 0
     assert is_primary(replica) and (LINGERS in log_of(primary)) == has_client
+
+
+def test_a_node_that_only_redirects_is_no_successor(clusters):
+    primary, replica = form(clusters, "s", ("--cluster-manual-failover-timeout", "60000", "--shutdown-timeout", "60"), replicas=[("s", 0)])
+    up_to_date(primary)
+    name = node_id(primary)
+    with primary.client() as admin, primary.client() as client:
+        client.must("PING")
+        admin.send("SHUTDOWN", "NOSAVE", "FAILOVER")
+        assert primary.process.wait(STOP_SECONDS_MAX) == 0
+    assert {"slave", "nofailover"} <= set(flags(replica, name).split(","))
 
 
 def test_a_primary_that_has_handed_over_redirects_while_it_saves(clusters):

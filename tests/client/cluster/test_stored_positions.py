@@ -1,13 +1,14 @@
 """The files of a cluster node state its replication position, and a restarted primary yields only to a provably newer replica."""
 
+import os
 import random
 import shutil
 import struct
 from pathlib import Path
 
 import pytest
-from cluster_kit import ask, configure, field, has_data, is_primary, kill, ready, shut_down
-from lossless_kit import join, wait_for_reply
+from cluster_kit import ask, configure, field, gossip_quickly, has_data, is_primary, kill, ready, shut_down
+from lossless_kit import join, log_with, wait_for_reply
 from power_kit import crc64, lose_power
 from support import wait_until
 
@@ -15,11 +16,12 @@ pytestmark = pytest.mark.shards(4, soak=(1, 16))
 
 AOF = ("--appendonly", "yes")
 SNAPSHOTS = ("--save", "3600 1")
-QUIET = ("--cluster-ping-interval", "200", "--cluster-node-timeout", "60000", "--repl-ping-replica-period", "3600")
+QUIET = ("--cluster-node-timeout", "60000", "--repl-ping-replica-period", "3600")
 
 
-def group(clusters, *extra):
-    nodes = [clusters.node(extra=(*QUIET, *extra)) for _ in range(2)]
+def group(clusters, *extra, replica_kind="s"):
+    nodes = [clusters.node(kind, (*QUIET, *extra)) for kind in ("s", replica_kind)]
+    gossip_quickly(nodes, 200)
     join(nodes, 1)
     ready(nodes, 1)
     return nodes
@@ -145,8 +147,36 @@ def test_a_primary_that_lost_writes_yields_although_it_restarts_twice(clusters, 
     assert served(nodes) == (1, b"new")
 
 
-def test_a_replica_of_an_abandoned_history_is_not_newer_despite_its_offset(clusters):
-    primary, replica = nodes = group(clusters, *SNAPSHOTS)
+@pytest.mark.parametrize("damage", ["turned off", "truncated"])
+def test_an_aof_that_lacks_writes_without_a_reboot_yields(clusters, damage):
+    primary, _ = nodes = group(clusters, *AOF)
+    write(primary, "old", 1)
+    if damage == "turned off":
+        configure([primary], "appendonly", "no")
+        wait_until(Path(primary.dir, "appendonlydir", "slotwise.manifest.incomplete").exists, 20, "the marker")
+    write(primary, "newer", 1)
+    kill(primary)
+    if damage == "truncated":
+        path, start = log_with(primary, b"newer")
+        os.truncate(path, start + 5)
+    primary.start()
+    assert served(nodes) == (1, b"newer")
+
+
+def test_a_final_snapshot_is_outdated_by_later_writes(clusters):
+    primary, _ = nodes = group(clusters, *SNAPSHOTS)
+    write(primary, "old", 1)
+    shut_down(primary)
+    primary.start()
+    write(primary, "new", 1)
+    kill(primary)
+    primary.start()
+    assert served(nodes) == (1, b"new")
+
+
+@pytest.mark.parametrize("kind, stop", [("s", kill), ("s", shut_down), ("r", shut_down)])
+def test_a_replica_of_an_abandoned_history_is_not_newer_despite_its_offset(clusters, kind, stop):
+    primary, replica = nodes = group(clusters, *SNAPSHOTS, replica_kind=kind)
     write(primary, "saved", 1)
     ask(primary, "SAVE")
     write(primary, "abandoned" * 1000, 1)
@@ -158,7 +188,8 @@ def test_a_replica_of_an_abandoned_history_is_not_newer_despite_its_offset(clust
     write(primary, "new", 0)
     configure([replica], "cluster-replica-no-failover", "no")
     assert offset(replica) > offset(primary)
-    shut_down(primary)
+    ask(primary, "SAVE")
+    stop(primary)
     primary.start()
     assert served(nodes) == (0, b"new")
 
