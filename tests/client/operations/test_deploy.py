@@ -243,6 +243,7 @@ def test_a_rolling_update_turns_lossless_mode_on_without_an_unready_pod(machine)
     pods = cluster.pods
     cli("--cluster", "create", *map(address, pods), "--cluster-replicas", 1, "--cluster-yes")
     ready(pods, 3)
+    wait_until(lambda: all(map(is_ok, pods)), 30, "all pods to be ready")
     refused = subprocess.run([SCALE, "8", "-n", "shop"], env={"PATH": f"{machine.bin}:{os.environ['PATH']}"}, capture_output=True, text=True, timeout=60)
     assert refused.returncode == 1 and "apply -k deploy/kubernetes/cluster-lossless" in refused.stderr
     added = pod(kustomize("cluster-lossless"), "slotwise")["containers"][0]["args"][len(cluster.arguments):]
