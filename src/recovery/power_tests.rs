@@ -641,8 +641,8 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
     let mut lost = 0;
     // What a start may find: moments, and the index of the first one that is recent enough.
     let (mut moments, mut safe) = (vec![World::new(1, 0).content()], 0);
-    // The offset of the first moment, and whether a kill may have separated the last append from its offset.
-    let (mut first_offset, mut was_killed) = (0, false);
+    // The offset of the first moment, and whether recovery may keep the last append without its offset: after a kill, or in a single log.
+    let (mut first_offset, mut may_lack_offset) = (0, false);
     for life in 0..4 {
         let failed = |text: &str| format!("seed {seed}, life {life}: {text}");
         let start = |shards| {
@@ -660,7 +660,7 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
             let stated = offset.checked_sub(first_offset);
             let mut from_stated = moments.iter().skip(stated.unwrap_or(u64::MAX) as usize);
             let at_offset = from_stated.next();
-            let next = from_stated.find(|it| was_killed && Some(*it) != at_offset);
+            let next = from_stated.find(|it| may_lack_offset && Some(*it) != at_offset);
             if ![at_offset, next].contains(&Some(&content)) {
                 return Err(failed(&format!("offset {offset} is not that of the data")));
             }
@@ -783,6 +783,7 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
         if end == End::Power && this.always && this.complete {
             JOURNAL_FAILURES.set(JOURNAL_FAILURES.get() + 1);
         }
+        let shards_of_life = this.shards();
         let has_begun = this.logs.is_some() || late;
         if end == End::Kill && this.complete && !this.always {
             // The system has all writes, except perhaps a part of the last unit.
@@ -803,7 +804,7 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
         }
         if has_begun {
             (moments, safe) = (this.moments, this.safe);
-            (first_offset, was_killed) = (offset, end == End::Kill);
+            (first_offset, may_lack_offset) = (offset, end == End::Kill || shards_of_life == 1);
         }
     }
     Ok(lost)
