@@ -465,7 +465,7 @@ fn release_memory(shard: &mut Shard) {
     }
 }
 
-/// Lets a command that builds a whole value in one step wait for the earlier appends of all logs.
+/// Lets a command that builds a whole value at once wait for the earlier appends of all logs.
 #[inline]
 fn await_turn(runner: &Runner<'_>, held: &[&mut Shard], args: &Args<'_>) {
     let name = args.get(0);
