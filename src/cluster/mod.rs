@@ -20,6 +20,7 @@
 //! - `packet/`: the packets of the cluster bus, version 1
 //! - `rebalance/`: the planner and the messages of automatic rebalancing
 //! - `render/`: what CLUSTER's subcommands show, from what the node knows (specification, 8.2 to 8.7)
+//! - `standalone/`: the values of a standalone group
 //! - `state/`: one node's part in the cluster, as a state machine
 
 pub mod action;
@@ -37,6 +38,7 @@ pub mod route;
 pub mod settings;
 pub mod slot_map;
 pub mod slots;
+pub mod standalone;
 pub mod state;
 
 #[cfg(test)]

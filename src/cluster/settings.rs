@@ -2,6 +2,7 @@
 
 use super::address::{ClientAddress, IpText};
 use super::slot_map::Endpoint;
+use super::standalone::GroupSettings;
 use crate::config::RebalanceMode;
 
 /// Upper bound of all times in directives, in milliseconds: 34 years. Sums and small multiples of it stay within 64 bits.
@@ -69,6 +70,8 @@ pub struct Settings {
     pub has_dashboard: bool,
     /// tls-cluster.
     pub tls: bool,
+    /// The settings of a standalone group, if this node is a member of one.
+    pub group: Option<GroupSettings>,
 }
 
 impl Default for Settings {
@@ -102,6 +105,7 @@ impl Default for Settings {
             rebalance_cpu_threshold: 50,
             has_dashboard: false,
             tls: false,
+            group: None,
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::acl::{Asked, Category, ChannelNeed, DatabaseNeed, Denial, Need, Reaso
 use crate::base::number::parse_i64;
 use crate::config::Config;
 use crate::resp::ErrorReply;
-use crate::resp::request::Args;
+use crate::resp::request::{Args, Caller, OwnedArgs};
 
 use super::client::Multi;
 use super::keys::key_places;
@@ -68,6 +68,15 @@ pub fn check(user: &User, command: &Registered, args: &Args<'_>) -> Result<(), R
         Some(error) if !may_read_all(user, command, args) => Err(Refusal::Error(error)),
         _ => Ok(()),
     }
+}
+
+/// Whether `user` may run the command with these words, under its original name. It stands for a right outside the client port.
+pub fn may_run(user: &User, words: &[&[u8]]) -> bool {
+    let request: OwnedArgs = words.iter().copied().collect();
+    let table = super::table::commands();
+    let mut commands = table.all().iter();
+    let command = commands.find(|it| it.parent.is_none() && it.spec.name.as_bytes() == words[0]);
+    command.is_some_and(|it| denial(user, it, &request.args(Caller::default())).is_none())
 }
 
 /// Like [`check`], for a command that is about to run. The configuration may make it write keys that it does not name.

@@ -229,7 +229,7 @@ fn prepare(changed: Changed) -> Result<Prepared, SetError> {
     }
     if names.contains(&"dir") {
         let failed = |error: std::io::Error| SetError::failed("dir", error.to_string());
-        if config.cluster_enabled {
+        if config.has_bus() {
             may_write_in(&config.dir).map_err(failed)?;
         }
         std::env::set_current_dir(&config.dir).map_err(failed)?;

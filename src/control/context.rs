@@ -327,7 +327,7 @@ impl Context {
 
     /// The ID of a new history. In a cluster it is dated later than that of the data, whatever the clocks say.
     pub(super) fn new_replid(&mut self) -> Replid {
-        if !self.config.cluster_enabled {
+        if !self.config.has_bus() {
             return Replid::new(&mut self.random);
         }
         let current = self.observatory.snapshots.position.current().id;

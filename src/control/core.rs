@@ -74,7 +74,7 @@ pub struct ControlParts {
     pub signals: [Arc<AtomicBool>; 2],
     /// The file the configuration came from.
     pub config_file: Option<PathBuf>,
-    /// This node's part in its cluster, in cluster mode.
+    /// This node's part in its cluster or group.
     pub cluster: Option<ClusterBoot>,
     /// The CPUs that the shards share with other programs; none if each shard has a CPU of its own.
     pub shared_cpus: Vec<usize>,
@@ -89,7 +89,7 @@ pub struct Control {
     pub(super) acceptor: Acceptor,
     pub(super) balance: Balance,
     pub(super) replication: Replication,
-    /// The cluster bus, in cluster mode.
+    /// The cluster bus, in cluster mode and in a group.
     pub(super) bus: Option<Box<Bus>>,
     shutdown: Shutdown,
     heartbeat: Heartbeat,
@@ -505,7 +505,11 @@ impl Control {
                 ),
             },
             ControlAsk::ReplicaOf { primary, client } => {
-                let answer = self.replication.replica_of(&mut self.cx, primary, &client);
+                let bus = self.bus.as_mut();
+                let answer = match bus.map(|bus| bus.admit_replica_of(primary.is_none())) {
+                    Some(Err(error)) => CoreAnswer::Failed(error.as_bytes().to_vec()),
+                    _ => self.replication.replica_of(&mut self.cx, primary, &client),
+                };
                 self.cx.answer(from, ticket, answer);
             }
             ControlAsk::LockRole => self

@@ -59,12 +59,16 @@ impl Budget {
             ("spares for saving", spares(config, shards)),
             (
                 "cluster",
-                usize::from(config.cluster_enabled) * (config.bind.len() + 1),
+                usize::from(config.has_bus()) * (config.bind.len() + 1),
+            ),
+            (
+                "Sentinel port",
+                usize::from(config.is_group()) * (config.bind.len() + 2),
             ),
         ]);
         // BGREWRITEAOF also works with `appendonly no`. A full sync takes a second descriptor of its socket, and a file.
         budget.headroom += rewrite_files(shards) + PEERS * (shards + 2);
-        budget.headroom += usize::from(config.cluster_enabled) * 2 * NODES;
+        budget.headroom += usize::from(config.has_bus()) * 2 * NODES;
         budget
     }
 

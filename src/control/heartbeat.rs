@@ -102,7 +102,7 @@ impl Heartbeat {
                 Found::Quiet if is_spared => continue,
                 Found::Quiet => cx.links.core(core).wake_by_event(),
                 Found::Hangs => {
-                    let then = match cx.config.cluster_enabled {
+                    let then = match cx.config.has_bus() {
                         true => {
                             " This node suspends its cluster bus traffic until the shard responds."
                         }

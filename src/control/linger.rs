@@ -34,7 +34,7 @@ impl Linger {
         if has_clients {
             self.clients_seen_ms = now_ms;
         }
-        self.is_needed |= has_clients && bus.owns_slots();
+        self.is_needed |= has_clients && cx.config.cluster_enabled && bus.owns_slots();
     }
 
     /// Called when the handover has ended, with any outcome.

@@ -21,6 +21,7 @@
 //! - `window.rs`: what the control core publishes for the thread that serves metrics and the dashboard
 //! - `backup/`: the BACKUP command
 //! - `cluster/`: the cluster bus
+//! - `discovery/`: the Sentinel port of a group's member
 //! - `replication/`: replication as the control core performs it
 //! - `sentinel/`: a Sentinel at work: one thread, which does what `sentinel/` decides
 
@@ -33,6 +34,7 @@ mod config;
 mod context;
 mod core;
 pub mod descriptors;
+mod discovery;
 mod heartbeat;
 mod linger;
 mod listen;

@@ -15,6 +15,9 @@ const CLUSTER_VIEW_MS: i64 = 500;
 impl Control {
     /// Called ten times a second, and when the ACL users change.
     pub(super) fn update_window(&mut self) {
+        if let Some(bus) = &self.bus {
+            bus.publish_group(&self.cx);
+        }
         if self.cx.config.http_port == 0 {
             return;
         }

@@ -27,7 +27,7 @@ impl Context {
     /// Gives a shard this core's configuration, role, pause and slot map, unless another holder has given it newer ones.
     #[inline]
     fn refresh(&mut self, shard: &mut Shard) {
-        if self.config.cluster_enabled {
+        if self.config.has_bus() {
             self.adopt_term(shard);
         }
         let is_home = shard.index == self.index;

@@ -68,6 +68,8 @@ pub(crate) struct Context {
     pub gates: Gates,
     pub pause: Pause,
     pub slots: Slots,
+    /// The state of this server's standalone group.
+    pub member: crate::engine::replication::member::Member,
     pub scripting: Scripting,
     /// The home shard, unless it is parked, lent, reserved or in use.
     pub shard: Option<ShardGuard>,
@@ -129,6 +131,7 @@ impl Context {
             gates: Gates::default(),
             pause: Pause::default(),
             slots: Slots::default(),
+            member: Default::default(),
             scripting: Scripting::new(observatory.scripts.clone(), links.shards()),
             shard: Some((*shard).into()),
             reserved_shard: None,

@@ -357,6 +357,9 @@ impl Core {
             CoreAsk::SetUsers { users, asker } => {
                 self.clients.set_users(&mut self.cx, users, asker)
             }
+            CoreAsk::TakeSlotMap(map) if self.cx.config.is_group() => {
+                self.clients.take_member_map(&mut self.cx, map)
+            }
             CoreAsk::TakeSlotMap(map) => self.clients.take_slot_map(&mut self.cx, map),
             CoreAsk::SetRole(role) => self.set_role(role),
             CoreAsk::Monitors(monitors) => self.cx.monitors = monitors,

@@ -415,6 +415,8 @@ pub struct Observatory {
     pub run_id: String,
     /// What is known at boot and never changes.
     pub about: About,
+    /// The standalone group of which this server is a member.
+    pub group: super::group::GroupStatus,
     /// Slow commands.
     pub slow_log: SlowLog,
     /// Commands with a large request.
@@ -501,6 +503,7 @@ impl Observatory {
             indexing_behind_until_ms: Default::default(),
             clients_wander: AtomicBool::new(false),
             window: Window::default(),
+            group: Default::default(),
             memory_peak: AtomicU64::new(0),
             memory_peak_time: AtomicI64::new(unix_ms() / 1000),
             denials: Mutex::default(),

@@ -42,6 +42,7 @@ pub enum Section {
     Errorstats,
     Latencystats,
     Cluster,
+    Group,
     Keyspace,
     Keysizes,
     Shards,
@@ -70,6 +71,7 @@ const SECTIONS: &[(Section, &str, bool, bool)] = &[
     (Errorstats, "errorstats", true, true),
     (Latencystats, "latencystats", false, true),
     (Cluster, "cluster", true, true),
+    (Group, "group", true, true),
     (Keyspace, "keyspace", true, true),
     (Keysizes, "keysizes", true, true),
     (Shards, "shards", false, true),
@@ -199,6 +201,8 @@ pub fn render(sections: &[Section], facts: &Facts<'_>) -> String {
             Cluster => ("Cluster", |lines, facts| {
                 lines.put("cluster_enabled", u8::from(facts.config.cluster_enabled));
             }),
+            Group if !facts.config.is_group() => continue,
+            Group => ("Group", super::group::write),
             Keyspace => ("Keyspace", keyspace),
             Keysizes => ("Keysizes", keysizes),
             Shards => ("Shards", shards),

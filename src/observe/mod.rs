@@ -7,6 +7,7 @@
 //! - `counters.rs`: counters with one writer: a plain load and store each, visible to every core
 //! - `errors.rs`: errors by their first word, as INFO errorstats counts them
 //! - `execution.rs`: the INFO section `execution`
+//! - `group.rs`: the state of a standalone group, and its INFO section
 //! - `histogram.rs`: a histogram of durations with a relative error below four percent
 //! - `info.rs`: the text of INFO, section by section: a pure function of counters and facts
 //! - `keyspace.rs`: the INFO sections `keyspace` and `keysizes`
@@ -41,6 +42,7 @@ mod counters;
 mod errors;
 mod execution;
 mod freeing;
+mod group;
 mod histogram;
 pub mod info;
 mod keyspace;

@@ -291,8 +291,8 @@ pub struct Status {
     pub begun: AtomicU64,
     /// The load in progress.
     pub loading: super::loading::Loading,
-    /// What startup has loaded, if it found files.
-    startup_data: OnceLock<StartupData>,
+    /// What startup has loaded, and how many keys, if it found files.
+    startup_data: OnceLock<(StartupData, u64)>,
     /// Unix seconds when loading began.
     pub load_started_at: AtomicI64,
     /// Size of the file, in bytes.
@@ -367,16 +367,21 @@ impl Status {
     }
 
     /// Records what startup has loaded.
-    pub fn set_startup_data(&self, data: StartupData) {
-        let first = self.startup_data.set(data);
+    pub fn set_startup_data(&self, data: StartupData, keys: u64) {
+        let first = self.startup_data.set((data, keys));
         first.expect("startup loads either a snapshot or the AOF");
+    }
+
+    /// The number of keys that startup has loaded.
+    pub fn startup_keys(&self) -> u64 {
+        self.startup_data.get().map_or(0, |it| it.1)
     }
 
     /// What startup has loaded.
     pub fn startup_data(&self) -> StartupData {
         match self.loading.current() {
             Some(Load::Startup) => StartupData::Loading,
-            _ => *self.startup_data.get().unwrap_or(&StartupData::Nothing),
+            _ => (self.startup_data.get()).map_or(StartupData::Nothing, |it| it.0),
         }
     }
 

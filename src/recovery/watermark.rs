@@ -128,7 +128,7 @@ impl Watermark {
     /// Removes the file durably. This must precede any legitimate truncation of the AOF.
     pub fn remove(config: &Config) -> Result<(), String> {
         let path = path(config);
-        if !config.cluster_enabled || !path.exists() {
+        if !config.has_bus() || !path.exists() {
             return Ok(());
         }
         fs::remove_file(&path)

@@ -12,7 +12,7 @@
 //! reads and writes the `sentinel` lines of the configuration file, `commands.rs` answers SENTINEL, `change.rs` changes
 //! its settings, `show.rs` writes instances for it. `scripts.rs` is the queue of the operator's scripts, `address.rs`
 //! where a server is, `names.rs` when its name is resolved again, `text.rs` how bytes are kept in strings.
-//! `status.rs` copies the state for the metrics and the dashboard.
+//! `status.rs` copies the state for the metrics and the dashboard. `member.rs` answers for a standalone group, which needs none of this.
 
 mod address;
 mod change;
@@ -22,6 +22,7 @@ mod handover;
 mod hello;
 mod instance;
 mod link;
+pub mod member;
 mod names;
 mod own;
 mod primary;

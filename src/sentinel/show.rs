@@ -7,14 +7,15 @@ use super::own::Own;
 use super::primary::Primary;
 
 /// Fields of one server.
-struct Fields(Vec<(&'static str, String)>);
+#[derive(Default)]
+pub(super) struct Fields(Vec<(&'static str, String)>);
 
 impl Fields {
-    fn put(&mut self, name: &'static str, value: impl ToString) {
+    pub fn put(&mut self, name: &'static str, value: impl ToString) {
         self.0.push((name, value.to_string()));
     }
 
-    fn write(self, reply: &mut Reply<'_>) {
+    pub fn write(self, reply: &mut Reply<'_>) {
         reply.map(self.0.len());
         for (name, value) in self.0 {
             reply.bulk(name.as_bytes());

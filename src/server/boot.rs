@@ -63,6 +63,7 @@ Examples:
        slotwise --port 7777
        slotwise --port 7777 --shards 4
        slotwise --http-port 9121 (serve the dashboard and metrics at http://127.0.0.1:9121/)
+       slotwise --group-name jobs --group-members host1 host2 host3 (one of three servers with lossless failover)
        slotwise --cluster-enabled yes --cluster-lossless yes (a cluster node with lossless failover)
        slotwise --maxmemory 1gb --tier-dir /mnt/nvme --tier-max-size 10gb (keep cold values on an SSD)
        slotwise /etc/slotwise/sentinel.conf --sentinel
@@ -234,7 +235,10 @@ pub(super) fn read_config_in(
     loaded
         .config
         .check_lossless()
-        .map_err(|reason| format!("Can't use 'cluster-lossless yes': {reason}"))?;
+        .map_err(|(name, reason)| match name {
+            "cluster-lossless" => format!("Can't use 'cluster-lossless yes': {reason}"),
+            _ => format!("Can't use '{name}': {reason}"),
+        })?;
     if !collate::is_known(&loaded.config.locale_collate) {
         loaded.warnings.push(
             "The locale that LC_ALL, LC_COLLATE or LANG names is not installed, so SORT ALPHA compares bytes. Install it, or set 'locale-collate'.".to_owned(),
@@ -319,8 +323,8 @@ fn serve(line: &CommandLine) -> Result<(), String> {
     }
     crate::backup::preload(&config)?;
     crate::backup::refuse_interrupted_restore(&config)?;
-    let cluster = match config.cluster_enabled {
-        true => Some(crate::control::ClusterBoot::new(&config)?),
+    let cluster = match config.has_bus() {
+        true => Some(crate::control::ClusterBoot::new(&mut config)?),
         false => None,
     };
     log::info!(
@@ -486,10 +490,8 @@ fn run(
         _ = tiers.disk.set(disk);
     }
     // Before a core lets anybody in.
-    let is_replica = match &cluster {
-        Some(cluster) => cluster.is_replica(),
-        None => config.replicaof.is_some(),
-    };
+    let is_replica =
+        config.replicaof.is_some() || cluster.as_ref().is_some_and(|it| it.is_replica());
     observatory
         .replication
         .is_replica

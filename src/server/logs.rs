@@ -118,7 +118,7 @@ pub(super) fn start(
     let may_lose_writes = matches!(&choice, Choice::Own { manifest, .. } if manifest.boot != boot_id() && !manifest.has_journal);
     let manifest_path = Places::of(config).manifest();
     let mut is_complete = has_all_writes(&choice) && !markers::is_incomplete(&manifest_path);
-    if config.cluster_enabled && !(is_complete || choice.is_nothing()) {
+    if config.has_bus() && !(is_complete || choice.is_nothing()) {
         markers::mark_incomplete(&manifest_path);
     }
     let is_own = matches!(choice, Choice::Own { .. });
@@ -130,7 +130,7 @@ pub(super) fn start(
         skipped.preserve_superseded();
     }
     let (mut position, tracker) = (recovered.position, &observatory.snapshots.position);
-    if config.cluster_enabled {
+    if config.has_bus() {
         // A crash of the process leaves whole appends, so something else has shortened the log.
         if is_complete && observatory.snapshots.log.was_torn.load(Relaxed) {
             is_complete = false;
@@ -144,10 +144,11 @@ pub(super) fn start(
     } else {
         markers::remove(&manifest_path);
     }
-    observatory.snapshots.set_startup_data(match was_repaired {
+    let data = match was_repaired {
         true => StartupData::Repaired,
         false => StartupData::of(position, recovered.keys, is_complete),
-    });
+    };
+    observatory.snapshots.set_startup_data(data, recovered.keys);
     let Recovered {
         manifest,
         mut keyspaces,
@@ -219,7 +220,7 @@ pub(super) fn start(
         .into_iter()
         .map(|it| Log::new(it, 0).dated(shards).numbered(&status.order))
         .collect();
-    if config.cluster_enabled {
+    if config.has_bus() {
         let start = tracker.begin_files();
         for log in &mut logs {
             log.record_offsets(tracker, start);

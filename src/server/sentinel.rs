@@ -121,9 +121,9 @@ fn read(line: &CommandLine) -> Result<Read, String> {
     let mut take_line =
         |origin: Origin<'_>, number, line: &[u8]| collector.take_line(origin, number, line);
     let loaded = load(&sources, &mut System(&mut take_line)).map_err(|error| error.to_string())?;
-    if loaded.config.cluster_lossless {
-        return Err("Can't use 'cluster-lossless yes' in a Sentinel, which can promote a replica that lacks writes. Use three \
-            servers with 'cluster-enabled yes' instead".to_owned());
+    if loaded.config.wants_lossless() {
+        return Err("Can't use 'cluster-lossless yes' or 'group-name' in a Sentinel, which can promote a replica that lacks writes. \
+            Start three servers with 'group-name' and 'group-members' instead: they answer as Sentinels themselves".to_owned());
     }
     Ok(Read {
         config: loaded.config,

@@ -63,10 +63,10 @@ pub(super) fn load(
     }
     add_libraries(&functions, &observatory.scripts)?;
     let position = stream.position();
-    if config.cluster_enabled {
+    if config.has_bus() {
         status.position.set(position, 0);
     }
-    status.set_startup_data(StartupData::of(position, keys, false));
+    status.set_startup_data(StartupData::of(position, keys, false), keys);
     restore_history(&stream, ends.commands, links, status);
     log::info!(
         "DB loaded from disk: {:.3} seconds, {keys} keys",

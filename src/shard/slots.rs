@@ -27,9 +27,13 @@ impl Shard {
     /// The number of keys that this shard stores in `slots`, including expired and hidden ones.
     pub fn keys_in(&self, slots: &SlotSet) -> usize {
         let own = (0..self.keyspace.slots()).map(|index| self.keyspace.slot_at(index));
-        own.filter(|slot| slots.contains(*slot))
+        let in_first: usize = own
+            .filter(|slot| slots.contains(*slot))
             .map(|slot| self.keyspace.slot_len(DB, slot))
-            .sum()
+            .sum();
+        // Only a standalone group has further databases, and it has all slots.
+        let others = (1..self.keyspace.databases_used()).map(|db| self.keyspace.db(db).keys());
+        in_first + others.sum::<usize>()
     }
 
     /// Replaces all data with loaded data.

@@ -469,6 +469,7 @@ impl Site {
         match path {
             "/health" => return plain(StatusCode::OK, "ok\n"),
             "/ready" => return self.ready(),
+            "/primary" => return self.primary(),
             _ => {}
         }
         let Ok(shown) = tokio::time::timeout(HEAD_TIMEOUT, self.started()).await else {
@@ -479,7 +480,7 @@ impl Site {
             return plain(
                 StatusCode::FORBIDDEN,
                 "This server requires TLS (port 0): use https. Plain HTTP is allowed only from this machine, and for \
-                 /health and /ready.\n",
+                 /health, /ready and /primary.\n",
             );
         }
         if !is_meant(&request, peer) {
@@ -533,7 +534,7 @@ impl Site {
             },
             _ => plain(
                 StatusCode::NOT_FOUND,
-                "Not found. Try /, /metrics, /health or /ready.\n",
+                "Not found. Try /, /metrics, /health, /ready or /primary.\n",
             ),
         }
     }
@@ -567,6 +568,26 @@ impl Site {
             return no("The cluster is down.\n");
         }
         plain(StatusCode::OK, "ready\n")
+    }
+
+    /// Whether a load balancer may send writes here. In a group, this is true on at most one member at a time.
+    fn primary(&self) -> Reply {
+        let observatory = &self.observatory;
+        let is_primary = match observatory.window.look() {
+            Some(shown) if shown.config.is_group() => observatory.group.is_serving(),
+            Some(shown) => shown
+                .replication
+                .as_ref()
+                .is_some_and(|it| it.link.is_none()),
+            None => false,
+        };
+        match is_primary {
+            true => self.ready(),
+            false => plain(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "This server is not the primary.\n",
+            ),
+        }
     }
 
     /// Lets in who may run INFO; otherwise what he gets instead.

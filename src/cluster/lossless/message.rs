@@ -109,6 +109,30 @@ pub(in crate::cluster) struct Grant {
     pub is_linked: bool,
 }
 
+/// What decides whether a member of a standalone group becomes its first primary.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(in crate::cluster) struct LocalData {
+    /// It has keys or functions.
+    pub has_data: bool,
+    pub is_loading: bool,
+    pub is_replicating: bool,
+    /// It has been sent REPLICAOF NO ONE.
+    pub is_chosen: bool,
+}
+
+/// What a member of a standalone group reports about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(in crate::cluster) struct Presence {
+    pub data: LocalData,
+    pub sentinel_port: u16,
+    /// The address for clients, where it differs from the listed one.
+    pub announced_host: String,
+    pub announced_port: u16,
+    /// It applies the stream of its primary.
+    pub is_linked: bool,
+    pub offset: u64,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(in crate::cluster) enum Message {
     Status(Status),
@@ -155,4 +179,10 @@ pub(in crate::cluster) enum Message {
     },
     /// To the rest of a group, from a node that has no serving primary.
     Copy(DataCopy),
+    /// Between the members of a standalone group, ten times a second.
+    Presence(Presence),
+    /// Asks a replica in such a group to replace the primary of this epoch by a manual failover.
+    Replace {
+        epoch: u64,
+    },
 }

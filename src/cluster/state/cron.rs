@@ -10,6 +10,7 @@ impl Cluster {
         if self.env.owes_save {
             self.env.save_durably();
         }
+        self.tick_standalone();
         for key in self
             .members
             .check_nodes(&mut self.env, self.manual.replica())

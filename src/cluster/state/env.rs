@@ -69,6 +69,11 @@ impl Env {
         self.now_ms < self.reports_after_ms
     }
 
+    /// Whether this node is a member of a standalone group, in which only the listed addresses say who and where the nodes are.
+    pub fn is_standalone(&self) -> bool {
+        self.settings.group.is_some()
+    }
+
     pub fn act(&mut self, action: Action) {
         self.actions.push(action);
     }

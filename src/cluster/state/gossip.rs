@@ -25,7 +25,7 @@ impl Cluster {
             match self.members.nodes.find(&told.id()) {
                 Some(key) => self.on_known(reporter, key, told),
                 None => {
-                    if let Some(sender) = sender {
+                    if let Some(sender) = sender.filter(|_| !self.env.is_standalone()) {
                         self.members
                             .on_unknown(&mut self.env, sender, &told.entry());
                     }
@@ -71,7 +71,9 @@ impl Cluster {
             if entry.ping_sent_s == 0 {
                 self.on_reached_by_other(key);
             }
-            if let Some(address) = self.members.entry_address(&self.env, &entry) {
+            if let Some(address) = self.members.entry_address(&self.env, &entry)
+                && !self.env.is_standalone()
+            {
                 self.members.move_to(&mut self.env, key, address);
             }
         }
@@ -82,7 +84,11 @@ impl Cluster {
         let Some(key) = self.members.nodes.find(&id) else {
             return;
         };
-        if key == self.members.myself || key == sender || self.me().primary == Some(key) {
+        if key == self.members.myself
+            || key == sender
+            || self.me().primary == Some(key)
+            || self.env.is_standalone()
+        {
             return;
         }
         let ttl_ms = ttl_s.min(FORGOTTEN_S_MAX) as i64 * 1000;

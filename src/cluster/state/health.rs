@@ -127,7 +127,7 @@ impl Cluster {
             .note(level, format!("Cluster state changed: {word}"));
         if let Some(error) = self
             .lossless
-            .missing_primary(&self.members, self.health.is_down)
+            .missing_primary(&self.members, &self.env, self.health.is_down)
             .filter(|_| is_down)
         {
             self.env.note(

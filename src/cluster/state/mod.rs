@@ -30,6 +30,7 @@
 //! - `restore.rs`: from nodes.conf and back, and what changes with the settings (specification, section 6 and 4.5)
 //! - `send.rs`: the header of packets, and published messages
 //! - `slots.rs`: the slot map for the shards
+//! - `standalone/`: a member of a standalone group
 //! - `table.rs`: all known nodes
 
 mod claims;
@@ -56,6 +57,7 @@ mod restart;
 mod restore;
 mod send;
 mod slots;
+mod standalone;
 mod table;
 mod vote;
 
@@ -140,6 +142,7 @@ pub struct Cluster {
     deferred_forgets: BTreeMap<NodeId, i64>,
     lossless: lossless::Lossless,
     rebalance: Rebalancer,
+    standalone: standalone::Standalone,
     /// The map that shards have, or are about to get.
     published: Option<Arc<SlotMap>>,
 }
@@ -182,7 +185,10 @@ impl Cluster {
 
     /// Whether the cluster is down as this node sees it.
     pub fn is_down(&self) -> bool {
-        self.health.is_down || self.lossless.outage().is_some()
+        match self.group() {
+            Some(_) => self.group_outage().is_some(),
+            None => self.health.is_down || self.lossless.outage().is_some(),
+        }
     }
 
     /// The settings.

@@ -189,7 +189,7 @@ impl Cluster {
         }
         if kind != Kind::Pong {
             self.members.learn_own_address(&mut self.env, link, kind);
-            if sender.is_none() && kind == Kind::Meet {
+            if sender.is_none() && kind == Kind::Meet && !self.env.is_standalone() {
                 self.on_meet(link, header, gossip);
             }
             // Unknown nodes get an answer too: by it they learn that they are unknown.

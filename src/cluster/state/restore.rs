@@ -83,6 +83,7 @@ impl Cluster {
             last_vote_epoch: 0,
             jobs: Default::default(),
             rebalance: Default::default(),
+            standalone: Default::default(),
             health: Default::default(),
             election: Default::default(),
             manual: Default::default(),

@@ -85,10 +85,15 @@ impl Cluster {
             held: self.jobs.held().iter().chain(frozen.iter()).collect(),
             frozen,
             has_jobs: !self.jobs.active().is_empty(),
-            outage: self.lossless.outage().cloned(),
-            down_reason: self
-                .lossless
-                .missing_primary(&self.members, self.health.is_down),
+            outage: match self.group() {
+                Some(_) => self.group_outage(),
+                None => self.lossless.outage().cloned(),
+            },
+            down_reason: self.lossless.missing_primary(
+                &self.members,
+                &self.env,
+                self.health.is_down,
+            ),
             is_handing_off: self.jobs.is_handing_off(),
             is_exiting: self.env.is_exiting,
             awaits_promotion: self.lossless.awaits_promotion(),

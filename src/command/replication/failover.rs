@@ -49,6 +49,9 @@ fn failover(context: &mut Context<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Ou
     if context.core.config.cluster_enabled {
         return Err(ErrorReply::CLUSTER_FAILOVER);
     }
+    if context.core.config.is_group() {
+        return Err(ErrorReply::GROUP_ROLE);
+    }
     let order = match args.len() == 2 && args.is(1, "ABORT") {
         true => FailoverOrder::Abort,
         false => begin(context, args)?,

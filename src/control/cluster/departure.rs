@@ -27,7 +27,7 @@ pub(in crate::control) struct Departure {
 impl Departure {
     /// `None` if this server has nothing to do before it stops.
     pub fn begin(cx: &Context, wants_failover: bool) -> Option<Self> {
-        let is_wanted = cx.config.cluster_enabled && (wants_failover || cx.config.cluster_lossless);
+        let is_wanted = cx.config.has_bus() && (wants_failover || cx.config.wants_lossless());
         // A script that is over its time limit keeps writes from being paused.
         (is_wanted && cx.observatory.scripts.busy_ones().is_empty()).then(|| Departure {
             until_ms: steady_ms().saturating_add(cx.config.cluster_manual_failover_timeout_ms),

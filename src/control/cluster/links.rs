@@ -21,6 +21,7 @@ use crate::cluster::LinkId;
 use crate::cluster::address::IpText;
 use crate::cluster::packet::{Frame, frame, layout};
 use crate::cluster::render::LinkUse;
+use crate::cluster::standalone::{self, Greeting, Parsed};
 use crate::command::distributed::KeyMove;
 use crate::control::context::Context;
 use crate::control::replication::Replication;
@@ -79,6 +80,18 @@ impl PendingOperations {
     }
 }
 
+/// How long a member of a group may take to send or answer a greeting.
+const GREETING_MS: i64 = 20_000;
+
+/// What a link between members of a group has to receive before packets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Opening {
+    Greeting,
+    Answer,
+    /// The end of the connection: its greeting was refused. Closing it here could discard the reason.
+    End,
+}
+
 /// A connection.
 pub(super) struct Wire {
     socket: Arc<Socket>,
@@ -96,6 +109,8 @@ pub(super) struct Wire {
     queued_bytes: usize,
     /// The ring waits for the socket to become writable.
     is_awaited: bool,
+    /// Until packets are accepted: what is awaited, and since when.
+    opening: Option<(Opening, i64)>,
 }
 
 impl Wire {
@@ -110,6 +125,7 @@ impl Wire {
             output: VecDeque::new(),
             queued_bytes: 0,
             is_awaited: false,
+            opening: None,
         }
     }
 
@@ -170,7 +186,7 @@ impl Drop for Wire {
 }
 
 /// The address of a socket as the bus writes it.
-fn ip_of(address: io::Result<SockAddr>) -> IpText {
+pub(super) fn ip_of(address: io::Result<SockAddr>) -> IpText {
     let address = address.ok().and_then(|address| address.as_socket());
     let ip = address.map(|address| match address.ip() {
         IpAddr::V6(v6) => v6.to_ipv4_mapped().map_or(IpAddr::V6(v6), IpAddr::V4),
@@ -206,6 +222,13 @@ impl Bus {
         for (link, bytes) in over {
             self.cluster.link_over_limit(now, link, bytes);
         }
+    }
+
+    /// Closes the links whose greeting has taken too long.
+    pub(super) fn close_ungreeted(&mut self, now: i64) {
+        let is_late = |wire: &Wire| wire.opening.is_some_and(|it| now - it.1 > GREETING_MS);
+        let late = self.wires.iter().filter(|(_, wire)| is_late(wire));
+        self.broken.extend(late.map(|(link, _)| *link));
     }
 
     /// Bytes of memory of all links.
@@ -305,7 +328,12 @@ impl Bus {
             Ok(socket) => {
                 let mut wire = Wire::new(socket, false);
                 self.pending.await_writable(&mut cx.ring, link, &mut wire);
+                let greeting = self.greeting(&cx.config);
+                wire.opening = greeting.as_ref().map(|_| (Opening::Answer, steady_ms()));
                 self.wires.insert(link, wire);
+                if let Some(greeting) = greeting {
+                    self.send_on_wire(cx, link, greeting.to_bytes().into());
+                }
             }
             Err(error) => {
                 log::debug!("Unable to connect to the cluster node at {ip}:{port}: {error}");
@@ -414,6 +442,7 @@ impl Bus {
         let (from, to) = (ip_of(socket.peer_addr()), ip_of(socket.local_addr()));
         let link = self.cluster.link_accepted(steady_ms(), from, to);
         let mut wire = Wire::new(socket, true);
+        wire.opening = (cx.config.is_group()).then(|| (Opening::Greeting, steady_ms()));
         self.pending.receive(&mut cx.ring, link, &wire);
         if let Some(peer) = peer {
             self.broken.extend(peer.channel.ending().map(|_| link));
@@ -531,9 +560,45 @@ impl Bus {
         }
     }
 
+    /// Handles the greeting or its answer, if the link awaits one and it is complete.
+    fn take_opening(&mut self, cx: &mut Context, link: LinkId) {
+        let Some(wire) = self.wires.get_mut(&link) else {
+            return;
+        };
+        let (length, is_accepted) = match wire.opening {
+            None => return,
+            Some((Opening::End, _)) => return wire.input.clear(),
+            Some((Opening::Greeting, _)) => match Greeting::parse(&wire.input) {
+                Parsed::Complete(greeting, length) => {
+                    let socket = wire.socket.clone();
+                    let verdict = self.judge_greeting(cx, &socket, &greeting);
+                    self.send_on_wire(cx, link, standalone::answer(&verdict).into());
+                    (length, verdict.is_ok())
+                }
+                Parsed::Incomplete => return,
+                Parsed::Invalid => return self.broken.push(link),
+            },
+            Some((Opening::Answer, _)) => match standalone::parse_answer(&wire.input) {
+                Parsed::Complete(verdict, length) => {
+                    let is_accepted = verdict.is_ok();
+                    self.broken.extend((!is_accepted).then_some(link));
+                    self.cluster.link_greeted(link, verdict);
+                    (length, is_accepted)
+                }
+                Parsed::Incomplete => return,
+                Parsed::Invalid => return self.broken.push(link),
+            },
+        };
+        if let Some(wire) = self.wires.get_mut(&link) {
+            wire.input.drain(..length);
+            wire.opening = (!is_accepted).then(|| (Opening::End, steady_ms()));
+        }
+    }
+
     /// Hands the whole packets of the input to the state machine.
     fn take_packets(&mut self, cx: &mut Context, link: LinkId) {
-        let Some(wire) = self.wires.get_mut(&link) else {
+        self.take_opening(cx, link);
+        let Some(wire) = self.wires.get_mut(&link).filter(|it| it.opening.is_none()) else {
             return;
         };
         if wire.input.is_empty() || wire.input.len() < wire.needs {

@@ -341,7 +341,7 @@ impl Bus {
         }
         let state = self.cluster.lossless().durable_state();
         // The other nodes can still turn the mode on with this primary's consent, and record it as the only copy of its slots.
-        let may_turn_on = cx.config.cluster_lossless && self.cluster.me().is_voter();
+        let may_turn_on = cx.config.wants_lossless() && self.cluster.me().is_voter();
         let is_intact = (self.cluster.is_lossless() || state.is_on() || may_turn_on)
             && !cx.has_diverged()
             && !self.seen.is_loading;

@@ -21,6 +21,7 @@
 //! - `rebalance.rs`: CLUSTER REBALANCE
 //! - `setslot.rs`: CLUSTER SETSLOT, which replicas apply before their primary does
 //! - `silence.rs`: cuts a node that cannot serve off from the bus
+//! - `standalone.rs`: the driver of a standalone group
 
 mod asks;
 mod cached;
@@ -39,6 +40,7 @@ mod raft_file;
 mod rebalance;
 mod setslot;
 mod silence;
+mod standalone;
 mod writer;
 
 use std::collections::HashMap;
@@ -53,9 +55,10 @@ use crate::cluster::nodes_conf::NodesConf;
 use crate::cluster::slot_map::Endpoint;
 use crate::cluster::{Action, Cluster, LinkId, NodeFlags, Observed, Settings, SlotSet};
 use crate::command::distributed;
-use crate::config::{Config, EndpointType};
+use crate::config::{BUS_PORT_OFFSET, Config, EndpointType, RebalanceMode};
 use crate::control::cluster::migration::trim_slots;
 use crate::control::context::Context;
+use crate::control::discovery::DiscoveryBoot;
 use crate::control::replication::Replication;
 use crate::mesh::message::{BusMessage, CoreAsk, CoreMessage};
 use crate::observe::ClusterView;
@@ -77,13 +80,10 @@ pub(super) use setslot::is_setslot;
 use silence::Silence;
 use writer::FileWriter;
 
-/// The port of the bus is the port for clients plus this.
-const BUS_PORT_OFFSET: u16 = 10_000;
 /// Turns of the state machine in one turn of the core at most: an action may fail at once, which the machine has to handle.
 const ROUNDS_MAX: usize = 8;
 
 /// What a node of a cluster has before it starts: its file, locked and read, and its sockets.
-#[derive(Debug)]
 pub struct ClusterBoot {
     file: LockedFile,
     conf: Option<NodesConf>,
@@ -91,16 +91,18 @@ pub struct ClusterBoot {
     has_final_snapshot: bool,
     boot_id: String,
     listeners: Vec<Listener>,
+    discovery: Option<DiscoveryBoot>,
 }
 
 impl ClusterBoot {
     /// Reads nodes.conf and listens on the bus's port; the error says why the server cannot start.
-    pub fn new(config: &Config) -> Result<Self, String> {
-        if config.replicaof.is_some() {
+    /// In a group that has been founded, it removes `replicaof` from the configuration.
+    pub fn new(config: &mut Config) -> Result<Self, String> {
+        if config.replicaof.is_some() && !config.is_group() {
             return Err("replicaof directive not allowed in cluster mode".to_owned());
         }
         let port = bus_port(config).ok_or(
-            "The port is too high for cluster mode: the bus listens on the port plus 10000. Choose a port of at most \
+            "The port is too high for cluster mode or a group: the bus listens on the port plus 10000. Choose a port of at most \
              55535, or set 'cluster-port'.",
         )?;
         let path = PathBuf::from(&config.cluster_config_file);
@@ -126,6 +128,13 @@ impl ClusterBoot {
             format!("{error} Failed listening on port {port} (cluster bus), aborting.")
         })?;
         let lossless = raft_file::load(config)?;
+        let mut lines = conf.iter().flat_map(|conf| &conf.nodes);
+        let is_founded = lines.any(|line| !line.slots.is_empty() || line.primary.is_some());
+        if is_founded && config.replicaof.is_some() {
+            log::warn!("Ignoring 'replicaof': the group has formed, and chooses its primary.");
+            *config = config.with_primary(None);
+        }
+        let discovery = config.is_group().then(|| DiscoveryBoot::new(config));
         Ok(ClusterBoot {
             file,
             conf,
@@ -133,6 +142,7 @@ impl ClusterBoot {
             has_final_snapshot: final_snapshot::take(config),
             boot_id: boot_id(),
             listeners,
+            discovery: discovery.transpose()?,
         })
     }
 
@@ -153,7 +163,7 @@ fn bus_port(config: &Config) -> Option<u16> {
 }
 
 /// What the state machine needs to know of the configuration.
-fn settings(config: &Config, bus_port: u16) -> Settings {
+fn settings(config: &Config, bus_port: u16, sentinel_port: u16) -> Settings {
     let or = |announced: u16, real: u16| if announced == 0 { real } else { announced };
     Settings {
         node_timeout_ms: config.cluster_node_timeout_ms,
@@ -162,7 +172,7 @@ fn settings(config: &Config, bus_port: u16) -> Settings {
         replica_validity_factor: config.cluster_replica_validity_factor,
         repl_ping_period_s: config.repl_ping_replica_period_s.into(),
         migration_barrier: config.cluster_migration_barrier,
-        allow_replica_migration: config.cluster_allow_replica_migration,
+        allow_replica_migration: config.cluster_allow_replica_migration || config.is_group(),
         require_full_coverage: config.cluster_require_full_coverage,
         replica_no_failover: config.cluster_replica_no_failover,
         reads_when_down: config.cluster_allow_reads_when_down,
@@ -188,17 +198,21 @@ fn settings(config: &Config, bus_port: u16) -> Settings {
         hostname: config.cluster_announce_hostname.clone(),
         node_name: config.cluster_announce_human_nodename.clone(),
         zone: config.availability_zone.clone(),
-        lossless: config.cluster_lossless,
+        lossless: config.wants_lossless(),
         lossless_timeout_ms: config.cluster_lossless_timeout_ms,
         replicas_min: match config.min_replicas_max_lag {
             0 => 0,
             _ => config.min_replicas_to_write as usize,
         },
-        rebalance: config.cluster_rebalance,
+        rebalance: match config.is_group() {
+            true => RebalanceMode::Off,
+            false => config.cluster_rebalance,
+        },
         rebalance_interval_ms: config.cluster_rebalance_interval_ms,
         rebalance_cpu_threshold: config.cluster_rebalance_cpu_threshold as u8,
         has_dashboard: config.http_port != 0,
         tls: config.tls_cluster,
+        group: standalone::settings(config, sentinel_port),
     }
 }
 
@@ -247,6 +261,8 @@ pub(in crate::control) struct Bus {
     /// Startup loads the snapshot of a clean shutdown.
     has_final_snapshot: bool,
     meter: measure::Meter,
+    /// Only in a standalone group.
+    standalone: Option<standalone::Driver>,
 }
 
 impl Bus {
@@ -273,12 +289,18 @@ impl Bus {
     pub fn new(cx: &mut Context, replication: &mut Replication, boot: ClusterBoot) -> Self {
         let (now, seed) = (steady_ms(), sys::entropy());
         let port = bus_port(&cx.config).unwrap_or_default();
-        let settings = settings(&cx.config, port);
+        let settings = settings(
+            &cx.config,
+            port,
+            cx.config.sentinel_port().unwrap_or_default(),
+        );
         let mut cluster = match &boot.conf {
             Some(conf) => Cluster::restore(settings, seed, now, conf),
             None => Cluster::fresh(settings, seed, now),
         };
-        cluster.announce_query_secret(distributed::secret());
+        if cx.config.cluster_enabled {
+            cluster.announce_query_secret(distributed::secret());
+        }
         cluster.with_jobs(steady_ms(), |jobs, _| {
             jobs.configure(migration::limits(&cx.config))
         });
@@ -305,7 +327,7 @@ impl Bus {
             cache: Cache::default(),
             map_round: None,
             late: LateReplies::default(),
-            has_adopted: false,
+            has_adopted: cx.config.is_group(), // a member takes all slots or none
             lost_at_startup: Some(SlotSet::default()),
             seen,
             dropped_kind: None,
@@ -318,6 +340,7 @@ impl Bus {
             has_final_snapshot: boot.has_final_snapshot,
             lossless: lossless::Driver::new(boot.boot_id),
             meter: measure::Meter::new(cx),
+            standalone: (boot.discovery).map(|it| standalone::Driver::new(it.start(cx))),
         };
         for listener in boot.listeners {
             bus.accept_links(cx, listener);
@@ -330,6 +353,7 @@ impl Bus {
                     .upstream
                     .begin_as_replica(cx, primary.ip.to_string(), port);
             }
+            None if cx.config.replicaof.is_some() => {} // a member whose group has yet to form
             None => cx.begin_as_primary(),
         }
         // The cores get the first map before they accept clients.
@@ -337,6 +361,7 @@ impl Bus {
         bus.end_turn(cx, replication);
         bus.flush();
         bus.release_saved(cx, replication);
+        bus.publish_group(cx);
         bus
     }
 
@@ -350,6 +375,8 @@ impl Bus {
         self.observe_resources(cx, replication, now);
         self.positions
             .tick(cx, &self.cluster, self.progress.worker());
+        self.observe_group(cx, now);
+        self.close_ungreeted(now);
         self.close_overflowing(cx.config.cluster_link_sendbuf_limit, now);
         // Pings that are held cannot be answered, so a tick would blame other nodes for this node's disk.
         if !self.saves.is_stalled() {
@@ -428,6 +455,7 @@ impl Bus {
     /// Ends a turn: submits nodes.conf if it has changed, and performs the actions whose saves are complete.
     pub fn end_turn(&mut self, cx: &mut Context, replication: &mut Replication) {
         self.release_saved(cx, replication);
+        self.serve_failover_requests();
         // The handover announces the final offset, so it waits for held actions and for a merge that is behind. In lossless
         // mode it also waits for the commit, since the demotion closes connections with uncommitted replies.
         if self.handover.is_some()
@@ -498,7 +526,10 @@ impl Bus {
                 self.send_on_wire(cx, link, packet)
             }
             Action::SaveLossless(bytes) => self.lossless.save(cx, bytes),
-            Action::SetPolicy(policy) => self.lossless.set_policy(cx, replication, *policy),
+            Action::SetPolicy(policy) => {
+                self.lossless.set_policy(cx, replication, *policy);
+                self.publish_lease(cx);
+            }
             Action::Deliver {
                 is_sharded,
                 channel,
@@ -531,6 +562,7 @@ impl Bus {
             }
             Action::DropAllKeys => replication.drop_all_keys(cx),
             Action::DropSharedCatalog => cx.tell_core(0, CoreMessage::DropSharedCatalog),
+            Action::DropKeys(_) if cx.config.is_group() => {} // a full sync replaces them
             Action::DropKeys(slots) => trim_slots(cx, slots, None),
             Action::Migration(step) => self.perform_step(cx, replication, *step),
             Action::PauseWrites { until_ms } => {
@@ -548,6 +580,7 @@ impl Bus {
                 let round = cx.ask_all(CoreAsk::TakeSlotMap(map), None);
                 self.map_round = Some(round);
                 self.late.begin(round, steady_ms());
+                self.publish_group(cx);
             }
             Action::MeasureSlots => self.meter.begin_sweep(cx),
             Action::Log(level, text) => log::log!(level, "{text}"),
@@ -564,7 +597,8 @@ impl Bus {
         self.cluster.with_jobs(steady_ms(), |jobs, _| {
             jobs.configure(migration::limits(&cx.config))
         });
-        let settings = settings(&cx.config, self.port);
+        let sentinel_port = self.cluster.group().map_or(0, |it| it.sentinel_port);
+        let settings = settings(&cx.config, self.port, sentinel_port);
         let differs = *self.cluster.settings() != settings;
         if differs {
             self.cluster.configure(steady_ms(), settings);

@@ -23,7 +23,7 @@ const UNREAD_MAX: usize = 32 << 20;
 const REQUEST_MAX: usize = 1 << 20;
 
 /// A connection of a client.
-pub(super) struct Served {
+pub(in crate::control) struct Served {
     pub client: Client,
     pub link: Polled,
     /// It is closed once its replies have been sent.
@@ -35,7 +35,7 @@ pub(super) struct Served {
 
 /// All clients, by the token of the poll.
 #[derive(Default)]
-pub(super) struct Clients {
+pub(in crate::control) struct Clients {
     pub open: BTreeMap<usize, Served>,
     pub subscribers: Subscribers<usize>,
 }
@@ -129,6 +129,18 @@ impl Clients {
             .filter(|(_, served)| served.deferred.is_none() && is_idle(&served.client));
         for token in idle.map(|(token, _)| *token).collect::<Vec<_>>() {
             self.remove(token);
+        }
+    }
+
+    /// Whether the client with this ID is connected.
+    pub fn has(&self, id: u64) -> bool {
+        self.open.values().any(|served| served.client.id == id)
+    }
+
+    /// Takes over changed users where subscriptions need no permission. Clients whose user is gone are closed.
+    pub fn close_without_user(&mut self, users: &Users) {
+        for served in self.open.values_mut() {
+            served.closes |= !served.client.take_over(users);
         }
     }
 

@@ -1,18 +1,18 @@
 //! Commands of a Sentinel's clients.
 //!
 //! Commands that any server has (AUTH, ACL, CLIENT, SUBSCRIBE and their like) run by the handlers of the command table,
-//! with a core that has no shard. SENTINEL, INFO, ROLE and PUBLISH are its own.
+//! with a core that has no shard. The service of the port answers the others.
 
 use std::sync::Arc;
 
 use crate::acl::Users;
 use crate::base::sys;
 use crate::command::admit::{self, Gates};
-use crate::command::client::{Context, CoreView, ReplyMode, Step};
+use crate::command::client::{Client, Context, CoreView, ReplyMode, Step};
 use crate::command::connection::list_lines;
 use crate::command::permit::Refusal;
 use crate::command::spec::Run;
-use crate::command::table::{Registered, catalog, commands};
+use crate::command::table::{Registered, catalog};
 use crate::control::{all_channels, load_users};
 use crate::mesh::control_message::{AclChange, ControlAsk};
 use crate::mesh::message::{Ask, ClientFilter, ClientsAsk, CoreAnswer, CoreAsk};
@@ -21,7 +21,7 @@ use crate::pubsub::{Topic, confirmation};
 use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Reply};
 
-use super::process::SentinelProcess;
+use super::port::{Port, Service};
 
 /// Sections of INFO that apply to a Sentinel.
 const SECTIONS: &[Section] = &[
@@ -31,9 +31,9 @@ const SECTIONS: &[Section] = &[
     Section::Stats,
 ];
 
-impl SentinelProcess {
+impl Port {
     /// Runs the requests that a client has sent.
-    pub(super) fn serve(&mut self, token: usize) {
+    pub(super) fn serve(&mut self, token: usize, service: &mut dyn Service) {
         loop {
             let bulk_max = self.config.proto_max_bulk_len;
             let Some(served) = self.clients.open.get_mut(&token) else {
@@ -56,44 +56,26 @@ impl SentinelProcess {
             if request.count() == 0 {
                 continue;
             }
-            let args = request.args(served.client.caller());
-            let awaits_lookup = admit::find(commands(), &args).is_ok_and(|command| {
-                command.parent == Some("SENTINEL")
-                    && admit_one(&self.config, command, &served.client, &args).is_ok()
-                    && self.sentinel.awaits_lookup(&args)
-            });
-            if awaits_lookup {
+            let client = &self.clients.open[&token].client;
+            if service.must_wait(self, client, &request.args(client.caller())) {
+                let served = self.clients.open.get_mut(&token).expect("it is open");
                 served.deferred = Some(request);
                 return;
             }
-            self.answer_request(token, &request);
+            self.answer_request(token, &request, service);
         }
     }
 
-    fn answer_request(&mut self, token: usize, request: &OwnedArgs) {
-        let now = (self.now, self.steady_ms);
+    fn answer_request(&mut self, token: usize, request: &OwnedArgs, service: &mut dyn Service) {
         let Some(mut served) = self.clients.open.remove(&token) else {
             return;
         };
-        served.client.active_ms = self.steady_ms;
+        served.client.active_ms = self.now.steady_ms;
         let resp3 = served.client.resp3;
         let args = request.args(served.client.caller());
         let mut out = Vec::new();
-        // The client is put back before the answer is made: CLIENT LIST and others look at all clients, and it is among them.
-        let mut client = std::mem::replace(
-            &mut served.client,
-            crate::command::client::Client::new(
-                0,
-                String::new(),
-                String::new(),
-                false,
-                0,
-                self.steady_ms,
-                &self.users,
-            ),
-        );
-        let outcome = self.run_for(&mut client, &args, &mut out);
-        served.client = client;
+        let mut reply = Reply::new(&mut out, resp3);
+        let outcome = service.run(self, &mut served.client, &args, &mut reply);
         let outcome = match outcome {
             Ok(Step::Done | Step::Unwatch) => Ok(()),
             Ok(Step::Close) => {
@@ -112,13 +94,7 @@ impl SentinelProcess {
                     return;
                 };
                 served = back;
-                let core = view(
-                    &self.config,
-                    &self.users,
-                    &self.observatory,
-                    &self.scripting,
-                    now,
-                );
+                let core = self.view();
                 let mut context = Context {
                     client: &mut served.client,
                     core: &core,
@@ -128,17 +104,7 @@ impl SentinelProcess {
             Ok(Step::Fail(error)) | Err(error) => Err(error),
             Ok(_) => Err(ErrorReply::NOT_FROM_HERE),
         };
-        // A vote or an epoch is told only when it has been saved, so that a crash cannot undo it.
-        // A repeated request changes nothing, but would reveal the vote whose save has failed.
-        let tells_vote = args.len() == 6
-            && args.get(5) != b"*"
-            && (args.is(1, "is-master-down-by-addr") || args.is(1, "is-primary-down-by-addr"));
-        let must_save = self.sentinel.must_save() || self.unsaved && tells_vote;
-        let unsaved = must_save && !self.save();
-        let outcome = match outcome {
-            Ok(()) if unsaved => Err(ErrorReply::SENTINEL_SAVE_FAILED),
-            outcome => outcome,
-        };
+        let outcome = outcome.and(service.confirm(self, &args));
         if let Err(error) = outcome {
             self.observatory.core(0).errors.add(1);
             out.clear();
@@ -158,44 +124,53 @@ impl SentinelProcess {
         self.clients.open.insert(token, served);
     }
 
-    fn run_for(
-        &mut self,
-        client: &mut crate::command::client::Client,
+    /// Checks the client's permissions and state.
+    pub fn admit(
+        &self,
+        command: &'static Registered,
+        client: &Client,
         args: &Args<'_>,
-        out: &mut Vec<u8>,
-    ) -> Result<Step, ErrorReply> {
-        let mut reply = Reply::new(out, client.resp3);
-        let command = admit::find(commands(), args)?;
-        admit_one(&self.config, command, client, args)?;
-        client.last_command = Some(command);
-        self.observatory.core(0).processed.add(1);
-        match command.parent.unwrap_or(command.spec.name) {
-            "SENTINEL" => self.sentinel.command(args, &mut reply, self.now)?,
-            "INFO" => self.info(args, &mut reply),
-            "ROLE" => self.sentinel.role(&mut reply),
-            "PUBLISH" => self.sentinel.publish(args, &mut reply, self.now)?,
-            _ => {
-                let Run::Client(handler) = command.spec.run else {
-                    return Err(ErrorReply::NOT_FROM_HERE);
-                };
-                let core = view(
-                    &self.config,
-                    &self.users,
-                    &self.observatory,
-                    &self.scripting,
-                    (self.now, self.steady_ms),
-                );
-                let mut context = Context {
-                    client,
-                    core: &core,
-                };
-                return handler(&mut context, args, &mut reply);
-            }
-        }
-        Ok(Step::Done)
+    ) -> Result<(), ErrorReply> {
+        let refused = |refusal: Refusal| refusal.into_reply(&client.user, command);
+        admit::admit(&self.config, command, client, args, Gates::default()).map_err(refused)
     }
 
-    fn info(&self, args: &Args<'_>, reply: &mut Reply<'_>) {
+    /// Takes note of an admitted command.
+    pub fn count(&self, command: &'static Registered, client: &mut Client) {
+        client.last_command = Some(command);
+        self.observatory.core(0).processed.add(1);
+    }
+
+    /// Runs a command by its handler in the command table.
+    pub fn run_handler(
+        &self,
+        command: &Registered,
+        client: &mut Client,
+        args: &Args<'_>,
+        reply: &mut Reply<'_>,
+    ) -> Result<Step, ErrorReply> {
+        let Run::Client(handler) = command.spec.run else {
+            return Err(ErrorReply::NOT_FROM_HERE);
+        };
+        let core = &self.view();
+        handler(&mut Context { client, core }, args, reply)
+    }
+
+    fn view(&self) -> CoreView<'_> {
+        CoreView {
+            index: 0,
+            shards: 1,
+            now: self.now.unix_ms,
+            steady_ms: self.now.steady_ms,
+            config: &self.config,
+            users: &self.users,
+            observatory: &self.observatory,
+            scripting: &self.scripting,
+        }
+    }
+
+    /// Answers INFO. `own` is the section `sentinel`.
+    pub fn info(&self, args: &Args<'_>, own: &str, reply: &mut Reply<'_>) {
         let words: Vec<Vec<u8>> = args.iter_from(1).map(<[u8]>::to_ascii_lowercase).collect();
         let asked = |word: &[u8]| words.iter().any(|known| known == word);
         let every = asked(b"all") || asked(b"everything") || asked(b"default") || words.is_empty();
@@ -209,14 +184,14 @@ impl SentinelProcess {
             &self.observatory,
             &self.config,
             &names,
-            (self.now * 1000, self.steady_ms),
+            (self.now.unix_ms * 1000, self.now.steady_ms),
         );
         let mut text = render(&wanted, &facts);
         if every || asked(b"sentinel") {
             if !text.is_empty() {
                 text.push_str("\r\n");
             }
-            text.push_str(&self.sentinel.info(self.now));
+            text.push_str(own);
         }
         reply.verbatim("txt", text.as_bytes());
     }
@@ -224,7 +199,7 @@ impl SentinelProcess {
     fn subscribe(
         &mut self,
         token: usize,
-        client: &mut crate::command::client::Client,
+        client: &mut Client,
         (topic, begins): (Topic, bool),
         args: &Args<'_>,
         out: &mut Vec<u8>,
@@ -269,7 +244,7 @@ impl SentinelProcess {
                         &served.client,
                         &served.facts(),
                         &filter,
-                        self.steady_ms,
+                        self.now.steady_ms,
                         &mut lines,
                     );
                 }
@@ -343,36 +318,6 @@ impl SentinelProcess {
         };
         self.users = Arc::new(users);
         self.clients.take_over(&self.users, asker);
-        self.update_window();
         answer
-    }
-}
-
-fn admit_one(
-    config: &crate::config::Config,
-    command: &'static Registered,
-    client: &crate::command::client::Client,
-    args: &Args<'_>,
-) -> Result<(), ErrorReply> {
-    let refused = |refusal: Refusal| refusal.into_reply(&client.user, command);
-    admit::admit(config, command, client, args, Gates::default()).map_err(refused)
-}
-
-fn view<'a>(
-    config: &'a Arc<crate::config::Config>,
-    users: &'a Arc<Users>,
-    observatory: &'a crate::observe::Observatory,
-    scripting: &'a crate::script::CoreScripts,
-    (now, steady_ms): (i64, i64),
-) -> CoreView<'a> {
-    CoreView {
-        index: 0,
-        shards: 1,
-        now,
-        steady_ms,
-        config,
-        users,
-        observatory,
-        scripting,
     }
 }

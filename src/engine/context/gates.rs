@@ -25,6 +25,7 @@ impl Context {
             | gates.trouble.is_some()
             | gates.lacks_replicas
             | gates.stream_backpressure
+            | !self.member.is_open()
             | self.pause.is_on()
             | self.has_monitors()
     }

@@ -96,7 +96,7 @@ impl Aof {
         if self.slow || !self.gates.is_empty() {
             self.gates_tick(cx, clients);
         }
-        if cx.index == 0 && cx.config.cluster_enabled && cx.config.appendonly {
+        if cx.index == 0 && cx.config.has_bus() && cx.config.appendonly {
             self.position_tick(cx);
         }
         let status = &cx.observatory.snapshots.log;
@@ -194,7 +194,7 @@ impl Aof {
             transfer::forward(shard);
         }
         replicate(cx, shard);
-        if cx.config.cluster_enabled {
+        if cx.config.has_bus() {
             position::count_streamed(cx, shard);
         }
         let Some(log) = &mut shard.log else {

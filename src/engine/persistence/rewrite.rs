@@ -136,7 +136,7 @@ impl Rewriting {
             let file = files.get_mut(shard.index).and_then(Option::take);
             switch_log(cx, shard, file.expect("each shard has a file"));
         }
-        if cx.config.cluster_enabled {
+        if cx.config.has_bus() {
             let start = status.position.begin_files();
             for log in held.iter_mut().filter_map(|it| it.log.as_deref_mut()) {
                 log.record_offsets(&status.position, start);

@@ -133,14 +133,11 @@ impl Feed {
         let now_ms = cx.clock.steady_ms();
         if self.applied > self.reported
             && (self.applied - self.reported >= REPORT_BYTES
-                || cx.config.cluster_enabled && Some(now_ms) >= self.next_report_ms
+                || cx.config.has_bus() && Some(now_ms) >= self.next_report_ms
                 || cx.observatory.replication.replicas.load(Relaxed) > 0)
         {
             self.reported = self.applied;
-            self.next_report_ms = cx
-                .config
-                .cluster_enabled
-                .then_some(now_ms + REPORT_EVERY_MS);
+            self.next_report_ms = cx.config.has_bus().then_some(now_ms + REPORT_EVERY_MS);
             cx.links.control().wake_by_event();
         }
     }

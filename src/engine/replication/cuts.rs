@@ -68,7 +68,9 @@ impl StreamCuts {
             Streaming::Anew(limit) => begin_flows(cx, held, limit),
             _ => {}
         }
-        if let (Some(result), Some(map)) = (&cut.key_count, cx.slots.map()) {
+        if let (Some(result), Some(map)) =
+            (&cut.key_count, cx.slots.map().or(cx.member.map.as_ref()))
+        {
             let slots = map.own_slots();
             result.get_or_init(|| {
                 (

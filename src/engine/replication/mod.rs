@@ -4,6 +4,7 @@
 //! copy of the primary's; `cuts.rs` marks the offset of a copy for our replicas in our own stream; `handover.rs` passes a
 //! replica's connection to the control core. In lossless mode, `dependencies.rs` finds out what output depends on, and
 //! `commit_gates.rs` holds it until that is committed.
+//! `member.rs` decides whether a member of a standalone group serves requests.
 //! `backpressure.rs` makes writers wait while the control core is behind with the stream. `relay.rs` sends it while that core sleeps.
 
 pub(crate) mod apply;
@@ -13,5 +14,6 @@ pub(crate) mod cuts;
 mod dependencies;
 pub(crate) mod full_sync;
 pub(crate) mod handover;
+pub(crate) mod member;
 mod relay;
 pub(crate) mod role;

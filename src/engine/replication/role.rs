@@ -34,6 +34,7 @@ impl Core {
         self.cx.role_configured();
         self.memory
             .memory_configured(&mut self.cx, &mut self.clients);
+        self.clients.update_member_role(&mut self.cx);
         if role.has_become_replica {
             self.clients.unblock_for_role(&mut self.cx);
         }

@@ -23,6 +23,7 @@ use crate::engine::cluster::transfer::holds_back;
 use crate::engine::context::Context;
 use crate::engine::persistence::load::check_loading;
 use crate::engine::persistence::snapshot::waits_for_snapshot;
+use crate::engine::replication::member::Access;
 use crate::engine::replication::role::is_being_promoted;
 use crate::engine::request::admit::queue;
 use crate::engine::request::batch::stand_in;
@@ -58,6 +59,11 @@ pub(super) fn check(
     let slot = check_slot(cx, client, command, args);
     if matches!(slot, Err(Obstacle::Redirected(_) | Obstacle::Paused)) {
         return slot;
+    }
+    match cx.member.access(client, command) {
+        Access::Held if !cx.gates.loading => return Err(Obstacle::Paused),
+        Access::Refused(error) if !cx.gates.loading => return refuse(error.clone()),
+        _ => {}
     }
     let writes = || may_write(cx, command, args, client);
     if cx.gates.read_only && is_being_promoted(cx) && writes() {

@@ -689,6 +689,14 @@ fields! {
     cluster_lossless: bool = "cluster-lossless";
     /// The length of a primary's lease in that mode, in milliseconds.
     cluster_lossless_timeout_ms: i64 = "cluster-lossless-timeout";
+    /// The name of this server's standalone group; empty if it is in none.
+    group_name: String = "group-name";
+    /// The addresses of its members, as written. `member_addresses` parses them.
+    group_members: Vec<String> = "group-members";
+    /// The port on which a member answers as a Sentinel; 0 for the default.
+    group_sentinel_port: u16 = "group-sentinel-port";
+    /// Whether that port tells where the primary is without a password.
+    group_sentinel_public: bool = "group-sentinel-public";
     /// Whether this node takes part in automatic rebalancing.
     cluster_rebalance: RebalanceMode = "cluster-rebalance";
     /// The time between its measurements, in milliseconds.

@@ -8,6 +8,7 @@
 //! - `choice.rs`: directives whose value is one word of a list
 //! - `directive.rs`: what a configuration directive is, and how one is found by name
 //! - `fields.rs`: [`Config`]: the configuration in force, with a typed field for each directive that code reads
+//! - `group.rs`: the settings of a standalone group
 //! - `listing.rs`: the table as text
 //! - `modules.rs`: the directives that the arguments of `loadmodule` stand for
 //! - `scorer.rs`: the scoring functions of search
@@ -19,6 +20,7 @@ mod command_line;
 mod directive;
 mod fields;
 mod file;
+mod group;
 mod listing;
 mod modules;
 mod rewrite;
@@ -44,6 +46,7 @@ pub use directive::{
 };
 pub use fields::{ClientMemory, Config, RenamedCommand, ShutdownWay, SlotMetrics};
 pub use file::{LoadError, Loaded, Origin, Source, Surroundings, check_directive, load};
+pub use group::{BUS_PORT_OFFSET, MemberAddress};
 pub use listing::listing;
 pub use modules::{is_retired_library, module_directives};
 pub use rewrite::rewrite;

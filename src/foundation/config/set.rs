@@ -170,23 +170,12 @@ impl Config {
         }
         config
             .check_lossless()
-            .map_err(|reason| SetError::failed("cluster-lossless", reason))?;
+            .map_err(|(name, reason)| SetError::failed(name, reason))?;
         Ok(Changed {
             config,
             names,
             warnings,
         })
-    }
-
-    /// Checks that `cluster-lossless` is set only in cluster mode.
-    pub fn check_lossless(&self) -> Result<(), &'static str> {
-        match self.cluster_lossless && !self.cluster_enabled {
-            true => Err(
-                "it needs 'cluster-enabled yes'. Sentinel and REPLICAOF can promote a replica that lacks writes, so use a \
-                cluster of one primary and two replicas instead",
-            ),
-            false => Ok(()),
-        }
     }
 
     /// Finds the directives that `pairs` name, and checks that each may be changed and comes once.

@@ -27,6 +27,7 @@ mod cluster;
 mod cms;
 mod cuckoo;
 mod geo;
+mod group;
 mod hash;
 mod hotkeys;
 mod hyperloglog;

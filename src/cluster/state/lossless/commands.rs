@@ -375,6 +375,7 @@ impl Lossless {
                     continue;
                 }
                 Goal::Comparison(group) => match self.better_copy(cx.members, cx.env) {
+                    Some(_) if cx.env.is_standalone() => Err(ErrorReply::GROUP_BETTER_COPY),
                     Some(node) => Err(ErrorReply::lossless_better_copy(describe(node))),
                     None => {
                         self.begin_takeover(cx, ticket, group);

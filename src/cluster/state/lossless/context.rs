@@ -4,6 +4,7 @@
 use super::Lossless;
 use crate::base::slot::Slot;
 use crate::cluster::NodeId;
+use crate::cluster::lossless::message::Presence;
 use crate::cluster::state::Cluster;
 use crate::cluster::state::commands::FORGET_MS;
 use crate::cluster::state::env::Env;
@@ -21,6 +22,10 @@ pub(super) enum Request {
     ForgetCopies(Slot),
     /// Complete a CLUSTER FORGET.
     Forget(NodeId),
+    /// A member of a standalone group has reported.
+    NotePresence(NodeId, Presence),
+    /// A member asks this one to replace the primary of this epoch.
+    ReplacePrimary(u64),
 }
 
 /// The inputs and outputs of one call.
@@ -72,6 +77,8 @@ impl Cluster {
                 Request::ForgetCopies(slot) => {
                     self.with_jobs(self.env.now_ms, |jobs, cx| jobs.forget_copies_in(cx, slot))
                 }
+                Request::NotePresence(node, presence) => self.on_presence(node, presence),
+                Request::ReplacePrimary(epoch) => self.on_replace(epoch),
                 Request::Forget(node) => {
                     if let Some(key) = self.members.nodes.find(&node)
                         && self.me().primary != Some(key)

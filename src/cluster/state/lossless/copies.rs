@@ -109,6 +109,11 @@ impl Lossless {
         (rank(copy) > rank(own)).then_some(node)
     }
 
+    /// The reachable node with the most data, while this node's group has no serving primary.
+    pub(in crate::cluster::state) fn best_copy(&self) -> Option<NodeId> {
+        self.copies.best
+    }
+
     /// Called before each tick, with this node's position while it produces or applies a stream.
     pub fn compare_copies(&mut self, cx: &mut Context<'_>, streamed: Option<DataPosition>) {
         let Some(group) = self.own_group(cx.members) else {

@@ -515,6 +515,10 @@ impl Lossless {
 
     pub(super) fn publish_policy(&mut self, cx: &mut Context<'_>) {
         let (policy, outage) = self.derive_policy(cx.members);
+        let outage = match cx.env.is_standalone() {
+            true => outage.map(ErrorReply::in_group),
+            false => outage,
+        };
         if policy != self.role.policy {
             self.role.policy = policy.clone();
             cx.env.act(Action::SetPolicy(Box::new(policy)));

@@ -16,6 +16,7 @@ use crate::cluster::lossless::record::Group;
 use crate::cluster::lossless::report::{NodeHealth, Report};
 use crate::cluster::lossless::timing::Timing;
 use crate::cluster::state::env::Env;
+use crate::cluster::state::membership::Membership;
 
 /// The leases after which the next replica is invited. The first may be unable to reach the keepers.
 const INVITATION_LEASES: i64 = 4;
@@ -94,6 +95,22 @@ impl Lossless {
     /// Whether a member of this node's group would accept a handover.
     pub(super) fn is_successor(&self, node: NodeId) -> bool {
         self.reports.of(node).can_lead && self.was_heard(node, self.timing.lease_ms)
+    }
+
+    /// A healthy in-sync replica for a manual failover, preferably this node, and the epoch of its primary.
+    pub(in crate::cluster::state) fn choose_successor(
+        &self,
+        members: &Membership,
+        env: &Env,
+    ) -> Option<(NodeId, u64)> {
+        let group = self.own_group(members)?;
+        let is_fit = |node: &NodeId| match *node == self.node {
+            true => self.report(env).can_lead,
+            false => self.is_successor(*node),
+        };
+        let replicas = group.replicas.iter().map(|member| member.node);
+        let successor = replicas.filter(is_fit).max_by_key(|it| *it == self.node)?;
+        Some((successor, group.epoch))
     }
 
     /// Invites a replica if this primary has to give way. A node that cannot even save its promotion does so too.

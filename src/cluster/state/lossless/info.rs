@@ -27,6 +27,7 @@ impl Lossless {
     pub(in crate::cluster::state) fn missing_primary(
         &self,
         members: &Membership,
+        env: &Env,
         is_down: bool,
     ) -> Option<ErrorReply> {
         self.record()?;
@@ -34,7 +35,10 @@ impl Lossless {
             let matters = is_down || members.me().primary == Some(*key);
             matters && node.is_voter() && !members.is_reachable(node.id)
         })?;
-        Some(ErrorReply::lossless_no_successor(primary.id))
+        Some(match env.is_standalone() {
+            true => ErrorReply::GROUP_NO_SUCCESSOR,
+            false => ErrorReply::lossless_no_successor(primary.id),
+        })
     }
 
     /// Calls `put` with the name and value of each field. A node that has never seen the mode has none.
@@ -60,7 +64,7 @@ impl Lossless {
         if let Some(error) = self
             .outage()
             .cloned()
-            .or_else(|| self.missing_primary(members, is_down))
+            .or_else(|| self.missing_primary(members, env, is_down))
         {
             let text = String::from_utf8_lossy(error.as_bytes());
             put(

@@ -221,7 +221,9 @@ impl Lossless {
         };
         let switch = &mut self.switch;
         if switch.obstacle != obstacle {
-            switch.log_ms = (!obstacle.is_empty()).then_some(cx.env.now_ms + LOG_AFTER_MS);
+            // A standalone group reports its own obstacles.
+            let is_logged = !obstacle.is_empty() && !cx.env.is_standalone();
+            switch.log_ms = is_logged.then_some(cx.env.now_ms + LOG_AFTER_MS);
         }
         (switch.consent, switch.obstacle) = (consent, obstacle);
         if switch

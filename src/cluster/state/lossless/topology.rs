@@ -65,6 +65,7 @@ impl Lossless {
             .or(record.group_of(&identity.member))
             .or(previous.and_then(|id| record.group(id)))
             .or(record.led_by(primary.id))
+            .or(record.groups.first().filter(|_| cx.env.is_standalone()))
             .or_else(|| former_group(cx.members, record));
         cx.members.current_epoch = cx.members.current_epoch.max(record.last_epoch);
         self.has_unknown_nodes = false;
@@ -164,7 +165,8 @@ impl Lossless {
                 .filter(|_| may_move && group.is_empty())
                 .and_then(|node| cx.members.nodes.find(&node))
         } else {
-            let needs_group = !cx.members.me().replicas.is_empty() || cx.has_jobs;
+            let needs_group =
+                (!cx.members.me().replicas.is_empty() || cx.has_jobs) && !cx.env.is_standalone();
             if recorded.map_or(needs_group, Group::is_empty) {
                 self.propose(Change::CreateGroup);
             }

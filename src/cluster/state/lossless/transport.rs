@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::Lossless;
-use super::context::Context;
+use super::context::{Context, Request};
 use crate::cluster::lossless::message::{Consent, Envelope, Message, Status};
 use crate::cluster::lossless::record::Version;
 use crate::cluster::packet::Kind;
@@ -38,7 +38,12 @@ impl Lossless {
         .into()
     }
 
-    pub(super) fn tell(&mut self, cx: &mut Context<'_>, node: NodeId, message: Message) {
+    pub(in crate::cluster::state) fn tell(
+        &mut self,
+        cx: &mut Context<'_>,
+        node: NodeId,
+        message: Message,
+    ) {
         if node == self.node {
             self.loopback.push_back(message);
             self.is_dirty = true;
@@ -57,6 +62,14 @@ impl Lossless {
             {
                 send_packet(cx, key, packet.clone());
             }
+        }
+    }
+
+    /// Sends a message to all other nodes, even to those that are suspected.
+    pub(in crate::cluster::state) fn tell_each(&mut self, cx: &mut Context<'_>, message: Message) {
+        let packet = self.packet_of(message);
+        for key in cx.members.nodes.keys() {
+            send_packet(cx, key, packet.clone());
         }
     }
 
@@ -115,7 +128,10 @@ impl Lossless {
             Message::Raft(message) => is_same_generation && self.on_raft_message(cx.env, message),
             message
                 if is_same_generation
-                    || matches!(message, Message::Status(_) | Message::Report(_)) =>
+                    || matches!(
+                        message,
+                        Message::Status(_) | Message::Report(_) | Message::Presence(_)
+                    ) =>
             {
                 self.dispatch(cx, sender, message);
                 false
@@ -193,6 +209,8 @@ impl Lossless {
                 is_from_files,
             } => self.on_position(cx, member, position, is_from_files),
             Message::Copy(copy) => self.copies.on_report(sender, copy, self.clock.now_ms),
+            Message::Presence(presence) => cx.request(Request::NotePresence(sender, presence)),
+            Message::Replace { epoch } => cx.request(Request::ReplacePrimary(epoch)),
             Message::Ping => self.tell(cx, sender, Message::Pong),
             Message::Propose { proposal, relay } => self.on_proposal(cx, proposal, relay),
             Message::Heartbeat(heartbeat) => self.on_heartbeat(cx, sender, heartbeat),

@@ -55,7 +55,12 @@ impl Membership {
     ) -> bool {
         if let Some(sender) = sender {
             // A known node, perhaps at another address, or one that does not know this node.
-            self.update_address(env, sender, link, header);
+            let address = self.nodes[key].address;
+            match env.is_standalone() {
+                true if sender == self.myself => self.listed_address = Some(address),
+                true => self.move_to(env, sender, address),
+                false => self.update_address(env, sender, link, header),
+            }
             self.remove_node(env, key);
             if sender != self.myself && self.nodes[sender].inbound.is_none() {
                 self.introduce(env, sender);
@@ -180,7 +185,7 @@ impl Membership {
         let Some(of) = self.links.get(&link) else {
             return;
         };
-        if self.nodes[key].outbound == Some(link) || key == self.myself {
+        if self.nodes[key].outbound == Some(link) || key == self.myself || env.is_standalone() {
             return;
         }
         let address = header.address(of.peer_ip, env.settings.tls);

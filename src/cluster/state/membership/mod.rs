@@ -26,6 +26,7 @@ use std::collections::BTreeMap;
 
 use super::{Node, NodeKey, Nodes};
 use crate::base::slot::{SLOTS, Slot};
+use crate::cluster::address::Address;
 use crate::cluster::packet::Kind;
 use crate::cluster::{LinkId, NodeId, SlotSet};
 
@@ -37,6 +38,8 @@ pub struct Membership {
     pub(super) myself: NodeKey,
     /// Another node has shown this one its address since startup.
     has_learned_address: bool,
+    /// In a standalone group: the listed address at which this node has reached itself.
+    pub(super) listed_address: Option<Address>,
     pub(in crate::cluster) links: BTreeMap<LinkId, Link>,
     next_link: u64,
     /// The owner of each slot.
@@ -68,6 +71,7 @@ impl Membership {
             slots: Box::new([None; SLOTS]),
             unclaimed: SlotSet::default(),
             has_learned_address: false,
+            listed_address: None,
             migrating: BTreeMap::new(),
             importing: BTreeMap::new(),
             current_epoch: 0,

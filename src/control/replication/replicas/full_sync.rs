@@ -135,7 +135,9 @@ impl Replicas {
         let delay = i64::from(cx.config.repl_diskless_sync_delay_s) * 1000;
         let longest = waiting.iter().map(|replica| now - replica.client.active_ms);
         // A full sync to sockets waits a while, so that more replicas can share it. One through a file can be joined later.
+        // A group does not wait, because it lacks a copy meanwhile.
         let is_due = is_local
+            || cx.config.is_group()
             || !cx.config.repl_diskless_sync
             || !all_marked
             || (most > 0 && waiting.len() >= most)

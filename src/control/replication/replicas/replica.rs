@@ -687,7 +687,7 @@ impl Replication {
         if now - self.replicas.pinged_ms >= period {
             self.replicas.pinged_ms = now;
             let anybody = self.replicas.iter().any(Replica::needs_stream);
-            let is_handing_over = cx.config.cluster_enabled && cx.pause_in_force().0 == i64::MAX;
+            let is_handing_over = cx.config.has_bus() && cx.pause_in_force().0 == i64::MAX;
             let pauses = self.failover.is_some() || is_handing_over || cx.bus_pause_until_ms > now;
             if anybody && !is_replica && !pauses {
                 self.append_own(cx, b"*1\r\n$4\r\nping\r\n");

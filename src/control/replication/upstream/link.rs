@@ -345,7 +345,7 @@ impl Thread {
         let config = &attempt.config;
         let settings = Settings {
             user: config.masteruser.clone(),
-            password: config.masterauth.clone(),
+            password: config.peer_password().to_vec(),
             port: match config.replica_announce_port {
                 0 if config.tls_replication && config.tls_port != 0 => config.tls_port,
                 0 => config.port,

@@ -1,8 +1,8 @@
-//! The cluster, and TLS.
+//! The cluster, standalone groups, and TLS.
 
 use super::{COUNT, PORT};
 use crate::config::choice::{EndpointType, RebalanceMode, TlsAuthClients};
-use crate::config::directive::Change::{AtRunTime, AtStart};
+use crate::config::directive::Change::{AtRunTime, AtStart, Settled};
 use crate::config::directive::Directive;
 use crate::config::directive::Role::{Accepted, Honoured};
 use crate::config::value::Kind;
@@ -33,9 +33,39 @@ const NODE_NAME: Kind = Kind::Text {
         Ok(())
     },
 };
+const GROUP_NAME: Kind = Kind::Text {
+    unset_when_empty: true,
+    check: |name| {
+        // These would corrupt the lines of INFO and Sentinel's events.
+        let is_valid = |byte: &u8| byte.is_ascii_graphic() && !b",=".contains(byte);
+        match name.len() < HOSTNAME_BYTES && name.iter().all(is_valid) {
+            true => Ok(()),
+            false => Err("a group name has up to 255 ASCII characters, and no space, ',' or '='"),
+        }
+    },
+};
 const TEXT: Kind = Kind::OPTIONAL_TEXT;
 
 pub(super) const DIRECTIVES: &[Directive] = &[
+    // Standalone groups.
+    Directive::new("group-name", None, GROUP_NAME, "", Settled, Honoured),
+    Directive::new(
+        "group-members",
+        None,
+        Kind::Addresses,
+        "",
+        AtRunTime,
+        Honoured,
+    ),
+    Directive::new("group-sentinel-port", None, PORT, "0", Settled, Honoured),
+    Directive::new(
+        "group-sentinel-public",
+        None,
+        Kind::YesNo,
+        "no",
+        AtRunTime,
+        Honoured,
+    ),
     // Cluster.
     Directive::new(
         "cluster-enabled",

@@ -1,0 +1,89 @@
+//! A group as one member sees it, for its Sentinel port, INFO, the metrics and the dashboard.
+
+use std::fmt;
+
+use crate::cluster::NodeId;
+
+/// An address for clients.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HostPort {
+    /// A host name or an IP address.
+    pub host: String,
+    /// The port.
+    pub port: u16,
+}
+
+impl fmt::Display for HostPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.host.contains(':') {
+            true => write!(f, "[{}]:{}", self.host, self.port),
+            false => write!(f, "{}:{}", self.host, self.port),
+        }
+    }
+}
+
+/// One member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemberView {
+    /// `None` for a listed address at which no member is known, and for a primary outside the group.
+    pub id: Option<NodeId>,
+    /// Where clients reach it.
+    pub address: HostPort,
+    /// Its Sentinel port; 0 until it has been heard.
+    pub sentinel_port: u16,
+    /// It is this server.
+    pub is_myself: bool,
+    /// It is the primary.
+    pub is_primary: bool,
+    /// It has all acknowledged writes.
+    pub is_in_sync: bool,
+    /// It has been heard recently.
+    pub is_up: bool,
+    /// It is a replica that applies the stream of its primary.
+    pub is_linked: bool,
+    /// Its replication offset.
+    pub offset: u64,
+}
+
+/// See the module documentation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GroupView {
+    /// `group-name`.
+    pub name: String,
+    /// Rises with each promotion; 0 until the group has formed.
+    pub epoch: u64,
+    /// The members, in the order of their addresses.
+    pub members: Vec<MemberView>,
+    /// Before the group has formed: the server that this member replicates.
+    pub source: Option<MemberView>,
+    /// How many members a failover needs.
+    pub quorum: usize,
+    /// This member hears most members, or has a lease. Otherwise the group may have a primary that it does not know.
+    pub is_current: bool,
+    /// Why the group cannot serve, as far as this member knows.
+    pub reason: Option<String>,
+    /// While the group has no serving primary: the reachable member with the most data.
+    pub best_copy: Option<HostPort>,
+    /// After how many milliseconds of silence a primary is replaced.
+    pub down_after_ms: i64,
+    /// `cluster-manual-failover-timeout`.
+    pub failover_timeout_ms: i64,
+}
+
+impl GroupView {
+    /// The server to which clients are sent.
+    pub fn primary(&self) -> Option<&MemberView> {
+        let own = self.members.iter().find(|member| member.is_primary);
+        own.or(self.source.as_ref())
+    }
+
+    /// The known members other than the primary.
+    pub fn replicas(&self) -> impl Iterator<Item = &MemberView> {
+        (self.members.iter()).filter(|member| member.id.is_some() && !member.is_primary)
+    }
+
+    /// This server.
+    pub fn myself(&self) -> Option<&MemberView> {
+        self.members.iter().find(|member| member.is_myself)
+    }
+}

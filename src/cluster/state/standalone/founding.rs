@@ -1,0 +1,192 @@
+//! The choice of a group's first primary, whose data replaces that of the others. It needs a report from every listed member, so
+//! empty ones cannot form a group while one with data is away. The chosen member takes all slots, which turns lossless failover on.
+
+use crate::base::slot::{SLOTS, Slot};
+use crate::cluster::NodeId;
+use crate::cluster::lossless::message::LocalData;
+use crate::cluster::standalone::GroupSettings;
+use crate::cluster::state::Cluster;
+use crate::resp::ErrorReply;
+
+/// An obstacle is logged when it has lasted this long. Shorter ones are normal while a group starts.
+const LOG_AFTER_MS: i64 = 2000;
+/// The first primary waits this many leases at most for its replicas, so that its first writes have several copies.
+const JOINING_LEASES: i64 = 8;
+
+/// The progress of the founding.
+#[derive(Default)]
+pub(super) struct Founding {
+    /// Why this member is neither a replica nor a serving primary yet; empty if nothing is known.
+    pub obstacle: String,
+    log_ms: Option<i64>,
+    /// On the member that has taken the slots in this run: until when it waits for its replicas.
+    joining_until_ms: Option<i64>,
+}
+
+/// A member, with its listed address and its data.
+type Candidate = (NodeId, String, LocalData);
+
+/// The first primary, or why there can be none yet.
+fn choose(members: &[Candidate]) -> Result<NodeId, String> {
+    let those = |has: fn(&LocalData) -> bool| -> Vec<&Candidate> {
+        members.iter().filter(|member| has(&member.2)).collect()
+    };
+    let advice = "Send REPLICAOF NO ONE to the member whose data the group is to have";
+    if let [(_, name, _), ..] = those(|it| it.is_loading)[..] {
+        return Err(format!("{name} is loading"));
+    }
+    let (chosen, filled) = (those(|it| it.is_chosen), those(|it| it.has_data));
+    let best = chosen.iter().min_by_key(|it| (!it.2.has_data, it.0));
+    match (best, &filled[..], &those(|it| it.is_replicating)[..]) {
+        (Some((_, name, data)), ..) if data.is_replicating => {
+            Err(format!("{name} is being promoted"))
+        }
+        (Some((_, name, data)), [(_, other, _), ..], _) if !data.has_data => Err(format!(
+            "{name} is empty, and would erase the data of {other}. {advice}"
+        )),
+        (Some((node, ..)), ..) | (None, [(node, ..)], []) => Ok(*node),
+        (None, _, [(_, name, _), ..]) => Err(format!("{name} replicates another server. {advice}")),
+        (None, [(_, one, _), (_, other, _), ..], []) => {
+            Err(format!("both {one} and {other} have data. {advice}"))
+        }
+        (None, [], []) => Ok(members.iter().map(|it| it.0).min().unwrap_or_default()),
+    }
+}
+
+impl Cluster {
+    /// Whether the group has, or has had, a primary.
+    pub fn is_founded(&self) -> bool {
+        self.is_lossless() || self.me().is_replica() || self.owner(0).is_some()
+    }
+
+    /// Permits REPLICAOF until the group is founded. With NO ONE, this member is chosen as the first primary.
+    pub fn on_replica_of(&mut self, is_no_one: bool) -> Result<(), ErrorReply> {
+        if self.is_founded() {
+            return Err(ErrorReply::GROUP_ROLE);
+        }
+        self.standalone.data.is_chosen = is_no_one;
+        Ok(())
+    }
+
+    /// All members with their data, or the first that is missing.
+    fn candidates(&self, group: &GroupSettings) -> Result<Vec<Candidate>, String> {
+        let mut candidates: Vec<Candidate> = Vec::new();
+        for member in &group.members {
+            let Some(key) = self.node_at(member) else {
+                return Err(self.absence(member).unwrap_or_default());
+            };
+            let id = self.members.nodes[key].id;
+            let data = match key == self.members.myself {
+                true => Some(self.standalone.data),
+                false => self.recent_report(id).map(|report| report.data),
+            };
+            if let Some((_, other, _)) = candidates.iter().find(|it| it.0 == id) {
+                return Err(format!("{other} and {member} are the same server"));
+            }
+            let data = data.ok_or_else(|| format!("{member} has not met this member yet"))?;
+            candidates.push((id, member.to_string(), data));
+        }
+        Ok(candidates)
+    }
+
+    /// Takes the next step, and returns what this member waits for.
+    fn continue_founding(&mut self, group: &GroupSettings) -> Result<(), String> {
+        let now_ms = self.env.now_ms;
+        if let Some(led) = self.lossless.led_group() {
+            let joining_until_ms = &mut self.standalone.founding.joining_until_ms;
+            let is_complete = led.replicas.len() + 1 >= group.members.len();
+            joining_until_ms.take_if(|until_ms| is_complete || *until_ms <= now_ms);
+            return match joining_until_ms {
+                Some(_) => Err("the replicas are joining".to_owned()),
+                None => Ok(()),
+            };
+        }
+        if self.me().is_replica() || self.is_lossless() && self.me().is_voter() {
+            self.standalone.founding.joining_until_ms = None;
+            return Ok(());
+        }
+        let wait_ms = JOINING_LEASES * self.env.settings.lossless_timeout_ms;
+        if self.me().is_voter() {
+            self.standalone.founding.joining_until_ms = Some(now_ms + wait_ms);
+        }
+        let is_listed = |member| self.is_at(self.members.myself, member);
+        let mut others = group.members.iter().map(|member| self.node_at(member));
+        if others.all(|node| node.is_some()) && !group.members.iter().any(is_listed) {
+            return Err("this server is not among its 'group-members'".to_owned());
+        }
+        let candidates = self.candidates(group)?;
+        if self.is_lossless() {
+            return Err(
+                "its primary is lost. To continue with the data of a former replica, send SENTINEL FAILOVER <name> TAKEOVER to \
+                 that member's Sentinel port"
+                    .to_owned(),
+            );
+        }
+        if !self.is_founded() && choose(&candidates)? == self.my_id() {
+            let text = "All members are present. This one becomes the first primary.";
+            self.env.note(log::Level::Info, text.to_owned());
+            self.standalone.founding.joining_until_ms = Some(now_ms + wait_ms);
+            self.add_slots(now_ms, &[(0, (SLOTS - 1) as Slot)])
+                .expect("no slot has an owner");
+            self.env.save_durably();
+            self.env.todo.pong = true;
+        }
+        Err("it is being formed".to_owned())
+    }
+
+    pub(super) fn tick_founding(&mut self, group: &GroupSettings) {
+        let obstacle = self.continue_founding(group).err().unwrap_or_default();
+        let (founding, now_ms) = (&mut self.standalone.founding, self.env.now_ms);
+        if founding.obstacle != obstacle {
+            founding.log_ms = (!obstacle.is_empty()).then_some(now_ms + LOG_AFTER_MS);
+            founding.obstacle = obstacle;
+            self.env.todo.map = true;
+        }
+        if founding.log_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
+            let text = format!("The group is not ready, because {}.", founding.obstacle);
+            self.env.note(log::Level::Warn, text);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each word describes a member: it has `d`ata, is `c`hosen, `r`eplicates, or is `l`oading.
+    fn first_primary(words: [&str; 3]) -> Result<char, String> {
+        let members = words.iter().zip(b'a'..).map(|(word, name)| {
+            let data = LocalData {
+                has_data: word.contains('d'),
+                is_chosen: word.contains('c'),
+                is_replicating: word.contains('r'),
+                is_loading: word.contains('l'),
+            };
+            (NodeId([name; 40]), char::from(name).to_string(), data)
+        });
+        choose(&members.collect::<Vec<_>>()).map(|node| char::from(node.0[0]))
+    }
+
+    #[test]
+    fn the_first_primary_is_the_only_or_the_chosen_copy() {
+        assert_eq!(first_primary(["", "", ""]), Ok('a'));
+        assert_eq!(first_primary(["", "", "d"]), Ok('c'));
+        assert_eq!(first_primary(["d", "dc", "d"]), Ok('b'));
+        assert_eq!(first_primary(["dr", "dr", "dc"]), Ok('c'));
+        assert_eq!(first_primary(["c", "dc", "dc"]), Ok('b'));
+    }
+
+    #[test]
+    fn data_is_never_replaced_on_a_guess() {
+        for (members, obstacle) in [
+            (["", "l", "d"], "b is loading"),
+            (["d", "", "d"], "both a and c have data"),
+            (["d", "r", ""], "b replicates another server"),
+            (["c", "", "d"], "a is empty, and would erase the data of c"),
+            (["dcr", "dr", "dr"], "a is being promoted"),
+        ] {
+            let reason = first_primary(members).expect_err(obstacle);
+            assert!(reason.starts_with(obstacle), "{reason}");
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Which node answers at which listed address. Nodes are met, moved and forgotten to match `group-members`.
+
+use crate::cluster::address::{Address, IpText};
+use crate::cluster::lossless::change::Change;
+use crate::cluster::lossless::record::Voter;
+use crate::cluster::standalone::{Greeting, GroupSettings};
+use crate::cluster::state::{Cluster, NodeKey};
+use crate::cluster::{LinkId, NodeFlags, NodeId};
+use crate::config::MemberAddress;
+
+impl Cluster {
+    /// Takes over the addresses of a listed host.
+    pub fn host_resolved(&mut self, host: String, ips: Vec<IpText>) {
+        self.standalone.resolved.insert(host, ips);
+    }
+
+    fn ips_of(&self, member: &MemberAddress) -> &[IpText] {
+        let ips = self.standalone.resolved.get(&member.host);
+        ips.map_or(&[], Vec::as_slice)
+    }
+
+    /// Whether this node's address belongs to a listed member.
+    pub(super) fn is_at(&self, key: NodeKey, member: &MemberAddress) -> bool {
+        let address = match key == self.members.myself {
+            true => self.members.listed_address,
+            false => Some(self.members.nodes[key].address),
+        };
+        address.is_some_and(|address| {
+            address.bus_port == member.bus_port && self.ips_of(member).contains(&address.ip)
+        })
+    }
+
+    /// The nodes whose IDs are known.
+    pub(super) fn known_nodes(&self) -> impl Iterator<Item = NodeKey> {
+        let nodes = self.members.nodes.iter();
+        nodes.filter_map(|(key, node)| (!node.is_in_handshake()).then_some(key))
+    }
+
+    /// The node that answers at a listed address, which may be this one.
+    pub(super) fn node_at(&self, member: &MemberAddress) -> Option<NodeKey> {
+        self.known_nodes().find(|key| {
+            self.is_at(*key, member)
+                && (*key == self.members.myself || self.members.has_answered(*key))
+        })
+    }
+
+    /// Begins handshakes with the listed addresses at which no node answers or is expected. This node finds its own that way.
+    pub(super) fn meet_missing_members(&mut self, group: &GroupSettings) {
+        let is_listed = |host: &String| group.members.iter().any(|it| it.host == *host);
+        self.standalone.resolved.retain(|host, _| is_listed(host));
+        let mut addresses = Vec::new();
+        for member in group.members.iter().filter(|it| self.node_at(it).is_none()) {
+            let (port, bus_port, tls) = (member.port, member.bus_port, self.env.settings.tls);
+            let ips = self.ips_of(member).iter();
+            addresses.extend(ips.map(|ip| Address::of_wire(*ip, port, 0, bus_port, tls)));
+        }
+        for address in addresses {
+            let is_expected = self.members.nodes.iter().any(|(_, node)| {
+                let there = (node.address.ip, node.address.bus_port);
+                !node.is_myself() && there == (address.ip, address.bus_port)
+            });
+            if !is_expected {
+                self.members
+                    .start_handshake(&mut self.env, address, NodeFlags::NONE);
+            }
+        }
+    }
+
+    /// Why the group cannot form without this member, if it does not answer.
+    pub(super) fn absence(&self, member: &MemberAddress) -> Option<String> {
+        if self.node_at(member).is_some() {
+            return None;
+        }
+        let (ips, refusals) = (self.ips_of(member), &self.standalone.refusals);
+        let refusal = (ips.iter()).find_map(|ip| refusals.get(&(ip.to_string(), member.bus_port)));
+        Some(match refusal {
+            Some(reason) => format!("{member} refuses this member: {reason}"),
+            None if ips.is_empty() => format!("the host name of {member} does not resolve"),
+            None => format!(
+                "{member} does not answer on its bus port, {}",
+                member.bus_port
+            ),
+        })
+    }
+
+    /// Once all listed members answer, any other node has been replaced or removed from the list. The primary takes it out of the
+    /// record, and then each member out of its node table.
+    pub(super) fn forget_former_members(&mut self, group: &GroupSettings) {
+        let listed = group.members.iter().map(|member| self.node_at(member));
+        let Some(listed) = listed.collect::<Option<Vec<NodeKey>>>() else {
+            return;
+        };
+        let listed: Vec<NodeId> = (listed.into_iter().chain([self.members.myself]))
+            .map(|key| self.members.nodes[key].id)
+            .collect();
+        let mut recorded = Vec::new();
+        if let Some(record) = self.lossless.record().cloned() {
+            let members = record.groups.iter().flat_map(|group| group.members());
+            recorded.extend(members.map(|member| member.node));
+            let (retired, active): (Vec<&Voter>, Vec<&Voter>) =
+                (record.keepers.iter()).partition(|keeper| record.retired.contains(&keeper.disk));
+            recorded.extend(active.iter().map(|keeper| keeper.node));
+            if self.lossless.led_group().is_some() {
+                for node in recorded.iter().filter(|node| !listed.contains(node)) {
+                    self.lossless.propose(Change::Forget(*node));
+                }
+            }
+            recorded.extend(retired.iter().map(|keeper| keeper.node));
+        }
+        for key in self.known_nodes().collect::<Vec<_>>() {
+            let id = self.members.nodes[key].id;
+            if !listed.contains(&id) && !recorded.contains(&id) && self.me().primary != Some(key) {
+                let text = format!("Forgetting node {id}, which is no longer a member");
+                self.env.note(log::Level::Info, text);
+                self.standalone.reports.remove(&id);
+                self.forget(key, 0);
+            }
+        }
+    }
+
+    /// Checks the name and the list in a greeting. Lists may differ between known members, so that they can be changed one at a time.
+    pub fn check_greeting(&mut self, greeting: &Greeting) -> Result<(), String> {
+        let group = self.group().expect("only members are greeted");
+        let (name, list) = (&group.name, group.member_list());
+        let shown = |text: &[u8]| text.escape_ascii().to_string();
+        if greeting.name != name.as_bytes() {
+            let theirs = shown(&greeting.name);
+            return Err(format!("'group-name' differs: '{name}' and '{theirs}'"));
+        }
+        if greeting.member_list == list.as_bytes() {
+            return Ok(());
+        }
+        let theirs = shown(&greeting.member_list);
+        let reason = format!("'group-members' differs: '{list}' and '{theirs}'");
+        if !self.is_lossless() || self.members.nodes.find(&greeting.node).is_none() {
+            return Err(reason);
+        }
+        let text = format!("{reason}. Give all members the same list.");
+        self.env.note_stranger(&text);
+        Ok(())
+    }
+
+    /// The other side has answered the greeting on a link that this member has opened.
+    pub fn link_greeted(&mut self, link: LinkId, verdict: Result<(), String>) {
+        let node = self.members.links.get(&link).and_then(|link| link.node);
+        let Some(address) = node.map(|key| self.members.nodes[key].address) else {
+            return;
+        };
+        let (ip, port) = (address.ip.to_string(), address.bus_port);
+        let refusals = &mut self.standalone.refusals;
+        match verdict {
+            Ok(()) => drop(refusals.remove(&(ip, port))),
+            Err(reason) => {
+                let text = format!("The server at {ip}:{port} refuses this member: {reason}");
+                if refusals.insert((ip, port), reason.clone()) != Some(reason) {
+                    self.env.note(log::Level::Warn, text);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! The driver of a standalone group: it resolves the members' names, authenticates their links, publishes the state of the group, and
+//! carries out the failovers that are requested on the Sentinel port.
+
+use std::net::ToSocketAddrs;
+use std::sync::Arc;
+
+use socket2::Socket;
+
+use super::Bus;
+use crate::base::clock::{boot_ms, steady_ms};
+use crate::base::pool::{Pending, Pool};
+use crate::base::seldom::Seldom;
+use crate::cluster::address::IpText;
+use crate::cluster::lossless::Ticket;
+use crate::cluster::standalone::{Greeting, GroupSettings, HostPort};
+use crate::command::permit;
+use crate::config::Config;
+use crate::control::accept::refusal;
+use crate::control::context::Context;
+use crate::control::discovery::{Discovery, FailoverRequest};
+use crate::resp::ErrorReply;
+
+/// How often each member's name is resolved, and how often while a member is down.
+const RESOLVE_MS: (i64, i64) = (2000, 300);
+
+static REFUSED: Seldom = Seldom::new();
+
+/// The settings of the state machine, if this server is a member.
+pub(super) fn settings(config: &Config, sentinel_port: u16) -> Option<GroupSettings> {
+    config.is_group().then(|| GroupSettings {
+        name: config.group_name.clone(),
+        members: (config.member_addresses()).expect("the configuration has been checked"),
+        sentinel_port,
+        announced_host: String::from_utf8_lossy(&config.replica_announce_ip)
+            .replace(|it: char| it.is_control() || it == ' ' || it == ',', "?"),
+        announced_port: config.replica_announce_port,
+    })
+}
+
+/// The lookups of one host. Each host has its own thread, so that a slow lookup delays no other.
+struct Resolver {
+    host: String,
+    worker: Pool,
+    running: Option<Pending<Vec<IpText>>>,
+    started_ms: i64,
+}
+
+fn resolve(host: &str) -> Vec<IpText> {
+    let addresses = (host, 0).to_socket_addrs().into_iter().flatten();
+    let ips = addresses.filter_map(|address| IpText::new(&address.ip().to_string()));
+    ips.collect()
+}
+
+/// See the module documentation.
+pub(super) struct Driver {
+    pub discovery: Discovery,
+    resolvers: Vec<Resolver>,
+    /// The takeovers that wait for their outcome.
+    takeovers: Vec<(Ticket, FailoverRequest)>,
+}
+
+impl Driver {
+    pub fn new(discovery: Discovery) -> Self {
+        Driver {
+            discovery,
+            resolvers: Vec::new(),
+            takeovers: Vec::new(),
+        }
+    }
+}
+
+impl Bus {
+    /// Called ten times a second, before the state machine's tick.
+    pub(super) fn observe_group(&mut self, cx: &Context, now_ms: i64) {
+        let (Some(driver), Some(group)) = (&mut self.standalone, self.cluster.group().cloned())
+        else {
+            return;
+        };
+        let observatory = &cx.observatory;
+        self.cluster.observe_data(
+            observatory.snapshots.startup_keys() + observatory.keys() > 0
+                || observatory.scripts.libraries().codes().next().is_some(),
+        );
+        let view = observatory.group.view();
+        let interval_ms = match view.is_some_and(|it| it.members.iter().all(|it| it.is_up)) {
+            true => RESOLVE_MS.0,
+            false => RESOLVE_MS.1,
+        };
+        let resolvers = &mut driver.resolvers;
+        resolvers.retain(|it| group.members.iter().any(|member| member.host == it.host));
+        for host in group.members.into_iter().map(|member| member.host) {
+            if host.parse::<std::net::IpAddr>().is_ok() {
+                let ips = resolve(&host);
+                self.cluster.host_resolved(host, ips);
+            } else if resolvers.iter().all(|it| it.host != host) {
+                resolvers.push(Resolver {
+                    host,
+                    worker: Pool::serial("resolver"),
+                    running: None,
+                    started_ms: now_ms - interval_ms,
+                });
+            }
+        }
+        for resolver in resolvers {
+            if let Some(ips) = resolver.running.as_ref().and_then(Pending::take) {
+                resolver.running = None;
+                // When a lookup fails, the earlier addresses are the best guess.
+                if !ips.is_empty() {
+                    self.cluster.host_resolved(resolver.host.clone(), ips);
+                }
+            }
+            if resolver.running.is_none() && now_ms - resolver.started_ms >= interval_ms {
+                let host = resolver.host.clone();
+                resolver.running = Some(resolver.worker.compute(move || resolve(&host)));
+                resolver.started_ms = now_ms;
+            }
+        }
+    }
+
+    /// Gives the Sentinel port, INFO and the HTTP thread the current state of the group, with the configuration and the users.
+    pub fn publish_group(&self, cx: &Context) {
+        let Some(driver) = &self.standalone else {
+            return;
+        };
+        let source = cx.config.replicaof.as_ref().map(|(host, port)| HostPort {
+            host: String::from_utf8_lossy(host).into_owned(),
+            port: *port,
+        });
+        let view = self.cluster.group_view(source, boot_ms());
+        let view = Arc::new(view.expect("a member has a group"));
+        cx.observatory.group.publish(view.clone());
+        self.publish_lease(cx);
+        driver.discovery.update(view, &cx.config, &cx.users);
+    }
+
+    /// Tells the HTTP probe until when this member is the serving primary.
+    pub(super) fn publish_lease(&self, cx: &Context) {
+        if self.standalone.is_some() {
+            let until_ms = self.cluster.serves_until_ms();
+            cx.observatory.group.set_lease(until_ms);
+        }
+    }
+
+    /// Starts the failovers that clients of the Sentinel port have requested, and answers those that have an outcome.
+    pub(super) fn serve_failover_requests(&mut self) {
+        let Some(driver) = &mut self.standalone else {
+            return;
+        };
+        while let Some(request) = driver.discovery.next_request() {
+            let outcome = match request.is_takeover {
+                true => self.cluster.take_over_group(steady_ms()),
+                false => self.cluster.replace_primary(steady_ms()),
+            };
+            match self.cluster.with_lossless(|it, _| it.take_ticket()) {
+                Some(ticket) => driver.takeovers.push((ticket, request)),
+                None => driver.discovery.answer(request, outcome),
+            }
+        }
+        if driver.takeovers.is_empty() {
+            return;
+        }
+        for (ticket, outcome) in self.cluster.with_lossless(|it, _| it.take_outcomes()) {
+            if let Some(at) = driver.takeovers.iter().position(|it| it.0 == ticket) {
+                let (_, request) = driver.takeovers.swap_remove(at);
+                driver.discovery.answer(request, outcome);
+            }
+        }
+    }
+
+    /// Checks REPLICAOF, which a member accepts only until its group is founded.
+    pub fn admit_replica_of(&mut self, is_no_one: bool) -> Result<(), ErrorReply> {
+        self.cluster.on_replica_of(is_no_one)
+    }
+
+    /// What this member sends first on a link that it opens.
+    pub(super) fn greeting(&self, config: &Config) -> Option<Greeting> {
+        let group = self.cluster.group()?;
+        Some(Greeting {
+            user: match &config.masteruser[..] {
+                b"" => b"default".to_vec(),
+                user => user.to_vec(),
+            },
+            password: config.peer_password().to_vec(),
+            name: group.name.clone().into_bytes(),
+            member_list: group.member_list().into_bytes(),
+            node: self.cluster.my_id(),
+        })
+    }
+
+    /// Accepts a link from a user who may replicate this server, and who is in the same group.
+    pub(super) fn judge_greeting(
+        &mut self,
+        cx: &Context,
+        socket: &Socket,
+        greeting: &Greeting,
+    ) -> Result<(), String> {
+        let user = cx.users.get(&greeting.user);
+        let verdict = match user.filter(|user| user.accepts(&greeting.password)) {
+            _ if refusal(&cx.config, &cx.users, None, socket, false).is_some() => {
+                Err("protected mode is on. Set 'requirepass', or 'protected-mode no'".to_owned())
+            }
+            None => Err("the password or the user is wrong. Give all members the same 'requirepass', or set 'masteruser' and \
+                'masterauth'"
+                .to_owned()),
+            Some(user) if !permit::may_run(user, &[b"PSYNC", b"?", b"-1"]) => {
+                Err("'masteruser' lacks the permission +psync".to_owned())
+            }
+            Some(_) => self.cluster.check_greeting(greeting),
+        };
+        if let Err(reason) = &verdict
+            && let Some(more) = REFUSED.due()
+        {
+            let peer = super::links::ip_of(socket.peer_addr());
+            log::warn!("Refusing a bus link from {peer}: {reason}{more}");
+        }
+        verdict
+    }
+}

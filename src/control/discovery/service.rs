@@ -1,0 +1,248 @@
+//! The thread of a member's Sentinel port, and its commands. It has the server's users. Any of them may ask where the members are, and
+//! those who may run FAILOVER may send SENTINEL FAILOVER.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, TryRecvError};
+use std::time::Duration;
+
+use mio::Poll;
+
+use super::{FailoverRequest, Update};
+use crate::acl::User;
+use crate::cluster::standalone::GroupView;
+use crate::command::client::{Client, Step};
+use crate::command::spec::Flags;
+use crate::command::table::{Registered, commands};
+use crate::command::{admit, permit};
+use crate::control::context::{Context, Waker};
+use crate::control::listen::Listener;
+use crate::control::sentinel::{Port, Service};
+use crate::observe::{About, Observatory};
+use crate::resp::request::Args;
+use crate::resp::{ErrorReply, Reply};
+use crate::sentinel::member::{self, Query};
+
+/// The commands that libraries send to a Sentinel besides SENTINEL. They reveal and change nothing but the state of the group and of
+/// their own connection, so they need no permission.
+const SERVED: [&str; 18] = [
+    "acl|whoami",
+    "auth",
+    "client|getname",
+    "client|id",
+    "client|info",
+    "client|reply",
+    "client|setinfo",
+    "client|setname",
+    "echo",
+    "hello",
+    "info",
+    "ping",
+    "psubscribe",
+    "punsubscribe",
+    "quit",
+    "role",
+    "subscribe",
+    "unsubscribe",
+];
+
+/// What the thread needs of the server.
+pub(super) struct Start {
+    /// The port's own counters.
+    observatory: Observatory,
+    control: Waker,
+}
+
+impl Start {
+    pub fn of(cx: &Context) -> Self {
+        let (server, commands) = (&cx.observatory, commands().all().len());
+        let run_id = server.run_id.clone();
+        let mut observatory = Observatory::new(1, commands, 1, server.started_ms, run_id);
+        observatory.about = About {
+            is_sentinel: true,
+            ..About::default()
+        };
+        observatory.tls = server.tls.clone();
+        Start {
+            observatory,
+            control: cx.waker.clone(),
+        }
+    }
+}
+
+struct Member {
+    view: Arc<GroupView>,
+    requests: Sender<FailoverRequest>,
+    control: Waker,
+    /// The clients that have asked for a failover, each with the outcome once it is known.
+    failovers: HashMap<u64, Option<Result<(), ErrorReply>>>,
+}
+
+/// Serves until the control core ends.
+pub(super) fn run(
+    poll: Poll,
+    listeners: Vec<Listener>,
+    inbox: &Receiver<Update>,
+    requests: Sender<FailoverRequest>,
+) {
+    let (Ok(Update::Start(start)), Ok(Update::State(view, config, users))) =
+        (inbox.recv(), inbox.recv())
+    else {
+        return;
+    };
+    let mut member = Member {
+        view,
+        requests,
+        control: start.control,
+        failovers: HashMap::new(),
+    };
+    let port = Port::new(poll, listeners, (config, users), start.observatory.into());
+    if let Err(error) = port.and_then(|mut port| member.serve(&mut port, inbox)) {
+        log::error!("The Sentinel port has failed: {error}. Restart this member.");
+    }
+}
+
+impl Member {
+    fn serve(&mut self, port: &mut Port, inbox: &Receiver<Update>) -> std::io::Result<()> {
+        loop {
+            port.wait(Duration::from_secs(1))?;
+            loop {
+                match inbox.try_recv() {
+                    Ok(update) => self.apply(port, update),
+                    Err(TryRecvError::Empty) => break,
+                    Err(TryRecvError::Disconnected) => return Ok(()),
+                }
+            }
+            port.serve_clients(self);
+            port.flush();
+        }
+    }
+
+    fn apply(&mut self, port: &mut Port, update: Update) {
+        match update {
+            Update::Start(_) => {}
+            Update::State(view, config, users) => {
+                for (channel, text) in member::events(&self.view, &view) {
+                    if channel == "+switch-master" {
+                        log::info!("{channel} {text}");
+                    }
+                    port.clients.publish(channel, &text);
+                }
+                (self.view, port.config) = (view, config);
+                if !Arc::ptr_eq(&port.users, &users) {
+                    port.clients.close_without_user(&users);
+                    port.users = users;
+                }
+                port.close_idle();
+            }
+            Update::Outcome(client, outcome) => {
+                self.failovers.insert(client, Some(outcome));
+                self.failovers.retain(|id, _| port.clients.has(*id));
+                port.retry_deferred();
+            }
+        }
+    }
+
+    /// Checks a SENTINEL request.
+    fn query(&self, port: &Port, client: &Client, args: &Args<'_>) -> Result<Query, ErrorReply> {
+        check_client(port, client)?;
+        if client.subscribed && !client.resp3 {
+            return Err(ErrorReply::subscribed("sentinel"));
+        }
+        match Query::parse(args, &self.view)? {
+            Query::Failover { .. } if !client.authenticated => Err(ErrorReply::NO_AUTH),
+            Query::Failover { .. } if !may_fail_over(&client.user) => {
+                Err(ErrorReply::GROUP_FAILOVER_DENIED)
+            }
+            query => Ok(query),
+        }
+    }
+}
+
+fn may_fail_over(user: &User) -> bool {
+    permit::may_run(user, &[b"FAILOVER"])
+}
+
+fn check_client(port: &Port, client: &Client) -> Result<(), ErrorReply> {
+    match client.authenticated || port.config.group_sentinel_public {
+        true => Ok(()),
+        false => Err(ErrorReply::NO_AUTH),
+    }
+}
+
+/// The command of a request, if this port serves it.
+fn find(args: &Args<'_>) -> Result<&'static Registered, ErrorReply> {
+    let command = admit::find(commands(), args)?;
+    match (SERVED.contains(&command.name.as_str()), command.parent) {
+        (true, _) => Ok(command),
+        (false, Some(parent)) => Err(ErrorReply::unknown_subcommand(args.get(1), parent)),
+        (false, None) => Err(ErrorReply::unknown_command(args.get(0), args.iter_from(1))),
+    }
+}
+
+impl Service for Member {
+    fn must_wait(&mut self, port: &Port, client: &Client, args: &Args<'_>) -> bool {
+        let query = args
+            .is(0, "SENTINEL")
+            .then(|| self.query(port, client, args));
+        let Some(Ok(Query::Failover { is_takeover })) = query else {
+            return false;
+        };
+        let outcome = self.failovers.entry(client.id).or_insert_with(|| {
+            let client = client.id;
+            let _ = self.requests.send(FailoverRequest {
+                client,
+                is_takeover,
+            });
+            self.control.wake();
+            None
+        });
+        outcome.is_none()
+    }
+
+    fn run(
+        &mut self,
+        port: &Port,
+        client: &mut Client,
+        args: &Args<'_>,
+        reply: &mut Reply<'_>,
+    ) -> Result<Step, ErrorReply> {
+        if args.is(0, "SENTINEL") {
+            let outcome = self.failovers.remove(&client.id).flatten();
+            let query = self.query(port, client, args)?;
+            outcome.transpose()?;
+            return query.answer(args, &self.view, reply).map(|()| Step::Done);
+        }
+        let command = find(args)?;
+        // A client of a public port has to be able to choose its protocol.
+        let is_anonymous_hello = command.name == "hello" && port.config.group_sentinel_public;
+        if !command.spec.flags.has(Flags::NO_AUTH) {
+            check_client(port, client)?;
+        }
+        admit::admit_now(command, client, admit::Gates::default())
+            .map_err(|refusal| refusal.into_reply(&client.user, command))?;
+        port.count(command, client);
+        match command.name.as_str() {
+            "info" => port.info(args, &member::info(&self.view), reply),
+            "role" => {
+                reply.array(2);
+                reply.bulk(b"sentinel");
+                reply.array(1);
+                reply.bulk(self.view.name.as_bytes());
+            }
+            _ if is_anonymous_hello && !client.authenticated && !has_auth_option(args) => {
+                client.authenticated = true;
+                let step = port.run_handler(command, client, args, reply);
+                client.authenticated = false;
+                client.refresh();
+                return step;
+            }
+            _ => return port.run_handler(command, client, args, reply),
+        }
+        Ok(Step::Done)
+    }
+}
+
+fn has_auth_option(args: &Args<'_>) -> bool {
+    (2..args.len()).any(|at| args.is(at, "AUTH"))
+}

@@ -1,0 +1,44 @@
+//! Errors of a standalone group. Outages that usually end by themselves have the code LOADING, after which libraries reconnect.
+
+use super::ErrorReply;
+
+texts! {
+    /// A restarted primary that has its data.
+    GROUP_RESTARTED = "LOADING This primary has restarted, and waits for most members of its group to confirm or replace it. Start the missing members";
+    /// A restarted primary that may lack data.
+    GROUP_NO_COPY = "LOADING This primary has restarted without all acknowledged writes, and no in-sync member has taken over. Start one, or accept the loss with SENTINEL FAILOVER <name> TAKEOVER on the Sentinel port of the member with the most data";
+    /// An isolated primary.
+    GROUP_NO_LEASE = "MASTERDOWN This primary cannot reach most members of its group. Restore them. If they are lost for good, send SENTINEL FAILOVER <name> TAKEOVER to its Sentinel port";
+    /// A primary that has not been replaced.
+    GROUP_NO_SUCCESSOR = "MASTERDOWN The primary is unreachable, and replacing it needs an in-sync replica and most members. Start the missing members, or accept the loss of writes with SENTINEL FAILOVER <name> TAKEOVER on the Sentinel port of the member with the most data";
+    /// REPLICAOF or FAILOVER on the client port.
+    GROUP_ROLE = "ERR The group chooses its primary. To replace it, send SENTINEL FAILOVER <name> to the Sentinel port of a member";
+    /// SENTINEL FAILOVER with TAKEOVER.
+    GROUP_NO_TAKEOVER = "ERR There is nothing to take over. This member is the working primary, or has not joined its group yet";
+    /// SENTINEL FAILOVER of a user who may not run FAILOVER.
+    GROUP_FAILOVER_DENIED = "NOPERM SENTINEL FAILOVER needs a user with the permission +failover";
+    /// TAKEOVER on a copy with less data.
+    GROUP_BETTER_COPY = "ERR Another member has more data. Send TAKEOVER to the one that INFO group names as group_best_copy, or stop that member to discard its data";
+    /// A subcommand of SENTINEL that would change what is monitored.
+    GROUP_NO_MONITORING = "ERR This is the Sentinel port of a group, which monitors itself. It serves the subcommands that SENTINEL HELP lists. Change settings with CONFIG SET on the client port";
+}
+
+impl ErrorReply {
+    /// A member that is neither the primary nor a replica yet.
+    pub fn group_not_ready(obstacle: &str) -> Self {
+        Self::text(format!(
+            "LOADING The group is not ready, because {obstacle}"
+        ))
+    }
+
+    /// The equivalent of an error of a lossless cluster, with advice that works in a group.
+    pub fn in_group(self) -> Self {
+        let equivalents = [
+            (Self::LOSSLESS_RESTARTED, Self::GROUP_RESTARTED),
+            (Self::LOSSLESS_NO_COPY, Self::GROUP_NO_COPY),
+            (Self::LOSSLESS_NO_LEASE, Self::GROUP_NO_LEASE),
+        ];
+        let found = equivalents.into_iter().find(|pair| pair.0 == self);
+        found.map_or(self, |pair| pair.1)
+    }
+}

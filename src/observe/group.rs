@@ -1,0 +1,86 @@
+//! The state of a standalone group, as the control core last published it, and the INFO section `group`.
+
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use crate::base::clock::boot_ms;
+use crate::cluster::standalone::GroupView;
+
+use super::info::Facts;
+use super::lines::Lines;
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub struct GroupStatus {
+    view: Mutex<Option<Arc<GroupView>>>,
+    lease_until_ms: AtomicI64,
+}
+
+impl GroupStatus {
+    /// The group; `None` on a server that is not a member of one.
+    pub fn view(&self) -> Option<Arc<GroupView>> {
+        let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+        view.clone()
+    }
+
+    /// Replaces the view.
+    pub fn publish(&self, view: Arc<GroupView>) {
+        *self.view.lock().unwrap_or_else(PoisonError::into_inner) = Some(view);
+    }
+
+    /// Sets until when, on the clock of leases, this member is the serving primary.
+    pub fn set_lease(&self, until_ms: i64) {
+        self.lease_until_ms.store(until_ms, Relaxed);
+    }
+
+    /// Whether it is that now. This never holds for two members at a time.
+    pub fn is_serving(&self) -> bool {
+        self.lease_until_ms.load(Relaxed) > boot_ms()
+    }
+}
+
+pub(super) fn write(lines: &mut Lines, facts: &Facts<'_>) {
+    let Some(view) = facts.observatory.group.view() else {
+        return;
+    };
+    let state = match (view.epoch, &view.reason) {
+        (0, _) => "forming",
+        (_, None) if view.is_current && view.primary().is_some_and(|it| it.is_up) => "ok",
+        _ => "down",
+    };
+    lines.put("group_name", format_args!("{}", view.name));
+    lines.put("group_state", state);
+    if let Some(reason) = &view.reason {
+        lines.put("group_reason", format_args!("{reason}"));
+    }
+    if let Some(primary) = view.primary() {
+        lines.put("group_primary", format_args!("{}", primary.address));
+    }
+    if let Some(address) = &view.best_copy {
+        lines.put("group_best_copy", format_args!("{address}"));
+    }
+    let members = || view.members.iter();
+    lines.put("group_epoch", view.epoch);
+    lines.put("group_members", members().count());
+    lines.put("group_members_up", members().filter(|it| it.is_up).count());
+    let in_sync = members().filter(|it| it.is_in_sync && it.is_up);
+    lines.put("group_members_in_sync", in_sync.count());
+    let is_in_sync = view.myself().is_some_and(|it| it.is_in_sync);
+    lines.put("group_in_sync", u8::from(is_in_sync));
+    for (number, member) in members().enumerate() {
+        let role = match member.id {
+            None => "unknown",
+            Some(_) if member.is_primary => "primary",
+            Some(_) => "replica",
+        };
+        let (host, port) = (&member.address.host, member.address.port);
+        let (up, in_sync) = (u8::from(member.is_up), u8::from(member.is_in_sync));
+        let offset = member.offset;
+        lines.put(
+            &format!("group_member{number}"),
+            format_args!(
+                "host={host},port={port},role={role},up={up},in_sync={in_sync},offset={offset}"
+            ),
+        );
+    }
+}

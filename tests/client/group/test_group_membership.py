@@ -1,0 +1,146 @@
+"""How a standalone group forms, and how its members are lost and replaced."""
+
+import subprocess
+
+import pytest
+from cluster_kit import ask, configure, kill, log_of, shut_down
+from group_kit import NAME, ask_sentinel, formed, listed, member, members, set_list, start_group, state, wait_for_reason, wipe
+from lossless_kit import AOF
+from support import wait_until
+
+
+def seed(servers, one, *words):
+    """Gives a member that is not started the files of a standalone server that has run this command."""
+    with servers.slotwise(*AOF, "--dir", one.dir) as server:
+        ask(server, *words)
+        shut_down(server)
+
+
+@pytest.mark.parametrize("count", [3, 5])
+def test_a_group_waits_for_all_members_and_keeps_the_data_of_the_last(servers, count):
+    *empty, late = members(servers, *AOF, count=count)
+    seed(servers, late, "EVAL", "redis.call('SELECT', 2) redis.call('SET', 'kept', 1)", 0)
+    for one in empty:
+        one.start()
+    wait_for_reason(empty[0], f"127.0.0.1:{late.port} does not answer")
+    assert ask(empty[0], "SET", "a", 1).startswith(b"LOADING The group is not ready")
+    assert ask(empty[0], "DBSIZE").startswith(b"LOADING")
+    assert ask_sentinel(empty[0], "GET-MASTER-ADDR-BY-NAME", NAME) is None
+    assert formed([*empty, late.start()])[0] is late
+    for one in empty:
+        assert b"db2:keys=1" in ask(one, "INFO", "keyspace")
+
+
+def test_an_operator_chooses_between_members_that_have_data(servers):
+    first, second, empty = group = members(servers, *AOF)
+    seed(servers, first, "SET", "from", "first")
+    seed(servers, second, "SET", "from", "second")
+    for one in group:
+        one.start()
+    wait_for_reason(empty, "have data. Send REPLICAOF NO ONE")
+    assert ask(empty, "REPLICAOF", "NO", "ONE") == b"OK"
+    wait_for_reason(first, "is empty, and would erase")
+    assert ask(second, "REPLICAOF", "NO", "ONE") == b"OK"
+    assert [ask(one, "GET", "from") for one in formed(group)] == [b"second"] * 3
+
+
+@pytest.mark.parametrize("lost", [0, 1], ids=["primary", "replica"])
+def test_members_that_return_empty_are_replaced_one_after_another(servers, lost):
+    group = start_group(servers)
+    ask(group[0], "SET", "kept", 1)
+    for one in [group[lost], *group[2:], group[1 - lost]]:
+        old_id = ask_sentinel(one, "MYID").decode()
+        wipe(one)
+        one.start()
+        primary = formed(group)[0]
+        wait_until(lambda: all(f"Forgetting node {old_id}" in log_of(it) for it in group if it is not one), 20, "the old ID to go")  # noqa: B023
+        assert ask(primary, "GET", "kept") == b"1"
+    assert [state(one)["members"] for one in group] == ["3"] * 3
+
+
+@pytest.mark.parametrize("kept", [0, 1], ids=["primary", "replica"])
+def test_two_empty_members_do_not_outvote_the_one_with_data(servers, kept):
+    group = start_group(servers)
+    ask(group[0], "SET", "kept", 1)
+    survivor = group[kept]
+    for one in group:
+        kill(one)
+    others = [one for one in group if one is not survivor]
+    for one in others:
+        wipe(one)
+        one.start()
+    wait_for_reason(others[0], "does not answer")
+    survivor.start()
+    wait_until(lambda: all(state(one)["epoch"] != "0" for one in group), 20, "the members to meet")
+    assert all(ask(one, "SET", "a", 1).startswith((b"LOADING", b"READONLY")) for one in group)
+    assert ask_sentinel(others[0], "FAILOVER", NAME, "TAKEOVER").startswith(b"ERR")
+    assert ask_sentinel(survivor, "FAILOVER", NAME, "TAKEOVER") == b"OK"
+    assert [ask(one, "GET", "kept") for one in formed(group)] == [b"1"] * 3
+
+
+@pytest.mark.parametrize("stop", [kill, shut_down])
+def test_a_whole_group_restarts_with_its_data(servers, stop):
+    group = start_group(servers)
+    ask(group[0], "MSET", "a", 1, "b", 2)
+    for one in group:
+        stop(one)
+    assert ask(formed([one.start() for one in group])[0], "MGET", "a", "b") == [b"1", b"2"]
+
+
+def test_a_member_is_replaced_by_one_at_another_address_and_the_group_grows_and_shrinks(servers):
+    primary, stays, leaves = start_group(servers)
+    ask(primary, "SET", "kept", 1)
+    shut_down(leaves)
+    group = [primary, stays]
+    for added in ([member(servers, *AOF)], [member(servers, *AOF), member(servers, *AOF)]):
+        configure(group, "group-members", " ".join(listed(group + added)))
+        for one in added:
+            set_list(one, listed(group + added))
+        group = formed(group + [one.start() for one in added])
+    assert [ask(one, "GET", "kept") for one in group] == [b"1"] * 5
+    configure(group[:3], "group-members", " ".join(listed(group[:3])))
+    wait_until(lambda: all(state(one)["members"] == "3" for one in group[:3]), 20, "three members")
+    for one in (*group[3:], group[0]):
+        kill(one)
+    assert ask(formed(group[1:3])[0], "INCR", "kept") == 2
+
+
+def test_members_return_at_swapped_addresses(servers):
+    first, second, _ = group = start_group(servers)
+    ask(first, "SET", "kept", 1)
+    for one in (first, second):
+        kill(one)
+    first.command += ["--dir", second.dir]
+    second.command += ["--dir", first.dir]
+    first.start()
+    second.start()
+    assert ask(formed(group)[0], "INCR", "kept") == 2
+
+
+@pytest.mark.parametrize("what", ["group-name", "group-members"])
+def test_settings_that_disagree_are_named(servers, what):
+    first, second, odd = group = members(servers)
+    if what == "group-name":
+        odd.command += ["--group-name", "other"]
+    else:
+        set_list(odd, listed([first, odd, member(servers)]))
+    for one in group:
+        one.start()
+    for one in (first, second):
+        wait_for_reason(one, f"127.0.0.1:{odd.port} refuses this member: '{what}' differs")
+    wait_until(lambda: f"'{what}' differs" in log_of(odd), 10, "the log line")
+
+
+@pytest.mark.parametrize(("options", "error"), [
+    ("--group-name g", "three or five members, including this server, but 0 are listed"),
+    ("--group-name g --group-members a b", "but 2 are listed"),
+    ("--group-name g --group-members a b b:6379", "b:6379 is listed twice"),
+    ("--group-name g --group-members a,b,c:x", "'c:x' is not host"),
+    ("--group-members a b c", "it needs 'group-name'"),
+    ("--group-name a,b --group-members a b c", "a group name has"),
+    ("--group-name g --group-members a b c --cluster-enabled yes", "a group is not a cluster"),
+    ("--group-name g --group-members a b c --tls-replication yes", "the same value as 'tls-replication'"),
+])
+def test_a_wrong_configuration_is_refused(servers, options, error):
+    check = subprocess.run([servers.slotwise().command[0], "--check-config", *options.split()], capture_output=True, text=True, timeout=60)
+    assert check.returncode == 1 and error in check.stderr, check.stderr
