@@ -1,6 +1,8 @@
 #!/bin/sh
 # Installs what the tests need: Debian packages, and Python packages, peers, Node.js clients and monitoring agents under target/.
 # Only the Python packages are required. Tests that need something else that is missing are skipped, which fails the run in CI.
+#
+#   tools/install-test-deps.sh --python   only pytest and the other packages of target/venv
 set -u
 root=$(cd "$(dirname "$0")/.." && pwd)
 cd "$root" || exit 1
@@ -17,12 +19,21 @@ install_missing() {
     [ -z "$missing" ] || install_packages $missing
 }
 
+# venv_without_root ENVIRONMENT PYTHON: Debian's Python lacks ensurepip until root installs it, but anyone can unpack pip's wheel.
+venv_without_root() (
+    "$2" -m venv --without-pip "$1" && cd "$1" && apt-get download -qq python3-pip-whl && dpkg-deb -x python3-pip-whl_*.deb wheel || exit
+    set -- wheel/usr/share/python-wheels/pip-*.whl
+    bin/python "$1/pip" install -q --no-index "$1" && rm -r wheel python3-pip-whl_*.deb
+)
+
 # python_packages ENVIRONMENT REQUIREMENTS PREFERRED_PYTHON
 python_packages() {
     cmp -s "$2" "$1/requirements.txt" && return
     python=$3
     "$python" -c 'import ensurepip, tomllib, venv' 2>/dev/null || python=python3
-    "$python" -c 'import ensurepip, venv' 2>/dev/null || install_packages python3 python3-venv || return
+    if [ ! -x "$1/bin/pip" ] && ! "$python" -c 'import ensurepip, venv' 2>/dev/null; then
+        { ! as_root true && venv_without_root "$1" "$python"; } || install_packages python3 python3-venv || return
+    fi
     say "installing Python packages in $1"
     [ -x "$1/bin/pip" ] || "$python" -m venv "$1" || return
     "$1/bin/pip" install -q --no-compile --disable-pip-version-check -r "$2" &&
@@ -60,6 +71,14 @@ monitoring_agents() (
     rm -f ./*.deb && touch ../complete
 )
 
+# A distribution's Python is built with PGO, and runs the tests faster than one from pyenv.
+test_runner() { python_packages target/venv tests/requirements.txt /usr/bin/python3; }
+
+if [ "${1:-}" = --python ]; then
+    test_runner
+    exit
+fi
+
 install_missing redis-server:redis-server redis-cli:redis-tools shellcheck:shellcheck openssl:openssl crun:crun ip:iproute2 strace:strace groff:groff-base zstd:zstd curl:curl
 install_missing systemd-analyze:systemd
 install_missing chromium:chromium # separately: not every distribution has this package
@@ -71,5 +90,4 @@ node_packages
 monitoring_agents
 { cargo fmt --version && cargo clippy --version; } >/dev/null 2>&1 || rustup component add rustfmt clippy
 python_packages target/venv-search tests/requirements-search.txt python3
-# A distribution's Python is built with PGO, and runs the tests faster than one from pyenv.
-python_packages target/venv tests/requirements.txt /usr/bin/python3
+test_runner

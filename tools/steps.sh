@@ -43,7 +43,7 @@ summary() {
     say "summary after $(($(date +%s) - began)) s"
     while IFS= read -r result; do
         echo "$result"
-        grep -ahsE '^(test result: |test .* FAILED$|FAILED |ERROR |SKIPPED |[0-9]+ (passed|failed|skipped).* in [0-9])' "$logs/${result%%:*}.log" |
+        grep -ahsE '^(test result: |test .* FAILED$|FAILED |ERROR |SKIPPED |folder [a-z]+: |not in the sample: |[0-9]+ (passed|failed|skipped).* in [0-9])' "$logs/${result%%:*}.log" |
             grep -v ' 0 passed; 0 failed' | cut -c1-300 | sed 's/^/    /'
     done <"$logs/results"
     ! grep -q FAILED "$logs/results"

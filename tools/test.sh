@@ -1,11 +1,12 @@
 #!/bin/sh
 # Installs what the tests need and runs them. See docs/internals/testing.md.
 #
-#   tools/test.sh                  linters, Rust tests, loom, the simulation and all black-box tests
+#   tools/test.sh                  a sample of every area's black-box tests, on the release build; installs only under target/
+#   tools/test.sh --all            linters, Rust tests, loom, the simulation and all black-box tests; installs system packages
 #   tools/test.sh --quick [ARG...] after an edit: formatting, an unoptimized build, and the basic tests or these; installs nothing
 #   tools/test.sh ARGUMENT...      builds the server and runs only pytest, with these arguments: -k acl, tests/client/cluster -n 6
 #
-# With CI=true a skip fails the run. Each step's output is in target/test-logs.
+# With CI=true a skip fails the run, except in the sample. Each step's output is in target/test-logs.
 set -u
 cd "$(dirname "$0")/.." || exit 1
 . tools/setup.sh
@@ -16,8 +17,8 @@ unset CI # with it, pytest would diff whole multi-megabyte replies
 unset PYTHONDONTWRITEBYTECODE # with it, each worker would compile every test module
 
 quick() {
-    if ! command -v cargo >/dev/null 2>&1 || ! command -v pytest >/dev/null 2>&1 || ! command -v ruff >/dev/null 2>&1; then
-        echo "--quick installs nothing. Run this once: tools/test.sh -k every_command" >&2
+    if ! cargo fmt --version >/dev/null 2>&1 || ! command -v pytest >/dev/null 2>&1 || ! command -v ruff >/dev/null 2>&1; then
+        echo "--quick installs nothing. Run this once: tools/install-test-deps.sh" >&2
         exit 1
     fi
     [ $# -gt 0 ] || set -- tests/client/commands/test_every_command.py tests/client/operations/test_manual_pages.py
@@ -38,15 +39,31 @@ quick() {
     summary
 }
 
-if [ "${1:-}" = --quick ]; then
+sample() {
+    [ -n "${SLOTWISE:-}" ] || need_build_tools
+    start_steps target/test-logs
+    step install tools/install-test-deps.sh --python || summary
+    if [ -z "${SLOTWISE:-}" ]; then
+        # The command of tools/run.sh, so that its build is reused. Otherwise a small machine can need longer than a step may take.
+        (STEP_TIMEOUT=14400 && step build cargo build --release --locked --bins) || summary
+        export SLOTWISE="${CARGO_TARGET_DIR:-$PWD/target}/release/slotwise"
+    fi
+    step collect pytest --collect-only -qq && # compiles the test modules once, for all workers
+        step pytest pytest --sample 3 -q -r fE -n 4 --dist worksteal --durations 10
+    record "left out" "the other black-box tests, Rust tests, loom, the simulation, linters and license checks; tools/test.sh --all runs them"
+    summary
+}
+
+[ $# -gt 0 ] || sample
+if [ "$1" = --quick ]; then
     shift
     quick "$@"
 fi
 
 need_build_tools
-if [ $# -gt 0 ]; then
+if [ "$*" != --all ]; then
     cmp -s tests/requirements.txt target/venv/requirements.txt || tools/install-test-deps.sh || exit 1
-    [ -n "${SLOTWISE:-}" ] || cargo build --locked --bins || exit 1
+    case " $* " in *" --slotwise"[=\ ]*) ;; *) [ -n "${SLOTWISE:-}" ] || cargo build --locked --bins || exit 1 ;; esac
     exec pytest ${strict:+"$strict"} "$@"
 fi
 

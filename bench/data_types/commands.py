@@ -2,7 +2,7 @@
 
 Each server has one thread (one shard) on the first CPU, and redis-benchmark runs on the last, by default with 10 clients and pipelines of 16.
 CPU is the user and system time of all server threads. The servers alternate, and the best round of each counts. The ratio is to the
-better peer. $REDIS8 and $VALKEY9 name the peers; by default they are those that tools/test.sh installs.
+better peer. $REDIS8 and $VALKEY9 name the peers; by default they are those that tools/test.sh --all installs.
 """
 
 import argparse

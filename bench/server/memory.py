@@ -1,7 +1,7 @@
 """Resident memory of Slotwise, Redis and Valkey for data of many shapes, and after most keys are deleted.
 
 Each figure comes from a fresh server with one shard: the growth of its resident set, half a second after the last write, divided
-by the number of items. $REDIS8 and $VALKEY9 name the peers; by default they are those that tools/test.sh installs.
+by the number of items. $REDIS8 and $VALKEY9 name the peers; by default they are those that tools/test.sh --all installs.
 """
 
 import argparse

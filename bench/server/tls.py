@@ -99,7 +99,7 @@ def main():
     parser.add_argument("--handshakes", action="store_true", help="measure only the handshakes")
     parser.add_argument("--only", metavar="REGEX", default="", help="measure only the requests whose title matches")
     parser.add_argument("--slotwise")
-    parser.add_argument("--redis", help="the reference, a Redis or a Valkey ($REDIS8, or the Redis 8.8 of tools/test.sh)")
+    parser.add_argument("--redis", help="the reference, a Redis or a Valkey ($REDIS8, or the Redis 8.8 of tools/test.sh --all)")
     parser.add_argument("--benchmark", default="redis-benchmark")
     parser.add_argument("--rounds", type=int, default=5)
     options = parser.parse_args()

@@ -43,7 +43,10 @@ class Clusters:
         nodes = [self.node(kind, extra) for kind in kinds]
         if replicas:
             gossip_quickly(nodes)
-        cli("--cluster", "create", *map(address, nodes), "--cluster-replicas", replicas, "--cluster-yes", program=program)
+        if programs.ALLOWED is None or program != "redis-cli":
+            cli("--cluster", "create", *map(address, nodes), "--cluster-replicas", replicas, "--cluster-yes", program=program)
+        else:  # a sample runs without redis-cli
+            join(nodes, len(nodes) // (1 + replicas))
         wait_until(lambda: all(is_ok(node) for node in nodes), 20, "a cluster that works")
         return nodes
 
@@ -73,6 +76,21 @@ def cli(*words, bound=300, program="redis-cli", typed=""):
 def ask(node, *words):
     with node.client() as client:
         return client.call(*words)
+
+
+def join(nodes, primaries, address=lambda node: ("127.0.0.1", node.port)):
+    """Gives the first nodes equal shares of the slots. Group N is nodes[N::primaries]."""
+    for number, node in enumerate(nodes):
+        ask(node, "CLUSTER", "SET-CONFIG-EPOCH", number + 1)
+        for other in nodes[:number]:
+            ask(node, "CLUSTER", "MEET", *address(other))
+    wait_until(lambda: know_each_other(nodes), 20, "the nodes to meet")
+    for number, node in enumerate(nodes):
+        if number < primaries:
+            reply = ask(node, "CLUSTER", "ADDSLOTSRANGE", SLOTS * number // primaries, SLOTS * (number + 1) // primaries - 1)
+        else:
+            reply = ask(node, "CLUSTER", "REPLICATE", node_id(nodes[number % primaries]))
+        assert reply == b"OK", reply
 
 
 def configure(nodes, name, value):

@@ -4,7 +4,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from cluster_kit import DEBUG, SLOTS, ask, gossip_quickly, is_primary, know_each_other, node_id
+from cluster_kit import DEBUG, ask, gossip_quickly, is_primary, join
 from support import default_slotwise, wait_until
 
 LOSSLESS = ("--cluster-lossless", "yes")
@@ -54,21 +54,6 @@ def primary_first(group):
         primaries = list(filter(is_primary, group))
         return len(primaries) == 1 and [*primaries, *(node for node in group if node not in primaries)]
     return wait_until(ordered, 20, "one primary")
-
-
-def join(nodes, primaries, address=lambda node: ("127.0.0.1", node.port)):
-    """Gives the first nodes equal shares of the slots. Group N is nodes[N::primaries]."""
-    for number, node in enumerate(nodes):
-        ask(node, "CLUSTER", "SET-CONFIG-EPOCH", number + 1)
-        for other in nodes[:number]:
-            ask(node, "CLUSTER", "MEET", *address(other))
-    wait_until(lambda: know_each_other(nodes), 20, "the nodes to meet")
-    for number, node in enumerate(nodes):
-        if number < primaries:
-            reply = ask(node, "CLUSTER", "ADDSLOTSRANGE", SLOTS * number // primaries, SLOTS * (number + 1) // primaries - 1)
-        else:
-            reply = ask(node, "CLUSTER", "REPLICATE", node_id(nodes[number % primaries]))
-        assert reply == b"OK", reply
 
 
 def lossless_cluster(clusters, primaries=1, replicas=2, extra=()):

@@ -7,6 +7,7 @@ import support
 from support import ROOT
 
 INSTALL = "tools/install-test-deps.sh"
+ALLOWED = None  # with --sample, the names of the only programs that tests may use
 
 # Kind of peer: its environment variable and where INSTALL puts it.
 PEERS = {
@@ -22,18 +23,26 @@ def skip(reason):
     pytest.skip(reason)
 
 
+def check_allowed(name):
+    if ALLOWED is not None and name not in ALLOWED:
+        skip(f"the sample runs no {name}")
+
+
 def require(program):
     """The path of a program, given by name or by path."""
+    check_allowed(os.path.basename(program))
     return shutil.which(program) or skip(f"{program} is not installed; run {INSTALL}")
 
 
 def monitor(name):
     """The path of a monitoring program, installed or unpacked in target/monitors (or $MONITORS)."""
+    check_allowed(name)
     return shutil.which(name) or require(os.path.join(os.environ.get("MONITORS", ROOT / "target/monitors"), "usr/bin", name))
 
 
 def peer(kind):
     """The path of Redis 7 ("r"), Redis 8 ("r8") or Valkey 9 ("v")."""
+    check_allowed("Redis or Valkey server")
     variable, default = PEERS[kind]
     program = os.environ.get(variable) or str(default)
     return shutil.which(program) or skip(f"{program} is not installed; run {INSTALL} or set ${variable}")

@@ -34,6 +34,7 @@ def test_a_skip_is_reported_with_its_reason(run_pytest):
     pytest.param("pytest.importorskip('no_such_module')", ["--fail-on-skip"], "(--fail-on-skip)", id="module-skip"),
     pytest.param("def test_it(): return 'needs two shards'", [], "should return None", id="returned-reason"),
     pytest.param("def test_it(): pass", ["-k", "other"], "1 deselected", id="empty-selection"),
+    pytest.param("def test_it(): programs.require('sh')", ["--sample=1"], "no test of this folder passed", id="sample-of-skips"),
     pytest.param("def test_it(): time.sleep(600)", ["--timeout=0.1"], "Timeout", id="timeout"),
     pytest.param("def test_it(server): os.kill(server.pid, signal.SIGABRT); server.process.wait()", [], "slotwise crashed", id="crash"),
 ])
@@ -41,6 +42,20 @@ def test_the_run_fails(run_pytest, source, options, message):
     done = run_pytest(source, *options)
     assert done.returncode != 0
     assert message in done.stdout
+
+
+@pytest.mark.parametrize("workers", ["0", "1"])
+def test_a_sample_reports_what_it_leaves_out(run_pytest, workers):
+    done = run_pytest("""
+        @pytest.mark.root
+        def test_root(): assert False
+        @pytest.mark.shards(1, 4, 2)
+        def test_variants(shards): assert shards == 4
+        def test_peer(servers): servers.redis7()
+        def test_later(): assert False
+    """, "--sample=2", "-n", workers)
+    assert done.returncode == 0, done.stdout
+    assert ": 1 passed, 1 skipped" in done.stdout and "not in the sample: 4 tests" in done.stdout
 
 
 def test_a_failure_shows_the_seed_and_the_log_of_a_stopped_server(run_pytest):
