@@ -6,6 +6,7 @@
 
 # The minor version of the oldest Rust 1.x that Cargo accepts. The caller sets $root, or runs in the root of the checkout.
 RUST_VERSION_MIN=$(sed -n 's/^rust-version = "1\.\([0-9]*\).*/\1/p' "${root:-.}/Cargo.toml")
+RUST_PINNED=1.95.0 # the toolchain of the workflows, and the one that is installed if the user's is too old
 PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$PATH"
 export PATH
 
@@ -43,6 +44,14 @@ rust_is_new_enough() {
     [ -n "$minor" ] && [ "$minor" -ge "$RUST_VERSION_MIN" ]
 }
 
+# Selects the pinned toolchain for this script and its children, if the default one is too old. The default stays as it is.
+select_rust() {
+    if ! rust_is_new_enough && command -v rustup >/dev/null 2>&1; then
+        case $(rustup toolchain list 2>/dev/null) in *"$RUST_PINNED-"*) export RUSTUP_TOOLCHAIN="$RUST_PINNED" ;; esac
+    fi
+}
+select_rust
+
 # A C compiler, make, git, OpenSSL's headers and Rust. Exits with a message when something cannot be had.
 need_build_tools() {
     missing=""
@@ -60,7 +69,7 @@ need_build_tools() {
     if ! rust_is_new_enough; then
         say "installing the Rust toolchain with rustup (1.$RUST_VERSION_MIN or newer is needed)"
         if command -v rustup >/dev/null 2>&1; then
-            rustup toolchain install stable --profile minimal && rustup default stable
+            rustup toolchain install "$RUST_PINNED" --profile minimal --no-self-update && select_rust
         else
             curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh -s -- -y -q --profile minimal --no-modify-path
         fi

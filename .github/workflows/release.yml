@@ -21,7 +21,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     container:
-      image: rust:1-bookworm
+      image: rust:1.95.0-bookworm
       options: --privileged --init # for io_uring, mounts and network namespaces
     steps:
       - uses: actions/checkout@v4
@@ -58,7 +58,7 @@ jobs:
         run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - name: Build the packages on Debian 12, the image's base
         run: |
-          docker run --rm --volume "$PWD:/source" --workdir /source rust:1-bookworm tools/package.sh
+          docker run --rm --volume "$PWD:/source" --workdir /source rust:1.95.0-bookworm tools/package.sh
           sudo chown -R "$(id -u)" target
       - name: Build the image from the same binaries
         run: tools/image.sh --program target/release/slotwise

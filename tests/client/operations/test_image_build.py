@@ -60,6 +60,24 @@ def test_the_setup_script_replaces_a_toolchain_that_cargo_would_refuse(scratch):
     assert f"Rust {required_rust()} or newer" in (ROOT / "docs/install.md").read_text()
 
 
+def test_the_setup_script_installs_the_toolchain_of_the_workflows_beside_an_old_default(scratch):
+    [pinned] = {tag for file in (ROOT / ".github/workflows").iterdir() for tag in re.findall(r"\brust:([\d.]+)", file.read_text())}
+    tools = scratch / "bin"
+    tools.mkdir()
+    scripts = dict.fromkeys(("cargo", "cc", "make", "git", "pkg-config", "curl"), "")
+    scripts["rustc"] = 'echo "rustc ${RUSTUP_TOOLCHAIN:-1.70.0}"'
+    scripts["rustup"] = f'''cd "$CARGO_HOME"
+        if [ "$*" != "toolchain list" ]; then echo "$*" >>changes; elif [ -e changes ]; then echo {pinned}-x86_64-unknown-linux-gnu; fi'''
+    for name, script in scripts.items():
+        (tools / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tools / name).chmod(0o755)
+    (tools / "sed").symlink_to(programs.require("sed"))
+    for _ in range(2):
+        output = run("/bin/sh", "-ec", ". tools/setup.sh; need_build_tools; rustc", cwd=ROOT, env={"PATH": str(tools), "CARGO_HOME": str(scratch)})
+        assert output.splitlines()[-1] == f"rustc {pinned}"
+    assert (scratch / "changes").read_text() == f"toolchain install {pinned} --profile minimal --no-self-update\n"
+
+
 # Like Docker 20.10, it knows no named build contexts. It keeps a copy of the context that it is given.
 OLD_DOCKER = """#!/bin/sh -e
 case "$*" in *--build-context*) echo "unknown flag: --build-context" >&2 && exit 125 ;; esac
