@@ -311,10 +311,12 @@ def test_a_primary_and_its_replica_show_each_other(servers, browser):
     with site(servers) as (primary, port), site(servers, "--replicaof", f"127.0.0.1 {primary.port}") as (replica, other), load(primary):
         browser.show(port)
         browser.wait_for(f"127.0.0.1:{replica.port}")
+        assert " · primary · " in browser.texts("#about")[0]
         browser.picture("primary")
         browser.show(other)
         browser.wait_for(f"127.0.0.1:{primary.port}")
         browser.wait_for("core 0")
+        assert " · replica · " in browser.texts("#about")[0]
         browser.picture("replica")
 
 
@@ -439,6 +441,8 @@ def test_a_lossless_failover_gives_one_banner_and_keeps_the_colors(clusters, bro
     wait_until(lambda: "TAKEOVER" in "".join(browser.texts("code")), 20, "the runbook")
     assert browser.texts("h2")[0] == "Lossless cluster" and "Cluster in the default mode" not in browser.texts("h2")
     browser.picture("runbook")
+    assert "When slots stay down" in browser.texts("a[href='#when-slots-stay-down']") and browser.texts("h3#when-slots-stay-down")
+    assert "(docs/memory.md#bursts)" in browser.text()
 
 
 def test_loading_shows_how_far_it_is(servers, browser, port):
@@ -523,6 +527,16 @@ def test_hot_tags_that_share_a_shard_are_named(servers, browser):
         wait_until(are_shown, 60, "the hot tags")
         assert len(set(browser.texts("#tags td")[1::3])) == 1 and browser.texts("img") == []
         browser.picture("hot-tags")
+        for loads, helps in (([.1, 0], False), ([.9, .8], False), ([.9, .2], True)):
+            assert browser.value(f"cores({loads}.map(busy => ({{ busy }}))), isOverloaded(0)") == helps
+
+
+def test_a_long_hot_key_is_shown_whole(servers, browser):
+    key = "application:production:session:0123456789abcdef"
+    with site(servers) as (server, port), load(server, hot=key):
+        browser.show(port)
+        browser.wait_for(key)
+        assert browser.value("[...document.querySelectorAll('#hottest td')].every(td => td.scrollWidth <= td.clientWidth)")
 
 
 def test_a_dashboard_does_not_poll_what_its_user_may_not_see(servers, browser):
