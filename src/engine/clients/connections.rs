@@ -454,7 +454,7 @@ impl Clients {
         cx.publish_memory();
         self.deregister_client(cx, connection);
         if has_socket {
-            sys::shutdown_socket(connection.fd);
+            sys::shutdown_client(connection.fd);
         }
     }
 

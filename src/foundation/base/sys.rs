@@ -18,6 +18,21 @@ pub fn shutdown_socket(fd: RawFd) {
     unsafe { libc::shutdown(fd, libc::SHUT_RDWR) };
 }
 
+/// Like [`shutdown_socket`], for a client that may still be sending. If input is unread, closing the socket resets the connection, even
+/// if the input is discarded first. The client would otherwise wait for a minute behind a full receive window.
+pub fn shutdown_client(fd: RawFd) {
+    #[cfg(any(test, debug_assertions))]
+    if super::sim_sockets::end(fd, false).is_some() {
+        return;
+    }
+    if queued_bytes(fd, libc::FIONREAD) > 0 {
+        // SAFETY: the caller owns the descriptor, which outlives this borrow.
+        let socket = unsafe { std::os::fd::BorrowedFd::borrow_raw(fd) };
+        let _ = socket2::SockRef::from(&socket).set_linger(Some(std::time::Duration::ZERO));
+    }
+    shutdown_socket(fd);
+}
+
 /// Whether the peer has closed or reset a connection, even if some of its bytes are still unread.
 pub fn has_peer_closed(fd: RawFd) -> bool {
     let mut poll = libc::pollfd {

@@ -36,10 +36,11 @@ def test_transactions_can_read_and_delete_above_maxmemory(create, is_pipelined):
 def test_unread_replies_are_limited_until_a_client_authenticates(create):
     with create() as server, server.client() as admin:
         admin.must("CONFIG", "SET", "requirepass", "secret")
-        with server.client() as client, pytest.raises(ConnectionError):
-            for _ in range(1000):
-                client.send_raw(b"PING\r\n" * 10_000)
-        assert info_number(admin, "stats", "client_output_buffer_limit_disconnections") == 1
+        for _ in range(3):  # a sender that is not reset blocks only if its window is full at that moment
+            with server.client() as client, pytest.raises(ConnectionError):
+                for _ in range(1000):
+                    client.send_raw(b"PING\r\n" * 10_000)
+        assert info_number(admin, "stats", "client_output_buffer_limit_disconnections") == 3
         with server.client() as client:
             value = b"x" * 1_000_000
             assert all(reply.startswith(b"NOAUTH") for reply in client.pipeline([("PING",)] * 300))
