@@ -69,6 +69,8 @@ impl Budget {
         // BGREWRITEAOF also works with `appendonly no`. A full sync takes a second descriptor of its socket, and a file.
         budget.headroom += rewrite_files(shards) + PEERS * (shards + 2);
         budget.headroom += usize::from(config.has_bus()) * 2 * NODES;
+        // The Sentinel port of a member accepts as many clients again.
+        budget.headroom += usize::from(config.is_group()) * config.maxclients as usize;
         budget
     }
 

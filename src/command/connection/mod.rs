@@ -342,7 +342,11 @@ fn hello(
     if let Some((user, password)) = credentials {
         authenticate(context, user, password)?;
     }
-    if !context.client.has_proved() {
+    let config = &context.core.config;
+    let is_public = context.core.observatory.about.is_sentinel
+        && config.is_group()
+        && config.group_sentinel_public;
+    if !(context.client.has_proved() || is_public) {
         return Err(ErrorReply::HELLO_NO_AUTH);
     }
     if let Some(name) = name {

@@ -284,7 +284,10 @@ impl Bus {
             ControlMessage::Link(link, LinkEvent::Replaces { empties, .. })
                 if replication.upstream.is_live_link(*link) =>
             {
-                let is_ready = !cluster.lossless().is_being_promoted(cluster.members())
+                // Until its group is founded, a member may replicate any server.
+                let is_unattached = cluster.group().is_some() && !cluster.is_founded();
+                let is_ready = (is_unattached
+                    || !cluster.lossless().is_being_promoted(cluster.members()))
                     && cluster.with_lossless(|it, cx| it.revoke_proof(cx));
                 if is_ready && *empties {
                     cluster.with_lossless(|it, _| it.discard_incarnation());

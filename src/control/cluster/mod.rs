@@ -48,6 +48,7 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::clock::steady_ms;
+use crate::base::slot::SLOTS;
 use crate::base::sys;
 use crate::cluster::address::{ClientAddress, IpText};
 use crate::cluster::lossless::file::DurableState;
@@ -128,8 +129,15 @@ impl ClusterBoot {
             format!("{error} Failed listening on port {port} (cluster bus), aborting.")
         })?;
         let lossless = raft_file::load(config)?;
-        let mut lines = conf.iter().flat_map(|conf| &conf.nodes);
-        let is_founded = lines.any(|line| !line.slots.is_empty() || line.primary.is_some());
+        let lines = || conf.iter().flat_map(|conf| &conf.nodes);
+        if config.is_group() && lines().any(|line| (1..SLOTS).contains(&line.slots.len())) {
+            return Err(format!(
+                "{} belongs to a cluster whose slots are divided, so this node has only part of the data. Start it with \
+                 'cluster-enabled yes', or give the member of the group a directory of its own.",
+                path.display()
+            ));
+        }
+        let is_founded = lines().any(|line| !line.slots.is_empty() || line.primary.is_some());
         if is_founded && config.replicaof.is_some() {
             log::warn!("Ignoring 'replicaof': the group has formed, and chooses its primary.");
             *config = config.with_primary(None);

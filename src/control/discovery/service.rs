@@ -214,8 +214,6 @@ impl Service for Member {
             return query.answer(args, &self.view, reply).map(|()| Step::Done);
         }
         let command = find(args)?;
-        // A client of a public port has to be able to choose its protocol.
-        let is_anonymous_hello = command.name == "hello" && port.config.group_sentinel_public;
         if !command.spec.flags.has(Flags::NO_AUTH) {
             check_client(port, client)?;
         }
@@ -230,19 +228,8 @@ impl Service for Member {
                 reply.array(1);
                 reply.bulk(self.view.name.as_bytes());
             }
-            _ if is_anonymous_hello && !client.authenticated && !has_auth_option(args) => {
-                client.authenticated = true;
-                let step = port.run_handler(command, client, args, reply);
-                client.authenticated = false;
-                client.refresh();
-                return step;
-            }
             _ => return port.run_handler(command, client, args, reply),
         }
         Ok(Step::Done)
     }
-}
-
-fn has_auth_option(args: &Args<'_>) -> bool {
-    (2..args.len()).any(|at| args.is(at, "AUTH"))
 }

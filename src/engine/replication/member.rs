@@ -84,9 +84,8 @@ impl Clients {
         let access = match &facts.outage {
             Some(_) if cx.role.is_replica => Access::Open, // it replicates a server outside the group
             Some(error) => Access::Refused(error.clone()),
-            None if facts.awaits_promotion || facts.is_replica != cx.role.is_replica => {
-                Access::Held
-            }
+            None if facts.awaits_promotion && !facts.is_down => Access::Held,
+            None if facts.is_replica != cx.role.is_replica => Access::Held,
             None => Access::Open,
         };
         if access != cx.member.access {

@@ -53,7 +53,7 @@ def test_members_that_return_empty_are_replaced_one_after_another(servers, lost)
         wipe(one)
         one.start()
         primary = formed(group)[0]
-        wait_until(lambda: all(f"Forgetting node {old_id}" in log_of(it) for it in group if it is not one), 20, "the old ID to go")  # noqa: B023
+        wait_until(lambda: all(f"Forgetting node {old_id}" in log_of(it) for it in group if it is not one), 20, "the old ID to go")
         assert ask(primary, "GET", "kept") == b"1"
     assert [state(one)["members"] for one in group] == ["3"] * 3
 
@@ -144,3 +144,11 @@ def test_settings_that_disagree_are_named(servers, what):
 def test_a_wrong_configuration_is_refused(servers, options, error):
     check = subprocess.run([servers.slotwise().command[0], "--check-config", *options.split()], capture_output=True, text=True, timeout=60)
     assert check.returncode == 1 and error in check.stderr, check.stderr
+
+
+def test_the_directory_of_a_cluster_node_is_refused(clusters, servers):
+    node = clusters.node()
+    assert ask(node, "CLUSTER", "ADDSLOTSRANGE", 0, 5000) == b"OK"
+    shut_down(node)
+    with pytest.raises(RuntimeError, match="belongs to a cluster whose slots are divided"):
+        members(servers, "--dir", node.dir)[0].start()

@@ -173,6 +173,9 @@ impl Replication {
             "Failover request received for replid {}.",
             String::from_utf8_lossy(id)
         );
+        if cx.config.is_group() {
+            return Err(ErrorReply::GROUP_ROLE);
+        }
         if !self.upstream.is_replica() {
             return Err(ErrorReply::FAILOVER_OF_PRIMARY);
         }
