@@ -329,8 +329,19 @@ fn rebalance_messages() {
 #[test]
 fn lossless_messages_and_files() {
     let file = include_bytes!("data/lossless/nodes.conf.raft");
+    let words: [&[u8]; 6] = [
+        b"slotwise-group-1",
+        b"default",
+        b"secret",
+        b"jobs",
+        b"a:1 b:1 c:1",
+        &[b'a'; 40],
+    ];
+    let greeting = slotwise::resp::encode_command(&words);
     let seeds = [
         &file[..file.len() - 8],
+        &greeting,
+        b"-the password is wrong\r\n",
         include_bytes!("data/lossless/record.bin"),
         include_bytes!("data/lossless/proposal.bin"),
     ];

@@ -57,17 +57,17 @@ def formed(group):
     def agreed():
         try:
             seen[:] = map(state, group)
+            primaries = [one for one in group if ask(one, "ROLE")[0] == b"master"]
         except OSError:  # a demoted primary closes its clients
             return False
         is_ready = all((one["state"], one["in_sync"], one["members_in_sync"]) == ("ok", "1", str(len(group))) for one in seen)
-        return is_ready and len({one["epoch"] for one in seen}) == 1
+        return is_ready and len({one["epoch"] for one in seen}) == 1 == len(primaries) and primaries[0]
 
     try:
-        wait_until(agreed, 20, "the group to be in sync")
+        primary = wait_until(agreed, 20, "the group to be in sync")
     except TimeoutError as error:
         raise AssertionError("\n".join(map(str, [error, *seen]))) from None
-    port = int(seen[0]["primary"].rsplit(":", 1)[1])
-    return sorted(group, key=lambda one: one.port != port)
+    return sorted(group, key=lambda one: one is not primary)
 
 
 def wait_for_reason(server, part):

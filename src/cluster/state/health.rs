@@ -123,8 +123,10 @@ impl Cluster {
             true => (log::Level::Warn, "fail"),
             false => (log::Level::Info, "ok"),
         };
-        self.env
-            .note(level, format!("Cluster state changed: {word}"));
+        if !self.env.is_standalone() {
+            self.env
+                .note(level, format!("Cluster state changed: {word}"));
+        }
         if let Some(error) = self
             .lossless
             .missing_primary(&self.members, &self.env, self.health.is_down)

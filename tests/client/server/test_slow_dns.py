@@ -1,13 +1,16 @@
 """A slow name server delays only what needs its answer, and makes no valid name invalid. A name's old address is not relied on."""
 
 import contextlib
+import functools
 import re
 import socket
 import struct
 import threading
 
+import group_kit
 import programs
 import pytest
+from cluster_kit import kill
 from sentinel_kit import ask, fields, new_sentinel, replicas_known_to
 from support import readable, wait_until
 
@@ -194,3 +197,33 @@ def test_a_replica_resolves_its_primary_for_each_connection(dns, servers, port):
             dns.hosts["primary"] = 3
             assert old.must("CLIENT", "KILL", "TYPE", "replica") == 1
             wait_until(lambda: client.call("GET", "host") == b"3", 30, "a sync from the new address")
+
+
+def test_members_of_a_group_return_at_swapped_and_new_addresses_and_fail_over_without_dns(dns, servers, port):
+    def start_at(server, host):
+        dns.hosts[server.name] = host
+        server.command += ["--bind", f"127.0.0.{host}"]
+        return server.start()
+
+    def increment(server):
+        with server.client() as client:
+            return client.call("INCR", "counter")
+
+    options = ("--appendonly", "yes", "--port", str(port), "--group-members", "a.test b.test c.test")
+    group = [dns.used_by(group_kit.member(servers, *options, name=name)) for name in "abc"]
+    for one in group:
+        one.client = functools.partial(one.client, unix=True)
+    dns.answers.set()
+    first, second, third = group_kit.formed([start_at(one, host) for host, one in enumerate(group, 2)])
+    assert increment(first) == 1
+    for one in group:
+        kill(one)
+    hosts = dict(dns.hosts)
+    for one, host in [(first, hosts[second.name]), (second, hosts[first.name]), (third, 9)]:
+        start_at(one, host)
+    primary, *replicas = group_kit.formed(group)
+    assert increment(primary) == 2
+    wait_until(lambda: {group_kit.state(one)["primary"] for one in group} == {f"{primary.name}.test:{port}"}, 20, "the primary's name")
+    dns.answers.clear()
+    kill(primary)
+    assert increment(group_kit.formed(replicas)[0]) == 3

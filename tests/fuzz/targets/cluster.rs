@@ -1,6 +1,7 @@
 //! Fuzz targets for the messages that cluster nodes and Sentinels receive.
 
 use slotwise::cluster::packet::{self, Body, Frame, Packet};
+use slotwise::cluster::standalone::{self, Greeting, Parsed};
 use slotwise::resp::value::Value as ServerReply;
 use slotwise::sentinel::{Sentinel, rewrite as rewrite_sentinel};
 
@@ -21,12 +22,20 @@ pub fn rebalance(data: &[u8]) {
     }
 }
 
-/// A message of lossless failover, or the content of its file: what is accepted survives encoding.
+/// A message of lossless failover, the content of its file, or the greeting in a group: what is accepted survives encoding.
 pub fn lossless(data: &[u8]) {
     use slotwise::cluster::lossless::{file::DurableState, message::Envelope};
     if let Some(envelope) = Envelope::from_payload(data) {
         let payload = &envelope.to_packet()[packet::layout::LIGHT_MODULE..];
         assert_eq!(Envelope::from_payload(payload), Some(envelope));
+    }
+    let _ = standalone::parse_answer(data);
+    if let Parsed::Complete(greeting, _) = Greeting::parse(data) {
+        let bytes = greeting.to_bytes();
+        assert_eq!(
+            Greeting::parse(&bytes),
+            Parsed::Complete(greeting, bytes.len())
+        );
     }
     let file = [data, &slotwise::base::crc64::crc64(data).to_le_bytes()].concat();
     let _ = slotwise::recovery::watermark::Watermark::parse(&file);
