@@ -9,7 +9,8 @@ use super::check::repair_marker;
 use crate::base::sys::sync_directory;
 use crate::persistence::file::directory_of;
 
-fn incomplete_marker(manifest: &Path) -> PathBuf {
+/// The path of the marker for an AOF that may lack writes.
+pub fn incomplete_marker(manifest: &Path) -> PathBuf {
     let mut path = manifest.as_os_str().to_owned();
     path.push(".incomplete");
     path.into()

@@ -84,20 +84,32 @@ impl Positions {
 
     /// Called ten times a second. Once this node has compared its data with its replicas', the AOF is marked only while it lacks writes.
     pub fn tick(&mut self, cx: &Context, cluster: &Cluster, worker: &Pool) {
+        let log = &cx.observatory.snapshots.log;
+        let manifest = Places::of(&cx.config).manifest();
+        let marker = &log.incomplete_marker;
+        marker.set_path(markers::incomplete_marker(&manifest));
         if cluster.observed().startup == StartupData::Loading
             || cx.may_be_stale
             || cluster.may_be_stale()
         {
             return;
         }
-        let log = &cx.observatory.snapshots.log;
+        // An append may have failed and been repeated since the last tick.
+        if marker.take_created() {
+            self.is_aof_complete.take_if(|is_complete| *is_complete);
+        }
         let is_complete = log.complete.load(Relaxed) && log.trouble().is_none();
         if self.is_aof_complete.replace(is_complete) == Some(is_complete) {
             return;
         }
-        let manifest = Places::of(&cx.config).manifest();
+        let status = cx.observatory.snapshots.clone();
         worker.submit(move || match is_complete {
-            true => markers::remove(&manifest),
+            true => {
+                markers::remove(&manifest);
+                if status.log.trouble().is_some() {
+                    status.log.incomplete_marker.create(); // an append has failed meanwhile
+                }
+            }
             false if manifest.exists() => markers::mark_incomplete(&manifest),
             false => {}
         });

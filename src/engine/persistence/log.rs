@@ -243,7 +243,10 @@ impl Aof {
                     log::warn!("AOF write error looks solved, Redis can write again.");
                 }
             }
-            Err(error) => self.append_failed(cx, shard, &error),
+            Err(error) => {
+                self.append_failed(cx, shard, &error);
+                cx.observatory.snapshots.log.incomplete_marker.create();
+            }
         }
         let counters = cx.observatory.core(shard.index);
         counters.log_buffer.set(shard.effects.len() as u64);

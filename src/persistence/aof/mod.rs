@@ -5,6 +5,7 @@
 //! - `annotation.rs`: parses transaction marks and epoch markers
 //! - `dropped.rs`: sets aside what recovery removes or would overwrite
 //! - `epoch.rs`: tracks which logs were written, and marks epochs in them
+//! - `incomplete.rs`: marks the files as incomplete when an append fails
 //! - `journal/`: the shared journal in front of the logs, for `appendfsync always`
 //! - `log.rs`: writes one shard's log, and knows how far it is written and how far it is synced
 //! - `manifest.rs`: the manifest: which files form the data set, and how they were written
@@ -25,6 +26,7 @@ pub mod annotation;
 pub mod dropped;
 pub mod epoch;
 pub mod hold;
+pub mod incomplete;
 pub mod journal;
 pub mod log;
 pub mod manifest;

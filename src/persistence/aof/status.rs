@@ -8,6 +8,7 @@ use std::sync::atomic::{
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::epoch::DirtyShards;
+use super::incomplete::IncompleteMarker;
 use super::journal::Journal;
 use super::order::AppendOrder;
 use super::rewrite::Rewrites;
@@ -24,6 +25,8 @@ pub struct LogStatus {
     pub was_truncated: AtomicBool,
     /// Startup has found a log that ends within a command or a transaction.
     pub was_torn: AtomicBool,
+    /// Tells the next start that an append has failed.
+    pub incomplete_marker: IncompleteMarker,
     /// Replies wait for the disk, as configured now.
     pub always: AtomicBool,
     /// The shards that the next epoch has to include.

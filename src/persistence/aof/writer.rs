@@ -206,13 +206,17 @@ impl Writer {
     /// Handles a failed write: nothing waits for the unwritten data any more, and the log takes it back.
     fn fail(&self, chunk: Chunk, error: io::Error) {
         let errno = error.raw_os_error().unwrap_or(libc::EIO);
+        let queue = self.queue();
+        if !queue.ended {
+            self.status.log.write_error.store(errno, Relaxed);
+        }
+        drop(queue); // the disk is slow, and cores take this lock
+        self.status.log.incomplete_marker.create();
         let mut queue = self.queue();
         if queue.ended {
             log::warn!("Error writing to the AOF file while closing it: {error}");
             queue.chunks.iter().for_each(|chunk| chunk.file.ends_here());
             chunk.file.ends_here();
-        } else {
-            self.status.log.write_error.store(errno, Relaxed);
         }
         queue.chunks.push_front(chunk);
         queue.error = Some(error);

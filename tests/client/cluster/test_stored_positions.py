@@ -2,6 +2,7 @@
 
 import os
 import random
+import resource
 import shutil
 import struct
 from pathlib import Path
@@ -161,6 +162,36 @@ def test_an_aof_that_lacks_writes_without_a_reboot_yields(clusters, damage):
         os.truncate(path, start + 5)
     primary.start()
     assert served(nodes) == (1, b"newer")
+
+
+@pytest.mark.parametrize("disk", ["fast", "slow"])
+def test_a_primary_that_is_killed_right_after_its_disk_has_filled_yields(clusters, disk):
+    primary, _ = nodes = group(clusters, *AOF)
+    if disk == "slow":
+        ask(primary, "DEBUG", "AOF-FLUSH-SLEEP", 200_000)
+    write(primary, "old", 1)
+    marker, value = Path(primary.dir, "appendonlydir", "slotwise.manifest.incomplete"), b"x" * 200_000
+    wait_until(lambda: not marker.exists(), 20, "the files to count as complete")
+    resource.prlimit(primary.pid, resource.RLIMIT_FSIZE, (100_000, 100_000))
+    with primary.client() as client:
+        client.must("SET", "key", value)
+        assert marker.exists()
+        assert client.call("WAIT", 1, 0) == 1
+    kill(primary)
+    primary.start()
+    assert served(nodes) == (1, value)
+
+
+def test_an_aof_counts_as_complete_again_when_its_failed_append_has_succeeded(clusters):
+    primary, _ = group(clusters, *AOF)
+    write(primary, "old", 1)
+    limits = resource.prlimit(primary.pid, resource.RLIMIT_FSIZE)
+    resource.prlimit(primary.pid, resource.RLIMIT_FSIZE, (100_000, limits[1]))
+    assert ask(primary, "SET", "key", b"x" * 200_000) == b"OK"
+    marker = Path(primary.dir, "appendonlydir", "slotwise.manifest.incomplete")
+    assert marker.exists()
+    resource.prlimit(primary.pid, resource.RLIMIT_FSIZE, limits)
+    wait_until(lambda: not marker.exists(), 20, "the marker to be removed")
 
 
 def test_a_final_snapshot_is_outdated_by_later_writes(clusters):
