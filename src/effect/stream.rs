@@ -904,7 +904,13 @@ fn says(bytes: &[u8], end: usize, marker: u8, number: usize) -> bool {
         rest /= 10;
         *digit == expected
     });
-    is_number && line[0] == marker && line.ends_with(b"\r\n")
+    is_number && line[0] == marker && ends_line(line)
+}
+
+/// Unlike `ends_with`, this never becomes a call of `memcmp`, which would be made for each argument.
+#[inline(always)]
+fn ends_line(bytes: &[u8]) -> bool {
+    matches!(bytes, [.., b'\r', b'\n'])
 }
 
 /// The bytes of a request if they are as RESP writes them: each argument after its length, with nothing between. Inline
@@ -925,7 +931,7 @@ fn verbatim<'a>(args: &Args<'a>) -> Option<&'a [u8]> {
     }
     let whole = bytes.get(start..end)?;
     let head = start + line_bytes(spans.len());
-    (says(bytes, head, b'*', spans.len()) && whole.ends_with(b"\r\n")).then_some(whole)
+    (says(bytes, head, b'*', spans.len()) && ends_line(whole)).then_some(whole)
 }
 
 #[cfg(test)]
