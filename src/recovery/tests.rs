@@ -358,6 +358,65 @@ fn a_step_half_written_when_the_process_is_killed_is_there_wholly_or_not_at_all(
     }
 }
 
+const INCR: &str = "*2\r\n$4\r\nINCR\r\n$1\r\nb\r\n";
+
+/// Starts after a power failure from one shard's two files, beside idle shards. Returns the counter of [`INCR`] and the offset.
+fn after_power_failure(shards: usize, files: [&[u8]; 2]) -> (String, u64) {
+    let scratch = Scratch::new();
+    let mut manifest = manifest_of("an-earlier-run", Durability::Relaxed);
+    let names = lay_down(&scratch.path, &mut manifest, &vec![Vec::new(); shards], 2);
+    // The slot of the key is 3300.
+    for (name, content) in names[3300 % shards * 2..].iter().zip(files) {
+        std::fs::write(scratch.path.join(name), content).unwrap();
+    }
+    let recovered = start(&scratch.path, 1).unwrap();
+    let counter = World::with(recovered.keyspaces, 0).harness.line("GET b");
+    (counter, recovered.position.offset)
+}
+
+/// The position of a file that begins at `offset`.
+fn history(offset: u64) -> String {
+    format!("#HISTORY:1/{}/0/{offset}\r\n", "a".repeat(40))
+}
+
+/// A cluster node's first log, with `count` appends that each advance the offset by 100.
+fn increments(count: usize) -> String {
+    let body = format!("{INCR}#OFFSET:100\r\n");
+    let append = format!("#AT:1\r\n#N:1/{}\r\n{body}", body.len());
+    format!("{}#N:0/0\r\n{}", history(0), append.repeat(count))
+}
+
+#[test]
+fn a_lost_sector_ends_the_log_wherever_it_begins() {
+    let append_bytes = increments(1).len() - increments(0).len();
+    for padding in 0..append_bytes {
+        let padding = format!("#{}\r\n", " ".repeat(padding));
+        let mut log = format!("{padding}{}", increments(30)).into_bytes();
+        log[512..1024].fill(0);
+        let whole = (512 - padding.len() - increments(0).len()) / append_bytes;
+        for shards in [1, 2] {
+            let expected = (format!("$1\r\n{whole}\r\n"), 100 * whole as u64);
+            let (counter, offset) = after_power_failure(shards, [&log, b""]);
+            // A single log may also keep the command of the next append.
+            let has_next = shards == 1 && counter == format!("$1\r\n{}\r\n", whole + 1);
+            assert!(has_next || counter == expected.0, "{counter:?}");
+            assert_eq!(offset, expected.1);
+        }
+    }
+}
+
+#[test]
+fn the_offset_at_which_a_file_begins_does_not_count_if_the_previous_file_has_lost_appends() {
+    let next = format!("{}#OFFSET:0\r\n#N:3/0\r\n", history(300));
+    for shards in [1, 2] {
+        for length in 0..=next.len() {
+            let files = [increments(2), next[..length].to_owned()];
+            let found = after_power_failure(shards, files.each_ref().map(String::as_bytes));
+            assert_eq!(found, ("$1\r\n2\r\n".to_owned(), 200), "{length}");
+        }
+    }
+}
+
 #[test]
 fn damage_in_the_middle_stops_the_start_and_mending_keeps_one_moment_of_all_shards() {
     for seed in 0..30 {

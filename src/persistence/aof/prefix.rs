@@ -79,13 +79,12 @@ impl<'a> Appends<'a> {
     fn read_append(&mut self) -> Result<bool, LogProblem> {
         self.header = loop {
             match self.reader.next_item()? {
-                // A lost sector can turn several appends into one long annotation.
-                Some(Item::Annotation(text)) if !text.contains(&0) => {
+                Some(Item::Annotation(text)) => {
                     if let Some(header) = AppendHeader::parse(text, self.header.number) {
                         break header;
                     }
                 }
-                Some(_) => return Ok(false),
+                Some(Item::Command(_)) => return Ok(false),
                 None if self.file < self.end.file => {
                     let next = Position {
                         file: self.file + 1,
@@ -143,7 +142,13 @@ pub fn extend(surveys: &[Survey], cut: CutTo, open: Open<'_>) -> io::Result<CutT
         (reached, keep[shard]) = (reached.max(number), log.position());
         next.extend(log.advance()?);
     }
-    Ok(match logs.iter().all(|log| log.is_finished) {
+    // A file's first annotations state the replication offset after all earlier files, but only its first header proves these whole.
+    let first_unproven = Position {
+        file: 1 + keep.iter().map(|it| it.file).max().unwrap_or(0),
+        offset: 0,
+    };
+    let is_whole = |log: &Appends<'_>| log.is_finished && log.end <= first_unproven;
+    Ok(match logs.iter().all(is_whole) {
         true => CutTo::Ends,
         false if keep == starts => cut,
         false => CutTo::Positions(keep),

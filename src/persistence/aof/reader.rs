@@ -66,7 +66,7 @@ pub struct LogReader<R> {
     parser: Parser,
     spans: Vec<Span>,
     ended: bool,
-    /// Check that every argument ends with a line end, which Redis does not check.
+    /// Check that every argument ends with a line end and that no annotation contains a zero, which Redis does not check.
     strict: bool,
     /// The bytes since the last seal, and where that ended.
     unsealed: Unsealed,
@@ -90,7 +90,8 @@ impl<R: Read> LogReader<R> {
         }
     }
 
-    /// The same for a log of our own: data that never reached the disk must not be taken for the end of an argument.
+    /// The same for a log of our own: data that never reached the disk must not be taken for the end of an argument, or for
+    /// text in an annotation.
     #[must_use]
     pub fn strict(self) -> Self {
         LogReader {
@@ -188,6 +189,13 @@ impl<R: Read> LogReader<R> {
                 Some(b'#') => {
                     let rest = &self.buffer[start..];
                     match memchr::memchr(b'\n', rest) {
+                        // A lost sector can turn several appends into one long annotation.
+                        Some(length) if self.strict && rest[..length].contains(&0) => {
+                            return Err(LogProblem::Malformed {
+                                offset,
+                                reason: "an annotation with a zero byte".to_owned(),
+                            });
+                        }
                         Some(length) if length <= ANNOTATION_MAX => {
                             break (start, start + length + 1);
                         }

@@ -62,8 +62,7 @@ struct Epoch {
 /// How a log is read.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Reading {
-    /// After a power loss: check that every argument ends with a line end, since data that never reached the disk must not be
-    /// taken for one.
+    /// After a power loss: read with [`LogReader::strict`].
     pub strict: bool,
     /// Remember all epochs: the other logs may have later ones, if this log was damaged long ago.
     pub all_epochs: bool,
