@@ -9,11 +9,14 @@
 //! power loss or a kill at any operation, and begun by a recovery with another number of shards.
 //!
 //! With an odd seed every value counts as large, so the logs contain loans (`effect/loan.rs`). In the lives, each unit advances the
-//! replication offset by one, and the offset that a start finds must be that of its data.
+//! replication offset by one, and the offset that a start finds must be that of its data. Only an append that is
+//! kept in part does not count.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use memchr::memmem::rfind;
 
 use super::choice::{Places, choose_in};
 use super::power_disk::{Files as Content, PowerDisk, torn};
@@ -26,8 +29,8 @@ use crate::config::Config;
 use crate::persistence::Status;
 use crate::persistence::aof::epoch::{DirtyShards, EpochWriter};
 use crate::persistence::aof::journal::{CloseReason, Commands, Committer, Sizes};
-use crate::persistence::aof::log::{Growing, Log, LogPosition, Need};
-use crate::persistence::aof::manifest::{Durability, Manifest};
+use crate::persistence::aof::log::{Growing, Log, LogPosition, Need, STEPPED_CLOCK};
+use crate::persistence::aof::manifest::{Durability, FileKind, Manifest};
 use crate::persistence::aof::set::{Rewrite, Set, boot_id};
 use crate::persistence::background::Consumer;
 use crate::persistence::file::{self, Disk, Output};
@@ -44,9 +47,10 @@ fn shard_count(random: &mut Random) -> usize {
     }
 }
 
-/// The random source of a run, which also chooses how values cross shards.
+/// The random source of a run, which also chooses how values cross shards and how fast time passes.
 fn begin_run(seed: u64) -> Random {
     IS_ALWAYS_LARGE.set(seed % 2 == 1);
+    STEPPED_CLOCK.set(Some((0, seed % 23 * 1000)));
     Random::new(seed)
 }
 
@@ -241,6 +245,8 @@ struct Life {
     moments: Vec<String>,
     /// Index of the oldest moment that a start may find.
     safe: usize,
+    /// The same if the rewrite that was being finished has reached the disk.
+    safe_if_finished: usize,
     /// The last complete snapshot, for a start without append-only files.
     saved: usize,
     dirty: DirtyShards,
@@ -512,13 +518,12 @@ impl Life {
             self.rewriting = Some(at);
         } else {
             self.commit()?;
+            self.safe_if_finished = match self.always {
+                true => self.moments.len() - 1, // including replies from before the files were complete
+                false => self.safe.max(at.cut),
+            };
             self.with_set(|set| set.finish(at.rewrite))?;
-            let is_first = !std::mem::replace(&mut self.complete, true);
-            if self.always && is_first {
-                // Replies sent before it was complete are on disk, too.
-                self.safe = self.moments.len() - 1;
-            }
-            self.safe = self.safe.max(at.cut);
+            (self.complete, self.safe) = (true, self.safe_if_finished);
         }
         Ok(())
     }
@@ -603,11 +608,24 @@ fn lay_out(path: &Path, files: &Content, directories: &[PathBuf], boot: &str) {
     }
 }
 
+fn manifest_in(files: &Content) -> Option<Manifest> {
+    let is_manifest = |path: &PathBuf| path.ends_with(MANIFEST);
+    let (_, text) = files.iter().find(|(path, _)| is_manifest(path))?;
+    Some(Manifest::parse(std::str::from_utf8(text).unwrap()).unwrap())
+}
+
+/// Whether a log of the last generation has commands after its last offset.
+fn ends_within_append(directory: &Path, manifest: &Manifest) -> bool {
+    let files = manifest.generations.last().into_iter();
+    files.flat_map(|it| &it.files).any(|file| {
+        let log = std::fs::read(directory.join(&file.name)).unwrap();
+        file.kind == FileKind::Incremental && rfind(&log, b"\r\n*") > rfind(&log, b"\r\n#OFFSET:")
+    })
+}
+
 /// Whether a start would conclude that the machine went down since these files were written, or would replay a journal.
 fn is_changed_before_manifest(files: &Content) -> bool {
-    let found = files.iter().find(|(path, _)| path.ends_with(MANIFEST));
-    found.is_some_and(|(_, text)| {
-        let manifest = Manifest::parse(std::str::from_utf8(text).unwrap()).unwrap();
+    manifest_in(files).is_some_and(|manifest| {
         manifest.has_journal || !manifest.boot.is_empty() && manifest.boot != boot_id()
     })
 }
@@ -641,8 +659,8 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
     let mut lost = 0;
     // What a start may find: moments, and the index of the first one that is recent enough.
     let (mut moments, mut safe) = (vec![World::new(1, 0).content()], 0);
-    // The offset of the first moment, and whether recovery may keep the last append without its offset: after a kill, or in a single log.
-    let (mut first_offset, mut may_lack_offset) = (0, false);
+    // The offset of the first moment.
+    let mut first_offset = 0;
     for life in 0..4 {
         let failed = |text: &str| format!("seed {seed}, life {life}: {text}");
         let start = |shards| {
@@ -660,7 +678,9 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
             let stated = offset.checked_sub(first_offset);
             let mut from_stated = moments.iter().skip(stated.unwrap_or(u64::MAX) as usize);
             let at_offset = from_stated.next();
-            let next = from_stated.find(|it| may_lack_offset && Some(*it) != at_offset);
+            let next = from_stated
+                .find(|it| Some(*it) != at_offset)
+                .filter(|_| ends_within_append(&places.logs(), &manifest));
             if ![at_offset, next].contains(&Some(&content)) {
                 return Err(failed(&format!("offset {offset} is not that of the data")));
             }
@@ -755,6 +775,7 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
             logs: None,
             moments: vec![content],
             safe: 0,
+            safe_if_finished: 0,
             saved: 0,
             dirty: DirtyShards::default(),
             writer: EpochWriter::default(),
@@ -776,14 +797,9 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
         if end == End::Stop {
             this.stop().map_err(|error| failed(&error.to_string()))?;
         }
-        if !this.complete {
-            // A start finds no append-only files yet, so it loads the snapshot.
-            this.safe = this.saved;
-        }
         if end == End::Power && this.always && this.complete {
             JOURNAL_FAILURES.set(JOURNAL_FAILURES.get() + 1);
         }
-        let shards_of_life = this.shards();
         let has_begun = this.logs.is_some() || late;
         if end == End::Kill && this.complete && !this.always {
             // The system has all writes, except perhaps a part of the last unit.
@@ -793,6 +809,14 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
             End::Kill => disk.seen(),
             _ => disk.left(&mut random),
         };
+        if !this.complete {
+            // A start loads the snapshot, unless the manifest has got its first files. These may be older than the snapshot.
+            let has_logs = manifest_in(&files).is_some_and(|it| !it.generations.is_empty());
+            this.safe = match has_logs {
+                true => this.safe_if_finished,
+                false => this.saved,
+            };
+        }
         let boot = match end {
             // Some container runtimes invent a boot ID at each start.
             End::Kill if random.below(2) == 0 => boot_id(),
@@ -803,8 +827,7 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
             disk = PowerDisk::holding(&files, &directories);
         }
         if has_begun {
-            (moments, safe) = (this.moments, this.safe);
-            (first_offset, may_lack_offset) = (offset, end == End::Kill || shards_of_life == 1);
+            (moments, safe, first_offset) = (this.moments, this.safe, offset);
         }
     }
     Ok(lost)
@@ -899,15 +922,31 @@ fn after_a_loss_of_power_nothing_that_was_synced_one_by_one_is_missing() {
 
 #[test]
 fn whenever_the_power_goes_or_the_process_is_killed_a_start_finds_all_that_was_promised() {
-    let lives = |seed| lives(seed, false).unwrap_or_else(|text| panic!("{text}"));
     // A life costs much more than one log, so the default is a fifth of the seeds.
     let share = std::env::var("SLOTWISE_POWER_SEEDS").map_or(40, |_| usize::MAX);
-    let lost: usize = seeds().take(share).map(lives).sum();
+    let (mut lost, mut failures) = (0, Vec::new());
+    for seed in seeds().take(share) {
+        let outcome = std::panic::catch_unwind(|| lives(seed, false));
+        match outcome.unwrap_or_else(|_| Err(format!("seed {seed} has panicked"))) {
+            Ok(units) => lost += units,
+            Err(text) => failures.push(text),
+        }
+    }
+    assert!(failures.is_empty(), "{failures:#?}");
+    if seeds().count() < 40 {
+        return; // too few to meet every case
+    }
     println!("{} power failures with a journal", JOURNAL_FAILURES.get());
     assert!(JOURNAL_FAILURES.get() > 0);
     println!("{} recoveries of logs with loans", LOAN_RECOVERIES.get());
     assert!(LOAN_RECOVERIES.get() > 0);
     assert!(lost > 0, "the model loses something now and then");
+}
+
+/// The power goes while the first manifest is published, after a snapshot that is newer than the synced part of the logs.
+#[test]
+fn a_new_aof_takes_precedence_as_soon_as_its_manifest_is_on_disk() {
+    lives(607, false).unwrap();
 }
 
 #[test]

@@ -67,8 +67,19 @@ const SEAL_BYTES: u64 = 16 * 1024;
 /// The same in microseconds.
 const SEAL_US: u64 = 100_000;
 
+#[cfg(test)]
+thread_local! {
+    /// Replaces the steady clock, so that a seed decides the bytes of a log: the microseconds, and how far each reading advances them.
+    pub static STEPPED_CLOCK: std::cell::Cell<Option<(u64, u64)>> = const { std::cell::Cell::new(None) };
+}
+
 /// Microseconds on a steady clock since startup.
 fn steady_us() -> u64 {
+    #[cfg(test)]
+    if let Some((us, step)) = STEPPED_CLOCK.get() {
+        STEPPED_CLOCK.set(Some((us + step, step)));
+        return us;
+    }
     #[cfg(test)]
     if let Some(ns) = crate::base::sim_scheduler::now_ns() {
         return ns / 1000;
