@@ -141,9 +141,18 @@ impl SlotMap {
             is_down: true,
             ..self.facts.clone()
         };
-        SlotMap::new(facts, |slot| {
-            Some(self.owners[usize::from(slot)]).filter(|at| *at != NOBODY)
-        })
+        SlotMap::new(facts, |slot| self.owner_at(slot))
+    }
+
+    /// This map with all requests for this node's slots waiting.
+    pub fn to_frozen(&self) -> Self {
+        let with_own = |slots: &SlotSet| slots.iter().chain(self.own_slots.iter()).collect();
+        let facts = MapFacts {
+            held: with_own(&self.facts.held),
+            frozen: with_own(&self.facts.frozen),
+            ..self.facts.clone()
+        };
+        SlotMap::new(facts, |slot| self.owner_at(slot))
     }
 
     /// A map in which `owner` gives each slot's owner as a place in `facts.nodes`.

@@ -613,7 +613,7 @@ impl Control {
         if self.cx.count_answer(round) {
             self.replication.on_round_ended(&mut self.cx, round);
             if let Some(bus) = &mut self.bus {
-                bus.on_map_taken(&self.cx, round);
+                bus.on_map_taken(&mut self.cx, round);
             }
         }
     }

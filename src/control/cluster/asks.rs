@@ -31,29 +31,7 @@ const COUNT: u64 = 1 << 61;
 /// Marks the tickets of pauses that precede such a question.
 const HOLD: u64 = 1 << 60;
 
-/// How long a reply waits at most until all cores have the latest map.
-const LATE_MS_MAX: i64 = 1000;
-
 pub(super) type Asker = (u16, u64);
-
-/// Replies about a map that not all cores have yet.
-#[derive(Default)]
-pub(super) struct LateReplies {
-    /// The number of the question with which the cores get the map; `None` if they have it.
-    round: Option<u64>,
-    since_ms: i64,
-    replies: Vec<(Asker, CoreAnswer)>,
-}
-
-impl LateReplies {
-    /// The cores are given a new map.
-    pub(super) fn begin(&mut self, round: u64, now_ms: i64) {
-        self.round = Some(round);
-        if self.replies.is_empty() {
-            self.since_ms = now_ms;
-        }
-    }
-}
 
 /// A question to cores about their keys, and the answers so far.
 pub(super) struct Counting {
@@ -289,36 +267,6 @@ impl Bus {
             Some(round) if cx.links.shards() > 1 => cx.answer_after(round, asker, answer),
             _ => bus.answer_with_map(cx, asker, answer),
         });
-    }
-
-    /// Answers a question about the cluster, once all cores have the map that the answer is about: a client that reads
-    /// `cluster_state:ok` may write to any slot at once.
-    pub(super) fn answer_with_map(&mut self, cx: &Context, asker: Asker, answer: CoreAnswer) {
-        if cx.links.shards() > 1 && self.late.round.is_some() {
-            self.late.replies.push((asker, answer));
-        } else {
-            cx.answer(asker.0, asker.1, answer);
-        }
-    }
-
-    /// All cores have answered question `round`, which may have been that of the latest map.
-    pub fn on_map_taken(&mut self, cx: &Context, round: u64) {
-        if self.late.round == Some(round) {
-            self.send_late_replies(cx);
-        }
-    }
-
-    /// Called ten times a second: no reply waits longer than [`LATE_MS_MAX`] for a core that is busy or hangs.
-    pub(super) fn bound_late_replies(&mut self, cx: &Context, now: i64) {
-        if self.late.round.is_some() && now - self.late.since_ms >= LATE_MS_MAX {
-            self.send_late_replies(cx);
-        }
-    }
-
-    fn send_late_replies(&mut self, cx: &Context) {
-        for ((core, ticket), answer) in std::mem::take(&mut self.late).replies {
-            cx.answer(core, ticket, answer);
-        }
     }
 
     /// Has all cores hold writes back, and asks them about their keys when no write runs any more.

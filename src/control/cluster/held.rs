@@ -67,8 +67,17 @@ impl Saves {
         self.role_changes > 0
     }
 
-    pub fn on_published(&mut self, map: &Arc<SlotMap>) {
-        self.map = Some((map.clone(), false));
+    /// Notes the state machine's new map, and returns the previous one.
+    pub fn on_published(&mut self, map: &Arc<SlotMap>) -> Option<Arc<SlotMap>> {
+        self.map.replace((map.clone(), false)).map(|old| old.0)
+    }
+
+    /// The state machine's last map, or its replacement during a stall.
+    pub fn current_map(&self) -> Option<Arc<SlotMap>> {
+        self.map.as_ref().map(|(map, is_down)| match is_down {
+            true => Arc::new(map.to_down()),
+            false => map.clone(),
+        })
     }
 
     /// Returns how long actions have been held with no save completing. Called once per tick.

@@ -17,6 +17,7 @@
 //! - `progress.rs`: the position of a lossless node's data
 //! - `writer.rs`: the thread that saves a state file
 //! - `migration/`: atomic slot migration
+//! - `maps.rs`: gives the cores a new slot map, and holds replies until all have it
 //! - `measure.rs`: the load of this node and of its slots
 //! - `rebalance.rs`: CLUSTER REBALANCE
 //! - `setslot.rs`: CLUSTER SETSLOT, which replicas apply before their primary does
@@ -31,6 +32,7 @@ mod health;
 mod held;
 mod links;
 mod lossless;
+mod maps;
 mod measure;
 mod migration;
 mod position;
@@ -65,12 +67,13 @@ use crate::replication::Replid;
 use crate::replication::handshake::ExpectedNode;
 
 use super::listen::{Listener, listen_bus};
-use asks::{Counting, Holding, LateReplies};
+use asks::{Counting, Holding};
 use cached::Cache;
 pub(super) use departure::Departure;
 use file::LockedFile;
 use held::Saves;
 use links::{PendingOperations, Wire};
+use maps::LateReplies;
 pub use raft_file::FinalState;
 use setslot::Unacknowledged;
 pub(super) use setslot::is_setslot;
@@ -542,13 +545,7 @@ impl Bus {
                 cx.bus_pause_until_ms = 0;
                 cx.spread_pause();
             }
-            Action::PublishMap(map) => {
-                self.saves.on_published(&map);
-                self.migration.stop_released(&map);
-                let round = cx.ask_all(CoreAsk::TakeSlotMap(map), None);
-                self.map_round = Some(round);
-                self.late.begin(round, steady_ms());
-            }
+            Action::PublishMap(map) => self.publish_map(cx, map),
             Action::MeasureSlots => self.meter.begin_sweep(cx),
             Action::Log(level, text) => log::log!(level, "{text}"),
         }

@@ -30,7 +30,6 @@ use crate::engine::clients::Clients;
 use crate::engine::clients::blocked::cancel_wait;
 use crate::engine::cluster::transfer::TransferWork;
 use crate::engine::context::Context;
-use crate::engine::replication::role::is_being_promoted;
 
 /// The decision of the client's home core.
 pub(crate) enum Routing {
@@ -143,9 +142,7 @@ impl Clients {
         if old.as_ref().is_some_and(|old| map.drops_channels_of(old)) {
             self.end_unserved_subscriptions(cx);
         }
-        // After a promotion the change of the role resumes the requests. Other shards may still have the old map now.
-        let is_cancelled = |old: &SlotMap| old.facts().awaits_promotion && !is_being_promoted(cx);
-        if old.is_some_and(|old| old.holds_writes() || is_cancelled(&old)) {
+        if old.is_some_and(|old| old.holds_writes() || old.facts().awaits_promotion) {
             self.retry(cx, Awaited::Pause);
         }
     }

@@ -1,0 +1,88 @@
+//! Gives the cores a new slot map, and holds replies until all have it.
+//!
+//! The cores take a map at different times, and a request can run on a shard that still has the previous one. After a promotion, that
+//! shard would redirect the client to the old primary. So the cores first get the map with this node's slots frozen, and get the real
+//! one when all have answered.
+
+use std::sync::Arc;
+
+use super::Bus;
+use super::asks::Asker;
+use crate::base::clock::steady_ms;
+use crate::cluster::SlotMap;
+use crate::control::context::Context;
+use crate::mesh::message::{CoreAnswer, CoreAsk};
+
+/// How long a reply or a promotion waits at most until all cores have the latest map.
+const LATE_MS_MAX: i64 = 1000;
+
+/// Replies about a map that not all cores have yet.
+#[derive(Default)]
+pub(super) struct LateReplies {
+    /// The number of the question with which the cores get the map; `None` if they have it.
+    round: Option<u64>,
+    since_ms: i64,
+    replies: Vec<(Asker, CoreAnswer)>,
+    /// That map is the frozen one of a promotion.
+    is_frozen: bool,
+}
+
+impl Bus {
+    /// Sends the cores a map of the state machine.
+    pub(super) fn publish_map(&mut self, cx: &mut Context, map: Arc<SlotMap>) {
+        let old = self.saves.on_published(&map);
+        self.migration.stop_released(&map);
+        if self.late.replies.is_empty() && !self.late.is_frozen {
+            self.late.since_ms = steady_ms();
+        }
+        self.late.is_frozen |= cx.links.shards() > 1
+            && !map.facts().is_replica
+            && old.is_some_and(|old| old.facts().awaits_promotion);
+        let map = match self.late.is_frozen {
+            true => Arc::new(map.to_frozen()),
+            false => map,
+        };
+        self.map_round = Some(cx.ask_all(CoreAsk::TakeSlotMap(map), None));
+        self.late.round = self.map_round;
+    }
+
+    /// Answers a question about the cluster, once all cores have the map that the answer is about: a client that reads
+    /// `cluster_state:ok` may write to any slot at once.
+    pub(super) fn answer_with_map(&mut self, cx: &Context, asker: Asker, answer: CoreAnswer) {
+        if cx.links.shards() > 1 && self.late.round.is_some() {
+            self.late.replies.push((asker, answer));
+        } else {
+            cx.answer(asker.0, asker.1, answer);
+        }
+    }
+
+    /// All cores have answered question `round`, which may have been that of the latest map.
+    pub fn on_map_taken(&mut self, cx: &mut Context, round: u64) {
+        if self.late.round == Some(round) && !self.thaw(cx) {
+            self.send_late_replies(cx);
+        }
+    }
+
+    /// Called ten times a second: nothing waits longer than [`LATE_MS_MAX`] for a core that is busy or hangs.
+    pub(super) fn bound_late_replies(&mut self, cx: &mut Context, now: i64) {
+        if self.late.round.is_some() && now - self.late.since_ms >= LATE_MS_MAX {
+            self.thaw(cx);
+            self.send_late_replies(cx);
+        }
+    }
+
+    /// Replaces a frozen map by the real one. Returns false if there is none.
+    fn thaw(&mut self, cx: &mut Context) -> bool {
+        let was_frozen = std::mem::take(&mut self.late.is_frozen);
+        if was_frozen && let Some(map) = self.saves.current_map() {
+            self.late.round = Some(cx.ask_all(CoreAsk::TakeSlotMap(map), None));
+        }
+        was_frozen
+    }
+
+    fn send_late_replies(&mut self, cx: &Context) {
+        for ((core, ticket), answer) in std::mem::take(&mut self.late).replies {
+            cx.answer(core, ticket, answer);
+        }
+    }
+}
