@@ -116,7 +116,9 @@ impl PositionTracker {
     pub fn set(&self, position: Position, counted: i64) {
         let mut state = self.state();
         self.correct(&mut state, position.offset as i64 - counted);
-        if (state.id, state.epoch) != (position.id, position.epoch) {
+        // A first position without an ID is an estimate, which no file states yet.
+        let is_estimate = self.version() == 0 && position != Position::default();
+        if is_estimate || (state.id, state.epoch) != (position.id, position.epoch) {
             (state.id, state.epoch) = (position.id, position.epoch);
             self.version.fetch_add(1, SeqCst);
         }

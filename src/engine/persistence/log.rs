@@ -376,9 +376,7 @@ impl Aof {
 
     /// Writes and syncs all that a shard has recorded, and waits for it.
     pub(crate) fn sync_log(&mut self, cx: &mut Context, shard: &mut Shard) {
-        if cx.observatory.snapshots.position.has_unlogged() {
-            position::queue_position(cx, shard);
-        }
+        self.queue_final_position(cx, shard);
         self.append(cx, shard);
         self.depend_on(cx, shard);
         if let Some(log) = &shard.log

@@ -38,6 +38,15 @@ pub(super) fn queue_position(cx: &Context, shard: &mut Shard) -> bool {
 }
 
 impl Aof {
+    /// At shutdown: queues what [`Aof::position_tick`] may not have logged yet.
+    pub(super) fn queue_final_position(&self, cx: &Context, shard: &mut Shard) {
+        let tracker = &cx.observatory.snapshots.position;
+        if tracker.has_unlogged() || shard.index == 0 && self.position.logged.1 != tracker.version()
+        {
+            queue_position(cx, shard);
+        }
+    }
+
     /// On the first core: logs the position once the writes have paused. Pings alone cause no append.
     pub(super) fn position_tick(&mut self, cx: &mut Context) {
         let tracker = &cx.observatory.snapshots.position;
