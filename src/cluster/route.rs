@@ -5,7 +5,7 @@
 //! [`decide`] gives the answer. For EXEC the walk is over the keys of all queued commands.
 
 use super::address::Transport;
-use super::slot_map::{Endpoint, MapNode, SlotMap};
+use super::slot_map::{MapNode, SlotMap};
 use crate::base::slot::{Slot, key_slot};
 use crate::resp::ErrorReply;
 
@@ -208,26 +208,15 @@ fn redirect(
     to: &MapNode,
     request: &Request,
 ) -> ErrorReply {
-    let address = to.client_address.resolve(&to.address, request.transport);
-    let endpoint = match map.facts().endpoint {
-        Endpoint::Ip => address.ip.as_str(),
-        Endpoint::Hostname if to.hostname.is_empty() => "?",
-        Endpoint::Hostname => &to.hostname,
-        Endpoint::Unknown => "",
-    };
-    ErrorReply::redirect(
-        word,
-        slot,
-        endpoint,
-        address.client_port(request.transport.tls),
-    )
+    let (host, port) = to.endpoint(map.facts().endpoint, request.transport);
+    ErrorReply::redirect(word, slot, &host, port)
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::address::{Address, ClientAddress, IpText};
     use super::super::node_id::NodeId;
-    use super::super::slot_map::{MapFacts, OpenSlot};
+    use super::super::slot_map::{Endpoint, MapFacts, OpenSlot};
     use super::*;
 
     const FOO: Slot = 12182;

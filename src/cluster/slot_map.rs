@@ -4,7 +4,7 @@
 //! node's, its keys are not being moved, and the cluster is up. All other requests go to `route.rs`, which reads the
 //! rest of the map. The control core replaces the map as a whole, so no core sees half of a change.
 
-use super::address::{Address, ClientAddress};
+use super::address::{Address, ClientAddress, Transport};
 use super::members::{Access, Member};
 use super::node_id::NodeId;
 use super::slots::SlotSet;
@@ -37,6 +37,20 @@ pub struct MapNode {
     pub client_address: ClientAddress,
     /// Its announced host name; empty if there is none.
     pub hostname: Box<str>,
+}
+
+impl MapNode {
+    /// The host and port that a client is told.
+    pub fn endpoint(&self, kind: Endpoint, transport: Transport) -> (String, u16) {
+        let address = self.client_address.resolve(&self.address, transport);
+        let host = match kind {
+            Endpoint::Ip => address.ip.as_str(),
+            Endpoint::Hostname if self.hostname.is_empty() => "?",
+            Endpoint::Hostname => &self.hostname,
+            Endpoint::Unknown => "",
+        };
+        (host.to_owned(), address.client_port(transport.tls))
+    }
 }
 
 /// A slot that is being moved from or to this node.
@@ -316,9 +330,20 @@ impl SlotMap {
         self.has_all_slots
     }
 
+    /// This node.
+    pub fn me(&self) -> &MapNode {
+        &self.facts.nodes[usize::from(self.facts.myself)]
+    }
+
     /// This node's ID.
     pub fn my_id(&self) -> NodeId {
-        self.facts.nodes[usize::from(self.facts.myself)].id
+        self.me().id
+    }
+
+    /// The slots that a node owns.
+    pub fn slots_of(&self, node: NodeId) -> SlotSet {
+        let is_owner = |slot: &Slot| self.owner(*slot).is_some_and(|it| it.id == node);
+        (0..SLOTS as Slot).filter(is_owner).collect()
     }
 
     /// The slots that this node owns.

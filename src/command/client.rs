@@ -229,6 +229,8 @@ pub struct Client {
     pub no_evict: bool,
     /// CLIENT NO-TOUCH.
     pub no_touch: bool,
+    /// CLIENT MAINT_NOTIFICATIONS.
+    pub gets_notices: bool,
     /// CLIENT REPLY.
     pub reply_mode: ReplyMode,
     /// Between MULTI and EXEC.
@@ -448,6 +450,7 @@ impl Client {
             denied: None,
             no_evict: false,
             no_touch: false,
+            gets_notices: false,
             reply_mode: ReplyMode::On,
             multi: None,
             watching: None,

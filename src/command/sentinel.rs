@@ -38,7 +38,7 @@ pub(super) fn is_served(command: &Command, by_sentinel: bool) -> bool {
 
 /// Whether a Sentinel serves a subcommand of what it serves.
 pub(super) fn is_subcommand_served(command: &Command) -> bool {
-    command.name != "NO-TOUCH" // it has no keys
+    !matches!(command.name, "NO-TOUCH" | "MAINT_NOTIFICATIONS") // it has no keys or slots
 }
 
 pub(super) const COMMANDS: &[Command] = &[Command {

@@ -121,6 +121,7 @@ impl Core {
                     .transfers
                     .take(order, self.cx.index, self.cx.shards);
             }
+            CoreMessage::Notice(notice) => self.clients.deliver_notice(&mut self.cx, &notice),
             CoreMessage::DropAllKeys => on_drop_all_keys(&mut self.cx),
             CoreMessage::DropSharedCatalog => on_drop_shared_catalog(&mut self.cx),
             CoreMessage::Answer { ticket, answer } => self.on_answer(ticket, answer),

@@ -11,6 +11,7 @@ use super::preload::{Requester, ValueRead, WantedKey};
 use crate::acl::Users;
 use crate::base::in_flight::{Buffered, Reserved};
 use crate::base::slot::Slot;
+use crate::cluster::notices::Notice;
 use crate::cluster::rebalance::message::Loads;
 use crate::cluster::{SlotMap, SlotSet};
 use crate::config::Config;
@@ -206,6 +207,8 @@ pub enum CoreMessage {
     DropSharedCatalog,
     /// To the first core: a message from another node, for all subscribers here.
     BusDeliver(Box<BusMessage>),
+    /// A maintenance notification for the clients that have asked for them.
+    Notice(Arc<Notice>),
     /// The server ends: send the replies that are ready, and stop.
     Stop,
 }

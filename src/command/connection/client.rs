@@ -232,6 +232,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         run: Run::Client(client_list),
         ..Command::PLAIN
     },
+    super::maintenance::MAINT_NOTIFICATIONS,
     Command {
         name: "NO-EVICT",
         arity: Arity::Exactly(3),
@@ -478,7 +479,7 @@ fn client_setinfo(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<
     Ok(Step::Done)
 }
 
-fn on_or_off(args: &Args<'_>) -> Result<bool, ErrorReply> {
+pub(super) fn on_or_off(args: &Args<'_>) -> Result<bool, ErrorReply> {
     if args.is(2, "ON") {
         Ok(true)
     } else if args.is(2, "OFF") {
@@ -762,6 +763,10 @@ fn client_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outc
                     "* MAXAGE <seconds>, IDLE <seconds>: connected or idle for at least this long",
                     "* SKIPME (YES|NO): skips this connection (default: no)",
                 ],
+            ),
+            (
+                "MAINT_NOTIFICATIONS (ON|OFF) [MOVING-ENDPOINT-TYPE <type>]",
+                &["Turns SMIGRATED pushes on or off. They name the new owners of slots."],
             ),
             ("NO-EVICT (ON|OFF)", &["Exempts this connection from eviction."]),
             ("NO-TOUCH (ON|OFF)", &["Stops this connection's reads from updating LRU or LFU data."]),

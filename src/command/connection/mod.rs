@@ -2,11 +2,13 @@
 //! `line.rs`.
 //!
 //! - `list_filter.rs`: the filters of CLIENT LIST
+//! - `maintenance.rs`: CLIENT MAINT_NOTIFICATIONS
 //! - `tracking.rs`: CLIENT TRACKING and what belongs to it: caches of clients, told when keys change
 
 mod client;
 mod line;
 mod list_filter;
+mod maintenance;
 mod tracking;
 
 pub use line::{ConnectionFacts, client_line, list_lines};
@@ -413,6 +415,7 @@ fn reset(
     client.reply_mode = ReplyMode::On;
     client.no_evict = false;
     client.no_touch = false;
+    client.gets_notices = false;
     (client.asking, client.readonly) = (false, false);
     client.wants_debugger = false;
     client.fieldsets = None;

@@ -1,4 +1,4 @@
-//! Gives the cores a new slot map, and holds replies until all have it.
+//! Gives the cores a new slot map, holds replies until all have it, and has clients told of new owners.
 //!
 //! The cores take a map at different times, and a request can run on a shard that still has the previous one. After a promotion, that
 //! shard would redirect the client to the old primary. So the cores first get the map with this node's slots frozen, and get the real
@@ -10,8 +10,9 @@ use super::Bus;
 use super::asks::Asker;
 use crate::base::clock::steady_ms;
 use crate::cluster::SlotMap;
+use crate::cluster::notices::Notice;
 use crate::control::context::Context;
-use crate::mesh::message::{CoreAnswer, CoreAsk};
+use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
 
 /// How long a reply or a promotion waits at most until all cores have the latest map.
 const LATE_MS_MAX: i64 = 1000;
@@ -37,13 +38,29 @@ impl Bus {
         }
         self.late.is_frozen |= cx.links.shards() > 1
             && !map.facts().is_replica
-            && old.is_some_and(|old| old.facts().awaits_promotion);
-        let map = match self.late.is_frozen {
+            && old.as_ref().is_some_and(|old| old.facts().awaits_promotion);
+        let sent = match self.late.is_frozen {
             true => Arc::new(map.to_frozen()),
-            false => map,
+            false => map.clone(),
         };
-        self.map_round = Some(cx.ask_all(CoreAsk::TakeSlotMap(map), None));
+        self.map_round = Some(cx.ask_all(CoreAsk::TakeSlotMap(sent), None));
         self.late.round = self.map_round;
+        if let Some(old) = old {
+            let nodes = self.cluster.nodes();
+            let epoch_of = |id| nodes.find(&id).map_or(0, |key| nodes[key].config_epoch);
+            for notice in self.notices.on_map(&old, &map, epoch_of) {
+                announce(cx, notice);
+            }
+        }
+    }
+
+    /// Called ten times a second.
+    pub(super) fn announce_migrations(&mut self, cx: &Context, now: i64) {
+        if self.notices.is_due(now)
+            && let Some(map) = self.saves.current_map()
+        {
+            announce(cx, self.notices.take_migrations(&map, now));
+        }
     }
 
     /// Answers a question about the cluster, once all cores have the map that the answer is about: a client that reads
@@ -85,4 +102,9 @@ impl Bus {
             cx.answer(core, ticket, answer);
         }
     }
+}
+
+fn announce(cx: &Context, notice: Notice) {
+    let notice = Arc::new(notice);
+    cx.tell_cores(|| CoreMessage::Notice(notice.clone()));
 }

@@ -17,7 +17,7 @@
 //! - `progress.rs`: the position of a lossless node's data
 //! - `writer.rs`: the thread that saves a state file
 //! - `migration/`: atomic slot migration
-//! - `maps.rs`: gives the cores a new slot map, and holds replies until all have it
+//! - `maps.rs`: gives the cores a new slot map, and has clients told of new owners
 //! - `measure.rs`: the load of this node and of its slots
 //! - `rebalance.rs`: CLUSTER REBALANCE
 //! - `setslot.rs`: CLUSTER SETSLOT, which replicas apply before their primary does
@@ -52,6 +52,7 @@ use crate::base::sys;
 use crate::cluster::address::{ClientAddress, IpText};
 use crate::cluster::lossless::file::DurableState;
 use crate::cluster::nodes_conf::NodesConf;
+use crate::cluster::notices::Notices;
 use crate::cluster::slot_map::Endpoint;
 use crate::cluster::{Action, Cluster, LinkId, NodeFlags, Observed, Settings, SlotSet};
 use crate::command::distributed;
@@ -230,6 +231,7 @@ pub(in crate::control) struct Bus {
     map_round: Option<u64>,
     /// Replies that wait until all cores have the latest map.
     late: LateReplies,
+    notices: Notices,
     /// The slots that have keys at the start have been looked for.
     has_adopted: bool,
     /// Slots that other nodes have taken before that search has ended. Their keys are being deleted, so they are not adopted.
@@ -308,6 +310,7 @@ impl Bus {
             cache: Cache::default(),
             map_round: None,
             late: LateReplies::default(),
+            notices: Notices::default(),
             has_adopted: false,
             lost_at_startup: Some(SlotSet::default()),
             seen,
@@ -348,6 +351,7 @@ impl Bus {
         replication.merge_stream(cx);
         self.adopt_keys(cx);
         self.bound_late_replies(cx, now);
+        self.announce_migrations(cx, now);
         self.continue_slot_changes(cx, replication);
         self.observe_for(cx, replication);
         self.observe_resources(cx, replication, now);

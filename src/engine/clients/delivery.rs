@@ -4,6 +4,8 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
+use crate::cluster::address::Transport;
+use crate::cluster::notices::Notice;
 use crate::mesh::Place;
 use crate::mesh::message::{CoreMessage, Durability, Push};
 use crate::net::{Connection, Shared};
@@ -179,6 +181,23 @@ impl Clients {
             }
         }
         self.outbox.receivers = receivers;
+    }
+
+    /// Delivers a maintenance notification. It reveals no data, so it needs no commit and no order with other pushes.
+    pub fn deliver_notice(&mut self, cx: &mut Context, notice: &Notice) {
+        // node-redis would suspend the source's connection, and then abort a command that is still blocked.
+        let is_told = |it: &Connection| {
+            (it.client.gets_notices && it.client.resp3 && it.state.is_open())
+                && (notice.is_failover || it.blocked.is_none())
+        };
+        for place in self.connections.find(is_told) {
+            if let Some(mut connection) = self.connections.take(place) {
+                let transport = Transport::from(&connection.client.caller());
+                write(&mut connection, |_| Some(notice.bytes(transport)));
+                connection.output.close_reply();
+                self.put_back(cx, connection);
+            }
+        }
     }
 
     /// Writes a large message without copying its payload. False if it is small, or the client cannot take it at once.

@@ -14,6 +14,8 @@ INTENDED = [
     # added in Valkey
     ("command", "cluster|slot-stats client|capa clusterscan commandlog commandlog|get commandlog|help commandlog|len commandlog|reset delifeq "
                 "script|show"),
+    # of Redis Enterprise
+    ("command", "client|maint_notifications"),
     # added after Redis 7.2
     ("command", "hexpire hexpireat hexpiretime hgetdel hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl delex digest increx "
                 "msetex xackdel xcfgset xdelex xidmprecord xnack"),
