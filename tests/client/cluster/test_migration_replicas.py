@@ -1,7 +1,7 @@
 """In the default mode, a target takes slots only when the replicas that could replace it have their keys."""
 
 import pytest
-from cluster_kit import ask, configure, flags, has_data, is_ok, is_primary, kill, log_of, node_id
+from cluster_kit import ask, configure, flags, has_data, is_ok, is_primary, kill, log_of, node_id, stop_detecting_failures
 from migration_kit import REDIS, VALKEY, assert_serves, fill, finish, form, jobs, key, start, stored
 from support import wait_until
 
@@ -58,6 +58,8 @@ def test_an_import_does_not_wait_for_a_replica_that_cannot_be_elected(clusters, 
         configure([target], "cluster-replica-validity-factor", 0)
         kill(replica)
         wait_until(lambda: "fail" in flags(target, name).split(","), 30, "the failure to be detected")
+        stop_detecting_failures([source, target])
+        wait_until(lambda: is_ok(source) and is_ok(target), 20, "a cluster that works")
     if reason == "outdated":
         configure([target, replica], "cluster-replica-validity-factor", 1)
         configure([target, replica], "repl-ping-replica-period", 1)

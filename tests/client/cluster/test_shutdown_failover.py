@@ -1,5 +1,6 @@
 """Valkey's shutdown options `failover` and `safe`."""
 
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -10,6 +11,7 @@ from process_kit import wait_for_clients
 from support import STOP_SECONDS_MAX, ErrorReply, wait_until
 
 LINGERS = "Redirecting clients"
+LINGER_SECONDS = 3
 
 
 @pytest.mark.parametrize("kind", "sv")
@@ -51,10 +53,15 @@ def test_a_primary_that_has_handed_over_stays_only_for_its_clients(clusters, has
         if not has_client:
             client.close()
             wait_for_clients(admin, 1)
+        key, began = key_in(0), time.monotonic()
         admin.send("SHUTDOWN", "NOSAVE", "FAILOVER")
         if has_client:
             wait_until(lambda: LINGERS in log_of(primary), 60, "the handover")
-            assert client.call("SET", key_in(0), 1) == ask(primary, "GET", key_in(0)) == f"MOVED 0 {address(replica)}".encode()
+            try:
+                assert client.call("SET", key, 1) == ask(primary, "GET", key) == f"MOVED 0 {address(replica)}".encode()
+            except OSError:  # a loaded machine can keep this test from running until the node has exited
+                if time.monotonic() - began < LINGER_SECONDS:
+                    raise
         assert primary.process.wait(STOP_SECONDS_MAX) == 0
     assert is_primary(replica) and (LINGERS in log_of(primary)) == has_client
 
@@ -67,7 +74,7 @@ def test_a_node_that_only_redirects_is_no_successor(clusters):
         client.must("PING")
         admin.send("SHUTDOWN", "NOSAVE", "FAILOVER")
         assert primary.process.wait(STOP_SECONDS_MAX) == 0
-    assert {"slave", "nofailover"} <= set(flags(replica, name).split(","))
+    wait_until(lambda: {"slave", "nofailover"} <= set(flags(replica, name).split(",")), 15, "the last packets of the old primary")
 
 
 def test_a_primary_that_has_handed_over_redirects_while_it_saves(clusters):

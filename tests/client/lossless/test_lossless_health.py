@@ -106,7 +106,7 @@ def test_a_primary_whose_commits_make_no_progress_gives_way_and_returns(clusters
         client.send("INCR", KEY)
         assert not readable(client, 0.2)
         wait_for_write(others)
-    assert "Node health changed: commits-stalled" in log_of(old)
+    wait_until(lambda: "Node health changed: commits-stalled" in log_of(old), 10, "the cause in the log")
     wait_until_in_sync(nodes)
     wait_for_health(old, "ok")
     assert ask(primary_first(others)[0], "GET", f"{{{KEY}}}old") == b"kept"
