@@ -17,6 +17,7 @@
 //! - `progress.rs`: the position of a lossless node's data
 //! - `writer.rs`: the thread that saves a state file
 //! - `migration/`: atomic slot migration
+//! - `maps.rs`: gives the cores a new slot map, and has clients told of new owners
 //! - `measure.rs`: the load of this node and of its slots
 //! - `rebalance.rs`: CLUSTER REBALANCE
 //! - `setslot.rs`: CLUSTER SETSLOT, which replicas apply before their primary does
@@ -32,6 +33,7 @@ mod health;
 mod held;
 mod links;
 mod lossless;
+mod maps;
 mod measure;
 mod migration;
 mod position;
@@ -53,6 +55,7 @@ use crate::base::sys;
 use crate::cluster::address::{ClientAddress, IpText};
 use crate::cluster::lossless::file::DurableState;
 use crate::cluster::nodes_conf::NodesConf;
+use crate::cluster::notices::Notices;
 use crate::cluster::slot_map::Endpoint;
 use crate::cluster::{Action, Cluster, LinkId, NodeFlags, Observed, Settings, SlotSet};
 use crate::command::distributed;
@@ -69,12 +72,13 @@ use crate::replication::Replid;
 use crate::replication::handshake::ExpectedNode;
 
 use super::listen::{Listener, listen_bus};
-use asks::{Counting, Holding, LateReplies};
+use asks::{Counting, Holding};
 use cached::Cache;
 pub(super) use departure::Departure;
 use file::LockedFile;
 use held::Saves;
 use links::{PendingOperations, Wire};
+use maps::LateReplies;
 pub use raft_file::FinalState;
 use setslot::Unacknowledged;
 pub(super) use setslot::is_setslot;
@@ -249,6 +253,7 @@ pub(in crate::control) struct Bus {
     map_round: Option<u64>,
     /// Replies that wait until all cores have the latest map.
     late: LateReplies,
+    notices: Notices,
     /// The slots that have keys at the start have been looked for.
     has_adopted: bool,
     /// Slots that other nodes have taken before that search has ended. Their keys are being deleted, so they are not adopted.
@@ -335,6 +340,7 @@ impl Bus {
             cache: Cache::default(),
             map_round: None,
             late: LateReplies::default(),
+            notices: Notices::default(),
             has_adopted: cx.config.is_group(), // a member takes all slots or none
             lost_at_startup: Some(SlotSet::default()),
             seen,
@@ -378,6 +384,7 @@ impl Bus {
         replication.merge_stream(cx);
         self.adopt_keys(cx);
         self.bound_late_replies(cx, now);
+        self.announce_migrations(cx, now);
         self.continue_slot_changes(cx, replication);
         self.observe_for(cx, replication);
         self.observe_resources(cx, replication, now);
@@ -583,11 +590,7 @@ impl Bus {
                 cx.spread_pause();
             }
             Action::PublishMap(map) => {
-                self.saves.on_published(&map);
-                self.migration.stop_released(&map);
-                let round = cx.ask_all(CoreAsk::TakeSlotMap(map), None);
-                self.map_round = Some(round);
-                self.late.begin(round, steady_ms());
+                self.publish_map(cx, map);
                 self.publish_group(cx);
             }
             Action::MeasureSlots => self.meter.begin_sweep(cx),
