@@ -183,8 +183,11 @@ fn common_fields(
     fields.put("flags", flags.join(","));
     fields.put("link-pending-commands", 0);
     fields.put("link-refcount", 1);
-    for name in ["last-ping-sent", "last-ok-ping-reply", "last-ping-reply"] {
-        fields.put(name, 0);
+    fields.put("last-ping-sent", 0);
+    fields.put("last-ok-ping-reply", member.silent_ms);
+    fields.put("last-ping-reply", member.silent_ms);
+    if is_down {
+        fields.put("s-down-time", member.silent_ms);
     }
     fields.put("down-after-milliseconds", view.down_after_ms);
     if kind != "sentinel" {

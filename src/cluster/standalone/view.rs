@@ -39,6 +39,8 @@ pub struct MemberView {
     pub is_in_sync: bool,
     /// It has been heard recently.
     pub is_up: bool,
+    /// The milliseconds since it was last heard; 0 if it never was.
+    pub silent_ms: i64,
     /// It is a replica that applies the stream of its primary.
     pub is_linked: bool,
     /// Its replication offset.

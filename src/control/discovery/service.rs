@@ -25,15 +25,18 @@ use crate::sentinel::member::{self, Query};
 
 /// The commands that libraries send to a Sentinel besides SENTINEL. They reveal and change nothing but the state of the group and of
 /// their own connection, so they need no permission.
-const SERVED: [&str; 18] = [
+const SERVED: [&str; 21] = [
     "acl|whoami",
     "auth",
+    "client|capa",
     "client|getname",
     "client|id",
     "client|info",
+    "client|no-evict",
     "client|reply",
     "client|setinfo",
     "client|setname",
+    "client|tracking",
     "echo",
     "hello",
     "info",
@@ -45,6 +48,9 @@ const SERVED: [&str; 18] = [
     "subscribe",
     "unsubscribe",
 ];
+
+/// Further commands of a Sentinel, for which the user's permissions apply.
+const PERMITTED: [&str; 4] = ["client|help", "client|kill", "client|list", "command"];
 
 /// What the thread needs of the server.
 pub(super) struct Start {
@@ -173,7 +179,10 @@ fn check_client(port: &Port, client: &Client) -> Result<(), ErrorReply> {
 /// The command of a request, if this port serves it.
 fn find(args: &Args<'_>) -> Result<&'static Registered, ErrorReply> {
     let command = admit::find(commands(), args)?;
-    match (SERVED.contains(&command.name.as_str()), command.parent) {
+    let name = command.name.as_str();
+    let is_served =
+        SERVED.contains(&name) || PERMITTED.contains(&name) || name.starts_with("command|");
+    match (is_served, command.parent) {
         (true, _) => Ok(command),
         (false, Some(parent)) => Err(ErrorReply::unknown_subcommand(args.get(1), parent)),
         (false, None) => Err(ErrorReply::unknown_command(args.get(0), args.iter_from(1))),
@@ -214,7 +223,9 @@ impl Service for Member {
             return query.answer(args, &self.view, reply).map(|()| Step::Done);
         }
         let command = find(args)?;
-        if !command.spec.flags.has(Flags::NO_AUTH) {
+        if !SERVED.contains(&command.name.as_str()) {
+            port.admit(command, client, args)?;
+        } else if !command.spec.flags.has(Flags::NO_AUTH) {
             check_client(port, client)?;
         }
         admit::admit_now(command, client, admit::Gates::default())

@@ -61,8 +61,11 @@ def test_every_member_answers_as_a_sentinel(servers):
         assert client.call("SENTINEL", "MASTER", "other") == b"ERR No such master with that name"
         assert client.call("SENTINEL", "MASTER").startswith(b"ERR wrong number of arguments")
         assert b"monitors itself" in client.call("SENTINEL", "REMOVE", NAME)
+        assert client.call("COMMAND", "COUNT") > 0 and b"cmd=client|list" in client.call("CLIENT", "LIST")
         for words in [("GET", "a"), ("SHUTDOWN",), ("ACL", "SETUSER", "x"), ("PUBLISH", "+switch-master", "x")]:
             assert client.call(*words).startswith(b"ERR unknown")
+    with sentinel(primary, resp=3) as client:
+        assert client.pipeline([("CLIENT", "TRACKING", "ON", "OPTIN"), ("CLIENT", "NO-EVICT", "ON")]) == [b"OK", b"OK"]
 
 
 @pytest.mark.parametrize("asked", [0, 1], ids=["primary", "replica"])
@@ -96,7 +99,8 @@ def test_a_member_that_is_cut_off_names_no_primary(servers):
     kill(other)
     kill(primary)
     wait_until(lambda: ask_sentinel(survivor, "GET-MASTER-ADDR-BY-NAME", NAME) is None, 20, "no address")
-    assert "s_down" in fields(ask_sentinel(survivor, "MASTER", NAME))["flags"]
+    shown = fields(ask_sentinel(survivor, "MASTER", NAME))
+    assert "s_down" in shown["flags"] and "s-down-time" in shown
     assert ask_sentinel(survivor, "CKQUORUM", NAME).startswith(b"NOQUORUM")
     assert state(survivor)["state"] == "down"
 

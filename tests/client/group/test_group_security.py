@@ -67,6 +67,7 @@ def test_any_user_finds_the_primary_but_failovers_and_the_bus_need_permissions(s
         wait_until(lambda: client.call("AUTH", "app", "app") == b"OK", 10, "the new user")
         assert client.call("SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME)[1] == str(primary.port).encode()
         assert client.call("SENTINEL", "FAILOVER", NAME).startswith(b"NOPERM")
+        assert client.call("CLIENT", "KILL", "TYPE", "pubsub").startswith(b"NOPERM")
         client.must("SUBSCRIBE", "+switch-master")
         assert ask(primary, "ACL", "DELUSER", "app") == 1
         with pytest.raises(ConnectionError):

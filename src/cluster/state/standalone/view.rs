@@ -56,6 +56,8 @@ impl Cluster {
             is_primary: recorded.is_some_and(|it| it.primary_node() == node.id),
             is_in_sync: recorded.is_some_and(|it| it.members().any(|it| it.node == node.id)),
             is_up,
+            silent_ms: (self.standalone.reports.get(&node.id))
+                .map_or(0, |it| self.env.now_ms - it.1),
             is_linked: is_up && report.is_linked,
             offset: report.offset,
         })
