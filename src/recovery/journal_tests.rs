@@ -7,15 +7,16 @@ use std::io::{self, Read};
 use std::sync::Arc;
 
 use super::power_disk::{Files, PowerDisk};
-use super::tests::Scratch;
+use super::tests::{MANIFEST, Scratch, World, manifest_of, start};
 use crate::base::random::Random;
 use crate::base::sys::is_disk_full;
 use crate::persistence::Status;
 use crate::persistence::aof::journal::{Commands, Committer, Replay, Sizes, mask_of};
 use crate::persistence::aof::log::Log;
-use crate::persistence::aof::manifest::Manifest;
+use crate::persistence::aof::manifest::{Durability, Manifest};
 use crate::persistence::aof::seal::Unsealed;
 use crate::persistence::aof::set::Set;
+use crate::persistence::file::RealDisk;
 
 const RUNS: u64 = 2500;
 /// The disks that are drawn from the end of each run, with different unsynced sectors.
@@ -156,4 +157,45 @@ fn ten_thousand_power_failures_lose_nothing_below_the_watermark() {
         (0..RUNS).map(fail).sum::<usize>() > 0,
         "uncommitted appends are lost at times"
     );
+}
+
+/// The first recovery drops an incomplete transaction, which makes a log shorter than the journal says. It fails to update the manifest.
+#[test]
+fn a_repeated_recovery_finds_the_same_data() {
+    let (scratch, status) = (Scratch::new(), Arc::new(Status::default()));
+    let (disk, directory) = (Arc::new(RealDisk), scratch.path.clone());
+    let mut set = Set::new(disk.clone(), directory, "a.aof", Manifest::default());
+    let files = set.begin(2).unwrap().into_iter();
+    let mut logs: Vec<Log> = files
+        .map(|it| Log::new(it, 0).numbered(&status.log.order))
+        .collect();
+    let sizes = Sizes {
+        segment: 1024,
+        growth: 0,
+        block: 300,
+        bypass: 100,
+    };
+    let (journal, mut committer) = (
+        &status.log.journal,
+        Committer::new(status.clone(), disk, sizes),
+    );
+    journal.open(logs.iter_mut());
+    committer.commit().unwrap();
+    let mut world = World::new(2, 0);
+    world.unit(&[format!("SET b {}", "v".repeat(1000))]);
+    let expected = world.content();
+    world.unit(&["MSET a 1 b 2".to_owned()]);
+    let commands = Commands::Borrowed(&world.logs[0]);
+    logs[0].append_to_journal((journal, 0), commands, None, true);
+    committer.commit().unwrap();
+    let manifest = Manifest {
+        has_journal: true,
+        generations: set.manifest().generations.clone(),
+        ..manifest_of("an-earlier-run", Durability::Always)
+    };
+    for _ in 0..2 {
+        std::fs::write(scratch.path.join(MANIFEST), manifest.to_text()).unwrap();
+        let recovered = start(&scratch.path, 1).unwrap();
+        assert_eq!(World::with(recovered.keyspaces, 0).content(), expected);
+    }
 }

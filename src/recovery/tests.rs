@@ -418,6 +418,17 @@ fn the_offset_at_which_a_file_begins_does_not_count_if_the_previous_file_has_los
 }
 
 #[test]
+fn appends_from_before_a_change_to_always_are_kept_without_the_journal() {
+    let scratch = Scratch::new();
+    let mut manifest = manifest_of("an-earlier-run", Durability::Always);
+    manifest.has_journal = true;
+    let logs = [increments(3).into_bytes(), Vec::new()];
+    lay_down(&scratch.path, &mut manifest, &logs, 1);
+    let mut left = World::with(start(&scratch.path, 1).unwrap().keyspaces, 0);
+    assert_eq!(left.harness.line("GET b"), "$1\r\n3\r\n");
+}
+
+#[test]
 fn damage_in_the_middle_stops_the_start_and_mending_keeps_one_moment_of_all_shards() {
     for seed in 0..30 {
         let mut random = Random::new(seed);

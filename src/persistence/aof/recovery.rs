@@ -17,7 +17,7 @@ use std::io::Read;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::annotation::{EpochMarker, TransactionMark, number_after};
-use super::order::AppendHeader;
+use super::order::{AppendHeader, SEALED_BYTES_MIN};
 use super::reader::{Item, LogProblem, LogReader};
 use crate::base::allocator;
 use crate::effect::{MOMENT_MARK, SEAL_MARK};
@@ -91,6 +91,8 @@ pub struct Survey {
     end: Position,
     /// Where the last seal ends.
     sealed: Position,
+    /// Where the last numbered append ends that is too short to need a seal.
+    short_append: Position,
     /// The greatest number seen.
     pub number_max: u64,
     /// Whether the appends have numbers, which those of earlier versions lack.
@@ -157,6 +159,7 @@ impl Survey {
     /// Drops what a seal has shown to be damaged.
     fn rewind(&mut self, to: Position) {
         self.end = self.end.min(to);
+        self.short_append = self.short_append.min(to);
         self.parts.retain(|part| part.at < to);
     }
 
@@ -197,6 +200,7 @@ impl Survey {
         self.sealed = self.end;
         // A marked epoch is valid only with the seal after it.
         let mut marked = None;
+        let mut short_append_end = None;
         loop {
             let at = Position {
                 file,
@@ -229,6 +233,8 @@ impl Survey {
                         self.unsealed_moment.get_or_insert(moment);
                     } else if let Some(header) = AppendHeader::parse(text, append) {
                         (append, self.is_numbered) = (header.number, true);
+                        short_append_end = (header.bytes < SEALED_BYTES_MIN)
+                            .then(|| reader.offset() + header.bytes);
                     } else if let Some(marker) = EpochMarker::parse(text) {
                         self.number_max = self.number_max.max(marker.number);
                         marked = Some(marker);
@@ -275,6 +281,9 @@ impl Survey {
                 file,
                 offset: reader.offset(),
             };
+            if short_append_end == Some(self.end.offset) {
+                self.short_append = self.end;
+            }
         }
     }
 
@@ -341,7 +350,7 @@ pub struct Verdict {
 pub enum CutTo {
     /// At the end of each log.
     Ends,
-    /// At the last seal of each log: after a power loss, if each append was sealed.
+    /// At the last seal of each log: after a power loss under `always`. Short appends from before a change to that policy are kept too.
     Seals,
     /// At a complete epoch.
     Epoch(CompleteEpoch),
@@ -412,7 +421,7 @@ pub fn decide(surveys: &[Survey], cut: CutTo) -> Verdict {
         CutTo::Ends => {}
         CutTo::Seals => {
             for (keep, survey) in verdict.keep.iter_mut().zip(surveys) {
-                *keep = survey.sealed();
+                *keep = survey.sealed().max(survey.short_append);
             }
         }
         CutTo::Epoch(epoch) => {

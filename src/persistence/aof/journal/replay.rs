@@ -55,6 +55,7 @@ struct Patch {
 #[derive(Clone, Debug, Default)]
 pub struct Replay {
     patches: BTreeMap<PathBuf, Patch>,
+    is_found: bool,
     /// Why acknowledged writes may be missing, one sentence each.
     pub problems: Vec<String>,
 }
@@ -85,6 +86,7 @@ impl Replay {
                     .into_iter()
                     .zip(tails)
                     .for_each(|(path, tail)| replay.add(path, tail, has_lost_power));
+                replay.is_found = true;
                 return Ok(replay);
             }
             if paths
@@ -114,6 +116,11 @@ impl Replay {
                 self.patches.insert(path, Patch { from: tail.from, bytes: tail.bytes.into(), length });
             }
         }
+    }
+
+    /// Whether there is a journal. No log then has lost sectors: one that is too short for it has only synced data.
+    pub fn is_found(&self) -> bool {
+        self.is_found
     }
 
     /// Whether it covers all logs, which are then as a process crash leaves them.
