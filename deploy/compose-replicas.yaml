@@ -3,7 +3,7 @@
 #   docker compose -f deploy/compose-replicas.yaml up -d
 #   docker compose -f deploy/compose-replicas.yaml exec sentinel-1 redis-cli -p 26379 sentinel get-master-addr-by-name mymaster
 #
-# A failover can lose acknowledged writes. The cluster of compose-cluster-lossless.yaml loses none.
+# A failover can lose acknowledged writes. Prefer compose-group.yaml, which serves the same clients and loses none (docs/failover.md).
 #
 # Clients run in the network "replicas" and ask sentinel-1, sentinel-2 and sentinel-3 for "mymaster" (docs/replication.md). Addresses
 # are fixed, so that a restarted container is found at once. Who is the primary changes; each server keeps its part in a file of its

@@ -48,6 +48,8 @@ class Example(ExitStack):
         super().__init__()
         self.image, self.dir, self.password = image, directory, password
         self.network, self.namespaces, self.addresses, self.containers = Network(), {}, {}, {}
+        self.aliases = {}
+        self.env = {}  # added to the environment of every container
         self.hosts = directory / "hosts"
         self.hosts.write_text("127.0.0.1 localhost\n")
         self.hosts.chmod(0o644)
@@ -62,10 +64,17 @@ class Example(ExitStack):
         return self
 
     def connect(self, name, address, *aliases):
-        self.addresses[name] = address
+        self.addresses[name], self.aliases[name] = address, aliases
         self.namespaces[name] = self.network.hosts[self.network.add(address)][0]
         with self.hosts.open("a") as hosts:
             print(address, name, *aliases, file=hosts)
+
+    def swap_addresses(self, one, other):
+        """Two stopped containers get each other's address at their next start."""
+        for table in (self.addresses, self.namespaces):
+            table[one], table[other] = table[other], table[one]
+        lines = [" ".join((address, name, *self.aliases[name])) for name, address in self.addresses.items()]
+        self.hosts.write_text("\n".join(["127.0.0.1 localhost", *lines, ""]))
 
     def volume(self, name, owner, mode):
         path = self.dir / name
@@ -77,7 +86,7 @@ class Example(ExitStack):
 
     def run(self, host, volumes, arguments, env, **options):
         return self.enter_context(Container(self.image, {**volumes, "/etc/hosts": self.hosts}, *arguments, network=self.namespaces.get(host),
-                                            env=[f"{name}={value}" for name, value in env.items()], **options))
+                                            env=[f"{name}={value}" for name, value in (self.env | env).items()], **options))
 
     @staticmethod
     def finish(container):

@@ -5,6 +5,7 @@ addresses and ports differ, since all of them share the loopback address here. t
 """
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -163,6 +164,20 @@ def test_the_nodes_of_a_cluster_form_one(machine, name):
     assert name == "compose" or b",node-0.slotwise.shop.svc" in machine.ask("node-0", "CLUSTER", "NODES")
 
 
+def test_the_services_of_the_kubernetes_group_lead_to_its_members():
+    objects = kustomize("group")
+    named = {(one["kind"], one["metadata"]["name"]): one for one in objects}
+    for service in (one["spec"] for one in objects if one["kind"] == "Service"):
+        [selected] = [one for one in objects if pod_of(one) and one["spec"]["template"]["metadata"]["labels"] == service["selector"]]
+        assert {port["port"] for port in service["ports"]} <= {port["containerPort"] for port in pod_of(selected)["containers"][0]["ports"]}
+    assert named["Service", "slotwise"]["spec"]["publishNotReadyAddresses"], "the group forms before any member is ready"
+    members = named["StatefulSet", "slotwise"]["spec"]
+    assert members["podManagementPolicy"] == "Parallel"
+    listed = [word for word in pod(objects, "slotwise")["containers"][0]["args"] if word.endswith(".svc")]
+    proxied = re.findall(r'"(.*)\.\$\{CLUSTER_DOMAIN\}:6379"', named["ConfigMap", "slotwise-proxy"]["data"]["haproxy.cfg"])
+    assert listed == [name.replace("${NAMESPACE}", "$(NAMESPACE)") for name in proxied] and len(listed) == members["replicas"]
+
+
 def test_the_lossless_compose_file_only_adds_the_mode():
     plain, lossless = (documents(name)[0]["services"] for name in ("compose-cluster.yaml", "compose-cluster-lossless.yaml"))
     assert lossless == {name: {"command": [*node["command"], *LOSSLESS]} for name, node in plain.items() if name.startswith("node-")}
@@ -283,7 +298,7 @@ def test_the_job_that_forms_the_cluster_does_not_outlive_its_image_tag():
 
 def test_every_kubernetes_server_has_a_readiness_probe():
     sets = [one for file in DEPLOY.glob("kubernetes/*/*.yaml") for one in documents(file) if one.get("kind") == "StatefulSet"]
-    assert len(sets) == 4
+    assert len(sets) == 5
     for one in sets:
         assert "readinessProbe" in one["spec"]["template"]["spec"]["containers"][0], one["metadata"]
 

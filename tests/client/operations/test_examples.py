@@ -6,6 +6,7 @@ import gzip
 import pytest
 from example_kit import Compose, Kubernetes, documents
 from image_kit import Container
+from lossless_kit import PATIENT
 from support import wait_until
 
 pytestmark = pytest.mark.root
@@ -63,6 +64,56 @@ def test_a_replaced_primary_accepts_no_write_after_its_restart(image, scratch, p
         example.wait_until_healthy(old)
         assert example.cli(old, "set", "key", "lost").startswith(("NOREPLICAS", "READONLY", "LOADING"))
         wait_until(lambda: example.cli(old, "get", "key") == "after", 30, "the old primary to follow the new one")
+
+
+@pytest.mark.parametrize("platform, file, members, suffix", [
+    (Compose, "compose-group.yaml", ["member-1", "member-2", "member-3"], ""),
+    (Kubernetes, "group", ["slotwise-0", "slotwise-1", "slotwise-2"], ".slotwise.shop.svc"),
+], ids=["compose", "kubernetes"])
+def test_a_group_keeps_its_writes_through_a_kill_a_rolling_restart_and_swapped_addresses(image, scratch, platform, file, members, suffix):
+    with platform(image, scratch, PASSWORD) as example:
+        written = []
+
+        def write(asked):
+            """Adds to a set as a Sentinel client would, finds all earlier writes there, and returns the primary."""
+            def attempt():
+                host = example.cli(asked, *SENTINEL, "get-master-addr-by-name", "jobs").partition("\n")[0]
+                return host and example.cli(asked, "-h", host, "sadd", "set", written[-1]) in ("0", "1") and host
+
+            written.append(str(len(written)))
+            host = wait_until(attempt, 60, "a primary")
+            wait_until(lambda: sorted(example.cli(asked, "-h", host, "smembers", "set").split()) == written, 30, f"the writes {written}")
+            assert host.endswith(suffix)
+            return host.removesuffix(suffix)
+
+        def start(*names):
+            for name in names:
+                example.start(name)
+            for name in names:
+                example.wait_until_healthy(name)
+
+        example.env["REDIS_ARGS"] = " ".join(PATIENT)
+        example.up(file)
+        assert not any(example.is_open(name, port) for name in members for port in (6379, 26379))
+        old = write(members[0])
+        survivor, other = (name for name in members if name != old)
+        wait_until(lambda: "group_members_in_sync:3" in example.cli(old, "info", "group"), 30, "three copies")
+
+        example.containers[old].stop("KILL")
+        assert write(survivor) != old
+        start(old)
+
+        for name in reversed(members):
+            assert example.containers[name].stop() == 0
+            start(name)
+            write(name)
+
+        for name in (old, other):
+            assert example.containers[name].stop() == 0
+        example.swap_addresses(old, other)
+        start(old, other)
+        for name in members:
+            write(name)
 
 
 @pytest.mark.parametrize("files, password", [([], ""), (["compose-cluster-lossless.yaml"], PASSWORD)], ids=["plain", "lossless-password"])
