@@ -327,6 +327,12 @@ impl Connection {
         };
     }
 
+    /// Whether no request has started since the last read.
+    #[inline]
+    pub fn is_before_pipeline(&self) -> bool {
+        self.commands == self.reads.earlier_requests
+    }
+
     /// A new connection.
     pub fn new(place: Place, fd: RawFd, client: Client) -> Self {
         Connection {

@@ -277,6 +277,14 @@ core_counters! {
     busy_ns,
     /// Receives that brought bytes from clients. The engine adds.
     reads,
+    /// Loop turns with such a receive.
+    reading_turns,
+    /// The value of `turns` at the last one.
+    last_reading_turn,
+    /// Pipelines: the requests of a client that start between two receives.
+    pipelines,
+    /// The requests in them.
+    pipelined,
     /// Sends to clients. The engine adds.
     writes,
     /// AUTH and HELLO refused. The engine adds, here and to the next four.
@@ -344,6 +352,17 @@ impl CoreCounters {
         self.receive_buffer_bytes.set(buffers as u64);
         self.ring_queue_bytes.set(queues as u64);
         crate::base::accounting::end_startup(buffers as u64)
+    }
+
+    /// Counts a receive from a client.
+    #[inline]
+    pub fn count_read(&self, bytes: usize) {
+        self.bytes_in.add(bytes as u64);
+        self.reads.add(1);
+        let turn = self.turns.get();
+        self.reading_turns
+            .add(u64::from(self.last_reading_turn.get() != turn));
+        self.last_reading_turn.set(turn);
     }
 
     fn is_gauge(&self, counter: &Counter) -> bool {

@@ -460,6 +460,7 @@ fn persistence(lines: &mut Lines, facts: &Facts<'_>) {
         .map_or(-1, |(_, feed)| feed.began().elapsed().as_secs() as i64);
     lines.put("rdb_current_bgsave_time_sec", seconds);
     lines.put("rdb_saves", snapshots.begun.load(Relaxed));
+    lines.put("rdb_saves_consecutive_failures", saves.failures());
     lines.put("rdb_last_cow_size", saves.copied.load(Relaxed));
     lines.put(
         "rdb_last_load_keys_expired",
@@ -659,6 +660,16 @@ fn stats(lines: &mut Lines, facts: &Facts<'_>) {
     );
     lines.put("instantaneous_eventloop_cycles_per_sec", rate.turns);
     lines.put("instantaneous_eventloop_duration_usec", rate.turn_us);
+    lines.put(
+        "eventloop_cycles_with_clients_processing",
+        facts.sums().reading_turns,
+    );
+    lines.put("total_client_processing_events", facts.sums().reads);
+    let (pipelined, pipelines) = (facts.sums().pipelined, facts.sums().pipelines);
+    lines.put("avg_pipeline_length_sum", pipelined);
+    lines.put("avg_pipeline_length_cnt", pipelines);
+    let mean = pipelined as f64 / pipelines.max(1) as f64;
+    lines.put("avg_pipeline_length", Fixed(mean, 2));
     lines.put("acl_access_denied_auth", facts.sums().auth_denied);
     lines.put("acl_access_denied_cmd", facts.sums().command_denied);
     lines.put("acl_access_denied_key", facts.sums().key_denied);

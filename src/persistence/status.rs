@@ -106,8 +106,8 @@ pub struct Saves {
     saving: AtomicBool,
     /// A snapshot has to begin as soon as possible.
     pub scheduled: AtomicBool,
-    /// The last one failed.
-    failed: AtomicBool,
+    /// How many have failed since the last success.
+    failures: AtomicU64,
     /// When the last one began, in seconds on the steady clock.
     pub tried_at: AtomicI64,
     /// Seconds that the last one took, plus one: zero means there was none.
@@ -238,13 +238,23 @@ impl Saves {
 
     /// Notes how the last snapshot ended.
     pub fn set_failed(&self, failed: bool) {
-        self.failed.store(failed, Relaxed);
+        if failed {
+            self.failures.fetch_add(1, Relaxed);
+        } else {
+            self.failures.store(0, Relaxed);
+        }
     }
 
     /// Whether the last snapshot failed.
     #[inline]
     pub fn has_failed(&self) -> bool {
-        self.failed.load(Relaxed)
+        self.failures() > 0
+    }
+
+    /// How many snapshots in a row have failed.
+    #[inline]
+    pub fn failures(&self) -> u64 {
+        self.failures.load(Relaxed)
     }
 
     /// Seconds that the last one took; -1 before the first.

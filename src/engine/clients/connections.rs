@@ -562,8 +562,7 @@ impl Core {
             } else if let Some(bytes) = completion.received.as_deref_mut()
                 && !bytes.is_empty()
             {
-                self.cx.counters().bytes_in.add(bytes.len() as u64);
-                self.cx.counters().reads.add(1);
+                self.cx.counters().count_read(bytes.len());
                 connection.count_read(bytes.len());
                 let mean = &mut self.cx.allowance.read_bytes;
                 *mean = (7 * *mean + bytes.len()) / 8;

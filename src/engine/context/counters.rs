@@ -7,6 +7,7 @@ use crate::base::in_flight::Buffered;
 use crate::base::sys::page_bytes;
 use crate::command::table::Registered;
 use crate::config::PropagationErrors;
+use crate::net::Connection;
 use crate::observe::{CommandCounters, CoreCounters};
 use crate::pubsub::Topic;
 use crate::resp::request::Caller;
@@ -20,6 +21,17 @@ impl Context {
     #[inline]
     pub fn counters(&self) -> &CoreCounters {
         self.observatory.core(self.index)
+    }
+
+    /// Counts requests of a client that are about to start.
+    #[inline]
+    pub fn count_requests(&self, connection: &mut Connection, count: usize) {
+        let counters = self.counters();
+        counters
+            .pipelines
+            .add(u64::from(connection.is_before_pipeline()));
+        counters.pipelined.add(count as u64);
+        connection.commands += count as u64;
     }
 
     /// This core's counters for a command.

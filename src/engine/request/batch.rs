@@ -334,7 +334,7 @@ impl Exchange {
 
         batch.requests += items.len() as u64;
         let writes = batch.writes();
-        connection.commands += items.len() as u64;
+        cx.count_requests(connection, items.len());
         connection.has_written |= writes;
         if cx.journal_gates.is_on {
             let shards =

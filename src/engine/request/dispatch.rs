@@ -47,7 +47,7 @@ impl Core {
         let is_alone = planned.0.order() == Order::Alone;
         let flow = match self.admit(connection, found, args, previous, is_alone) {
             Ok(muted) => {
-                connection.commands += 1;
+                self.cx.count_requests(connection, 1);
                 if self.cx.journal_gates.is_on {
                     self.cx
                         .describe_reply(&mut connection.exposure, command, args, found.slot);

@@ -83,7 +83,7 @@ impl Core {
         if begun < 2 {
             return 0;
         }
-        connection.commands += begun as u64;
+        self.cx.count_requests(connection, begun);
         connection.client.last_command = asked.last().map(|request| request.command);
         let (mut changes, mut lists) = (Vec::new(), Vec::new());
         for ask in asks {

@@ -26,8 +26,7 @@ impl Clients {
             match connection.receive_long() {
                 Ok((0, _)) => connection.state.half_close(),
                 Ok((received, is_whole)) => {
-                    cx.counters().bytes_in.add(received as u64);
-                    cx.counters().reads.add(1);
+                    cx.counters().count_read(received);
                     connection.count_read(received);
                     connection.client.active_ms = cx.clock.steady_ms();
                     match is_whole {

@@ -296,3 +296,19 @@ def test_info_has_every_field_that_redis_has(servers, client):
     # What was counted differs, and so do the commands and errors that have a line.
     counted = ("cmdstat_", "errorstat_", "latency_percentiles_")
     assert [name for name in sorted(missing) if not name.startswith(counted)] == []
+
+
+def test_info_counts_pipelines_and_the_reads_that_bring_them(servers):
+    def stats(connection):
+        lines = connection.must("INFO", "stats").decode().splitlines()
+        return {name: float(value) for name, _, value in (line.partition(":") for line in lines) if value}
+
+    with servers.slotwise() as server, server.client() as client:
+        before = stats(client)
+        for _ in range(3):
+            client.pipeline([("SET", f"key:{number}", 1) for number in range(10)])
+        after = stats(client)
+    grown = {name: after[name] - before[name] for name in after}
+    assert (grown["avg_pipeline_length_sum"], grown["avg_pipeline_length_cnt"]) == (31, 4), "the second INFO is a pipeline too"
+    assert grown["total_client_processing_events"] == grown["eventloop_cycles_with_clients_processing"] == 4
+    assert after["avg_pipeline_length"] == pytest.approx(after["avg_pipeline_length_sum"] / after["avg_pipeline_length_cnt"], abs=0.01)

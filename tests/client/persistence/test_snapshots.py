@@ -162,6 +162,9 @@ def test_a_failed_save_refuses_writes_until_one_succeeds(servers):
             try:
                 client.must("BGSAVE")
                 assert not saved(client), "a save without a directory succeeds"
+                assert info(client, "rdb_saves_consecutive_failures") == "1"
+                client.must("BGSAVE")
+                assert not saved(client) and info(client, "rdb_saves_consecutive_failures") == "2"
                 for command in (("SET", "a", "c"), ("PING",), ("EVAL", "return redis.call('set', 'x', 1)", 0)):
                     answer = client.call(*command)
                     assert MISCONF in bytes(answer), f"{command}: {answer}"
@@ -179,6 +182,7 @@ def test_a_failed_save_refuses_writes_until_one_succeeds(servers):
             client.must("CONFIG", "SET", "save", "1 1")
             wait_until(lambda: client.call("SET", "a", "f") == b"OK", 15, "writes to be let in again")
             assert info(client, "rdb_last_bgsave_status") == "ok", "INFO still tells of the failure"
+            assert info(client, "rdb_saves_consecutive_failures") == "0"
 
 
 @pytest.mark.root
