@@ -129,7 +129,7 @@ def scrape(port: int, *awaited: str) -> Metrics:
 
 def computed_metrics() -> Metrics:
     """Scrapes a server in each role, after requests that make its conditional metrics appear."""
-    ports = [support.free_port() for _ in range(4)]
+    ports = [support.free_port() for _ in range(5)]
     with support.slotwise(shards=2, extra=["--http-port", str(ports[0])]) as primary, primary.client() as client:
         client.pipeline([("SET", "key", 1, "EX", 9000), ("LLEN", "key"), ("EVAL", "return 1", 8, *"abcdefgh")])
         with support.slotwise(extra=["--http-port", str(ports[1]), "--replicaof", "127.0.0.1", str(primary.port)]):
@@ -140,6 +140,10 @@ def computed_metrics() -> Metrics:
         file.write_text(f"bind 127.0.0.1\nhttp-port {ports[2]}\nsentinel monitor primary 127.0.0.1 {primary.port} 1\n")
         with support.Server("sentinel", [primary.command[0], str(file), "--sentinel", "--port", "{port}"]):
             found |= scrape(ports[2], "redis_sentinel_master_status")
+    absent = [f"127.0.0.1:{support.free_port()}" for _ in range(3)]
+    with support.slotwise(extra=["--http-port", str(ports[4]), "--group-name", "jobs", "--group-members", *absent,
+                                 "--group-sentinel-port", str(support.free_port())]):
+        found |= scrape(ports[4], "slotwise_group_state")
     options = f"--http-port {ports[3]} --cluster-enabled yes --cluster-lossless yes --cluster-rebalance on --availability-zone a"
     with support.slotwise(extra=options.split()) as node, node.client() as client:
         client.must("CLUSTER", "ADDSLOTSRANGE", 0, 16383)

@@ -116,6 +116,38 @@ groups:
           summary: "{{ $labels.instance }} has a shard that is over 90% busy"
           description: "If only shard {{ $labels.shard }} is busy, look for hot keys. Otherwise add cores."
 
+      - alert: SlotwiseGroupDown
+        expr: slotwise_group_state{job=~".*slotwise.*", state="ok"} == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} reports that its group has not formed or has no working primary"
+          description: "See group_reason in INFO group. Start the missing members and check the network, including the bus port."
+
+      - alert: SlotwiseGroupMemberDown
+        expr: slotwise_group_members_up{job=~".*slotwise.*"} < slotwise_group_members
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach all members of its group"
+          description: "Failovers need most of them. INFO group names them. Start each, or an empty server under its name."
+
+      - alert: SlotwiseGroupSingleCopy
+        expr: slotwise_group_members_in_sync{job=~".*slotwise.*"} < 2 and slotwise_group_is_primary == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has the only complete copy of its group's data"
+          description: "The group cannot fail over. Start the other members, or read their logs."
+
+      - alert: SlotwiseGroupMemberNotInSync
+        expr: slotwise_group_in_sync{job=~".*slotwise.*"} == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is not in sync with its group"
+          description: "It cannot take over. Check INFO replication and its log."
+
       - alert: SlotwiseLosslessNotOn
         expr: slotwise_lossless_starting{job=~".*slotwise.*"} == 1
         for: 5m
@@ -171,7 +203,7 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "The loss of one host would stop slots of {{ $labels.job }}"
+          summary: "The loss of one host would stop requests to {{ $labels.job }}"
           description: "Run nodes on at least three hosts, and keep the copies of each group apart."
 
       - alert: SlotwiseLosslessDependsOnOneZone
@@ -179,7 +211,7 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "The loss of one zone would stop slots of {{ $labels.job }}"
+          summary: "The loss of one zone would stop requests to {{ $labels.job }}"
           description: "Run nodes in at least three zones, and keep the copies of each group apart."
 
       - alert: SlotwiseLosslessUnhealthy
@@ -187,8 +219,8 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has a failing disk, or cannot reach most primaries"
-          description: "See cluster_lossless_health in CLUSTER INFO."
+          summary: "{{ $labels.instance }} has a failing disk, or cannot reach most of its peers"
+          description: "Its dashboard gives the cause, as does cluster_lossless_health in CLUSTER INFO on a cluster node."
 
       - alert: SlotwiseLosslessSlowCommits
         expr: rate(slotwise_lossless_commit_seconds_total{job=~".*slotwise.*"}[5m]) / rate(slotwise_lossless_commits_total[5m]) > 0.05

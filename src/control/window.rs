@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::base::clock::steady_ms;
-use crate::observe::Shown;
+use crate::observe::{LosslessInfo, Shown};
 
 use super::accept::on_accepted;
 use super::core::Control;
@@ -26,22 +26,30 @@ impl Control {
         }
         let (last, now_ms) = (self.cx.observatory.window.look(), steady_ms());
         let report = self.replication.report(&mut self.cx);
+        let group = self.cx.observatory.group.view();
+        // A group is built on a cluster, but has no slots to show and refuses CLUSTER commands.
+        let cluster_bus = self.bus.as_ref().filter(|_| group.is_none());
+        let mut cluster_info = self.bus.as_ref().map(|bus| bus.info(&self.replication));
+        if group.is_some() {
+            cluster_info = cluster_info.as_deref().map(LosslessInfo::lines_of);
+        }
         let cluster = last
             .as_ref()
             .and_then(|last| last.cluster.clone())
             .filter(|view| now_ms - view.taken_ms < CLUSTER_VIEW_MS)
-            .or_else(|| Some(Arc::new(self.bus.as_ref()?.view(now_ms))));
+            .or_else(|| Some(Arc::new(cluster_bus?.view(now_ms))));
         let lost_replicas = last
-            .filter(|_| cluster.is_none() && report.link.is_none())
+            .filter(|_| self.bus.is_none() && report.link.is_none())
             .map(|last| last.lost_replicas.updated(&report.replicas, now_ms))
             .unwrap_or_default();
         let shown = Shown {
             config: self.cx.config.clone(),
             users: self.cx.users.clone(),
             replication: Some(report),
-            cluster_is_up: self.bus.as_ref().map(|bus| !bus.is_down()),
-            cluster_info: self.bus.as_ref().map(|bus| bus.info(&self.replication)),
+            cluster_is_up: cluster_bus.map(|bus| !bus.is_down()),
+            cluster_info,
             cluster,
+            group,
             lost_replicas,
             sentinel: None,
         };

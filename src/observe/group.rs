@@ -1,4 +1,4 @@
-//! The state of a standalone group, as the control core last published it, and the INFO section `group`.
+//! The state of a standalone group, as the control core last published it, the INFO section `group`, and its metrics.
 
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,6 +8,39 @@ use crate::cluster::standalone::GroupView;
 
 use super::info::Facts;
 use super::lines::Lines;
+use super::metric_names::Kind::Gauge;
+use super::metrics::{Metrics, Value::Count};
+
+/// The condition of a group, as one member sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GroupState {
+    /// This member has not joined it yet.
+    Forming,
+    /// It has a working primary.
+    Ok,
+    /// It has none, or this member cannot tell.
+    Down,
+}
+
+impl GroupState {
+    /// The state in a view.
+    pub fn of(view: &GroupView) -> Self {
+        match (view.epoch, &view.reason) {
+            (0, _) => Self::Forming,
+            (_, None) if view.is_current && view.primary().is_some_and(|it| it.is_up) => Self::Ok,
+            _ => Self::Down,
+        }
+    }
+
+    /// The name in INFO, the metrics and the dashboard.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Forming => "forming",
+            Self::Ok => "ok",
+            Self::Down => "down",
+        }
+    }
+}
 
 /// See the module documentation.
 #[derive(Debug, Default)]
@@ -37,19 +70,48 @@ impl GroupStatus {
     pub fn is_serving(&self) -> bool {
         self.lease_until_ms.load(Relaxed) > boot_ms()
     }
+
+    pub(super) fn write_metrics(&self, metrics: &mut Metrics) {
+        const PREFIX: &str = "slotwise_group_";
+        let Some(view) = self.view() else {
+            return;
+        };
+        let help = "1 for the current state of the group";
+        metrics.begin([PREFIX, "state"], Gauge.word(), [help, ""]);
+        for state in [GroupState::Forming, GroupState::Ok, GroupState::Down] {
+            let is_current = u64::from(state == GroupState::of(&view));
+            metrics.line("", &[("state", state.name())], Count(is_current));
+        }
+        let up = || view.members.iter().filter(|it| it.is_up);
+        let in_sync = up().filter(|it| it.is_in_sync).count();
+        let is_in_sync = view.myself().is_some_and(|it| it.is_in_sync);
+        for (name, help, value) in [
+            ("members", "Members", view.members.len()),
+            ("members_up", "Members that answer", up().count()),
+            ("members_in_sync", "Those that are in sync", in_sync),
+            (
+                "in_sync",
+                "Whether this member is in sync",
+                usize::from(is_in_sync),
+            ),
+            (
+                "is_primary",
+                "Whether it is the serving primary",
+                usize::from(self.is_serving()),
+            ),
+        ] {
+            metrics.begin([PREFIX, name], Gauge.word(), [help, ""]);
+            metrics.line("", &[], Count(value as u64));
+        }
+    }
 }
 
 pub(super) fn write(lines: &mut Lines, facts: &Facts<'_>) {
     let Some(view) = facts.observatory.group.view() else {
         return;
     };
-    let state = match (view.epoch, &view.reason) {
-        (0, _) => "forming",
-        (_, None) if view.is_current && view.primary().is_some_and(|it| it.is_up) => "ok",
-        _ => "down",
-    };
     lines.put("group_name", format_args!("{}", view.name));
-    lines.put("group_state", state);
+    lines.put("group_state", GroupState::of(&view).name());
     if let Some(reason) = &view.reason {
         lines.put("group_reason", format_args!("{reason}"));
     }

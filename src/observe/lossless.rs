@@ -7,6 +7,7 @@ use crate::base::sort::ColdSort;
 
 /// The most groups that get a series. Those with the fewest copies come first.
 const GROUPS_MAX: usize = 64;
+const FIELD_PREFIX: &str = "cluster_lossless_";
 const METRIC_PREFIX: &str = "slotwise_lossless_";
 
 /// The `cluster_lossless_*` fields of CLUSTER INFO, without that prefix.
@@ -29,8 +30,14 @@ pub struct GroupInfo<'a> {
 impl<'a> LosslessInfo<'a> {
     /// Finds the fields in a text that includes CLUSTER INFO.
     pub fn parse(info: &'a str) -> Self {
-        let field = |line: &'a str| line.strip_prefix("cluster_lossless_")?.split_once(':');
+        let field = |line: &'a str| line.strip_prefix(FIELD_PREFIX)?.split_once(':');
         LosslessInfo(info.lines().filter_map(field).collect())
+    }
+
+    /// The lines of CLUSTER INFO that have these fields.
+    pub fn lines_of(info: &str) -> String {
+        let lines = info.split_inclusive('\n');
+        lines.filter(|it| it.starts_with(FIELD_PREFIX)).collect()
     }
 
     /// The value of a field.
@@ -98,14 +105,6 @@ impl<'a> LosslessInfo<'a> {
             ("record_version", "Version of the membership record"),
             ("keepers", "Nodes that keep the membership record"),
             ("keepers_reachable", "Reachable keepers that can vote"),
-            (
-                "survives_host_loss",
-                "Whether all slots stay up if any one host fails",
-            ),
-            (
-                "survives_zone_loss",
-                "Whether all slots stay up if any one zone fails",
-            ),
             ("in_sync", "Whether this node is in its in-sync set"),
             ("groups", "Primaries with slots"),
             ("single_copy_groups", "Groups without an in-sync replica"),
@@ -114,19 +113,41 @@ impl<'a> LosslessInfo<'a> {
                 put(name, Gauge.word(), help, &[], Count(count));
             }
         }
+        self.write_shared_metrics(metrics);
+        let help = "In-sync copies per group, with the node IDs as labels";
+        metrics.begin([METRIC_PREFIX, "group_copies"], Gauge.word(), [help, ""]);
+        for group in self.groups().iter().take(GROUPS_MAX) {
+            let labels = [("primary", group.primary), ("in_sync", group.in_sync)];
+            metrics.line("", &labels, Count(group.copies));
+        }
+    }
+
+    /// Writes the metrics that a member of a standalone group has too.
+    pub(super) fn write_shared_metrics(&self, metrics: &mut Metrics) {
+        let mut put = |name, kind: &'static str, help, value| {
+            metrics.begin([METRIC_PREFIX, name], kind, [help, ""]);
+            metrics.line("", &[], value);
+        };
+        for (name, help) in [
+            ("survives_host_loss", "Whether any one host may fail"),
+            ("survives_zone_loss", "Whether any one zone may fail"),
+        ] {
+            if let Some(count) = self.count(name) {
+                put(name, Gauge.word(), help, Count(count));
+            }
+        }
         if let Some(health) = self.text("health") {
             let help = "Whether this node can do its job";
             put(
                 "healthy",
                 Gauge.word(),
                 help,
-                &[],
                 Count((health == "ok").into()),
             );
         }
         if let Some(count) = self.count("commits") {
             let help = "Batches of writes committed";
-            put("commits_total", Counter.word(), help, &[], Count(count));
+            put("commits_total", Counter.word(), help, Count(count));
         }
         for (field, name, kind, help) in [
             (
@@ -149,14 +170,8 @@ impl<'a> LosslessInfo<'a> {
             ),
         ] {
             if let Some(us) = self.count(field) {
-                put(name, kind.word(), help, &[], Number(us as f64 / 1e6));
+                put(name, kind.word(), help, Number(us as f64 / 1e6));
             }
-        }
-        let help = "In-sync copies per group, with the node IDs as labels";
-        metrics.begin([METRIC_PREFIX, "group_copies"], Gauge.word(), [help, ""]);
-        for group in self.groups().iter().take(GROUPS_MAX) {
-            let labels = [("primary", group.primary), ("in_sync", group.in_sync)];
-            metrics.line("", &labels, Count(group.copies));
         }
     }
 }

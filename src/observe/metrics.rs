@@ -15,6 +15,7 @@ use crate::sentinel;
 
 use super::cluster::ClusterView;
 use super::execution::LISTED_MAX;
+use super::group::GroupStatus;
 use super::lossless::LosslessInfo;
 use super::metric_names::Kind::{Counter, Gauge};
 use super::metric_names::{FIELDS, Field, Kind, NEWER_FIELDS, OF_PRIMARY, OF_SHARD, OWN_FIELDS};
@@ -58,6 +59,8 @@ pub struct Beside<'a> {
     pub databases: u32,
     /// The state of the cluster.
     pub cluster: Option<&'a ClusterView>,
+    /// The state of a standalone group.
+    pub group: Option<&'a GroupStatus>,
     /// The state of a Sentinel.
     pub sentinel: Option<&'a sentinel::Status>,
 }
@@ -398,6 +401,10 @@ pub fn render(
     }
     if let Some(cluster) = beside.cluster {
         cluster.write_metrics(&mut metrics);
+    }
+    if let Some(group) = beside.group {
+        group.write_metrics(&mut metrics);
+        lossless.write_shared_metrics(&mut metrics);
     }
     shards(&mut metrics, &info);
     execution(&mut metrics, &info);

@@ -7,7 +7,7 @@
 //! - `counters.rs`: counters with one writer: a plain load and store each, visible to every core
 //! - `errors.rs`: errors by their first word, as INFO errorstats counts them
 //! - `execution.rs`: the INFO section `execution`
-//! - `group.rs`: the state of a standalone group, and its INFO section
+//! - `group.rs`: the state of a standalone group, its INFO section and its metrics
 //! - `histogram.rs`: a histogram of durations with a relative error below four percent
 //! - `info.rs`: the text of INFO, section by section: a pure function of counters and facts
 //! - `keyspace.rs`: the INFO sections `keyspace` and `keysizes`
@@ -71,6 +71,7 @@ mod window;
 pub use cluster::{ClusterView, Health, NodeView};
 pub use commands::{CommandCounters, CommandTotals};
 pub use counters::{About, CoreCounters, Counter, Observatory};
+pub use group::GroupState;
 pub use histogram::Histogram;
 pub use local_time::local_time;
 pub use lossless::LosslessInfo;

@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::acl::Users;
+use crate::cluster::standalone::GroupView;
 use crate::config::Config;
 use crate::replication::report::Report;
 use crate::sentinel;
@@ -22,11 +23,13 @@ pub struct Shown {
     pub replication: Option<Report>,
     /// For a node of a cluster: whether the cluster is up.
     pub cluster_is_up: Option<bool>,
-    /// For a node of a cluster: the text of CLUSTER INFO.
+    /// For a node of a cluster: the text of CLUSTER INFO. For a member of a group: its `cluster_lossless_*` lines.
     pub cluster_info: Option<String>,
     /// For a node of a cluster: all nodes, their migrations and the rebalancer.
     pub cluster: Option<Arc<ClusterView>>,
-    /// For a primary outside cluster mode: its lost replicas.
+    /// For a member of a standalone group: that group.
+    pub group: Option<Arc<GroupView>>,
+    /// For a primary outside clusters and groups: its lost replicas.
     pub lost_replicas: LostReplicas,
     /// For a Sentinel: what it knows of the monitored primaries.
     pub sentinel: Option<sentinel::Status>,

@@ -1,5 +1,6 @@
-//! Names the cluster nodes that are at fault, so that the status banner can show one incident instead of each of its symptoms.
+//! Names the cluster nodes or group members that are at fault, so that the status banner can show one incident instead of each of its symptoms.
 
+use crate::cluster::standalone::GroupView;
 use crate::observe::{ClusterView, Health, LosslessInfo, NodeView};
 
 /// The most nodes that one sentence names.
@@ -85,6 +86,41 @@ impl Incident {
             summary: sentences.join(" "),
             remedy: first_remedy?,
             has_missing_nodes: view.nodes.iter().any(|it| !it.health.responds()),
+        })
+    }
+
+    /// The same for a standalone group. Members are named by their addresses, which INFO shows too.
+    pub fn in_group(view: &GroupView) -> Option<Incident> {
+        let conditions = [
+            (
+                false,
+                ["is down", "are down"],
+                "Start each member that is down, and check the network, including the bus port. To replace a lost member, start \
+                 an empty server with the same settings under its name.",
+            ),
+            (
+                true,
+                ["is not in sync", "are not in sync"],
+                "A member can take over again when it has caught up. If this lasts, check its INFO replication and its log.",
+            ),
+        ];
+        let (mut sentences, mut first_remedy) = (Vec::new(), None);
+        for (is_up, [one, many], remedy) in conditions {
+            let addresses: Vec<String> = (view.members.iter())
+                .filter(|it| it.is_up == is_up && !(it.is_up && it.is_in_sync))
+                .map(|it| it.address.to_string())
+                .collect();
+            sentences.push(match addresses.len() {
+                0 => continue,
+                1 => format!("Member {} {one}.", addresses[0]),
+                _ => format!("Members {} {many}.", list(&addresses)),
+            });
+            first_remedy.get_or_insert(remedy);
+        }
+        Some(Incident {
+            summary: sentences.join(" "),
+            remedy: first_remedy?,
+            has_missing_nodes: view.members.iter().any(|it| !it.is_up),
         })
     }
 }

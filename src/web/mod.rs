@@ -10,14 +10,16 @@
 //! - `door.rs`: who may look, and commands asked as a client
 //! - `details.rs`: replies of such commands for the dashboard
 //! - `cluster.rs`: the cluster view
+//! - `group.rs`: the view of a standalone group
 //! - `problems.rs`: the status banner: what is wrong, and the remedy
-//! - `incident.rs`: the cluster nodes that are at fault
+//! - `incident.rs`: the cluster nodes or group members that are at fault
 //! - `runbook.rs`: the section of the manual that the banner links to
 //! - `serve.rs`: requests and what they get
 
 mod cluster;
 mod details;
 mod door;
+mod group;
 mod history;
 mod incident;
 mod problems;

@@ -10,15 +10,17 @@ use serde_json::{Value as Json, json};
 use crate::base::sort::ColdSort;
 use crate::base::sys;
 use crate::cluster::rebalance::message::{State, Status as RebalanceStatus};
+use crate::cluster::standalone::GroupView;
 use crate::config::Config;
 use crate::observe::info::human;
 use crate::observe::{
-    ClusterView, Health, LosslessInfo, LostReplicas, MemoryFacts, Observatory, Shown,
+    ClusterView, GroupState, Health, LosslessInfo, LostReplicas, MemoryFacts, Observatory, Shown,
 };
 use crate::replication::report::{LinkState, Report};
 use crate::sentinel::Status;
 use crate::tier::{Stat, Tier, Tiers};
 
+use super::group;
 use super::incident::{self, Incident};
 use Severity::{Critical, Notice, Warning};
 
@@ -47,7 +49,7 @@ struct Problem {
     severity: Severity,
     summary: String,
     remedy: &'static str,
-    /// An unhealthy cluster node explains it, if there is one.
+    /// An unhealthy cluster node or group member explains it, if there is one.
     is_symptom: bool,
     /// Set for an incident: the summaries of its symptoms.
     consequences: Option<Vec<String>>,
@@ -71,7 +73,7 @@ pub(super) fn find(
         let lossless = LosslessInfo::parse(info);
         problems.check_lossless(&lossless);
         problems.check_cluster(info);
-        problems.check_failure_domains(&lossless);
+        problems.check_failure_domains(&lossless, false);
         if lossless.state() != "on" {
             problems.check_silent_primaries(view);
             problems.name_best_copies(view);
@@ -80,6 +82,10 @@ pub(super) fn find(
         problems.check_open_slots(view);
         problems.check_rebalancer(&view.rebalance);
         incident = Incident::find(view, &lossless);
+    }
+    if let (Some(info), Some(view)) = (&shown.cluster_info, &shown.group) {
+        problems.check_standalone_group(view, &LosslessInfo::parse(info));
+        incident = Incident::in_group(view).filter(|_| view.epoch > 0);
     }
     if let Some(report) = &shown.replication {
         problems.check_replication(report, config);
@@ -140,7 +146,7 @@ impl Problems {
         });
     }
 
-    /// Adds a problem that an unhealthy cluster node can cause.
+    /// Adds a problem that an unhealthy cluster node or group member can cause.
     fn symptom(&mut self, severity: Severity, summary: impl Into<String>, remedy: &'static str) {
         self.add(severity, summary, remedy);
         self.0.last_mut().expect("just added").is_symptom = true;
@@ -210,13 +216,65 @@ impl Problems {
         }
     }
 
-    fn check_failure_domains(&mut self, info: &LosslessInfo<'_>) {
+    fn check_standalone_group(&mut self, view: &GroupView, info: &LosslessInfo<'_>) {
+        let outage = group::outage(view).unwrap_or_default();
+        match GroupState::of(view) {
+            GroupState::Forming if view.source.is_some() => self.add(
+                Warning,
+                outage,
+                "This member still replicates a server outside the group. To finish the move, stop the writes there, and send \
+                 REPLICAOF NO ONE to one member.",
+            ),
+            GroupState::Forming => self.add(
+                Critical,
+                outage,
+                "All members must run, with the same group-name, group-members and password, and reach each other's client and \
+                 bus ports. At most one may have data.",
+            ),
+            GroupState::Down => {
+                self.symptom(
+                    Critical,
+                    outage,
+                    "Start the missing members and check the network, including the bus port. The last resort is SENTINEL \
+                     FAILOVER <name> TAKEOVER on the Sentinel port of the member with the best copy: it can lose writes.",
+                );
+                if let Some(address) = &view.best_copy {
+                    self.symptom(
+                        Warning,
+                        format!("The best reachable copy of the data is on {address}."),
+                        "Start all members before you use TAKEOVER.",
+                    );
+                }
+            }
+            GroupState::Ok => {
+                let copies = view.members.iter().filter(|it| it.is_up && it.is_in_sync);
+                if copies.count() < 2 {
+                    self.symptom(
+                        Warning,
+                        "Only the primary has all the data, so the group cannot fail over.",
+                        "Start the other members.",
+                    );
+                }
+                self.check_failure_domains(info, true);
+            }
+        }
+        self.check_health(info, "member");
+    }
+
+    fn check_failure_domains(&mut self, info: &LosslessInfo<'_>, is_group: bool) {
+        let (what, remedy) = match is_group {
+            true => ("the group", "Spread the members over three or more."),
+            false => (
+                "some slots",
+                "Spread the nodes over three or more, and keep each replica apart from its primary.",
+            ),
+        };
         for domain in ["host", "zone"] {
             if info.count(&format!("survives_{domain}_loss")) == Some(0) {
                 self.symptom(
                     Notice,
-                    format!("The loss of one {domain} would stop some slots."),
-                    "Spread the nodes over three or more, and keep each replica apart from its primary.",
+                    format!("The loss of one {domain} would stop {what}."),
+                    remedy,
                 );
             }
         }
@@ -357,20 +415,7 @@ impl Problems {
                 "Start all nodes of the group. If its slots stay down, run CLUSTER FAILOVER TAKEOVER on the node that is named then.",
             );
         }
-        if let Some(health @ ("disk-error" | "disk-stalled")) = info.text("health") {
-            self.symptom(
-                Critical,
-                format!("This node's disk is failing ({health})."),
-                "Free space or repair the disk. The log has the error.",
-            );
-        }
-        if info.text("health") == Some("commits-stalled") {
-            self.symptom(
-                Critical,
-                "This node's commits are stalled.",
-                "It hands over to an in-sync replica. Restart it if it does not recover.",
-            );
-        }
+        self.check_health(info, "node");
         let count = |name| info.count(name).unwrap_or(0);
         let (keepers, reachable) = (count("keepers"), count("keepers_reachable"));
         if reachable < keepers {
@@ -396,6 +441,24 @@ impl Problems {
                 Warning,
                 format!("Groups with a single copy of their data: {single} of {groups} (on {names}). They cannot fail over."),
                 "Start or add a replica for each. The table of in-sync sets lists them first.",
+            );
+        }
+    }
+
+    /// `noun` is what this server is called.
+    fn check_health(&mut self, info: &LosslessInfo<'_>, noun: &str) {
+        if let Some(health @ ("disk-error" | "disk-stalled")) = info.text("health") {
+            self.symptom(
+                Critical,
+                format!("This {noun}'s disk is failing ({health})."),
+                "Free space or repair the disk. The log has the error.",
+            );
+        }
+        if info.text("health") == Some("commits-stalled") {
+            self.symptom(
+                Critical,
+                format!("This {noun}'s commits are stalled."),
+                "It hands over to an in-sync replica. Restart it if it does not recover.",
             );
         }
     }

@@ -26,12 +26,13 @@ use tokio_openssl::SslStream;
 
 use crate::base::affinity::Helper;
 use crate::base::clock::Moment;
+use crate::cluster::standalone::GroupView;
 use crate::command::table::commands;
 use crate::config::Config;
 use crate::observe::info::{Facts, Section, every_section, render};
 use crate::observe::latencies::Durations;
 use crate::observe::metrics::{self, Beside, Form};
-use crate::observe::{Histogram, LosslessInfo, MemoryFacts, Observatory, Shown};
+use crate::observe::{GroupState, Histogram, LosslessInfo, MemoryFacts, Observatory, Shown};
 use crate::replication::report::LinkState;
 use crate::resp::value::Value;
 use crate::tls::{Failure, Serving, is_abandoned};
@@ -39,6 +40,7 @@ use crate::tls::{Failure, Serving, is_abandoned};
 use super::cluster::{self, Permitted};
 use super::details;
 use super::door::{self, Credentials, Door, Refused};
+use super::group;
 use super::history::History;
 use super::problems;
 use super::reading::Reading;
@@ -451,12 +453,15 @@ impl Site {
         let (text, memory) = self.info(SHOWN, &shown, None);
         let fields = text.lines().filter_map(|line| line.split_once(':'));
         let fields = fields.map(|(name, value)| (name.to_owned(), Json::from(value)));
+        let cluster_info = shown.cluster_info.as_deref();
+        let lossless = LosslessInfo::parse(cluster_info.unwrap_or_default());
         json!({
             "work": work,
             "timeline": watched.timeline.json(shows_addresses),
             "info": fields.collect::<Map<_, _>>(),
             "problems": problems::find(&self.observatory, &shown, &memory, shows_addresses),
-            "lossless": shown.cluster_info.as_deref().map(details::lossless),
+            "lossless": cluster_info.filter(|_| shown.group.is_none()).map(details::lossless),
+            "group": shown.group.as_ref().map(|view| group::render(view, &lossless)),
             "primaries": shown.sentinel.as_ref().map(details::primaries),
         })
     }
@@ -496,8 +501,7 @@ impl Site {
         match path {
             "/" => whole(StatusCode::OK, "text/html; charset=utf-8", PAGE),
             "/runbook" => {
-                let info = LosslessInfo::parse(shown.cluster_info.as_deref().unwrap_or_default());
-                let page = runbook::render(info.state() != "off");
+                let page = runbook::render(&shown);
                 whole(StatusCode::OK, "text/html; charset=utf-8", page)
             }
             "/metrics" => self.metrics(needs_open_metrics(&request)),
@@ -559,6 +563,13 @@ impl Site {
         let Some(shown) = self.observatory.window.look() else {
             return no("The server is starting.\n");
         };
+        if let Some(why) = shown
+            .group
+            .as_ref()
+            .and_then(|view| why_unready(view, &shown))
+        {
+            return no(why);
+        }
         let replication = shown.replication.as_ref();
         let link = replication.and_then(|report| report.link.as_ref());
         if link.is_some_and(|link| link.state != LinkState::Connected) {
@@ -641,6 +652,7 @@ impl Site {
             slow_last_us: newest.first().map_or(0, |entry| entry.amount),
             databases: shown.config.databases,
             cluster: shown.cluster.as_deref(),
+            group: shown.group.is_some().then_some(&self.observatory.group),
             sentinel: shown.sentinel.as_ref(),
         };
         let last = self
@@ -691,6 +703,18 @@ impl Site {
         let mut reply = whole(StatusCode::OK, "text/event-stream", Bytes::new());
         *reply.body_mut() = Content::Live(live);
         reply
+    }
+}
+
+/// Why a member of a group is not ready. A rolling update waits for this probe, so a ready replica must be able to take over.
+/// The probe needs no password, so the text names no member.
+fn why_unready(view: &GroupView, shown: &Shown) -> Option<&'static str> {
+    let lossless = LosslessInfo::parse(shown.cluster_info.as_deref().unwrap_or_default());
+    match GroupState::of(view) {
+        GroupState::Forming => Some("The group has not formed yet. INFO group has the reason.\n"),
+        GroupState::Down => Some("The group has no working primary that this member can reach.\n"),
+        GroupState::Ok if lossless.count("in_sync") == Some(1) => None,
+        GroupState::Ok => Some("This member is not in sync with its group.\n"),
     }
 }
 

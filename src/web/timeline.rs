@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use serde_json::{Value, json};
 
 use crate::base::slot::Slot;
+use crate::cluster::standalone::GroupView;
 use crate::observe::{ClusterView, Health, Observatory, Shown};
 use crate::replication::report::{LinkState, Report};
 use crate::sentinel;
@@ -68,6 +69,9 @@ impl Timeline {
         if let Some(before) = self.shown.replace(now.clone()) {
             if let (Some(before), Some(now)) = (&before.cluster, &now.cluster) {
                 compare_clusters(before, now, &mut changes);
+            }
+            if let (Some(before), Some(now)) = (&before.group, &now.group) {
+                compare_groups(before, now, &mut changes);
             }
             if let (Some(before), Some(now)) = (&before.replication, &now.replication) {
                 compare_links(before, now, &mut changes);
@@ -223,6 +227,38 @@ fn compare_clusters(before: &ClusterView, now: &ClusterView, changes: &mut Vec<C
                 });
             }
         }
+    }
+}
+
+fn compare_groups(before: &GroupView, now: &GroupView, changes: &mut Vec<Change>) {
+    let Some(primary) = now.members.iter().find(|it| it.is_primary) else {
+        return;
+    };
+    let (name, address) = (&now.name, &primary.address);
+    let Some(old_primary) = before.members.iter().find(|it| it.is_primary) else {
+        let text = format!("This server joined the group {name}, whose primary is {address}.");
+        return changes.push(Change::new("group", text));
+    };
+    for member in &now.members {
+        let Some(old) = (before.members.iter()).find(|it| it.address == member.address) else {
+            continue;
+        };
+        let change = match (old.is_up, member.is_up, old.is_in_sync, member.is_in_sync) {
+            (true, false, ..) => "went down",
+            (false, true, _, true) => "came up, and is in sync",
+            (false, true, ..) => "came up",
+            (true, true, false, true) => "is in sync",
+            (true, true, true, false) => "is no longer in sync",
+            _ => continue,
+        };
+        changes.push(Change::new(
+            "member",
+            format!("{} {change}.", member.address),
+        ));
+    }
+    if old_primary.id != primary.id {
+        let text = format!("{address} took over from {}.", old_primary.address);
+        changes.push(Change::new("failover", text));
     }
 }
 

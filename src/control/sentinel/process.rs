@@ -159,6 +159,7 @@ impl SentinelProcess {
             cluster_is_up: None,
             cluster_info: None,
             cluster: None,
+            group: None,
             lost_replicas: Default::default(),
             sentinel: Some(self.monitor.sentinel.status(self.monitor.unsaved)),
         });

@@ -27,7 +27,7 @@ from lossless_kit import LOSSLESS, PATIENT, join, wait_until_in_sync
 from migration_kit import prevent_pause
 from rebalance_kit import QUICK, set_weight
 from support import wait_until
-from web_kit import ClusterSite, SentinelSite
+from web_kit import ClusterSite, SentinelSite, formed_sites, member_sites
 
 WIDE, PHONE = (1280, 900), (390, 844)
 HOSTILE = '<img src=x onerror="document.title=1">'
@@ -443,6 +443,40 @@ def test_a_lossless_failover_gives_one_banner_and_keeps_the_colors(clusters, bro
     browser.picture("runbook")
     assert "When slots stay down" in browser.texts("a[href='#when-slots-stay-down']") and browser.texts("h3#when-slots-stay-down")
     assert "(docs/memory.md#bursts)" in browser.text()
+
+
+def test_a_member_shows_its_group_and_no_cluster(servers, browser):
+    sites = member_sites(servers)
+    sites[0].server.start()
+    browser.show(sites[0].port, PHONE)
+    browser.wait_for("forming · 1 of 3 members up")
+    assert browser.texts("#group-reason")[0].startswith("The group is not ready, because") and browser.texts("#group-name") == ["jobs"]
+    browser.picture("group-forming")
+
+    for one in sites[1:]:
+        one.server.start()
+    primary, *replicas = formed_sites(sites)
+    names = {one: f"127.0.0.1:{one.server.port}" for one in sites}
+
+    def row(one):
+        cells = browser.texts("#members td")
+        return next(cells[at:at + 5] for at in range(0, len(cells), 5) if cells[at].split()[0] == names[one])
+
+    browser.show(replicas[0].port)
+    browser.wait_for("ok · 3 of 3 members up, 3 in sync")
+    wait_until(lambda: row(replicas[0]) == [f"{names[replicas[0]]} (this server)", "replica", "up", "yes", "0 B"], 20, "this member's row")
+    assert row(primary) == [names[primary], "primary", "up", "yes", ""]
+    assert browser.texts(":is(#cluster, #lossless, #rebalancer, #group-reason):not([hidden])") == []
+    browser.picture("group")
+
+    kill(primary.server)
+    wait_until(lambda: row(primary)[1:] == ["replica", "down", "no", "–"], 20, "the failover")
+    browser.wait_for(f"took over from {names[primary]}.")
+    browser.wait_for(f"Member {names[primary]} is down.")
+    browser.picture("group-failover")
+    browser.ask("Page.navigate", url=browser.value("document.querySelector('#banner a').href"))
+    wait_until(lambda: browser.texts("h2")[:1] == ["Standalone group"], 20, "the runbook")
+    assert not {"Lossless cluster", "Cluster in the default mode"} & set(browser.texts("h2"))
 
 
 def test_loading_shows_how_far_it_is(servers, browser, port):

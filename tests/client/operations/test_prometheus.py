@@ -1,6 +1,6 @@
 """The alerting rules and the Grafana dashboard in deploy/ work on the metrics that real servers export.
 
-promtool evaluates them on series made from two scrapes each of a primary, its replica and a node of a lossless cluster.
+promtool evaluates them on series made from two scrapes each of a primary, its replica, a node of a lossless cluster and a member of a group.
 The other tests cause real faults, and evaluate the rules as if the scrapes from during a fault continued.
 """
 
@@ -22,7 +22,7 @@ from packaging_kit import run
 from rebalance_kit import ON, QUICK, Counters, set_weight, wait_for_status
 from replication_kit import NO_LPUSH
 from support import wait_until
-from web_kit import ClusterSite, Site
+from web_kit import ClusterSite, Site, start_group_sites
 
 RULES = support.ROOT / "deploy/prometheus/slotwise-rules.yml"
 DASHBOARD = support.ROOT / "deploy/grafana/slotwise.json"
@@ -44,6 +44,10 @@ FAULTS = {
     "SlotwiseRejectingConnections": {"redis_rejected_connections_total": "0+1"},
     "SlotwiseHighFragmentation": {"redis_allocator_frag_ratio": "2", "redis_allocator_frag_bytes": "1000000000"},
     "SlotwiseShardSaturated": {"slotwise_shard_busy_seconds_total": "0+58"},
+    "SlotwiseGroupDown": {"slotwise_group_state": "0"},
+    "SlotwiseGroupMemberDown": {"slotwise_group_members_up": "2"},
+    "SlotwiseGroupSingleCopy": {"slotwise_group_members_in_sync": "1"},
+    "SlotwiseGroupMemberNotInSync": {"slotwise_group_in_sync": "0"},
     "SlotwiseLosslessNotOn": {"slotwise_lossless_starting": "1"},
     "SlotwiseLosslessUnavailable": {"slotwise_lossless_unavailable": "1"},
     "SlotwiseLosslessSingleCopy": {"slotwise_lossless_single_copy_groups": "1"},
@@ -114,11 +118,22 @@ def healthy(servers, clusters):
         grown = " ".join(series for series, value in before.items() if found.get(series, 0) > value)
         return found if '"set",le="+Inf"' in grown and "lossless_commits_total" in grown and is_protected(found) else None
 
+    members = start_group_sites(servers)
+
+    def healthy_group():
+        """Only the group's own metrics, since its members share one host."""
+        for member in members:
+            found = {series: value for series, value in scrape("member", member.port).items() if series.startswith("slotwise_group_")}
+            if sorted(found.values()) == [0, 0, 1, 1, 1, 3, 3, 3]:  # the primary, with all members in sync
+                return found
+        return None
+
     before = wait_until(settled, 30, "the replica and the cluster")
     after = wait_until(histograms_advanced, 30, "the latency histograms")
     steps = {series: after[series] - before.get(series, 0) for series in after if re.match(r"\w+_(total|bucket)\{", series)}
     steps = {series: min(step, 0.01) if re.search("(busy|commit)_seconds", series) else max(step, 0)  # even on a loaded machine
              for series, step in steps.items()}
+    after |= wait_until(healthy_group, 30, "the group")
     return {series: f"{value:f}+{steps.get(series, 0):f}" for series, value in after.items()}
 
 
@@ -313,6 +328,14 @@ def test_the_faults_of_a_lossless_cluster_raise_their_alerts(clusters, fires):
 def test_a_lossless_replica_without_a_full_sync_raises_its_alert(clusters, fires, port):
     join([clusters.node(extra=(*LOSSLESS, *PATIENT, *extra)) for extra in (("--repl-diskless-sync-delay", "1000"), ("--http-port", str(port)))], 1)
     fires(port, "LosslessNotInSync", slotwise_lossless_starting=0, slotwise_lossless_in_sync=0, redis_master_link_up=0)
+
+
+def test_the_faults_of_a_group_raise_their_alerts(servers, fires):
+    primary, first, second = start_group_sites(servers)
+    kill(first.server)
+    fires(primary.port, "GroupMemberDown", slotwise_group_members_up=2, slotwise_group_members_in_sync=2)
+    kill(second.server)
+    fires(primary.port, "GroupDown", slotwise_group_members_up=1, slotwise_group_is_primary=0, slotwise_group_state=1)
 
 
 def test_cluster_faults_raise_their_alerts(clusters, fires):

@@ -5,9 +5,10 @@ import http.client
 import json
 import re
 
+import group_kit
 import support
 from cluster_kit import gossip_quickly, is_ok, ready
-from lossless_kit import join
+from lossless_kit import AOF, join
 from sentinel_kit import new_sentinel
 from support import WAIT_SECONDS_MIN, wait_until
 
@@ -86,6 +87,36 @@ class ClusterSite(Site):
         join(self.nodes, primaries)
         ready(self.nodes, len(kinds) - primaries)
         wait_until(lambda: all(map(is_ok, self.nodes)) and self.get("/ready")[0] == 200, 20, "the cluster to be up")
+
+
+class MemberSite(Site):
+    """A member of a group with an HTTP port, not yet started."""
+
+    def __init__(self, servers):
+        self.port = support.free_port()
+        self.server = group_kit.member(servers, *AOF, "--http-port", str(self.port))
+
+
+def member_sites(servers):
+    """Three members that list each other, not yet started."""
+    sites = [MemberSite(servers) for _ in range(3)]
+    for site in sites:
+        group_kit.set_list(site.server, group_kit.listed(one.server for one in sites))
+    return sites
+
+
+def formed_sites(sites):
+    """Waits until these members are in sync, and returns them with the primary first."""
+    order = group_kit.formed([site.server for site in sites])
+    return sorted(sites, key=lambda site: order.index(site.server))
+
+
+def start_group_sites(servers):
+    """A group in which every member is in sync, its primary first."""
+    sites = member_sites(servers)
+    for site in sites:
+        site.server.start()
+    return formed_sites(sites)
 
 
 class SentinelSite(Site):
