@@ -90,4 +90,5 @@ node_packages
 monitoring_agents
 { cargo fmt --version && cargo clippy --version; } >/dev/null 2>&1 || rustup component add rustfmt clippy
 python_packages target/venv-search tests/requirements-search.txt python3
+python_packages target/venv-queues tests/requirements-queues.txt /usr/bin/python3
 test_runner

@@ -10,9 +10,7 @@ name, and the keys of jobs and workers stay untagged.
 
 The shares come from INFO execution. Markdown goes to standard output and progress to standard error. $SLOTWISE_OPTIONS is passed to Slotwise.
 
-tools/install-test-deps.sh installs BullMQ and Redis 8.8 ($REDIS8 names another binary). To install Celery and RQ:
-
-    python3 -m venv target/job-queues && target/job-queues/bin/pip install -r bench/queues/requirements.txt
+tools/install-test-deps.sh installs the libraries and Redis 8.8 ($REDIS8 names another binary).
 """
 
 import argparse
@@ -37,7 +35,7 @@ from bench.throughput.scaling import info, names_from, positive, progress
 
 CLIENTS = Path(__file__).resolve().parent
 NODE_PACKAGES = support.ROOT / "target" / "node"
-VENV = support.ROOT / "target" / "job-queues"
+VENV = support.ROOT / "target" / "venv-queues"
 STALL_SECONDS = 60.0
 POLL_SECONDS = 0.01
 PATHS = ("requests_local", "requests_forward", "requests_split", "requests_exclusive")
