@@ -55,6 +55,9 @@ APPLICATIONS = (
     Application("ioredis", "ioredis", 2, 0.05),
     Application("node-redis", "redis-5", 3, 0.05),
     job_queue("Celery", None, 4, "LRANGE celery 0 -1", "HVALS unacked"),
+    # Celery's worker pops a job and then records it in a second request. A lost connection between the two drops the job with any server,
+    # so only a queue without a worker shows whether the server keeps Celery's jobs.
+    Application("Celery without a worker", None, 7, 0.2, (("LRANGE", "celery", 0, -1),)),
     job_queue("RQ", None, 5, "LRANGE rq:queue:jobs 0 -1", "LRANGE rq:queue:jobs:intermediate 0 -1", "ZRANGE rq:wip:jobs 0 -1",
               "ZRANGE rq:failed:jobs 0 -1"),
     job_queue("BullMQ", "bullmq", 6, "LRANGE bull:jobs:wait 0 -1", "LRANGE bull:jobs:active 0 -1"),

@@ -68,4 +68,4 @@ def rq(role):
 
 
 if __name__ == "__main__":
-    {"redis-py": redis_py, "Celery": celery, "RQ": rq}[sys.argv[1]](sys.argv[2])
+    {"redis-py": redis_py, "Celery": celery, "Celery without a worker": celery, "RQ": rq}[sys.argv[1]](sys.argv[2])
