@@ -42,25 +42,25 @@ class Application:
     package: str | None  # of Node.js; None for a Python library
     db: int
     interval: float  # seconds between a producer's requests
-    stored: tuple = (("KEYS", "item-*"),)  # requests whose replies name the keys, or the jobs that have yet to run
+    stored: tuple = (("KEYS", "item-*"),)  # requests whose replies name the keys, or the jobs that are queued, begun or failed
     roles: tuple = ("producer",)
 
 
-def job_queue(library, package, db, *stored):
-    return Application(library, package, db, 0.2, tuple(map(str.split, stored)), ("producer", "worker"))
+def job_queue(library, package, db, interval, *stored):
+    return Application(library, package, db, interval, tuple(map(str.split, stored)), ("producer", "worker"))
 
 
 APPLICATIONS = (
     Application("redis-py", None, 1, 0.05),
     Application("ioredis", "ioredis", 2, 0.05),
     Application("node-redis", "redis-5", 3, 0.05),
-    job_queue("Celery", None, 4, "LRANGE celery 0 -1", "HVALS unacked"),
+    job_queue("Celery", None, 4, 0.2, "LRANGE celery 0 -1", "HVALS unacked"),
     # Celery's worker pops a job and then records it in a second request. A lost connection between the two drops the job with any server,
     # so only a queue without a worker shows whether the server keeps Celery's jobs.
     Application("Celery without a worker", None, 7, 0.2, (("LRANGE", "celery", 0, -1),)),
-    job_queue("RQ", None, 5, "LRANGE rq:queue:jobs 0 -1", "LRANGE rq:queue:jobs:intermediate 0 -1", "ZRANGE rq:wip:jobs 0 -1",
+    job_queue("RQ", None, 5, 0.4, "LRANGE rq:queue:jobs 0 -1", "LRANGE rq:queue:jobs:intermediate 0 -1", "ZRANGE rq:wip:jobs 0 -1",
               "ZRANGE rq:failed:jobs 0 -1"),
-    job_queue("BullMQ", "bullmq", 6, "LRANGE bull:jobs:wait 0 -1", "LRANGE bull:jobs:active 0 -1"),
+    job_queue("BullMQ", "bullmq", 6, 0.2, "LRANGE bull:jobs:wait 0 -1", "LRANGE bull:jobs:active 0 -1"),
 )
 
 
@@ -143,8 +143,8 @@ class Journal:
 class Probe(Journal):
     """Writes to each server directly, without asking a Sentinel. So it shows when any server acknowledges writes."""
 
-    def __init__(self, servers):
-        super().__init__(PROBE_SECONDS)
+    def __init__(self, servers, interval):
+        super().__init__(interval)
         self.servers, self.clients, self.counter = servers, {}, itertools.count()
 
     def step(self, at, _turn):
@@ -164,7 +164,7 @@ class Process(Journal):
     """A producer or a worker. A worker that exits is restarted, as a service manager would."""
 
     def __init__(self, application, role, directory, **settings):
-        super().__init__(application.interval)
+        super().__init__(settings["interval"])
         self.role, self.exits, self.offset = role, 0, 0
         self.journal, self.log = (Path(directory, f"{application.library}-{role}.{kind}") for kind in ("journal", "log"))
         self.journal.touch()
@@ -172,7 +172,7 @@ class Process(Journal):
             programs.skip(f"{application.package} is not installed in {NODE_PACKAGES}; run {programs.INSTALL}")
         interpreter, script = ("node", "clients.js") if application.package else (PYTHON, "clients.py")
         self.command = [programs.require(interpreter), PROGRAMS / script, application.library, role]
-        settings |= {"password": PASSWORD, "db": application.db, "interval": application.interval, "journal": str(self.journal)}
+        settings |= {"password": PASSWORD, "db": application.db, "journal": str(self.journal)}
         # Nothing is inherited: $CELERY_BROKER_URL, for example, would redirect a client to another server.
         self.environment = {"SETTINGS": json.dumps(settings), "NODE_MODULES_HOME": str(NODE_PACKAGES)}
         self.start()
@@ -205,11 +205,14 @@ class Process(Journal):
 
 
 class Run(ExitStack):
-    """All applications and the probe, running against a Group or a RedisWithSentinel. Without a `timeout`, the libraries keep their defaults."""
+    """All applications and the probe, running against a Group or a RedisWithSentinel.
 
-    def __init__(self, deployment, directory, timeout=0):
+    Without a `timeout`, the libraries keep their defaults. `slowdown` multiplies all intervals.
+    """
+
+    def __init__(self, deployment, directory, timeout=0, slowdown=1):
         super().__init__()
-        self.deployment, self.directory, self.timeout = deployment, directory, timeout
+        self.deployment, self.directory, self.timeout, self.slowdown = deployment, directory, timeout, slowdown
         self.clients = {}  # by library and role
         self.pauses = defaultdict(list)  # by fault and client: the seconds in each round
         self.rounds = 0
@@ -217,12 +220,12 @@ class Run(ExitStack):
     def __enter__(self):
         with ExitStack() as stack:
             self.primary = self.deployment.settle()
-            self.probe = self.clients[PROBE, "producer"] = Probe(self.deployment.servers)
+            self.probe = self.clients[PROBE, "producer"] = Probe(self.deployment.servers, PROBE_SECONDS * self.slowdown)
             self.check_probe = stack.enter_context(repeating(self.probe.step, len(self.deployment.servers)))
             for application in APPLICATIONS:
                 for role in application.roles:
                     process = Process(application, role, self.directory, name=self.deployment.name, ports=self.deployment.sentinel_ports,
-                                      timeout=self.timeout)
+                                      timeout=self.timeout, interval=application.interval * self.slowdown)
                     stack.callback(process.end)
                     self.clients[application.library, role] = process
             self.wait_for_clients()
@@ -278,17 +281,18 @@ class Run(ExitStack):
             self.pauses[fault, name].append(seconds)
         return pauses
 
+    def stored(self, application):
+        with self.deployment.settle().client() as client:
+            client.must("SELECT", application.db)
+            return {int(number) for reply in client.transaction(application.stored) for number in re.findall(rb"item-(\d+)", b" ".join(reply))}
+
     def audit(self):
         """By library: how many writes or jobs were acknowledged, and the numbers of those that are not stored and have not run."""
-        results = {}
-        for application in (Application(PROBE, None, 0, PROBE_SECONDS), *APPLICATIONS):
-            acknowledged = self.clients[application.library, "producer"].numbers()
-            worker = self.clients.get((application.library, "worker"))
-            if worker:  # jobs run in order, so afterwards none of these is between the queue and the worker
-                wait_until(lambda: max(worker.numbers()) > max(acknowledged), RESUME_SECONDS, f"{application.library} to run its jobs")
-            with self.deployment.settle().client() as client:
-                client.must("SELECT", application.db)
-                replies = client.transaction(application.stored)
-            stored = {int(number) for reply in replies for number in re.findall(rb"item-(\d+)", b" ".join(reply))}
-            results[application.library] = len(acknowledged), sorted(acknowledged - stored - (worker.numbers() if worker else set()))
-        return results
+        applications = (Application(PROBE, None, 0, PROBE_SECONDS), *APPLICATIONS)
+        acknowledged = {it: self.clients[it.library, "producer"].numbers() for it in applications}
+        missing = {it: acknowledged[it] - self.stored(it) for it in applications}
+        self.wait_for_clients()  # a job may have been on its way to the worker
+        for it in applications:
+            if worker := self.clients.get((it.library, "worker")):
+                missing[it] -= self.stored(it) | worker.numbers()
+        return {it.library: (len(acknowledged[it]), sorted(missing[it])) for it in applications}

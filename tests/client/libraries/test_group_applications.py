@@ -9,7 +9,7 @@ import pytest
 
 @pytest.mark.shards(4)
 def test_applications_resume_after_faults_and_no_acknowledged_write_is_lost(servers, scratch, size):
-    with kit.Run(kit.Group(servers), scratch) as run:
+    with kit.Run(kit.Group(servers), scratch, slowdown=4) as run:
         for fault in size(kit.FAULTS[:4], kit.FAULTS * 5):
             run.round(fault, outage_seconds_max=1)
         missing = {library: numbers for library, (_, numbers) in run.audit().items() if numbers}
