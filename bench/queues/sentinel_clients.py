@@ -7,8 +7,9 @@ Redis's Sentinels are spared. All servers use the AOF.
 
 A pause is the longest time without a success in a round, less the client's interval. The probe writes to all servers directly, so it shows
 the servers' share, and with Redis it also writes to a former primary that no Sentinel names. A write is missing if it was acknowledged and
-is not there at the end. A job is missing if it has not run either. Celery's worker can drop the jobs that it is receiving when its connection
-fails, with any server, so a second Celery queue has no worker. Errors are those that a producer sees, and a worker that exits is restarted.
+is not there at the end. A job is missing if it has not run and is not queued, begun or in RQ's failed registry. Celery's worker can drop
+the job that it is receiving when its connection fails, with any server, so a second Celery queue has no worker. Errors are those that
+a producer sees. A worker that exits is restarted.
 
 Markdown goes to standard output and progress to standard error. $NODE_MODULES_HOME selects other versions of the Node.js libraries.
 """

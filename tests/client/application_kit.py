@@ -47,7 +47,7 @@ class Application:
 
 
 def job_queue(library, package, db, interval, *stored):
-    return Application(library, package, db, interval, tuple(map(str.split, stored)), ("producer", "worker"))
+    return Application(library, package, db, interval, tuple(tuple(it.split()) for it in stored), ("producer", "worker"))
 
 
 APPLICATIONS = (
