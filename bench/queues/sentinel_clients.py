@@ -50,6 +50,7 @@ def table(run: kit.Run) -> str:
 
 def measure(kind: str, options: argparse.Namespace) -> None:
     servers, loads = programs.Servers(options.shards), []
+    deployment: kit.Group | kit.RedisWithSentinel
     try:
         if kind == "group":
             heading, deployment = f"A group with {options.shards} shards", kit.Group(servers, *DEFAULT_TIMEOUT)
