@@ -6,6 +6,7 @@ use kernel::{MS, Time, US, with};
 
 use crate::checker::Outcome;
 use crate::executor::{Task, join, sleep};
+use crate::faults::Fault::{FullDisk, SlowDisk, StalledDisk, StalledLeader};
 use crate::workload::{Client, Kind, TAGS};
 use crate::world::{World, note};
 
@@ -49,6 +50,7 @@ pub async fn during<T>(
     let written = neighbors(tag).into_iter().chain(extra);
     let prelude: String = written.map(|key| format!("INCR {key}\n")).collect();
     let (is_done, acknowledged, mut outcome) = (Cell::new(false), Cell::new(0), None);
+    let first_line = with(|kernel| kernel.log.len());
     let usual = with(|kernel| std::mem::replace(&mut kernel.network.latency, LATENCY));
     let write = async || {
         let mut client = Client::with_prelude(world, host, &prelude);
@@ -72,5 +74,23 @@ pub async fn during<T>(
     }));
     join(tasks).await;
     with(|kernel| kernel.network.latency = usual);
+    check_commits(world, host, first_line);
     outcome.expect("all tasks have ended")
+}
+
+/// Fails the run if the commits of `host` have stalled with a healthy disk. The handover that follows would hide a deadlock.
+fn check_commits(world: &World, host: usize, first_line: usize) {
+    let disk_faults = [SlowDisk, StalledDisk, StalledLeader, FullDisk];
+    let has_disk_fault = disk_faults
+        .iter()
+        .any(|it| world.faults.borrow().contains(it));
+    let has_stalled = with(|kernel| {
+        let mut lines = kernel.log[first_line..].iter();
+        lines.any(|it| it.1 == host && it.2.contains("health changed: commits-stalled"))
+    });
+    if has_stalled && !has_disk_fault {
+        world.fail(&format!(
+            "the commits of node {host} have stalled during a MIGRATE"
+        ));
+    }
 }
