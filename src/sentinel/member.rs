@@ -158,8 +158,8 @@ fn peers(view: &GroupView) -> impl Iterator<Item = &MemberView> {
 
 /// Whether clients have to avoid a server. That includes a primary that cannot serve, or that may have been replaced.
 fn is_down(view: &GroupView, member: &MemberView) -> bool {
-    let is_unable = member.is_myself && view.reason.is_some();
-    !member.is_up || member.is_primary && (is_unable || !view.is_current)
+    let is_unable = member.id.is_some() && view.reason.is_some();
+    !member.is_up || member.is_primary && is_unable
 }
 
 /// The fields of all kinds of instances. Those about Sentinel's own connections are zero, since libraries expect them.

@@ -39,8 +39,7 @@ pub(super) fn outage(view: &GroupView) -> Option<String> {
         (GroupState::Forming, reason) => reason.unwrap_or("The group is not ready"),
         // The other sentences of an error reply are its remedy.
         (GroupState::Down, Some(reason)) => reason.split(". ").next().unwrap_or(reason),
-        (GroupState::Down, None) if view.is_current => "The primary does not answer",
-        (GroupState::Down, None) => "This member cannot reach most members of its group",
+        (GroupState::Down, None) => "The primary does not answer",
     };
     Some(format!("{}.", cause.trim_end_matches('.')))
 }

@@ -130,7 +130,12 @@ pub(in crate::cluster) struct Presence {
     pub announced_port: u16,
     /// It applies the stream of its primary.
     pub is_linked: bool,
+    pub is_in_sync: bool,
     pub offset: u64,
+    /// The checksum of its `group-members`.
+    pub member_list: u64,
+    /// Why it cannot serve, unless it is a replica.
+    pub outage: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

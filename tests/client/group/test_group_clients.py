@@ -102,7 +102,7 @@ def test_a_member_that_is_cut_off_names_no_primary(servers):
     shown = fields(ask_sentinel(survivor, "MASTER", NAME))
     assert "s_down" in shown["flags"] and "s-down-time" in shown
     assert ask_sentinel(survivor, "CKQUORUM", NAME).startswith(b"NOQUORUM")
-    assert state(survivor)["state"] == "down"
+    assert state(survivor)["state"] == "down" and "cannot reach most members" in state(survivor)["reason"]
 
 
 def test_the_http_probe_is_true_only_on_the_primary(servers):

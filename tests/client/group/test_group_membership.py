@@ -98,11 +98,29 @@ def test_a_member_is_replaced_by_one_at_another_address_and_the_group_grows_and_
             set_list(one, listed(group + added))
         group = formed(group + [one.start() for one in added])
     assert [ask(one, "GET", "kept") for one in group] == [b"1"] * 5
-    configure(group[:3], "group-members", " ".join(listed(group[:3])))
-    wait_until(lambda: all(state(one)["members"] == "3" for one in group[:3]), 20, "three members")
-    for one in (*group[3:], group[0]):
+    leaving, staying = group[:2], group[2:]  # the primary leaves too
+    configure(group, "group-members", " ".join(listed(staying)))
+    wait_until(lambda: all(state(one)["members"] == "3" for one in staying), 30, "three members")
+    for one in leaving:
         kill(one)
-    assert ask(formed(group[1:3])[0], "INCR", "kept") == 2
+    primary, *replicas = formed(staying)
+    kill(primary)
+    assert ask(formed(replicas)[0], "INCR", "kept") == 2
+
+
+def test_every_member_says_why_a_group_without_a_complete_copy_is_down(servers):
+    group = formed([one.start() for one in members(servers, "--save", "")])
+    for one in group:
+        one.suspend()
+    for one in group:
+        kill(one)
+    for one in group:
+        one.start()
+    for one in group:
+        wait_for_reason(one, "restarted without all acknowledged writes")
+        assert (state(one)["state"], state(one)["in_sync"]) == ("down", "0")
+    assert ask_sentinel(group[1], "FAILOVER", NAME, "TAKEOVER") == b"OK"
+    assert formed(group)[0] is group[1]
 
 
 def test_members_return_at_swapped_addresses(servers):

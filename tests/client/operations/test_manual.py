@@ -54,15 +54,18 @@ def test_the_example_of_a_value_type_prints_what_it_shows(machine, page):
 def cluster_example(scratch, page, heading=None):
     """Runs a page's example on free ports. Yields the words of its output, and the first port."""
     programs.require("redis-cli")
-    first = ports.free_range(6)
+    first = ports.free_range(9)
     server = scratch / "slotwise"  # returns when the daemon listens, as it does by the time that a user has typed the next command
-    server.write_text(f'#!/bin/sh -e\n{shlex.quote(support.default_slotwise())} "$@" --bind 127.0.0.1 {shlex.join(PATIENT)}\n'
+    server.write_text(f'#!/bin/sh -e\ncase $0 in *-cli) exec redis-cli "$@" ;; esac\n{shlex.quote(support.default_slotwise())} "$@" --bind 127.0.0.1 {shlex.join(PATIENT)}\n'
                       'until redis-cli -p "$2" PING; do sleep 0.1; done\n')
     server.chmod(0o755)
-    script = re.sub(r"\b3000(\d)\b", lambda port: str(first + int(port[1]) - 1), "\n".join(commands(page, heading)))
-    environment = dict(os.environ, SLOTWISE=str(server), PORT=str(first), DIR=str(scratch / "cluster"))
+    starts = {"3000": first, "700": first, "2700": first + 3}
+    script = re.sub(r"\b(3000|700|2700)(\d)\b", lambda port: str(starts[port[1]] + int(port[2]) - 1), "\n".join(commands(page, heading)))
+    script = re.sub("target/(cluster|group)", "$DIR", script)
+    environment = dict(os.environ, SLOTWISE=str(server), PORT=str(first), SENTINEL_PORT=str(first + 3), HTTP_PORT=str(first + 6),
+                       DIR=str(scratch / "cluster"))
     try:
-        done = subprocess.run(["timeout", "240", "sh", "-ec", script.replace("target/cluster", '"$DIR"')], cwd=ROOT, env=environment,
+        done = subprocess.run(["timeout", "240", "sh", "-ec", script], cwd=ROOT, env=environment,
                               stdin=subprocess.DEVNULL, capture_output=True, text=True)
         assert done.returncode == 0, done.stdout + done.stderr
         yield done.stdout.split(), first
@@ -75,9 +78,8 @@ def cluster_example(scratch, page, heading=None):
 
 
 def test_the_lossless_example_reads_a_write_of_the_killed_primary(scratch):
-    with cluster_example(scratch, "docs/failover.md") as (output, first), support.Client(("127.0.0.1", first + 1)) as client:
+    with cluster_example(scratch, "docs/failover.md") as (output, _):
         assert output[-2:] == ["OK", "paid"]
-        assert client.call("CLUSTER", "KEYSLOT", "order:2") <= 5460, "the key was on the first node"
 
 
 def test_the_rebalancing_example_drains_a_primary(scratch):

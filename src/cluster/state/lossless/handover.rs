@@ -102,6 +102,7 @@ impl Lossless {
         &self,
         members: &Membership,
         env: &Env,
+        is_eligible: impl Fn(NodeId) -> bool,
     ) -> Option<(NodeId, u64)> {
         let group = self.own_group(members)?;
         let is_fit = |node: &NodeId| match *node == self.node {
@@ -109,6 +110,7 @@ impl Lossless {
             false => self.is_successor(*node),
         };
         let replicas = group.replicas.iter().map(|member| member.node);
+        let replicas = replicas.filter(|node| is_eligible(*node));
         let successor = replicas.filter(is_fit).max_by_key(|it| *it == self.node)?;
         Some((successor, group.epoch))
     }

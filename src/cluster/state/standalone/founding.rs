@@ -117,8 +117,8 @@ impl Cluster {
         let candidates = self.candidates(group)?;
         if self.is_lossless() {
             return Err(
-                "its primary is lost. To continue with the data of a former replica, send SENTINEL FAILOVER <name> TAKEOVER to \
-                 that member's Sentinel port"
+                "its primary is at none of the listed addresses. If it is running, give it the new list. If it is lost, send \
+                 SENTINEL FAILOVER <name> TAKEOVER to the Sentinel port of the member with the most data"
                     .to_owned(),
             );
         }

@@ -14,6 +14,7 @@ mod view;
 use std::collections::BTreeMap;
 
 use super::{Cluster, Failover};
+use crate::base::crc64::crc64;
 use crate::cluster::NodeId;
 use crate::cluster::address::IpText;
 use crate::cluster::lossless::message::{LocalData, Message, Presence};
@@ -32,8 +33,16 @@ pub(super) struct Standalone {
     refusals: BTreeMap<(String, u16), String>,
     /// The last report of each other member, and its time.
     reports: BTreeMap<NodeId, (Presence, i64)>,
+    /// Some member has another list, and that has been logged.
+    has_other_lists: bool,
     data: LocalData,
     founding: founding::Founding,
+}
+
+/// The text of an error after its first word.
+fn without_code(error: &ErrorReply) -> String {
+    let text = String::from_utf8_lossy(error.as_bytes());
+    text.split_once(' ').map_or("", |it| it.1).to_owned()
 }
 
 impl Cluster {
@@ -56,6 +65,7 @@ impl Cluster {
         data.is_loading = self.env.observed.is_loading;
         data.is_replicating = self.env.observed.is_replicating;
         let presence = self.presence(&group);
+        self.compare_lists(presence.member_list);
         self.with_lossless(|it, cx| it.tell_each(cx, Message::Presence(presence)));
         self.meet_missing_members(&group);
         self.forget_former_members(&group);
@@ -69,7 +79,10 @@ impl Cluster {
             announced_host: group.announced_host.clone(),
             announced_port: group.announced_port,
             is_linked: self.env.observed.is_linked && !self.env.observed.is_loading,
+            is_in_sync: self.lossless.promotable_group(&self.env).is_some(),
             offset: self.env.observed.repl_offset,
+            member_list: crc64(group.member_list().as_bytes()),
+            outage: self.group_outage().as_ref().map(without_code),
         }
     }
 
@@ -107,8 +120,12 @@ impl Cluster {
         if self.manual.is_running() {
             return Err(ErrorReply::FAILOVER_IN_PROGRESS);
         }
+        let is_listed = |node: NodeId| {
+            let key = self.members.nodes.find(&node);
+            (key.zip(self.group())).is_some_and(|(key, group)| self.is_listed(key, group))
+        };
         let (successor, epoch) = (self.lossless)
-            .choose_successor(&self.members, &self.env)
+            .choose_successor(&self.members, &self.env, is_listed)
             .ok_or(ErrorReply::NO_GOOD_REPLICA)?;
         self.with_lossless(|it, cx| it.tell(cx, successor, Message::Replace { epoch }));
         Ok(())

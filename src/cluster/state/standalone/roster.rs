@@ -30,6 +30,28 @@ impl Cluster {
         })
     }
 
+    /// Whether a node is at one of the listed addresses. While a name is unresolved, any node may be.
+    pub(super) fn is_listed(&self, key: NodeKey, group: &GroupSettings) -> bool {
+        (group.members.iter()).any(|it| self.is_at(key, it) || self.ips_of(it).is_empty())
+    }
+
+    /// Logs when the lists of the members begin to differ.
+    pub(super) fn compare_lists(&mut self, own: u64) {
+        let mut reports = self.standalone.reports.keys();
+        let other = reports.find(|node| {
+            self.recent_report(**node)
+                .is_some_and(|it| it.member_list != own)
+        });
+        let other = other.copied();
+        let was_logged = std::mem::replace(&mut self.standalone.has_other_lists, other.is_some());
+        if let Some(node) = other.filter(|_| !was_logged) {
+            let text = format!(
+                "Node {node} has other 'group-members'. Give all running members the same list."
+            );
+            self.env.note(log::Level::Warn, text);
+        }
+    }
+
     /// The nodes whose IDs are known.
     pub(super) fn known_nodes(&self) -> impl Iterator<Item = NodeKey> {
         let nodes = self.members.nodes.iter();
@@ -84,12 +106,17 @@ impl Cluster {
     }
 
     /// Once all listed members answer, any other node has been replaced or removed from the list. The primary takes it out of the
-    /// record, and then each member out of its node table.
+    /// record, and then each member out of its node table. A primary that is no longer listed hands over.
     pub(super) fn forget_former_members(&mut self, group: &GroupSettings) {
         let listed = group.members.iter().map(|member| self.node_at(member));
         let Some(listed) = listed.collect::<Option<Vec<NodeKey>>>() else {
             return;
         };
+        if self.lossless.led_group().is_some() && !listed.contains(&self.members.myself) {
+            // It is tried again until a listed replica is in sync.
+            let _ = self.replace_primary(self.env.now_ms);
+            return;
+        }
         let listed: Vec<NodeId> = (listed.into_iter().chain([self.members.myself]))
             .map(|key| self.members.nodes[key].id)
             .collect();
@@ -119,7 +146,7 @@ impl Cluster {
     }
 
     /// Checks the name and the list in a greeting. Lists may differ between known members, so that they can be changed one at a time.
-    pub fn check_greeting(&mut self, greeting: &Greeting) -> Result<(), String> {
+    pub fn check_greeting(&self, greeting: &Greeting) -> Result<(), String> {
         let group = self.group().expect("only members are greeted");
         let (name, list) = (&group.name, group.member_list());
         let shown = |text: &[u8]| text.escape_ascii().to_string();
@@ -127,17 +154,12 @@ impl Cluster {
             let theirs = shown(&greeting.name);
             return Err(format!("'group-name' differs: '{name}' and '{theirs}'"));
         }
-        if greeting.member_list == list.as_bytes() {
+        let is_known = self.is_lossless() && self.members.nodes.find(&greeting.node).is_some();
+        if is_known || greeting.member_list == list.as_bytes() {
             return Ok(());
         }
         let theirs = shown(&greeting.member_list);
-        let reason = format!("'group-members' differs: '{list}' and '{theirs}'");
-        if !self.is_lossless() || self.members.nodes.find(&greeting.node).is_none() {
-            return Err(reason);
-        }
-        let text = format!("{reason}. Give all members the same list.");
-        self.env.note_stranger(&text);
-        Ok(())
+        Err(format!("'group-members' differs: '{list}' and '{theirs}'"))
     }
 
     /// The other side has answered the greeting on a link that this member has opened.

@@ -1,10 +1,12 @@
 //! Describes the group from the record, the node table and the reports of the members.
 
+use super::without_code;
 use crate::base::sort::ColdSort;
 use crate::cluster::lossless::policy::Policy;
 use crate::cluster::lossless::record::Group;
 use crate::cluster::standalone::{GroupSettings, GroupView, HostPort, MemberView};
 use crate::cluster::state::{Cluster, NodeKey};
+use crate::resp::ErrorReply;
 
 impl Cluster {
     /// Until when, on the clock of leases, this member is certain to be the serving primary; 0 if it is not.
@@ -54,7 +56,8 @@ impl Cluster {
             sentinel_port: report.sentinel_port,
             is_myself: node.is_myself(),
             is_primary: recorded.is_some_and(|it| it.primary_node() == node.id),
-            is_in_sync: recorded.is_some_and(|it| it.members().any(|it| it.node == node.id)),
+            is_in_sync: report.is_in_sync
+                && recorded.is_some_and(|it| it.members().any(|it| it.node == node.id)),
             is_up,
             silent_ms: (self.standalone.reports.get(&node.id))
                 .map_or(0, |it| self.env.now_ms - it.1),
@@ -81,10 +84,21 @@ impl Cluster {
         members.extend(unknown.take(group.members.len().saturating_sub(members.len())));
         members.cold_sort_by_key(|it| (it.address.host.clone(), it.address.port));
         let quorum = group.members.len() / 2 + 1;
-        let outage = (self.group_outage()).or_else(|| {
-            self.lossless
-                .missing_primary(&self.members, &self.env, false)
-        });
+        let is_current = recorded.is_none()
+            || self.serves_until_ms() > boot_ms
+            || members.iter().filter(|it| it.is_up).count() >= quorum;
+        let primary = members.iter().find(|it| it.is_primary);
+        let reason = match (self.group_outage(), primary) {
+            (Some(error), _) => Some(without_code(&error)),
+            (None, _) if !is_current => Some(
+                "This member cannot reach most members of its group. Start them, or check the network".to_owned(),
+            ),
+            (None, Some(primary)) if primary.is_myself => None,
+            (None, Some(primary)) if primary.is_up => (primary.id)
+                .and_then(|node| self.recent_report(node)?.outage.as_ref())
+                .map(|reason| format!("{} reports: {reason}", primary.address)),
+            (None, _) => Some(without_code(&ErrorReply::GROUP_NO_SUCCESSOR)),
+        };
         let best_copy = (self.lossless.best_copy())
             .and_then(|node| members.iter().find(|it| it.id == Some(node)));
         Some(GroupView {
@@ -99,13 +113,8 @@ impl Cluster {
                     ..MemberView::default()
                 }),
             quorum,
-            is_current: recorded.is_none()
-                || self.serves_until_ms() > boot_ms
-                || members.iter().filter(|it| it.is_up).count() >= quorum,
-            reason: outage.map(|error| {
-                let text = String::from_utf8_lossy(error.as_bytes());
-                text.split_once(' ').map_or("", |it| it.1).to_owned()
-            }),
+            is_current,
+            reason,
             best_copy: best_copy.map(|it| it.address.clone()),
             down_after_ms: settings.lossless_timeout_ms * 3 / 2,
             failover_timeout_ms: settings.manual_failover_timeout_ms,
