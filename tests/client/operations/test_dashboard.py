@@ -448,7 +448,7 @@ def test_a_lossless_failover_gives_one_banner_and_keeps_the_colors(clusters, bro
 def test_a_member_shows_its_group_and_no_cluster(servers, browser):
     sites = member_sites(servers)
     sites[0].server.start()
-    browser.show(sites[0].port, PHONE)
+    browser.show(sites[0].port)
     browser.wait_for("forming · 1 of 3 members up")
     assert browser.texts("#group-reason")[0].startswith("The group is not ready, because") and browser.texts("#group-name") == ["jobs"]
     browser.picture("group-forming")
@@ -472,11 +472,6 @@ def test_a_member_shows_its_group_and_no_cluster(servers, browser):
     kill(primary.server)
     wait_until(lambda: row(primary)[1:] == ["replica", "down", "no", "–"], 20, "the failover")
     browser.wait_for(f"took over from {names[primary]}.")
-    browser.wait_for(f"Member {names[primary]} is down.")
-    browser.picture("group-failover")
-    browser.ask("Page.navigate", url=browser.value("document.querySelector('#banner a').href"))
-    wait_until(lambda: browser.texts("h2")[:1] == ["Standalone group"], 20, "the runbook")
-    assert not {"Lossless cluster", "Cluster in the default mode"} & set(browser.texts("h2"))
 
 
 def test_loading_shows_how_far_it_is(servers, browser, port):

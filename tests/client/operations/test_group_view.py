@@ -38,6 +38,8 @@ def test_a_member_is_unready_until_its_group_has_formed(servers):
     wait_for_probe(first, "/ready", 503, "The group has not formed yet.")
     first.wait_for_problem("critical", "The group is not ready, because .*the same group-name")
     wait_for_metrics(first, state="forming", members=3, members_up=1, members_in_sync=0, in_sync=0, is_primary=0)
+    runbook = first.get("/runbook")[2]
+    assert ">## Standalone group" in runbook and "## Lossless cluster" not in runbook and "## Cluster in the default mode" not in runbook
     assert_no_cluster(first)
 
     for site in others:
