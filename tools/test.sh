@@ -115,6 +115,7 @@ simulation() {
     server=${SLOTWISE:-${CARGO_TARGET_DIR:-target}/debug/slotwise}
     step simulation tools/simulate.sh "$server" 0-140 --covering
     step simulation-waits tools/simulate.sh "$server" 0-80 --waits --covering
+    step simulation-hot-keys tools/simulate.sh "$server" 0-40 --fault KeyMigration
     step simulation-determinism tools/simulate.sh "$server" 140-148 --twice
 }
 

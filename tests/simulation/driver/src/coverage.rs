@@ -15,6 +15,7 @@ const EVENTS: &[(&str, &str)] = &[
     ("partial syncs", "Successful partial resynchronization"),
     ("interruptions of redis-cli", " was interrupted"),
     ("slots that fix has reassigned", "as the slot owner"),
+    ("migrations of a hot key", "was hot during its MIGRATE"),
     ("elections won", "election won"),
     ("lossless promotions", "Promoted to primary"),
     (

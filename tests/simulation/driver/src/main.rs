@@ -10,6 +10,7 @@ mod deletions;
 mod executor;
 mod faults;
 mod health;
+mod hot_keys;
 mod machine;
 mod operator;
 mod runbook;

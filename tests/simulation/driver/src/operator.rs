@@ -9,6 +9,7 @@ use crate::connection::{PORT, Reply};
 use crate::console::{self, endpoint};
 use crate::executor::{random, sleep};
 use crate::health::{Node, nodes};
+use crate::hot_keys;
 use crate::setup::Mode;
 use crate::workload::TAGS;
 use crate::world::{Result, World, note};
@@ -130,10 +131,11 @@ pub async fn migrate(world: &World, cluster: &[Node], is_atomic: bool) {
     ));
     if !is_atomic {
         world.deletions.create(world, source.host, tag).await;
+        hot_keys::create(world, source.host, tag).await;
         let [from, to] = [source, target].map(|it| world.setup.group_of(it.host));
         world
             .eventually(async || {
-                move_keys(world, slot, &from, &to)
+                move_keys(world, tag, &from, &to)
                     .await
                     .inspect_err(|it| note(it.clone()))
             })
@@ -175,7 +177,8 @@ pub async fn primary_of(world: &World, group: &Range<usize>) -> Result<Node> {
 }
 
 /// The steps of `redis-cli --cluster reshard`, in a form that can be repeated after an error.
-async fn move_keys(world: &World, slot: usize, from: &Range<usize>, to: &Range<usize>) -> Result {
+async fn move_keys(world: &World, tag: usize, from: &Range<usize>, to: &Range<usize>) -> Result {
+    let slot = TAGS[tag].1;
     let (source, target) = (primary_of(world, from).await?, primary_of(world, to).await?);
     let set_slot = async |node: &Node, state, other: &Node| {
         world
@@ -202,7 +205,8 @@ async fn move_keys(world: &World, slot: usize, from: &Range<usize>, to: &Range<u
                 address(target.host),
                 keys.join(" ")
             );
-            world.call(source.host, &command).await?;
+            let migration = world.call(source.host, &command);
+            hot_keys::during(world, source.host, tag, &keys, migration).await?;
             sleep(0..60 * MS).await;
         }
         set_slot(&target, "NODE", &target).await?;

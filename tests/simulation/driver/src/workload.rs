@@ -162,6 +162,8 @@ pub struct Client<'a> {
     /// The host that is believed to serve each tag.
     routes: [usize; TAGS.len()],
     has_long_writes: bool,
+    /// Unchecked commands that begin each pipeline, one per line.
+    prelude: Option<&'a str>,
 }
 
 impl<'a> Client<'a> {
@@ -172,6 +174,7 @@ impl<'a> Client<'a> {
             connections: BTreeMap::new(),
             routes: [1; TAGS.len()],
             has_long_writes: false,
+            prelude: None,
         }
     }
 
@@ -180,6 +183,15 @@ impl<'a> Client<'a> {
         Client {
             routes: [host; TAGS.len()],
             has_long_writes: true,
+            ..Client::new(world, Role::Writer)
+        }
+    }
+
+    /// A writer that begins each pipeline with these commands, and tries `host` first.
+    pub fn with_prelude(world: &'a World, host: usize, prelude: &'a str) -> Self {
+        Client {
+            routes: [host; TAGS.len()],
+            prelude: Some(prelude),
             ..Client::new(world, Role::Writer)
         }
     }
@@ -287,6 +299,8 @@ impl<'a> Client<'a> {
         let mut commands = vec![preamble.to_owned()];
         if preamble.is_empty() && self.has_long_writes {
             commands[0] = crate::waits::long_write(&prefix);
+        } else if let ("", Some(prelude)) = (preamble, self.prelude) {
+            commands[0] = prelude.to_owned();
         } else if preamble.is_empty() && self.role == Role::Writer && random(|it| it.one_in(2)) {
             commands[0] = random(|it| unrecorded_write(it, &prefix));
         }
