@@ -116,6 +116,7 @@ simulation() {
     step simulation tools/simulate.sh "$server" 0-140 --covering
     step simulation-waits tools/simulate.sh "$server" 0-80 --waits --covering
     step simulation-hot-keys tools/simulate.sh "$server" 0-40 --fault KeyMigration
+    step simulation-groups tools/simulate.sh "$server" 0-16 --group
     step simulation-determinism tools/simulate.sh "$server" 140-148 --twice
 }
 

@@ -79,8 +79,12 @@ pub struct Connection {
 
 impl Connection {
     pub fn open(host: usize) -> Self {
+        Self::open_port(host, PORT)
+    }
+
+    pub fn open_port(host: usize, port: u16) -> Self {
         let socket = with(|kernel| kernel.create_socket(DRIVER));
-        with(|kernel| kernel.connect(socket, (host, PORT)));
+        with(|kernel| kernel.connect(socket, (host, port)));
         Connection {
             socket,
             input: Vec::new(),
@@ -113,6 +117,13 @@ impl Connection {
                 .await?..];
         }
         Some(())
+    }
+
+    /// Sends one command on a connection that may be new, and returns its reply.
+    pub async fn call(&mut self, command: &str, deadline: Time) -> Option<Reply> {
+        self.established(deadline).await?;
+        self.send(command, deadline).await?;
+        self.receive(1, deadline).await?.pop()
     }
 
     /// After `None`, the connection is unusable.

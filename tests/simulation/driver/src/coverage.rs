@@ -4,6 +4,7 @@ use kernel::{SECOND, with};
 
 use crate::executor::now;
 use crate::faults::FAULTS;
+use crate::group;
 use crate::world::World;
 
 /// Events, each with a text that identifies its log line.
@@ -42,16 +43,20 @@ const VERBS: &str =
 pub fn print(world: &World) {
     let count =
         |text: &str| with(|kernel| kernel.log.iter().filter(|it| it.2.contains(text)).count());
-    for (event, text) in EVENTS {
+    let is_group = world.setup.is_group;
+    for (event, text) in if is_group { group::EVENTS } else { EVENTS } {
         println!("{} {event}", count(text));
     }
-    for verb in VERBS.split(' ') {
+    for verb in VERBS.split(' ').filter(|_| !is_group) {
         println!(
             "{} redis-cli --cluster {verb}",
             count(&format!("{verb} has succeeded"))
         );
     }
-    for (fault, _) in FAULTS {
+    for (fault, _) in FAULTS
+        .iter()
+        .filter(|it| !is_group || it.0.suits(&world.setup))
+    {
         println!(
             "{} faults: {fault:?}",
             count(&format!("fault {fault:?} begins"))

@@ -9,13 +9,13 @@ use crate::operator::{attempt, migrate, promote, set_lossless, standalone_primar
 use crate::setup::{Mode, Setup};
 use crate::workload::TAGS;
 use crate::world::{Result, World, note};
-use crate::{availability, data_files, runbook, verbs, waits};
+use crate::{availability, data_files, group, runbook, verbs, waits};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Fault {
     Crash,
     PowerLoss,
-    /// A crash after which only the cluster's files remain.
+    /// A crash after which only the cluster's files remain, or in a standalone group perhaps none.
     DiskLoss,
     /// The machine is lost with all its files, and a new node takes its address.
     Replacement,
@@ -117,6 +117,12 @@ impl Fault {
         let is_lossless = setup.mode == Mode::Lossless;
         let has_spare = setup.groups[0].len() > setup.copies_min();
         match self {
+            ForcedFailover | ModeSwitch | Import | Administration | Reset | Removal
+            | StalledLeader
+                if setup.is_group =>
+            {
+                false
+            }
             AtomicMigration | KeyMigration | Reshard | Rebalance => setup.groups.len() > 1,
             Failover | MixedTimeouts | RollingRestart | NewAddress | Import | Administration
             | Reset | Removal => setup.mode != Mode::Standalone,
@@ -359,6 +365,9 @@ async fn strike_host(
             sleep(duration..duration).await;
             set_lossless(world, "yes").await;
         }
+        Replacement if world.setup.is_group => group::replace(world, host, random).await,
+        MajorityLoss if world.setup.is_group => group::lose_majority(world, random).await,
+        Failover if world.setup.is_group => group::fail_over(world, random).await,
         Replacement => runbook::replace(world, &cluster[host - 1]).await,
         Reset => runbook::reset(world, &cluster[host - 1], random).await,
         Removal => runbook::remove(world, &cluster[host - 1], random).await,
@@ -530,6 +539,7 @@ pub async fn restart(
     match fault {
         PowerLoss => machine.boot(),
         NewAddress => machine.change_address(),
+        DiskLoss if group::may_wipe(world, random) => group::wipe(world, host),
         DiskLoss => machine.delete_files(|path| !path.contains("nodes.conf")),
         _ => {}
     }
@@ -537,6 +547,9 @@ pub async fn restart(
     // A cold cache makes a small data set load as long as a large one.
     let latency = random.pick(&[0, 50 * MS, SECOND, SECOND]);
     with(|kernel| kernel.hosts[host].disk.next_read_latency = latency);
+    if fault == NewAddress && world.setup.is_group {
+        group::update_lists(world).await;
+    }
 }
 
 /// Sends SIGTERM, and gives the process time to save and exit.

@@ -4,6 +4,7 @@ use std::ops::{Range, RangeInclusive};
 
 use crate::connection::Reply;
 use crate::console::endpoint;
+use crate::group;
 use crate::setup::Mode;
 use crate::world::{Result, World};
 
@@ -23,6 +24,20 @@ pub struct Node {
 }
 
 impl Node {
+    /// A member of a standalone group, whose primary has all slots.
+    pub fn member(host: usize, is_primary: bool) -> Self {
+        Node {
+            host,
+            id: String::new(),
+            is_primary,
+            group: String::new(),
+            is_suspected: false,
+            has_old_address: false,
+            epoch: 0,
+            slots: Vec::from_iter(is_primary.then(|| "0-16383".to_owned())),
+        }
+    }
+
     fn ranges(&self) -> impl Iterator<Item = RangeInclusive<usize>> {
         self.slots.iter().filter_map(|range| {
             let (first, last) = range.split_once('-').unwrap_or((range, range));
@@ -110,6 +125,9 @@ pub async fn converged(world: &World) -> Result<Vec<Node>> {
 }
 
 pub async fn agreed_cluster(world: &World) -> Result<Vec<Node>> {
+    if world.setup.is_group {
+        return group::agreed(world).await;
+    }
     for host in world.setup.hosts() {
         let info = world.call(host, "CLUSTER INFO").await?;
         expect(host, &info, "cluster_state", "ok")?;

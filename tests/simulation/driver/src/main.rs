@@ -9,6 +9,8 @@ mod data_files;
 mod deletions;
 mod executor;
 mod faults;
+mod founding;
+mod group;
 mod health;
 mod hot_keys;
 mod machine;
@@ -33,6 +35,7 @@ const USAGE: &str = "usage: simulate SERVER SEED|FROM-TO [OPTION]...
   --mode default|lossless   skip the seeds of the other mode
   --fault NAME              inject this fault in every round, and skip the seeds that cannot have it
   --waits                   force long commands, cold values, pauses and other waits, and skip the seeds without a cluster
+  --group                   run standalone groups, from their first start, with every seed
   --jobs N                  seeds to run in parallel (default: one per CPU)
   --twice                   run each seed twice, and fail if the traces differ
   --covering                fail unless the seeds reach every event of the summary
@@ -50,6 +53,7 @@ struct Options {
     fault: Option<faults::Fault>,
     jobs: Option<usize>,
     waits: bool,
+    group: bool,
     twice: bool,
     covering: bool,
     brief: bool,
@@ -62,7 +66,7 @@ impl Options {
         let fault = self
             .fault
             .map_or(String::new(), |it| format!(" --fault {it:?}"));
-        fault + if self.waits { " --waits" } else { "" }
+        fault + if self.waits { " --waits" } else { "" } + if self.group { " --group" } else { "" }
     }
 }
 
@@ -85,6 +89,7 @@ fn main() -> ExitCode {
             options.verbose,
             options.fault,
             options.waits,
+            options.group,
         ));
         return ExitCode::SUCCESS;
     }
@@ -132,6 +137,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Option<Options> {
             "--fault" => options.fault = Some(faults::Fault::named(&args.next()?)?),
             "--jobs" => options.jobs = Some(args.next()?.parse().ok()?),
             "--waits" => options.waits = true,
+            "--group" => options.group = true,
             "--twice" => options.twice = true,
             "--covering" => options.covering = true,
             "--brief" => options.brief = true,
@@ -139,15 +145,15 @@ fn parse(mut args: impl Iterator<Item = String>) -> Option<Options> {
             _ => return None,
         }
     }
-    Some(options)
+    (!(options.group && options.waits)).then_some(options)
 }
 
 fn run_all(options: &Options) -> Totals {
     let is_selected = |seed: &u64| {
-        let setup = setup::Setup::choose(*seed, options.waits).0;
+        let setup = setup::Setup::choose(*seed, options.waits, options.group).0;
         options
             .lossless
-            .is_none_or(|it| it == setup::is_lossless(*seed))
+            .is_none_or(|it| it == (setup.mode == setup::Mode::Lossless))
             && options.fault.is_none_or(|it| it.suits(&setup))
             && !(options.waits && setup.mode == setup::Mode::Standalone)
     };

@@ -14,7 +14,7 @@ use crate::machine::Machine;
 use crate::setup::Mode;
 use crate::workload::{Client, KINDS, Kind, Role, TAGS};
 use crate::world::{Result, World, note};
-use crate::{coverage, operator, verbs, waits};
+use crate::{coverage, founding, group, operator, verbs, waits};
 
 const ROUNDS: usize = 2;
 const CLIENTS: [Role; 5] = [
@@ -29,13 +29,22 @@ pub fn run(world: &World) {
     // With generators of their own, a seed has the same faults after a change to the server.
     let seeds = [(); ROUNDS].map(|()| random(Random::bits));
     executor::run(world, async {
-        operator::deploy(world).await;
         let mut clients = CLIENTS.map(|role| Client::new(world, role));
+        if world.setup.is_group {
+            first_start(world, &mut clients).await;
+        } else {
+            operator::deploy(world).await;
+        }
         let mut cluster = world
             .eventually(async || health::converged(world).await)
             .await;
         for seed in seeds {
-            cluster = round(world, &mut clients, &cluster, Random(seed)).await;
+            let mut random = Random(seed);
+            world.round_start.set(executor::now());
+            let first = world.history.borrow().len();
+            access_all_keys(world, &mut clients[0]).await;
+            world.faults.replace(faults::choose(world, &mut random));
+            cluster = round(world, &mut clients, &cluster, first, random).await;
             if world.is_slot_partial.get() {
                 break;
             }
@@ -52,18 +61,31 @@ pub fn run(world: &World) {
     }
 }
 
-/// Takes the state of the cluster before the round, and returns the one after it.
+/// The additional round in which a standalone group forms.
+async fn first_start(world: &World, clients: &mut [Client<'_>]) {
+    let mut random = Random(random(Random::bits));
+    let has_data = founding::prepare(world, &mut random).await;
+    let mut tasks = founding::starts(world, &mut random);
+    tasks.push(Box::pin(async {
+        drop(round(world, clients, &[], 0, random).await)
+    }));
+    join(tasks).await;
+    if has_data {
+        founding::check_data(world).await;
+    }
+}
+
+/// Injects `world.faults`, and checks the operations from `first` on. Takes the state of the cluster before the round, and returns the
+/// one after it.
 async fn round(
     world: &World,
     clients: &mut [Client<'_>],
     before: &[Node],
+    first: Token,
     mut random: Random,
 ) -> Vec<Node> {
-    world.round_start.set(executor::now());
-    let first = world.history.borrow().len();
-    access_all_keys(world, &mut clients[0]).await;
-    let faults = faults::choose(world, &mut random);
-    world.faults.replace(faults.clone());
+    let faults = world.faults.borrow().clone();
+    world.wipes.take();
     world.after_procedure.take();
     let (pending, is_done) = (Cell::new(faults.len()), Cell::new(false));
     let mut takeovers = Vec::new();
@@ -82,6 +104,9 @@ async fn round(
             if faults.iter().any(|it| it.needs_recovery()) {
                 take_over_if_needed(world, &mut takeovers).await.ok();
             }
+        }
+        if before.is_empty() && world.setup.is_group {
+            sleep(SECOND..2 * SECOND).await; // the clients see the group form
         }
         sleep(100 * MS..400 * MS).await;
         is_done.set(true);
@@ -178,7 +203,13 @@ struct Takeover {
 }
 
 async fn take_over_if_needed(world: &World, takeovers: &mut Vec<Takeover>) -> Result {
-    if let Some(primary) = health::awaiting_takeover(world).await? {
+    if world.setup.is_group {
+        if group::awaits_takeover(world).await? {
+            let (host, time) = (world.random_host(), now());
+            takeovers.push(Takeover { host, time });
+            group::take_over(world, host).await;
+        }
+    } else if let Some(primary) = health::awaiting_takeover(world).await? {
         let group = world.setup.group_of(primary);
         let host = group.start + random(|it| it.index(group.len()));
         note(format!("no in-sync copy is left on nodes {group:?}"));
@@ -221,6 +252,7 @@ fn check(
         let owner = before.iter().find(|it| it.owns(TAGS[key.tag].1));
         let is_affected = |it: &Takeover| {
             is_migrating
+                || world.setup.is_group
                 || owner.is_some_and(|owner| world.setup.group_of(it.host).contains(&owner.host))
         };
         let may_lose = !is_lossless || takeovers.iter().any(|it| it.time < end && is_affected(it));

@@ -40,22 +40,21 @@ pub struct Setup {
     pub arguments: String,
     /// See `waits.rs`.
     pub forces_waits: bool,
-}
-
-pub fn is_lossless(seed: u64) -> bool {
-    seed % 2 == 1
+    /// A standalone group, which is in the lossless mode. See `group.rs`.
+    pub is_group: bool,
 }
 
 impl Setup {
     /// Also returns the generator for the rest of the run.
-    pub fn choose(seed: u64, forces_waits: bool) -> (Self, Random) {
+    pub fn choose(seed: u64, forces_waits: bool, is_group: bool) -> (Self, Random) {
         let mut random = Random(Random(seed).bits());
-        let mode = match is_lossless(seed) {
+        let mode = match is_group || seed % 2 == 1 {
             true => Mode::Lossless,
             false if random.one_in(4) => Mode::Standalone,
             false => Mode::Cluster,
         };
         let sizes: &[&[usize]] = match mode {
+            _ if is_group => &[&[3], &[3], &[3], &[5]],
             Mode::Standalone => &[&[2], &[3], &[3]],
             Mode::Cluster => &[
                 &[3],
@@ -101,11 +100,15 @@ impl Setup {
         if let Some(policy) = appendfsync {
             arguments += &format!(" --appendonly yes --appendfsync {policy}");
         }
-        if mode != Mode::Standalone {
+        if is_group {
+            arguments += " --cluster-manual-failover-timeout 1500";
+        } else if mode != Mode::Standalone {
             arguments += CLUSTER_ARGUMENTS;
         }
         if mode == Mode::Lossless {
-            arguments += " --cluster-lossless yes";
+            if !is_group {
+                arguments += " --cluster-lossless yes";
+            }
             if groups.iter().all(|it| it.len() > 1) && random.one_in(5) {
                 arguments += " --min-replicas-to-write 1";
             }
@@ -118,6 +121,7 @@ impl Setup {
         }
         let setup = Setup {
             forces_waits,
+            is_group,
             mode,
             groups,
             appendfsync,

@@ -9,6 +9,7 @@ use kernel::{MS, NEVER, Time};
 use crate::checker::{Operation, Outcome, Token};
 use crate::connection::{Connection, Reply};
 use crate::executor::{now, random, until};
+use crate::group;
 use crate::setup::Mode;
 use crate::world::{World, note};
 
@@ -221,6 +222,10 @@ impl<'a> Client<'a> {
 
     /// Sends one pipeline, and follows a redirection. Each access is a key and whether to write it. Returns the last outcome.
     pub async fn request(&mut self, tag: usize, accesses: &[(Kind, bool)]) -> Outcome {
+        let needs_primary = self.world.setup.is_group && self.role != Role::ReplicaReader;
+        if needs_primary && !self.find_primary(tag).await {
+            return Outcome::Unknown;
+        }
         let outcome = match self.role {
             Role::ReplicaReader => {
                 return self
@@ -247,6 +252,19 @@ impl<'a> Client<'a> {
                 outcome
             }
         }
+    }
+
+    /// Makes sure that the route has an open connection, which has found a primary. A group's replicas do not redirect reads.
+    async fn find_primary(&mut self, tag: usize) -> bool {
+        let idle = self.connections.get(&self.routes[tag]);
+        if idle.is_none_or(Connection::is_closed) {
+            let Some((host, connection)) = group::discover(self.world).await else {
+                return false;
+            };
+            self.routes[tag] = host;
+            self.connections.insert(host, connection);
+        }
+        !self.connections[&self.routes[tag]].is_closed()
     }
 
     fn route(&self, tag: usize) -> usize {
@@ -290,7 +308,7 @@ impl<'a> Client<'a> {
         connection.established(deadline).await?;
 
         // Without a hash tag, transactions span shards.
-        let is_standalone = world.setup.mode == Mode::Standalone;
+        let is_standalone = world.setup.mode == Mode::Standalone || world.setup.is_group;
         let prefix = if is_standalone {
             TAGS[tag].0.to_owned()
         } else {
@@ -318,6 +336,9 @@ impl<'a> Client<'a> {
                 end: NEVER,
                 outcome: Outcome::Unknown,
             });
+        }
+        if world.setup.is_group {
+            group::widen(&mut commands, tag, self.role == Role::Writer);
         }
         connection.send(&commands.concat(), deadline).await?;
         connection

@@ -11,6 +11,7 @@ use crate::console::CONSOLES;
 use crate::deletions::Deletions;
 use crate::executor::{now, random, sleep};
 use crate::faults::Fault;
+use crate::group;
 use crate::health::Node;
 use crate::machine::Machine;
 use crate::setup::{Mode, Setup};
@@ -39,6 +40,8 @@ pub struct World {
     pub after_procedure: Cell<Option<Vec<Node>>>,
     /// `redis-cli --cluster fix` has run in the default mode, where it can lose writes to open slots.
     pub has_unsafe_fix: Cell<bool>,
+    /// How many members of a standalone group have lost all their files in this round.
+    pub wipes: Cell<usize>,
     pub history: RefCell<Vec<Operation>>,
     /// Clients send without pausing until this time.
     pub burst_end: Cell<Time>,
@@ -59,8 +62,9 @@ impl World {
         is_verbose: bool,
         forced_fault: Option<Fault>,
         forces_waits: bool,
+        is_group: bool,
     ) -> Self {
-        let (setup, random) = Setup::choose(seed, forces_waits);
+        let (setup, random) = Setup::choose(seed, forces_waits, is_group);
         kernel::shared::install(setup.kernel(random));
         World {
             machines: setup.hosts().map(Machine::new).collect(),
@@ -74,6 +78,7 @@ impl World {
             after_procedure: Cell::default(),
             has_unsafe_fix: Cell::default(),
             setup,
+            wipes: Cell::default(),
             history: RefCell::default(),
             burst_end: Cell::default(),
             round_start: Cell::default(),
@@ -107,8 +112,11 @@ impl World {
         };
         let shards = random(|it| it.pick(counts));
         note(format!("node {host} starts with {shards} shards"));
-        self.machine(host)
-            .start(&format!("{} --shards {shards}", self.setup.arguments));
+        let mut arguments = format!("{} --shards {shards}", self.setup.arguments);
+        if self.setup.is_group {
+            arguments += &group::arguments(self);
+        }
+        self.machine(host).start(&arguments);
     }
 
     /// Sends an administrative command.
@@ -160,7 +168,7 @@ impl World {
 
     pub async fn log_state(&self) {
         for host in self.setup.hosts() {
-            for command in ["INFO replication", "CLUSTER INFO", "CLUSTER NODES"] {
+            for command in ["INFO replication group", "CLUSTER INFO", "CLUSTER NODES"] {
                 if let Ok(Reply::Text(text)) = self.call(host, command).await {
                     let text = format!("{command}:\n{}", text.replace("\r\n", " "));
                     with(|kernel| kernel.log.push((kernel.now, host, text)));
