@@ -17,7 +17,7 @@ use super::tap::Tap;
 use super::write_stamps::WriteStamps;
 use crate::base::in_flight::{Buffered, allocated};
 use crate::base::number::format_i64;
-use crate::base::slot::key_slot;
+use crate::base::slot::{Slot, key_slot};
 use crate::resp::request::{Args, write_parts};
 
 /// First word of the annotation of a part of a cross-shard step: `#TX:number/parts`.
@@ -416,6 +416,13 @@ impl Effects {
     /// Records nothing for the running command, though it changed something.
     pub fn suppress(&mut self) {
         self.said = true;
+    }
+
+    /// Lossless mode: marks the slot of a changed key that the running command does not name.
+    pub fn note_undeclared_write(&mut self, slot: Slot) {
+        if let Some(stamps) = &mut self.write_stamps {
+            stamps.note_write(Some(slot));
+        }
     }
 
     /// Records a deletion of a key that has expired or is evicted, which is not the effect of the running command, if

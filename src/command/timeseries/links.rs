@@ -132,6 +132,7 @@ impl<'a> Edit<'a> {
         for export in &mut shard.transfers.exports {
             export.on_linked_write(key.slot, [key.bytes, self.other]);
         }
+        shard.effects.note_undeclared_write(key.slot);
         match is_added {
             true => shard.changed(db, key, Class::Module, "ts.add:dest"),
             false => shard.changed_without_event(db, key),

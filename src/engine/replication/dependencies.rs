@@ -4,6 +4,7 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
+use crate::base::key_link::{has_links, linked_slots};
 use crate::base::slot::{Slot, key_slot};
 use crate::command::keys::key_places;
 use crate::command::spec::{Behavior, Flags, Run, Scope};
@@ -132,7 +133,7 @@ impl Context {
     #[inline]
     pub fn note_command(&self, shard: &mut Shard, command: &Registered, args: &Args<'_>) {
         match command.spec.run {
-            Run::Shard(_) if command.first_key > 0 => {
+            Run::Shard(_) if command.first_key > 0 && !(command.follows_links && has_links()) => {
                 let slot = args.key(command.first_key.into()).slot;
                 self.note_access(shard, Some(slot), shard.effects.has_written());
             }
@@ -160,6 +161,14 @@ impl Context {
             let slot = key_slot(args.get(*place as usize));
             if shard.has_slot(slot) {
                 self.note_access(shard, Some(slot), has_written);
+            }
+            // It may have read the other end of a compaction rule. A write there has marked its own slot.
+            if command.follows_links {
+                linked_slots(args.key(*place as usize).hash, |slot| {
+                    if shard.has_slot(slot) {
+                        self.note_access(shard, Some(slot), false);
+                    }
+                });
             }
         }
         // Without declared keys, assume that the command has read everything. Those that write a snapshot reply with no data.
