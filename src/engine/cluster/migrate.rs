@@ -287,7 +287,7 @@ impl Core {
                 let intents = JournalWait::Position(cx.journal().position_for(ShardMask::MAX));
                 let is_durable = intents.is_over_at(cx.journal().watermark());
                 if awaits_commit {
-                    migrating.locks = lock_writers(cx, *migrating.slot, copy.tries());
+                    migrating.locks = lock_writers(cx, copy.keys(), copy.tries());
                     let condition = dependency.at(cx.covering_stamp());
                     let gated = Gated::Migration(place, pieces, lines);
                     match is_durable {

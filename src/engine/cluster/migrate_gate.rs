@@ -3,10 +3,12 @@
 //! Nothing may await a commit while it holds a shard, because the commit can depend on a transaction that needs the shard. So the keys
 //! can change meanwhile, and then MIGRATE tries again. If that keeps happening, it makes their writers wait.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::base::clock::boot_ms;
-use crate::base::slot::{Slot, key_slot};
+use crate::base::number::parse_i64;
+use crate::base::slot::key_slot;
 use crate::command::client::Queued;
 use crate::command::key_copy::TRIES_UNLOCKED;
 use crate::command::spec::Flags;
@@ -14,6 +16,7 @@ use crate::keyspace::watch::WatchToken;
 use crate::mesh::locks::{Guard, Lock};
 use crate::net::Connection;
 use crate::replication::commit::{Condition, Dependency, Verdict};
+use crate::resp::request::Caller;
 
 use crate::engine::context::{Context, Held, shard_for};
 use crate::engine::core::Core;
@@ -26,11 +29,16 @@ use crate::engine::transaction::pending::ShardsTask;
 /// Tries for which only the slot is locked. Writes that were admitted before the lock can still spoil the first ones.
 const TRIES_SLOT_LOCKED: u32 = 3;
 
-/// The locks for the try with this number. They cover the whole slot, since scripts and compaction rules write keys that they do not
-/// declare. A script may even write to another slot, so the last resort stops all scripts that may write.
-pub(super) fn lock_writers(cx: &Context, slot: Slot, tries: u32) -> Option<Guard> {
+/// The locks for the try with this number. They cover the keys' whole slots, since scripts and compaction rules write keys that they do
+/// not declare. Those may even be in another slot, so the last resort stops all such writers.
+pub(super) fn lock_writers<'a>(
+    cx: &Context,
+    keys: impl Iterator<Item = &'a [u8]>,
+    tries: u32,
+) -> Option<Guard> {
     (tries > TRIES_UNLOCKED).then(|| {
-        let mut names = vec![Lock::against_slot_writes(slot)];
+        let slots: BTreeSet<_> = keys.map(key_slot).collect();
+        let mut names: Vec<_> = slots.into_iter().map(Lock::against_slot_writes).collect();
         if tries > TRIES_UNLOCKED + TRIES_SLOT_LOCKED {
             names.push(Lock::against_undeclared_writes());
         }
@@ -88,6 +96,29 @@ fn commands_after_write(queue: &[Queued]) -> usize {
     first.map_or(0, |at| queue.len() - at - 1)
 }
 
+/// The keys of a transaction's MIGRATEs, in each database that can be selected by then. A SELECT may be refused when it runs.
+fn migrated_keys(cx: &Context, queue: &[Queued], caller: Caller) -> Vec<(u32, Box<[u8]>)> {
+    let (mut keys, mut databases) = (Vec::new(), Vec::new());
+    if queue.iter().any(is_migrate) {
+        databases.push(caller.db);
+        for queued in queue {
+            let args = queued.args(caller);
+            if is_migrate(queued) {
+                for key in queued.command.distinct_keys(&args) {
+                    keys.extend(databases.iter().map(|&db| (db, key.bytes.into())));
+                }
+            } else if &*queued.command.name == "select"
+                && let Some(db) = parse_i64(args.get(1)).and_then(|it| u32::try_from(it).ok())
+                && db < cx.config.databases
+                && !databases.contains(&db)
+            {
+                databases.push(db);
+            }
+        }
+    }
+    keys
+}
+
 /// The condition for sending the present values of these keys; `None` if there is none.
 fn condition_of(cx: &mut Context, held: &mut Held, keys: &[(u32, Box<[u8]>)]) -> Option<Condition> {
     let mut dependency = Dependency::default();
@@ -117,13 +148,10 @@ impl Core {
                 shard.watched.remove(*db as usize, key, &last.token);
             }
         }
-        let mut keys: Vec<(u32, Box<[u8]>)> = Vec::new();
-        if cx.links.lossless.tracked_term().is_some() {
-            for queued in exec.queue.as_slice().iter().filter(|it| is_migrate(it)) {
-                let named = queued.command.distinct_keys(&queued.args(caller));
-                keys.extend(named.iter().map(|key| (caller.db, key.bytes.into())));
-            }
-        }
+        let keys = match cx.links.lossless.tracked_term() {
+            Some(_) => migrated_keys(cx, exec.queue.as_slice(), caller),
+            None => Vec::new(),
+        };
         let condition = match &last {
             Some(last) if !last.token.is_broken() && !keys.is_empty() => Some(last.condition),
             _ => condition_of(cx, &mut exec.held, &keys),
@@ -145,7 +173,7 @@ impl Core {
             shard.watched.add(*db as usize, key, &token);
         }
         exec.commit_wait = Some(CommitWait {
-            _locks: lock_writers(cx, key_slot(&keys[0].1), tries),
+            _locks: lock_writers(cx, keys.iter().map(|it| &*it.1), tries),
             condition,
             token,
             keys,

@@ -16,7 +16,7 @@ use crate::base::clock::ticks;
 use crate::base::in_flight::Reserved;
 use crate::base::pool::{Fallback, Pool};
 use crate::base::sys;
-use crate::command::spec::{Flags, Run};
+use crate::command::spec::Flags;
 use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
 use crate::engine::clients::Clients;
@@ -294,9 +294,7 @@ pub(super) fn locked_key(
             check(Lock::against_slot_writes(key.slot));
         }
     });
-    if awaits_migrate
-        && (matches!(command.spec.run, Run::Script { .. }) || command.spec.keys.is_empty())
-    {
+    if awaits_migrate && (command.follows_links || command.spec.keys.is_empty()) {
         check(Lock::against_undeclared_writes());
     }
     locked
