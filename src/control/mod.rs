@@ -50,7 +50,7 @@ mod users;
 mod window;
 
 pub use self::core::{Control, ControlParts};
-pub use cluster::ClusterBoot;
+pub use cluster::{ClusterBoot, withdraw_proof};
 pub use listen::{Listener, listen};
 pub use oom::OomScore;
 pub use sentinel::{SentinelFile, SentinelParts, SentinelProcess, sentinel_surroundings};

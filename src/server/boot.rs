@@ -325,7 +325,7 @@ fn serve(line: &CommandLine) -> Result<(), String> {
     crate::backup::refuse_interrupted_restore(&config)?;
     let cluster = match config.has_bus() {
         true => Some(crate::control::ClusterBoot::new(&mut config)?),
-        false => None,
+        false => crate::control::withdraw_proof(&config).map(|()| None)?,
     };
     log::info!(
         "Slotwise {} starts: {} shards{}, PID: {}",

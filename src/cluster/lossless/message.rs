@@ -118,6 +118,8 @@ pub(in crate::cluster) struct LocalData {
     pub is_replicating: bool,
     /// It has been sent REPLICAOF NO ONE.
     pub is_chosen: bool,
+    /// Its replication offset.
+    pub offset: u64,
 }
 
 /// What a member of a standalone group reports about itself.
@@ -131,7 +133,6 @@ pub(in crate::cluster) struct Presence {
     /// It applies the stream of its primary.
     pub is_linked: bool,
     pub is_in_sync: bool,
-    pub offset: u64,
     /// The checksum of its `group-members`.
     pub member_list: u64,
     /// Why it cannot serve, unless it is a replica.

@@ -2,8 +2,8 @@
 
 use super::super::action::{Action, LinkId};
 use super::super::packet::{self, Kind, Packet, layout};
-use super::Cluster;
 use super::table::NodeKey;
+use super::{Cluster, Failover};
 
 /// The primary pauses writes for at most this many times cluster-manual-failover-timeout.
 const PAUSES: i64 = 2;
@@ -169,7 +169,13 @@ impl Cluster {
         {
             self.env
                 .note(log::Level::Warn, "Manual failover timed out.".to_owned());
+            // SENTINEL FAILOVER also replaces a primary that cannot pause its writes. An in-sync replica loses nothing that way.
+            let may_force =
+                self.env.is_standalone() && !self.manual.can_start && !self.manual.owes_request;
             self.end_manual_failover();
+            if may_force && self.me().is_replica() {
+                let _ = self.failover(self.env.now_ms, Failover::Force);
+            }
         }
     }
 

@@ -15,6 +15,8 @@ use crate::tier::{Stat, Tier};
 
 /// A disk is slow after this many times `cluster-lossless-timeout` without progress.
 const SLOW_LEASES: i64 = 4;
+/// A group's primary gives way after answering BUSY for this many node timeouts: by default 30 s, as under Sentinel.
+const BUSY_TIMEOUTS: i64 = 2;
 /// A save of nodes.conf counts as stalled after a third of the node timeout, and at least this long.
 const SAVE_STALL_MS_MIN: i64 = 1000;
 
@@ -48,6 +50,7 @@ pub(super) struct DiskMonitor {
     nodes_conf: Stall,
     tier: TierMonitor,
     stream: Stall,
+    script: Stall,
 }
 
 impl DiskMonitor {
@@ -80,12 +83,13 @@ impl DiskMonitor {
 
     /// Whether writes have been stuck before the replication stream for too long. Delays after it are the fault of a replica.
     fn are_commits_stalled(&mut self, cx: &Context, replication: &Replication) -> bool {
-        // A script may run for any time, and later commits wait for it.
-        let awaited = replication
-            .unmerged_stamp(cx)
-            .filter(|_| cx.observatory.scripts.busy_ones().is_empty());
+        // In a cluster a script may run for any time, and later commits wait for it. A group gives up on it, as Sentinel does.
+        let is_busy = !cx.observatory.scripts.busy_ones().is_empty();
+        let busy_ms = (self.script).tick((is_busy && cx.config.is_group()).then_some(0));
+        let awaited = replication.unmerged_stamp(cx).filter(|_| !is_busy);
         let slow_ms = SLOW_LEASES * cx.config.cluster_lossless_timeout_ms;
-        self.stream.tick(awaited) >= slow_ms.max(cx.config.cluster_node_timeout_ms)
+        let stalled_ms = self.stream.tick(awaited).max(busy_ms / BUSY_TIMEOUTS);
+        stalled_ms >= slow_ms.max(cx.config.cluster_node_timeout_ms)
     }
 }
 

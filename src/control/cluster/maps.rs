@@ -105,6 +105,9 @@ impl Bus {
 }
 
 fn announce(cx: &Context, notice: Notice) {
-    let notice = Arc::new(notice);
-    cx.tell_cores(|| CoreMessage::Notice(notice.clone()));
+    // The clients of a standalone group know no slots.
+    if cx.config.cluster_enabled {
+        let notice = Arc::new(notice);
+        cx.tell_cores(|| CoreMessage::Notice(notice.clone()));
+    }
 }

@@ -79,7 +79,7 @@ use file::LockedFile;
 use held::Saves;
 use links::{PendingOperations, Wire};
 use maps::LateReplies;
-pub use raft_file::FinalState;
+pub use raft_file::{FinalState, withdraw_proof};
 use setslot::Unacknowledged;
 pub(super) use setslot::is_setslot;
 use silence::Silence;
@@ -482,9 +482,14 @@ impl Bus {
         }
         for _ in 0..ROUNDS_MAX {
             let now = steady_ms();
-            for link in std::mem::take(&mut self.broken) {
-                self.wires.remove(&link);
-                self.cluster.link_closed(now, link);
+            let broken = std::mem::take(&mut self.broken);
+            for link in &broken {
+                self.wires.remove(link);
+                self.cluster.link_closed(now, *link);
+            }
+            // Clients ask for the primary as soon as their own connection breaks.
+            if !broken.is_empty() {
+                self.publish_group(cx);
             }
             self.observe_for(cx, replication);
             self.observe_transfers(replication);

@@ -30,6 +30,25 @@ fn write(config: &Config, state: &DurableState) -> Result<(), String> {
     saved.map_err(|error| format!("Can't write {}: {error}", path.display()))
 }
 
+/// For a server without a bus, which may change the data of a stopped node: withdraws that node's proof.
+pub fn withdraw_proof(config: &Config) -> Result<(), String> {
+    let Ok(bytes) = std::fs::read(path(config)) else {
+        return Ok(());
+    };
+    // A node that holds the lock is running, with other data files.
+    let lock = LockedFile::open(config.cluster_config_file.as_ref());
+    let (Ok(_lock), Ok(mut state)) = (lock, DurableState::parse(&bytes)) else {
+        return Ok(());
+    };
+    if std::mem::take(&mut state.proof) == Proof::None {
+        return Ok(());
+    }
+    log::warn!(
+        "This directory belongs to a member of a group or of a lossless cluster. If it rejoins, it is no longer in sync."
+    );
+    write(config, &state)
+}
+
 /// Reads the file, if there is one, and removes a proof that does not hold.
 pub(super) fn load(config: &Config) -> Result<Option<DurableState>, String> {
     let path = path(config);

@@ -5,7 +5,7 @@ import urllib.request
 
 import ports
 import pytest
-from cluster_kit import ask, kill, shut_down
+from cluster_kit import ask, configure, kill, shut_down
 from group_kit import NAME, ask_sentinel, formed, is_closed, members, sentinel, start_group, state
 from lossless_kit import AOF
 from support import wait_until
@@ -124,3 +124,24 @@ def test_the_http_probe_is_true_only_on_the_primary(servers):
         new, other = formed(replicas)
         wait_until(lambda: (status(new), status(other)) == (200, 503), 10, "the probe of the successor")
     assert status(primary) == 503
+
+
+@pytest.mark.parametrize("is_requested", [True, False], ids=["on-request", "by-itself"])
+def test_a_primary_in_an_endless_script_is_replaced(servers, is_requested):
+    old, *replicas = start_group(servers, "--busy-reply-threshold", "10")
+    ask(old, "SET", "a", 1)
+    configure([old], "cluster-node-timeout", 600_000 if is_requested else 4000)
+    configure([old], "cluster-lossless-timeout", 1000)
+    configure(replicas, "cluster-manual-failover-timeout", 2000)
+    with old.client() as client:
+        client.send("EVAL", "redis.call('INCR', 'a') while true do end", 0)
+        wait_until(lambda: ask(old, "PING").startswith(b"BUSY"), 20, "the script to be slow")
+
+        def is_replaced():
+            if is_requested:
+                ask_sentinel(replicas[0], "FAILOVER", NAME)
+            return any(ask(one, "ROLE")[0] == b"master" for one in replicas)
+
+        wait_until(is_replaced, 30, "a successor")
+        kill(old)
+    assert ask(formed(replicas)[0], "GET", "a") == b"1"

@@ -3,7 +3,7 @@
 import subprocess
 
 import pytest
-from cluster_kit import ask, configure, kill, log_of, shut_down
+from cluster_kit import ask, configure, field, kill, log_of, shut_down
 from group_kit import NAME, ask_sentinel, formed, listed, member, members, set_list, start_group, state, wait_for_reason, wipe
 from lossless_kit import AOF
 from support import wait_until
@@ -102,6 +102,8 @@ def test_a_member_is_replaced_by_one_at_another_address_and_the_group_grows_and_
     configure(group, "group-members", " ".join(listed(staying)))
     wait_until(lambda: all(state(one)["members"] == "3" for one in staying), 30, "three members")
     for one in leaving:
+        wait_for_reason(one, "no longer a member")
+        assert ask_sentinel(one, "GET-MASTER-ADDR-BY-NAME", NAME) is None
         kill(one)
     primary, *replicas = formed(staying)
     kill(primary)
@@ -170,3 +172,30 @@ def test_the_directory_of_a_cluster_node_is_refused(clusters, servers):
     shut_down(node)
     with pytest.raises(RuntimeError, match="belongs to a cluster whose slots are divided"):
         members(servers, "--dir", node.dir)[0].start()
+
+
+def test_files_that_a_plain_server_has_changed_do_not_replace_those_in_sync(servers):
+    group = start_group(servers)
+    ask(group[0], "SET", "kept", 1)
+    for one in group:
+        one.suspend()
+    for one in group:
+        kill(one)
+    seed(servers, group[0], "MSET", "kept", "changed", "padding", "x" * 10_000)
+    assert ask(formed([one.start() for one in group])[0], "GET", "kept") == b"1"
+
+
+def test_members_that_leave_stay_in_sync_until_the_new_ones_are(servers):
+    primary, *leaving = group = start_group(servers)
+    ask(primary, "MSET", "kept", 1, *range(2000))
+    configure(group, "rdb-key-save-delay", 1_000_000)
+    added = [member(servers, *AOF) for _ in range(2)]
+    configure(group, "group-members", " ".join(listed([primary, *added])))
+    for one in added:
+        set_list(one, listed([primary, *added]))
+        one.start()
+    wait_until(lambda: int(field(primary, "sync_full")) >= 4 and state(primary)["members_up"] == "5", 20, "the full syncs to begin")
+    assert ask(primary, "INCR", "kept") == 2
+    assert state(primary)["members_in_sync"] == "3"
+    kill(primary)
+    wait_until(lambda: any(ask(one, "ROLE")[0] == b"master" and ask(one, "GET", "kept") == b"2" for one in leaving), 20, "a successor")

@@ -1,7 +1,10 @@
 //! The choice of a group's first primary, whose data replaces that of the others. It needs a report from every listed member, so
 //! empty ones cannot form a group while one with data is away. The chosen member takes all slots, which turns lossless failover on.
 
+use std::cmp::Reverse;
+
 use crate::base::slot::{SLOTS, Slot};
+use crate::base::sort::ColdSort;
 use crate::cluster::NodeId;
 use crate::cluster::lossless::message::LocalData;
 use crate::cluster::standalone::GroupSettings;
@@ -36,14 +39,22 @@ fn choose(members: &[Candidate]) -> Result<NodeId, String> {
         return Err(format!("{name} is loading"));
     }
     let (chosen, filled) = (those(|it| it.is_chosen), those(|it| it.has_data));
-    let best = chosen.iter().min_by_key(|it| (!it.2.has_data, it.0));
-    match (best, &filled[..], &those(|it| it.is_replicating)[..]) {
+    let best = (chosen.iter()).max_by_key(|it| (it.2.has_data, it.2.offset, Reverse(it.0)));
+    // Those that replicate have one source, so their offsets can be compared.
+    let mut followers = those(|it| it.is_replicating);
+    followers.cold_sort_by_key(|it| Reverse(it.2.offset));
+    match (best, &filled[..], &followers[..]) {
         (Some((_, name, data)), ..) if data.is_replicating => {
             Err(format!("{name} is being promoted"))
         }
         (Some((_, name, data)), [(_, other, _), ..], _) if !data.has_data => Err(format!(
             "{name} is empty, and would erase the data of {other}. {advice}"
         )),
+        (Some((_, name, data)), _, [(_, other, newer), ..]) if newer.offset > data.offset => {
+            Err(format!(
+                "{other} has newer data than {name}. Stop the server that it replicates, and send it REPLICAOF NO ONE"
+            ))
+        }
         (Some((node, ..)), ..) | (None, [(node, ..)], []) => Ok(*node),
         (None, _, [(_, name, _), ..]) => Err(format!("{name} replicates another server. {advice}")),
         (None, [(_, one, _), (_, other, _), ..], []) => {
@@ -153,7 +164,7 @@ impl Cluster {
 mod tests {
     use super::*;
 
-    /// Each word describes a member: it has `d`ata, is `c`hosen, `r`eplicates, or is `l`oading.
+    /// Each word describes a member: it has `d`ata, is `c`hosen, `r`eplicates, is `l`oading, or has `n`ewer data.
     fn first_primary(words: [&str; 3]) -> Result<char, String> {
         let members = words.iter().zip(b'a'..).map(|(word, name)| {
             let data = LocalData {
@@ -161,6 +172,7 @@ mod tests {
                 is_chosen: word.contains('c'),
                 is_replicating: word.contains('r'),
                 is_loading: word.contains('l'),
+                offset: word.contains('n').into(),
             };
             (NodeId([name; 40]), char::from(name).to_string(), data)
         });
@@ -174,6 +186,7 @@ mod tests {
         assert_eq!(first_primary(["d", "dc", "d"]), Ok('b'));
         assert_eq!(first_primary(["dr", "dr", "dc"]), Ok('c'));
         assert_eq!(first_primary(["c", "dc", "dc"]), Ok('b'));
+        assert_eq!(first_primary(["dc", "drn", "dcn"]), Ok('c'));
     }
 
     #[test]
@@ -183,6 +196,7 @@ mod tests {
             (["d", "", "d"], "both a and c have data"),
             (["d", "r", ""], "b replicates another server"),
             (["c", "", "d"], "a is empty, and would erase the data of c"),
+            (["dc", "dr", "drn"], "c has newer data than a"),
             (["dcr", "dr", "dr"], "a is being promoted"),
         ] {
             let reason = first_primary(members).expect_err(obstacle);

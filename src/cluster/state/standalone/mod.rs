@@ -64,6 +64,7 @@ impl Cluster {
         let data = &mut self.standalone.data;
         data.is_loading = self.env.observed.is_loading;
         data.is_replicating = self.env.observed.is_replicating;
+        data.offset = self.env.observed.repl_offset;
         let presence = self.presence(&group);
         self.compare_lists(presence.member_list);
         self.with_lossless(|it, cx| it.tell_each(cx, Message::Presence(presence)));
@@ -80,7 +81,6 @@ impl Cluster {
             announced_port: group.announced_port,
             is_linked: self.env.observed.is_linked && !self.env.observed.is_loading,
             is_in_sync: self.lossless.promotable_group(&self.env).is_some(),
-            offset: self.env.observed.repl_offset,
             member_list: crc64(group.member_list().as_bytes()),
             outage: self.group_outage().as_ref().map(without_code),
         }

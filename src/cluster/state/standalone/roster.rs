@@ -30,9 +30,10 @@ impl Cluster {
         })
     }
 
-    /// Whether a node is at one of the listed addresses. While a name is unresolved, any node may be.
+    /// Whether a node is at one of the listed addresses. Until all are resolved and this node has found its own, any may be.
     pub(super) fn is_listed(&self, key: NodeKey, group: &GroupSettings) -> bool {
-        (group.members.iter()).any(|it| self.is_at(key, it) || self.ips_of(it).is_empty())
+        key == self.members.myself && self.members.listed_address.is_none()
+            || (group.members.iter()).any(|it| self.is_at(key, it) || self.ips_of(it).is_empty())
     }
 
     /// Logs when the lists of the members begin to differ.
@@ -127,9 +128,14 @@ impl Cluster {
             let (retired, active): (Vec<&Voter>, Vec<&Voter>) =
                 (record.keepers.iter()).partition(|keeper| record.retired.contains(&keeper.disk));
             recorded.extend(active.iter().map(|keeper| keeper.node));
-            if self.lossless.led_group().is_some() {
+            if let Some(led) = self.lossless.led_group() {
+                // Running members that leave keep their copies until the listed ones have theirs.
+                let is_settled =
+                    (listed.iter()).all(|node| led.members().any(|it| it.node == *node));
                 for node in recorded.iter().filter(|node| !listed.contains(node)) {
-                    self.lossless.propose(Change::Forget(*node));
+                    if is_settled || self.recent_report(*node).is_none() {
+                        self.lossless.propose(Change::Forget(*node));
+                    }
                 }
             }
             recorded.extend(retired.iter().map(|keeper| keeper.node));

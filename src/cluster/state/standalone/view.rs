@@ -62,7 +62,7 @@ impl Cluster {
             silent_ms: (self.standalone.reports.get(&node.id))
                 .map_or(0, |it| self.env.now_ms - it.1),
             is_linked: is_up && report.is_linked,
-            offset: report.offset,
+            offset: report.data.offset,
         })
     }
 
@@ -84,12 +84,25 @@ impl Cluster {
         members.extend(unknown.take(group.members.len().saturating_sub(members.len())));
         members.cold_sort_by_key(|it| (it.address.host.clone(), it.address.port));
         let quorum = group.members.len() / 2 + 1;
+        let is_listed = |member: &MemberView| {
+            let key = member.id.and_then(|node| self.members.nodes.find(&node));
+            key.is_some_and(|key| self.is_listed(key, group))
+        };
+        let has_left = group.members.iter().all(|it| self.node_at(it).is_some())
+            && !self.is_listed(self.members.myself, group);
         let is_current = recorded.is_none()
             || self.serves_until_ms() > boot_ms
-            || members.iter().filter(|it| it.is_up).count() >= quorum;
+            || members
+                .iter()
+                .filter(|it| it.is_up && is_listed(it))
+                .count()
+                >= quorum;
         let primary = members.iter().find(|it| it.is_primary);
         let reason = match (self.group_outage(), primary) {
             (Some(error), _) => Some(without_code(&error)),
+            (None, _) if !is_current && has_left => {
+                Some("This server is no longer a member. Stop it".to_owned())
+            }
             (None, _) if !is_current => Some(
                 "This member cannot reach most members of its group. Start them, or check the network".to_owned(),
             ),
