@@ -24,9 +24,10 @@ async function produce(write) {
   }
 }
 
+// Without `failoverDetector`: if +switch-master arrives while ioredis 5.4 asks a Sentinel, that option closes the client for good.
 const ioredisOptions = {
   sentinels, name, password, db, sentinelPassword: password,
-  ...(timeout && { failoverDetector: true, connectTimeout: timeoutMs, sentinelCommandTimeout: timeoutMs }),
+  ...(timeout && { connectTimeout: timeoutMs, socketTimeout: timeoutMs, sentinelCommandTimeout: timeoutMs }),
 };
 
 const applications = {
@@ -46,7 +47,8 @@ const applications = {
   async BullMQ(role) {
     const { Queue, Worker } = load("bullmq");
     if (role === "worker") {
-      new Worker("jobs", async (job) => report(job.data.number), { connection: ioredisOptions }).on("error", console.error);
+      const options = { connection: ioredisOptions, ...(timeout && { drainDelay: timeout / 2 }) }; // a blocking read must end before the timeout
+      new Worker("jobs", async (job) => report(job.data.number), options).on("error", console.error);
     } else {
       const queue = new Queue("jobs", { connection: ioredisOptions }).on("error", console.error);
       await produce((number) => queue.add("report", { number }, { jobId: `item-${number}` }));
