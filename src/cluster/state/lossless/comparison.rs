@@ -5,6 +5,7 @@
 
 use super::Lossless;
 use super::context::Context;
+use crate::cluster::NodeId;
 use crate::cluster::lossless::message::Message;
 use crate::cluster::lossless::policy::DataPosition;
 use crate::cluster::lossless::record::Member;
@@ -29,6 +30,8 @@ pub(super) struct Comparison {
     is_behind: bool,
     /// Until when this node waits for an absent member, because it has no other copy to compare with.
     absent_until_ms: i64,
+    /// In a standalone group, the recorded nodes that have been replaced. They are not awaited.
+    former: Vec<NodeId>,
     /// This replica's position at two earlier heartbeats, and the time of the later one. The primary's watermark has long passed the first.
     samples: ([DataPosition; 2], i64),
 }
@@ -88,12 +91,19 @@ impl Lossless {
             );
             cx.env.note(log::Level::Info, text);
         }
-        if self.awaits_absent(cx, &others) {
+        let mut awaited = others.clone();
+        awaited.retain(|member| !self.comparison.former.contains(&member.node));
+        if self.awaits_absent(cx, &awaited) {
             self.comparison.absent_until_ms = now_ms + REPORT_LEASES * self.timing.lease_ms;
         }
         for member in others {
             self.report_position(cx, member, false);
         }
+    }
+
+    /// Names the nodes that a standalone group will forget once it has a primary.
+    pub(in crate::cluster) fn set_former_members(&mut self, nodes: Vec<NodeId>) {
+        self.comparison.former = nodes;
     }
 
     /// Whether only absent members could show that this node lacks data, and they still have time to start. Under

@@ -88,7 +88,7 @@ impl Cluster {
     pub(super) fn forget_former_members(&mut self, group: &GroupSettings) {
         let listed = group.members.iter().map(|member| self.node_at(member));
         let Some(listed) = listed.collect::<Option<Vec<NodeKey>>>() else {
-            return;
+            return self.lossless.set_former_members(Vec::new());
         };
         let listed: Vec<NodeId> = (listed.into_iter().chain([self.members.myself]))
             .map(|key| self.members.nodes[key].id)
@@ -107,6 +107,8 @@ impl Cluster {
             }
             recorded.extend(retired.iter().map(|keeper| keeper.node));
         }
+        let former = recorded.iter().filter(|node| !listed.contains(node));
+        self.lossless.set_former_members(former.copied().collect());
         for key in self.known_nodes().collect::<Vec<_>>() {
             let id = self.members.nodes[key].id;
             if !listed.contains(&id) && !recorded.contains(&id) && self.me().primary != Some(key) {
