@@ -111,7 +111,7 @@ impl Cluster {
     pub(super) fn forget_former_members(&mut self, group: &GroupSettings) {
         let listed = group.members.iter().map(|member| self.node_at(member));
         let Some(listed) = listed.collect::<Option<Vec<NodeKey>>>() else {
-            return;
+            return self.lossless.set_former_members(Vec::new());
         };
         if self.lossless.led_group().is_some() && !listed.contains(&self.members.myself) {
             // It is tried again until a listed replica is in sync.
@@ -140,6 +140,8 @@ impl Cluster {
             }
             recorded.extend(retired.iter().map(|keeper| keeper.node));
         }
+        let former = recorded.iter().filter(|node| !listed.contains(node));
+        self.lossless.set_former_members(former.copied().collect());
         for key in self.known_nodes().collect::<Vec<_>>() {
             let id = self.members.nodes[key].id;
             if !listed.contains(&id) && !recorded.contains(&id) && self.me().primary != Some(key) {
