@@ -158,10 +158,14 @@ impl ClusterBoot {
         })
     }
 
-    /// Whether this node was a replica when its file was written.
+    /// Whether this node starts as a replica: it was one when its file was written, and knows the address of its primary.
     pub fn is_replica(&self) -> bool {
-        let mut lines = self.conf.iter().flat_map(|conf| &conf.nodes);
-        lines.any(|line| line.flags.has(NodeFlags::MYSELF) && line.flags.has(NodeFlags::REPLICA))
+        let lines = || self.conf.iter().flat_map(|conf| &conf.nodes);
+        let own = lines().find(|line| line.flags.has(NodeFlags::MYSELF));
+        let primary = own
+            .filter(|line| line.flags.has(NodeFlags::REPLICA))
+            .and_then(|line| line.primary);
+        lines().any(|line| Some(line.id) == primary && !line.address.ip.is_empty())
     }
 }
 
@@ -360,15 +364,11 @@ impl Bus {
             bus.accept_links(cx, listener);
         }
 
-        match primary.filter(|address| !address.ip.is_empty()) {
-            Some(primary) => {
-                let port = primary.client_port(cx.config.tls_replication);
-                replication
-                    .upstream
-                    .begin_as_replica(cx, primary.ip.to_string(), port);
-            }
-            None if cx.config.replicaof.is_some() => {} // a member whose group has yet to form
-            None => cx.begin_as_primary(),
+        if let Some(primary) = primary.filter(|address| !address.ip.is_empty()) {
+            let port = primary.client_port(cx.config.tls_replication);
+            replication
+                .upstream
+                .begin_as_replica(cx, primary.ip.to_string(), port);
         }
         // The cores get the first map before they accept clients.
         cx.ask_all(CoreAsk::TakeSlotMap(bus.cluster.shared_slot_map()), None);

@@ -95,17 +95,6 @@ enum Step {
     Cuts(u64),
 }
 
-impl Context {
-    /// At start: nodes.conf names no primary for this node.
-    pub fn begin_as_primary(&self) {
-        self.observatory
-            .replication
-            .is_replica
-            .store(false, Relaxed);
-        crate::control::logging::set_role(false);
-    }
-}
-
 impl Upstream {
     /// Takes the role at start from the configuration, or from nodes.conf, which has been read before.
     pub fn begin_role(&mut self, cx: &Context) {

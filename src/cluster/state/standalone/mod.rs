@@ -100,11 +100,16 @@ impl Cluster {
         (self.env.now_ms - at_ms <= limit_ms).then_some(presence)
     }
 
-    /// The reply to requests for data, if this member is neither a replica nor a primary that can serve.
+    /// The reply to requests for data, if this member neither replicates nor is a primary that can serve.
     pub(super) fn group_outage(&self) -> Option<ErrorReply> {
         let obstacle = &self.standalone.founding.obstacle;
         match self.lossless.outage() {
-            _ if self.me().is_replica() => None,
+            _ if self.me().is_replica() => {
+                let primary = self.me().primary.map(|key| &self.members.nodes[key]);
+                let has_address = primary.is_some_and(|node| !node.address.ip.is_empty());
+                (!has_address && !self.env.observed.is_replicating)
+                    .then_some(ErrorReply::GROUP_NO_SUCCESSOR)
+            }
             Some(error) if self.is_lossless() => Some(error.clone()),
             _ if self.lossless.led_group().is_some() && obstacle.is_empty() => None,
             _ => Some(ErrorReply::group_not_ready(match obstacle.is_empty() {
