@@ -185,7 +185,8 @@ pub async fn awaits_takeover(world: &World) -> Result<bool> {
             return Ok(false);
         }
         let reason = info.field("group_reason");
-        is_asked |= reason.contains("restarted without all") || reason.contains("primary is lost");
+        is_asked |=
+            reason.contains("restarted without all") || reason.contains("its primary is at none");
     }
     Ok(is_asked)
 }
