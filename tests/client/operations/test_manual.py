@@ -56,7 +56,8 @@ def cluster_example(scratch, page, heading=None):
     programs.require("redis-cli")
     first = ports.free_range(9)
     server = scratch / "slotwise"  # returns when the daemon listens, as it does by the time that a user has typed the next command
-    server.write_text(f'#!/bin/sh -e\ncase $0 in *-cli) exec redis-cli "$@" ;; esac\n{shlex.quote(support.default_slotwise())} "$@" --bind 127.0.0.1 {shlex.join(PATIENT)}\n'
+    server.write_text('#!/bin/sh -e\ncase $0 in *-cli) exec redis-cli "$@" ;; esac\n'
+                      f'{shlex.quote(support.default_slotwise())} "$@" --bind 127.0.0.1 {shlex.join(PATIENT)}\n'
                       'until redis-cli -p "$2" PING; do sleep 0.1; done\n')
     server.chmod(0o755)
     starts = {"3000": first, "700": first, "2700": first + 3}
