@@ -1,5 +1,6 @@
 """Standalone groups: starting them, their state according to INFO, and their Sentinel ports."""
 
+import contextlib
 import shutil
 from pathlib import Path
 
@@ -44,9 +45,17 @@ def start_group(servers, *extra, count=3):
     return formed([one.start() for one in members(servers, *AOF, *extra, count=count)])
 
 
+def ask_again(server, *words):
+    """Repeats a request whose connection the member closes, as it does when it becomes a replica."""
+    for _ in range(3):
+        with contextlib.suppress(ConnectionError):
+            return ask(server, *words)
+    return ask(server, *words)
+
+
 def state(server):
     """INFO group, without the prefix of its fields."""
-    lines = ask(server, "INFO", "group").decode().splitlines()[1:]
+    lines = ask_again(server, "INFO", "group").decode().splitlines()[1:]
     return dict(line.removeprefix("group_").split(":", 1) for line in lines if line)
 
 

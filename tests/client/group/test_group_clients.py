@@ -86,7 +86,7 @@ def test_sentinel_failover_hands_over_and_closes_the_clients_of_the_old_primary(
 
 
 def test_a_stopping_primary_hands_over_and_roles_cannot_be_set_by_hand(servers):
-    old, *replicas = start_group(servers, "--cluster-lossless-timeout", "60000")  # only a handover can replace it in time
+    old, *replicas = start_group(servers, "--cluster-lossless-timeout", "60000", "--cluster-manual-failover-timeout", "60000")
     for words in [("REPLICAOF", "NO", "ONE"), ("REPLICAOF", "127.0.0.1", old.port), ("FAILOVER",)]:
         assert b"The group chooses its primary" in ask(replicas[0], *words)
     ask(old, "SET", "a", 1)

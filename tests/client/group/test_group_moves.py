@@ -66,6 +66,7 @@ def test_a_server_under_sentinel_moves_into_a_group(servers, kind):
         application.wait_for_writes()
         shut_down(sentinel)
         shut_down(old)
+        wait_until(lambda: all(b"master_link_status:down" in ask(one, "INFO", "replication") for one in group), 20, "the streams to end")
         assert ask(group[1], "REPLICAOF", "NO", "ONE") == b"OK"
         assert formed(group)[0] is group[1]
         application.wait_for_writes()

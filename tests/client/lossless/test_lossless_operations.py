@@ -262,7 +262,7 @@ def test_the_mode_is_refused_outside_a_cluster(server, scratch, port):
     path.write_text(f"port {port}\nbind 127.0.0.1\ncluster-lossless yes\n")
     for mode in ((), ("--sentinel",)):
         done = subprocess.run([support.default_slotwise(), path, *mode], cwd=scratch, capture_output=True, text=True, timeout=60)
-        assert done.returncode != 0 and "cluster-enabled" in done.stdout + done.stderr
+        assert done.returncode != 0 and "'group-name' and 'group-members'" in done.stdout + done.stderr
 
 
 def test_a_primary_whose_import_is_uncommitted_refuses_to_become_a_replica(clusters):

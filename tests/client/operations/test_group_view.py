@@ -60,7 +60,7 @@ def test_lost_members_are_named_with_remedies_that_work_in_a_group(servers):
     old, *replicas = start_group_sites(servers)
     name = f"127.0.0.1:{old.server.port}"
     for site in replicas:
-        wait_until(lambda site=site: site.event()["timeline"], 30, "the first event")
+        wait_until(lambda site=site: site.event()["work"], 30, "the first samples")
     kill(old.server)
     primary, replica = formed_sites(replicas)
     for site in replicas:

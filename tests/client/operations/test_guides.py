@@ -218,6 +218,16 @@ def test_the_cluster_guide(machine, request):
     assert hosts.run([command.replace("$host", host) for host in addresses.split()], nodes[5]) == ["OK"] * 3
 
 
+def test_the_setup_of_a_standalone_group(machine):
+    hosts = Hosts(machine)
+    [start] = example("failover", "Set up a standalone group")
+    start = re.sub(r"host(\d)", lambda host: f"127.0.0.1:{hosts.ports[str(int(host[1]) + 1)]}", start)
+    machine.run_line("export REDISCLI_AUTH=SECRET")
+    for number in (2, 3, 4):
+        hosts.start(f"{start} {' '.join(PATIENT)} --port 6379 --group-sentinel-port {ports.free_port()}", number)
+    wait_until(lambda: {"group_state:ok", "group_members_in_sync:3"} <= set(hosts.run(["redis-cli -h 10.0.0.2 INFO group"])[0].split()), 30, "the group")
+
+
 def test_the_setup_of_a_lossless_cluster(machine):
     hosts = Hosts(machine)
     start, login, *join = example("failover", "Set up a lossless cluster")
