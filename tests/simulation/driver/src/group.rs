@@ -187,6 +187,9 @@ pub async fn awaits_takeover(world: &World) -> Result<bool> {
         let reason = info.field("group_reason");
         is_asked |=
             reason.contains("restarted without all") || reason.contains("its primary is at none");
+        // An empty member that has followed an outdated record reports only that there is no primary.
+        is_asked |= reason.contains("no other has replaced it")
+            && world.machines.iter().all(|it| it.has_lost_data.get());
     }
     Ok(is_asked)
 }
