@@ -1,8 +1,8 @@
 """CPU and memory counters, the redis-benchmark driver and the latency probe.
 
-Server CPU is the first field of /proc/PID/task/*/schedstat, in nanoseconds and summed over all threads, because
-/proc/PID/stat counts in ticks of 10 ms and a run at c=1 would be all rounding. The second field is the time spent
-runnable but not running: it says how much other work on the machine disturbed the server.
+Server CPU is the process's CPU clock, because /proc/PID/stat counts in ticks of 10 ms, and /proc/PID/task loses the threads that have
+ended, such as io_uring's workers. The second field of schedstat is the time spent runnable but not running: it says how much other work
+on the machine disturbed the server.
 """
 
 import json
@@ -25,13 +25,12 @@ SAMPLE_REQUESTS: dict[tuple[object, ...], int] = {}
 
 def server_cpu_ns(pid):
     """(CPU nanoseconds, run-queue wait nanoseconds) of all threads of a process."""
-    cpu = wait = 0
+    cpu, wait = time.clock_gettime_ns(~pid << 3 | 2), 0  # the clock ID that clock_getcpuclockid(3) returns
     for task in os.listdir(f"/proc/{pid}/task"):
         try:
             fields = Path(f"/proc/{pid}/task/{task}/schedstat").read_text().split()
         except OSError:
             continue  # the thread ended between listing and reading
-        cpu += int(fields[0])
         wait += int(fields[1])
     return cpu, wait
 

@@ -1,9 +1,7 @@
 """Clusters of each product: how long a failover takes, and what it costs to wait for a replica."""
 
 import argparse
-import os
 import signal
-import statistics
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -13,10 +11,9 @@ import lossless_kit
 import programs
 import support
 
-from bench.throughput.peers import WARM_UP_SECONDS
-from bench.throughput.scaling import Setup, await_replica
-from bench.throughput.scaling_load import Plan, connected_load
-from bench.throughput.scaling_plan import Placement
+from bench.throughput import peers
+from bench.throughput.scaling import Setup
+from bench.throughput.scaling_load import Plan
 from bench.throughput.scaling_rows import ROWS, Keyspace, prepare
 
 PRODUCTS = (("s", lossless_kit.LOSSLESS), ("s", ()), ("r8", ()), ("v", ()))
@@ -52,20 +49,9 @@ def failover(nodes: list[support.Server], fault: signal.Signals) -> float:
         return time.monotonic() - began
 
 
-def set_rates(cases: list[tuple[support.Server, bool]], clients: int, depth: int, options: argparse.Namespace) -> list[float]:
-    """SETs per second for each primary, with or without WAIT."""
-    cpus = sorted(os.sched_getaffinity(0))
+def writes(cases: list[tuple[list[support.Server], bool]], clients: int, depth: int, options: argparse.Namespace) -> list[Setup]:
+    """The results of SET for each primary with its replica, with or without WAIT."""
     pipelines = prepare(ROWS["set"], Keyspace(options.keys, zipf=False, tagged=False), depth, clients, 0).prepared
     plain = Plan(pipelines, depth * len(b"+OK\r\n"), b"")
     waiting = Plan([pipeline + support.encode("WAIT", 1, 0) for pipeline in pipelines], plain.reply_bytes + len(b":1\r\n"), b"")
-    with ExitStack() as stack:
-        setups = []
-        for primary, waits in cases:
-            load = stack.enter_context(connected_load(waiting if waits else plain, [primary.port], clients, 1, cpus))
-            load.run(min(WARM_UP_SECONDS, options.seconds))
-            await_replica(primary)
-            setups.append(Setup([primary], load, Placement(cpus, cpus, 1), clients))
-        for setup in setups * options.rounds:
-            setup.measure(options.seconds, depth)
-            await_replica(setup.servers[0])
-    return [statistics.median(setup.rates) for setup in setups]
+    return peers.compare([(nodes, waiting if waits else plain) for nodes, waits in cases], clients, depth, options)

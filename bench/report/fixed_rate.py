@@ -11,13 +11,14 @@ from support import Server, encode
 
 from bench.common.measure import server_cpu_ns
 
-ROWS = ["CPU of the primary", "CPU of the replica", "Median latency", "p99"]
+ROWS = ["Primary's CPU", "Replica's CPU", "Median latency", "p99"]
+VALUE_BYTES = 200
 
 
-def measure(pair: tuple[Server, Server], rate: int, seconds: float, waits: bool) -> list[float]:
+def measure(pair: list[Server], rate: int, seconds: float, waits: bool) -> list[float]:
     """One figure for each of ROWS."""
     suffix, expected = (encode("WAIT", 1, 0), b"+OK\r\n:1\r\n") if waits else (b"", b"+OK\r\n")
-    requests = [encode("SET", f"key:{n}", "v" * 200) + suffix for n in range(int(rate * seconds))]
+    requests = [encode("SET", f"key:{n}", "v" * VALUE_BYTES) + suffix for n in range(int(rate * seconds))]
     with ExitStack() as stack:
         sockets = [stack.enter_context(pair[0].client()).socket for _ in range(50)]
         before, begun, latencies = [server_cpu_ns(it.pid)[0] for it in pair], time.monotonic(), []

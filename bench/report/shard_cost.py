@@ -8,12 +8,15 @@ import binascii
 import contextlib
 import random
 import socket
-import statistics
 import time
+from argparse import Namespace
 from typing import NamedTuple
 
 import support
-from process_kit import cpu_seconds, read_exactly
+from process_kit import read_exactly
+
+from bench.common import paired
+from bench.common.measure import server_cpu_ns
 
 CLIENTS, REQUESTS_PER_CLIENT, VALUE = 400, 64, b"v" * 64
 KEYS = [b"key:%09d" % number for number in range(100_000)]
@@ -31,23 +34,30 @@ class Workload(NamedTuple):
 
 WORKLOADS = [
     Workload("GET", GET),
-    Workload("GET, pipeline 16", GET, 16),
+    Workload("GET ×16", GET, 16),
     Workload("MGET of 10", MGET),
-    Workload("SET with the AOF, pipeline 16", SET, 16, "yes"),
+    Workload("SET ×16, AOF", SET, 16, "yes"),
 ]
 
 
-def sample(server: support.Server, inputs: dict[socket.socket, list[bytes]], replies: bytes, seconds: float) -> float:
+class Traffic(NamedTuple):
+    server: support.Server
+    inputs: dict[socket.socket, list[bytes]]  # the pipelines that each client may send
+    replies: bytes  # to any of them
+
+
+def sample(traffic: Traffic, seconds: float) -> float:
     """Microseconds of CPU per pipeline."""
-    count, cpu, end = 0, cpu_seconds(server.pid), time.monotonic() + seconds
-    while time.monotonic() < end:
+    server, inputs, replies = traffic
+    count, cpu, end = 0, server_cpu_ns(server.pid)[0], time.monotonic() + seconds
+    while not count or time.monotonic() < end:
         with server.suspended():
             for connection, pipelines in inputs.items():
                 connection.sendall(random.choice(pipelines))
         for connection in reversed(inputs):
             assert read_exactly(connection, len(replies)) == replies
         count += len(inputs)
-    return float(cpu_seconds(server.pid) - cpu) / count * 1e6
+    return float(server_cpu_ns(server.pid)[0] - cpu) / count / 1e3
 
 
 def pipelines(workload: Workload, keys: list[bytes]) -> list[bytes]:
@@ -55,20 +65,30 @@ def pipelines(workload: Workload, keys: list[bytes]) -> list[bytes]:
     return [form % tuple(random.choices(keys, k=form.count(b"%s"))) for _ in range(REQUESTS_PER_CLIENT // workload.depth)]
 
 
-def measure(program: str, shards: int, workload: Workload, rounds: int, seconds: float) -> list[float]:
-    """Microseconds of CPU per request with local keys, and with any keys."""
+def connect(stack: contextlib.ExitStack, program: str, shards: int, workload: Workload) -> list[Traffic]:
+    """Starts a server. Returns its traffic with local keys, and with any keys."""
     by_shard: list[list[bytes]] = [[] for _ in range(shards)]
     for key in KEYS:
         by_shard[binascii.crc_hqx(key, 0) % 16384 % shards].append(key)
     options = ["--move-clients", "no", "--save", "", "--appendonly", workload.appendonly, "--auto-aof-rewrite-percentage", "0"]
-    with support.slotwise(program, shards, options) as server, contextlib.ExitStack() as stack:
-        local, spread = {}, {}
-        support.load_pipelined(("127.0.0.1", server.port), (SET % key for key in KEYS), len(b"+OK\r\n"))
-        for _ in range(CLIENTS):
-            client = stack.enter_context(server.client())
-            core = int(client.must("CLIENT", "INFO").partition(b"io-thread=")[2].split()[0])
-            local[client.socket], spread[client.socket] = pipelines(workload, by_shard[core]), pipelines(workload, KEYS)
-        client.send_raw(pipelines(workload, KEYS)[0])
-        replies = b"".join(client.read()[1] for _ in range(workload.depth))
-        samples = [[sample(server, inputs, replies, seconds) for inputs in (local, spread)] for _ in range(rounds)]
-    return [statistics.median(column) / workload.depth for column in zip(*samples, strict=True)]
+    server = stack.enter_context(support.slotwise(program, shards, options))
+    local, spread = {}, {}
+    support.load_pipelined(("127.0.0.1", server.port), (SET % key for key in KEYS), len(b"+OK\r\n"))
+    for _ in range(CLIENTS):
+        client = stack.enter_context(server.client())
+        core = int(client.must("CLIENT", "INFO").partition(b"io-thread=")[2].split()[0])
+        local[client.socket], spread[client.socket] = pipelines(workload, by_shard[core]), pipelines(workload, KEYS)
+    client.send_raw(pipelines(workload, KEYS)[0])
+    replies = b"".join(client.read()[1] for _ in range(workload.depth))
+    return [Traffic(server, inputs, replies) for inputs in (local, spread)]
+
+
+def measure(counts: list[int], workload: Workload, options: Namespace) -> dict[int, list[list[float]]]:
+    """For each shard count, the microseconds of CPU per request in each round: with local keys, and with any keys. `counts` begins with 1."""
+    with contextlib.ExitStack() as stack:
+        # With one shard, every key is local.
+        traffics = [traffic for shards in counts for traffic in connect(stack, options.slotwise, shards, workload)][1:]
+        for traffic in traffics:
+            sample(traffic, options.seconds / 2)  # warm-up
+        one, *others = paired.alternate(traffics, lambda traffic: sample(traffic, options.seconds / 2) / workload.depth, options.rounds)
+    return {1: [one, one], **{shards: others[2 * at:2 * at + 2] for at, shards in enumerate(counts[1:])}}

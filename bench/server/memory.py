@@ -21,7 +21,7 @@ LOG_LINE = """'{"id":'..i..',"level":"info","service":"checkout","message":"orde
 class Shape(NamedTuple):
     title: str
     items: int
-    statement: str  # Lua that adds item i; name(prefix, n) appends n with twelve digits
+    statement: str  # Lua that adds item i; `items` is their number, and name(prefix, n) appends n with twelve digits
     options: tuple[str, ...] = ()
 
 
@@ -39,7 +39,7 @@ SHAPES = [
     Shape("Members of sets of 2,000 integers", 2_000_000, "call('sadd',name('s',i%1000),i)"),
     Shape("Members of one large sorted set", 1_000_000, "call('zadd','z',(i*7919)%1000003,name('m',i))"),
     Shape("Members of sorted sets of 5", 1_000_000, "call('zadd',name('z',i%200000),i,name('m',i))"),
-    Shape("Elements of lists of 3", 900_000, "call('rpush',name('l',i%300000),name('e',i))"),
+    Shape("Elements of lists of 3", 900_000, "call('rpush',name('l',i%math.ceil(items/3)),name('e',i))"),
     Shape("JSON lines in a list, `list-compress-depth 1`", 1_000_000, f"call('rpush','l',{LOG_LINE})", ("--list-compress-depth", "1")),
     Shape("Entries of streams of 3", 300_000, "call('xadd',name('x',i%100000),'*','a',i)"),
 ]
@@ -47,7 +47,7 @@ SHAPES = [
 
 def run_for_items(client: support.Client, items: int, statement: str) -> None:
     script = ("local call=redis.call local function name(prefix,n) return string.format('%s%012d',prefix,n) end "
-              f"for i=0+ARGV[1],ARGV[2]-1 do {statement} end")
+              f"local items={items} for i=0+ARGV[1],ARGV[2]-1 do {statement} end")
     for first in range(0, items, BATCH):
         client.must("EVAL", script, 0, first, min(items, first + BATCH))
 

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 
 import support
 
-from bench.throughput.peers import alternate, peer_servers
+from bench.throughput.peers import compare, peer_servers, plan_for
 from bench.throughput.scaling import VARIANTS, Setup, info, names_from, positive
 from bench.throughput.scaling_rows import VALUE, Command, Draw, Keyspace, Row, populate, prepare, set_one
 
@@ -132,7 +132,8 @@ def measure(application: Application, options: argparse.Namespace) -> list[Setup
                     populate(client, keyspace, options.clients)
             if application.bystander:
                 connect_bystander(stack, server, application.bystander)
-        setups = alternate(servers, pipelines, options)
+        plan = plan_for(servers[0], pipelines)
+        setups = compare([([server], plan) for server in servers], options.clients, pipelines.sequences, options)
         for server in servers:
             stats = info(server, "stats")
             if stats["total_error_replies"] != "0":

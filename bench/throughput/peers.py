@@ -1,24 +1,22 @@
-"""Measures Slotwise, Redis and Valkey in turn on the same CPUs, which the load shares with them."""
+"""Measures Slotwise, Redis and Valkey in paired samples on the same CPUs, which the load shares with them."""
 
 import argparse
 import os
-import statistics
 from contextlib import ExitStack
 
 import programs
 import support
 
-from bench.throughput.scaling import Setup
+from bench.common import paired
+from bench.throughput.scaling import Setup, warm_up_seconds
 from bench.throughput.scaling_load import Plan, connected_load
 from bench.throughput.scaling_plan import Placement
-from bench.throughput.scaling_rows import ROWS, Keyspace, Pipelines, checked_call, populate, prepare
+from bench.throughput.scaling_rows import Pipelines, checked_call
 
 CPUS_PER_LOAD_PROCESS = 4
-WARM_UP_SECONDS = 0.15
 PEERS = {"Redis 8.8": "r8", "Valkey 9.1": "v"}
-WORKLOADS = (("get", 1), ("get", 16), ("set", 16), ("get", 200), ("mset", 16), ("eval", 16))  # row and pipeline depth
 
-Results = dict[str, dict[str, tuple[float, float]]]  # workload, product: requests per second and p99 in milliseconds
+Target = tuple[list[support.Server], Plan]  # a primary and perhaps its replica, and what to send to it
 
 
 def peer_servers(arguments: list[str]) -> list[support.Server]:
@@ -27,36 +25,21 @@ def peer_servers(arguments: list[str]) -> list[support.Server]:
     return [support.redis(programs.peer(kind), [*arguments, "--io-threads", str(count)], name=name) for name, kind in PEERS.items() for count in threads]
 
 
-def alternate(servers: list[support.Server], pipelines: Pipelines, options: argparse.Namespace) -> list[Setup]:
-    """Measures the servers in turn, with the load on the same CPUs. The rates are command sequences per second."""
+def plan_for(server: support.Server, pipelines: Pipelines) -> Plan:
+    with server.client() as client:
+        return Plan(pipelines.prepared, checked_call(client, pipelines.samples[0]) * pipelines.sequences, b"")
+
+
+def compare(targets: list[Target], clients: int, depth: int, options: argparse.Namespace) -> list[Setup]:
+    """The results of each target. A pipeline counts as `depth` requests."""
     cpus = sorted(os.sched_getaffinity(0))
-    with servers[0].client() as client:
-        plan = Plan(pipelines.prepared, checked_call(client, pipelines.samples[0]) * pipelines.sequences, b"")
+    placement = Placement(cpus, cpus, min(clients, -(-len(cpus) // CPUS_PER_LOAD_PROCESS)))
     with ExitStack() as loads:
-        processes = -(-len(cpus) // CPUS_PER_LOAD_PROCESS)
         setups = []
-        for server in servers:
-            load = loads.enter_context(connected_load(plan, [server.port], options.clients, processes, cpus))
-            load.run(min(WARM_UP_SECONDS, options.seconds))
-            setups.append(Setup([server], load, Placement(cpus, cpus, processes), options.clients))
-        for _ in range(options.rounds):
-            for setup in setups:
-                setup.measure(options.seconds, pipelines.sequences)
+        for (primary, *replicas), plan in targets:
+            load = loads.enter_context(connected_load(plan, [primary.port], clients, placement.load_processes, cpus))
+            setups.append(setup := Setup([primary], load, placement, clients, replicas))
+            load.run(warm_up_seconds(options.seconds) if primary.name == "slotwise" else options.seconds)  # the peers move no clients
+            setup.await_replicas()
+        paired.alternate(setups, lambda setup: setup.measure(options.seconds, depth), options.rounds)
     return setups
-
-
-def measure(options: argparse.Namespace) -> Results:
-    keyspace = Keyspace(options.keys, zipf=False, tagged=False)
-    servers = [support.slotwise(options.slotwise, None, name="Slotwise"), *peer_servers([])]
-    results: Results = {}
-    with ExitStack() as running:
-        for server in servers:
-            with running.enter_context(server).client() as client:
-                populate(client, keyspace, options.clients)
-        for name, depth in WORKLOADS:
-            title = f"{ROWS[name].title}, " + (f"pipeline {depth}" if depth > 1 else "no pipeline")
-            setups = alternate(servers, prepare(ROWS[name], keyspace, depth, options.clients, 0), options)
-            best = results[title] = {}
-            for server, setup in zip(servers, setups):
-                best[server.name] = max(best.get(server.name, (0.0, 0.0)), (statistics.median(setup.rates), setup.percentile_ms(0.99)))
-    return results

@@ -2,7 +2,7 @@
 
 For each shard count N, one server with N shards on N CPUs is compared with one shard on one CPU, and with N separate one-shard
 servers on the same N CPUs. The separate servers share nothing (each has the whole dataset and 1/N of the clients), so they show
-what the machine allows. The setups alternate within each round; rates and ratios are medians of the rounds. Latencies are round
+what the machine allows. The setups alternate in random order; rates and ratios are medians of the rounds. Latencies are round
 trips of a whole pipeline, pooled over the rounds. A transaction counts as one request.
 
 Servers get one CPU of each physical core first, one NUMA node after the other. The load runs on the cores that they leave free,
@@ -11,7 +11,7 @@ that busy, its clients are doubled, twice at most. If it stays partly idle, it w
 A rate is marked with * if a load process was over 90 % busy. Replicas have as many shards as their primaries and run on the
 CPUs beyond the largest shard count, or on all CPUs if there are none.
 
-All rows and variants take about 20 minutes on two CPUs; --rows and --variants select fewer. Markdown goes to standard output,
+All rows and variants take about 25 minutes on two CPUs; --rows and --variants select fewer. Markdown goes to standard output,
 progress to standard error, and an SVG chart to --chart. $SLOTWISE_OPTIONS is passed to every server.
 """
 
@@ -29,6 +29,7 @@ from pathlib import Path
 
 import support
 
+from bench.common import paired
 from bench.common.measure import BUSY_SHARE_MAX, server_cpu_ns
 from bench.throughput.scaling_chart import Curve, Point, chart
 from bench.throughput.scaling_load import Load, Plan, connected_load
@@ -36,6 +37,7 @@ from bench.throughput.scaling_plan import IDLE, SATURATED, Host, Placement, defa
 from bench.throughput.scaling_rows import KEYS_PER_COLLECTION, ROWS, SCRIPT_ROW, Keyspace, Pipelines, Row, calibrate, checked_call, encode, populate, prepare
 
 CLIENT_FACTORS = (1, 2, 4)  # multiples of the default number of clients, tried until the server is saturated
+PLACEMENT_SECONDS = 2.0  # Slotwise samples its load every 0.5 s, and needs several samples to settle which cores serve the clients
 LOGIN = ("bench", "bench-password")
 ACL_RULES = ("on", f">{LOGIN[1]}", "~bench:*", "+@read", "+@write", "+@transaction", "+@scripting", "-@dangerous")
 
@@ -59,24 +61,36 @@ class Setup:
     load: Load
     placement: Placement
     clients: int
+    replicas: list[support.Server] = field(default_factory=list)  # whose CPU time counts too
     rates: list[float] = field(default_factory=list)
+    cpu_us: list[float] = field(default_factory=list)  # per request
+    p99_ms: list[float] = field(default_factory=list)
     cpus_used: list[float] = field(default_factory=list)
     load_busy: list[float] = field(default_factory=list)
     round_trips: list[float] = field(default_factory=list)  # of all rounds
 
     def cpu_seconds(self) -> float:
-        return sum(server_cpu_ns(server.pid)[0] for server in self.servers) / 1e9
+        return sum(server_cpu_ns(server.pid)[0] for server in self.servers + self.replicas) / 1e9
+
+    def await_replicas(self) -> None:
+        if self.replicas:
+            for server in self.servers:
+                await_replica(server)
 
     def measure(self, seconds: float, requests_per_pipeline: int) -> None:
         cpu_before = self.cpu_seconds()
         runs = self.load.run(seconds)
+        self.await_replicas()
         cpu = self.cpu_seconds() - cpu_before
         elapsed = max(run.ended for run in runs) - min(run.began for run in runs)
-        self.rates.append(sum(len(run.round_trips) for run in runs) * requests_per_pipeline / elapsed)
+        round_trips = [round_trip for run in runs for round_trip in run.round_trips]
+        requests = len(round_trips) * requests_per_pipeline
+        self.rates.append(requests / elapsed)
+        self.cpu_us.append(cpu / requests * 1e6)
+        self.p99_ms.append(percentile_ms(round_trips, 0.99))
         self.cpus_used.append(cpu / elapsed)
         self.load_busy.append(max(run.cpu_seconds for run in runs) / elapsed)
-        for run in runs:
-            self.round_trips += run.round_trips
+        self.round_trips += round_trips
 
     def saturation(self) -> str:
         return self.placement.saturation(statistics.median(self.cpus_used), statistics.median(self.load_busy))
@@ -87,11 +101,34 @@ class Setup:
     def rate_text(self) -> str:
         return f"{statistics.median(self.rates):,.0f}" + ("*" if statistics.median(self.load_busy) > BUSY_SHARE_MAX else "")
 
-    def percentile_ms(self, share: float) -> float:
-        return sorted(self.round_trips)[math.ceil(share * len(self.round_trips)) - 1] * 1e3
-
     def ratio_to(self, other: "Setup") -> float:
-        return statistics.median(ours / theirs for ours, theirs in zip(self.rates, other.rates))
+        return paired.ratio(self.rates, other.rates).median
+
+
+@dataclass
+class Result:
+    """Of one row. The dictionaries are by shard count, and begin with the same setup of one shard."""
+
+    title: str
+    variant: str
+    sharded: dict[int, Setup]
+    separate: dict[int, Setup]
+
+    def curve(self) -> Curve:
+        ours, theirs = ([setup.point() for setup in group.values()] for group in (self.sharded, self.separate))
+        return Curve(self.title, VARIANTS[self.variant][0], ours, theirs)
+
+    def table_lines(self) -> list[str]:
+        return [table_line(self.title, count, setup, self.sharded[1], self.separate[count] if count > 1 else None) for count, setup in self.sharded.items()]
+
+
+def percentile_ms(seconds: list[float], share: float) -> float:
+    return sorted(seconds)[math.ceil(share * len(seconds)) - 1] * 1e3
+
+
+def warm_up_seconds(sample_seconds: float) -> float:
+    """Shorter for samples so short that they only check that a benchmark runs."""
+    return min(PLACEMENT_SECONDS, 6 * sample_seconds)
 
 
 def progress(text: str) -> None:
@@ -185,6 +222,9 @@ class Bench:
             self.settle(warm_up)
             if warm_up.saturation() != IDLE:
                 break
+        if len(servers) < cpu_count:  # several shards
+            load.run(warm_up_seconds(self.options.seconds))
+            self.settle(warm_up)
         return Setup(servers, load, placement, clients)
 
     def settle(self, setup: Setup) -> None:
@@ -195,31 +235,28 @@ class Bench:
     def counter(self, name: str) -> int:
         return sum(int(info(server, "stats")[name]) for server in self.servers)
 
-    def measure(self, row: Row) -> tuple[list[str], Curve]:
-        """Measures one row and returns its table lines, one per shard count, and its curve."""
+    def measure(self, row: Row) -> Result:
         options = self.options
         pipelines = prepare(row, self.keyspace, 1 if row is SCRIPT_ROW else options.depth, self.client_counts(options.shards[-1])[0], self.script_loops)
         plan = self.plan(pipelines)
         errors, full_syncs = self.counter("total_error_replies"), self.counter("sync_full")
+
+        def sample(setup: Setup) -> None:
+            setup.measure(options.seconds, pipelines.sequences * row.requests)
+            self.settle(setup)
+
         with ExitStack() as stack:
             one = self.connect(stack, plan, self.singles[:1], 1)
             sharded = {count: self.connect(stack, plan, [server], count) for count, server in self.sharded.items()}
             separate = {count: self.connect(stack, plan, self.singles[:count], count) for count in self.sharded}
-            setups = [one, *(setup for count in sharded for setup in (sharded[count], separate[count]))]
-            for number in range(options.rounds):
-                first = number % len(setups)
-                for setup in setups[first:] + setups[:first]:
-                    setup.measure(options.seconds, pipelines.sequences * row.requests)
-                    self.settle(setup)
+            paired.alternate([one, *sharded.values(), *separate.values()], sample, options.rounds)
         if self.counter("total_error_replies") != errors:
             raise RuntimeError(f"a server replied with errors during {row.title}")
         title = row.title + (" (disturbed by a full sync)" if self.counter("sync_full") != full_syncs else "")
         if self.variant == "aof":
             for server in self.servers:
                 rewrite_aof(server)
-        ours, theirs = ([setup.point() for setup in (one, *group.values())] for group in (sharded, separate))
-        lines = [table_line(title, count, setup, one, separate.get(count)) for count, setup in {1: one, **sharded}.items()]
-        return lines, Curve(title, VARIANTS[self.variant][0], ours, theirs)
+        return Result(title, self.variant, {1: one, **sharded}, {1: one, **separate})
 
 
 TABLE_HEAD = """\
@@ -229,7 +266,7 @@ TABLE_HEAD = """\
 
 
 def table_line(title: str, shards: int, setup: Setup, one: Setup, separate: Setup | None) -> str:
-    figures = (setup.percentile_ms(0.5), setup.percentile_ms(0.99), statistics.median(setup.cpus_used), setup.ratio_to(one))
+    figures = (percentile_ms(setup.round_trips, 0.5), percentile_ms(setup.round_trips, 0.99), statistics.median(setup.cpus_used), setup.ratio_to(one))
     limit = (separate.rate_text(), f"{setup.ratio_to(separate):.2f}") if separate else ("-", "-")
     cells = (title, str(shards), setup.rate_text(), *(f"{figure:.2f}" for figure in figures), *limit, str(setup.clients), setup.saturation())
     return "| " + " | ".join(cells) + " |"
@@ -311,9 +348,9 @@ def main() -> None:
             for row in rows[variant]:
                 done += 1
                 progress(f"[{done}/{total}, {time.monotonic() - began:.0f} s] {variant}: {row.title}")
-                row_lines, curve = bench.measure(row)
-                lines += row_lines
-                curves.append(curve)
+                result = bench.measure(row)
+                lines += result.table_lines()
+                curves.append(result.curve())
                 options.chart.write_text(chart(curves, conditions))  # an interrupted run keeps its finished rows
         note = f", calibrated to {bench.script_us:.0f} us" if variant == "script" else ""
         print(f"\n### {VARIANTS[variant][0]}{note}\n", TABLE_HEAD, *lines, sep="\n", flush=True)

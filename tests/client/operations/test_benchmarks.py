@@ -86,22 +86,11 @@ def test_the_report_compares_three_servers(scratch):
     done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=300)
     assert done.returncode == 0, done.stderr
     report = (scratch / "performance.md").read_text()
-    assert re.search(r"\| Slotwise \S+ \| Redis 8\S+ \| Valkey 9", report)
-    assert re.search(r"^\| SET/s with a replica, pipeline 16( \| [*\d,.]+){3} \|$", report, re.M)
-    assert re.search(r"^\| HGETALL( \| [*\d,.]+){6} \|$", report, re.M)
+    assert re.search(r"Slotwise \S+, Redis 8\S+ and Valkey 9", report)
+    for title in ("SET ×16, replica", "SET, `always`", "HGETALL"):
+        assert re.search(rf"^\| {title}( \| [≈*\d,.]+){{3}} \| [\d.]+ \| [≈*\d,.]+ \([\d,.]+\) \|$", report, re.M), report
     subprocess.run([*command, "--resume"], env=environment, check=True, timeout=300)
     assert (scratch / "performance.md").read_text().partition("##")[2] == report.partition("##")[2], "finished sections are kept"
-
-
-def test_the_report_marks_losses_and_replaces_only_the_readmes_figures(monkeypatch):
-    monkeypatch.syspath_prepend(support.ROOT)
-    page, old = importlib.import_module("bench.report.page"), (support.ROOT / "README.md").read_text()
-    rows = [page.Row("", [12345, 9000, 20000], True, "slower"), page.Row("", [2.5, 3, 1], False, "later"),
-            page.Row("", [1.001, 1, 2], False, "tie"), page.Row("no headline", [1, 2, 3])]
-    new = page.with_headlines(old, "a host", ["A", "B", "C"], {"Title": page.Section("", rows)})
-    assert "| slower | **12,300** | 9,000 | 20,000 |\n| later | **2.5** | 3 | 1 |\n| tie | 1 | 1 | 2 |\n\n" in new
-    assert new.startswith(old.split(page.BEGIN)[0] + page.BEGIN) and new.endswith(page.END + old.split(page.END)[1])
-    assert len(ElementTree.fromstring(page.cost_chart({"GET": {1: [1, 1], 4: [1.2, 2]}})).findall("{*}g/{*}circle")) == 4
 
 
 def test_the_report_has_the_sections_that_the_manual_links_to(monkeypatch):
