@@ -48,14 +48,14 @@ def closed_loop(chosen: list[workloads.Workload], figures: tuple[str, ...], opti
 
 
 def throughput(options: Namespace) -> Section:
-    return Section(f"50 clients, {options.keys:,} keys, values of {len(VALUE)} bytes. Without pipelines the load generator can be the limit,\n"
-                   "so compare the CPU. p99 covers a whole pipeline. Each peer's better figure counts, with one I/O thread or one per CPU.\n"
-                   "The job script runs INCR, HSET of a computed key, and ZADD.",
+    return Section(f"50 clients, {options.keys:,} keys, values of {len(VALUE)} bytes. Without pipelines the load generator can be the limit:\n"
+                   "compare CPU. p99 covers a whole pipeline. Each peer's better figure counts, with one I/O thread or one per CPU.\n"
+                   "The job script runs INCR, HSET (computed key) and ZADD.",
                    closed_loop(workloads.IN_MEMORY, ("rates", "cpu_us", "p99_ms"), options), columns=["Requests/s", "CPU, µs", "p99, ms"])
 
 
 def durable_writes(options: Namespace) -> Section:
-    return Section("The same clients and values, with `appendfsync everysec`. With `always`, the disk is the limit. CPU includes the replica's.",
+    return Section("The same load, with `appendfsync everysec`. With `always`, the disk is the limit. CPU includes the replica's.",
                    closed_loop(workloads.DURABLE, ("rates", "cpu_us"), options), columns=["Requests/s", "CPU, µs"])
 
 
@@ -64,7 +64,7 @@ def job_queues(options: Namespace) -> Section:
             for library in workloads.installed_libraries()]
     if not rows:
         return Section("No queue library is installed.")
-    return Section(f"One producer and {workloads.WORKERS} workers, which are the limit. The AOF is on.", rows, columns=["CPU per job, µs"])
+    return Section(f"With the AOF. One producer and {workloads.WORKERS} workers are the limit.", rows, columns=["CPU per job, µs"])
 
 
 def latency(options: Namespace) -> Section:
@@ -77,8 +77,8 @@ def latency(options: Namespace) -> Section:
         paired.alternate(cases, sample, 2)  # warm-up
         figures = by_figure(paired.alternate(cases, sample, options.rounds))
     rows = [Row(title, mode) for title, samples in zip(fixed_rate.ROWS, figures) for mode in (samples[:len(KINDS)], samples[len(KINDS):])]
-    return Section(f"{FIXED_RATE:,} SETs of {fixed_rate.VALUE_BYTES} bytes per second over 50 connections, with the AOF and a replica. With WAIT, `WAIT 1 0` "
-                   "follows each request\nor pipeline.", rows, columns=["µs", "With WAIT"])
+    return Section(f"{FIXED_RATE:,} SETs of {fixed_rate.VALUE_BYTES} bytes per second over 50 connections, with the AOF and a replica.\n"
+                   "With WAIT, `WAIT 1 0` follows each SET.", rows, columns=["µs", "With WAIT"])
 
 
 def long_commands(options: Namespace) -> Section:
@@ -101,7 +101,7 @@ def bytes_per_item(options: Namespace) -> Section:
         with ThreadPoolExecutor() as pool:
             sizes = list(pool.map(memory.bytes_per_item, map(SERVERS.of_kind, KINDS), [shape] * len(KINDS)))
         rows.append(Row(shape.title, [[max(0, size)] for size in sizes], False, "Bytes per 64-byte string with a TTL" if "TTL" in shape.title else ""))
-    return Section(f"The growth of the resident set with {options.elements:,} items, measured once. Names have 13 to 17 bytes.",
+    return Section(f"Resident set growth with {options.elements:,} items, measured once. Names have 13 to 17 bytes.",
                    rows, columns=["Bytes per item"])
 
 
@@ -120,7 +120,7 @@ def snapshots(options: Namespace) -> Section:
         figures = by_figure(paired.alternate(list(zip(KINDS, saving, logging)), sample, options.rounds))
     titles = ("BGSAVE, s", "Longest write meanwhile, ms", "Extra memory meanwhile, %", "Full sync, s", "Startup from a snapshot, s", "Startup from the AOF, s")
     return Section(f"{keys:,} strings of 64 bytes. During BGSAVE and the sync, a client overwrites {persistence.WRITES_PER_SECOND:,} random keys per second.\n"
-                   "The AOF has one SET per key. Files are in the page cache. A full sync is timed from REPLICAOF.",
+                   "The AOF has one SET per key. Files are in the page cache. Syncs are timed from REPLICAOF.",
                    [Row(*row) for row in zip(titles, figures)])
 
 
@@ -152,8 +152,8 @@ def waiting(options: Namespace) -> Section:
                                               ("Lossless", [setups[6], *setups[4:6]], "The same in lossless mode, peers with WAIT")):
                 rows += [Row(title, [setup.rates for setup in compared], True, headline if clients == 1 else ""),
                          Row(title, [setup.cpu_us for setup in compared])]
-    return Section("A cluster of one primary and one replica, without the AOF. Lossless mode is compared with the peers' WAIT. A real network adds its\n"
-                   "round trip.", rows, columns=["SET/s", "CPU, µs"])
+    return Section("A cluster of one primary and one replica, no AOF. WAIT follows each pipeline, and the peers use it against lossless mode.\n"
+                   "A real network adds its round trip.", rows, columns=["SET/s", "CPU, µs"])
 
 
 def real_scaling(options: Namespace) -> Section:
@@ -172,7 +172,7 @@ def real_scaling(options: Namespace) -> Section:
                              *(marked(ratio_text(ratio), ratio, True) for ratio in ratios), number(statistics.median(setup.cpu_us)),
                              "yes" if setup.point().is_saturated else "no"])
     method = (f"One CPU per shard, pipelines of {own.depth}. As many separate one-shard servers show what the machine allows. The load uses\n"
-              "spare CPUs, if any. A saturated server uses 90 % of its CPUs. Copying requests and replies between cores is much of a cheap command's cost.")
+              "spare CPUs, if any. Saturated means 90 % busy. Copying between cores is much of a cheap command's cost.")
     head = [f"{largest} shards", "Requests/s", "Ratio to one shard", "To separate servers", "CPU, µs", "Saturated"]
     charts = {SCALING_CHART: chart(curves, f"{len(host.cpus)} CPUs, pipelines of {own.depth}")} if len(own.shards) >= CHART_POINTS_MIN else {}
     return Section(f"{method}\n\n{table(head, rows)}", charts=charts)
@@ -186,9 +186,9 @@ def cost_of_shards(options: Namespace) -> Section:
         one = samples[1][0]
         title = f"{workload.name}: {number(statistics.median(one))} µs with one shard"
         costs[title] = {shards: [paired.ratio(cpu, one) for cpu in pair] for shards, pair in samples.items()}
-    return Section(f"CPU under saturation: the server is suspended while {shard_cost.CLIENTS} clients send, with `move-clients no`,\n"
+    return Section(f"To saturate it, the server is suspended while {shard_cost.CLIENTS} clients send, with `move-clients no`,\n"
                    f"{len(shard_cost.VALUE)}-byte values and samples of {options.seconds / 2:g} s. With local keys, no request leaves its core.\n"
-                   "More shards than CPUs add context switches and hide contention, so this shows overhead, not scaling.\n"
+                   "More shards than CPUs add context switches and hide contention, so this shows only overhead.\n"
                    "Below saturation a request costs more, because fewer connections share a message between cores.", charts={COST_CHART: cost_chart(costs)})
 
 
