@@ -70,6 +70,13 @@ def test_every_directive_and_enum_value_is_accepted(servers, kind):
         assert refused - {(b"tls-auth-clients-user", b"URI")} == set(), "refused values"
 
 
+def test_a_pattern_of_config_get_finds_what_it_finds_in_redis_8(servers, client):
+    with servers.redis8() as peer, peer.client() as theirs:
+        for pattern in ("*", "slowlog-*", "stream-*"):
+            expected, found = (pairs(one.must("CONFIG", "GET", pattern)).keys() for one in (theirs, client))
+            assert expected - found == set(), pattern
+
+
 def test_newer_values_survive_a_rewrite(servers):
     lines = [
         'notify-keyspace-events "AnocE"', "cluster-slot-stats-enabled cpu net", "repl-diskless-load flushdb", "log-format json", "io-threads 256",

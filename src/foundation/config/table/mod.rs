@@ -70,10 +70,7 @@ pub(super) const DROPPED: [&str; 3] = [
 ];
 
 /// What Valkey calls directives of Redis. These names are understood and not listed.
-pub(super) const ALSO_CALLED: [(&str, &str); 5] = [
-    ("bio-cpulist", "bio_cpulist"),
-    ("aof-rewrite-cpulist", "aof_rewrite_cpulist"),
-    ("bgsave-cpulist", "bgsave_cpulist"),
+pub(super) const ALSO_CALLED: [(&str, &str); 2] = [
     (
         "commandlog-execution-slower-than",
         "slowlog-log-slower-than",

@@ -1,5 +1,5 @@
 //! The directives that Redis 7.4 to 8.10 added to those of 7.2, and one that 7.0 dropped.
-//! CONFIG GET shows them when asked for by name.
+//! A pattern of CONFIG GET matches those that it matches in Redis 8.8.
 
 use super::{INT_MAX, LONG_COUNT, LONG_MAX, base_name, refused};
 use crate::config::directive::Change::{AtRunTime, Settled};
@@ -74,8 +74,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "32",
         AtRunTime,
         Honoured,
-    )
-    .hidden(),
+    ),
     Directive::new(
         "slowlog-entry-max-string-len",
         None,
@@ -83,8 +82,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "128",
         AtRunTime,
         Honoured,
-    )
-    .hidden(),
+    ),
     Directive::new(
         "key-memory-histograms",
         None,
@@ -92,8 +90,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "no",
         AtRunTime,
         Accepted("INFO keysizes reports lengths, not memory usage"),
-    )
-    .hidden(),
+    ),
     Directive::new(
         "lookahead",
         None,
@@ -101,8 +98,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "16",
         AtRunTime,
         Accepted("each core prefetches the data for its pending requests"),
-    )
-    .hidden(),
+    ),
     Directive::new(
         "array-slice-size",
         None,
@@ -110,8 +106,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "4096",
         AtRunTime,
         FIXED_ARRAYS,
-    )
-    .hidden(),
+    ),
     Directive::new(
         "array-sparse-kmax",
         None,
@@ -119,8 +114,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "10",
         AtRunTime,
         FIXED_ARRAYS,
-    )
-    .hidden(),
+    ),
     Directive::new(
         "array-sparse-kmin",
         None,
@@ -128,8 +122,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "5",
         AtRunTime,
         FIXED_ARRAYS,
-    )
-    .hidden(),
+    ),
     Directive::new(
         "stream-idmp-duration",
         None,
@@ -137,8 +130,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "100",
         AtRunTime,
         Honoured,
-    )
-    .hidden(),
+    ),
     Directive::new(
         "stream-idmp-maxsize",
         None,
@@ -146,8 +138,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "100",
         AtRunTime,
         Honoured,
-    )
-    .hidden(),
+    ),
     Directive::new(
         "vset-force-single-threaded-execution",
         None,
@@ -155,8 +146,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "no",
         AtRunTime,
         Accepted("only a long VSIM leaves its shard, and it stays atomic"),
-    )
-    .hidden(),
+    ),
     Directive::new(
         "aof-load-corrupt-tail-max-size",
         None,
@@ -164,8 +154,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "0",
         AtRunTime,
         Honoured,
-    )
-    .hidden(),
+    ),
     Directive::new(
         "replica-full-sync-buffer-limit",
         None,
@@ -173,8 +162,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "0",
         AtRunTime,
         ONE_CONNECTION,
-    )
-    .hidden(),
+    ),
     Directive::new(
         "cluster-compatibility-sample-ratio",
         None,
@@ -182,8 +170,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "0",
         AtRunTime,
         Accepted("cluster compatibility is not sampled"),
-    )
-    .hidden(),
+    ),
     Directive::new(
         "cluster-slot-migration-handoff-max-lag-bytes",
         None,
@@ -191,8 +178,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "1mb",
         AtRunTime,
         Honoured,
-    )
-    .hidden(),
+    ),
     Directive::new(
         "cluster-slot-migration-write-pause-timeout",
         None,
@@ -200,8 +186,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "10000",
         AtRunTime,
         Honoured,
-    )
-    .hidden(),
+    ),
     Directive::new(
         "cluster-slot-migration-max-archived-tasks",
         None,

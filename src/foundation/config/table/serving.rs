@@ -131,7 +131,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     ),
     Directive::new(
         "bio_cpulist",
-        None,
+        Some("bio-cpulist"),
         Kind::OPTIONAL_TEXT,
         "",
         AtStart,
@@ -139,7 +139,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     ),
     Directive::new(
         "aof_rewrite_cpulist",
-        None,
+        Some("aof-rewrite-cpulist"),
         Kind::OPTIONAL_TEXT,
         "",
         AtStart,
@@ -147,7 +147,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     ),
     Directive::new(
         "bgsave_cpulist",
-        None,
+        Some("bgsave-cpulist"),
         Kind::OPTIONAL_TEXT,
         "",
         AtStart,

@@ -1,4 +1,4 @@
-//! What a valkey.conf has beside the directives of Redis 7.2. CONFIG GET shows these when asked for by name.
+//! What a valkey.conf has beside the directives of Redis 7.2. A pattern of CONFIG GET matches only those that Redis 8.8 has too.
 
 use core::net::{Ipv4Addr, Ipv6Addr};
 
@@ -45,8 +45,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "10",
         AtRunTime,
         OWN_CORE,
-    )
-    .hidden(),
+    ),
     Directive::new(
         "max-new-tls-connections-per-cycle",
         None,
@@ -54,8 +53,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "1",
         AtRunTime,
         OWN_CORE,
-    )
-    .hidden(),
+    ),
     Directive::new(
         "client-default-resp",
         None,
@@ -141,8 +139,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         "no",
         AtRunTime,
         Honoured,
-    )
-    .hidden(),
+    ),
     Directive::new(
         "log-format",
         None,
@@ -365,8 +362,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
             "authentication by the URI of a certificate",
             "CN",
         ),
-    )
-    .hidden(),
+    ),
     // Snapshots and replies.
     Directive::new(
         "rdb-version-check",
