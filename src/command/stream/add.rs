@@ -241,7 +241,9 @@ fn xsetid(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     if let Some(added) = added {
         stream.entries_added = added;
     }
-    if deleted != StreamId::MIN {
+    if args.caller.client == 0 && args.iter_from(3).eq(super::delete::NONE_DELETED) {
+        stream.max_deleted_id = StreamId::MIN;
+    } else if deleted != StreamId::MIN {
         stream.max_deleted_id = deleted;
     }
     shard.changed_metadata(args.db(), &key, Class::Stream, "xsetid", 1);

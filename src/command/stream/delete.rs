@@ -65,6 +65,10 @@ pub(super) const IDS: Argument = Argument::block(
 )
 .token("IDS");
 
+/// The options of a propagated XSETID that reset the highest deleted id to 0-0. Redis ignores that id and takes the last one, and no
+/// entry is below 0-1 either.
+pub(super) const NONE_DELETED: [&[u8]; 4] = [b"MAXDELETEDID", b"0-0", b"MAXDELETEDID", b"0-1"];
+
 /// The numbers of a stream that a replica has to end up with.
 pub(super) struct Position {
     pub length: u64,
@@ -155,20 +159,15 @@ impl Removal {
             return;
         }
         if self.has_spared {
-            // XDEL moves the highest deleted id, and a trim does not. 0-0 cannot be set; nothing is below 0-1 either.
-            let deleted = now.max_deleted_id.max(StreamId::new(0, 1)).text();
-            let last = now.last_id.text();
+            // XDEL moves the highest deleted id, and a trim does not.
+            let (last, deleted) = (now.last_id.text(), now.max_deleted_id.text());
+            let mut restore = vec![b"XSETID", key.bytes, last.as_bytes()];
+            match now.max_deleted_id == StreamId::MIN {
+                true => restore.extend(NONE_DELETED),
+                false => restore.extend([b"MAXDELETEDID", deleted.as_bytes()]),
+            }
             record_ids(shard, db, &[b"XDEL", key.bytes], &self.entries);
-            shard.effects.record(
-                db,
-                &[
-                    b"XSETID",
-                    key.bytes,
-                    last.as_bytes(),
-                    b"MAXDELETEDID",
-                    deleted.as_bytes(),
-                ],
-            );
+            shard.effects.record(db, &restore);
         } else {
             let length = format_i64(now.length as i64);
             shard

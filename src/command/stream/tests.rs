@@ -421,7 +421,7 @@ fn a_trim_spares_what_is_awaited_and_is_recorded_so_that_older_servers_end_up_al
         h.effects()[2..],
         [
             "XDEL s 2-1",
-            "XSETID s 6-1 MAXDELETEDID 0-1",
+            "XSETID s 6-1 MAXDELETEDID 0-0 MAXDELETEDID 0-1",
             "XTRIM s MAXLEN = 4",
             "XACK s g 1-1",
             "XACK s h 1-1",

@@ -251,6 +251,27 @@ def test_rdb_version_and_compat_version_serve_older_servers_and_clients(servers)
 
 
 @with_and_without_redis
+def test_a_trim_that_skips_entries_keeps_the_highest_deleted_id_on_replicas_and_in_the_aof(servers, with_redis):
+    def deleted_id(client):
+        info = client.must("XINFO", "STREAM", "stream")
+        return info[info.index(b"max-deleted-entry-id") + 1]
+
+    with servers.slotwise(*DEBUG, *NO_DELAY, "--appendonly", "yes") as here, servers.redis8() if with_redis else servers.slotwise() as there:
+        ours, theirs = here.client(), there.client()
+        theirs.must("REPLICAOF", "127.0.0.1", here.port)
+        wait_until(lambda: b"master_link_status:up" in theirs.call("INFO", "replication"), 30, "the full sync")
+        ours.pipeline([("XADD", "stream", f"{number}-1", "field", "value") for number in range(1, 4)])
+        ours.must("XGROUP", "CREATE", "stream", "group", 0)
+        ours.must("XREADGROUP", "GROUP", "group", "consumer", "STREAMS", "stream", ">")
+        ours.must("XACK", "stream", "group", "2-1")
+        assert ours.pipeline([("XTRIM", "stream", "MAXLEN", 1, "ACKED"), ("WAIT", 1, 0)]) == [1, 1]
+        assert deleted_id(ours) == b"0-0"
+        assert deleted_id(theirs) == (b"0-1" if with_redis else b"0-0"), "no command makes Redis reset the ID"
+        ours.must("DEBUG", "LOADAOF")
+        assert deleted_id(ours) == b"0-0"
+
+
+@with_and_without_redis
 def test_nacked_and_trimmed_entries_are_alike_on_replicas_and_after_a_reload(servers, with_redis):
     newest = servers.redis8().start() if with_redis else None
     with servers.slotwise(*DEBUG, *NO_DELAY, "--appendonly", "yes") as here, servers.slotwise(shards=1) as there:
