@@ -260,6 +260,8 @@ pub struct Counted {
     pub bytes: u64,
     /// Its size class, if it may be closed for its size.
     pub class: Option<u8>,
+    /// The last result of [`Output::referenced_bytes`].
+    pub referenced: (u64, u64),
 }
 
 /// A blocked client, as seen by its home core.
@@ -307,6 +309,8 @@ struct Reads {
     /// Pipelines and requests before the latest read.
     earlier_pipelines: u64,
     earlier_requests: u64,
+    /// The period for which the client counts as active.
+    active_period: u32,
 }
 
 impl Reads {
@@ -324,7 +328,14 @@ impl Connection {
             count: self.reads.count + 1,
             earlier_pipelines: self.reads.pipelines(self.commands),
             earlier_requests: self.commands,
+            ..self.reads
         };
+    }
+
+    /// The period for which the client counts in `active_clients`.
+    #[inline]
+    pub fn active_period(&mut self) -> &mut u32 {
+        &mut self.reads.active_period
     }
 
     /// Whether no request has started since the last read.

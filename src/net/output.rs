@@ -474,6 +474,18 @@ impl Output {
         }
     }
 
+    /// The bytes that it holds by reference, and the part of them that nothing else refers to. This reads all blocks.
+    pub fn referenced_bytes(&self) -> (u64, u64) {
+        let (mut all, mut unique) = (0, 0);
+        for block in &self.full {
+            if let Block::Lent { text, .. } = block {
+                all += text.len() as u64;
+                unique += u64::from(text.is_unique()) * text.len() as u64;
+            }
+        }
+        (all, unique)
+    }
+
     /// Capacity of the current block.
     pub fn capacity(&self) -> usize {
         self.current.capacity()

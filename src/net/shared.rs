@@ -32,6 +32,15 @@ impl std::ops::Deref for Shared {
 }
 
 impl Shared {
+    /// Whether nothing else refers to its bytes.
+    pub(super) fn is_unique(&self) -> bool {
+        1 == match self {
+            Shared::Value(text) | Shared::Owned(text) => Arc::strong_count(text),
+            Shared::Message(publication) => Arc::strong_count(publication),
+            Shared::Reply(reply) => Arc::strong_count(reply),
+        }
+    }
+
     /// The string, if this was its last user.
     pub(super) fn into_orphan(self) -> Option<Vec<u8>> {
         match self {

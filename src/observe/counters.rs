@@ -10,6 +10,7 @@ use crate::base::clock::{TickScale, unix_ms};
 use crate::script::Scripts;
 use crate::shard::Hottest;
 
+use super::active_clients::ActiveClients;
 use super::allocator::AllocatorSampler;
 use super::commands::{CommandTotals, CountersByCommand};
 use super::errors::ErrorKinds;
@@ -81,6 +82,8 @@ macro_rules! core_counters {
             pub watchers: Arc<()>,
             /// Quantiles of the shard's eviction scores, zero until it has sampled: `shard/evict.rs`.
             pub evict_quantiles: [Counter; crate::shard::QUANTILES],
+            /// The clients from which it has read recently.
+            pub active_clients: ActiveClients,
             /// Errors by kind.
             pub error_kinds: ErrorKinds,
             /// Requests by execution path.
@@ -249,6 +252,10 @@ core_counters! {
     input_max,
     /// Bytes of the largest output queue (a gauge).
     output_max,
+    /// Bytes that the outputs of its clients hold by reference (a gauge).
+    output_shared,
+    /// The part of those that nothing else refers to (a gauge).
+    output_unshared,
     /// Clients closed for an unfinished request beyond `client-query-buffer-limit`.
     input_limit_closed,
     /// Clients closed for replies beyond `client-output-buffer-limit`.
@@ -396,6 +403,8 @@ impl CoreCounters {
             &self.expired_stale,
             &self.expire_lag_ms,
             &self.largest_client,
+            &self.output_shared,
+            &self.output_unshared,
             &self.key_bytes,
             &self.table_bytes,
             &self.blocking_keys,

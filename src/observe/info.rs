@@ -324,6 +324,8 @@ fn clients(lines: &mut Lines, facts: &Facts<'_>) {
         observatory.sum(|core| Arc::strong_count(&core.watchers) as u64 - 1),
     );
     lines.put("clients_in_timeout_table", facts.sums().timed);
+    let active = super::active_clients::active_clients(observatory, facts.steady_ms);
+    lines.put("active_clients", active);
     lines.put("total_watched_keys", facts.sums().watched);
     lines.put("total_blocking_keys", facts.sums().blocking_keys);
     lines.put(
@@ -402,6 +404,15 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
     lines.put("mem_replica_full_sync_buffer", 0); // the primary buffers writes during a full sync
     lines.put("mem_clients_slaves", memory.replicas);
     lines.put("mem_clients_normal", memory.clients);
+    lines.put("mem_clients_normal_shared", facts.sums().output_shared);
+    lines.put("mem_clients_normal_unshared", facts.sums().output_unshared);
+    for (name, bytes) in [
+        ("output_buffer", &links.migration_unsent_bytes),
+        ("input_buffer", &links.migration_unapplied_bytes),
+        ("input_buffer_peak", &links.migration_unapplied_peak),
+    ] {
+        lines.put_joined("mem_cluster_slot_migration_", name, bytes.load(Relaxed));
+    }
     let cluster_links = links.cluster_link_bytes.load(Relaxed);
     lines.put("mem_cluster_links", cluster_links);
     let queued = facts.observatory.snapshots.log.buffered_memory();

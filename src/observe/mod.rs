@@ -1,5 +1,6 @@
 //! What the server counts. Each core writes only its own counters; a report reads those of all cores.
 //!
+//! - `active_clients.rs`: the clients that have sent something recently
 //! - `allocator.rs`: the allocator's statistics, which the control core measures
 //! - `certificates.rs`: INFO's section `tls`: when the certificates in use expire
 //! - `cluster.rs`: the health and load of the whole cluster, for the metrics and the dashboard
@@ -34,6 +35,7 @@
 //! - `request_latency.rs`: the time from reading a request to sending its reply
 //! - `latencies.rs`: INFO's section on latencies: percentiles of the durations of each command
 
+mod active_clients;
 mod allocator;
 mod certificates;
 mod cluster;

@@ -20,6 +20,12 @@ pub struct Status {
     pub cluster_links: AtomicU32,
     /// Bytes that the links of the cluster's bus take: `mem_cluster_links`.
     pub cluster_link_bytes: AtomicU64,
+    /// Bytes that slot migrations have queued for their targets.
+    pub migration_unsent_bytes: AtomicU64,
+    /// Bytes that they have received from their sources and not applied yet.
+    pub migration_unapplied_bytes: AtomicU64,
+    /// The most such bytes since startup.
+    pub migration_unapplied_peak: AtomicU64,
     /// This server is a replica.
     pub is_replica: AtomicBool,
     /// A replica's link is up: it has all data and follows.

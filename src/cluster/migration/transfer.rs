@@ -258,6 +258,7 @@ pub struct Transfer {
     /// Import: that count when the current channel began.
     channel_from: AtomicU64,
     unapplied: Mutex<usize>,
+    unapplied_peak: AtomicU64,
     applied: Condvar,
     /// By shard: where its log ends after the last batch.
     logged: Mutex<Vec<Option<LogPosition>>>,
@@ -286,6 +287,7 @@ impl Transfer {
             bytes: AtomicU64::new(0),
             channel_from: AtomicU64::new(0),
             unapplied: Mutex::new(0),
+            unapplied_peak: AtomicU64::new(0),
             applied: Condvar::new(),
             logged: Mutex::new(vec![None; shards]),
         }
@@ -415,6 +417,12 @@ impl Transfer {
         }
     }
 
+    /// The bytes of keys and writes that wait to be sent.
+    pub fn unsent_bytes(&self) -> u64 {
+        self.outbox()
+            .map_or(0, |it| it.unsent(Cargo::Keys) + it.unsent(Cargo::Writes))
+    }
+
     /// Whether more keys may be queued. If not, the cores are woken when they may.
     pub fn has_room(&self) -> bool {
         self.outbox()
@@ -438,8 +446,17 @@ impl Transfer {
 
     /// Counts bytes of commands that have arrived, of which `queued` go to the cores.
     pub fn received(&self, bytes: usize, queued: usize) {
-        *lock(&self.unapplied) += queued;
+        let mut unapplied = lock(&self.unapplied);
+        *unapplied += queued;
+        self.unapplied_peak.fetch_max(*unapplied as u64, Relaxed);
+        drop(unapplied);
         self.bytes.fetch_add(bytes as u64, Relaxed);
+    }
+
+    /// The bytes that have arrived and are not applied yet, and their peak.
+    pub fn unapplied_bytes(&self) -> (u64, u64) {
+        let bytes = *lock(&self.unapplied) as u64;
+        (bytes, self.unapplied_peak.load(Relaxed))
     }
 
     /// A shard has applied a batch, and its log ends at `position`.

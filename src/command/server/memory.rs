@@ -5,7 +5,7 @@ use crate::command::client::{Context, Step};
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use crate::config::CompatVersion::{Redis7_4, Redis8_2};
+use crate::config::CompatVersion::{Redis7_4, Redis8_2, Redis8_8};
 use crate::observe::{MemoryFacts, STARTUP_BYTES, ratio};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
@@ -179,6 +179,16 @@ fn memory_stats(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) 
         (Redis7_4, "allocator.muzzy", memory.allocator.muzzy),
         (Redis8_2, "replica.fullsync.buffer", 0),
         (Redis8_2, "script.VMs", interpreters),
+        (
+            Redis8_8,
+            "clients.normal.shared",
+            observatory.sum(|core| core.output_shared.get()),
+        ),
+        (
+            Redis8_8,
+            "clients.normal.unshared",
+            observatory.sum(|core| core.output_unshared.get()),
+        ),
     ];
     newer.retain(|(since, ..)| context.core.config.compat_version.is_at_least(*since));
     reply.map(27 + databases.len() + newer.len());

@@ -239,11 +239,11 @@ fn memory_usage_counts_what_a_key_takes() {
     desk.observatory.core(0).keys[2].set(1);
     let stats = desk.line("MEMORY STATS");
     assert!(
-        stats.starts_with("*68\r\n$14\r\npeak.allocated\r\n"),
+        stats.starts_with("*72\r\n$14\r\npeak.allocated\r\n"),
         "{stats}"
     );
     desk.client.resp3 = true;
-    assert!(desk.line("MEMORY STATS").starts_with("%34\r\n"));
+    assert!(desk.line("MEMORY STATS").starts_with("%36\r\n"));
     assert!(
         desk.line("MEMORY DOCTOR").starts_with("=") && desk.line("MEMORY MALLOC-STATS").len() > 100
     );
@@ -255,11 +255,11 @@ fn memory_stats_writes_as_many_pairs_as_it_says() {
     let mut desk = Desk::new();
     desk.observatory.core(0).keys[2].set(1);
     let stats = desk.line("MEMORY STATS");
-    // Flat RESP2: 33 pairs and one database, whose value is three pairs more.
+    // Flat RESP2: 35 pairs and one database, whose value is three pairs more.
     let values = stats.matches("\r\n$").count()
         + stats.matches("\r\n:").count()
         + stats.matches("\r\n*").count();
-    assert_eq!(values, 2 * 34 + 2 * 3);
+    assert_eq!(values, 2 * 36 + 2 * 3);
 }
 
 #[test]

@@ -493,6 +493,7 @@ impl Bus {
             }
             self.observe_for(cx, replication);
             self.observe_transfers(replication);
+            self.migration.publish_buffers(cx);
             self.drive_lossless(cx, replication, now);
             let turn = self.cluster.end_turn(now);
             self.share_node_ids(cx, replication);

@@ -563,6 +563,7 @@ impl Core {
                 && !bytes.is_empty()
             {
                 self.cx.counters().count_read(bytes.len());
+                self.cx.count_as_active(&mut connection);
                 connection.count_read(bytes.len());
                 let mean = &mut self.cx.allowance.read_bytes;
                 *mean = (7 * *mean + bytes.len()) / 8;

@@ -8,6 +8,7 @@ use crate::net::{Connection, Held, Hold};
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::in_flight::check_progress;
+use crate::engine::clients::memory::count_referenced;
 use crate::engine::context::Context;
 use crate::engine::core::TICK_MS;
 use crate::engine::request::long_input::free_orphans;
@@ -72,6 +73,7 @@ impl Clients {
                 connection.trim_input();
             }
             self.memory.count_client(cx, &mut connection);
+            count_referenced(cx, &mut connection);
             self.put_back(cx, connection);
         }
     }

@@ -55,6 +55,7 @@ impl ClientMemory {
     /// Stops counting a connection that ends.
     pub fn discount_client(&mut self, cx: &Context, connection: &mut Connection) {
         self.set_counted(cx, connection, 0, None);
+        set_referenced(cx, connection, (0, 0));
     }
 
     fn set_counted(
@@ -103,6 +104,19 @@ impl ClientMemory {
             cx.send(core, CoreMessage::Evict);
         }
     }
+}
+
+/// Counts the bytes that a connection's output holds by reference, for INFO.
+pub(super) fn count_referenced(cx: &Context, connection: &mut Connection) {
+    if !connection.state.is_closed() {
+        set_referenced(cx, connection, connection.output.referenced_bytes());
+    }
+}
+
+fn set_referenced(cx: &Context, connection: &mut Connection, new: (u64, u64)) {
+    let old = std::mem::replace(&mut connection.counted.referenced, new);
+    cx.counters().output_shared.add(new.0.wrapping_sub(old.0));
+    cx.counters().output_unshared.add(new.1.wrapping_sub(old.1));
 }
 
 impl Context {

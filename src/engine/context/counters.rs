@@ -34,6 +34,13 @@ impl Context {
         connection.commands += count as u64;
     }
 
+    /// Counts a client from which this core has just read in `active_clients`.
+    #[inline]
+    pub fn count_as_active(&self, connection: &mut Connection) {
+        let active = &self.counters().active_clients;
+        active.count_read(connection.active_period(), self.clock.steady_ms());
+    }
+
     /// This core's counters for a command.
     pub fn counters_of(&self, command: &Registered) -> &CommandCounters {
         &self.counters().commands[usize::from(command.id)]

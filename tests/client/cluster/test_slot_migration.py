@@ -435,3 +435,19 @@ def test_an_import_from_valkey_waits_for_a_handoff_of_its_target(clusters):
     ask(last, "DEBUG", "SLOTMIGRATION", "PREVENT-FAILOVER", 0)
     finish(VALKEY, valkey, middle)
     assert_serves(middle, data)
+
+
+def test_info_shows_the_buffers_of_a_migration(clusters):
+    source, target = form(clusters, "ss", ("--cluster-node-timeout", "60000"))
+    unsent, unapplied, peak = (f"mem_cluster_slot_migration_{name}" for name in ("output_buffer", "input_buffer", "input_buffer_peak"))
+    fill(source)
+    assert field(target, peak) == 0
+    start_and_hold(REDIS, source, target)
+    value = "x" * 20_000_000  # more than the sockets hold
+    with target.suspended():
+        assert ask(source, "SET", key(0, "long"), value) == b"OK"
+        wait_until(lambda: field(source, unsent) >= len(value), 10, "the write to wait on the source")
+    prevent_pause(source, False)
+    finish(REDIS, source, target)
+    wait_until(lambda: field(source, unsent) == field(target, unapplied) == 0, 10, "empty buffers")
+    assert field(target, peak) >= len(value)

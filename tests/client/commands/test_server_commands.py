@@ -7,6 +7,7 @@ is a matter of the server itself (addresses, times, sizes) are compared by their
 import shlex
 
 import pytest
+from support import readable, wait_until
 
 pytestmark = pytest.mark.shards(1, 2)
 
@@ -282,7 +283,8 @@ def test_replies_about_the_server_itself_have_the_shape_of_those_of_redis(both):
     assert not found, "\n".join(found)
 
 
-def test_info_has_every_field_that_redis_has(servers, client):
+@pytest.mark.parametrize("peer", ["redis7", "redis8"])
+def test_info_has_every_field_that_redis_has(servers, client, peer):
     """Except those of its build, which say nothing of ours."""
     of_its_build = {"redis_build_id", "monotonic_clock", "gcc_version"}
 
@@ -291,11 +293,47 @@ def test_info_has_every_field_that_redis_has(servers, client):
         lines = connection.must("INFO", "everything").decode().splitlines()
         return {line.split(":")[0] for line in lines if ":" in line}
 
-    with servers.redis7() as other, other.client() as theirs:
+    with getattr(servers, peer)() as other, other.client() as theirs:
         missing = fields(theirs) - fields(client) - of_its_build
-    # What was counted differs, and so do the commands and errors that have a line.
-    counted = ("cmdstat_", "errorstat_", "latency_percentiles_")
+    # What was counted differs, and so do the commands, errors and threads that have a line.
+    counted = ("cmdstat_", "errorstat_", "latency_percentiles_", "io_thread_")
     assert [name for name in sorted(missing) if not name.startswith(counted)] == []
+
+
+def info_field(client, name):
+    return int(client.must("INFO").decode().partition(f"\n{name}:")[2].split()[0])
+
+
+def test_info_counts_the_clients_that_have_sent_something_recently(server, client):
+    others = [server.client() for _ in range(6)]
+
+    def active_with(senders):
+        for sender in senders * 3:
+            sender.must("PING")
+        return info_field(client, "active_clients")
+
+    for senders in (others, others[:2], []):
+        wait_until(lambda senders=senders: active_with(senders) == len(senders) + 1, 30, f"{len(senders)} clients and the asking one")
+    assert info_field(client, "connected_clients") > len(others)
+
+
+def test_info_counts_the_strings_that_unsent_replies_refer_to(server, client):
+    size = 50_000_000
+
+    def expect(shared, unshared):
+        names = ("mem_clients_normal_shared", "mem_clients_normal_unshared")
+        wait_until(lambda: [info_field(client, name) for name in names] == [shared, unshared], 30, f"{shared} and {unshared} bytes")
+        stats = client.must("MEMORY", "STATS")
+        assert [stats[stats.index(name) + 1] for name in (b"clients.normal.shared", b"clients.normal.unshared")] == [shared, unshared]
+
+    client.must("SETRANGE", "long", size - 1, "x")
+    with server.client() as reader:
+        reader.send("GET", "long")
+        wait_until(lambda: readable(reader), 30, "the reply to begin")
+        expect(size, 0)
+        client.must("DEL", "long")
+        expect(size, size)
+    expect(0, 0)
 
 
 def test_info_counts_pipelines_and_the_reads_that_bring_them(servers):

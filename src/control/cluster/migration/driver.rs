@@ -93,6 +93,21 @@ impl Driver {
         }
     }
 
+    /// Publishes the memory of the transfers for INFO.
+    pub(in crate::control::cluster) fn publish_buffers(&self, cx: &Context) {
+        let (status, mut unsent, mut unapplied) = (&cx.observatory.replication, 0, 0);
+        for transfer in self.transfers.values() {
+            let (bytes, peak) = transfer.unapplied_bytes();
+            unsent += transfer.unsent_bytes();
+            unapplied += bytes;
+            status
+                .migration_unapplied_peak
+                .fetch_max(peak.max(unapplied), Relaxed);
+        }
+        status.migration_unsent_bytes.store(unsent, Relaxed);
+        status.migration_unapplied_bytes.store(unapplied, Relaxed);
+    }
+
     fn close(&mut self, id: ChannelId) {
         if let Some(channel) = self.channels.remove(&id) {
             channel.close();
@@ -209,6 +224,7 @@ impl Bus {
                 _ => cx.pause_cores(DRAIN | ticket.0),
             },
             Step::Stop(ticket) => {
+                self.migration.publish_buffers(cx); // for its peak
                 self.migration.securing.remove(&ticket);
                 self.migration.committing.remove(&ticket);
                 if let Some(transfer) = self.migration.transfers.remove(&ticket) {
