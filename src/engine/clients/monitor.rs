@@ -352,6 +352,28 @@ pub fn feed_monitors(
     }
 }
 
+/// Shows an admitted request that joins no batch, unless it is shown where it runs.
+///
+/// A command with one key is shown now if it runs inline. One that may block always is, since it may run several times before it is served.
+pub fn show_on_arrival(
+    cx: &mut Context,
+    client: &Client,
+    command: &'static Registered,
+    args: &Args<'_>,
+) {
+    let runs_inline = || {
+        command.has_one_key()
+            && args.key(usize::from(command.first_key)).shard(cx.shards) == cx.index
+            && !cx.crosses_link(command, || *args)
+    };
+    if cx.has_monitors()
+        && cx.shard.is_some()
+        && (command.spec.flags.has(Flags::BLOCKING) || runs_inline())
+    {
+        feed_monitors(cx, client, command, args);
+    }
+}
+
 /// Adds the line of a command; none if there are no monitors or the command is not shown.
 pub fn monitor_lines(
     cx: &Context,

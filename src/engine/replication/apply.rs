@@ -31,7 +31,7 @@ use crate::tls::Stream;
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::connections::Connections;
-use crate::engine::clients::monitor::feed_monitors;
+use crate::engine::clients::monitor::show_on_arrival;
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::persistence::journal_gates::JournalWait;
@@ -296,9 +296,7 @@ impl Following {
             self.warn_of_disk_error(cx);
         }
         let Some(multi) = &mut connection.client.multi else {
-            if cx.has_monitors() && cx.shard.is_some() {
-                feed_monitors(cx, &connection.client, command, args);
-            }
+            show_on_arrival(cx, &connection.client, command, args);
             return false;
         };
         if command.spec.flags.has(Flags::IMMEDIATE) || transactions::is_exec(command) {
@@ -685,6 +683,7 @@ impl Core {
             link.disconnect_if(|it| Arc::ptr_eq(it, stream));
         } else {
             link.last_io_ms.store(self.cx.clock.steady_ms(), Relaxed);
+            self.cx.count_as_active(connection);
         }
         status.bytes_in.fetch_add(bytes.len() as u64, Relaxed);
         if completion.result == -libc::ENOBUFS {

@@ -16,7 +16,7 @@ use crate::resp::request::{Args, OwnedArgs};
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::in_flight::measure_results;
-use crate::engine::clients::monitor::feed_monitors;
+use crate::engine::clients::monitor::show_on_arrival;
 use crate::engine::cluster::transfer::holds_back;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
@@ -318,20 +318,8 @@ impl Core {
         {
             return Some(flow);
         }
-        if self.cx.has_monitors() && self.cx.shard.is_some() && is_alone {
-            // If the command runs here, show it now. If another core runs it, that core shows it. But a command that may block
-            // is shown once when it arrives, since it may run several times before it is served.
-            let now = match command.spec.run {
-                _ if command.spec.flags.has(Flags::BLOCKING) => true,
-                Run::Shard(_) => {
-                    let key = args.key(usize::from(command.first_key));
-                    key.shard(self.cx.shards) == self.cx.index
-                }
-                _ => false,
-            };
-            if now {
-                feed_monitors(&mut self.cx, &connection.client, command, args);
-            }
+        if is_alone {
+            show_on_arrival(&mut self.cx, &connection.client, command, args);
         }
         None
     }
