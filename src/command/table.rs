@@ -12,7 +12,7 @@ use crate::resp::request::{Args, Caller};
 
 use super::client::PlanFn;
 use super::prefetch::Reads;
-use super::spec::{Command, Flags, Group, Run};
+use super::spec::{Access, Command, Flags, Group, Run};
 
 /// A command in the table.
 #[derive(Debug)]
@@ -37,6 +37,8 @@ pub struct Registered {
     pub follows_links: bool,
     /// For such a command with one key: its handler when several shards are held.
     pub(crate) across_shards: Option<PlanFn>,
+    /// It deletes keys or elements.
+    pub(crate) removes: bool,
     /// What is prefetched for it besides its key.
     pub(crate) reads: Reads,
     /// That of its declaration, or else its container's.
@@ -299,6 +301,9 @@ impl CommandTable {
             },
             follows_links: spec.flags.has(Flags::LINKED) || matches!(spec.run, Run::Script { .. }),
             across_shards: super::timeseries::handler_across_shards(spec.name),
+            // The key specifications of modules do not always say so.
+            removes: spec.keys.iter().any(|it| it.access.has(Access::DELETE))
+                || spec.name.ends_with(".DEL"),
             reads: Reads::of(spec.flags),
         }));
         self.by_id.push(registered);

@@ -37,6 +37,8 @@ const RECHECK_BYTES: (u64, u64) = (256 << 10, 16 << 10);
 /// Eviction continues to this fraction below the limit, at most `HEADROOM_MAX` bytes, so that not every command has to evict.
 const HEADROOM_DIVISOR: u64 = 2048;
 const HEADROOM_MAX: u64 = 32 << 10;
+/// Without eviction, other clients may take this fraction of the limit, at most the tolerance, while a batch runs.
+const CONCURRENT_DIVISOR: u64 = 8;
 /// Attempts between two reads of the clock and of the other shards' scores and memory (Redis: 16 keys).
 const BATCH: u32 = 16;
 /// Attempts of a batch that may find only keys below the threshold before other cores take over.
@@ -126,6 +128,8 @@ pub(crate) struct Memory {
     recheck_at: u64,
     /// That counter at the last decision.
     checked_at: u64,
+    /// The last sum, and when it was read, in milliseconds on the steady clock.
+    used: (u64, i64),
     /// The last decision. Unless there was enough, every command checks again.
     room: Room,
     /// At the last decision, values that are being freed may have accounted for the whole excess.
@@ -152,6 +156,7 @@ impl Default for Memory {
             is_limited: false,
             recheck_at: 0,
             checked_at: 0,
+            used: (0, i64::MIN),
             room: Room::Enough,
             awaits_freeing: false,
             tolerance: Tolerance::default(),
@@ -210,6 +215,22 @@ impl Memory {
         self.is_limited && stored().wrapping_sub(self.recheck_at) as i64 > 0
     }
 
+    /// The bytes that a batch may add before a write could be refused, or could evict more than any eviction does in advance.
+    #[inline]
+    pub fn room_for_batch(&mut self, cx: &Context, clients: &Clients) -> u64 {
+        let (limit, now_ms) = (cx.config.maxmemory, cx.clock.steady_ms());
+        if self.used.1 != now_ms {
+            self.used = (data_memory(cx, used_memory(cx, &clients.memory)), now_ms);
+        }
+        let free = limit.saturating_sub(self.used.0);
+        match cx.config.maxmemory_policy == MaxmemoryPolicy::Noeviction
+            || cx.counters().evictable.get() == 0
+        {
+            true => free.saturating_sub((limit / CONCURRENT_DIVISOR).min(self.tolerance.bytes_min)),
+            false => free + headroom(limit),
+        }
+    }
+
     /// Called when memory has begun to count that this core has not allocated, which [`Memory::has_grown`] cannot notice.
     pub fn check_before_next_write(&mut self) {
         if self.is_limited && self.room == Room::Enough {
@@ -263,6 +284,9 @@ impl Memory {
         let margin = (cx.config.maxmemory / EMERGENCY_DIVISOR).max(self.tolerance.bytes_min);
         let emergency = self.tolerance.bytes.saturating_add(margin);
         let (count, mut fruitless) = (held.len(), 0);
+        // What earlier requests have removed from any of them makes room.
+        let freeing = held.iter().filter(|shard| count > 1 && shard.has_garbage());
+        freeing.for_each(|shard| cx.publish_shard(shard));
         loop {
             // The shards take turns, and each evicts only keys that are cold for the whole server.
             self.turn = self.turn.wrapping_add(1);
@@ -396,6 +420,7 @@ impl Memory {
         let unchecked = limit
             .checked_sub(used)
             .map_or(RECHECK_BYTES.1, |free| free.min(RECHECK_BYTES.0));
+        self.used = (used, cx.clock.steady_ms());
         self.checked_at = cx.stored_balance();
         self.recheck_at = self.checked_at.wrapping_add(unchecked);
         excess
@@ -412,7 +437,7 @@ impl Memory {
         emergency: u64,
     ) -> u64 {
         let (limit, scale) = (cx.config.maxmemory, cx.observatory.scale);
-        let goal = limit - (limit / HEADROOM_DIVISOR).min(HEADROOM_MAX);
+        let goal = limit - headroom(limit);
         let time = scale.ticks(time_limit_ns(cx.config.maxmemory_eviction_tenacity));
         let (start, evicted_before) = (ticks(), shard.stats.evicted);
         'cycle: loop {
@@ -559,6 +584,11 @@ impl Core {
         }
         self.release_shards(held);
     }
+}
+
+/// How far below the limit eviction ends.
+fn headroom(limit: u64) -> u64 {
+    (limit / HEADROOM_DIVISOR).min(HEADROOM_MAX)
 }
 
 /// Whether a pause or a load keeps the server from evicting.

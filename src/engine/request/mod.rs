@@ -10,6 +10,7 @@
 //! - `admit.rs`: admits new requests; `gate.rs` has the checks, which a resumed batch passes again; `pause.rs` applies pauses
 //! - `backpressure.rs`: makes requests wait while too much memory is in flight; `reply_limit.rs` refuses replies that do not fit
 //! - `dependent.rs`: finds the requests of a pipeline that wait together
+//! - `removals.rs`: finds the writes that need the memory of an earlier removal
 //! - `batch.rs`: fills a pipeline batch; `stream.rs` does so with the transactions of a primary
 //! - `launch.rs`: sends a group of batches on its path; `finish.rs` takes it back and writes the replies
 //! - `forward.rs`: moves fragments between cores, through the queues in `exchange.rs`
@@ -43,6 +44,7 @@ pub(crate) mod plan;
 pub(crate) mod preload;
 pub(crate) mod query;
 mod refuse;
+mod removals;
 pub(crate) mod reply_limit;
 mod stream;
 pub(crate) mod suspend;

@@ -21,6 +21,7 @@ use crate::structures::table::prefetch;
 use crate::engine::cluster::restore::HEAVY;
 use crate::engine::context::Context;
 use crate::engine::request::pipeline::Requests;
+use crate::engine::request::removals::Removals;
 use crate::engine::request::stream::TRANSACTION_REQUESTS_MAX;
 
 /// Requests that are parsed together.
@@ -145,6 +146,8 @@ pub(crate) struct Reading {
     pub gathered: u64,
     /// The first one has run inline on a borrowed shard.
     pub(super) has_borrowed: bool,
+    /// With `maxmemory`: the removals in the batch that is being filled.
+    pub(super) removals: Removals,
 }
 
 impl Reading {

@@ -109,6 +109,8 @@ pub(super) struct Conditions {
     pub home: Option<u16>,
     /// See [`observed_flags`].
     pub observed: Option<Flags>,
+    /// See [`Core::first_after_removal`].
+    pub after_removal: Option<usize>,
 }
 
 impl Core {
@@ -137,6 +139,7 @@ impl Core {
             open: connection.batch.as_ref().map(|batch| batch.order),
             home: is_home_ready.then_some(cx.index as u16),
             observed: observed_flags(self),
+            after_removal: self.first_after_removal(connection, all, items),
         };
         let plan = match self.plan_single_keys(connection, (all, items), conditions) {
             Some(plan) => plan?,
@@ -178,6 +181,7 @@ impl Core {
             publishes |= !has_one_key;
         }
         let applies = !flags.any(observed)
+            && conditions.after_removal.is_none()
             && client.multi.is_none()
             && may_batch(cx, client)
             && !(client.heavy | client.subscribed | connection.tracks)

@@ -133,6 +133,7 @@ fn may_split(core: &Core, connection: &Connection, all: &Args<'_>, commands: &[I
                 open,
                 home,
                 observed,
+                after_removal: None,
             },
         );
         window

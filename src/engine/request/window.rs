@@ -73,7 +73,12 @@ impl<'a> Window<'a> {
         client: &'a Client,
         (all, items): (&'a Args<'a>, &'a [Item]),
         needs: &'a [OnceCell<Need>],
-        Conditions { open, observed, .. }: Conditions,
+        Conditions {
+            open,
+            observed,
+            after_removal,
+            ..
+        }: Conditions,
     ) -> Self {
         let is_usual = observed == Some(Flags::NONE)
             && !(client.subscribed || client.tracking.is_some() || client.heavy)
@@ -162,7 +167,25 @@ impl<'a> Window<'a> {
                 break; // the plan ends here
             }
         }
+        if let Some(from) = after_removal {
+            window.make_sequential(from);
+        }
         window
+    }
+
+    /// Makes the first request from index `from` on that uses data sequential. For a queued command, that is its EXEC.
+    #[cold]
+    fn make_sequential(&mut self, from: usize) {
+        let uses_data = |index: &usize| match self.roles[*index] {
+            Role::Inert => false,
+            Role::Runs(command) | Role::Wide(command) => {
+                !matches!(command.spec.run, Run::Client(_))
+            }
+            Role::Exec(_) => true,
+        };
+        if let Some(index) = (from..self.roles.len()).find(uses_data) {
+            self.orders[index] = self.orders[index].max(Order::Sequential);
+        }
     }
 
     /// The command of a well-formed request.

@@ -52,6 +52,24 @@ def test_removed_elements_make_room_at_once(cache, kind, removal):
         assert written == [20_001] * 100 and field(cache, "evicted_keys") == 0
 
 
+@pytest.mark.parametrize("shape", ["pipeline", "long pipeline", "transaction", "small values"])
+def test_a_deletion_makes_room_for_the_writes_behind_it_on_other_shards(cache, shape):
+    size, writes = 8_000_000, [("SETRANGE", f"new:{number}", 250_000, "x") for number in range(16)]
+    if shape == "small values":
+        writes = [("SET", f"new:{number}", "x" * 100) for number in range(2000)]
+    with cache.client() as client:
+        for attempt in range(8):  # the keys are on different shards
+            client.must("CONFIG", "SET", "maxmemory", 0)
+            client.must("DEL", *(key for _, key, *_ in writes))
+            client.must("SETRANGE", f"old:{attempt}", size, "x")
+            wait_until(lambda: field(cache, "lazyfree_pending_objects") == 0, 10, "the values to be freed")
+            client.must("CONFIG", "SET", "maxmemory", field(cache, "mem_stored") + 100_000)
+            commands = [("DEL", f"old:{attempt}"), *[("EXISTS", "none")] * (40 * (shape == "long pipeline")), *writes]
+            replies = client.transaction(commands) if shape == "transaction" else client.pipeline(commands)
+            assert [reply for reply in replies if isinstance(reply, ErrorReply)] == [] and len(replies) == len(commands), attempt
+            assert field(cache, "evicted_keys") == 0, attempt
+
+
 @pytest.mark.parametrize("removal", ["ZREMRANGEBYRANK large 0 9000", "UNLINK large"])
 def test_a_removal_admits_no_more_than_it_frees(server, client, shards, removal):
     fill(server, client, "zset", 300_000)
