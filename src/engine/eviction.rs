@@ -231,6 +231,17 @@ impl Memory {
         }
     }
 
+    /// Keeps this core from using, without a check, what it has freed since the last one. Other cores may have used that room.
+    #[inline]
+    pub fn forget_freed(&mut self, cx: &Context) {
+        if self.is_limited {
+            let latest = cx.stored_balance().wrapping_add(RECHECK_BYTES.0);
+            if self.recheck_at.wrapping_sub(latest) as i64 > 0 {
+                self.recheck_at = latest;
+            }
+        }
+    }
+
     /// Called when memory has begun to count that this core has not allocated, which [`Memory::has_grown`] cannot notice.
     pub fn check_before_next_write(&mut self) {
         if self.is_limited && self.room == Room::Enough {

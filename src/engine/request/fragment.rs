@@ -100,6 +100,7 @@ impl Core {
         if fragment.is_waiting() {
             return Progress::Done; // its request has begun on the home shard
         }
+        self.memory.forget_freed(&self.cx);
         let slow_before = self.command_log.slow_runs();
         for shard in held.iter_mut() {
             shard.replaying = fragment.is_replayed();

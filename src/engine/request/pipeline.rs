@@ -104,6 +104,7 @@ impl Core {
             caller: Caller::default(),
         };
         (connection.needs, connection.needs_shard) = (0, false);
+        self.memory.forget_freed(&self.cx);
         // A reply also acknowledges earlier writes that had none.
         self.cx.round.depend_on_commit(connection.unlogged.commit);
         connection
