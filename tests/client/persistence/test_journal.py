@@ -45,20 +45,50 @@ def stalled(server):
         client.must("DEBUG", "AOF-FLUSH-SLEEP", 0)
 
 
+@contextlib.contextmanager
+def traced_syncs(server, path, *options):
+    trace = ["-f", "-Y", "-y", "-o", path, "-e", "trace=fdatasync,fsync", *options, "-p", str(server.pid)]
+    with subprocess.Popen([programs.require("strace"), *trace], stderr=subprocess.PIPE) as tracer:
+        try:
+            assert b"attached" in tracer.stderr.readline()
+            yield
+        finally:
+            tracer.terminate()
+
+
+@pytest.mark.root
+@pytest.mark.shards("16-epoll")
+@pytest.mark.parametrize(("policy", "command"), [
+    ("always", mset("x" * 200_000)),
+    ("always", ("BGREWRITEAOF",)),
+    ("always", ("CONFIG", "SET", "appendfsync", "everysec")),
+    ("no", ("CONFIG", "SET", "appendfsync", "always")),
+], ids=["large write", "rewrite", "from always", "to always"])
+def test_a_slow_disk_syncs_the_logs_concurrently(servers, scratch, policy, command):
+    def most_concurrent():
+        running, most = set(), 0
+        for thread, rest in re.findall(r"(?m)^(\d+)<(?:aof-journal|aof-checkpoint|aof-sync)> +(.*)", (scratch / "trace").read_text()):
+            (running.add if "incr.aof" in rest and "unfinished" in rest else running.discard)(thread)
+            most = max(most, len(running))
+        return most
+
+    with servers.slotwise(*ALWAYS, "--appendfsync", policy) as server, server.client() as client:
+        with traced_syncs(server, scratch / "trace", "-e", "inject=fdatasync:delay_enter=300000"):
+            client.must(*mset("small"))
+            client.must(*command)
+            client.must("SET", "after", 1)
+            wait_until(lambda: most_concurrent() >= 4, 20, "concurrent fsyncs")
+        assert client.must("DBSIZE") == len(KEYS) + 1
+
+
 @pytest.mark.root
 @pytest.mark.shards("16-epoll")
 def test_a_write_to_all_shards_takes_one_fsync_and_none_on_a_core(servers, scratch):
-    with servers.slotwise(*ALWAYS) as server, server.client() as client:
-        trace = ["-f", "-Y", "-y", "-o", scratch / "trace", "-e", "trace=fdatasync,fsync", "-p", str(server.pid)]
-        with subprocess.Popen([programs.require("strace"), *trace], stderr=subprocess.PIPE) as tracer:
-            try:
-                assert b"attached" in tracer.stderr.readline()
-                for number in range(100):
-                    client.must(*mset(number))
-            finally:
-                tracer.terminate()
+    with servers.slotwise(*ALWAYS) as server, server.client() as client, traced_syncs(server, scratch / "trace"):
+        for number in range(100):
+            client.must(*mset(number))
     threads = re.findall(r"(?m)^\d+<(.*?)> +f\w*sync\(", (scratch / "trace").read_text())
-    assert set(threads) <= {"aof-journal", "aof-checkpoint"}
+    assert set(threads) <= {"aof-journal", "aof-checkpoint", "aof-sync"}
     assert 100 <= threads.count("aof-journal") < 400, "a commit may begin between two parts of a write"
 
 

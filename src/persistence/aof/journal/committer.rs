@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use smallvec::SmallVec;
 
 use super::open::{OpenJournal, Sizes};
+use super::sync::sync_all;
 use super::{CloseReason, Item, Queue};
 use crate::base::affinity::Helper;
 use crate::base::sys::is_disk_full;
@@ -227,7 +228,14 @@ impl Committer {
     /// Begins a journal. Recovery reads only the latest, so everything before it has to be in the logs.
     fn open(&mut self, logs: &mut [Handover]) -> io::Result<()> {
         self.open.iter_mut().try_for_each(OpenJournal::sync_logs)?;
-        logs.iter_mut().try_for_each(Handover::sync)?;
+        logs.iter_mut().try_for_each(Handover::write)?;
+        let ends: Vec<_> = logs.iter().flat_map(Handover::ends).collect();
+        let files: Vec<_> = ends.iter().map(|it| it.0.clone()).collect();
+        // Without an errno the error is fatal: there is no copy of what a failed fsync has dropped.
+        sync_all(&files).map_err(io::Error::other)?;
+        for (file, end) in ends {
+            file.on_synced(file.written_of(end));
+        }
         let new = OpenJournal::create(self.disk.clone(), self.sizes, logs)?;
         if let Some(set) = &mut *self.status.log.lock_set() {
             set.set_journal(Some(new.first_log()))?;

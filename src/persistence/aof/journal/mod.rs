@@ -8,11 +8,13 @@
 //! - `format.rs`: the names and bytes of the journal's files
 //! - `open.rs`: an open journal: commits, write-back to the logs, and checkpoints
 //! - `replay.rs`: the ends of the logs according to the journal, for recovery
+//! - `sync.rs`: syncs several logs concurrently
 
 mod committer;
 pub mod format;
 mod open;
 mod replay;
+mod sync;
 
 pub use committer::Committer;
 pub use open::Sizes;

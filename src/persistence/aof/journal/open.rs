@@ -12,6 +12,7 @@ use std::thread::JoinHandle;
 
 use super::format::{self, Address, HEADER_BYTES, Record};
 use super::replay::read_tails;
+use super::sync::sync_all;
 use crate::base::accounting::InFlight;
 use crate::base::affinity::Helper;
 use crate::base::in_flight::allocated;
@@ -96,15 +97,6 @@ fn append(log: &LogFile, bytes: &[u8], offset: u64) -> io::Result<()> {
         log.file().start_writeback();
     }
     Ok(())
-}
-
-fn sync_all(files: &[Arc<LogFile>]) -> io::Result<()> {
-    // The disk then works on all of them together.
-    files
-        .iter()
-        .rev()
-        .for_each(|it| it.file().start_writeback());
-    files.iter().try_for_each(|it| it.file().sync())
 }
 
 fn path_of(file: &LogFile) -> &Path {
@@ -326,9 +318,9 @@ impl OpenJournal {
             self.disk
                 .overwrite(path_of(&log.file))?
                 .write_at(&tail.bytes[..length], tail.from)?;
-            log.file.file().sync()?;
         }
-        Ok(())
+        let files: Vec<_> = self.logs.iter().map(|it| it.file.clone()).collect();
+        sync_all(&files)
     }
 
     /// Makes the logs complete and durable, so that they no longer need the journal.

@@ -20,8 +20,8 @@ pub(in crate::persistence::aof) struct Handover {
 }
 
 impl Handover {
-    /// Writes and syncs the earlier appends.
-    pub fn sync(&mut self) -> io::Result<()> {
+    /// Writes the earlier appends.
+    pub fn write(&mut self) -> io::Result<()> {
         if let Some(deferred) = self.deferred.take() {
             deferred.writer.drain();
             if let Some(failure) = deferred.writer.take_failure() {
@@ -33,15 +33,15 @@ impl Handover {
             chunk.file.append(&chunk.bytes, chunk.from)?;
             self.failed.remove(0).file.give_up(false);
         }
-        let ends = self
-            .earlier
-            .iter()
-            .map(|it| (&it.file, it.to))
-            .chain([(&self.file, self.length)]);
-        // Without an errno the error is fatal: there is no copy of what a failed fsync has dropped.
-        ends.filter(|(_, to)| *to > 0)
-            .try_for_each(|(file, to)| file.sync_now(to))
-            .map_err(io::Error::other)
+        Ok(())
+    }
+
+    /// The files that have these appends, each with its length.
+    pub fn ends(&self) -> impl Iterator<Item = (&Arc<LogFile>, u64)> {
+        let earlier = self.earlier.iter().map(|it| (&it.file, it.to));
+        earlier
+            .chain([(&self.file, self.length)])
+            .filter(|(_, to)| *to > 0)
     }
 }
 
