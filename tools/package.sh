@@ -123,6 +123,6 @@ done
 ln -s slotwise "$work/$name/slotwise-cli"
 ln -s slotwise "$work/$name/slotwise-sentinel"
 install -m644 README.md LICENSE config/slotwise.conf deploy/*.service "$work/$name/"
-cp -RL docs "$work/man" "$work/$name/"
+cp -RL docs config deploy "$work/man" "$work/$name/"
 tar -C "$work" -czf "target/$name.tar.gz" --owner=0 --group=0 "$name"
 echo "target/$name.tar.gz"

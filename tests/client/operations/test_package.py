@@ -108,6 +108,7 @@ def test_the_tarball_runs_with_its_own_libraries(built, scratch):
     programs.require("openssl")
     run("tar", "-xzf", next(built.glob("*.tar.gz")), "-C", scratch)
     place = next(scratch.iterdir())
+    assert all((place / linked).is_file() for linked in ("config/slotwise.conf", "deploy/compose.yaml")), "the manual links to them"
     tls_port = support.free_port()
     tls_kit.Authority(scratch).sign("server")
     with support.slotwise(str(place / "slotwise"), shards=None, extra=tls_kit.arguments(scratch, port=tls_port)) as server:
