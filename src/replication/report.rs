@@ -132,3 +132,14 @@ pub struct Report {
     /// The backlog's first byte and its length.
     pub backlog: Option<(u64, u64)>,
 }
+
+impl Report {
+    /// The bytes that the slowest online replica has not acknowledged; `None` without one.
+    pub fn lag_bytes(&self) -> Option<u64> {
+        self.replicas
+            .iter()
+            .filter(|it| it.state == ReplicaState::Online)
+            .map(|it| self.history.offset.saturating_sub(it.offset))
+            .max()
+    }
+}

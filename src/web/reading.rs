@@ -77,6 +77,8 @@ pub(super) struct Second {
     pub errors: f64,
     /// Utilization from 0 to 1: the mean of the cores, and that of the busiest one.
     pub load: [f64; 2],
+    /// The bytes that the slowest online replica has not acknowledged; none without one.
+    pub replica_lag: Option<u64>,
 }
 
 impl Reading {
@@ -135,6 +137,7 @@ impl Reading {
         let latency = |percentile| percentile_us(&self.durations, &before.durations, percentile);
         let loads = self.loads_since(before);
         let mean_load = loads.iter().sum::<f64>() / loads.len().max(1) as f64;
+        let shown = observatory.window.look();
         Second {
             at_s: self.at_ms / 1000,
             requests: rate(requests(self), requests(before)),
@@ -152,6 +155,7 @@ impl Reading {
             evicted: rate(self.evicted, before.evicted),
             errors: rate(self.errors, before.errors),
             load: [mean_load, loads.into_iter().fold(0.0, f64::max)],
+            replica_lag: shown.and_then(|it| it.replication.as_ref()?.lag_bytes()),
         }
     }
 
@@ -291,6 +295,7 @@ impl Second {
             self.stages_us[4],
             self.memory.saturating_sub(self.in_flight),
             self.in_flight,
+            self.replica_lag,
         ])
     }
 }

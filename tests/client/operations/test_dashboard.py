@@ -320,6 +320,23 @@ def test_a_primary_and_its_replica_show_each_other(servers, browser):
         browser.picture("replica")
 
 
+def test_the_lag_chart_follows_a_stalled_replica(servers, browser):
+    def lag():
+        return browser.texts(".chart:has(svg[aria-label='Lag of the slowest replica']):not([hidden]) .now")
+
+    with site(servers, "--repl-diskless-sync-delay", "0") as (primary, port), primary.client() as client:
+        browser.show(port)
+        browser.wait_for("core 0")
+        assert lag() == [], "no chart without replicas"
+        with servers.slotwise("--replicaof", f"127.0.0.1 {primary.port}") as replica:
+            wait_until(lambda: lag() == ["0 B"], 30, "a replica that has caught up")
+            with replica.suspended():
+                client.must("SET", "large", bytes(3 << 20))
+                wait_until(lambda: lag() == ["3.0 MB"], 30, "the unacknowledged write")
+                browser.picture("lag")
+            wait_until(lambda: lag() == ["0 B"], 30, "the replica to catch up")
+
+
 def test_many_cores_are_all_in_sight(servers, browser):
     with site(servers, shards=48) as (_, port):
         browser.show(port, PHONE)
@@ -533,7 +550,7 @@ def test_charts_have_axes_hover_values_and_a_time_range(servers, browser):
         browser.hover(clients, 0.99)
         wait_until(lambda: browser.texts(".tooltip:not([hidden]) > span") == ["7"], 20, "the value under the pointer")
         assert re.fullmatch(r"\d\d:\d\d:\d\d", browser.texts(".tooltip:not([hidden]) > small")[0])
-        assert len(browser.texts(".cursor line")) == len(browser.texts(".chart")), "all charts mark the same moment"
+        assert len(browser.texts(".cursor line")) == len(browser.texts(".chart:not([hidden])")), "all charts mark the same moment"
         browser.hover("h1", 0.5)
         wait_until(lambda: not browser.texts(".tooltip:not([hidden]), .cursor line"), 20, "the values to disappear")
 
