@@ -20,7 +20,7 @@
 //! - `tool.rs`: the settings for loads by `slotwise-dump`
 //! - `markers.rs`: remembers across restarts that an AOF may lack writes
 //! - `checkpoints.rs`: estimates the position of an AOF of version 0.4
-//! - `watermark.rs`: detects that the AOF of a lossless node has become shorter
+//! - `watermark.rs`: detects that the AOF of a lossless node has become shorter or been replaced
 //! - `power_disk.rs`: a simulated disk that knows what a power loss would leave
 
 pub mod check;

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 from cluster_kit import DEBUG, address, ask, cli, configure, field, is_primary, kill, know_each_other, log_of, node_id, ready, shut_down, up_to_date
 from lossless_kit import (
-    AOF, LOSSLESS, PATIENT, corrupt_and_repair, in_sync, join, log_with, lossless_cluster, primary_first, status, wait_for_reply, wait_until_in_sync,
+    AOF, LOSSLESS, PATIENT, corrupt_and_repair, delete_data, in_sync, join, log_with, lossless_cluster, primary_first, status, wait_for_reply,
+    wait_until_in_sync,
 )
 from support import wait_until
 
@@ -210,6 +211,29 @@ def test_the_only_copy_serves_a_shortened_aof_only_after_a_takeover(clusters, ch
     shut_down(node)
     node.start()
     wait_for_reply(node, ("GET", "key"), b"first")
+
+
+def test_a_backup_from_before_a_disk_loss_does_not_pass_for_the_current_aof(clusters, scratch):
+    """The new AOF counts its generations from 1 again, so the backup looks longer."""
+    [node] = lossless_cluster(clusters, 1, 0, AOF)
+    aof = Path(node.dir, "appendonlydir")
+    for _ in range(4):
+        wait_for_reply(node, ("SET", "key", "first"), b"OK")
+        shut_down(node)
+        node.start()
+    wait_for_reply(node, ("GET", "key"), b"first")
+    shut_down(node)
+    shutil.copytree(aof, scratch / "copy")
+    delete_data(node)
+    node.start()
+    wait_for_reply(node, ("GET", "key"), b"restarted without all")
+    assert ask(node, "CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
+    wait_for_reply(node, ("SET", "key", "second"), b"OK")
+    shut_down(node)
+    delete_data(node)
+    shutil.copytree(scratch / "copy", aof)
+    node.start()
+    wait_for_reply(node, ("GET", "key"), b"restarted without all")
 
 
 @pytest.mark.parametrize("change, lost, best", [(corrupt_and_repair, b"second", 1), (truncate, b"fourth", 0)])
