@@ -36,6 +36,8 @@ pub struct Inputs<'a> {
     pub is_sole_primary: bool,
     /// A change of the in-sync set is waiting for its outcome.
     pub is_proposing: bool,
+    /// The nodes that may join the in-sync set, unless all may.
+    pub eligible: Option<&'a [NodeId]>,
 }
 
 impl Inputs<'_> {
@@ -137,6 +139,7 @@ impl Replica {
             ((inputs.now_ms - self.offline_ms) / PATIENCE_DIVISOR).min(timing.stall_ms() / 2);
         let qualifies = self.lag_ms? <= timing.heartbeat_ms().max(patience_ms)
             && inputs.health(&member) != NodeHealth::Stopping
+            && inputs.eligible.is_none_or(|it| it.contains(&member.node))
             && grant.is_linked
             && member.replica_id() == link.id
             && self.lease_until_ms > inputs.boot_ms

@@ -266,6 +266,7 @@ impl Primary {
             is_caught_up: self.is_caught_up,
         };
         let changes = self.tenure.tick(&Inputs {
+            eligible: None,
             group: &self.record.groups[0],
             replication: &ReplicationStatus {
                 offset: 5,

@@ -81,6 +81,7 @@ impl Cluster {
         {
             return;
         }
+        self.admit_recorded_node(link, header);
         let sender = self.members.sender(&mut self.env, link, header);
         self.send_queued_gossip();
         if let Some(sender) = sender {

@@ -1,6 +1,7 @@
 """How a standalone group forms, and how its members are lost and replaced."""
 
 import subprocess
+from pathlib import Path
 
 import pytest
 from cluster_kit import ask, configure, field, kill, log_of, shut_down
@@ -188,7 +189,7 @@ def test_files_that_a_plain_server_has_changed_do_not_replace_those_in_sync(serv
 def test_members_that_leave_stay_in_sync_until_the_new_ones_are(servers):
     primary, *leaving = group = start_group(servers)
     ask(primary, "MSET", "kept", 1, *range(2000))
-    configure(group, "rdb-key-save-delay", 1_000_000)
+    configure([primary], "rdb-key-save-delay", 1_000_000)
     added = [member(servers, *AOF) for _ in range(2)]
     configure(group, "group-members", " ".join(listed([primary, *added])))
     for one in added:
@@ -197,5 +198,26 @@ def test_members_that_leave_stay_in_sync_until_the_new_ones_are(servers):
     wait_until(lambda: int(field(primary, "sync_full")) >= 4 and state(primary)["members_up"] == "5", 20, "the full syncs to begin")
     assert ask(primary, "INCR", "kept") == 2
     assert state(primary)["members_in_sync"] == "3"
+    record, names = Path(leaving[0].dir, "nodes.conf.raft"), [ask_sentinel(one, "MYID") for one in added]
+    wait_until(lambda: all(name in record.read_bytes() for name in names), 20, "the new members to be keepers")
     kill(primary)
     wait_until(lambda: any(ask(one, "ROLE")[0] == b"master" and ask(one, "GET", "kept") == b"2" for one in leaving), 20, "a successor")
+    set_list(primary, listed([primary, *added]))
+    staying = [primary.start(), *added]
+    wait_until(lambda: all(state(one)["members"] == "3" for one in staying), 30, "three members")
+    assert ask(formed(staying)[0], "INCR", "kept") == 3
+
+
+def test_new_members_join_while_the_primary_leaves(servers):
+    *leaving, stays = group = start_group(servers)
+    ask(group[0], "SET", "kept", 1)
+    added = [member(servers, *AOF) for _ in range(2)]
+    configure(group, "group-members", " ".join(listed([stays, *added])))
+    for one in added:
+        set_list(one, listed([stays, *added]))
+        one.start()
+    wait_until(lambda: all(state(one)["members"] == "3" and state(one)["in_sync"] == "1" for one in [stays, *added]), 30, "three members")
+    for one in leaving:
+        wait_for_reason(one, "no longer a member")
+        kill(one)
+    assert ask(formed([stays, *added])[0], "INCR", "kept") == 2

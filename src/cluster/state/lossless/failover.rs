@@ -46,6 +46,8 @@ pub(super) struct Role {
     loaded_ms: i64,
     /// The last change that was logged, so that repeating it adds no line.
     logged: Vec<Change>,
+    /// See `Inputs::eligible`.
+    eligible: Option<Vec<NodeId>>,
     policy: Policy,
     outage: Option<ErrorReply>,
     awaits_promotion: bool,
@@ -66,6 +68,11 @@ impl Lossless {
     /// The reply for this node's slots while lossless failover keeps it from serving them.
     pub(in crate::cluster) fn outage(&self) -> Option<&ErrorReply> {
         self.role.outage.as_ref()
+    }
+
+    /// Limits the nodes that this primary adds to its in-sync set.
+    pub(in crate::cluster) fn set_eligible_replicas(&mut self, nodes: Option<Vec<NodeId>>) {
+        self.role.eligible = nodes;
     }
 
     /// Whether this node has restarted as a primary, and its view of the slots may be outdated.
@@ -208,8 +215,10 @@ impl Lossless {
             }
             return;
         }
+        let eligible = self.role.eligible.clone();
         let inputs = Inputs {
             group,
+            eligible: eligible.as_deref(),
             replication,
             reports: &self.reports,
             timing: self.timing,

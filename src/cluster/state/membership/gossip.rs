@@ -25,9 +25,13 @@ impl Membership {
             return;
         };
         debug_assert!(self.nodes.get(sender).is_some());
+        self.add_node(env, entry.id, entry.flags & NodeFlags::FROM_GOSSIP, address);
+    }
+
+    /// Adds a node whose ID is known, without a handshake.
+    pub fn add_node(&mut self, env: &mut Env, id: NodeId, flags: NodeFlags, address: Address) {
         let shard_id = NodeId::random(&mut env.random);
-        let flags = entry.flags & NodeFlags::FROM_GOSSIP;
-        let mut node = Node::new(entry.id, shard_id, flags, env.now_ms);
+        let mut node = Node::new(id, shard_id, flags, env.now_ms);
         node.address = address;
         if flags.has(NodeFlags::FAIL) {
             node.fail_ms = env.now_ms;

@@ -110,7 +110,8 @@ impl Membership {
         }
     }
 
-    fn ping_at_once(&mut self, env: &Env, key: NodeKey) {
+    /// Pings `key` unless a ping is unanswered.
+    pub fn ping_at_once(&mut self, env: &Env, key: NodeKey) {
         let node = &self.nodes[key];
         let link = node.outbound.filter(|link| self.links[link].is_connected);
         if let Some(link) = link.filter(|_| node.ping_sent_ms == 0) {

@@ -1,7 +1,8 @@
 //! A member of a standalone group. It does what an operator does for a lossless cluster with one primary: it meets the listed
 //! servers, gives all slots to one of them, and forgets those that have been replaced. Lossless failover does everything else.
 //!
-//! A node is a member because it answers at a listed address. So gossip adds, moves and removes no node here.
+//! A node is a member because it answers at a listed address. So gossip adds, moves and removes no node here. One that has left
+//! the list stays a member while the record names it.
 //!
 //! - `founding.rs`: the choice of the first primary
 //! - `roster.rs`: which node answers at which listed address
@@ -69,6 +70,7 @@ impl Cluster {
         self.compare_lists(presence.member_list);
         self.with_lossless(|it, cx| it.tell_each(cx, Message::Presence(presence)));
         self.meet_missing_members(&group);
+        self.ping_new_members(&group);
         self.forget_former_members(&group);
         self.tick_founding(&group);
     }

@@ -3,6 +3,7 @@
 use crate::cluster::address::{Address, IpText};
 use crate::cluster::lossless::change::Change;
 use crate::cluster::lossless::record::Voter;
+use crate::cluster::packet::Header;
 use crate::cluster::standalone::{Greeting, GroupSettings};
 use crate::cluster::state::{Cluster, NodeKey};
 use crate::cluster::{LinkId, NodeFlags, NodeId};
@@ -89,6 +90,39 @@ impl Cluster {
         }
     }
 
+    /// Adds the sender of a packet if the record names it. A new member meets only listed ones, but needs the votes and perhaps the
+    /// data of those that are leaving.
+    pub(in crate::cluster::state) fn admit_recorded_node(&mut self, link: LinkId, header: &Header) {
+        let node = header.sender;
+        if !self.env.is_standalone() || self.members.nodes.find(&node).is_some() {
+            return;
+        }
+        let is_recorded = self.lossless.record().is_some_and(|record| {
+            let mut members = record.groups.iter().flat_map(|group| group.members());
+            record.is_keeper(node) || members.any(|member| member.node == node)
+        });
+        let inbound = self.members.links.get(&link).filter(|it| it.is_inbound);
+        if let Some(link) = inbound.filter(|_| is_recorded) {
+            let address = header.address(link.peer_ip, self.env.settings.tls);
+            let role = header.flags & (NodeFlags::PRIMARY | NodeFlags::REPLICA);
+            self.members.add_node(&mut self.env, node, role, address);
+        }
+    }
+
+    /// On a member that is leaving: pings the listed ones that do not know it, so that they admit it once they have the record.
+    pub(super) fn ping_new_members(&mut self, group: &GroupSettings) {
+        if self.is_listed(self.members.myself, group) {
+            return;
+        }
+        for member in &group.members {
+            if let Some(key) = self.node_at(member)
+                && self.members.nodes[key].inbound.is_none()
+            {
+                self.members.ping_at_once(&self.env, key);
+            }
+        }
+    }
+
     /// Why the group cannot form without this member, if it does not answer.
     pub(super) fn absence(&self, member: &MemberAddress) -> Option<String> {
         if self.node_at(member).is_some() {
@@ -109,6 +143,7 @@ impl Cluster {
     /// Once all listed members answer, any other node has been replaced or removed from the list. The primary takes it out of the
     /// record, and then each member out of its node table. A primary that is no longer listed hands over.
     pub(super) fn forget_former_members(&mut self, group: &GroupSettings) {
+        self.lossless.set_eligible_replicas(None);
         let listed = group.members.iter().map(|member| self.node_at(member));
         let Some(listed) = listed.collect::<Option<Vec<NodeKey>>>() else {
             return self.lossless.set_former_members(Vec::new());
@@ -132,6 +167,8 @@ impl Cluster {
                 // Running members that leave keep their copies until the listed ones have theirs.
                 let is_settled =
                     (listed.iter()).all(|node| led.members().any(|it| it.node == *node));
+                // They keep replicating, and would otherwise join again.
+                (self.lossless).set_eligible_replicas(is_settled.then(|| listed.clone()));
                 for node in recorded.iter().filter(|node| !listed.contains(node)) {
                     if is_settled || self.recent_report(*node).is_none() {
                         self.lossless.propose(Change::Forget(*node));
