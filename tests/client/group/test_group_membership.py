@@ -221,3 +221,23 @@ def test_new_members_join_while_the_primary_leaves(servers):
         wait_for_reason(one, "no longer a member")
         kill(one)
     assert ask(formed([stays, *added])[0], "INCR", "kept") == 2
+
+
+def test_a_member_that_is_listed_again_votes_in_the_next_failover(servers):
+    def wait_until_forgotten(one):
+        line = f"Forgetting node {ask_sentinel(one, 'MYID').decode()}"
+        wait_until(lambda: line in log_of(primary) and line in log_of(stays), 20, "the member to be forgotten")
+
+    primary, stays, returns = group = start_group(servers)
+    ask(primary, "SET", "kept", 1)
+    temporary = member(servers, *AOF)
+    set_list(temporary, listed([primary, stays, temporary]))
+    configure(group, "group-members", " ".join(listed([primary, stays, temporary])))
+    temporary.start()
+    wait_until_forgotten(returns)
+    configure([*group, temporary], "group-members", " ".join(listed(group)))
+    wait_until_forgotten(temporary)
+    formed(group)
+    kill(temporary)
+    kill(primary)
+    assert ask(formed([stays, returns])[0], "INCR", "kept") == 2

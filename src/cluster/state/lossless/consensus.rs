@@ -272,6 +272,12 @@ impl Lossless {
                 .is_none_or(|status| status.disk == voter.disk)
     }
 
+    /// Whether a node cannot become a keeper yet, because it has been forgotten.
+    pub(in crate::cluster::state) fn is_retired(&self, node: NodeId) -> bool {
+        (self.record().zip(self.status_of(node)))
+            .is_some_and(|(record, status)| record.retired.contains(&status.disk))
+    }
+
     /// Whether a keeper can vote, and has been heard in the last `ms` milliseconds.
     pub(super) fn is_running(&self, voter: &Voter, ms: i64) -> bool {
         self.was_heard(voter.node, ms) && self.can_vote(voter)

@@ -160,14 +160,14 @@ impl Lossless {
             let storage = &mut self.storage;
             storage.has_old_proof &= storage.saved_proof != storage.proof;
         }
-        let disk = self.storage.disk;
-        let is_retired = self
-            .record()
-            .is_some_and(|record| record.retired.contains(&disk))
-            && self.keeper.is_none();
+        let is_retired = self.is_retired(self.node) && self.keeper.is_none();
+        // A group forgets a member on all nodes at once, so one that is in sync again has been listed again.
+        let member = self.identity().member;
+        let has_returned = env.is_standalone()
+            && (self.record()).is_some_and(|record| record.group_of(&member).is_some());
         let since_ms = &mut self.storage.retired_ms;
         *since_ms = is_retired.then(|| since_ms.unwrap_or(env.now_ms));
-        if since_ms.is_some_and(|since_ms| env.now_ms - since_ms > RETIRED_MS) {
+        if since_ms.is_some_and(|since_ms| has_returned || env.now_ms - since_ms > RETIRED_MS) {
             self.renew_disk(env);
         }
     }

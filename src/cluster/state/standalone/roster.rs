@@ -164,9 +164,10 @@ impl Cluster {
                 (record.keepers.iter()).partition(|keeper| record.retired.contains(&keeper.disk));
             recorded.extend(active.iter().map(|keeper| keeper.node));
             if let Some(led) = self.lossless.led_group() {
-                // Running members that leave keep their copies until the listed ones have theirs.
-                let is_settled =
-                    (listed.iter()).all(|node| led.members().any(|it| it.node == *node));
+                // Running members that leave keep their copies and votes until the listed ones can replace them.
+                let is_settled = listed.iter().all(|node| {
+                    led.members().any(|it| it.node == *node) && !self.lossless.is_retired(*node)
+                });
                 // They keep replicating, and would otherwise join again.
                 (self.lossless).set_eligible_replicas(is_settled.then(|| listed.clone()));
                 for node in recorded.iter().filter(|node| !listed.contains(node)) {

@@ -89,7 +89,8 @@ impl Cluster {
             key.is_some_and(|key| self.is_listed(key, group))
         };
         let has_left = group.members.iter().all(|it| self.node_at(it).is_some())
-            && !self.is_listed(self.members.myself, group);
+            && !self.is_listed(self.members.myself, group)
+            && !members.iter().any(|it| it.is_myself && it.is_in_sync);
         let is_current = recorded.is_none()
             || self.serves_until_ms() > boot_ms
             || members
