@@ -1,10 +1,11 @@
 """Two builds with the same version store the same formats, and those of the last release still load."""
 
 import json
+import tarfile
 
 import pytest
 import stored_formats
-from lossless_kit import LOSSLESS, wait_until_in_sync
+from lossless_kit import LOSSLESS, wait_for_reply, wait_until_in_sync
 from persistence_kit import AOF, succeeds, unpack_release
 from support import ROOT, wait_until
 
@@ -16,12 +17,28 @@ def test_a_stored_format_changes_only_with_the_version():
     assert f"\n## {pinned['version']}\n" in (ROOT / "docs/reference/changelog.md").read_text()
 
 
-def test_every_format_of_0_3_0_is_unchanged():
+def test_every_format_of_0_3_0_but_the_watermark_is_unchanged():
     """While this holds, the tests that reload today's files also cover those of 0.3.0."""
     released = json.loads(stored_formats.PINNED.with_name("formats-0.3.0.json").read_text())["formats"]
     current = json.loads(stored_formats.PINNED.read_text())["formats"]
     changed = [name for name, old in released.items() if not (set(old) <= set(current[name]) if isinstance(old, list) else old == current[name])]
-    assert changed == [], "replace this test by one that loads files written by 0.3.0"
+    assert changed == ["type Watermark"], "add a test that loads this format as 0.3.0 has written it"
+
+
+@pytest.mark.parametrize("is_truncated", [False, True])
+def test_the_watermark_of_0_3_0_and_0_4_0_still_guards_its_aof(servers, scratch, is_truncated):
+    """The archive has the directory of a lossless node of 0.4.0, which has set a key twice and shut down."""
+    with tarfile.open(stored_formats.PINNED.with_name("watermark-1.tar.xz")) as archive:
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # missing before Python 3.11.4
+        archive.extractall(scratch)
+    directory = scratch / "lossless"
+    if is_truncated:
+        (directory / "appendonlydir/appendonly.aof.1.1.1.incr.aof").write_bytes(b"")
+    for _ in range(2):  # the second start reads what the first has written
+        with servers.slotwise("--dir", str(directory), *AOF, *LOSSLESS, "--cluster-enabled", "yes") as server:
+            wait_for_reply(server, ("GET", "key"), b"restarted without all" if is_truncated else b"second")
+            if not is_truncated:
+                wait_until(lambda: (directory / "nodes.conf.watermark").read_bytes().startswith(b"slotwise-watermark 2"), 20, "the new format")
 
 
 @pytest.mark.parametrize("name", ["snapshot", "log", "base", "lossless"])
