@@ -241,3 +241,12 @@ def test_a_member_that_is_listed_again_votes_in_the_next_failover(servers):
     kill(temporary)
     kill(primary)
     assert ask(formed([stays, returns])[0], "INCR", "kept") == 2
+
+
+def test_a_replacement_votes_as_soon_as_it_reports_being_in_sync(servers):
+    primary, *replicas = group = start_group(servers)
+    ask(primary, "SET", "kept", 1)
+    wipe(replicas[0])
+    replicas[0].start()
+    kill(formed(group)[0])
+    assert ask(formed([one for one in group if one is not primary])[0], "INCR", "kept") == 2

@@ -82,7 +82,8 @@ impl Cluster {
             announced_host: group.announced_host.clone(),
             announced_port: group.announced_port,
             is_linked: self.env.observed.is_linked && !self.env.observed.is_loading,
-            is_in_sync: self.lossless.promotable_group(&self.env).is_some(),
+            is_in_sync: self.lossless.promotable_group(&self.env).is_some()
+                && !self.awaits_vote(group),
             member_list: crc64(group.member_list().as_bytes()),
             outage: self.group_outage().as_ref().map(without_code),
         }

@@ -123,6 +123,17 @@ impl Cluster {
         }
     }
 
+    /// Whether this member replaces a lost one that is still a keeper. Until that changes, the group may not survive another loss.
+    pub(super) fn awaits_vote(&self, group: &GroupSettings) -> bool {
+        let mut keepers = self
+            .lossless
+            .record()
+            .into_iter()
+            .flat_map(|it| &it.keepers);
+        keepers.any(|keeper| self.members.nodes.find(&keeper.node).is_none())
+            && group.members.iter().all(|it| self.node_at(it).is_some())
+    }
+
     /// Why the group cannot form without this member, if it does not answer.
     pub(super) fn absence(&self, member: &MemberAddress) -> Option<String> {
         if self.node_at(member).is_some() {
