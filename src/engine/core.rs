@@ -349,6 +349,8 @@ impl Core {
     #[inline]
     pub(super) fn collect_completions(&mut self) {
         self.cx.ring.completions(&mut self.fresh_completions);
+        self.reading
+            .prefetch_first_keys(&self.cx, &self.fresh_completions);
         self.completions.extend(self.fresh_completions.drain(..));
     }
 

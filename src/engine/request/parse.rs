@@ -14,6 +14,7 @@ use crate::net::Connection;
 use crate::resp::ErrorReply;
 use crate::resp::parser::{self, Limits, Parsed};
 use crate::resp::request::{Args, Key, KeyHash, Span};
+use crate::ring::Completion;
 use crate::shard::{Shard, ShardGuard};
 use crate::structures::entry::Text;
 use crate::structures::table::prefetch;
@@ -26,6 +27,8 @@ use crate::engine::request::stream::TRANSACTION_REQUESTS_MAX;
 
 /// Requests that are parsed together.
 pub(crate) const LOOKAHEAD: usize = 32;
+/// The longest input whose first key is prefetched together with those of other connections.
+const PEEK_MAX: usize = 512;
 
 /// The first bytes of a client that uses TLS: a handshake record.
 const HELLO_OF_TLS: &[u8] = &[22, 3];
@@ -140,6 +143,8 @@ pub(crate) struct Reading {
     pub(super) requests: Requests,
     /// Keys that will be looked up next.
     hints: Vec<Hint>,
+    /// The arguments of a request that is parsed only for prefetching.
+    peeked_spans: Vec<Span>,
     /// The reply to a client command within a batch.
     pub(super) reply: Vec<u8>,
     /// The number of requests in this input that have become exclusive tasks.
@@ -198,6 +203,24 @@ impl Reading {
             let requests = wanted.map(|item| (reads(item), item.hashed_args(all)));
             prefetch_elements(&shard.keyspace, requests);
         }
+    }
+
+    /// Prefetches the first key in each of these inputs, so that the cache misses of clients without pipelines overlap too.
+    ///
+    /// It ignores the state of the connections: it assumes that an input starts with a request, for database 0. A wrong guess only wastes a prefetch.
+    pub fn prefetch_first_keys(&mut self, cx: &Context, completions: &[Completion]) {
+        let inputs = completions.iter().filter_map(|it| it.received.as_deref());
+        let inputs = inputs.filter(|it| it.len() <= PEEK_MAX && it.first() == Some(&b'*'));
+        let Some(shard) = &cx.shard else {
+            return;
+        };
+        if inputs.clone().nth(1).is_none() {
+            return; // one lookup has nothing to overlap with
+        }
+        let mut spans = std::mem::take(&mut self.peeked_spans);
+        let keys = inputs.filter_map(|bytes| peek_key(cx, bytes, &mut spans));
+        self.prefetch_keys(shard, keys.map(|key| (0, key)));
+        self.peeked_spans = spans;
     }
 
     /// Parses some more requests in `bytes`. With several shards, each transaction of a primary is parsed by itself, and whole.
@@ -326,6 +349,23 @@ impl Reading {
         }
         Stop::More(at)
     }
+}
+
+/// The first key of the request that `bytes` start with, if it is complete.
+#[inline]
+fn peek_key(cx: &Context, bytes: &[u8], spans: &mut Vec<Span>) -> Option<KeyHash> {
+    let limits = Limits {
+        bulk_max: PEEK_MAX as u64,
+        authenticated: true,
+    };
+    spans.clear();
+    let Parsed::Request(_) = parser::Parser::default().next(bytes, 0, limits, spans) else {
+        return None;
+    };
+    let args = Args::new(bytes, spans, Default::default());
+    let index = usize::from(cx.table.find(args.opt(0)?)?.first_key);
+    let key = args.opt(index).filter(|_| index > 0)?;
+    Some(Key::new(key).hashed())
 }
 
 /// Finds the command of a request, and the slot of its key. `args` are its [`Item::hashed_args`], and get the key of a subcommand.
