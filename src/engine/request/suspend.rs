@@ -105,7 +105,8 @@ impl Clients {
         let remove =
             |places: &mut Vec<Place>| places.extract_if(.., |it| *it == place).next().is_some();
         if connection.blocked.is_some() {
-            self.shut_down(cx, connection);
+            self.blocked.cancel_on_close(cx, connection);
+            connection.state.close_after_replies();
         } else if connection.is_paused && connection.batch.is_some() {
             self.shut_down(cx, connection);
             if remove(&mut self.suspended.paused_batches) {

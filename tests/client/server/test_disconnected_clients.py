@@ -1,4 +1,4 @@
-"""A paused request of a client that has disconnected is dropped. Other requests still run after a half-close, as in Redis."""
+"""A paused or blocked request of a client that has disconnected is dropped. Other requests still run after a half-close, as in Redis."""
 
 import socket
 import struct
@@ -34,6 +34,33 @@ def test_the_requests_before_a_paused_one_are_answered_after_a_half_close(server
         writer.socket.shutdown(socket.SHUT_WR)
         assert read_to_end(writer.socket) == b":0\r\n"
     client.must("CLIENT", "UNPAUSE")
+
+
+@pytest.mark.parametrize("policy", ["everysec", "always"])
+@pytest.mark.parametrize("blocking", [("BLPOP", "list", 0), ("BLPOP", "list", "a-list", "b-list", 0), ("WAIT", 1, 0),
+                                      ("XREAD", "BLOCK", 0, "STREAMS", "stream", "$")], ids=str)
+def test_the_requests_before_a_blocked_one_are_answered_after_a_half_close(servers, policy, blocking):
+    with servers.slotwise("--appendonly", "yes", "--appendfsync", policy) as server, server.client() as other:
+        for count in range(1, 21):
+            with server.client() as client:
+                client.send_raw(encode("MSET", "a", 1, "b", 1) + encode("INCR", "count") + encode(*blocking) + encode("SET", "later", 1))
+                client.socket.shutdown(socket.SHUT_WR)
+                assert read_to_end(client.socket) == b"+OK\r\n:%d\r\n" % count
+        wait_for_clients(other, 1)
+        assert info_number(other, "clients", "blocked_clients") == 0
+        assert other.must("RPUSH", "list", "job") == other.must("LLEN", "list") == 1
+
+
+def test_a_client_that_reads_late_gets_a_large_reply_before_a_blocked_request(server, client):
+    value = bytes(20 << 20)
+    client.must("SET", "large", value)
+    with server.client() as reader:
+        reader.send_raw(encode("GET", "large") + encode("BLPOP", "list", 0))
+        wait_until(lambda: info_number(client, "clients", "blocked_clients") == 1, 10, "the request to block")
+        reader.socket.shutdown(socket.SHUT_WR)
+        wait_until(lambda: info_number(client, "clients", "blocked_clients") == 0, 10, "the request to be dropped")
+        assert client.must("RPUSH", "list", "job") == client.must("LLEN", "list") == 1
+        assert read_to_end(reader.socket) == b"$%d\r\n%s\r\n" % (len(value), value)
 
 
 def test_requests_under_backpressure_still_run_after_a_half_close(servers):
