@@ -52,7 +52,7 @@ pub(super) fn recover(
     files: Files,
 ) -> Result<Recovered, Halt> {
     let mut replay = read_journal(directory, &manifest)?;
-    let power_lost = has_lost_power(&manifest) && !replay.is_found();
+    let power_lost = has_lost_power(&manifest) && !replay.is_intact();
     let mut pending_replay = None;
     if files == Files::Cut && std::mem::take(&mut manifest.has_journal) {
         match apply_journal(&replay, directory, config, status)? {
@@ -588,7 +588,7 @@ pub(super) fn judge(
     lost: Option<Durability>,
     status: &Status,
 ) -> Result<Judged, Halt> {
-    let lost = lost.filter(|_| !set.journal.is_found());
+    let lost = lost.filter(|_| !set.journal.is_intact());
     let manner = Manner {
         tolerance: match lost {
             Some(_) => Tolerance::Torn,

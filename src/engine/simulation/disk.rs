@@ -180,9 +180,8 @@ impl Disk {
         let ((journals, _), shards) = (self.journal.seen(), self.config.shards as usize);
         for first in (0..files).step_by(shards).rev() {
             if let [Some(a), Some(b)] = format::paths(&path_of(first)).map(|it| journals.get(&it)) {
-                return Ok((first..)
-                    .zip(format::read([a, b], shards)?.ok_or("the journal is empty")?)
-                    .collect());
+                let found = format::read([a, b], shards)?.ok_or("the journal is empty")?;
+                return Ok((first..).zip(found.tails).collect());
             }
         }
         Ok(BTreeMap::new())

@@ -258,3 +258,39 @@ def test_a_corrupt_journal_stops_startup_and_a_missing_one_is_reported(servers):
     assert "is missing" in tool("check", server.dir).stdout
     assert "is missing" in refusal(servers.slotwise(*again, "--aof-load-truncated", "no"))
     assert "is missing" in server.start().log_tail(100)
+
+
+@pytest.mark.shards(1, 4)
+@pytest.mark.parametrize("length", [8192, 8250], ids=["between commits", "in a commit"])
+@pytest.mark.parametrize("crash", [kill, lose_power])
+def test_a_truncated_journal_is_reported_and_the_logs_keep_their_writes(servers, crash, length):
+    server = servers.slotwise(*ALWAYS).start()
+    with server.client() as client:
+        for number in range(100):
+            client.must("SET", "key", f"value-{number}")
+    wait_until(lambda: any(b"value-99" in Path(path).read_bytes() for path in files(server.dir, "*.incr.aof")), 10, "the write to the log")
+    crash(server)
+    assert "truncated" not in succeeds("check", server.dir).stdout
+    journal = max(map(Path, files(server.dir, "*.journal")), key=lambda path: path.read_bytes().count(b"value-"))
+    os.truncate(journal, length)
+    message = f"{journal.name}' is truncated"
+    assert message in tool("check", server.dir).stdout
+    assert message in refusal(servers.slotwise(*ALWAYS, "--dir", server.dir, "--aof-load-truncated", "no"))
+    assert message in server.start().log_tail(100)
+    assert server.client().must("GET", "key") == b"value-99"
+
+
+@pytest.mark.shards(1)
+@pytest.mark.parametrize("ending", ["a", "b"])
+def test_an_emptied_journal_file_is_reported(servers, ending):
+    server = servers.slotwise(*ALWAYS).start()
+
+    def is_recycled():
+        server.client().must("INCR", "count")
+        heads = [Path(path).read_bytes()[:48] for path in files(server.dir, "*.journal")]
+        return all(int.from_bytes(head[40:], "little") >= 2 for head in heads)
+
+    wait_until(is_recycled, 30, "the second use of both files")
+    kill(server)
+    os.truncate(*files(server.dir, f"*.{ending}.journal"), 0)
+    assert f".{ending}.journal' is truncated" in tool("check", server.dir).stdout

@@ -12,6 +12,8 @@ const MAGIC: &[u8; 24] = b"slotwise-journal 1\n\0\0\0\0\0";
 pub(super) const HEADER_BYTES: usize = MAGIC.len() + 5 * 8;
 /// Commits begin at multiples of this, so that none shares a sector with an earlier one.
 pub(super) const SECTOR: usize = 512;
+/// Records with these shard numbers state the synced lengths of the journal's own files.
+pub(super) const OWN_FILES: [usize; 2] = [0xffff_fffe, 0xffff_ffff];
 
 /// The files of the journal for the incremental files of which `first_log` is that of shard 0.
 pub fn paths(first_log: &Path) -> [PathBuf; 2] {
@@ -123,8 +125,17 @@ impl Tail {
     }
 }
 
-/// Reads the contents of a journal's files, and returns the tail of each of `shards` logs. `None` if there is no commit.
-pub fn read(files: [&[u8]; 2], shards: usize) -> Result<Option<Vec<Tail>>, &'static str> {
+/// What a journal holds.
+#[derive(Debug)]
+pub struct Contents {
+    /// The tail of each log.
+    pub tails: Vec<Tail>,
+    /// The index of a file that is shorter than a commit states. No crash causes that, and later commits may be missing.
+    pub truncated_file: Option<usize>,
+}
+
+/// Reads the files of a journal of `shards` logs. `None` if there is no commit.
+pub fn read(files: [&[u8]; 2], shards: usize) -> Result<Option<Contents>, &'static str> {
     let mut starts =
         files.map(|file| commit_at(file, 0, |_| true).map(|(address, _)| (address, file)));
     starts.sort_by_key(|it| it.map(|(address, _)| address));
@@ -132,13 +143,20 @@ pub fn read(files: [&[u8]; 2], shards: usize) -> Result<Option<Vec<Tail>>, &'sta
         return Err("its two files belong to different journals");
     }
     let (mut tails, mut end) = (vec![Tail::default(); shards], None);
+    let mut truncated_file = None;
     for (mut next, file) in starts.into_iter().flatten() {
         while let Some((_, body)) = commit_at(file, next.offset as usize, |it| it == next) {
             for record in records(body) {
-                tails
-                    .get_mut(record.shard)
-                    .ok_or("it has more shards than the manifest")?
-                    .add(record);
+                match OWN_FILES.iter().position(|it| *it == record.shard) {
+                    Some(index) if (files[index].len() as u64) < record.offset => {
+                        truncated_file = Some(index);
+                    }
+                    Some(_) => {}
+                    None => tails
+                        .get_mut(record.shard)
+                        .ok_or("it has more shards than the manifest")?
+                        .add(record),
+                }
             }
             next.offset += (HEADER_BYTES + body.len()).next_multiple_of(SECTOR) as u64;
         }
@@ -153,7 +171,10 @@ pub fn read(files: [&[u8]; 2], shards: usize) -> Result<Option<Vec<Tail>>, &'sta
     };
     match files.into_iter().any(has_later) {
         true => Err("a commit in its middle is corrupt"),
-        false => Ok(end.map(|_| tails)),
+        false => Ok(end.map(|_| Contents {
+            tails,
+            truncated_file,
+        })),
     }
 }
 
@@ -182,7 +203,7 @@ mod tests {
     }
 
     fn tail(a: &[u8], b: &[u8]) -> Result<(u64, String), &'static str> {
-        let Tail { from, bytes } = read([a, b], 1)?.ok_or("no commit")?.remove(0);
+        let Tail { from, bytes } = read([a, b], 1)?.ok_or("no commit")?.tails.remove(0);
         Ok((from, String::from_utf8_lossy(&bytes).into_owned()))
     }
 

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread::JoinHandle;
 
 use super::format::{self, Address, HEADER_BYTES, Record};
-use super::replay::read_tails;
+use super::replay::read_contents;
 use super::sync::sync_all;
 use crate::base::accounting::InFlight;
 use crate::base::affinity::Helper;
@@ -82,6 +82,8 @@ pub(super) struct OpenJournal {
     first_log: PathBuf,
     /// Each with its length.
     files: Vec<(Box<dyn RandomAccess>, u64)>,
+    /// The lengths that these have on disk.
+    synced_lengths: [u64; 2],
     next: Address,
     logs: Vec<Target>,
     checkpoint: Checkpoint,
@@ -124,6 +126,7 @@ impl OpenJournal {
             sizes,
             first_log,
             files,
+            synced_lengths: [0; 2],
             next: Address {
                 salt: sys::entropy(),
                 segment: 0,
@@ -212,8 +215,11 @@ impl OpenJournal {
             .iter()
             .map(|it| size_of::<Record<'_>>() + it.bytes.len())
             .sum();
-        let mut commit = Vec::with_capacity(HEADER_BYTES + bytes + format::SECTOR);
+        let mut commit = Vec::with_capacity(HEADER_BYTES + bytes + 2 * format::SECTOR);
         commit.resize(HEADER_BYTES, 0);
+        for (file, length) in format::OWN_FILES.into_iter().zip(self.synced_lengths) {
+            format::write_record(&mut commit, file, length, &[]);
+        }
         if self.next.offset == 0 || self.has_new_lengths {
             for (shard, log) in self.logs.iter().enumerate() {
                 format::write_record(&mut commit, shard, log.end(), &[]);
@@ -223,7 +229,8 @@ impl OpenJournal {
             .iter()
             .for_each(|it| format::write_record(&mut commit, it.shard, it.offset, &[it.bytes]));
         format::finish_commit(&mut commit, self.next);
-        let (file, length) = &mut self.files[self.next.segment as usize % 2];
+        let index = self.next.segment as usize % 2;
+        let (file, length) = &mut self.files[index];
         let end = self.next.offset + commit.len() as u64;
         file.write_at(&commit, self.next.offset)?;
         if end > *length {
@@ -235,6 +242,7 @@ impl OpenJournal {
             }
         }
         file.sync()?;
+        self.synced_lengths[index] = *length;
         self.next.offset = end;
         if std::mem::take(&mut self.has_new_lengths) {
             self.logs
@@ -312,8 +320,12 @@ impl OpenJournal {
 
     /// After a failed fsync: copies the unsynced part of each log from the journal again, and syncs it.
     fn repair_logs(&self) -> io::Result<()> {
-        let tails = read_tails(&*self.disk, &self.first_log, self.logs.len())?;
-        for (log, tail) in self.logs.iter().zip(tails.ok_or(io::ErrorKind::NotFound)?) {
+        let found = read_contents(&*self.disk, &self.first_log, self.logs.len())?;
+        for (log, tail) in self
+            .logs
+            .iter()
+            .zip(found.ok_or(io::ErrorKind::NotFound)?.tails)
+        {
             let length = log.written.min(tail.end()).saturating_sub(tail.from) as usize;
             self.disk
                 .overwrite(path_of(&log.file))?

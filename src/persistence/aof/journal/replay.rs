@@ -8,22 +8,22 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Buf, Bytes};
 
-use super::format::{self, Tail};
+use super::format::{self, Contents, Tail};
 use crate::persistence::aof::dropped;
 use crate::persistence::aof::manifest::{FileKind, Manifest};
 use crate::persistence::file::{Disk, RealDisk, opened};
 
-/// The journal of a running server changes while it is read, which can look like corruption.
+/// The journal of a running server changes while it is read, which can look like corruption or truncation.
 const READS_MAX: usize = 20;
 
 /// Reads the journal of the incremental files that begin with `first_log`. `None` if there is none.
-pub(super) fn read_tails(
+pub(super) fn read_contents(
     disk: &dyn Disk,
     first_log: &Path,
     shards: usize,
-) -> io::Result<Option<Vec<Tail>>> {
+) -> io::Result<Option<Contents>> {
     let (paths, mut reason) = (format::paths(first_log), "");
-    for _ in 0..READS_MAX {
+    for attempt in 1..=READS_MAX {
         let mut contents = [Vec::new(), Vec::new()];
         for (path, content) in paths.iter().zip(&mut contents) {
             match disk.open(path) {
@@ -32,7 +32,8 @@ pub(super) fn read_tails(
             };
         }
         match format::read([&contents[0], &contents[1]], shards) {
-            Ok(tails) => return Ok(tails),
+            Ok(Some(found)) if found.truncated_file.is_some() && attempt < READS_MAX => {}
+            Ok(found) => return Ok(found),
             Err(text) => reason = text,
         }
     }
@@ -55,7 +56,7 @@ struct Patch {
 #[derive(Clone, Debug, Default)]
 pub struct Replay {
     patches: BTreeMap<PathBuf, Patch>,
-    is_found: bool,
+    is_intact: bool,
     /// Why acknowledged writes may be missing, one sentence each.
     pub problems: Vec<String>,
 }
@@ -81,12 +82,19 @@ impl Replay {
         }
         // A rewrite lists its files before they have a journal.
         while let Some(paths) = logs.iter_mut().map(Vec::pop).collect::<Option<Vec<_>>>() {
-            if let Some(tails) = read_tails(&RealDisk, &paths[0], paths.len())? {
-                paths
-                    .into_iter()
-                    .zip(tails)
-                    .for_each(|(path, tail)| replay.add(path, tail, has_lost_power));
-                replay.is_found = true;
+            if let Some(found) = read_contents(&RealDisk, &paths[0], paths.len())? {
+                match found.truncated_file {
+                    None => replay.is_intact = true,
+                    Some(index) => replay.problems.push(format!(
+                        "The AOF journal '{}' is truncated, so the last writes may be lost",
+                        format::paths(&paths[0])[index].display()
+                    )),
+                }
+                // The logs may have commits that a truncated journal lacks.
+                let truncates = has_lost_power && replay.is_intact;
+                for (path, tail) in paths.into_iter().zip(found.tails) {
+                    replay.add(path, tail, truncates);
+                }
                 return Ok(replay);
             }
             if paths
@@ -103,7 +111,7 @@ impl Replay {
         Ok(replay)
     }
 
-    fn add(&mut self, path: PathBuf, tail: Tail, has_lost_power: bool) {
+    fn add(&mut self, path: PathBuf, tail: Tail, truncates: bool) {
         match length_of(&path) {
             Err(_) => {} // the reader of the log reports that
             Ok(length) if length < tail.from => self.problems.push(format!(
@@ -112,15 +120,15 @@ impl Replay {
                 tail.end()
             )),
             Ok(length) => {
-                let length = tail.end().max(if has_lost_power { 0 } else { length });
+                let length = tail.end().max(if truncates { 0 } else { length });
                 self.patches.insert(path, Patch { from: tail.from, bytes: tail.bytes.into(), length });
             }
         }
     }
 
-    /// Whether there is a journal. No log then has lost sectors: one that is too short for it has only synced data.
-    pub fn is_found(&self) -> bool {
-        self.is_found
+    /// Whether there is a journal with all its commits. No log then has lost sectors: one that is too short for it has only synced data.
+    pub fn is_intact(&self) -> bool {
+        self.is_intact
     }
 
     /// Whether it covers all logs, which are then as a process crash leaves them.
