@@ -18,6 +18,7 @@ use crate::persistence::aof::hold::Held;
 use crate::persistence::aof::journal::{CloseReason, Committer};
 use crate::persistence::aof::log::Log;
 use crate::persistence::aof::manifest::{Durability, FileKind, Manifest};
+use crate::persistence::aof::retention::Limits;
 use crate::persistence::aof::rewrite::{NUMBERS_OF_A_RUN, durability};
 use crate::persistence::aof::set::{Set, boot_id, latest, settle_name};
 use crate::persistence::file::{Disk, RealDisk};
@@ -163,6 +164,7 @@ pub(super) fn start(
     let mut set = Set::new(disk.clone(), directory.clone(), prefix, manifest);
     set.keep(held);
     set.lies_in(others);
+    set.resume_cleanup(Limits::of(config).is_some());
     set.replay_later(pending_replay);
     set.set_run(&boot_id(), durability(config), first + NUMBERS_OF_A_RUN);
     status.numbers_from(first);

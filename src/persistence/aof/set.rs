@@ -4,6 +4,7 @@
 
 mod late;
 mod place;
+mod replaced;
 
 pub use place::{latest, newest};
 
@@ -17,7 +18,6 @@ use super::hold::Held;
 use super::journal::{self, Replay};
 use super::log::Growing;
 use super::manifest::{self, Durability, FileEntry, FileKind, Generation, Manifest, Taken};
-use super::retention;
 use crate::persistence::file::{self, Disk};
 use crate::persistence::parts;
 
@@ -99,11 +99,7 @@ impl Set {
     fn remove_journals<'a>(&self, files: impl Iterator<Item = &'a FileEntry>) {
         let first_logs = files.filter(|it| it.shard == 0 && it.kind == FileKind::Incremental);
         for path in first_logs.flat_map(|it| journal::format::paths(&self.path(&it.name))) {
-            if let Err(error) = self.disk.remove(&path)
-                && error.kind() != io::ErrorKind::NotFound
-            {
-                log::warn!("Can't remove the old file '{}': {error}", path.display());
-            }
+            self.remove_old(&path);
         }
     }
 
@@ -161,9 +157,7 @@ impl Set {
         } else {
             self.remove_journals(before.0.generations.iter().flat_map(|it| &it.files));
             for file in unused.iter().flat_map(|it| &it.files) {
-                if let Err(error) = self.disk.remove(&self.path(&file.name)) {
-                    log::warn!("Can't remove the old file '{}': {error}", file.name);
-                }
+                self.remove_old(&self.path(&file.name));
             }
         }
         files
@@ -258,42 +252,19 @@ impl Set {
             durability: durability_with(has_journal),
             ..self.manifest.clone()
         };
-        let old = std::mem::replace(&mut self.manifest, new);
-        if let Err(error) = self.publish() {
-            self.manifest = old; // either manifest may be on disk; both describe the same data
-            return Err(error);
-        }
+        let old = self.manifest.clone();
+        self.record_replacement();
+        self.replace_manifest(new)?; // after an error, either manifest may be on disk; both describe the same data
         // A set that is replaced by a new one, not rewritten, ended at some earlier time.
         let was_rewritten = self.beginning.take().is_none();
-        let kept = &self.manifest.generations[0].files;
-        if rewrite.retains {
-            if !(was_rewritten && has_journal)
-                && let Err(error) =
-                    Replay::read(&self.directory, &old, true).and_then(|it| it.apply())
-            {
-                log::warn!("The retained AOF files lack the writes in their journal: {error}");
-            }
-            let end_ms = rewrite.switched_ms.filter(|_| was_rewritten);
-            retention::retain(
-                &*self.disk,
-                &self.directory,
-                &self.prefix,
-                &old,
-                kept,
-                end_ms,
-            );
+        if rewrite.retains
+            && !(was_rewritten && has_journal)
+            && let Err(error) = Replay::read(&self.directory, &old, true).and_then(|it| it.apply())
+        {
+            log::warn!("The retained AOF files lack the writes in their journal: {error}");
         }
-        let old = old.generations.iter().flat_map(|old| &old.files);
-        self.remove_journals(old.clone().filter(|it| !kept.contains(it)));
-        let strays = std::mem::take(&mut self.strays);
-        for name in old.map(|file| &file.name).chain(&strays) {
-            if kept.iter().all(|kept| kept.name != *name)
-                && let Err(error) = self.disk.remove(&self.path(name))
-                && error.kind() != io::ErrorKind::NotFound
-            {
-                log::warn!("Can't remove the old file '{name}': {error}");
-            }
-        }
+        let end_ms = rewrite.switched_ms.filter(|_| was_rewritten);
+        self.remove_replaced(&old, rewrite.retains, end_ms);
         if !self.tell_others() {
             log::warn!(
                 "Can't update the manifest in another directory that contains append-only files"

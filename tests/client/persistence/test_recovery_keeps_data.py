@@ -3,9 +3,11 @@
 import os
 import random
 import shutil
+import subprocess
 from contextlib import suppress
 from pathlib import Path
 
+import programs
 import pytest
 from cluster_kit import key_in
 from persistence_kit import AOF, DEBUG, files, in_threads, kill, refusal, rewritten, stall_rewrite, succeeds, tool
@@ -191,6 +193,61 @@ def test_logs_that_an_outdated_manifest_lacks_are_not_overwritten(server, direct
     server.start()
     (preserved,) = (path for path in map(Path, files(directory, "*.unlisted-*")) if b"turn 0;" in path.read_bytes())
     assert preserved.name in Path(server.log_path).read_text()
+
+
+def kill_at_the_end_of_a_rewrite(server, calls, path):
+    """Starts a rewrite, and has the server killed at the first of these system calls for a path."""
+    trace = ["-f", "-o", os.devnull, "-P", path, "-e", f"inject={calls}:error=EIO:signal=KILL", "-p", str(server.pid)]
+    with subprocess.Popen([programs.require("strace"), *trace], stderr=subprocess.PIPE) as tracer:
+        try:
+            assert b"attached" in tracer.stderr.readline()
+            with suppress(ConnectionError):
+                server.client().must("BGREWRITEAOF")
+            server.process.wait(60)
+        finally:
+            tracer.terminate()
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("policy", ["everysec", "always"])
+def test_startup_removes_the_files_that_a_rewrite_had_replaced(servers, directory, policy):
+    server = servers.slotwise(*AOF, "--appendfsync", policy, "--dir", directory).start()
+    write_turns(server.client(), 4)
+    old = files(directory, "*.incr.aof")
+    kill_at_the_end_of_a_rewrite(server, "unlink,unlinkat", old[0])
+    assert Path(old[0]).exists() and Path(old[0]).name not in manifest(directory).read_text()
+    server.start()
+    assert [server.client().must("LLEN", key) for key in KEYS] == [1] * 4
+    shut_down(server)
+    unlisted = {Path(path).name for path in files(directory, "*")} - set(manifest(directory).read_text().split())
+    assert unlisted == {"slotwise.manifest", "appendonly.aof.lock"}
+
+
+@pytest.mark.root
+def test_startup_retains_the_files_that_a_rewrite_had_replaced(servers, directory, scratch):
+    server = servers.slotwise(*AOF, "--aof-retention-seconds", "3600", "--dir", directory).start()
+    write_turns(server.client(), 4)
+    old = sorted(files(directory, "*.incr.aof"))
+    kill_at_the_end_of_a_rewrite(server, "rename,renameat,renameat2", old[0])
+    server.start()
+    assert not any(map(os.path.exists, old))
+    (retained,) = files(directory, "appendonly.aof.retained.*")
+    succeeds("export", retained, scratch / "export")
+    assert servers.slotwise("--dir", str(scratch / "export")).start().client().must("DBSIZE") == 4
+
+
+def test_a_backup_that_is_copied_over_an_aof_leaves_its_files(servers, server, directory):
+    write_turns(server.client(), 4)
+    kill(server)
+    old = files(directory, "*.incr.aof")
+    other = servers.slotwise(*AOF).start()
+    for _ in range(2):
+        other.client().must("BGREWRITEAOF")
+        rewritten(other.client())
+    shut_down(other)
+    shutil.copytree(manifest(other.dir).parent, manifest(directory).parent, dirs_exist_ok=True)
+    assert server.start().client().must("DBSIZE") == 0
+    assert all(map(os.path.exists, old))
 
 
 @pytest.mark.shards(2)

@@ -176,7 +176,8 @@ fn elsewhere(manifest: &Manifest) -> BTreeSet<PathBuf> {
         .collect()
 }
 
-fn names_of(generations: &[Generation]) -> impl Iterator<Item = &str> {
+/// The names of all files of these generations.
+pub(super) fn names_of(generations: &[Generation]) -> impl Iterator<Item = &str> {
     let files = generations.iter().flat_map(|one| &one.files);
     files.map(|file| file.name.as_str())
 }
