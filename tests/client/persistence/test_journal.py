@@ -261,7 +261,7 @@ def test_a_corrupt_journal_stops_startup_and_a_missing_one_is_reported(servers):
 
 
 @pytest.mark.shards(1, 4)
-@pytest.mark.parametrize("length", [8192, 8250], ids=["between commits", "in a commit"])
+@pytest.mark.parametrize("length", [512, 8192, 8250], ids=["after the first commit", "between commits", "in a commit"])
 @pytest.mark.parametrize("crash", [kill, lose_power])
 def test_a_truncated_journal_is_reported_and_the_logs_keep_their_writes(servers, crash, length):
     server = servers.slotwise(*ALWAYS).start()
@@ -281,16 +281,16 @@ def test_a_truncated_journal_is_reported_and_the_logs_keep_their_writes(servers,
 
 
 @pytest.mark.shards(1)
-@pytest.mark.parametrize("ending", ["a", "b"])
-def test_an_emptied_journal_file_is_reported(servers, ending):
+@pytest.mark.parametrize(("ending", "segment"), [("b", 0), ("a", 1), ("b", 1), ("a", 2)])
+def test_an_emptied_journal_file_is_reported(servers, ending, segment):
     server = servers.slotwise(*ALWAYS).start()
 
-    def is_recycled():
+    def has_begun():
         server.client().must("INCR", "count")
         heads = [Path(path).read_bytes()[:48] for path in files(server.dir, "*.journal")]
-        return all(int.from_bytes(head[40:], "little") >= 2 for head in heads)
+        return any(int.from_bytes(head[40:], "little") >= segment for head in heads)
 
-    wait_until(is_recycled, 30, "the second use of both files")
+    wait_until(has_begun, 30, "the segment")
     kill(server)
     os.truncate(*files(server.dir, f"*.{ending}.journal"), 0)
     assert f".{ending}.journal' is truncated" in tool("check", server.dir).stdout

@@ -113,7 +113,11 @@ impl OpenJournal {
         let (first_log, mut files) = (path_of(&logs[0].file).to_owned(), Vec::new());
         for path in format::paths(&first_log) {
             drop(disk.grow(&path)?); // replaces the file of an earlier journal
-            files.push((disk.overwrite(&path)?, 0));
+            // With a length that the first commit can state, even a file that is emptied counts as truncated.
+            let file = disk.overwrite(&path)?;
+            file.write_at(&ZEROS, 0)?;
+            file.sync()?;
+            files.push((file, ZEROS.len() as u64));
         }
         let target = |log: &Handover| Target {
             file: log.file.clone(),
@@ -126,7 +130,7 @@ impl OpenJournal {
             sizes,
             first_log,
             files,
-            synced_lengths: [0; 2],
+            synced_lengths: [ZEROS.len() as u64; 2],
             next: Address {
                 salt: sys::entropy(),
                 segment: 0,
