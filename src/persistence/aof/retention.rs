@@ -135,6 +135,18 @@ pub(super) fn retain(
     }
 }
 
+/// Moves those of the files `paths` back that an interrupted [`retain`] has moved. One that cannot be moved makes the next attempt fail.
+pub(super) fn roll_back(disk: &dyn Disk, directory: &Path, prefix: &str, paths: &[PathBuf]) {
+    let temporary_prefix = format!("{TEMPORARY}{prefix}");
+    let mut temporaries = disk.list(directory).unwrap_or_default();
+    temporaries.retain(|path| time_in_name(path, &temporary_prefix).is_some());
+    for path in paths.iter().filter(|it| disk.open(it).is_err()) {
+        for temporary in &temporaries {
+            let _ = disk.rename(&temporary.join(path.file_name().unwrap_or_default()), path);
+        }
+    }
+}
+
 /// Removes the retained directories that exceed the limits, oldest first, and any that a crash has left incomplete.
 pub fn prune(directory: &Path, prefix: &str, limits: Limits, now_ms: i64) -> io::Result<()> {
     let temporary_prefix = format!("{TEMPORARY}{prefix}");

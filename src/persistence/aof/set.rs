@@ -253,17 +253,18 @@ impl Set {
             ..self.manifest.clone()
         };
         let old = self.manifest.clone();
-        self.record_replacement();
-        self.replace_manifest(new)?; // after an error, either manifest may be on disk; both describe the same data
         // A set that is replaced by a new one, not rewritten, ended at some earlier time.
-        let was_rewritten = self.beginning.take().is_none();
+        let was_rewritten = !self.is_beginning();
+        let end_ms = rewrite.switched_ms.filter(|_| was_rewritten);
+        self.record_replacement(end_ms);
+        self.replace_manifest(new)?; // after an error, either manifest may be on disk; both describe the same data
+        self.beginning = None;
         if rewrite.retains
             && !(was_rewritten && has_journal)
             && let Err(error) = Replay::read(&self.directory, &old, true).and_then(|it| it.apply())
         {
             log::warn!("The retained AOF files lack the writes in their journal: {error}");
         }
-        let end_ms = rewrite.switched_ms.filter(|_| was_rewritten);
         self.remove_replaced(&old, rewrite.retains, end_ms);
         if !self.tell_others() {
             log::warn!(

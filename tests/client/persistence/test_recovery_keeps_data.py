@@ -4,6 +4,7 @@ import os
 import random
 import shutil
 import subprocess
+import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -224,16 +225,33 @@ def test_startup_removes_the_files_that_a_rewrite_had_replaced(servers, director
 
 
 @pytest.mark.root
-def test_startup_retains_the_files_that_a_rewrite_had_replaced(servers, directory, scratch):
+@pytest.mark.parametrize("moved", [0, -1], ids=["first file", "last file"])
+def test_startup_retains_the_files_that_a_rewrite_had_replaced(servers, directory, scratch, moved):
     server = servers.slotwise(*AOF, "--aof-retention-seconds", "3600", "--dir", directory).start()
     write_turns(server.client(), 4)
     old = sorted(files(directory, "*.incr.aof"))
-    kill_at_the_end_of_a_rewrite(server, "rename,renameat,renameat2", old[0])
+    time.sleep(0.05)  # later than the files' modification times
+    before = f"{time.time():.3f}"
+    kill_at_the_end_of_a_rewrite(server, "rename,renameat,renameat2", old[moved])
     server.start()
     assert not any(map(os.path.exists, old))
-    (retained,) = files(directory, "appendonly.aof.retained.*")
-    succeeds("export", retained, scratch / "export")
-    assert servers.slotwise("--dir", str(scratch / "export")).start().client().must("DBSIZE") == 4
+    succeeds("restore", directory, scratch / "restored", "--time", before)
+    assert servers.slotwise("--dir", str(scratch / "restored")).start().client().must("DBSIZE") == 4
+
+
+@pytest.mark.root
+def test_old_files_in_an_earlier_dir_are_removed_but_not_by_a_copy(servers, directory, scratch):
+    server = servers.slotwise(*AOF, "--enable-protected-configs", "yes", "--dir", directory).start()
+    write_turns(server.client(), 4)
+    old = files(directory, "*.incr.aof")
+    (scratch / "new").mkdir()
+    server.client().must("CONFIG", "SET", "dir", str(scratch / "new"))
+    kill_at_the_end_of_a_rewrite(server, "unlink,unlinkat", min(old))
+    shutil.copytree(scratch / "new", scratch / "copy")
+    for name, are_kept in (("copy", True), ("new", False)):
+        with servers.slotwise(*AOF, "--dir", str(scratch / name)) as restarted:
+            assert restarted.client().must("DBSIZE") == 4
+        assert {os.path.exists(path) for path in old} == {are_kept}
 
 
 def test_a_backup_that_is_copied_over_an_aof_leaves_its_files(servers, server, directory):

@@ -168,7 +168,7 @@ pub fn newest(directory: &Path, prefix: &str, mut found: Manifest) -> io::Result
 }
 
 /// The other directories in which a manifest lists files.
-fn elsewhere(manifest: &Manifest) -> BTreeSet<PathBuf> {
+pub(super) fn elsewhere(manifest: &Manifest) -> BTreeSet<PathBuf> {
     let paths = names_of(&manifest.generations).map(Path::new);
     paths
         .filter(|path| path.is_absolute())

@@ -7,20 +7,24 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::Set;
-use super::place::names_of;
+use super::place::{elsewhere, names_of};
 use crate::persistence::aof::manifest::{self, Manifest};
 use crate::persistence::aof::retention;
+
+const HEADER: &str = "slotwise-replaced 1 ";
 
 impl Set {
     fn record_path(&self) -> PathBuf {
         self.path(&format!("{}.replaced", manifest::name_of(&self.prefix)))
     }
 
-    /// Records that the listed files are about to be replaced. The record is not synced: without it, a crash only leaves old files.
-    pub(super) fn record_replacement(&self) {
+    /// Records that the listed files, whose history ends at `end_ms`, are about to be replaced. The record is not synced: without it,
+    /// a crash only leaves old files.
+    pub(super) fn record_replacement(&self, end_ms: Option<i64>) {
+        let end_ms = end_ms.map_or("-".to_owned(), |it| it.to_string());
+        let text = format!("{HEADER}{end_ms}\n{}", self.manifest.to_text());
         let created = self.disk.create(&self.record_path());
-        if let Err(error) = created.and_then(|mut it| it.append(self.manifest.to_text().as_bytes()))
-        {
+        if let Err(error) = created.and_then(|mut it| it.append(text.as_bytes())) {
             log::info!("Can't record which files the AOF rewrite replaces: {error}");
         }
     }
@@ -60,21 +64,40 @@ impl Set {
 
     /// At startup, once the listed files are loaded: completes the cleanup after a rewrite.
     pub fn resume_cleanup(&mut self, retains: bool) {
-        let Ok((record, _)) = self.disk.open(&self.record_path()) else {
+        let Ok((file, _)) = self.disk.open(&self.record_path()) else {
             return;
         };
-        let text = io::read_to_string(record).unwrap_or_default();
-        let mut old = Manifest::parse(&text).unwrap_or_default();
-        let first = self.manifest.generations.first().map_or(0, |it| it.number);
-        let was_replaced = old.generations.iter().all(|it| it.number < first);
-        // This directory may be a copy, so files in another one may belong to another server.
-        if !was_replaced || names_of(&old.generations).any(|it| Path::new(it).is_absolute()) {
-            old.generations.clear();
-        }
-        let is_left = |name: &str| {
-            self.files().all(|it| it != name) && self.disk.open(&self.path(name)).is_ok()
+        let record = io::read_to_string(file).ok().and_then(|it| parse(&it));
+        let Some((old, end_ms)) = record.filter(|it| self.has_replaced(&it.0)) else {
+            return self.remove_old(&self.record_path());
         };
-        let are_any_left = names_of(&old.generations).any(is_left);
-        self.remove_replaced(&old, retains && are_any_left, None);
+        let names = names_of(&old.generations).filter(|name| self.files().all(|it| it != *name));
+        let paths: Vec<_> = names.map(|it| self.path(it)).collect();
+        retention::roll_back(&*self.disk, &self.directory, &self.prefix, &paths);
+        let are_any_left = paths.iter().any(|it| self.disk.open(it).is_ok());
+        self.remove_replaced(&old, retains && are_any_left, end_ms);
     }
+
+    /// Whether the listed files have replaced those of `old`, and no other server can use these.
+    fn has_replaced(&self, old: &Manifest) -> bool {
+        // Otherwise this directory may be a copy of the one to which `dir` was changed.
+        let refers_here = |other: &PathBuf| {
+            let file = self.disk.open(&other.join(manifest::name_of(&self.prefix)));
+            let text = file
+                .and_then(|it| io::read_to_string(it.0))
+                .unwrap_or_default();
+            Manifest::parse(&text).is_ok_and(|it| {
+                names_of(&it.generations)
+                    .all(|name| Path::new(name).parent() == Some(&self.directory))
+            })
+        };
+        let first = self.manifest.generations.first().map_or(0, |it| it.number);
+        old.generations.iter().all(|it| it.number < first) && elsewhere(old).iter().all(refers_here)
+    }
+}
+
+/// Reads a record: the replaced manifest, and when its history ends.
+fn parse(text: &str) -> Option<(Manifest, Option<i64>)> {
+    let (end_ms, manifest) = text.strip_prefix(HEADER)?.split_once('\n')?;
+    Some((Manifest::parse(manifest).ok()?, end_ms.parse().ok()))
 }
