@@ -164,8 +164,8 @@ pub(super) fn start(
     let mut set = Set::new(disk.clone(), directory.clone(), prefix, manifest);
     set.keep(held);
     set.lies_in(others);
-    set.resume_cleanup(Limits::of(config).is_some());
     set.replay_later(pending_replay);
+    set.resume_cleanup(Limits::of(config).is_some());
     set.set_run(&boot_id(), durability(config), first + NUMBERS_OF_A_RUN);
     status.numbers_from(first);
     let mut write_first = |set: &mut Set| {

@@ -8,6 +8,7 @@ import subprocess
 import tarfile
 import tempfile
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -135,6 +136,13 @@ def stall_rewrite(server):
         client.must("CONFIG", "SET", "rdb-key-save-delay", HOLD_US)
         client.must("BGREWRITEAOF")
     wait_until(lambda: started() > before, 20, "the rewrite to start")
+
+
+def instant():
+    """A time after all acknowledged writes and before all later ones. The margins cover the millisecond resolution."""
+    chosen = time.time() + 0.003
+    wait_until(lambda: time.time() > chosen + 0.003, 10, "the clock to advance")
+    return f"{chosen:.3f}"
 
 
 def files(directory, pattern):

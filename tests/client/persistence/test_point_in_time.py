@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from cluster_kit import key_in
-from persistence_kit import AOF, DEBUG, fails, files, info, kill, rewritten, stall_rewrite, succeeds
+from persistence_kit import AOF, DEBUG, fails, files, info, instant, kill, rewritten, stall_rewrite, succeeds
 from process_kit import repeating
 from support import encode, wait_until
 
@@ -33,14 +33,6 @@ def restored(servers, scratch):
             yield client
 
     return restore
-
-
-def instant():
-    """A time after all acknowledged writes and before all later ones. The margins cover the millisecond resolution."""
-    time.sleep(0.003)
-    now = time.time()
-    time.sleep(0.003)
-    return f"{now:.3f}"
 
 
 def rewrite(client):

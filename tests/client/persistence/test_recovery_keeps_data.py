@@ -4,14 +4,13 @@ import os
 import random
 import shutil
 import subprocess
-import time
 from contextlib import suppress
 from pathlib import Path
 
 import programs
 import pytest
 from cluster_kit import key_in
-from persistence_kit import AOF, DEBUG, files, in_threads, kill, refusal, rewritten, stall_rewrite, succeeds, tool
+from persistence_kit import AOF, DEBUG, files, in_threads, instant, kill, refusal, rewritten, stall_rewrite, succeeds, tool
 from power_kit import edit_manifest, lose_power, manifest
 from support import encode, wait_until
 
@@ -196,14 +195,14 @@ def test_logs_that_an_outdated_manifest_lacks_are_not_overwritten(server, direct
     assert preserved.name in Path(server.log_path).read_text()
 
 
-def kill_at_the_end_of_a_rewrite(server, calls, path):
-    """Starts a rewrite, and has the server killed at the first of these system calls for a path."""
+def kill_at_the_end_of_a_rewrite(server, calls, path, command=("BGREWRITEAOF",)):
+    """Starts or resumes a rewrite with a command, and has the server killed at the first of these system calls for a path."""
     trace = ["-f", "-o", os.devnull, "-P", path, "-e", f"inject={calls}:error=EIO:signal=KILL", "-p", str(server.pid)]
     with subprocess.Popen([programs.require("strace"), *trace], stderr=subprocess.PIPE) as tracer:
         try:
             assert b"attached" in tracer.stderr.readline()
             with suppress(ConnectionError):
-                server.client().must("BGREWRITEAOF")
+                server.client().must(*command)
             server.process.wait(60)
         finally:
             tracer.terminate()
@@ -229,9 +228,7 @@ def test_startup_removes_the_files_that_a_rewrite_had_replaced(servers, director
 def test_startup_retains_the_files_that_a_rewrite_had_replaced(servers, directory, scratch, moved):
     server = servers.slotwise(*AOF, "--aof-retention-seconds", "3600", "--dir", directory).start()
     write_turns(server.client(), 4)
-    old = sorted(files(directory, "*.incr.aof"))
-    time.sleep(0.05)  # later than the files' modification times
-    before = f"{time.time():.3f}"
+    old, before = files(directory, "*.incr.aof"), instant()
     kill_at_the_end_of_a_rewrite(server, "rename,renameat,renameat2", old[moved])
     server.start()
     assert not any(map(os.path.exists, old))
@@ -252,6 +249,27 @@ def test_old_files_in_an_earlier_dir_are_removed_but_not_by_a_copy(servers, dire
         with servers.slotwise(*AOF, "--dir", str(scratch / name)) as restarted:
             assert restarted.client().must("DBSIZE") == 4
         assert {os.path.exists(path) for path in old} == {are_kept}
+
+
+@pytest.mark.root
+def test_startup_completes_a_change_of_dir_that_the_old_manifest_lacks(servers, directory, scratch):
+    options = (*AOF, "--enable-protected-configs", "yes", "--aof-retention-seconds", "3600")
+    server = servers.slotwise(*options, *DEBUG, "--dir", directory).start()
+    write_turns(server.client(), 4)
+    old, before = files(directory, "*.incr.aof"), instant()
+    (scratch / "new").mkdir()
+    server.client().must("CONFIG", "SET", "dir", str(scratch / "new"))
+    stall_rewrite(server)
+    temporary = manifest(directory).with_name("temp-slotwise.manifest")
+    kill_at_the_end_of_a_rewrite(server, "open,openat", temporary, ("CONFIG", "SET", "rdb-key-save-delay", 0))
+    assert Path(old[0]).name in manifest(directory).read_text()
+    assert Path(old[0]).name not in manifest(scratch / "new").read_text()
+    with servers.slotwise(*options, "--dir", str(scratch / "new")) as restarted:
+        restarted.client().must("SET", "later", 1)
+    assert not any(map(os.path.exists, old))
+    succeeds("restore", scratch / "new", scratch / "restored", "--time", before)
+    assert servers.slotwise("--dir", str(scratch / "restored")).start().client().must("DBSIZE") == 4
+    assert servers.slotwise(*options, "--dir", directory).start().client().must("DBSIZE") == 5
 
 
 def test_a_backup_that_is_copied_over_an_aof_leaves_its_files(servers, server, directory):

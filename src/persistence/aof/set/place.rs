@@ -69,6 +69,26 @@ impl Set {
         self.others = others;
     }
 
+    /// Locks the other directories in which an earlier manifest lists files. False if one is in use, or its manifest does not refer
+    /// to this directory, which may be a copy.
+    pub(super) fn rejoin(&mut self, earlier: &Manifest) -> bool {
+        let mut directories = elsewhere(earlier);
+        directories.retain(|it| self.others.iter().all(|other| other.directory != *it));
+        let lock = |directory: PathBuf| {
+            let _held = self.disk.hold(&directory, &self.prefix).ok()?;
+            let (file, _) = self
+                .disk
+                .open(&directory.join(manifest::name_of(&self.prefix)))
+                .ok()?;
+            let there = Manifest::parse(&io::read_to_string(file).ok()?).ok()?;
+            elsewhere(&there)
+                .contains(&self.directory)
+                .then_some(Other { directory, _held })
+        };
+        let others: Option<Vec<_>> = directories.into_iter().map(lock).collect();
+        others.map(|it| self.others.extend(it)).is_some()
+    }
+
     /// An error if the directory contains another data set, which must not be replaced.
     fn refuse_to_replace(&self, directory: &Path) -> io::Result<()> {
         let path = directory.join(manifest::name_of(&self.prefix));
@@ -168,7 +188,7 @@ pub fn newest(directory: &Path, prefix: &str, mut found: Manifest) -> io::Result
 }
 
 /// The other directories in which a manifest lists files.
-pub(super) fn elsewhere(manifest: &Manifest) -> BTreeSet<PathBuf> {
+fn elsewhere(manifest: &Manifest) -> BTreeSet<PathBuf> {
     let paths = names_of(&manifest.generations).map(Path::new);
     paths
         .filter(|path| path.is_absolute())

@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::Set;
-use super::place::{elsewhere, names_of};
+use super::place::names_of;
 use crate::persistence::aof::manifest::{self, Manifest};
 use crate::persistence::aof::retention;
 
@@ -68,31 +68,20 @@ impl Set {
             return;
         };
         let record = io::read_to_string(file).ok().and_then(|it| parse(&it));
-        let Some((old, end_ms)) = record.filter(|it| self.has_replaced(&it.0)) else {
+        let first = self.manifest.generations.first().map_or(0, |it| it.number);
+        let was_replaced = |old: &Manifest| old.generations.iter().all(|it| it.number < first);
+        let Some((old, end_ms)) = record.filter(|it| was_replaced(&it.0) && self.rejoin(&it.0))
+        else {
             return self.remove_old(&self.record_path());
         };
+        if !self.tell_others() {
+            return; // a manifest in another directory may still list the old files
+        }
         let names = names_of(&old.generations).filter(|name| self.files().all(|it| it != *name));
         let paths: Vec<_> = names.map(|it| self.path(it)).collect();
         retention::roll_back(&*self.disk, &self.directory, &self.prefix, &paths);
         let are_any_left = paths.iter().any(|it| self.disk.open(it).is_ok());
         self.remove_replaced(&old, retains && are_any_left, end_ms);
-    }
-
-    /// Whether the listed files have replaced those of `old`, and no other server can use these.
-    fn has_replaced(&self, old: &Manifest) -> bool {
-        // Otherwise this directory may be a copy of the one to which `dir` was changed.
-        let refers_here = |other: &PathBuf| {
-            let file = self.disk.open(&other.join(manifest::name_of(&self.prefix)));
-            let text = file
-                .and_then(|it| io::read_to_string(it.0))
-                .unwrap_or_default();
-            Manifest::parse(&text).is_ok_and(|it| {
-                names_of(&it.generations)
-                    .all(|name| Path::new(name).parent() == Some(&self.directory))
-            })
-        };
-        let first = self.manifest.generations.first().map_or(0, |it| it.number);
-        old.generations.iter().all(|it| it.number < first) && elsewhere(old).iter().all(refers_here)
     }
 }
 
