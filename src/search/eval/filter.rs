@@ -38,11 +38,11 @@ impl Plan<'_> {
     /// Sets `self.matches` to the candidates that match.
     pub fn filter(&mut self, context: &Context<'_>, window: &mut Window, candidates: &Bitmap) {
         window.cost += CLAUSE_COST;
-        self.matches.0.fill(0);
-        self.evaluated = !candidates.is_empty();
-        if !self.evaluated {
-            return;
+        if candidates.is_empty() {
+            return self.clear_matches();
         }
+        self.matches.0.fill(0);
+        self.evaluated = true;
         if let Operator::And { order, .. } = &self.operator {
             self.matches.0 = candidates.0;
             for &child in order {
@@ -58,6 +58,15 @@ impl Plan<'_> {
         self.operator
             .apply(context, window, candidates, &mut self.matches);
         self.matches.combine(candidates, |a, b| a & b);
+    }
+
+    /// Removes the previous window's matches from this clause and from all clauses below it.
+    fn clear_matches(&mut self) {
+        if self.evaluated {
+            self.evaluated = false;
+            self.matches.0.fill(0);
+            self.children.iter_mut().for_each(Plan::clear_matches);
+        }
     }
 }
 

@@ -14,9 +14,12 @@
 //! - `plan.rs`: binds a query to the index
 //! - `window.rs`, `filter.rs`, `proximity.rs`, `neighbors.rs`: matching
 //! - `score.rs`, `penalty.rs`: the scorers
+//! - `prune.rs`: finds the matches that need no score
+//! - `batch.rs`: the matches and scores of one window
 //! - `search.rs`, `hits.rs`: the best results of one shard, and of all
 //! - `profile.rs`: FT.PROFILE
 
+mod batch;
 mod filter;
 mod hits;
 mod neighbors;
@@ -24,6 +27,7 @@ mod penalty;
 mod plan;
 mod profile;
 mod proximity;
+mod prune;
 mod scan;
 mod score;
 mod search;

@@ -2,7 +2,7 @@
 
 use super::neighbors::Neighbors;
 use super::proximity::{PositionWork, Positions};
-use super::window::Bitmap;
+use super::window::{Bitmap, Window};
 use super::{LOOKUP_COST, Statistics, score};
 use crate::base::geo::{self, Probe};
 use crate::index::column::Column;
@@ -32,6 +32,13 @@ pub struct Context<'a> {
     pub position_work: &'a PositionWork,
 }
 
+impl Context<'_> {
+    /// Whether a document of the window may have a score other than 1, from SCORE or SCORE_FIELD.
+    pub fn has_document_scores(&self, window: &Window) -> bool {
+        self.query.schema.score != 1.0 || !self.index.scores.chunk(window.base).is_empty()
+    }
+}
+
 pub struct Plan<'a> {
     pub operator: Operator<'a>,
     /// In query order, so that every shard adds scores in the same order.
@@ -39,7 +46,7 @@ pub struct Plan<'a> {
     pub weight: f64,
     /// The candidates of the current window that match.
     pub matches: Box<Bitmap>,
-    /// Whether the current window had candidates. If not, the children are out of date.
+    /// Whether the current window had candidates for this clause. If not, neither it nor any clause below it has matches.
     pub evaluated: bool,
     /// An upper bound of the matches in the index.
     estimate: usize,

@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use roaring::RoaringBitmap;
 
+use super::batch::{Batch, Scores};
 use super::neighbors::{NeighborSearch, Neighbors};
 use super::plan::{Context, Plan, Planner};
 use super::proximity::PositionWork;
-use super::score::{Explanation, Floor, Scores, explain};
+use super::prune::Floor;
+use super::score::{Explanation, explain, score_window};
 use super::window::{Bitmap, Window};
 use super::{Profile, Statistics, spend};
 use crate::index::column::CHUNK;
@@ -45,39 +47,6 @@ impl<'a> Match<'a> {
             .plan
             .matched_words(batch.context.index, self.id, most, &mut words);
         words
-    }
-}
-
-/// The matches of one window.
-pub(super) struct Batch<'a> {
-    pub context: &'a Context<'a>,
-    pub plan: &'a Plan<'a>,
-    pub base: DocId,
-    pub matches: &'a Bitmap,
-    pub scores: &'a Scores,
-    /// A consumer that only reads [`Scores::competitive`] matches sets the result that they must beat.
-    pub floor: &'a RefCell<Floor>,
-}
-
-impl Batch<'_> {
-    pub fn ids(&self) -> impl Iterator<Item = DocId> {
-        self.matches.ids(self.base)
-    }
-
-    pub fn key(&self, id: DocId) -> &[u8] {
-        self.context.index.documents.keys.name(id)
-    }
-
-    pub fn distances(&self, id: DocId) -> impl Iterator<Item = Option<f64>> {
-        let clauses = self
-            .context
-            .query
-            .vectors
-            .iter()
-            .zip(self.context.neighbors);
-        clauses
-            .filter(|(clause, _)| clause.alias.is_some())
-            .map(move |(_, neighbors)| neighbors.distance(self.context, id))
     }
 }
 
@@ -131,7 +100,7 @@ impl Scan {
                 let cost = visit(Match {
                     id,
                     key: batch.key(id),
-                    score: batch.scores.get(id),
+                    score: batch.score(id),
                     distances: &distances,
                     batch,
                 });
@@ -242,7 +211,8 @@ impl Pass {
             return true;
         }
         let mut planner = Planner::new(*context);
-        let (mut plan, mut scores) = (planner.root(), Scores::ZERO);
+        let mut plan = planner.root();
+        let mut score_buffer = Vec::new();
         // Planning is repeated in each step, and must not be most of the work.
         *budget = (*budget).max(4 * planner.cost);
         let allowance = *budget / (planner.slow_clauses + 1);
@@ -267,14 +237,21 @@ impl Pass {
             };
             context.position_work.begin_window();
             let mut matches = match_window(context, &mut plan, &mut window);
-            if self.scored && !matches.is_empty() {
-                scores.compute(
+            let scores = if self.scored && !matches.is_empty() {
+                let floor = self.floor.borrow();
+                score_window(
                     context,
                     &plan,
                     &mut window,
                     &mut matches,
-                    &self.floor.borrow(),
-                );
+                    &floor,
+                    &mut score_buffer,
+                )
+            } else {
+                Scores::Uniform(0.0)
+            };
+            if cfg!(debug_assertions) {
+                check_matches(context, &plan, &window, &matches);
             }
             let last = consume(
                 &Batch {
@@ -282,7 +259,7 @@ impl Pass {
                     plan: &plan,
                     base,
                     matches: &matches,
-                    scores: &scores,
+                    scores,
                     floor: &self.floor,
                 },
                 budget,
@@ -314,4 +291,13 @@ fn match_window(context: &Context<'_>, plan: &mut Plan<'_>, window: &mut Window)
         });
     }
     matches
+}
+
+/// Asserts that a consumer gets only documents of this window that exist and that the plan has matched.
+fn check_matches(context: &Context<'_>, plan: &Plan<'_>, window: &Window, matches: &Bitmap) {
+    for id in matches.ids(window.base) {
+        assert!((window.start..window.end).contains(&id));
+        assert!(context.index.documents.contains(id));
+        assert!(plan.matches.contains(id));
+    }
 }

@@ -1,13 +1,15 @@
 //! The scorers. BM25STD is computed a window at a time; the others, and all explanations, a document at a time.
 
+use super::batch::Scores;
 use super::penalty::Penalty;
 use super::plan::{Context, Operator, Plan, Term};
-use super::window::{Bitmap, Window};
+use super::prune::{Floor, competitive_groups};
+use super::window::{Bitmap, GroupMask, Window};
 use crate::base::wire::wire_struct;
 use crate::index::column::CHUNK;
 use crate::index::dictionary::Dictionary;
 use crate::text::display;
-use crate::{DocId, Scorer, compare_keys};
+use crate::{DocId, Scorer};
 
 /// Redis's scores show that it has this constant in single precision.
 const K1: f64 = 1.2f32 as f64;
@@ -43,128 +45,74 @@ pub fn idf(scorer: Scorer, documents: u64, matching: u64) -> f64 {
 }
 
 #[inline(always)]
-fn bm25(idf: f64, frequency: f64, length: u32, inverse_average: f64) -> f64 {
+pub fn bm25(idf: f64, frequency: f64, length: u32, inverse_average: f64) -> f64 {
     idf * (K1 + 1.0) * frequency
         / (frequency + K1 * (1.0 - B) + K1 * B * inverse_average * f64::from(length))
 }
 
-/// The worst result so far. A match beats it with a higher score, or with the same score and an earlier key.
-#[derive(Default)]
-pub struct Floor {
-    pub score: f64,
-    pub key: Vec<u8>,
-}
-
-/// The scores of the current window.
-pub struct Scores {
-    /// The score of all matches, if they have the same.
-    pub uniform: Option<f64>,
-    by_offset: Vec<f64>,
-    /// The only matches that were scored, if the others cannot beat the floor.
-    contenders: Option<Bitmap>,
-}
-
-impl Scores {
-    pub const ZERO: Scores = Scores {
-        uniform: Some(0.0),
-        by_offset: Vec::new(),
-        contenders: None,
-    };
-
-    #[inline(always)]
-    pub fn get(&self, id: DocId) -> f64 {
-        self.uniform
-            .unwrap_or_else(|| self.by_offset[id as usize % CHUNK])
+/// Scores at least the matches of a window that beat `floor`. A slow scorer may end the window early, and then removes the later matches.
+///
+/// `buffer` only saves an allocation per window. Every score that can be read from the result is written by this call.
+pub fn score_window<'a>(
+    context: &Context<'_>,
+    plan: &Plan<'_>,
+    window: &mut Window,
+    matches: &mut Bitmap,
+    floor: &Floor,
+    buffer: &'a mut Vec<f64>,
+) -> Scores<'a> {
+    let Context { index, query, .. } = *context;
+    let has_own_scores = !index.scores.chunk(window.base).is_empty();
+    let constant = plan
+        .constant_score()
+        .filter(|_| query.scorer.is_standard_bm25() && !has_own_scores && !query.scores_lengths);
+    if let Some(sum) = constant {
+        return Scores::Uniform(finish_bm25(context, window.base, sum));
     }
-
-    /// Whether no match of the window can beat the floor.
-    pub fn are_below_floor(&self) -> bool {
-        self.contenders.as_ref().is_some_and(Bitmap::is_empty)
+    let groups = competitive_groups(context, plan, window, matches, floor);
+    if groups == GroupMask::NONE {
+        return Scores::Individual {
+            groups,
+            by_offset: &[],
+        };
     }
-
-    /// The matches, without most of those whose scores are below `floor`. This is faster than visiting each match.
-    pub fn competitive(&self, matches: &Bitmap, floor: f64) -> Bitmap {
-        let mut kept = self.contenders.as_ref().unwrap_or(matches).clone();
-        if self.uniform.is_none() {
-            let groups = kept.0.iter_mut().zip(self.by_offset.as_chunks::<64>().0);
-            crate::base::simd::vectorized(
-                #[inline(always)]
-                move || {
-                    for (word, scores) in groups {
-                        if *word != 0
-                            && scores
-                                .iter()
-                                .fold(true, |all, &score| all & (score < floor))
-                        {
-                            *word = 0;
-                        } else if *word != 0 {
-                            let mut below = 0;
-                            for (bit, score) in scores.iter().enumerate() {
-                                below |= u64::from(*score < floor) << bit;
-                            }
-                            *word &= !below;
-                        }
-                    }
-                },
-            );
-        }
-        kept
-    }
-
-    /// Scores at least the matches that beat `floor`. This may end the window early.
-    pub fn compute(
-        &mut self,
-        context: &Context<'_>,
-        plan: &Plan<'_>,
-        window: &mut Window,
-        matches: &mut Bitmap,
-        floor: &Floor,
-    ) {
-        self.contenders = None;
-        let Context { index, query, .. } = *context;
-        let has_own_scores = !index.scores.chunk(window.base).is_empty();
-        let constant = plan.constant_score().filter(|_| {
-            query.scorer.is_standard_bm25() && !has_own_scores && !query.scores_lengths
+    buffer.resize(CHUNK.min(index.id_limit() as usize), 0.0);
+    let by_offset = &mut buffer[..];
+    if query.scorer.is_standard_bm25() {
+        let mut wanted = matches.clone();
+        wanted.retain_groups(groups);
+        score_with_bm25(context, plan, window, &wanted, by_offset);
+    } else {
+        let mut scorer = DocumentScorer::new(context, plan, false);
+        window.retain(matches, &mut |id| {
+            by_offset[id as usize % CHUNK] = scorer.score(id);
+            (true, std::mem::take(&mut scorer.cost))
         });
-        self.uniform = constant.map(|sum| finish_bm25(context, window.base, sum));
-        if self.uniform.is_some() {
-            return;
-        }
-        if floor.score > 0.0
-            && !has_own_scores
-            && query.schema.score == 1.0
-            && query.scorer == Scorer::Bm25Std
-        {
-            self.contenders = plan.contenders(context, window, matches, floor);
-        }
-        if self.are_below_floor() {
-            return;
-        }
-        self.by_offset
-            .resize(CHUNK.min(index.id_limit() as usize), 0.0);
-        let scores = &mut self.by_offset[..];
-        if !query.scorer.is_standard_bm25() {
-            let mut scorer = DocumentScorer::new(context, plan, false);
-            return window.retain(matches, &mut |id| {
-                scores[id as usize % CHUNK] = scorer.score(id);
-                (true, std::mem::take(&mut scorer.cost))
-            });
-        }
-        let matches = self.contenders.as_ref().unwrap_or(matches);
-        if matches.len() > CHUNK / 128 {
-            // `fill` is not inlined, and would not become a memset.
-            scores.iter_mut().for_each(|score| *score = 0.0);
-        } else {
-            matches
-                .ids(0)
-                .for_each(|offset| scores[offset as usize] = 0.0);
-        }
-        plan.add_bm25(context, window, matches, 1.0, scores);
-        if has_own_scores || query.schema.score != 1.0 || query.scorer == Scorer::Bm25StdTanh {
-            for id in matches.ids(window.base) {
-                scores[id as usize % CHUNK] = finish_bm25(context, id, scores[id as usize % CHUNK]);
-                window.cost += 15;
-            }
+    }
+    Scores::Individual { groups, by_offset }
+}
+
+/// Writes the score of each wanted document, for BM25STD and its variants.
+fn score_with_bm25(
+    context: &Context<'_>,
+    plan: &Plan<'_>,
+    window: &mut Window,
+    wanted: &Bitmap,
+    scores: &mut [f64],
+) {
+    if wanted.len() > CHUNK / 128 {
+        // `fill` is not inlined, and would not become a memset.
+        scores.iter_mut().for_each(|score| *score = 0.0);
+    } else {
+        wanted
+            .ids(0)
+            .for_each(|offset| scores[offset as usize] = 0.0);
+    }
+    plan.add_bm25(context, window, wanted, 1.0, scores);
+    if context.has_document_scores(window) || context.query.scorer == Scorer::Bm25StdTanh {
+        for id in wanted.ids(window.base) {
+            scores[id as usize % CHUNK] = finish_bm25(context, id, scores[id as usize % CHUNK]);
+            window.cost += 15;
         }
     }
 }
@@ -180,7 +128,7 @@ fn finish_bm25(context: &Context<'_>, id: DocId, sum: f64) -> f64 {
 
 impl Plan<'_> {
     /// The BM25STD score, if it is the same for all matches.
-    fn constant_score(&self) -> Option<f64> {
+    pub fn constant_score(&self) -> Option<f64> {
         let sum = || {
             self.children
                 .iter()
@@ -193,74 +141,6 @@ impl Plan<'_> {
             Operator::Or | Operator::Optional => sum().filter(|&sum| sum == 0.0),
             _ => Some(0.0),
         }
-    }
-
-    /// The highest sum of weighted IDFs of a match, if only `*` or tags are scored. `count` is the number of matches, if they are
-    /// exactly those of this clause.
-    fn idf_max(&self, context: &Context<'_>, window: &Window, count: Option<usize>) -> Option<f64> {
-        // The margin covers the rounding of a sum of scores.
-        let add = |sum: f64, idf: f64| {
-            if sum == 0.0 || idf == 0.0 {
-                sum + idf
-            } else {
-                (sum + idf) * (1.0 + 1e-9)
-            }
-        };
-        match &self.operator {
-            Operator::All if context.query.scores_lengths => Some(self.weight),
-            Operator::Tags(tags, Some(_)) => {
-                let runs = tags.iter().flat_map(|tag| tag.reader.runs(window.end));
-                let idfs = tags.iter().map(|tag| self.weight * tag.idf);
-                let has_one_each = Some(runs.map(<[_]>::len).sum()) == count;
-                Some(if has_one_each {
-                    idfs.fold(0.0, f64::max)
-                } else {
-                    idfs.fold(0.0, add)
-                })
-            }
-            Operator::And { .. } if self.weight == 1.0 && context.query.knn().is_none() => {
-                let mut children = self.children.iter();
-                children.try_fold(0.0, |sum, it| {
-                    Some(add(sum, it.idf_max(context, window, None)?))
-                })
-            }
-            _ => self.constant_score().filter(|score| *score == 0.0),
-        }
-    }
-
-    /// If only `*` or tags are scored: the groups of 64 matches whose shortest text could beat `floor`.
-    fn contenders(
-        &self,
-        context: &Context<'_>,
-        window: &Window,
-        matches: &Bitmap,
-        floor: &Floor,
-    ) -> Option<Bitmap> {
-        let idf = self.idf_max(context, window, Some(matches.len()))?;
-        let inverse_average = context.statistics.average_length().recip();
-        let bound = |length: &u32| bm25(idf, 1.0, *length, inverse_average);
-        let (documents, first) = (&context.index.documents, window.base / 64);
-        let lengths = &documents.min_text_lengths.chunk(first)[first as usize % CHUNK..];
-        let keys = &documents.first_keys.chunk(first)[first as usize % CHUNK..];
-        let best = bound(
-            &lengths
-                .iter()
-                .take(CHUNK / 64)
-                .fold(u32::MAX, |min, it| min.min(*it)),
-        );
-        let mut kept = Bitmap::EMPTY;
-        if best >= floor.score {
-            for (((word, matches), length), key) in
-                kept.0.iter_mut().zip(matches.0).zip(lengths).zip(keys)
-            {
-                let can_beat = match compare_keys(key, &floor.key).is_lt() {
-                    true => bound(length) >= floor.score,
-                    false => best > floor.score && bound(length) > floor.score,
-                };
-                *word = if can_beat { matches } else { 0 };
-            }
-        }
-        Some(kept)
     }
 
     /// Adds this clause's score for its matches among `wanted`.

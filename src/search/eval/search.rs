@@ -8,8 +8,8 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
+use super::batch::{Batch, Scores};
 use super::hits::{Rank, text_code};
-use super::scan::Batch;
 use super::{Hit, Hits, Order, READ_COST, Scan, Selection, Statistics, score, spend};
 use crate::base::bits::ones;
 use crate::index::column::CHUNK;
@@ -260,17 +260,17 @@ impl<T> Best<T> {
         budget: &mut usize,
     ) -> Option<DocId> {
         let Selection { order, limit, .. } = self.selection;
-        if limit == 0 || batch.scores.are_below_floor() {
+        if limit == 0 || batch.is_fully_pruned() {
             return None;
         }
         if batch.context.query.scorer == Scorer::Bm25StdNorm {
             self.max_score = batch
                 .ids()
-                .map(|id| batch.scores.get(id))
+                .map(|id| batch.score(id))
                 .fold(self.max_score, f64::max);
         }
-        match (order, batch.scores.uniform) {
-            (Order::Score, Some(score)) if self.knn.is_none() => {
+        match (order, batch.scores) {
+            (Order::Score, Scores::Uniform(score)) if self.knn.is_none() => {
                 return self.collect_ties(batch, order.direct(encode(score)), budget);
             }
             (Order::Field { field, .. }, _) if !is_stored(batch.context.index, field) => {
@@ -392,6 +392,8 @@ impl<T> Best<T> {
         text: Option<&[u8]>,
         budget: &mut usize,
     ) {
+        // Every result passes through here. Returning any other document could show one user's data to another.
+        assert!(batch.contains(id), "a result must match the query");
         let order = self.selection.order;
         let distance = self
             .knn
@@ -464,10 +466,9 @@ fn find_candidates(
             // Without a threshold this is NaN, which no score is below.
             let floor = decode(order.direct(threshold));
             batch
-                .scores
-                .competitive(batch.matches, floor)
+                .competitive(floor)
                 .ids(batch.base)
-                .for_each(|id| consider(id, encode(batch.scores.get(id))));
+                .for_each(|id| consider(id, encode(batch.score(id))));
             3
         }
         Order::Distance { position, .. } => {
@@ -526,7 +527,7 @@ fn make_hit(batch: &Batch<'_>, id: DocId, text: Option<&[u8]>, selection: &Selec
     Hit {
         id,
         key: batch.key(id).to_vec(),
-        score: batch.scores.get(id),
+        score: batch.score(id),
         sort_value,
         distances,
         explanation,

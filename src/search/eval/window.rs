@@ -4,7 +4,25 @@ use crate::DocId;
 use crate::base::bits::ones;
 use crate::index::column::CHUNK;
 
-const WORDS: usize = CHUNK / 64;
+/// The number of consecutive document IDs in a group, which is one word of a bitmap.
+pub const GROUP_SIZE: usize = u64::BITS as usize;
+const WORDS: usize = CHUNK / GROUP_SIZE;
+
+/// One bit for each group of a chunk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct GroupMask(u64);
+
+const _: () = assert!(WORDS == u64::BITS as usize);
+
+impl GroupMask {
+    pub const ALL: GroupMask = GroupMask(u64::MAX);
+    pub const NONE: GroupMask = GroupMask(0);
+
+    /// Whether the document's group is in the mask. Only the low bits of the ID are used.
+    pub fn covers(self, id: DocId) -> bool {
+        self.0 >> (id as usize / GROUP_SIZE % WORDS) & 1 == 1
+    }
+}
 
 /// One bit for each document of a chunk. Only the low bits of an ID are used.
 #[derive(Clone)]
@@ -40,6 +58,23 @@ impl Bitmap {
             .iter_mut()
             .zip(&other.0)
             .for_each(|(own, other)| *own = operation(*own, *other));
+    }
+
+    /// The groups that have a document and pass `test`, which receives the position of a group in the chunk.
+    #[inline]
+    pub fn groups_where(&self, test: impl Fn(usize) -> bool) -> GroupMask {
+        let mut mask = 0;
+        for (group, &word) in self.0.iter().enumerate() {
+            mask |= u64::from(word != 0 && test(group)) << group;
+        }
+        GroupMask(mask)
+    }
+
+    /// Clears the groups that are not in `kept`.
+    pub fn retain_groups(&mut self, kept: GroupMask) {
+        for group in ones(!kept.0) {
+            self.0[group] = 0;
+        }
     }
 
     /// Clears the bits from `offset` on.
