@@ -300,6 +300,36 @@ fn the_best_matches_of_a_filter_are_the_first_of_all_its_matches() {
     }
 }
 
+/// The budget decides where windows and steps end, which a client of the server cannot choose.
+#[test]
+fn pruning_returns_the_first_of_all_matches_wherever_windows_end() {
+    let mut corpus = corpus(6, 30_000, 1);
+    let random = &mut Random::new(6);
+    for _ in 0..150 {
+        let rare_tag = format!("@tag:{{w{}}}", 32 + random.below(224));
+        let low = random.below(500);
+        let condition = match random.below(3) {
+            0 => format!("@n:[{low} {}]", low + 30),
+            1 => format!("@tag:{{{}|{}}}", word(random), word(random)),
+            _ => "ismissing(@tag) | @n:[0 50]".to_owned(),
+        };
+        let text = format!("{rare_tag} ({condition})");
+        corpus.hidden = (random.below(4) == 0).then_some(b'7');
+        corpus.budget = usize::MAX;
+        let mut expected = corpus.search(&text, top(Order::Score, usize::MAX));
+        let limit = 1 + random.below(3) as usize;
+        expected.hits.truncate(limit);
+
+        corpus.budget = 1 << (10 + random.below(12));
+        let best = corpus.search(&text, top(Order::Score, limit));
+        assert_eq!(
+            (best.total, best.hits),
+            (expected.total, expected.hits),
+            "{text}"
+        );
+    }
+}
+
 #[test]
 fn a_paused_query_finds_each_unchanged_match_once_and_only_current_matches() {
     let (mut corpus, random) = (corpus(4, 300, 1), &mut Random::new(4));
