@@ -10,7 +10,7 @@
 //! - `members.rs`: the nodes as distributed queries see them
 //! - `node_id.rs`: the name of a node on the bus and in nodes.conf
 //! - `nodes_conf.rs`: nodes.conf
-//! - `notices.rs`: the maintenance notifications that tell clients of new slot owners
+//! - `notices.rs`: the maintenance notifications that tell clients which node has replaced a failed primary
 //! - `route.rs`: where a request goes: served here, or sent elsewhere with an error (specification, 7.3)
 //! - `settings.rs`: what an operator decides about the cluster
 //! - `simulation.rs`: whole clusters in one test

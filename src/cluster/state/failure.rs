@@ -45,6 +45,19 @@ impl Cluster {
                 .is_some()
     }
 
+    /// Whether this node has a sign that another one has failed: it is flagged, its link has closed, or it has not answered a probe.
+    /// Lossless failover replaces a primary long before the node timeout flags it.
+    pub fn is_unreachable(&self, id: NodeId) -> bool {
+        let is_flagged = |key| {
+            self.members.nodes[key]
+                .flags
+                .has(NodeFlags::PFAIL | NodeFlags::FAIL)
+        };
+        self.members.nodes.find(&id).is_some_and(is_flagged)
+            || !self.members.has_link_from(id)
+            || self.lossless.has_unanswered_probe(id)
+    }
+
     /// If this node and a majority cannot reach `about`, marks it as failed and tells all nodes.
     pub(super) fn fail_if_agreed(&mut self, about: NodeKey) {
         let node = &self.members.nodes[about];

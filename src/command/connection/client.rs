@@ -766,7 +766,7 @@ fn client_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outc
             ),
             (
                 "MAINT_NOTIFICATIONS (ON|OFF) [MOVING-ENDPOINT-TYPE <type>]",
-                &["Turns SMIGRATED pushes on or off. They name the new owners of slots."],
+                &["Turns SMIGRATED pushes on or off. They name the successor of a failed primary."],
             ),
             ("NO-EVICT (ON|OFF)", &["Exempts this connection from eviction."]),
             ("NO-TOUCH (ON|OFF)", &["Stops this connection's reads from updating LRU or LFU data."]),

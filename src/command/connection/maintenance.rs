@@ -1,4 +1,7 @@
-//! CLIENT MAINT_NOTIFICATIONS, by which a client asks to be told of new slot owners (`cluster/notices.rs`).
+//! CLIENT MAINT_NOTIFICATIONS, by which a client asks to be told of failovers (`cluster/notices.rs`).
+//!
+//! It succeeds even while `cluster-maint-notifications` is off. Libraries send it only when they connect, so turning the directive on
+//! would otherwise not reach the existing connections.
 
 use super::client::on_or_off;
 use crate::command::client::{Context, Step};
@@ -29,7 +32,7 @@ pub(super) const MAINT_NOTIFICATIONS: Command = Command {
         group: Group::Connection,
         since: "8.0.0",
         complexity: "O(1)",
-        summary: "Subscribes to SMIGRATED pushes, which name the new owners of slots.",
+        summary: "Subscribes to SMIGRATED pushes, which name the successor of a failed primary.",
         arguments: &[
             Argument::one_of(
                 "enabled",

@@ -1,4 +1,4 @@
-//! Gives the cores a new slot map, holds replies until all have it, and has clients told of new owners.
+//! Gives the cores a new slot map, holds replies until all have it, and has clients told of failovers.
 //!
 //! The cores take a map at different times, and a request can run on a shard that still has the previous one. After a promotion, that
 //! shard would redirect the client to the old primary. So the cores first get the map with this node's slots frozen, and get the real
@@ -10,7 +10,7 @@ use super::Bus;
 use super::asks::Asker;
 use crate::base::clock::steady_ms;
 use crate::cluster::SlotMap;
-use crate::cluster::notices::Notice;
+use crate::cluster::notices::{Notice, replacements};
 use crate::control::context::Context;
 use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
 
@@ -45,21 +45,25 @@ impl Bus {
         };
         self.map_round = Some(cx.ask_all(CoreAsk::TakeSlotMap(sent), None));
         self.late.round = self.map_round;
-        if let Some(old) = old {
-            let nodes = self.cluster.nodes();
-            let epoch_of = |id| nodes.find(&id).map_or(0, |key| nodes[key].config_epoch);
-            for notice in self.notices.on_map(&old, &map, epoch_of) {
-                announce(cx, notice);
-            }
+        // The clients of a standalone group know no slots.
+        let sends_notices = cx.config.cluster_enabled && cx.config.cluster_maint_notifications;
+        if sends_notices && let Some(old) = old {
+            self.announce_failovers(cx, &old, &map);
         }
     }
 
-    /// Called ten times a second.
-    pub(super) fn announce_migrations(&mut self, cx: &Context, now: i64) {
-        if self.notices.is_due(now)
-            && let Some(map) = self.saves.current_map()
-        {
-            announce(cx, self.notices.take_migrations(&map, now));
+    /// Has the cores tell their clients of each failed primary that was replaced between two maps.
+    fn announce_failovers(&self, cx: &Context, old: &SlotMap, new: &SlotMap) {
+        let nodes = self.cluster.nodes();
+        for replacement in replacements(old, new) {
+            // A former primary that still runs redirects its clients with MOVED.
+            if self.cluster.is_unreachable(replacement.former.id)
+                && let Some(successor) = nodes.find(&replacement.successor.id)
+            {
+                let epoch = nodes[successor].config_epoch;
+                let notice = Arc::new(Notice::new(new, &replacement, epoch));
+                cx.tell_cores(|| CoreMessage::Notice(notice.clone()));
+            }
         }
     }
 
@@ -101,13 +105,5 @@ impl Bus {
         for ((core, ticket), answer) in std::mem::take(&mut self.late).replies {
             cx.answer(core, ticket, answer);
         }
-    }
-}
-
-fn announce(cx: &Context, notice: Notice) {
-    // The clients of a standalone group know no slots.
-    if cx.config.cluster_enabled {
-        let notice = Arc::new(notice);
-        cx.tell_cores(|| CoreMessage::Notice(notice.clone()));
     }
 }

@@ -55,7 +55,6 @@ use crate::base::sys;
 use crate::cluster::address::{ClientAddress, IpText};
 use crate::cluster::lossless::file::DurableState;
 use crate::cluster::nodes_conf::NodesConf;
-use crate::cluster::notices::Notices;
 use crate::cluster::slot_map::Endpoint;
 use crate::cluster::{Action, Cluster, LinkId, NodeFlags, Observed, Settings, SlotSet};
 use crate::command::distributed;
@@ -257,7 +256,6 @@ pub(in crate::control) struct Bus {
     map_round: Option<u64>,
     /// Replies that wait until all cores have the latest map.
     late: LateReplies,
-    notices: Notices,
     /// The slots that have keys at the start have been looked for.
     has_adopted: bool,
     /// Slots that other nodes have taken before that search has ended. Their keys are being deleted, so they are not adopted.
@@ -344,7 +342,6 @@ impl Bus {
             cache: Cache::default(),
             map_round: None,
             late: LateReplies::default(),
-            notices: Notices::default(),
             has_adopted: cx.config.is_group(), // a member takes all slots or none
             lost_at_startup: Some(SlotSet::default()),
             seen,
@@ -384,7 +381,6 @@ impl Bus {
         replication.merge_stream(cx);
         self.adopt_keys(cx);
         self.bound_late_replies(cx, now);
-        self.announce_migrations(cx, now);
         self.continue_slot_changes(cx, replication);
         self.observe_for(cx, replication);
         self.observe_resources(cx, replication, now);

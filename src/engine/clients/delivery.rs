@@ -185,10 +185,8 @@ impl Clients {
 
     /// Delivers a maintenance notification. It reveals no data, so it needs no commit and no order with other pushes.
     pub fn deliver_notice(&mut self, cx: &mut Context, notice: &Notice) {
-        // node-redis would suspend the source's connection, and then abort a command that is still blocked.
-        let is_told = |it: &Connection| {
-            (it.client.gets_notices && it.client.resp3 && it.state.is_open())
-                && (notice.is_failover || it.blocked.is_none())
+        let is_told = |connection: &Connection| {
+            connection.client.gets_notices && connection.client.resp3 && connection.state.is_open()
         };
         for place in self.connections.find(is_told) {
             if let Some(mut connection) = self.connections.take(place) {

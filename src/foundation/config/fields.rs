@@ -651,6 +651,8 @@ fields! {
     cluster_slot_stats_enabled: bool = "cluster-slot-stats-enabled";
     /// Which of these costs are reported.
     cluster_slot_metrics: SlotMetrics = "cluster-slot-stats-enabled";
+    /// Whether clients that have sent CLIENT MAINT_NOTIFICATIONS are told which node has replaced a failed primary.
+    cluster_maint_notifications: bool = "cluster-maint-notifications";
     /// Milliseconds after which a node is asked again; 0 means half of the time-out.
     cluster_ping_interval_ms: i64 = "cluster-ping-interval";
     /// The address that other nodes and clients are told; empty leaves it to be learned.

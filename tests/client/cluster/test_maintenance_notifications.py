@@ -1,19 +1,21 @@
-"""CLIENT MAINT_NOTIFICATIONS: clients are told of new slot owners by SMIGRATED pushes."""
+"""CLIENT MAINT_NOTIFICATIONS: with `cluster-maint-notifications yes`, a SMIGRATED push names the successor of a failed primary."""
 
 import contextlib
 import subprocess
-from concurrent.futures import ThreadPoolExecutor
 
 import programs
 import pytest
-from cluster_kit import address, agree, ask, configure, fail_over, field, key_in, kill, reshard
-from lossless_kit import lossless_cluster
+from cluster_kit import (
+    address, agree, ask, configure, detect_failures, fail_over, has_data, is_ok, is_primary, key_in, kill, know_each_other, node_id, reshard, shut_down,
+)
+from lossless_kit import LOSSLESS, PATIENT, lossless_cluster, wait_until_in_sync
 from migration_kit import REDIS, form, migrate
-from support import ROOT, encode, wait_until
+from support import ROOT, wait_until
 
 pytestmark = pytest.mark.shards(4, soak=(1, "2-epoll"))
 
 SUBSCRIBE = ("CLIENT", "MAINT_NOTIFICATIONS", "ON", "moving-endpoint-type", "internal-ip")
+NOTICES = ("--cluster-maint-notifications", "yes")
 PATIENT_HANDOVER = ("--cluster-manual-failover-timeout", "60000")
 
 
@@ -33,12 +35,24 @@ def notice(client):
     return number, [tuple(word.decode() for word in move) for move in moves]
 
 
-def slots_of(text):
-    return [slot for part in text.split(",") for slot in range(int(part.split("-")[0]), int(part.split("-")[-1]) + 1)]
-
-
 def has_no_notice(client):
     return client.call("PING") == b"PONG"
+
+
+def has_link_from(node, peer_id):
+    return any(b"from" in link and peer_id in link for link in ask(node, "CLUSTER", "LINKS"))
+
+
+def wait_until_settled(nodes):
+    """Waits until all nodes agree on the owners. Their cores have then been given any notice of the change."""
+    wait_until(lambda: agree(nodes) and all(map(is_ok, nodes)), 15, "all nodes to agree")
+
+
+def crash_and_replace(old, new, others):
+    """Kills a primary of a lossless cluster, and waits until its replica has taken over."""
+    kill(old)
+    wait_until(lambda: is_primary(new), 20, "the failover")
+    wait_until_settled([new, *others])
 
 
 def test_the_command_checks_its_arguments_and_works_without_a_cluster(server):
@@ -52,111 +66,195 @@ def test_the_command_checks_its_arguments_and_works_without_a_cluster(server):
 
 
 @pytest.mark.shards(1, 4, "2-tls")
-def test_all_survivors_announce_a_lossless_failover_under_one_id(clusters):
+def test_all_survivors_announce_a_lossless_failover_under_one_id_and_only_to_subscribers(clusters):
     old, other, new, _ = nodes = lossless_cluster(clusters, 2, 1)
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(subscriber(node)) for node in nodes[1:] for _ in range(4)]
+        off, reset, resp2 = (stack.enter_context(subscriber(other, resp)) for resp in (3, 3, 2))
+        plain = stack.enter_context(other.client(resp=3))
+        off.must("CLIENT", "MAINT_NOTIFICATIONS", "OFF")
+        reset.pipeline([("RESET",), ("HELLO", 3)])
+        configure(nodes, "cluster-maint-notifications", "yes")  # It also applies to the clients that are already connected.
         kill(old)
         (number, moves), *rest = map(notice, clients)
+        assert all(map(has_no_notice, [*clients, off, reset, resp2, plain]))
     assert moves == [(address(old), address(new), "0-8191")]
     assert rest == [(number, moves)] * len(rest)
     assert ask(other, "GET", key_in(0)) == f"MOVED 0 {address(new)}".encode()
 
 
-def test_each_handover_has_its_own_id_and_reaches_only_subscribers(clusters):
-    first, other, second = nodes = form(clusters, "ss", PATIENT_HANDOVER, replicas=[("s", 0)])
-    with contextlib.ExitStack() as stack:
-        clients = [stack.enter_context(subscriber(node)) for node in nodes]
-        off, reset, resp2 = (stack.enter_context(subscriber(other, resp)) for resp in (3, 3, 2))
-        plain = stack.enter_context(other.client(resp=3))
-        off.must("CLIENT", "MAINT_NOTIFICATIONS", "OFF")
-        reset.pipeline([("RESET",), ("HELLO", 3)])
-        numbers = set()
-        for old, new in ((first, second), (second, first), (first, second)):
-            wait_until(lambda: agree(nodes), 15, "everybody to agree")
-            fail_over(nodes, new, "TAKEOVER")
-            (number, moves), *rest = map(notice, clients)
-            assert moves == [(address(old), address(new), "0-8191")] and rest == [(number, moves)] * 2
-            numbers.add(number)
-        assert len(numbers) == 3
-        assert all(map(has_no_notice, [*clients, off, reset, resp2, plain]))
+def test_by_default_a_failover_is_not_announced(clusters):
+    old, other, new, other_replica = lossless_cluster(clusters, 2, 1)
+    with subscriber(other) as client:
+        crash_and_replace(old, new, [other, other_replica])
+        assert has_no_notice(client)
+
+
+def test_the_keepers_announce_the_successor_of_a_frozen_primary_but_that_primary_does_not(clusters):
+    """The links of a frozen node stay open, and it is replaced long before the node timeout flags it."""
+    old, other, new = nodes = form(clusters, "ss", (*NOTICES, *LOSSLESS, *PATIENT), replicas=[("s", 0)])
+    wait_until_in_sync(nodes)
+    with subscriber(other) as client, subscriber(old) as client_of_old:
+        with old.suspended():
+            assert notice(client)[1] == [(address(old), address(new), "0-8191")]
+        wait_until_in_sync(nodes)
+        assert has_no_notice(client_of_old)
+
+        # The former primary answers again, so its later handover is not taken for another failure.
+        fail_over(nodes, old)
+        wait_until_in_sync(nodes)
+        fail_over(nodes, new)
+        wait_until_settled(nodes)
+        assert has_no_notice(client)
+
+
+def test_an_election_after_the_node_timeout_is_announced(clusters):
+    old, other, _, new = nodes = form(clusters, "sss", NOTICES, replicas=[("s", 0)])
+    with subscriber(other) as client, old.suspended():
+        detect_failures(nodes[1:], new)
+        assert notice(client)[1] == [(address(old), address(new), "0-5460")]
 
 
 def test_a_notice_names_nodes_as_redirections_do(clusters):
-    old, other, new = nodes = form(clusters, "ss", PATIENT_HANDOVER, replicas=[("s", 0)])
+    old, other, new = form(clusters, "ss", NOTICES, replicas=[("s", 0)])
     for node, name in ((old, "old"), (new, "new")):
         configure([node], "cluster-announce-hostname", f"{name}.example")
     configure([new], "cluster-announce-client-port", 4001)
     configure([new], "cluster-announce-client-tls-port", 4001)
     configure([other], "cluster-preferred-endpoint-type", "hostname")
-    configure([old], "cluster-preferred-endpoint-type", "unknown-endpoint")
+    configure([new], "cluster-preferred-endpoint-type", "unknown-endpoint")
     wait_until(lambda: all(word in ask(other, "CLUSTER", "NODES") for word in (b"old.example", b"new.example", b":4001@")), 15, "the names")
-    with subscriber(other) as client, subscriber(old) as without_addresses:
-        fail_over(nodes, new)
+    wait_until(lambda: has_data(new), 20, "a replica with its data")
+    old_id = node_id(old).encode()
+    with subscriber(other) as client, subscriber(new) as without_addresses:
+        kill(old)
+        wait_until(lambda: not any(has_link_from(node, old_id) for node in (other, new)), 15, "the links to close")
+        assert ask(new, "CLUSTER", "FAILOVER", "TAKEOVER") == b"OK"
         assert notice(client)[1] == [(f"old.example:{old.port}", "new.example:4001", "0-8191")]
         assert ask(other, "GET", key_in(0)) == b"MOVED 0 new.example:4001"
         assert has_no_notice(without_addresses)
 
 
-def test_the_source_announces_a_migration_except_to_blocked_clients(clusters):
-    source, target = form(clusters, "ss")
-    with subscriber(source) as client, subscriber(source) as blocked, subscriber(target) as elsewhere:
-        blocked.send("BLPOP", key_in(500), 0)
-        wait_until(lambda: field(source, "blocked_clients"), 10, "the client to block")
+@pytest.mark.parametrize("mode", [(), (*LOSSLESS, *PATIENT)], ids=["default", "lossless"])
+def test_a_handover_is_not_announced(clusters, mode):
+    first, _, second = nodes = form(clusters, "ss", (*NOTICES, *PATIENT_HANDOVER, *mode), replicas=[("s", 0)])
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(subscriber(node)) for node in nodes]
+        for successor, options in ((second, ()), (first, ("FORCE",)), (second, ("TAKEOVER",))):
+            if mode:
+                wait_until_in_sync(nodes)
+            fail_over(nodes, successor, *options)
+            wait_until_settled(nodes)
+            assert all(map(has_no_notice, clients)), options
+
+
+def test_a_handover_at_shutdown_is_not_announced(clusters):
+    old, other, new, other_replica = lossless_cluster(clusters, 2, 1, NOTICES)
+    with subscriber(other) as client, subscriber(old):
+        shut_down(old)
+        wait_until_settled([other, new, other_replica])
+        assert is_primary(new) and has_no_notice(client)
+
+
+def test_a_migration_is_not_announced_even_if_it_moves_all_slots_to_a_new_primary(clusters):
+    source, target = nodes = form(clusters, "ss", NOTICES)
+    with subscriber(source) as at_source, subscriber(target) as at_target:
         migrate(REDIS, source, target, (0, 9, 20, 20))
-        assert notice(client)[1] == [(address(source), address(target), "0-9,20")]
-        ask(source, "RPUSH", key_in(500), "job")
-        assert blocked.read()[0].value() == [key_in(500).encode(), b"job"]
-        assert has_no_notice(elsewhere)
+        reshard(nodes, source, target, 5)
+        wait_until_settled(nodes)
+
+        empty = clusters.node(extra=NOTICES)
+        nodes.append(empty)
+        ask(empty, "CLUSTER", "MEET", "127.0.0.1", source.port)
+        wait_until(lambda: know_each_other(nodes), 20, "the nodes to meet")
+        wait_until_settled(nodes)
+        migrate(REDIS, source, empty, (15, 19, 21, 8191))
+        wait_until_settled(nodes)
+        assert ask(target, "GET", key_in(8191)) == f"MOVED 8191 {address(empty)}".encode()
+        assert has_no_notice(at_source) and has_no_notice(at_target)
 
 
-def test_notices_of_a_resharding_name_each_slot_once_and_come_between_replies(clusters):
-    source, target = nodes = form(clusters, "ss")
-    keys, moved, count = [key_in(slot) for slot in range(1000, 1004)], [], 0
-    requests = [("MULTI",), ("INCR", keys[0]), ("EXEC",), *(("INCR", key) for key in keys[1:])]
-    with subscriber(source) as client, ThreadPoolExecutor(1) as pool:
-        resharding = pool.submit(reshard, nodes, source, target, 30)
-
-        def has_all_notices():
-            nonlocal count
-            count += 1
-            client.send_raw(b"".join(encode(*request) for request in requests))
-            replies = []
-            while len(replies) < len(requests):
-                message = client.read()[0]
-                if message.kind == b">":
-                    moved.extend(slots_of(message.value()[2][0][2].decode()))
-                else:
-                    replies.append(message.value())
-            assert replies == [b"OK", b"QUEUED", [count], count, count, count]
-            return len(moved) >= 30
-
-        wait_until(has_all_notices, 60, "the notices")
-        resharding.result()
-    assert moved == list(range(30))
-
-
+#: Subscribes to a channel with the default settings of redis-py 8. It then prints the result of each function that its input names.
 REDIS_PY = """
-import sys, redis
-client = redis.RedisCluster(host="127.0.0.1", port=int(sys.argv[1]), protocol=3)
-for key in sys.stdin:
-    client.incr(key.strip())
-    print(client.get_node_from_key(sys.argv[2]).port, flush=True)
+import socket, sys, redis
+port, channel, key = sys.argv[1:]
+client = redis.RedisCluster(host="127.0.0.1", port=int(port))
+subscription = client.pubsub()
+subscription.subscribe(channel)
+assert subscription.get_message(timeout=60)["type"] == "subscribe"
+
+def write_and_name_owner():
+    client.incr(key)
+    return client.get_node_from_key(channel).port
+
+def has_unread_last_message():
+    return int(b"last" in subscription.connection._sock.recv(65536, socket.MSG_PEEK))
+
+def count_messages():
+    count = 0
+    while (message := subscription.get_message(timeout=60)) and message["type"] == "message" and message["data"] != b"last":
+        count += 1
+    return count
+
+for name in sys.stdin:
+    print(globals()[name.strip()](), flush=True)
 """
 
 
-def test_redis_py_learns_of_a_failover_without_contacting_the_old_primary(clusters):
-    old, other, new = nodes = form(clusters, "ss", PATIENT_HANDOVER, replicas=[("s", 0)])
-    command = [programs.require(ROOT / "target/venv-search/bin/python"), "-c", REDIS_PY, str(other.port), key_in(0)]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1) as library:
-        def known_owner():
-            library.stdin.write(key_in(16000) + "\n")
-            return int(library.stdout.readline())
+class RedisPy:
+    """A client that subscribes at the owner of slot 0, and writes to the owner of slot 16000."""
 
-        assert known_owner() == old.port
+    def __init__(self, stack, node):
+        self.channel = key_in(0)
+        python = programs.require(ROOT / "target/venv-search/bin/python")
+        command = [python, "-c", REDIS_PY, str(node.port), self.channel, key_in(16000)]
+        self.process = stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1))
+        stack.callback(self.process.kill)
+
+    def call(self, function):
+        self.process.stdin.write(function + "\n")
+        return int(self.process.stdout.readline())
+
+    def known_owner(self):
+        """The port of the node that it takes for the owner of slot 0, after a request that lets it read any notice."""
+        return self.call("write_and_name_owner")
+
+    def publish_unread_messages(self, node, count):
+        for message in [*range(count), "last"]:
+            assert ask(node, "PUBLISH", self.channel, message) == 1
+        wait_until(lambda: self.call("has_unread_last_message"), 10, "the messages to arrive")
+
+
+def test_a_subscriber_of_redis_py_keeps_its_messages_through_a_migration_and_a_handover(clusters):
+    old, other, new = nodes = form(clusters, "ss", (*NOTICES, *PATIENT_HANDOVER), replicas=[("s", 0)])
+    with contextlib.ExitStack() as stack:
+        library = RedisPy(stack, other)
+        assert library.known_owner() == old.port
+        migrate(REDIS, old, other, (1, 1))
+        wait_until_settled(nodes)
+        fail_over(nodes, new)
+        wait_until_settled(nodes)
+        library.publish_unread_messages(old, 20)
+        library.known_owner()
+        assert library.call("count_messages") == 20
+
+
+def test_by_default_a_subscriber_of_redis_py_keeps_the_messages_of_a_crashed_primary(clusters):
+    old, other, new, other_replica = lossless_cluster(clusters, 2, 1)
+    with contextlib.ExitStack() as stack:
+        library = RedisPy(stack, other)
+        assert library.known_owner() == old.port
+        library.publish_unread_messages(old, 20)
+        crash_and_replace(old, new, [other, other_replica])
+        library.known_owner()
+        assert library.call("count_messages") == 20
+
+
+def test_with_notices_redis_py_learns_of_a_failover_without_contacting_the_old_primary(clusters):
+    old, other, new, other_replica = lossless_cluster(clusters, 2, 1, NOTICES)
+    with contextlib.ExitStack() as stack:
+        library = RedisPy(stack, other)
+        assert library.known_owner() == old.port
         # It reloads the slots once, from any node. So all must agree before it reads the notice.
-        with subscriber(other) as client:
-            fail_over(nodes, new)
-            notice(client)
-        wait_until(lambda: agree(nodes), 15, "everybody to agree")
-        wait_until(lambda: known_owner() == new.port, 15, "the library to know the new owner")
+        crash_and_replace(old, new, [other, other_replica])
+        wait_until(lambda: library.known_owner() == new.port, 15, "the library to know the new owner")

@@ -443,6 +443,9 @@ impl Lossless {
         let (primary, timing) = (group.primary_node(), self.timing);
         let is_connected = cx.members.has_link_from(primary);
         self.tell(cx, primary, Message::Probe { epoch });
+        if let Some(peer) = self.peers.get_mut(&primary) {
+            peer.has_unanswered_probe = true;
+        }
         if self
             .role
             .probes

@@ -16,6 +16,8 @@ pub(super) struct Peer {
     pub status: Option<Status>,
     /// When its last message arrived.
     pub heard_ms: i64,
+    /// This keeper has probed it as a suspected primary, and no message has arrived from it since.
+    pub has_unanswered_probe: bool,
     /// The version of this node's record when the two last compared theirs, and the time.
     compared: (Version, i64),
 }
@@ -94,6 +96,13 @@ impl Lossless {
         node == self.node || peer.is_some_and(|peer| self.clock.now_ms - peer.heard_ms <= ms)
     }
 
+    /// Whether this node has probed `node` as a keeper, and has not heard from it since.
+    pub(in crate::cluster::state) fn has_unanswered_probe(&self, node: NodeId) -> bool {
+        self.peers
+            .get(&node)
+            .is_some_and(|peer| peer.has_unanswered_probe)
+    }
+
     /// Handles a message from the bus.
     pub(in crate::cluster::state) fn on_envelope(
         &mut self,
@@ -116,7 +125,9 @@ impl Lossless {
         cx.members.nodes.aside(key).supports_lossless = Some(true);
         self.begin_using(cx.env);
         self.is_dirty = true;
-        self.peers.entry(sender).or_default().heard_ms = self.clock.now_ms;
+        let peer = self.peers.entry(sender).or_default();
+        peer.heard_ms = self.clock.now_ms;
+        peer.has_unanswered_probe = false;
         let is_same_generation = theirs.1.generation == self.record_position().1.generation;
         if matches!(message, Message::Status(it) if it.consent == Consent::Disabled)
             && theirs == self.record_position()

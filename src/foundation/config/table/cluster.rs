@@ -254,6 +254,14 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Honoured,
     ),
     Directive::new(
+        "cluster-maint-notifications",
+        None,
+        Kind::YesNo,
+        "no",
+        AtRunTime,
+        Honoured,
+    ),
+    Directive::new(
         "cluster-ping-interval",
         None,
         Kind::Number(0, i64::MAX),
