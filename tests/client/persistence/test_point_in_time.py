@@ -324,6 +324,8 @@ def test_info_shows_the_recoverable_range(servers, restored):
         rewrite(client)
         client.must("SET", "key", "new")
         [(start, end)] = ranges(succeeds("info", server.dir).stdout)
+        # INFO is updated in the background. An update that ran while the files were being retained has missed them, and the next one corrects it.
+        wait_until(lambda: since() <= first, 10, "the range to include the retained files")
         assert round(start * 1000) <= since() <= first < end * 1000
         assert value_at(restored, server.dir, first) == b"old"
         client.must("CONFIG", "SET", "aof-retention-max-size", 1)
