@@ -10,7 +10,7 @@ from cluster_kit import (
 )
 from lossless_kit import LOSSLESS, PATIENT, lossless_cluster, wait_until_in_sync
 from migration_kit import REDIS, form, migrate
-from support import ROOT, wait_until
+from support import ROOT, encode, wait_until
 
 pytestmark = pytest.mark.shards(4, soak=(1, "2-epoll"))
 
@@ -88,6 +88,35 @@ def test_by_default_a_failover_is_not_announced(clusters):
     with subscriber(other) as client:
         crash_and_replace(old, new, [other, other_replica])
         assert has_no_notice(client)
+
+
+def test_a_notice_comes_between_the_replies_of_a_busy_client(clusters):
+    old, other, new, _ = lossless_cluster(clusters, 2, 1, (*NOTICES, "--cluster-require-full-coverage", "no"))
+    keys = [key_in(slot) for slot in range(16000, 16004)]
+    requests = [("MULTI",), ("INCR", keys[0]), ("EXEC",), *(("INCR", key) for key in keys[1:])]
+    pushes = []
+    count = 0
+    with subscriber(other) as client:
+        def run_pipeline():
+            nonlocal count
+            count += 1
+            client.send_raw(b"".join(encode(*request) for request in requests))
+            replies = []
+            while len(replies) < len(requests):
+                message = client.read()[0]
+                (pushes if message.kind == b">" else replies).append(message.value())
+            assert replies == [b"OK", b"QUEUED", [count], count, count, count]
+
+        def has_notice_after_more_pipelines():
+            for _ in range(100):
+                run_pipeline()
+            return pushes
+
+        kill(old)
+        wait_until(has_notice_after_more_pipelines, 20, "the notice")
+        run_pipeline()
+    [(name, _, moves)] = pushes
+    assert (name, moves) == (b"SMIGRATED", [[address(old).encode(), address(new).encode(), b"0-8191"]])
 
 
 def test_the_keepers_announce_the_successor_of_a_frozen_primary_but_that_primary_does_not(clusters):
