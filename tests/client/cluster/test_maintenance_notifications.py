@@ -36,7 +36,9 @@ def notice(client):
 
 
 def has_no_notice(client):
-    return client.call("PING") == b"PONG"
+    """Whether the next message is the reply to a request. A node that has just become a replica may answer with LOADING."""
+    client.send("PING")
+    return client.read()[0].kind != b">"
 
 
 def has_link_from(node, peer_id):
