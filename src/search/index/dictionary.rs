@@ -15,6 +15,8 @@ pub type TermId = u32;
 
 /// How many terms ahead a scan prefetches.
 const PREFETCH_DISTANCE: usize = 8;
+/// The estimated nanoseconds to refuse a term by its head, and to seek the next candidate.
+const SEEK_COST: usize = 150;
 
 /// A word's stem in the index's language. Stemming would otherwise be most of the cost of indexing.
 #[derive(Clone, Copy, Default)]
@@ -35,22 +37,40 @@ struct Term {
     stem: CachedStem,
 }
 
+/// A term in the sorted order.
+#[derive(Clone, Copy, Default)]
+#[repr(C, packed(4))]
+struct Entry {
+    /// Its first eight bytes, padded with zeros. They decide most comparisons, and most tests of a fuzzy word, without the
+    /// cache misses of reading the term.
+    head: u64,
+    term: TermId,
+}
+
 #[derive(Default)]
 pub struct Dictionary {
     terms: Interner<Term>,
-    /// Each term with its first four bytes, which decide most comparisons.
-    order: Sorted<(u32, TermId)>,
+    order: Sorted<Entry>,
     records: usize,
     postings_bytes: usize,
 }
 
-fn head(text: &[u8]) -> u32 {
-    u32::from_be_bytes(std::array::from_fn(|at| text.get(at).copied().unwrap_or(0)))
+#[inline]
+fn head(text: &[u8]) -> u64 {
+    let shifted = |(byte, position): (&u8, u32)| u64::from(*byte) << (56 - 8 * position);
+    text.iter().zip(0..8).map(shifted).sum()
 }
 
-fn is_before<'a>(terms: &'a Interner<Term>, text: &'a [u8]) -> impl Fn(&(u32, TermId)) -> bool {
+/// The number of a head's bytes before its first zero. Those are certainly a prefix of the term.
+#[inline]
+fn known_length(head: u64) -> usize {
+    let bytes = head.to_be_bytes();
+    bytes.iter().take_while(|byte| **byte != 0).count()
+}
+
+fn is_before<'a>(terms: &'a Interner<Term>, text: &'a [u8]) -> impl Fn(&Entry) -> bool {
     let wanted = head(text);
-    move |&(head, term)| head < wanted || head == wanted && terms.name(term) < text
+    move |&Entry { head, term }| head < wanted || head == wanted && terms.name(term) < text
 }
 
 impl Dictionary {
@@ -106,8 +126,11 @@ impl Dictionary {
     pub fn intern(&mut self, text: &[u8]) -> TermId {
         self.find(text).unwrap_or_else(|| {
             let term = self.terms.insert(text);
-            self.order
-                .insert((head(text), term), is_before(&self.terms, text));
+            let entry = Entry {
+                head: head(text),
+                term,
+            };
+            self.order.insert(entry, is_before(&self.terms, text));
             term
         })
     }
@@ -132,7 +155,7 @@ impl Dictionary {
             assert_eq!(
                 self.order
                     .remove(is_before(&self.terms, self.terms.name(term)))
-                    .1,
+                    .term,
                 term
             );
             self.terms.remove(term);
@@ -141,7 +164,7 @@ impl Dictionary {
 
     /// All terms, in byte order.
     pub fn iter(&self) -> impl Iterator<Item = TermId> {
-        self.order.iter().map(|(_, term)| term)
+        self.order.iter().map(|entry| entry.term)
     }
 
     /// Visits the matching terms from `start` on, in byte order, with their document counts. If the budget runs out, returns
@@ -154,37 +177,41 @@ impl Dictionary {
         visit: &mut dyn FnMut(&[u8], u64) -> ControlFlow<()>,
     ) -> Option<Vec<u8>> {
         let prefix = matcher.prefix();
-        let mut start = start.max(prefix).to_vec();
+        let mut reader = self.order.reader(is_before(&self.terms, start.max(prefix)));
+        let mut candidate = Vec::new();
         loop {
-            let mut dead_prefix = None;
-            let leaves = self.order.slices_from(is_before(&self.terms, &start));
-            for rest in leaves.flat_map(|leaf| (0..leaf.len()).map(move |at| &leaf[at..])) {
-                if let Some(&(_, ahead)) = rest.get(PREFETCH_DISTANCE) {
-                    self.terms.prefetch(ahead);
-                }
-                let term = rest[0].1;
+            let Entry { head, term } = *reader.next()?;
+            if *budget == 0 {
+                return Some(self.text(term).to_vec());
+            }
+            if !matcher.skips_terms()
+                && let Some(ahead) = reader.ahead(PREFETCH_DISTANCE)
+            {
+                self.terms.prefetch(ahead.term);
+            }
+            let verdict = if matcher.skips_terms()
+                && matcher.refuses_prefix(&head.to_be_bytes()[..known_length(head)])
+            {
+                *budget = budget.saturating_sub(SEEK_COST);
+                Verdict::Skip
+            } else {
                 let text = self.text(term);
                 if !prefix.is_empty() && !text.starts_with(prefix) {
                     return None;
                 }
-                if *budget == 0 {
-                    return Some(text.to_vec());
-                }
                 *budget = budget.saturating_sub(matcher.cost(text));
-                match matcher.test(text) {
-                    Verdict::Match => {
-                        visit(text, self.postings(term).len() as u64).continue_value()?
-                    }
-                    Verdict::Mismatch => {}
-                    Verdict::DeadPrefix(length) => {
-                        dead_prefix = Some(&text[..length]);
-                        break;
-                    }
+                matcher.test(text)
+            };
+            match verdict {
+                Verdict::Match => {
+                    visit(self.text(term), self.postings(term).len() as u64).continue_value()?
                 }
+                Verdict::Mismatch => {}
+                Verdict::Skip if matcher.next_candidate(&mut candidate) => {
+                    reader.seek(is_before(&self.terms, &candidate))
+                }
+                Verdict::Skip => return None,
             }
-            // The prefix is valid UTF-8, so its last byte is below 0xff.
-            dead_prefix?.clone_into(&mut start);
-            *start.last_mut()? += 1;
         }
     }
 

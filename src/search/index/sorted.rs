@@ -72,7 +72,22 @@ impl<T: Copy> Sorted<T> {
             .map(move |(_, items)| &items[std::mem::take(&mut at)..])
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = T> {
+    /// A reader at the position.
+    pub fn reader(&self, is_before: impl Fn(&T) -> bool) -> Reader<'_, T> {
+        let (leaf, at) = self.position(is_before);
+        match self.leaves[leaf..].split_first() {
+            Some(((_, items), later_leaves)) => Reader {
+                items: &items[at..],
+                later_leaves,
+            },
+            None => Reader {
+                items: &[],
+                later_leaves: &[],
+            },
+        }
+    }
+
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = T> {
         self.leaves.iter().flat_map(|(_, items)| items).copied()
     }
 
@@ -86,4 +101,55 @@ impl<T: Copy> Sorted<T> {
         }
         self.leaves.is_empty()
     }
+}
+
+/// A position in a sorted sequence, which only moves forward.
+pub struct Reader<'a, T> {
+    /// The rest of the current leaf.
+    items: &'a [T],
+    later_leaves: &'a [(T, Vec<T>)],
+}
+
+impl<'a, T> Reader<'a, T> {
+    /// The element this many places ahead, if it is in the current leaf.
+    pub fn ahead(&self, distance: usize) -> Option<&'a T> {
+        self.items.get(distance)
+    }
+
+    /// Skips the elements before a position. The time grows with the logarithm of their number.
+    #[inline]
+    pub fn seek(&mut self, is_before: impl Fn(&T) -> bool) {
+        self.items = &self.items[gallop(self.items, &is_before)..];
+        if self.items.is_empty() {
+            let skipped = gallop(self.later_leaves, |(last, _)| is_before(last));
+            self.later_leaves = &self.later_leaves[skipped..];
+            if let Some((_, items)) = self.later_leaves.split_off_first() {
+                self.items = &items[items.partition_point(is_before)..];
+            }
+        }
+    }
+}
+
+impl<'a, T> Iterator for Reader<'a, T> {
+    type Item = &'a T;
+
+    #[inline]
+    fn next(&mut self) -> Option<&'a T> {
+        if self.items.is_empty() {
+            self.items = &self.later_leaves.split_off_first()?.1;
+        }
+        self.items.split_off_first()
+    }
+}
+
+/// Exponential search: gives the result of `partition_point`, but reads only the start of the slice if the result is small.
+#[inline]
+fn gallop<T>(items: &[T], is_before: impl Fn(&T) -> bool) -> usize {
+    let mut start = 0;
+    let mut end = 4;
+    while end < items.len() && is_before(&items[end - 1]) {
+        start = end;
+        end *= 4;
+    }
+    start + items[start..end.min(items.len())].partition_point(is_before)
 }

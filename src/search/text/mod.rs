@@ -5,8 +5,10 @@
 //! - `stemmer.rs`: the stemmer of each language
 //! - `synonyms.rs`: synonym groups
 //! - `pattern.rs`: prefix, wildcard and fuzzy matching
+//! - `levenshtein.rs`: the automaton for fuzzy words
 
 mod analyzer;
+mod levenshtein;
 mod pattern;
 mod stemmer;
 mod synonyms;
@@ -14,7 +16,7 @@ mod tokenizer;
 
 pub use analyzer::{DEFAULT_STOP_WORDS, MinLengths};
 pub(super) use analyzer::{Derived, FIRST_WORD, StopWords, display, indexed_stem, sound, synonyms};
-pub use pattern::edit_distance;
+pub use levenshtein::edit_distance;
 pub(super) use pattern::{Matcher, Pattern, Verdict};
 pub(super) use stemmer::stem;
 pub use synonyms::Synonyms;

@@ -1,5 +1,6 @@
 //! Patterns that select terms from a dictionary: prefixes, suffixes, wildcards and fuzzy words.
 
+use super::levenshtein::Levenshtein;
 use super::{Derived, FIRST_WORD};
 
 /// How the text of a query term is compared with an indexed term.
@@ -19,32 +20,34 @@ pub enum Pattern {
 pub enum Verdict {
     Match,
     Mismatch,
-    /// No term that shares this many leading bytes can match.
-    DeadPrefix(usize),
+    /// Neither this term nor any later one before [`Matcher::next_candidate`] matches.
+    Skip,
 }
 
 /// A pattern that is prepared for testing many terms.
 pub struct Matcher<'a> {
     pattern: Pattern,
     text: &'a [u8],
-    levenshtein: Levenshtein,
+    /// The automaton of a fuzzy word.
+    levenshtein: Option<Levenshtein>,
     wildcard: Wildcard,
     /// Among the terms of TEXT fields: whether stems can match. Other derived terms and the empty value cannot.
     matches_stems: Option<bool>,
+    /// The first byte of the derived terms that the last verdict has skipped. If `None`, the automaton has given that verdict.
+    skipped_kind: Option<u8>,
 }
 
 impl<'a> Matcher<'a> {
     pub fn new(pattern: Pattern, text: &'a [u8]) -> Self {
-        let word = if matches!(pattern, Pattern::Fuzzy(_)) {
-            text
-        } else {
-            &[]
-        };
         Matcher {
             pattern,
             text,
             matches_stems: None,
-            levenshtein: Levenshtein::new(word),
+            skipped_kind: None,
+            levenshtein: match pattern {
+                Pattern::Fuzzy(edits_max) => Some(Levenshtein::new(text, edits_max)),
+                _ => None,
+            },
             wildcard: match pattern {
                 Pattern::Wildcard => Wildcard::new(text),
                 _ => Wildcard::default(),
@@ -73,19 +76,37 @@ impl<'a> Matcher<'a> {
         }
     }
 
+    /// Whether it skips most terms, so that reading ahead in a dictionary is useless.
+    pub fn skips_terms(&self) -> bool {
+        self.levenshtein.is_some()
+    }
+
     /// The approximate cost of [`Matcher::test`], in nanoseconds.
     pub fn cost(&self, term: &[u8]) -> usize {
         match self.pattern {
-            Pattern::Fuzzy(_) => 350 + 3 * self.text.len() * term.len().min(self.text.len()),
+            Pattern::Fuzzy(_) => 100 + 20 * term.len().min(self.text.len()),
             Pattern::Wildcard => 50 + 4 * self.wildcard.blocks.len() * term.len(),
             _ => 50 + term.len() / 4,
         }
     }
 
+    /// Whether the first bytes of a term suffice for the verdict [`Verdict::Skip`].
+    #[inline]
+    pub fn refuses_prefix(&mut self, prefix: &[u8]) -> bool {
+        self.skipped_kind = None;
+        self.levenshtein
+            .as_mut()
+            .is_some_and(|automaton| !automaton.admits_prefix(prefix))
+    }
+
     pub fn test(&mut self, term: &[u8]) -> Verdict {
+        self.skipped_kind = None;
         match (self.matches_stems, term.first()) {
             (Some(true), Some(&first)) if first == Derived::Stem as u8 => {}
-            (Some(_), Some(&first)) if first < FIRST_WORD[0] => return Verdict::DeadPrefix(1),
+            (Some(_), Some(&first)) if first < FIRST_WORD[0] => {
+                self.skipped_kind = Some(first);
+                return Verdict::Skip;
+            }
             (Some(_), None) => return Verdict::Mismatch,
             _ => {}
         }
@@ -95,13 +116,14 @@ impl<'a> Matcher<'a> {
             Pattern::Suffix => term.ends_with(self.text),
             Pattern::Infix => memchr::memmem::find(term, self.text).is_some(),
             Pattern::Wildcard => self.wildcard.matches(term),
-            Pattern::Fuzzy(max) => match self.levenshtein.distance(term, max) {
-                Ok(distance) => distance <= max,
-                Err(length) if str::from_utf8(&term[..length]).is_ok() => {
-                    return Verdict::DeadPrefix(length);
+            Pattern::Fuzzy(_) => {
+                let automaton = self.levenshtein.as_mut().expect("a fuzzy word has one");
+                let distance = automaton.distance(term);
+                if automaton.has_refused() {
+                    return Verdict::Skip;
                 }
-                Err(_) => false,
-            },
+                distance.is_some()
+            }
         };
         if matches {
             Verdict::Match
@@ -109,28 +131,25 @@ impl<'a> Matcher<'a> {
             Verdict::Mismatch
         }
     }
+
+    /// After [`Verdict::Skip`], writes the first later term that may match. Returns false if there is none.
+    pub fn next_candidate(&self, candidate: &mut Vec<u8>) -> bool {
+        if let Some(kind) = self.skipped_kind {
+            candidate.clear();
+            candidate.push(kind + 1);
+            return true;
+        }
+        let automaton = self.levenshtein.as_ref();
+        automaton.is_some_and(|automaton| automaton.next_candidate(candidate))
+    }
 }
 
 /// The length of the first character of a nonempty text, according to its first byte.
-fn character_length(text: &[u8]) -> usize {
+#[inline]
+pub(super) fn character_length(text: &[u8]) -> usize {
     (text[0].leading_ones() as usize)
         .clamp(1, 4)
         .min(text.len())
-}
-
-/// The bytes of each character as a number, and its length.
-fn characters(mut text: &[u8]) -> impl Iterator<Item = (u32, usize)> {
-    std::iter::from_fn(move || {
-        text.first()?;
-        let (character, rest) = text.split_at(character_length(text));
-        text = rest;
-        Some((
-            character
-                .iter()
-                .fold(0, |packed, &byte| packed << 8 | u32::from(byte)),
-            character.len(),
-        ))
-    })
 }
 
 /// A wildcard pattern as a bit-parallel automaton (Shift-And). In state `n`, the first `n` literal bytes and `?` have matched.
@@ -211,52 +230,5 @@ impl Wildcard {
             }
         }
         self.blocks[self.accepting / 64].active >> (self.accepting % 64) & 1 == 1
-    }
-}
-
-/// The Levenshtein distance in characters, or `None` if it exceeds `max`.
-pub fn edit_distance(a: &[u8], b: &[u8], max: usize) -> Option<usize> {
-    Levenshtein::new(a)
-        .distance(b, max)
-        .ok()
-        .filter(|&distance| distance <= max)
-}
-
-/// The Wagner-Fischer algorithm, restricted to a band around the diagonal.
-struct Levenshtein {
-    word: Vec<u32>,
-    row: Vec<usize>,
-}
-
-impl Levenshtein {
-    fn new(word: &[u8]) -> Self {
-        Levenshtein {
-            word: characters(word).map(|(character, _)| character).collect(),
-            row: Vec::new(),
-        }
-    }
-
-    /// The distance, which is exact up to `max`, or the length of a prefix of `term` that already exceeds `max`.
-    fn distance(&mut self, term: &[u8], max: usize) -> Result<usize, usize> {
-        let (word, row) = (&self.word, &mut self.row);
-        row.clear();
-        row.extend(0..=word.len());
-        let mut consumed = 0;
-        for (line, (character, length)) in characters(term).enumerate() {
-            consumed += length;
-            let first = line.saturating_sub(max).min(word.len());
-            let mut diagonal = std::mem::replace(&mut row[first], line + 1);
-            let mut least = line + 1;
-            for at in first..word.len().min(max.saturating_add(line + 1)) {
-                let distance = (diagonal + usize::from(word[at] != character))
-                    .min(row[at].min(row[at + 1]) + 1);
-                diagonal = std::mem::replace(&mut row[at + 1], distance);
-                least = least.min(distance);
-            }
-            if least > max {
-                return Err(consumed);
-            }
-        }
-        Ok(row[word.len()])
     }
 }
