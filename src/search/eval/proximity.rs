@@ -9,7 +9,8 @@ use std::cmp::Reverse;
 use super::plan::{Context, Operator, Plan, Term};
 use super::window::{Bitmap, Window};
 use crate::index::dictionary::TermId;
-use crate::index::text::{FieldMask, each_occurrence, has_pair};
+use crate::index::pair_filter::PairHash;
+use crate::index::text::{FieldMask, TextIndex, each_occurrence, has_pair};
 use crate::query::Proximity;
 use crate::structures::table::prefetch_all;
 use crate::text::FIRST_WORD;
@@ -22,6 +23,8 @@ const OCCURRENCE_COST: usize = 32;
 /// The limit of [`PositionWork`], and what each token of the longest document adds to it.
 const WORK_MAX: usize = 64 << 20;
 const WORK_PER_TOKEN_MAX: usize = 4 * OCCURRENCE_COST;
+/// The cost of asking one document's filter of pairs.
+const PAIR_FILTER_COST: usize = 20;
 /// The capacity that a clause keeps between windows.
 const KEPT_OCCURRENCES_MAX: usize = 256;
 
@@ -109,6 +112,9 @@ impl Positions {
             pair.iter()
                 .all(|&term| text.dictionary.text(term) >= FIRST_WORD)
         });
+        if let Some(pair) = pair {
+            retain_possible_pairs(text, PairHash::of(pair), window, documents);
+        }
         let all = documents.clone();
         let mut ahead = all
             .ids(window.base)
@@ -262,4 +268,19 @@ impl Positions {
             .sqrt()
             .floor()
     }
+}
+
+/// Removes the documents whose filters rule out a pair. The loop does not branch on a filter, so its cache misses overlap.
+fn retain_possible_pairs(
+    text: &TextIndex,
+    pair: PairHash,
+    window: &mut Window,
+    documents: &mut Bitmap,
+) {
+    window.cost += PAIR_FILTER_COST * documents.len();
+    let mut possible = Bitmap::EMPTY;
+    for id in documents.ids(window.base) {
+        possible.insert_if(id, text.pairs(id).may_contain(pair));
+    }
+    *documents = possible;
 }

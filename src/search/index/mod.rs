@@ -9,6 +9,7 @@
 //! - `values.rs`: converts the values of a document
 //! - `field.rs`, `numeric.rs`: the index of one field
 //! - `text.rs`: the index of all TEXT fields
+//! - `pair_filter.rs`: rules out documents for a phrase
 //! - `visible.rs`: counts that leave out hidden slots
 //! - `info.rs`: counters
 //! - `maintenance.rs`: background work and checks
@@ -21,6 +22,7 @@ mod info;
 pub(super) mod interner;
 mod maintenance;
 pub(super) mod numeric;
+pub(super) mod pair_filter;
 pub(super) mod postings;
 mod sorted;
 pub(super) mod text;

@@ -10,6 +10,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::column::Column;
 use super::dictionary::{CachedStem, Dictionary, TermId};
 use super::interner::Name;
+use super::pair_filter::PairFilter;
 use crate::base::relocate::Relocator;
 use crate::schema::{Field, FieldKind};
 use crate::text::{self, Derived, MinLengths, StopWords, Tokenizer};
@@ -42,6 +43,7 @@ pub struct Usage {
 #[derive(Clone, Default)]
 struct Content {
     tokens: Box<[u32]>,
+    pairs: PairFilter,
     /// A hash of everything that the tokens were made from.
     fingerprint: u64,
     max_frequency: f64,
@@ -54,6 +56,7 @@ pub struct TextIndex {
     pub total_length: u64,
     pub total_tokens: usize,
     contents: Column<Content>,
+    pair_filter_bytes: usize,
     usages: Vec<Usage>,
     payloads: HashMap<(u64, FieldMask), u16>,
     /// For each TEXT field, how often an occurrence counts. As in Redis, that is a whole number and at least 1.
@@ -93,6 +96,7 @@ impl TextIndex {
             total_length: 0,
             total_tokens: 0,
             contents: Column::default(),
+            pair_filter_bytes: 0,
             usages: Vec::new(),
             payloads: HashMap::new(),
             weights: Vec::new(),
@@ -262,8 +266,12 @@ impl TextIndex {
         self.total_tokens = self.total_tokens + tokens.len() - old.tokens.len();
         self.total_length += u64::from(length);
         self.total_length -= u64::from(std::mem::replace(self.lengths.get_mut(id), length));
+        let pairs = PairFilter::new(tokens.iter().copied().filter(|token| *token < DERIVED));
+        self.pair_filter_bytes += pairs.heap_bytes();
+        self.pair_filter_bytes -= old.pairs.heap_bytes();
         *self.contents.get_mut(id) = Content {
             tokens: tokens.into(),
+            pairs,
             fingerprint,
             max_frequency,
         };
@@ -341,6 +349,13 @@ impl TextIndex {
         &self.contents.get(id).tokens
     }
 
+    /// A filter of the pairs for which [`has_pair`] holds in a document.
+    #[inline]
+    pub fn pairs(&self, id: DocId) -> &PairFilter {
+        &self.contents.get(id).pairs
+    }
+
+    #[inline]
     pub fn max_frequency(&self, id: DocId) -> f64 {
         self.contents.get(id).max_frequency
     }
@@ -351,6 +366,7 @@ impl TextIndex {
             + self.lengths.heap_bytes()
             + self.contents.heap_bytes()
             + self.total_tokens * 4
+            + self.pair_filter_bytes
             + usages
     }
 
@@ -368,7 +384,9 @@ impl TextIndex {
 
     pub fn relocate_tokens(&mut self, id: DocId, relocator: &mut Relocator) {
         if !self.tokens(id).is_empty() {
-            relocator.slice(&mut self.contents.get_mut(id).tokens);
+            let content = self.contents.get_mut(id);
+            relocator.slice(&mut content.tokens);
+            content.pairs.relocate(relocator);
         }
     }
 
