@@ -5,7 +5,9 @@ use super::address::Address;
 use super::migration::Secret;
 
 /// Begins the secret of this version. Each revision of the query protocol extends the prefix of the previous one.
-pub const REVISION: &[u8] = b"query-2:rev-3:";
+pub const REVISION: &[u8] = b"query-2:rev-3:rev-4:";
+/// Begins the secret of a node from version 0.4 on.
+pub const REVISION_3: &[u8] = b"query-2:rev-3:";
 
 /// Whether a node takes part in distributed queries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -415,7 +415,7 @@ impl SlotMap {
         self.is_mixed()
             && self.facts.members.iter().any(|it| {
                 it.access == Access::Unsupported && it.has_slots
-                    || it.predates(super::members::REVISION)
+                    || it.predates(super::members::REVISION_3)
             })
     }
 

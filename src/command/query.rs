@@ -22,7 +22,7 @@ use crate::shard::Shard;
 use super::client::Client;
 use super::distributed::{IndexIdentity, NODE_USER, Signal, distribute, has_older_nodes};
 use super::table::Registered;
-use crate::cluster::members::REVISION;
+use crate::cluster::members::{REVISION, REVISION_3};
 
 /// How long a query runs before it yields.
 const SLICE_NS: u64 = 250_000;
@@ -350,12 +350,21 @@ impl<'a> Origin<'a> {
 
     /// The same for version 0.3 or older.
     pub fn has_nodes_of_version_0_3(&self) -> bool {
+        self.has_nodes_before(REVISION_3)
+    }
+
+    /// The same for version 0.5 or older, which loads the results of a search while it ranks them.
+    pub fn has_nodes_of_version_0_5(&self) -> bool {
+        self.has_nodes_before(REVISION)
+    }
+
+    fn has_nodes_before(&self, revision: &[u8]) -> bool {
         let mut members = self
             .shard
             .slot_map
             .iter()
             .flat_map(|map| &map.facts().members);
-        self.is_distributed() && members.any(|it| it.predates(REVISION))
+        self.is_distributed() && members.any(|member| member.predates(revision))
     }
 
     /// Whether several nodes run the query.

@@ -49,12 +49,12 @@ use slotwise_foundation::{base, config, resp, structures};
 pub use document::{ARRAY_AS_SHAPE, DocId, Document, FieldValue, SortValue, Source, compare_keys};
 pub use error::{Error, IndexingError};
 pub use eval::{
-    Explanation, Hit, Hits, Loader, Match, Order, Profile, STEP_BUDGET, Scan, Search, Selection,
-    Statistics, Survey,
+    Explanation, Hit, Hits, Holdings, Loader, Match, Order, Profile, STEP_BUDGET, Scan, Search,
+    Selection, Statistics, Survey,
 };
 pub use highlight::Summary;
 pub use index::text::FieldMask;
-pub use index::{Index, IndexInfo, VisibleCount};
+pub use index::{Index, IndexInfo, Revision, VisibleCount};
 pub use query::{Filter, Knn, Query, QueryOptions, Scorer, TagScoring};
 pub use schema::{Language, Schema};
 pub use text::{DEFAULT_STOP_WORDS, MinLengths, edit_distance, fold};

@@ -7,6 +7,8 @@ mod model;
 #[cfg(test)]
 mod ranking;
 #[cfg(test)]
+mod shortcuts;
+#[cfg(test)]
 mod storage;
 
 use std::collections::BTreeMap;
@@ -134,6 +136,7 @@ fn top(order: Order, limit: usize) -> Selection {
         limit,
         with_scores: true,
         explain_scores: false,
+        caps_total: false,
     }
 }
 

@@ -1,8 +1,12 @@
 //! FT.AGGREGATE.
 
+use std::sync::Arc;
+
 use super::cursor::Paging;
+use super::first_rows::{FirstRows, Ranked};
 use super::matching::{MatchOptions, Matching, open};
-use super::pipeline::{self, Aggregated, memory_limit};
+use super::pipeline::{self, Aggregated, Pipeline, Then, memory_limit};
+use super::remainder::Remainder;
 use super::rows::Page;
 use super::{INDEX, command, docs};
 use crate::command::query::{Origin, Outcome, Phase};
@@ -11,7 +15,11 @@ use crate::resp::ErrorReply;
 use crate::resp::request::Args;
 use crate::search::aggregate::{Builder, Environment, SCORE, Source};
 use crate::search::arguments::Arguments;
-use crate::search::{Profile, Scorer};
+use crate::search::catalog::Definition;
+use crate::search::{Order, Profile, Scorer};
+
+/// With at most this many matches, a cursor's first request builds all rows, which is cheap and saves repeating the query.
+const SMALL_CURSOR_ROWS_MAX: usize = 1000;
 
 /// The documentation of a count and that many arguments.
 pub(super) const COUNTED: &[Argument] = &[
@@ -145,7 +153,7 @@ pub(super) fn begin(
     let Request {
         builder,
         options,
-        mut paging,
+        paging,
         adds_scores,
     } = Request::parse(origin, args, 3, &mut |_| Ok(false))?;
     let matching = Matching::new(&definition, args.get(2), &options)?;
@@ -177,34 +185,118 @@ pub(super) fn begin(
     let dialect = options.query.dialect;
     let operand_dialect = if origin.has_older_nodes() { 1 } else { dialect };
     let mut inputs = pipeline::inputs(&plan, schema, dialect, operand_dialect);
-    if let Some(paging) = &mut paging {
+    let mut ending = Ending {
+        definition: definition.clone(),
+        paging,
+        finish: Box::new(finish),
+    };
+    if let Some(paging) = &mut ending.paging {
         paging.load_late(&late, &mut inputs);
     }
-    Ok(pipeline::run(
-        matching,
-        plan,
-        inputs,
-        Box::new(
-            |Aggregated {
-                 rows,
-                 warnings,
-                 profile,
-             },
-             slice,
-             reply| {
-                let rest = match paging {
-                    Some(paging) => {
-                        paging.reply_first_page(definition, rows, warnings, slice, reply)
-                    }
-                    None => Page::from(rows).write(
-                        warnings,
-                        Box::new(|(), _, _| Ok(Phase::DONE)),
-                        slice,
-                        reply,
-                    ),
-                };
-                Ok(finish(rest?, profile))
-            },
-        ),
-    ))
+    let pipeline = Pipeline::new(Arc::new(plan), inputs);
+    let first_rows = FirstRows::of(origin, &pipeline, schema);
+    Ok(match first_rows {
+        Some(first_rows) if first_rows.are_few() => {
+            first_rows.run(origin, matching, &pipeline, ending.after_ranking())
+        }
+        Some(first_rows) if ending.can_defer_rows(origin, first_rows, &pipeline) => {
+            let remainder = Remainder {
+                query: query.clone(),
+                options,
+                pipeline,
+                total: 0,
+                rows_max: first_rows.count,
+            };
+            ending.run_first_page(origin, matching, remainder)
+        }
+        _ => pipeline::run(matching, pipeline, ending.after_all_rows()),
+    })
+}
+
+/// What an aggregation does with its rows.
+struct Ending {
+    definition: Arc<Definition>,
+    paging: Option<Paging>,
+    finish: Box<dyn FnOnce(Phase, Profile) -> Phase + Send>,
+}
+
+impl Ending {
+    /// Writes the rows, or opens a cursor with them.
+    fn after_all_rows(self) -> Then<Aggregated> {
+        Box::new(move |aggregated, slice, reply| {
+            let Aggregated {
+                rows,
+                warnings,
+                profile,
+            } = aggregated;
+            let rest = match self.paging {
+                Some(paging) => {
+                    paging.reply_first_page(self.definition, rows, warnings, slice, reply)
+                }
+                None => {
+                    let end: Then<()> = Box::new(|(), _, _| Ok(Phase::DONE));
+                    Page::from(rows).write(warnings, end, slice, reply)
+                }
+            };
+            Ok((self.finish)(rest?, profile))
+        })
+    }
+
+    /// The same for rows that a search has found.
+    fn after_ranking(self) -> Then<Ranked> {
+        Box::new(move |ranked, slice, reply| {
+            let aggregated = Aggregated {
+                rows: ranked.rows,
+                warnings: ranked.matching.conclude(slice),
+                profile: ranked.profile,
+            };
+            self.after_all_rows()(aggregated, slice, reply)
+        })
+    }
+
+    /// Whether it opens a cursor whose later rows can wait for the second request. That request cannot reach other nodes, and
+    /// would not belong to the transaction or script of this one.
+    fn can_defer_rows(&self, origin: &Origin<'_>, rows: FirstRows, pipeline: &Pipeline) -> bool {
+        self.paging.is_some()
+            && rows.order == Order::Key
+            && rows.offset == 0
+            && pipeline.plan.has_one_segment()
+            && !origin.is_distributed()
+            && origin.clock.can_yield()
+    }
+
+    /// Builds only a cursor's first page, and leaves the remainder to the cursor.
+    fn run_first_page(
+        mut self,
+        origin: &Origin<'_>,
+        matching: Matching,
+        mut remainder: Remainder,
+    ) -> Phase {
+        let paging = self.paging.take().expect("only a cursor defers rows");
+        let page_rows = paging.page_rows();
+        let first_rows = FirstRows {
+            order: Order::Key,
+            offset: 0,
+            count: page_rows.min(remainder.rows_max),
+        };
+        let pipeline = remainder.pipeline.clone();
+        let then: Then<Ranked> = Box::new(move |ranked, slice, reply| {
+            let Ranked { rows, matching, .. } = ranked;
+            if (page_rows..=SMALL_CURSOR_ROWS_MAX).contains(&rows.total) {
+                let matching =
+                    Matching::of_query(&self.definition, remainder.query, &remainder.options);
+                self.paging = Some(paging);
+                let then = self.after_all_rows();
+                return Ok(pipeline::run(matching, remainder.pipeline, then));
+            }
+            remainder.pipeline.after_key = Some(ranked.last_key.into());
+            remainder.total = rows.total;
+            remainder.rows_max -= rows.remaining();
+            let warnings = matching.conclude(slice);
+            let page = paging.defer_rows(&self.definition, rows, remainder, slice)?;
+            let rest = page.reply(self.definition, warnings, slice, reply)?;
+            Ok((self.finish)(rest, ranked.profile))
+        });
+        first_rows.run(origin, matching, &pipeline, then)
+    }
 }

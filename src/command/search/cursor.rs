@@ -1,6 +1,7 @@
 //! WITHCURSOR and FT.CURSOR.
 //!
 //! A cursor holds the final rows of an aggregation. It lacks the fields that no step used: those are loaded for each page.
+//! An unsorted cursor gets its rows only when it is first read (`remainder.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,7 +9,8 @@ use std::time::Duration;
 
 use super::matching::open;
 use super::meter::Meter;
-use super::pipeline::{Fetch, Input, Rows, Then};
+use super::pipeline::{Aggregated, Fetch, Input, Rows, Then};
+use super::remainder::Remainder;
 use super::rows::Page;
 use super::{INDEX, command, docs};
 use crate::base::background_drop::BackgroundDrop;
@@ -30,6 +32,10 @@ use crate::shard::Shard;
 
 /// A page leaves its cursor without yielding.
 const PAGE_ROWS_MAX: usize = 10_000;
+/// The estimated size of a cursor without rows.
+const REMAINDER_BYTES: usize = 4096;
+/// A cursor stays in its index while a request builds its rows, and may be idle for this much longer meanwhile.
+const BUILDING_TIME_MS: i64 = 60_000;
 const ID: Argument = Argument::integer("cursor-id");
 /// A cluster client must send the request to the node that has the cursor.
 const TIPS: &[&str] = &["request_policy:special"];
@@ -110,19 +116,36 @@ pub(super) struct Paging {
     account: Arc<CursorAccount>,
 }
 
+/// The rows that a cursor has not returned yet.
+enum Rest {
+    Built(Results),
+    Unbuilt(Arc<Remainder>),
+}
+
+impl Rest {
+    fn bytes(&self) -> usize {
+        match self {
+            Rest::Built(rows) => rows.bytes(),
+            Rest::Unbuilt(_) => REMAINDER_BYTES,
+        }
+    }
+}
+
 struct State {
     /// Comes first, so that the rows are freed before their account ends.
-    rows: Results,
+    rest: Rest,
     paging: Paging,
 }
 
 impl State {
-    /// The state of a cursor that a query has taken. The query then shares its account.
-    fn attach<'a>(cursor: &'a mut Cursor, origin: &mut Origin<'_>) -> &'a mut State {
+    fn of(cursor: &mut Cursor) -> &mut State {
         let state = cursor.state.downcast_mut::<BackgroundDrop<State>>();
-        let state = state.expect("only this file opens cursors");
-        origin.cursor = Some(state.paging.account.clone());
-        state
+        state.expect("only this file opens cursors")
+    }
+
+    /// Lets the query that has taken the cursor share its account.
+    fn attach_to(&self, origin: &mut Origin<'_>) {
+        origin.cursor = Some(self.paging.account.clone());
     }
 }
 
@@ -175,21 +198,47 @@ impl Paging {
         rows: Rows,
         slice: &Slice,
     ) -> Result<u64, ErrorReply> {
-        let (max_idle_ms, now_ms) = (
-            self.max_idle_ms,
-            self.begun_ms + slice.elapsed().as_millis() as i64,
-        );
-        self.account
-            .opened_bytes
-            .fetch_add(rows.bytes().max(1), Relaxed);
-        let state = State {
-            rows: rows.into_inner(),
-            paging: self,
-        };
-        let state = BackgroundDrop::new(state, |it| it.rows.bytes());
-        definition
-            .cursors
-            .insert(Box::new(state), max_idle_ms, now_ms)
+        self.open_with(definition, Rest::Built(rows.into_inner()), slice)
+    }
+
+    fn open_with(
+        self,
+        definition: &Definition,
+        rest: Rest,
+        slice: &Slice,
+    ) -> Result<u64, ErrorReply> {
+        let max_idle_ms = self.max_idle_ms;
+        let now_ms = self.now_ms(slice);
+        let state = self.into_state(rest);
+        definition.cursors.insert(state, max_idle_ms, now_ms)
+    }
+
+    fn now_ms(&self, slice: &Slice) -> i64 {
+        self.begun_ms + slice.elapsed().as_millis() as i64
+    }
+
+    /// From here on, the query counts as one that has opened a cursor.
+    fn into_state(self, rest: Rest) -> Box<BackgroundDrop<State>> {
+        let bytes = rest.bytes().max(1);
+        self.account.opened_bytes.fetch_add(bytes, Relaxed);
+        let state = State { rest, paging: self };
+        Box::new(BackgroundDrop::new(state, |state| state.rest.bytes()))
+    }
+
+    /// Takes the first page. If it is full, opens a cursor for the remainder.
+    pub fn defer_rows(
+        self,
+        definition: &Definition,
+        mut first_rows: Rows,
+        remainder: Remainder,
+        slice: &Slice,
+    ) -> Result<CursorPage, ErrorReply> {
+        let mut page = self.take_page(&mut first_rows);
+        if page.rows.len() == self.page_rows() {
+            let rest = Rest::Unbuilt(Arc::new(remainder));
+            page.next_id = self.open_with(definition, rest, slice)?;
+        }
+        Ok(page)
     }
 
     pub fn reply_first_page(
@@ -200,18 +249,11 @@ impl Paging {
         slice: &Slice,
         reply: &mut Reply<'_>,
     ) -> Outcome {
-        let mut page = CursorPage {
-            warnings,
-            ..self.take_page(&mut rows)
-        };
+        let mut page = self.take_page(&mut rows);
         if page.rows.len() == self.page_rows() {
             page.next_id = self.open(&definition, rows, slice)?;
         }
-        if page.late.is_empty() {
-            page.write(slice, reply)
-        } else {
-            Ok(page.load_and_write(definition))
-        }
+        page.reply(definition, warnings, slice, reply)
     }
 
     /// As in Redis, a cursor ends with the first page that has fewer rows, which may be empty.
@@ -256,8 +298,60 @@ fn read(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome 
         .take(id, now_ms)
         .ok_or_else(|| ErrorReply::cursor_not_found(id))?;
     definition.usage.cursor_reads.fetch_add(1, Relaxed);
-    let State { paging, rows } = State::attach(&mut cursor, origin);
+    let state = State::of(&mut cursor);
+    let paging = &mut state.paging;
     paging.count = count.filter(|count| *count > 0).unwrap_or(paging.count);
+    if let Rest::Unbuilt(remainder) = &state.rest {
+        let remainder = remainder.clone();
+        let paging = paging.clone();
+        let cursors = &definition.cursors;
+        if origin.is_distributed() {
+            cursors.put_back(id, cursor, now_ms);
+            return Err(ErrorReply::CURSOR_SLOTS_MOVED);
+        }
+        // A large query may have to begin again, and must then find the cursor as it was.
+        cursors.put_back(id, cursor, now_ms + BUILDING_TIME_MS);
+        let then = read_built_rows(origin, definition.clone(), id, paging);
+        return Ok(remainder.build(&definition, args.caller.resp3, then));
+    }
+    state.attach_to(origin);
+    let page = next_page(&definition, id, cursor, now_ms);
+    Ok(if page.late.is_empty() {
+        Phase::resume(|slice, reply| page.write(slice, reply))
+    } else {
+        page.load_and_write(definition)
+    })
+}
+
+/// The continuation that gives a cursor its remaining rows, and replies with the first of them.
+fn read_built_rows(
+    origin: &mut Origin<'_>,
+    definition: Arc<Definition>,
+    id: u64,
+    mut paging: Paging,
+) -> Then<Aggregated> {
+    // For the engine, this query opens a new cursor.
+    paging.account = Arc::default();
+    paging.begun_ms = origin.shard.steady_ms;
+    paging.attach_to(origin);
+    Box::new(move |Aggregated { rows, warnings, .. }, slice, reply| {
+        let now_ms = paging.now_ms(slice);
+        let cursor = definition.cursors.take(id, now_ms);
+        let mut cursor = cursor.ok_or_else(|| ErrorReply::cursor_not_found(id))?;
+        // Another connection may have read the cursor meanwhile, and has then given it its rows.
+        if matches!(State::of(&mut cursor).rest, Rest::Unbuilt(_)) {
+            cursor.state = paging.into_state(Rest::Built(rows.into_inner()));
+        }
+        next_page(&definition, id, cursor, now_ms).reply(definition, warnings, slice, reply)
+    })
+}
+
+/// Takes a page from a cursor that has its rows, and puts the cursor back unless that page is the last.
+fn next_page(definition: &Definition, id: u64, mut cursor: Cursor, now_ms: i64) -> CursorPage {
+    let State { paging, rest } = State::of(&mut cursor);
+    let Rest::Built(rows) = rest else {
+        unreachable!("the caller has built the rows");
+    };
     let mut page = paging.take_page(rows);
     page.usage = Some(definition.usage.clone());
     if page.rows.is_empty() {
@@ -267,11 +361,7 @@ fn read(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome 
         page.next_id = id;
         definition.cursors.put_back(id, cursor, now_ms);
     }
-    Ok(if page.late.is_empty() {
-        Phase::resume(|slice, reply| page.write(slice, reply))
-    } else {
-        page.load_and_write(definition)
-    })
+    page
 }
 
 fn del(origin: &mut Origin<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -281,7 +371,7 @@ fn del(origin: &mut Origin<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outco
         .cursors
         .take(id, origin.shard.steady_ms)
         .ok_or(ErrorReply::CURSOR_UNKNOWN)?;
-    State::attach(&mut cursor, origin);
+    State::of(&mut cursor).attach_to(origin);
     reply.ok();
     Ok(Phase::DONE)
 }
@@ -308,7 +398,7 @@ fn help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Result<Step
 }
 
 /// Rows that have left their cursor.
-struct CursorPage {
+pub(super) struct CursorPage {
     rows: Vec<Vec<Value>>,
     plan: Arc<Plan>,
     total: usize,
@@ -322,6 +412,22 @@ struct CursorPage {
 }
 
 impl CursorPage {
+    /// Loads the fields that its rows lack, and writes it.
+    pub fn reply(
+        mut self,
+        definition: Arc<Definition>,
+        warnings: Vec<&'static str>,
+        slice: &Slice,
+        reply: &mut Reply<'_>,
+    ) -> Outcome {
+        self.warnings = warnings;
+        if self.late.is_empty() {
+            self.write(slice, reply)
+        } else {
+            Ok(self.load_and_write(definition))
+        }
+    }
+
     /// Omits the rows whose documents are gone.
     fn load_and_write(mut self, definition: Arc<Definition>) -> Phase {
         let keys = self

@@ -1,23 +1,20 @@
-//! FT.SEARCH. Each shard returns its total and its best `offset + count` documents, already encoded, and the client's core merges them.
+//! FT.SEARCH: turns its options into a search for one page (`ranking.rs`), and passes that page to the writer of the reply.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::find_options::FindOptions;
-use super::find_reply::{Layout, Row};
-use super::matching::{Evaluation, Matching, STEP_NS, open};
-use super::meter::Meter;
+use super::find_reply::Layout;
+use super::matching::{Matching, open};
+use super::ranking::{FoundPage, PageSearch};
 use super::{INDEX, command, docs};
-use crate::command::query::{Origin, Outcome, Phase, Slice};
+use crate::command::query::{Origin, Outcome, Phase};
 use crate::command::spec::{Argument, Arity, Command, Flags, Run};
 use crate::resp::ErrorReply;
 use crate::resp::request::Args;
-use crate::search::schema::Schema;
-use crate::search::{Hit, Hits, Index, Loader, Order, Profile, Query, Search, Selection};
-use crate::shard::search::Documents;
+use crate::search::schema::{FieldKind, Schema};
+use crate::search::{Order, Profile, Query, Selection};
 
-/// A step pauses the loading of its results after this time. Doing so sooner would risk more restarts.
-const LOADING_TIME_MAX: Duration = Duration::from_millis(5);
 const COUNT: Argument = Argument::integer("count");
 
 pub(super) const SEARCH: Command = command(
@@ -80,33 +77,42 @@ pub(super) fn begin_with(
         matching.timeout = Duration::ZERO;
     }
     let query = matching.query.clone();
+    let order = order(&options, &definition.schema, &query, origin)?;
+    let limit = options.offset + options.count;
+    let is_sorted_by_number = matches!(
+        order,
+        Order::Field { field, .. } if definition.schema.fields[field].kind == FieldKind::Numeric
+    );
     let selection = Selection {
-        order: order(&options, &definition.schema, &query, origin)?,
-        limit: options.offset + options.count,
+        order,
+        limit,
         with_scores: options.with_scores,
         explain_scores: options.explain_scores,
+        // The total stays exact wherever the search could not stop early, or counting is free.
+        caps_total: options.without_count
+            && is_sorted_by_number
+            && limit > 0
+            && !query.has_vectors()
+            && !query.has_stored_total()
+            && !origin.has_nodes_of_version_0_5(),
     };
-    matching.wants_scores = selection.is_scored();
+    let offset = options.offset;
     let format = (match_options.query.dialect, args.caller.resp3);
     let layout = Arc::new(Layout::new(
         options,
         definition.schema.clone(),
-        query.clone(),
+        query,
         format,
     )?);
-    let shared = layout.clone();
-    let make = move |query, statistics| Finding {
-        search: Search::new(query, statistics, selection),
-        layout: shared.clone(),
-    };
-    Ok(matching.evaluate(make, move |matched, slice, reply| {
-        let mut hits = Hits::merge(matched.outputs, &query, &selection);
-        let profile = std::mem::take(&mut hits.profile);
-        Ok(finish(
-            layout.write(hits, matched.warnings, slice, reply),
-            profile,
-        ))
-    }))
+    let search = PageSearch::new(origin, selection, offset, layout.clone());
+    Ok(search.run(
+        matching,
+        Box::new(move |FoundPage { mut hits, matching }, slice, reply| {
+            let profile = std::mem::take(&mut hits.profile);
+            let warnings = matching.conclude(slice);
+            Ok(finish(layout.write(hits, warnings, slice, reply), profile))
+        }),
+    ))
 }
 
 fn order(
@@ -148,70 +154,4 @@ fn order(
         descending,
         reverses_ties: descending && !origin.has_older_nodes(),
     })
-}
-
-struct Finding {
-    search: Search<Row>,
-    layout: Arc<Layout>,
-}
-
-impl Evaluation for Finding {
-    type Output = Hits<Row>;
-
-    fn step(
-        &mut self,
-        index: &Index,
-        documents: Documents<'_>,
-        slice: &Slice,
-        meter: &mut Meter,
-    ) -> Result<bool, ErrorReply> {
-        let mut loader = RowLoader {
-            layout: &self.layout,
-            documents,
-            slice,
-            meter,
-            error: None,
-        };
-        let is_done = self
-            .search
-            .step_with(index, &documents, STEP_NS, &mut loader);
-        self.search.check()?;
-        loader.error.map_or(Ok(is_done), Err)
-    }
-
-    fn finish(self) -> Hits<Row> {
-        self.search.finish()
-    }
-}
-
-/// Loads the results of one step within the limits of the request.
-struct RowLoader<'a> {
-    layout: &'a Layout,
-    documents: Documents<'a>,
-    slice: &'a Slice,
-    meter: &'a mut Meter,
-    error: Option<ErrorReply>,
-}
-
-impl Loader<Row> for RowLoader<'_> {
-    fn load(&mut self, hit: &Hit, held: usize) -> (Row, usize) {
-        if self.error.is_none() {
-            let row = self.layout.load(hit, self.documents, &mut |bytes| {
-                self.meter.check_time(self.slice)?;
-                self.meter.hold(held + bytes)
-            });
-            match row.and_then(|row| self.meter.hold(held + row.bytes()).map(|()| row)) {
-                Ok(row) => {
-                    let bytes = row.bytes();
-                    return (row, bytes);
-                }
-                Err(error) => self.error = Some(error),
-            }
-        }
-        (Row::default(), 0)
-    }
-
-    fn should_pause(&self) -> bool {
-        self.meter.step_time(self.slice) > LOADING_TIME_MAX || self.slice.is_full()
-    }
 }

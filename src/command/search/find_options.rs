@@ -37,6 +37,7 @@ pub(super) struct FindOptions {
     pub sort_by: Option<(Vec<u8>, bool)>,
     /// Each field or path, with its name in the reply.
     pub returned: Option<Vec<(Vec<u8>, Vec<u8>)>>,
+    pub without_count: bool,
     pub no_content: bool,
     pub with_scores: bool,
     pub explain_scores: bool,
@@ -118,7 +119,8 @@ impl FindOptions {
             b"EXPLAINSCORE" => self.explain_scores = true,
             b"WITHPAYLOADS" => self.with_payloads = true,
             b"WITHSORTKEYS" => self.with_sort_keys = true,
-            b"WITHCOUNT" | b"WITHOUTCOUNT" => {} // the total is always exact
+            b"WITHCOUNT" => self.without_count = false,
+            b"WITHOUTCOUNT" => self.without_count = true,
             b"LIMIT" => (self.offset, self.count) = (words.count()?, words.count()?),
             b"SORTBY" if self.sort_by.is_some() => {
                 return Err(ErrorReply::search_argument(

@@ -5,16 +5,17 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use super::find_options::FindOptions;
+use super::ranking::{CheckLimits, Content};
 use crate::base::number::{format_f64, parse_f64};
 use crate::base::wire::wire_struct;
-use crate::command::query::{Part, Phase, Slice};
+use crate::command::query::{Phase, Slice};
 use crate::resp::{ErrorReply, Reply};
 use crate::search::aggregate::KEY;
 use crate::search::schema::Schema;
 use crate::search::value::Value;
-use crate::search::{Document as _, Explanation, Hit, Hits, Query, SortValue};
+use crate::search::{Document as _, Explanation, Hit, Hits, Index, Query, SortValue};
 use crate::shard::search::{Document, Documents, Selector};
-use crate::structures::json::{Content, Json, Number};
+use crate::structures::json::{self, Json, Number};
 
 /// What a shard has loaded for a hit.
 #[derive(Default)]
@@ -26,14 +27,6 @@ pub(super) struct Row {
 }
 
 wire_struct!(Row { fields, count, payload } if |it| it.count <= it.fields.len());
-
-impl Row {
-    pub fn bytes(&self) -> usize {
-        self.fields.len() + self.payload.as_ref().map_or(0, Vec::len)
-    }
-}
-
-impl Part for Hits<Row> {}
 
 /// Where a returned field comes from.
 enum Column {
@@ -53,6 +46,28 @@ pub(super) struct Layout {
     columns: Vec<(Vec<u8>, Column)>,
     dialect: u8,
     is_resp3: bool,
+}
+
+impl Content for Layout {
+    type Row = Row;
+
+    fn load(
+        &self,
+        hit: &Hit,
+        _: &Index,
+        documents: Documents<'_>,
+        check: &mut CheckLimits<'_>,
+    ) -> Result<Row, ErrorReply> {
+        self.encode(hit, documents, check)
+    }
+
+    fn bytes(row: &Row) -> usize {
+        row.fields.len() + row.payload.as_ref().map_or(0, Vec::len)
+    }
+
+    fn reads_documents(&self) -> bool {
+        !self.options.no_content || self.options.with_payloads
+    }
 }
 
 impl Layout {
@@ -109,15 +124,15 @@ impl Layout {
         })
     }
 
-    /// Reads and encodes the fields of a hit. `check` gets the size so far before each field that may be costly.
-    pub fn load(
+    /// Reads and encodes the fields of a hit.
+    fn encode(
         &self,
         hit: &Hit,
         documents: Documents<'_>,
-        check: &mut dyn FnMut(usize) -> Result<(), ErrorReply>,
+        check: &mut CheckLimits<'_>,
     ) -> Result<Row, ErrorReply> {
         let (mut row, options) = (Row::default(), &self.options);
-        let is_needed = !options.no_content || options.with_payloads;
+        let is_needed = self.reads_documents();
         let Some(document) = is_needed.then(|| documents.get(&hit.key)).flatten() else {
             return Ok(row);
         };
@@ -247,15 +262,14 @@ impl Layout {
         parts.into_iter().filter(|is_there| *is_there).count()
     }
 
-    /// Writes the reply, or begins to.
+    /// Writes the reply for a page of hits, or begins to.
     pub fn write(
         self: Arc<Self>,
-        mut hits: Hits<Row>,
+        hits: Hits<Row>,
         warnings: Vec<&'static str>,
         slice: &Slice,
         reply: &mut Reply<'_>,
     ) -> Phase {
-        hits.hits.drain(..self.options.offset.min(hits.hits.len()));
         let bytes = hits
             .hits
             .iter()
@@ -373,13 +387,13 @@ fn write_explanation(explanation: &Explanation, reply: &mut Reply<'_>) {
 
 fn write_json(value: Json<'_>, reply: &mut Reply<'_>) {
     match value.content() {
-        Content::Null => reply.null(),
-        Content::Bool(value) => reply.boolean(value),
-        Content::Number(Number::Int(number)) => reply.integer(number),
-        Content::Number(number) => reply.double(number.to_f64()),
-        Content::String(text) => reply.bulk(&text.decode()),
-        Content::Array => reply.array(value.len()),
-        Content::Object => reply.map(value.len()),
+        json::Content::Null => reply.null(),
+        json::Content::Bool(value) => reply.boolean(value),
+        json::Content::Number(Number::Int(number)) => reply.integer(number),
+        json::Content::Number(number) => reply.double(number.to_f64()),
+        json::Content::String(text) => reply.bulk(&text.decode()),
+        json::Content::Array => reply.array(value.len()),
+        json::Content::Object => reply.map(value.len()),
     }
     for (name, child) in value.children() {
         if value.is_object() {

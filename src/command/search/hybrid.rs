@@ -7,7 +7,7 @@ use super::aggregate::{COUNTED, Request, STEPS};
 use super::cursor::Paging;
 use super::hybrid_options::{DISTANCE, HybridOptions};
 use super::matching::{MatchOptions, Matching, open};
-use super::pipeline::{self, Aggregated, Rows, Then, memory_limit};
+use super::pipeline::{self, Aggregated, Pipeline, Rows, Then, memory_limit};
 use super::rows::Page;
 use super::{INDEX, command, docs};
 use crate::base::background_drop::BackgroundDrop;
@@ -233,7 +233,8 @@ impl Ranking {
 
     fn run(self, schema: &Schema, then: Then<Aggregated>) -> Phase {
         let inputs = pipeline::inputs(&self.plan, schema, DIALECT, DIALECT);
-        pipeline::run(self.matching, self.plan, inputs, then)
+        let pipeline = Pipeline::new(Arc::new(self.plan), inputs);
+        pipeline::run(self.matching, pipeline, then)
     }
 }
 

@@ -362,6 +362,8 @@ pub(super) struct Matching {
     pub wants_scores: bool,
     pub timeout: Duration,
     pub page_rows: usize,
+    /// False if it continues a query that the statistics of the index have counted.
+    pub is_new_query: bool,
     budget: Budget,
     on_timeout: OnTimeout,
     warnings: Vec<&'static str>,
@@ -379,8 +381,19 @@ impl Matching {
         text: &[u8],
         options: &MatchOptions,
     ) -> Result<Matching, ErrorReply> {
-        Ok(Matching {
-            query: Arc::new(Query::parse(&definition.schema, text, &options.query)?),
+        let query = Query::parse(&definition.schema, text, &options.query)?;
+        Ok(Matching::of_query(definition, Arc::new(query), options))
+    }
+
+    /// The same for a query that was parsed with these options.
+    pub fn of_query(
+        definition: &Arc<Definition>,
+        query: Arc<Query>,
+        options: &MatchOptions,
+    ) -> Matching {
+        Matching {
+            query,
+            is_new_query: true,
             definition: definition.clone(),
             dialect: options.query.dialect,
             wants_scores: false,
@@ -393,7 +406,7 @@ impl Matching {
                 OnTimeout::Fail
             },
             warnings: Vec::new(),
-        })
+        }
     }
 
     /// Gathers statistics if the query needs them, and runs an evaluation on each shard.
@@ -402,34 +415,39 @@ impl Matching {
         mut make: impl FnMut(Arc<Query>, Arc<Statistics>) -> E + Send + 'static,
         then: impl FnOnce(Matched<E::Output>, &Slice, &mut Reply<'_>) -> Outcome + Send + 'static,
     ) -> Phase {
-        self.definition.usage.add_dialect(self.dialect);
         self.survey(Box::new(|matching, statistics| {
             let query = matching.query.clone();
             matching.scatter(
                 move || make(query.clone(), statistics.clone()),
-                |matching, outputs, slice, reply| {
-                    let usage = &matching.definition.usage;
+                |mut matching, outputs, slice, reply| {
                     // A node that only replays this phase for another has no outputs.
-                    if !outputs.is_empty() {
-                        usage.queries.fetch_add(1, Relaxed);
-                        usage
-                            .query_us
-                            .fetch_add(slice.elapsed().as_micros() as u64, Relaxed);
-                    }
-                    then(
-                        Matched {
-                            outputs,
-                            warnings: matching.warnings,
-                        },
-                        slice,
-                        reply,
-                    )
+                    matching.is_new_query &= !outputs.is_empty();
+                    let warnings = matching.conclude(slice);
+                    then(Matched { outputs, warnings }, slice, reply)
                 },
             )
         }))
     }
 
-    fn survey(self, next: Box<dyn FnOnce(Matching, Arc<Statistics>) -> Phase + Send>) -> Phase {
+    /// Counts the query after its last evaluation, and returns the warnings for its reply.
+    pub fn conclude(self, slice: &Slice) -> Vec<&'static str> {
+        if self.is_new_query {
+            let usage = &self.definition.usage;
+            let elapsed_us = slice.elapsed().as_micros() as u64;
+            usage.queries.fetch_add(1, Relaxed);
+            usage.query_us.fetch_add(elapsed_us, Relaxed);
+        }
+        self.warnings
+    }
+
+    /// Whether an evaluation has ended with partial results.
+    pub fn has_timed_out(&self) -> bool {
+        self.warnings.contains(&TIMEOUT_WARNING)
+    }
+
+    /// Begins the query: gathers statistics if it needs them, and passes them to `next`.
+    pub fn survey(self, next: Box<dyn FnOnce(Matching, Arc<Statistics>) -> Phase + Send>) -> Phase {
+        self.definition.usage.add_dialect(self.dialect);
         if !self.query.needs_statistics(self.wants_scores) {
             return next(self, Arc::default());
         }
@@ -447,7 +465,8 @@ impl Matching {
         )
     }
 
-    fn scatter<E: Evaluation>(
+    /// Runs an evaluation on each shard.
+    pub fn scatter<E: Evaluation>(
         mut self,
         mut make: impl FnMut() -> E + Send + 'static,
         then: impl FnOnce(Matching, Vec<E::Output>, &Slice, &mut Reply<'_>) -> Outcome + Send + 'static,
@@ -481,7 +500,7 @@ impl Matching {
     }
 
     fn time_out(&mut self) -> Result<(), ErrorReply> {
-        if !self.warnings.contains(&TIMEOUT_WARNING) {
+        if !self.has_timed_out() {
             self.warnings.push(TIMEOUT_WARNING);
             self.definition.usage.timeouts.fetch_add(1, Relaxed);
         }

@@ -10,12 +10,15 @@
 //! - `documents.rs`: the deprecated commands that address documents by key
 //! - `equivalent.rs`: merged definitions as the commands that Redis replicas need
 //! - `find.rs`: FT.SEARCH; `find_options.rs` has its syntax and `find_reply.rs` its reply
+//! - `first_rows.rs`: aggregations that only want their first rows
 //! - `hybrid.rs`: FT.HYBRID; `hybrid_options.rs` has its syntax
 //! - `info.rs`: FT.INFO; `describe.rs` has its part about the schema
 //! - `inspect.rs`: FT._LIST, FT.TAGVALS, FT.SYNDUMP and FT.EXPLAIN
 //! - `matching.rs`: what all queries share: opening an index, their options, and evaluation on all shards
 //! - `meter.rs`: the time and memory of a query's task
 //! - `profile.rs`: FT.PROFILE
+//! - `ranking.rs`: ranks the matches of all shards, and then loads one page
+//! - `remainder.rs`: the rows of an unsorted cursor after its first page
 //! - `restore.rs`: definitions that come from Redis
 //! - `sharing.rs`: stamps changes of the catalog, and merges those of other cluster nodes
 //! - `spelling.rs`: FT.SPELLCHECK and its dictionaries
@@ -34,6 +37,7 @@ mod equivalent;
 mod find;
 mod find_options;
 mod find_reply;
+mod first_rows;
 mod hybrid;
 mod hybrid_options;
 mod info;
@@ -42,6 +46,8 @@ mod matching;
 mod meter;
 mod pipeline;
 mod profile;
+mod ranking;
+mod remainder;
 mod restore;
 mod rows;
 mod sharing;

@@ -16,7 +16,7 @@ use crate::search::expression::MATCHED_TERMS_MAX;
 use crate::search::schema::{FieldKind, KeyType, Schema};
 use crate::search::selector::Selector;
 use crate::search::value::Value;
-use crate::search::{Index, Match, Profile, Scan, SortValue};
+use crate::search::{DocId, Index, Match, Profile, Scan, SortValue, compare_keys};
 use crate::shard::search::{Document, Documents};
 
 /// The merge gets the timeout once more for this much data from the shards, whose work was parallel.
@@ -134,23 +134,51 @@ pub(super) fn inputs(plan: &Plan, schema: &Schema, dialect: u8, operand_dialect:
     plan.sources().enumerate().map(input).collect()
 }
 
+/// A document that becomes a row.
+pub(super) struct Found<'a> {
+    pub id: DocId,
+    pub key: &'a [u8],
+    pub score: f64,
+    pub distances: &'a [Option<f64>],
+    /// The matched terms and the explanation are only known while a scan is at the document.
+    pub scanned: Option<&'a Match<'a>>,
+}
+
+impl<'a> From<&'a Match<'a>> for Found<'a> {
+    fn from(scanned: &'a Match<'a>) -> Self {
+        Found {
+            id: scanned.id,
+            key: scanned.key,
+            score: scanned.score,
+            distances: scanned.distances,
+            scanned: Some(scanned),
+        }
+    }
+}
+
 impl Input {
-    fn read(&self, found: &Match<'_>, index: &Index, read: impl FnOnce(&Fetch) -> Value) -> Value {
+    pub fn read(
+        &self,
+        found: &Found<'_>,
+        index: &Index,
+        read: impl FnOnce(&Fetch) -> Value,
+    ) -> Value {
         match self {
             Input::Null => Value::Null,
             Input::Key => Value::text(found.key),
             Input::Score => Value::Number(found.score),
             Input::Distance(position) => {
-                found.distances[*position].map_or(Value::Null, Value::Number)
+                let distance = found.distances.get(*position).copied().flatten();
+                distance.map_or(Value::Null, Value::Number)
             }
-            Input::Explanation => found.explain().map_or(Value::Null, Value::from),
-            Input::Terms => Value::List(
-                found
-                    .words(MATCHED_TERMS_MAX)
-                    .into_iter()
-                    .map(Value::text)
-                    .collect(),
-            ),
+            Input::Explanation => {
+                let explanation = found.scanned.and_then(|scanned| scanned.explain());
+                explanation.map_or(Value::Null, Value::from)
+            }
+            Input::Terms => found.scanned.map_or(Value::Null, |scanned| {
+                let words = scanned.words(MATCHED_TERMS_MAX);
+                Value::List(words.into_iter().map(Value::text).collect())
+            }),
             Input::Indexed(field) => match index.sort_value(found.id, *field) {
                 SortValue::Missing => Value::Null,
                 SortValue::Number(number) => Value::Number(number),
@@ -161,9 +189,37 @@ impl Input {
     }
 }
 
+/// A plan with the sources of its rows.
+#[derive(Clone)]
+pub(super) struct Pipeline {
+    pub plan: Arc<Plan>,
+    pub inputs: Arc<[Input]>,
+    /// If present, only the documents with later keys become rows.
+    pub after_key: Option<Arc<[u8]>>,
+}
+
+impl Pipeline {
+    pub fn new(plan: Arc<Plan>, inputs: Vec<Input>) -> Pipeline {
+        Pipeline {
+            plan,
+            inputs: inputs.into(),
+            after_key: None,
+        }
+    }
+
+    pub fn is_scored(&self) -> bool {
+        self.plan.sources().any(|source| *source == Source::Score)
+    }
+
+    fn skips(&self, key: &[u8]) -> bool {
+        let last_skipped = self.after_key.as_ref();
+        last_skipped.is_some_and(|last| compare_keys(key, last).is_le())
+    }
+}
+
 struct Aggregating {
     scan: Scan,
-    inputs: Arc<[Input]>,
+    pipeline: Pipeline,
     stage: BackgroundDrop<Stage>,
     rows: usize,
 }
@@ -183,6 +239,11 @@ impl Evaluation for Aggregating {
         const ROW_NS: usize = 200;
         let (mut outcome, mut deadline) = (Ok(()), None);
         let is_done = self.scan.step(index, &documents, STEP_NS, &mut |found| {
+            if self.pipeline.skips(found.key) {
+                self.rows += 1;
+                return 0;
+            }
+            let found = Found::from(&found);
             // Each step binds the query again. The rows get twice that time, or a long union would yield after each of them.
             let deadline = *deadline.get_or_insert_with(|| {
                 3 * meter.step_time(slice) + Duration::from_nanos(STEP_NS as u64)
@@ -201,7 +262,7 @@ impl Evaluation for Aggregating {
                 }
             };
             let load = |column: usize| {
-                self.inputs[column].read(&found, index, |fetch| {
+                self.pipeline.inputs[column].read(&found, index, |fetch| {
                     read(fetch).unwrap_or_else(|error| {
                         failure.get_or_init(|| error);
                         Value::Null
@@ -251,21 +312,15 @@ pub(super) struct Aggregated {
 /// What a query does with an intermediate result.
 pub(super) type Then<T> = Box<dyn FnOnce(T, &Slice, &mut Reply<'_>) -> Outcome + Send>;
 
-/// Runs `plan` over the matches of all shards.
-pub(super) fn run(
-    mut matching: Matching,
-    plan: Plan,
-    inputs: Vec<Input>,
-    then: Then<Aggregated>,
-) -> Phase {
-    let is_scored = plan.sources().any(|source| *source == Source::Score);
+/// Runs a pipeline over the matches of all shards.
+pub(super) fn run(mut matching: Matching, pipeline: Pipeline, then: Then<Aggregated>) -> Phase {
+    let is_scored = pipeline.is_scored();
     matching.wants_scores = is_scored;
-    let (plan, inputs) = (Arc::new(plan), Arc::<[Input]>::from(inputs));
-    let shared = plan.clone();
+    let plan = pipeline.plan.clone();
     let make = move |query, statistics| Aggregating {
         scan: Scan::new(query, statistics, is_scored),
-        inputs: inputs.clone(),
-        stage: BackgroundDrop::new(Stage::new(shared.clone()), Stage::bytes),
+        pipeline: pipeline.clone(),
+        stage: BackgroundDrop::new(Stage::new(pipeline.plan.clone()), Stage::bytes),
         rows: 0,
     };
     let timeout = matching.timeout;

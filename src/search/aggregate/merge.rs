@@ -35,6 +35,16 @@ impl Merge {
         }
     }
 
+    /// Continues with a stage that was given only the documents that a [`Plan::leading_sort`] keeps, out of `total` matches.
+    pub fn of_page(stage: &mut Stage, total: usize) -> Merge {
+        Merge {
+            partials: Vec::new(),
+            previous: None,
+            stage: stage.take_page(total),
+            total: 0,
+        }
+    }
+
     /// The estimated size of the rows and groups that it holds.
     pub fn bytes(&self) -> usize {
         let partials: usize = self.partials.iter().map(Partial::bytes).sum();
@@ -83,6 +93,11 @@ impl Results {
     /// The pipeline that has produced them.
     pub fn plan(&self) -> &Arc<Plan> {
         &self.stage.plan
+    }
+
+    /// Drops the last rows until at most `count` are left.
+    pub fn truncate(&mut self, count: usize) {
+        self.stage.truncate(count);
     }
 
     /// The next row, for [`Plan::present`].

@@ -37,6 +37,7 @@ pub use explain::Explainer;
 pub use fusion::{Combine, Fusion};
 pub use memory::MemoryLimit;
 pub use merge::{Merge, Results};
+pub use order::SortKey;
 pub use parse::{Builder, Environment};
-pub use plan::{KEY, Plan, SCORE, Source};
+pub use plan::{KEY, LeadingSort, Plan, SCORE, Source};
 pub use stage::{Partial, Stage};

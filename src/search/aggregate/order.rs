@@ -18,9 +18,12 @@ pub(super) struct Row {
     pub values: Vec<Value>,
 }
 
+/// One property of SORTBY.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SortKey {
+pub struct SortKey {
+    /// The number of its column.
     pub column: usize,
+    /// DESC.
     pub descending: bool,
 }
 

@@ -110,6 +110,16 @@ impl From<Sort> for Segment {
     }
 }
 
+/// A first sort or limit that every match reaches, with at most one key.
+pub struct LeadingSort {
+    /// No step has written its column. Without a key, the rows stay in the order of their documents' keys.
+    pub key: Option<SortKey>,
+    /// The rows that it skips.
+    pub offset: usize,
+    /// The rows that it keeps after those.
+    pub count: usize,
+}
+
 /// A pipeline, which all shards share.
 #[derive(Debug)]
 pub struct Plan {
@@ -134,6 +144,37 @@ impl Plan {
     /// Whether a step reads or writes an input column.
     pub fn uses(&self, column: usize) -> bool {
         self.inputs[column].is_used
+    }
+
+    /// The first sort, if the documents that it keeps can be chosen without running any step.
+    pub fn leading_sort(&self) -> Option<LeadingSort> {
+        let Segment {
+            steps,
+            barrier: Barrier::Sort(sort),
+        } = &self.segments[0]
+        else {
+            return None;
+        };
+        let key = sort.keys.first().copied();
+        let affects_choice = |step: &RowStep| match step {
+            RowStep::Filter(_) => true,
+            RowStep::Apply(_, column) => key.is_some_and(|key| key.column == *column),
+        };
+        // KNN and normalized scores put a sort of their own first.
+        let is_own_sort = self.matches_max != usize::MAX || self.normalized.is_some();
+        if is_own_sort || sort.keys.len() > 1 || steps.iter().any(affects_choice) {
+            return None;
+        }
+        Some(LeadingSort {
+            key,
+            offset: sort.offset,
+            count: sort.count?,
+        })
+    }
+
+    /// Whether the rows of the first sort are the final rows.
+    pub fn has_one_segment(&self) -> bool {
+        self.segments.len() == 1
     }
 
     fn is_grouped(&self) -> bool {

@@ -154,6 +154,25 @@ impl Stage {
         mem::take(&mut self.collected)
     }
 
+    /// Takes the rows, which must be those of a [`Plan::leading_sort`] after its offset, as the result for `total` matches.
+    pub(super) fn take_page(&mut self, total: usize) -> Stage {
+        let mut page = mem::replace(self, Stage::new(self.plan.clone()));
+        page.collected.passed = total;
+        if let Barrier::Sort(sort) = &page.plan.segments[0].barrier {
+            page.skipped = sort.offset;
+        }
+        page
+    }
+
+    /// Drops the last rows until at most `count` are left.
+    pub(super) fn truncate(&mut self, count: usize) {
+        while self.collected.rows.len() > count
+            && let Some((position, values)) = self.collected.rows.pop_last()
+        {
+            self.memory.shrink(row_bytes(&position, &values));
+        }
+    }
+
     /// Moves one row, or a part of one group, out of `other`; true if nothing was left.
     pub(super) fn merge_step(&mut self, other: &mut Partial) -> Result<bool, ErrorReply> {
         let (collected, memory) = (&mut self.collected, &mut self.memory);

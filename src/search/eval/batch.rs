@@ -7,7 +7,7 @@ use std::cell::RefCell;
 
 use super::plan::{Context, Plan};
 use super::prune::Floor;
-use super::window::{Bitmap, GROUP_SIZE, GroupMask};
+use super::window::{Bitmap, GROUP_SIZE};
 use crate::DocId;
 use crate::base::simd::vectorized;
 use crate::index::column::CHUNK;
@@ -17,10 +17,10 @@ use crate::index::column::CHUNK;
 pub enum Scores<'a> {
     /// All matches have this score. It is zero if the query needs no scores.
     Uniform(f64),
-    /// Each match in `groups` has its own score. The other matches were pruned, because they cannot beat the floor.
+    /// Each match in `scored` has its own score. The other matches were pruned, because they cannot become results.
     Individual {
-        groups: GroupMask,
-        /// Indexed by a document's offset in the chunk. Only the elements of the matches in `groups` are meaningful.
+        scored: &'a Bitmap,
+        /// Indexed by a document's offset in the chunk. Only the elements of the matches in `scored` are meaningful.
         by_offset: &'a [f64],
     },
 }
@@ -71,8 +71,8 @@ impl Batch<'_> {
         debug_assert!(self.contains(id), "only a match has a score");
         match self.scores {
             Scores::Uniform(score) => score,
-            Scores::Individual { groups, by_offset } => {
-                debug_assert!(groups.covers(id), "a pruned match has no score");
+            Scores::Individual { scored, by_offset } => {
+                debug_assert!(scored.contains(id), "a pruned match has no score");
                 by_offset[id as usize % CHUNK]
             }
         }
@@ -80,15 +80,15 @@ impl Batch<'_> {
 
     /// Whether pruning has left no match that could beat the floor.
     pub fn is_fully_pruned(&self) -> bool {
-        matches!(self.scores, Scores::Individual { groups, .. } if groups == GroupMask::NONE)
+        matches!(self.scores, Scores::Individual { scored, .. } if scored.is_empty())
     }
 
     /// The matches, without the pruned ones and without most of those that score below `score_min`.
     /// Comparing whole groups of scores is faster than visiting each match.
     pub fn competitive(&self, score_min: f64) -> Bitmap {
         let mut competitive = self.matches.clone();
-        if let Scores::Individual { groups, by_offset } = self.scores {
-            competitive.retain_groups(groups);
+        if let Scores::Individual { scored, by_offset } = self.scores {
+            competitive.combine(scored, |matched, scored| matched & scored);
             remove_low_scores(&mut competitive, by_offset, score_min);
         }
         competitive

@@ -1,6 +1,10 @@
 //! The results of FT.SEARCH, their order, and the merge of the shards' lists.
 
 use std::cmp::Ordering;
+use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
+
+use smallvec::SmallVec;
 
 use super::{Explanation, Profile};
 use crate::base::wire::wire_struct;
@@ -12,6 +16,8 @@ use crate::{DocId, Knn, Query, Scorer, SortValue, compare_keys};
 pub enum Order {
     /// The highest score first.
     Score,
+    /// Only by key, as the rows of an aggregation start.
+    Key,
     /// SORTBY a field.
     Field {
         /// Its position in the schema.
@@ -69,6 +75,8 @@ pub struct Selection {
     pub with_scores: bool,
     /// EXPLAINSCORE.
     pub explain_scores: bool,
+    /// The total counts at most `limit` matches, so the search may stop when it has found the best ones.
+    pub caps_total: bool,
 }
 
 impl Selection {
@@ -84,7 +92,7 @@ pub struct Hit {
     /// The document's ID in its shard, valid while it is loaded.
     pub id: DocId,
     /// Its key.
-    pub key: Vec<u8>,
+    pub key: SmallVec<[u8; 24]>,
     /// Its score, or 0 if scores are not needed.
     pub score: f64,
     /// Its value for SORTBY.
@@ -114,6 +122,7 @@ pub(super) struct Rank<'a> {
 }
 
 impl Rank<'_> {
+    #[inline]
     pub fn compare(&self, other: &Rank<'_>, order: Order) -> Ordering {
         let by_text = || match (self.text, other.text) {
             ([], []) => Ordering::Equal,
@@ -142,6 +151,17 @@ pub(super) fn text_code(text: &[u8]) -> u64 {
 }
 
 impl Hit {
+    /// A copy with all that ranking and loading need.
+    pub fn without_explanation(&self) -> Hit {
+        Hit {
+            key: SmallVec::from_slice(&self.key),
+            sort_value: self.sort_value.clone(),
+            distances: self.distances.clone(),
+            explanation: None,
+            ..*self
+        }
+    }
+
     fn knn_code(&self, knn: Option<Knn>) -> u64 {
         knn.and_then(|knn| *self.distances.get(knn.distance)?)
             .map_or(ABSENT, encode)
@@ -176,39 +196,41 @@ pub struct Hits<T> {
     pub profile: Profile,
 }
 
-impl<T> Hits<T> {
-    /// Produces the final results. It must be called exactly once, also for a single shard.
-    pub fn merge(parts: Vec<Hits<T>>, query: &Query, selection: &Selection) -> Hits<T> {
-        let mut parts = parts.into_iter();
-        let mut all = parts.next().unwrap_or(Hits {
+impl<T> Default for Hits<T> {
+    fn default() -> Self {
+        Hits {
             total: 0,
             max_score: 0.0,
             hits: Vec::new(),
             profile: Profile::default(),
-        });
+        }
+    }
+}
+
+impl<T> Hits<T> {
+    /// Produces the final results. It must be called exactly once, also for a single shard.
+    pub fn merge(parts: Vec<Hits<T>>, query: &Query, selection: &Selection) -> Hits<T> {
+        let mut all = Hits::default();
+        let mut lists = Vec::with_capacity(parts.len());
         for part in parts {
             all.total = all.total.saturating_add(part.total);
             all.max_score = all.max_score.max(part.max_score);
-            all.hits.extend(part.hits);
-            all.profile.merge(&part.profile);
+            if all.profile.kind.is_empty() {
+                all.profile = part.profile;
+            } else {
+                all.profile.merge(&part.profile);
+            }
+            if !part.hits.is_empty() {
+                lists.push(part.hits);
+            }
         }
-        let (order, knn) = (selection.order, query.knn());
-        if let Some(Knn { k, .. }) = knn {
-            all.keep_best(k, &|a, b| {
-                a.knn_code(knn)
-                    .cmp(&b.knn_code(knn))
-                    .then_with(|| compare_keys(&a.key, &b.key))
-            });
-            all.total = all.total.min(k as u64);
-            all.max_score = all
-                .hits
-                .iter()
-                .map(|(hit, _)| hit.score)
-                .fold(0.0, f64::max);
+        match query.knn() {
+            Some(knn) => all.keep_nearest(lists, knn, selection),
+            None => all.hits = merge_sorted(lists, selection),
         }
-        all.keep_best(selection.limit, &|a, b| {
-            a.rank(order, knn).compare(&b.rank(order, knn), order)
-        });
+        if selection.caps_total {
+            all.total = all.total.min(selection.limit as u64);
+        }
         if query.scorer == Scorer::Bm25StdNorm && all.max_score > 0.0 {
             all.hits
                 .iter_mut()
@@ -217,11 +239,103 @@ impl<T> Hits<T> {
         all
     }
 
+    /// The same results with other contents. Those for which `convert` returns `None` are left out.
+    pub fn filter_map<U>(self, mut convert: impl FnMut(T) -> Option<U>) -> Hits<U> {
+        let hits = self.hits.into_iter();
+        Hits {
+            total: self.total,
+            max_score: self.max_score,
+            hits: hits
+                .filter_map(|(hit, content)| Some((hit, convert(content)?)))
+                .collect(),
+            profile: self.profile,
+        }
+    }
+
+    /// Takes the nearest neighbors among those of all shards, and then the best of these.
+    fn keep_nearest(&mut self, lists: Vec<Vec<(Hit, T)>>, knn: Knn, selection: &Selection) {
+        self.hits = lists.into_iter().flatten().collect();
+        self.keep_best(knn.k, &|left, right| {
+            let by_distance = left.knn_code(Some(knn)).cmp(&right.knn_code(Some(knn)));
+            by_distance.then_with(|| compare_keys(&left.key, &right.key))
+        });
+        self.total = self.total.min(knn.k as u64);
+        let scores = self.hits.iter().map(|(hit, _)| hit.score);
+        self.max_score = scores.fold(0.0, f64::max);
+        let order = selection.order;
+        self.keep_best(selection.limit, &|left, right| {
+            let left_rank = left.rank(order, Some(knn));
+            left_rank.compare(&right.rank(order, Some(knn)), order)
+        });
+    }
+
     fn keep_best(&mut self, count: usize, compare: &dyn Fn(&Hit, &Hit) -> Ordering) {
-        // The stable sort merges the shards' sorted runs.
-        self.hits.sort_by(|(a, _), (b, _)| compare(a, b));
+        self.hits
+            .sort_by(|(left, _), (right, _)| compare(left, right));
         self.hits.truncate(count);
     }
+}
+
+/// The best result of one list that the merge has not taken yet. The best of all is the greatest.
+struct Head<'a> {
+    rank: Rank<'a>,
+    order: Order,
+    list: usize,
+    position: usize,
+}
+
+impl Ord for Head<'_> {
+    fn cmp(&self, other: &Self) -> Ordering {
+        other.rank.compare(&self.rank, self.order)
+    }
+}
+
+impl PartialOrd for Head<'_> {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Head<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Head<'_> {}
+
+/// A k-way merge of sorted lists. It never looks at the results beyond the limit, which are most of them on many shards.
+fn merge_sorted<T>(mut lists: Vec<Vec<(Hit, T)>>, selection: &Selection) -> Vec<(Hit, T)> {
+    let Selection { order, limit, .. } = *selection;
+    if lists.len() <= 1 {
+        let mut only = lists.pop().unwrap_or_default();
+        only.truncate(limit);
+        return only;
+    }
+    let head_at = |list: usize, position: usize| {
+        let (hit, _) = lists[list].get(position)?;
+        Some(Head {
+            rank: hit.rank(order, None),
+            order,
+            list,
+            position,
+        })
+    };
+    let first_heads = (0..lists.len()).filter_map(|list| head_at(list, 0));
+    let mut heads: BinaryHeap<Head<'_>> = first_heads.collect();
+    let mut sources = Vec::new();
+    while sources.len() < limit
+        && let Some(mut best) = heads.peek_mut()
+    {
+        sources.push(best.list);
+        match head_at(best.list, best.position + 1) {
+            Some(next) => *best = next,
+            None => drop(PeekMut::pop(best)),
+        }
+    }
+    let mut lists: Vec<_> = lists.into_iter().map(Vec::into_iter).collect();
+    let take_next = |list: usize| lists[list].next().expect("the merge has seen this result");
+    sources.into_iter().map(take_next).collect()
 }
 
 crate::base::wire::wire_struct!(impl<T> Hits<T> { total, max_score, hits, profile });

@@ -14,12 +14,16 @@
 //! - `plan.rs`: binds a query to the index
 //! - `window.rs`, `filter.rs`, `proximity.rs`, `neighbors.rs`: matching
 //! - `score.rs`, `penalty.rs`: the scorers
-//! - `prune.rs`: finds the matches that need no score
+//! - `prune.rs`, `bounds.rs`: find the matches that need no score
+//! - `shortlist.rs`: the first documents of an order, with which a search can stop early
 //! - `batch.rs`: the matches and scores of one window
-//! - `search.rs`, `hits.rs`: the best results of one shard, and of all
+//! - `search.rs`, `best.rs`: one shard's search, and its best results
+//! - `hits.rs`: the order of results, and their merge
 //! - `profile.rs`: FT.PROFILE
 
 mod batch;
+mod best;
+mod bounds;
 mod filter;
 mod hits;
 mod neighbors;
@@ -31,6 +35,7 @@ mod prune;
 mod scan;
 mod score;
 mod search;
+mod shortlist;
 mod statistics;
 mod window;
 
@@ -38,7 +43,7 @@ pub use hits::{Hit, Hits, Order, Selection};
 pub use profile::Profile;
 pub use scan::{Match, Scan};
 pub use score::Explanation;
-pub use search::{Loader, Search};
+pub use search::{Holdings, Loader, Search};
 pub use statistics::{Statistics, Survey};
 
 /// The usual budget of a step, in estimated nanoseconds.

@@ -49,7 +49,7 @@ pub struct Plan<'a> {
     /// Whether the current window had candidates for this clause. If not, neither it nor any clause below it has matches.
     pub evaluated: bool,
     /// An upper bound of the matches in the index.
-    estimate: usize,
+    pub estimate: usize,
     /// The same for all shards together, if the query has statistics. Unlike `estimate`, it may affect scores.
     pub global_estimate: u64,
 }

@@ -13,13 +13,17 @@ use crate::index::column::CHUNK;
 use crate::{DocId, Scorer, compare_keys};
 
 /// A bound on a sum of scores is multiplied by this, to cover the rounding errors of that sum.
-const ROUNDING_MARGIN: f64 = 1.0 + 1e-9;
+pub const ROUNDING_MARGIN: f64 = 1.0 + 1e-9;
 
 /// The worst result so far. A match beats it with a higher score, or with the same score and an earlier key.
 #[derive(Default)]
 pub struct Floor {
     pub score: f64,
     pub key: Vec<u8>,
+    /// How many results the consumer keeps, if it only wants those with the highest scores.
+    pub result_count: Option<usize>,
+    /// If present, the consumer only wants earlier keys than this one, and does not need the number of the other matches.
+    pub key_limit: Option<Vec<u8>>,
 }
 
 /// The groups of the window that may contain a match that beats `floor`. Returns all groups if the scores have no known bound.

@@ -10,8 +10,9 @@ use super::neighbors::{NeighborSearch, Neighbors};
 use super::plan::{Context, Plan, Planner};
 use super::proximity::PositionWork;
 use super::prune::Floor;
-use super::score::{Explanation, explain, score_window};
-use super::window::{Bitmap, Window};
+use super::score::{Explanation, ScoreBuffer, explain, score_window};
+use super::shortlist::{Shortlist, ShortlistRequest};
+use super::window::{Bitmap, GROUP_SIZE, Window};
 use super::{Profile, Statistics, spend};
 use crate::index::column::CHUNK;
 use crate::query::Kind;
@@ -19,6 +20,8 @@ use crate::{DocId, Error, Index, Query, Source};
 
 /// The cost of matching and scoring one posting.
 const ENTRY_COST: usize = 8;
+/// The cost of ruling out a group of documents by its first key.
+const SKIPPED_GROUP_COST: usize = 5;
 
 /// A matching document.
 #[derive(Clone, Copy)]
@@ -120,12 +123,24 @@ impl Scan {
         Ok(())
     }
 
+    /// Begins again with all documents.
     pub(super) fn restart(&mut self) {
+        let result_count = self.pass.floor.get_mut().result_count;
         *self = Scan::new(
             self.query.clone(),
             self.statistics.clone(),
             self.pass.scored,
         );
+        self.pass.floor.get_mut().result_count = result_count;
+    }
+
+    /// Declares that only this many matches with the highest scores are wanted.
+    pub(super) fn keep_best_scores(&mut self, result_count: usize) {
+        self.pass.floor.get_mut().result_count = Some(result_count);
+    }
+
+    pub(super) fn query(&self) -> &Query {
+        &self.query
     }
 
     /// The counters so far.
@@ -192,11 +207,37 @@ pub(super) struct Pass {
     next: DocId,
     /// Fixed at the first step, so that inserts cannot keep the pass from ending.
     end: Option<DocId>,
+    /// The first step makes a shortlist for this, if that is cheaper than a pass over all documents.
+    pub shortlist_request: Option<ShortlistRequest>,
+    /// If present, the pass visits only these documents.
+    pub shortlist: Option<Shortlist>,
+    /// The matches among the documents that the pass has visited.
     pub total: u64,
     pub profile: Profile,
 }
 
 impl Pass {
+    /// Whether it may have left out matches that cannot become results. Its total is then too low.
+    pub fn is_partial(&self) -> bool {
+        self.shortlist.is_some() || self.floor.borrow().key_limit.is_some()
+    }
+
+    /// A lower bound of the next document that the consumer wants.
+    fn first_wanted(&self, index: &Index, budget: &mut usize) -> DocId {
+        if let Some(shortlist) = &self.shortlist {
+            return shortlist.skip_to(self.next);
+        }
+        let Some(key_limit) = &self.floor.borrow().key_limit else {
+            return self.next;
+        };
+        let wanted = index.documents.skip_to_earlier_key(self.next, key_limit);
+        spend(
+            budget,
+            SKIPPED_GROUP_COST * (wanted - self.next) as usize / GROUP_SIZE,
+        );
+        wanted
+    }
+
     fn step(
         &mut self,
         context: &Context<'_>,
@@ -212,21 +253,30 @@ impl Pass {
         }
         let mut planner = Planner::new(*context);
         let mut plan = planner.root();
-        let mut score_buffer = Vec::new();
+        let mut score_buffer = ScoreBuffer::EMPTY;
+        if let Some(request) = self.shortlist_request.take() {
+            self.shortlist = Shortlist::new(context.index, request, plan.estimate);
+            spend(budget, self.shortlist.as_ref().map_or(0, Shortlist::cost));
+        }
         // Planning is repeated in each step, and must not be most of the work.
         *budget = (*budget).max(4 * planner.cost);
         let allowance = *budget / (planner.slow_clauses + 1);
         let width =
             (*budget / (1 + ENTRY_COST * planner.entries / end as usize)).clamp(1, CHUNK) as DocId;
+        let mut has_advanced = false;
         loop {
-            let start = plan.skip_to(self.next);
+            let start = match self.first_wanted(context.index, budget) {
+                wanted if wanted < end => plan.skip_to(wanted),
+                _ => end,
+            };
             if start >= end {
                 self.next = DocId::MAX;
                 return true;
             }
-            if *budget == 0 {
+            if *budget == 0 && has_advanced {
                 return false;
             }
+            has_advanced = true;
             let base = start - start % CHUNK as DocId;
             let mut window = Window {
                 base,
@@ -236,7 +286,8 @@ impl Pass {
                 allowance,
             };
             context.position_work.begin_window();
-            let mut matches = match_window(context, &mut plan, &mut window);
+            let mut matches =
+                match_window(context, &mut plan, &mut window, self.shortlist.as_ref());
             let scores = if self.scored && !matches.is_empty() {
                 let floor = self.floor.borrow();
                 score_window(
@@ -279,10 +330,18 @@ impl Pass {
     }
 }
 
-fn match_window(context: &Context<'_>, plan: &mut Plan<'_>, window: &mut Window) -> Bitmap {
+fn match_window(
+    context: &Context<'_>,
+    plan: &mut Plan<'_>,
+    window: &mut Window,
+    shortlist: Option<&Shortlist>,
+) -> Bitmap {
     let (documents, word) = (&context.index.documents, window.base / 64);
-    let live = window.select(&documents.live.chunk(word)[word as usize % CHUNK..]);
-    plan.filter(context, window, &live);
+    let mut candidates = window.select(&documents.live.chunk(word)[word as usize % CHUNK..]);
+    if let Some(shortlist) = shortlist {
+        shortlist.restrict(window, &mut candidates);
+    }
+    plan.filter(context, window, &candidates);
     let mut matches = Bitmap::clone(&plan.matches);
     matches.truncate(window.end - window.base);
     if context.source.hides_keys() {

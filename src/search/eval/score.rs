@@ -1,6 +1,7 @@
 //! The scorers. BM25STD is computed a window at a time; the others, and all explanations, a document at a time.
 
 use super::batch::Scores;
+use super::bounds::{RisingFloor, can_prune, write_bounds};
 use super::penalty::Penalty;
 use super::plan::{Context, Operator, Plan, Term};
 use super::prune::{Floor, competitive_groups};
@@ -50,16 +51,46 @@ pub fn bm25(idf: f64, frequency: f64, length: u32, inverse_average: f64) -> f64 
         / (frequency + K1 * (1.0 - B) + K1 * B * inverse_average * f64::from(length))
 }
 
+/// The score of one term in one document, without weights.
+#[inline(always)]
+pub fn occurrence_score(
+    scorer: Scorer,
+    idf: f64,
+    frequency: f64,
+    length: u32,
+    average_length: f64,
+) -> f64 {
+    match scorer {
+        Scorer::DisMax => frequency,
+        Scorer::TfIdf | Scorer::TfIdfDocNorm => frequency * idf,
+        Scorer::Bm25 => idf * frequency / (frequency + K1 * (0.5 + 0.5 * average_length)),
+        _ => bm25(idf, frequency, length, average_length.recip()),
+    }
+}
+
+/// The memory for the scores of a window. It only saves allocations, and carries nothing from one window to the next.
+pub struct ScoreBuffer {
+    scored: Bitmap,
+    by_offset: Vec<f64>,
+}
+
+impl ScoreBuffer {
+    pub const EMPTY: ScoreBuffer = ScoreBuffer {
+        scored: Bitmap::EMPTY,
+        by_offset: Vec::new(),
+    };
+}
+
 /// Scores at least the matches of a window that beat `floor`. A slow scorer may end the window early, and then removes the later matches.
 ///
-/// `buffer` only saves an allocation per window. Every score that can be read from the result is written by this call.
+/// Every score that can be read from the result is written by this call.
 pub fn score_window<'a>(
     context: &Context<'_>,
     plan: &Plan<'_>,
     window: &mut Window,
     matches: &mut Bitmap,
     floor: &Floor,
-    buffer: &'a mut Vec<f64>,
+    buffer: &'a mut ScoreBuffer,
 ) -> Scores<'a> {
     let Context { index, query, .. } = *context;
     let has_own_scores = !index.scores.chunk(window.base).is_empty();
@@ -72,24 +103,54 @@ pub fn score_window<'a>(
     let groups = competitive_groups(context, plan, window, matches, floor);
     if groups == GroupMask::NONE {
         return Scores::Individual {
-            groups,
+            scored: &Bitmap::EMPTY,
             by_offset: &[],
         };
     }
-    buffer.resize(CHUNK.min(index.id_limit() as usize), 0.0);
-    let by_offset = &mut buffer[..];
+    let ScoreBuffer { scored, by_offset } = buffer;
+    by_offset.resize(CHUNK.min(index.id_limit() as usize), 0.0);
     if query.scorer.is_standard_bm25() {
-        let mut wanted = matches.clone();
-        wanted.retain_groups(groups);
-        score_with_bm25(context, plan, window, &wanted, by_offset);
+        scored.clone_from(matches);
+        scored.retain_groups(groups);
+        score_with_bm25(context, plan, window, scored, by_offset);
     } else {
-        let mut scorer = DocumentScorer::new(context, plan, false);
-        window.retain(matches, &mut |id| {
-            by_offset[id as usize % CHUNK] = scorer.score(id);
-            (true, std::mem::take(&mut scorer.cost))
-        });
+        *scored = score_each_document(context, plan, window, matches, floor, by_offset);
     }
-    Scores::Individual { groups, by_offset }
+    Scores::Individual { scored, by_offset }
+}
+
+/// Writes the scores for the scorers other than BM25STD, and returns the matches that have one.
+fn score_each_document(
+    context: &Context<'_>,
+    plan: &Plan<'_>,
+    window: &mut Window,
+    matches: &mut Bitmap,
+    floor: &Floor,
+    scores: &mut [f64],
+) -> Bitmap {
+    let prunes = can_prune(context.query.scorer, floor, matches.len());
+    if prunes {
+        // Each bound stays in the place of its score until that is computed.
+        write_bounds(context, plan, window, matches, scores);
+    }
+    let mut rising_floor = RisingFloor::new(floor);
+    let mut scorer = DocumentScorer::new(context, plan, false);
+    let mut scored = Bitmap::EMPTY;
+    window.retain(matches, &mut |id| {
+        let place = &mut scores[id as usize % CHUNK];
+        if prunes && rising_floor.excludes(*place) {
+            return (true, 2);
+        }
+        let score = scorer.score(id);
+        if prunes {
+            debug_assert!(!score.is_normal() || place.is_nan() || score <= *place);
+            rising_floor.record(score);
+        }
+        *place = score;
+        scored.insert_if(id, true);
+        (true, std::mem::take(&mut scorer.cost))
+    });
+    scored
 }
 
 /// Writes the score of each wanted document, for BM25STD and its variants.
@@ -518,13 +579,7 @@ impl<'a> DocumentScorer<'a> {
             *self.context.index.text.lengths.get(id),
         );
         let average = self.context.statistics.average_length();
-        let score = weight
-            * match scorer {
-                Scorer::DisMax => f,
-                Scorer::TfIdf | Scorer::TfIdfDocNorm => f * idf,
-                Scorer::Bm25 => idf * f / (f + K1 * (0.5 + 0.5 * average)),
-                _ => bm25(idf, f, length, average.recip()),
-            };
+        let score = weight * occurrence_score(scorer, idf, f, length, average);
         if self.explains {
             let text = match scorer {
                 Scorer::DisMax => format!("DISMAX {score:.2} = Weight {weight:.2} * Frequency {f}"),

@@ -17,11 +17,6 @@ const _: () = assert!(WORDS == u64::BITS as usize);
 impl GroupMask {
     pub const ALL: GroupMask = GroupMask(u64::MAX);
     pub const NONE: GroupMask = GroupMask(0);
-
-    /// Whether the document's group is in the mask. Only the low bits of the ID are used.
-    pub fn covers(self, id: DocId) -> bool {
-        self.0 >> (id as usize / GROUP_SIZE % WORDS) & 1 == 1
-    }
 }
 
 /// One bit for each document of a chunk. Only the low bits of an ID are used.

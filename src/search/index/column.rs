@@ -55,6 +55,11 @@ impl<T: Clone> Column<T> {
         self.chunks[chunk].resize(length, self.fill.clone());
     }
 
+    /// Whether no element is allocated, so that all read as the fill value.
+    pub fn is_unwritten(&self) -> bool {
+        self.allocated == 0
+    }
+
     /// Frees the chunk that contains `id`. Its elements read as the fill value again.
     pub fn release_chunk(&mut self, id: u32) {
         if let Some(chunk) = self.chunks.get_mut(id as usize / CHUNK) {

@@ -17,7 +17,44 @@ pub struct Documents {
     pub min_text_lengths: Column<u32>,
 }
 
+/// What is known about 64 consecutive IDs.
+pub struct Group {
+    pub first_id: DocId,
+    /// A bitmap of those in use.
+    pub live: u64,
+    pub min_text_length: u32,
+}
+
 impl Documents {
+    /// All groups that have ever had a document, in order.
+    pub fn groups(&self) -> impl Iterator<Item = Group> {
+        let group_count = self.keys.id_limit().div_ceil(64);
+        (0..group_count).step_by(CHUNK).flat_map(|first_group| {
+            let live_words = self.live.chunk(first_group).iter();
+            let columns = live_words.zip(self.min_text_lengths.chunk(first_group));
+            (first_group..)
+                .zip(columns)
+                .map(|(group, (&live, &min_text_length))| Group {
+                    first_id: group * 64,
+                    live,
+                    min_text_length,
+                })
+        })
+    }
+
+    /// A lower bound of the first ID from `start` on whose key precedes `limit`. It reads at most one chunk of groups.
+    pub fn skip_to_earlier_key(&self, start: DocId, limit: &[u8]) -> DocId {
+        let first_group = start / 64;
+        let position = first_group as usize % CHUNK;
+        let live_words = self.live.chunk(first_group).iter();
+        let groups = live_words.zip(self.first_keys.chunk(first_group));
+        let skipped = groups
+            .skip(position)
+            .take_while(|(live, first_key)| compare_keys(first_key, limit).is_ge() || **live == 0)
+            .count();
+        start.max((first_group + skipped as DocId).saturating_mul(64))
+    }
+
     pub fn contains(&self, id: DocId) -> bool {
         self.live.get(id / 64) >> (id % 64) & 1 == 1
     }

@@ -31,10 +31,13 @@ mod visible;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::schema::FieldKind;
 use super::text::{FIRST_WORD, Matcher, MinLengths, Pattern};
 use super::{DocId, Document, IndexingError, Schema, SortValue};
+use crate::base::hash::hash;
+use crate::base::wire::wire_struct;
 use crate::structures::vector::VectorIndex;
 use column::Column;
 use dictionary::Dictionary;
@@ -56,7 +59,18 @@ pub struct Index {
     pub(super) fields: Vec<FieldIndex>,
     /// Counts updates, so that a paused query can tell what has changed.
     pub(super) version: u64,
+    /// Differs from that of every other index, in this process or another.
+    identity: u64,
 }
+
+/// One state of one document. It never becomes current again after the document has changed or the index was rebuilt.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Revision {
+    index: u64,
+    version: u64,
+}
+
+wire_struct!(Revision { index, version });
 
 impl Index {
     /// An empty index for a schema that has passed [`Schema::validate`].
@@ -66,7 +80,10 @@ impl Index {
 
     /// The same with other lengths from which words get stems and phonetic codes.
     pub fn with_min_lengths(schema: Arc<Schema>, min_lengths: MinLengths) -> Index {
+        static CREATED: AtomicU64 = AtomicU64::new(0);
         let mut index = Index {
+            // Each process has its own key for the hash function.
+            identity: hash(&CREATED.fetch_add(1, Relaxed).to_le_bytes()),
             schema: schema.clone(),
             documents: Documents::default(),
             scores: Column::new(schema.score),
@@ -186,6 +203,21 @@ impl Index {
     pub fn key_as_of(&self, id: DocId, version: u64) -> Option<&[u8]> {
         self.key(id)
             .filter(|_| *self.documents.keys.value(id) <= version)
+    }
+
+    /// The current state of a document.
+    pub fn revision(&self, id: DocId) -> Revision {
+        Revision {
+            index: self.identity,
+            version: *self.documents.keys.value(id),
+        }
+    }
+
+    /// Whether this index has a document in that state.
+    pub fn has_revision(&self, id: DocId, revision: Revision) -> bool {
+        revision.index == self.identity
+            && self.documents.contains(id)
+            && self.revision(id) == revision
     }
 
     /// All document IDs are below this.

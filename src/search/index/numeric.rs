@@ -83,6 +83,36 @@ impl NumericIndex {
         Some(ids)
     }
 
+    /// The documents with the `count` lowest or highest numbers, and all that tie with the last of them. Only the first number
+    /// of a document counts. Returns `None` if that takes more than `visits_max` entries, or if there are fewer documents.
+    pub fn first_documents(
+        &self,
+        descending: bool,
+        count: usize,
+        visits_max: usize,
+    ) -> Option<Vec<DocId>> {
+        let mut entries = self.order.iter();
+        let has_further_numbers = !self.codes.rest.is_unwritten();
+        let mut ids = Vec::with_capacity(count);
+        let mut last_code = ABSENT;
+        for _ in 0..=visits_max {
+            let next = if descending {
+                entries.next_back()
+            } else {
+                entries.next()
+            };
+            let is_complete = |entry: &Entry| ids.len() >= count && { entry.code } != last_code;
+            let Some(Entry { code, id }) = next.filter(|entry| !is_complete(entry)) else {
+                return (ids.len() >= count).then_some(ids);
+            };
+            last_code = code;
+            if !has_further_numbers || *self.codes.first.get(id) == code {
+                ids.push(id);
+            }
+        }
+        None
+    }
+
     pub fn heap_bytes(&self) -> usize {
         self.codes.heap_bytes() + self.order.heap_bytes()
     }

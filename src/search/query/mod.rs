@@ -22,7 +22,7 @@ use std::sync::Arc;
 use super::index::text::FieldMask;
 use super::shape::{Relation, Shape};
 use super::text::{Matcher, MinLengths, Pattern, StopWords};
-use super::{Error, Language, Schema};
+use super::{Error, Index, Language, Schema};
 use crate::base::geo;
 use crate::structures::vector::{Target, VectorQuery};
 pub use options::{Filter, QueryOptions, Scorer, TagScoring};
@@ -331,6 +331,38 @@ impl Query {
         let has_trie =
             lookup.fields & text_fields(&self.schema, |_, it| it.options.suffix_trie) != 0;
         matcher.for_words(!has_trie || matches!(lookup.pattern, Pattern::Fuzzy(_)))
+    }
+
+    /// Whether it has a KNN clause or a vector range.
+    pub fn has_vectors(&self) -> bool {
+        !self.vectors.is_empty()
+    }
+
+    /// Whether an index stores the number of its matches. That holds for `*` and for a single tag.
+    pub fn has_stored_total(&self) -> bool {
+        !self.has_vectors() && (matches!(self.root.kind, Kind::All) || self.only_tag().is_some())
+    }
+
+    /// That number, including documents in hidden slots.
+    pub(super) fn stored_total(&self, index: &Index) -> Option<u64> {
+        if !self.has_stored_total() {
+            return None;
+        }
+        match self.only_tag() {
+            Some(tag) => Some(index.dictionary(tag.tag_field)?.documents(&tag.text)),
+            None => Some(index.len() as u64),
+        }
+    }
+
+    /// The tag, if the whole query is one tag without a pattern.
+    fn only_tag(&self) -> Option<&Lookup> {
+        let Kind::Tags { lookups, .. } = &self.root.kind else {
+            return None;
+        };
+        match &self.lookups[lookups.clone()] {
+            [tag] if tag.pattern == Pattern::Exact => Some(tag),
+            _ => None,
+        }
     }
 
     /// Whether evaluation needs a [`Survey`](super::Survey) of all shards.

@@ -4,14 +4,14 @@ use std::cmp::Ordering;
 
 use super::*;
 use crate::base::random::Random;
-use crate::{Scan, Scorer, TagScoring, compare_keys, edit_distance};
+use crate::{Scan, Scorer, compare_keys, edit_distance};
 
-fn word(random: &mut Random) -> String {
+pub(super) fn word(random: &mut Random) -> String {
     let vocabulary = 2 << random.below(8);
     format!("w{}", random.below(vocabulary))
 }
 
-fn words(random: &mut Random, max: u64) -> String {
+pub(super) fn words(random: &mut Random, max: u64) -> String {
     Vec::from_iter((0..=random.below(max)).map(|_| word(random))).join(" ")
 }
 
@@ -28,7 +28,7 @@ pub(super) fn record(random: &mut Random) -> Record {
     Record(values)
 }
 
-fn tokens(record: &Record, field: usize) -> impl Iterator<Item = &str> {
+pub(super) fn tokens(record: &Record, field: usize) -> impl Iterator<Item = &str> {
     record.values(field).flat_map(|text| text.split(' '))
 }
 
@@ -38,7 +38,7 @@ fn frequency(record: &Record, accept: &dyn Fn(&str) -> bool) -> f64 {
 }
 
 /// Returns the score of a matching document.
-type Oracle = Box<dyn Fn(&Record) -> Option<f64>>;
+pub(super) type Oracle = Box<dyn Fn(&Record) -> Option<f64>>;
 
 fn bm25(corpus: &Corpus, word: &str, is_tag: bool) -> Oracle {
     let (word, all) = (word.to_owned(), corpus.records.len() as f64);
@@ -134,7 +134,7 @@ fn leaf(corpus: &Corpus, random: &mut Random) -> (String, Oracle) {
     }
 }
 
-fn query(corpus: &Corpus, random: &mut Random, depth: u64) -> (String, Oracle) {
+pub(super) fn query(corpus: &Corpus, random: &mut Random, depth: u64) -> (String, Oracle) {
     if random.below(depth + 1) == 0 {
         return leaf(corpus, random);
     }
@@ -166,7 +166,7 @@ fn query(corpus: &Corpus, random: &mut Random, depth: u64) -> (String, Oracle) {
     }
 }
 
-fn corpus(seed: u64, documents: u64, shards: usize) -> Corpus {
+pub(super) fn corpus(seed: u64, documents: u64, shards: usize) -> Corpus {
     let (mut corpus, random) = (Corpus::new(schema(), shards), &mut Random::new(seed));
     corpus.bind("v", "55");
     for _ in 0..2 * documents {
@@ -200,7 +200,8 @@ fn compare_with_oracle(corpus: &Corpus, text: &str, oracle: &Oracle, selection: 
     assert_eq!(all.hits.len(), expected, "{text}");
     for (hit, ()) in &all.hits {
         assert!(
-            oracle(&corpus.records[&hit.key]).is_some_and(|score| (score - hit.score).abs() < 1e-4),
+            oracle(&corpus.records[&hit.key[..]])
+                .is_some_and(|score| (score - hit.score).abs() < 1e-4),
             "{text}: {hit:?}"
         );
     }
@@ -209,8 +210,8 @@ fn compare_with_oracle(corpus: &Corpus, text: &str, oracle: &Oracle, selection: 
             Order::Field {
                 field, descending, ..
             } => compare_fields(
-                &corpus.records[&a.key],
-                &corpus.records[&b.key],
+                &corpus.records[&a.key[..]],
+                &corpus.records[&b.key[..]],
                 field,
                 descending,
             ),
@@ -280,57 +281,6 @@ fn queries_agree_with_a_naive_evaluator_for_any_shard_count() {
 }
 
 #[test]
-fn the_best_matches_of_a_filter_are_the_first_of_all_its_matches() {
-    let mut corpus = corpus(5, 6500, 1);
-    for text in [
-        "*",
-        "@tag:{w1}",
-        "@tag:{w1} @n>99",
-        "@tag:{w1|w2} @tag:{w0}",
-        "@tag:{w1*}",
-    ] {
-        corpus.options.tag_scoring = TagScoring::Always;
-        let all = corpus.search(text, top(Order::Score, usize::MAX));
-        corpus.options.tag_scoring = TagScoring::OrderOnly;
-        assert_eq!(
-            keys(&corpus.search(text, top(Order::Score, 20))),
-            keys(&all)[..20],
-            "{text}"
-        );
-    }
-}
-
-/// The budget decides where windows and steps end, which a client of the server cannot choose.
-#[test]
-fn pruning_returns_the_first_of_all_matches_wherever_windows_end() {
-    let mut corpus = corpus(6, 30_000, 1);
-    let random = &mut Random::new(6);
-    for _ in 0..150 {
-        let rare_tag = format!("@tag:{{w{}}}", 32 + random.below(224));
-        let low = random.below(500);
-        let condition = match random.below(3) {
-            0 => format!("@n:[{low} {}]", low + 30),
-            1 => format!("@tag:{{{}|{}}}", word(random), word(random)),
-            _ => "ismissing(@tag) | @n:[0 50]".to_owned(),
-        };
-        let text = format!("{rare_tag} ({condition})");
-        corpus.hidden = (random.below(4) == 0).then_some(b'7');
-        corpus.budget = usize::MAX;
-        let mut expected = corpus.search(&text, top(Order::Score, usize::MAX));
-        let limit = 1 + random.below(3) as usize;
-        expected.hits.truncate(limit);
-
-        corpus.budget = 1 << (10 + random.below(12));
-        let best = corpus.search(&text, top(Order::Score, limit));
-        assert_eq!(
-            (best.total, best.hits),
-            (expected.total, expected.hits),
-            "{text}"
-        );
-    }
-}
-
-#[test]
 fn a_paused_query_finds_each_unchanged_match_once_and_only_current_matches() {
     let (mut corpus, random) = (corpus(4, 300, 1), &mut Random::new(4));
     for _ in 0..60 {
@@ -361,8 +311,13 @@ fn a_paused_query_finds_each_unchanged_match_once_and_only_current_matches() {
             corpus.set(key, (random.below(3) > 0).then(|| record(random)));
             unchanged.remove(key.to_string().as_bytes());
         }
-        let mut searched =
-            Vec::from_iter(search.finish().hits.into_iter().map(|(hit, ())| hit.key));
+        let mut searched = Vec::from_iter(
+            search
+                .finish()
+                .hits
+                .into_iter()
+                .map(|(hit, ())| hit.key.to_vec()),
+        );
         searched.sort();
         assert!(searched.is_sorted_by(|a, b| a < b), "{text}");
         unchanged.retain(|_, record| oracle(record).is_some());
@@ -389,9 +344,9 @@ fn levenshtein(a: &str, b: &str) -> usize {
 }
 
 #[test]
-fn the_banded_edit_distance_agrees_with_its_definition() {
+fn the_edit_distance_agrees_with_its_definition() {
     let mut random = Random::new(5);
-    for max in (0..4).cycle().take(4000) {
+    for max in (0..=4).cycle().take(4000) {
         let [a, b] = [(); 2].map(|()| {
             String::from_iter(
                 (0..random.below(7)).map(|_| ['a', 'é', '程'][random.below(3) as usize]),

@@ -1,7 +1,7 @@
 //! Scores, the order of results, and vector queries.
 
 use super::*;
-use crate::{Hit, Loader, Scorer};
+use crate::{Hit, Holdings, Loader, Scorer};
 
 #[test]
 fn each_scorer_follows_its_formula() {
@@ -116,7 +116,7 @@ fn the_profile_counts_the_matches_of_each_clause() {
 fn a_search_restarts_if_a_result_changes_before_it_is_loaded() {
     struct Slow;
     impl Loader<()> for Slow {
-        fn load(&mut self, _: &Hit, _: usize) -> ((), usize) {
+        fn load(&mut self, _: &Hit, _: Holdings) -> ((), usize) {
             ((), 0)
         }
 

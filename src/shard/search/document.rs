@@ -42,6 +42,11 @@ impl<'a> Documents<'a> {
             .fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1))
     }
 
+    /// Whether a key of this shard is outside the hidden slots.
+    pub fn shows(&self, key: &[u8]) -> bool {
+        !(self.hides_keys() && self.is_hidden(key))
+    }
+
     /// The document at a key of this shard.
     pub fn get(&self, key: &[u8]) -> Option<Document<'a>> {
         let entry = self.keyspace.find(DB, &Key::new(key))?.loaded();

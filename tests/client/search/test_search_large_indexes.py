@@ -76,15 +76,30 @@ def check_other_scorer(client, tickets, query, random):
         check_page(client, tickets, query, ranking, page, "SCORER", scorer)
 
 
-def check_sorting(client, tickets, query, random):
-    field = random.choice(["age", "created", "tenant", "project"])
-    direction = random.choice(["ASC", "DESC"])
+def sorted_by_field(tickets, query, field, direction):
     keys = sorted(query.scores, key=key_order)
     present = sorted((key for key in keys if field in tickets.by_key[key]), key=lambda key: tickets.by_key[key][field])
     missing = [key for key in keys if field not in tickets.by_key[key]]
-    ranking = present + missing if direction == "ASC" else present[::-1] + missing[::-1]
+    return present + missing if direction == "ASC" else present[::-1] + missing[::-1]
+
+
+def check_sorting(client, tickets, query, random):
+    field = random.choice(["age", "created", "tenant", "project"])
+    direction = random.choice(["ASC", "DESC"])
+    ranking = sorted_by_field(tickets, query, field, direction)
     for page in random.sample(PAGES, 2):
         check_page(client, tickets, query, ranking, page, "SORTBY", field, direction)
+
+
+def check_sorting_without_count(client, tickets, query, random):
+    """Such a search stops early, so its total may end with its page."""
+    field = random.choice(["age", "created"])
+    for direction in ("ASC", "DESC"):
+        ranking = sorted_by_field(tickets, query, field, direction)
+        for offset, length in random.sample(PAGES, 3):
+            total, *keys = search(client, query.text, "NOCONTENT", "SORTBY", field, direction, "WITHOUTCOUNT", "LIMIT", offset, length)
+            assert keys == ranking[offset:offset + length], (query.text, field, direction, offset)
+            assert total in (len(ranking), min(len(ranking), offset + length)), query.text
 
 
 def check_groups(client, tickets, query, _random):
@@ -108,8 +123,12 @@ def check_rows(client, tickets, query, random):
     assert keys_of(rows) == newest_first[offset:offset + length], query.text
 
     unsorted = sorted(query.scores, key=key_order)
-    _, *rows = aggregate(client, query.text, *load, "LIMIT", offset, length)
-    assert keys_of(rows) == unsorted[offset:offset + length], query.text
+    total, *rows = aggregate(client, query.text, *load, "LIMIT", offset, length)
+    assert (total, keys_of(rows)) == (len(unsorted), unsorted[offset:offset + length]), query.text
+
+    oldest_first = sorted(unsorted, key=lambda key: -tickets.by_key[key].get("age", -1))
+    total, *rows = aggregate(client, query.text, *load, "SORTBY", 2, "@age", "DESC", "LIMIT", offset, length)
+    assert (total, keys_of(rows)) == (len(unsorted), oldest_first[offset:offset + length]), query.text
 
     if len(unsorted) <= RESULTS_READ_MAX:
         (_, *rows), cursor = aggregate(client, query.text, *load, "WITHCURSOR", "COUNT", 500)
@@ -164,10 +183,15 @@ FURTHER_CHECKS = [check_other_scorer, check_sorting, check_groups, check_rows, c
 
 def check_random_queries(client, tickets, random, query_count):
     queries = Queries(tickets, random)
-    check_ranking(client, tickets, queries.everything(), random)
+    # The index stores the totals of `*` and of a single tag, so these two stop early in the most orders.
+    for query in (queries.everything(), queries.tags("status", "open")):
+        for check in (check_ranking, check_sorting_without_count, check_rows):
+            check(client, tickets, query, random)
     for number in range(query_count):
         query = queries.random_query()
         check_ranking(client, tickets, query, random)
+        if number % 3 == 0:
+            check_sorting_without_count(client, tickets, query, random)
         FURTHER_CHECKS[number % len(FURTHER_CHECKS)](client, tickets, query, random)
 
 

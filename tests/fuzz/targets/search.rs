@@ -32,6 +32,7 @@ pub fn search_query(data: &[u8]) {
             limit: 2,
             with_scores: true,
             explain_scores: true,
+            caps_total: false,
         };
         let [whole, stepped] = [usize::MAX, 1].map(|budget| {
             let mut survey = search::Survey::new(query.clone());
