@@ -9,6 +9,7 @@
 use super::window::{Bitmap, GROUP_SIZE, Window};
 use super::{Order, Selection};
 use crate::base::bits::ones;
+use crate::base::simd::vectorized;
 use crate::index::column::CHUNK;
 use crate::query::Kind;
 use crate::{DocId, Index, Query, Scorer};
@@ -147,25 +148,40 @@ impl Shortlist {
 
 /// All documents up to a text length that about `count` of them have at most. Returns `None` if there are more than `count_max`.
 fn shortest_texts(index: &Index, count: usize, count_max: usize) -> Option<Vec<DocId>> {
-    let groups = || index.documents.groups().filter(|group| group.live != 0);
-    let mut min_lengths: Vec<u32> = groups().map(|group| group.min_text_length).collect();
+    let min_lengths = index.documents.min_text_length_of_each_group();
     if count > min_lengths.len() {
         return None;
     }
-    let (_, &mut length_max, _) = min_lengths.select_nth_unstable(count - 1);
+    let (_, &mut length_max, _) = min_lengths.clone().select_nth_unstable(count - 1);
 
-    let mut ids = Vec::new();
-    for group in groups().filter(|group| group.min_text_length <= length_max) {
-        let chunk = index.text.lengths.chunk(group.first_id);
-        let lengths = chunk.get(group.first_id as usize % CHUNK..)?;
-        let mut short = 0;
-        for (bit, length) in lengths.iter().take(GROUP_SIZE).enumerate() {
-            short |= u64::from(*length <= length_max) << bit;
+    let mut ids = Vec::with_capacity(2 * count);
+    for (group, &min_length) in (0..).zip(&min_lengths) {
+        if min_length > length_max {
+            continue;
         }
-        ids.extend(ones(short & group.live).map(|bit| group.first_id + bit as DocId));
+        let first_id = group * GROUP_SIZE as DocId;
+        let chunk = index.text.lengths.chunk(first_id);
+        let lengths = chunk.get(first_id as usize % CHUNK..)?;
+        let live = *index.documents.live.get(group);
+        let short = at_most(lengths, length_max);
+        ids.extend(ones(short & live).map(|bit| first_id + bit as DocId));
         if ids.len() > count_max {
             return None;
         }
     }
     Some(ids)
+}
+
+/// One bit for each of a group's lengths that does not exceed `length_max`.
+fn at_most(lengths: &[u32], length_max: u32) -> u64 {
+    vectorized(
+        #[inline(always)]
+        move || {
+            let mut short = 0;
+            for (bit, length) in lengths[..lengths.len().min(GROUP_SIZE)].iter().enumerate() {
+                short |= u64::from(*length <= length_max) << bit;
+            }
+            short
+        },
+    )
 }

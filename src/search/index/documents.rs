@@ -17,29 +17,19 @@ pub struct Documents {
     pub min_text_lengths: Column<u32>,
 }
 
-/// What is known about 64 consecutive IDs.
-pub struct Group {
-    pub first_id: DocId,
-    /// A bitmap of those in use.
-    pub live: u64,
-    pub min_text_length: u32,
-}
-
 impl Documents {
-    /// All groups that have ever had a document, in order.
-    pub fn groups(&self) -> impl Iterator<Item = Group> {
+    /// A copy of `min_text_lengths`, with `u32::MAX` for the groups that have no document.
+    pub fn min_text_length_of_each_group(&self) -> Vec<u32> {
         let group_count = self.keys.id_limit().div_ceil(64);
-        (0..group_count).step_by(CHUNK).flat_map(|first_group| {
+        let mut lengths = vec![u32::MAX; group_count as usize];
+        for (first_group, part) in (0..).step_by(CHUNK).zip(lengths.chunks_mut(CHUNK)) {
             let live_words = self.live.chunk(first_group).iter();
-            let columns = live_words.zip(self.min_text_lengths.chunk(first_group));
-            (first_group..)
-                .zip(columns)
-                .map(|(group, (&live, &min_text_length))| Group {
-                    first_id: group * 64,
-                    live,
-                    min_text_length,
-                })
-        })
+            let stored = live_words.zip(self.min_text_lengths.chunk(first_group));
+            for (length, (&live, &min_length)) in part.iter_mut().zip(stored) {
+                *length = if live == 0 { u32::MAX } else { min_length };
+            }
+        }
+        lengths
     }
 
     /// A lower bound of the first ID from `start` on whose key precedes `limit`. It reads at most one chunk of groups.
