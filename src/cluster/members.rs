@@ -38,6 +38,17 @@ pub struct Member {
 }
 
 impl Member {
+    /// Whether a query may reach it, although it has not announced this version's revision.
+    pub fn may_lack_revision_4(&self) -> bool {
+        let may_be_asked = self.has_slots || !self.is_failing;
+        may_be_asked
+            && match self.access {
+                Access::Unknown(_) => true,
+                Access::Unsupported => false,
+                Access::Granted(secret) => !secret.0.starts_with(REVISION),
+            }
+    }
+
     /// Whether it runs, and takes part in queries with a revision before this one.
     pub fn predates(&self, revision: &[u8]) -> bool {
         !self.is_failing

@@ -22,7 +22,7 @@ use crate::shard::Shard;
 use super::client::Client;
 use super::distributed::{IndexIdentity, NODE_USER, Signal, distribute, has_older_nodes};
 use super::table::Registered;
-use crate::cluster::members::{REVISION, REVISION_3};
+use crate::cluster::members::{Member, REVISION_3};
 
 /// How long a query runs before it yields.
 const SLICE_NS: u64 = 250_000;
@@ -279,6 +279,8 @@ pub struct Origin<'a> {
     pub(super) reach: Reach,
     /// The index of a distributed query.
     pub(super) index: Option<IndexIdentity>,
+    /// For a part of another node's query: that node has chosen the phases of revision 4 of the protocol.
+    pub(super) is_asked_for_revision_4: bool,
 }
 
 impl<'a> Origin<'a> {
@@ -296,6 +298,7 @@ impl<'a> Origin<'a> {
                 Reach::Atomic
             },
             index: None,
+            is_asked_for_revision_4: false,
         }
     }
 
@@ -350,21 +353,22 @@ impl<'a> Origin<'a> {
 
     /// The same for version 0.3 or older.
     pub fn has_nodes_of_version_0_3(&self) -> bool {
-        self.has_nodes_before(REVISION_3)
+        self.is_distributed() && self.members().any(|member| member.predates(REVISION_3))
     }
 
-    /// The same for version 0.5 or older, which loads the results of a search while it ranks them.
-    pub fn has_nodes_of_version_0_5(&self) -> bool {
-        self.has_nodes_before(REVISION)
+    /// Whether it must have the phases of version 0.5, which loads the results of a search while it ranks them. The coordinator
+    /// decides that for all nodes, because they learn of an upgraded node at different times.
+    pub fn has_phases_of_version_0_5(&self) -> bool {
+        match self.reach {
+            Reach::Atomic | Reach::Undecided => false,
+            Reach::Coordinator => self.members().any(Member::may_lack_revision_4),
+            Reach::Participant => !self.is_asked_for_revision_4,
+        }
     }
 
-    fn has_nodes_before(&self, revision: &[u8]) -> bool {
-        let mut members = self
-            .shard
-            .slot_map
-            .iter()
-            .flat_map(|map| &map.facts().members);
-        self.is_distributed() && members.any(|member| member.predates(revision))
+    fn members(&self) -> impl Iterator<Item = &Member> {
+        let map = self.shard.slot_map.iter();
+        map.flat_map(|map| &map.facts().members)
     }
 
     /// Whether several nodes run the query.

@@ -9,12 +9,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use crate::base::hash::hash;
 use crate::resp::ErrorReply;
 
+/// A cursor that is set aside is kept for at least this long.
+const ASIDE_MS_MIN: u64 = 60_000;
+
 /// The rest of a query's result.
 pub struct Cursor {
     /// Belongs to the command that has opened it.
     pub state: Box<dyn Any + Send>,
     max_idle_ms: u64,
     expires_ms: i64,
+    is_set_aside: bool,
 }
 
 /// See the module documentation. Times are milliseconds on the steady clock.
@@ -58,6 +62,7 @@ impl Cursors {
                 state,
                 max_idle_ms,
                 expires_ms: 0,
+                is_set_aside: false,
             },
             now_ms,
         );
@@ -73,6 +78,15 @@ impl Cursors {
     /// Keeps a cursor that has more rows.
     pub fn put_back(&self, id: u64, mut cursor: Cursor, now_ms: i64) {
         cursor.expires_ms = now_ms.saturating_add_unsigned(cursor.max_idle_ms);
+        cursor.is_set_aside = false;
+        self.idle().insert(id, cursor);
+    }
+
+    /// Keeps a cursor for a request that will take it again unless it fails. A client that gets an error does not delete its
+    /// cursor, so this one does not count toward the limit.
+    pub fn set_aside(&self, id: u64, mut cursor: Cursor, now_ms: i64) {
+        cursor.expires_ms = now_ms.saturating_add_unsigned(cursor.max_idle_ms.max(ASIDE_MS_MIN));
+        cursor.is_set_aside = true;
         self.idle().insert(id, cursor);
     }
 
@@ -91,6 +105,7 @@ impl Cursors {
 
     /// The number of idle cursors.
     pub fn count(&self) -> usize {
-        self.idle().len()
+        let idle = self.idle();
+        idle.values().filter(|cursor| !cursor.is_set_aside).count()
     }
 }

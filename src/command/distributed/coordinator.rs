@@ -16,6 +16,10 @@ use crate::resp::{ErrorReply, Reply};
 
 /// Extends a query that begins with `phase` to the whole cluster.
 pub(crate) fn distribute(phase: Phase, origin: Origin<'_>, args: &Args<'_>) -> Phase {
+    let verb = match origin.has_phases_of_version_0_5() {
+        true => "RUN",
+        false => "RUN4",
+    };
     let request = Request {
         words: words_of(origin.reader.command, args),
         is_resp3: args.caller.resp3,
@@ -30,6 +34,7 @@ pub(crate) fn distribute(phase: Phase, origin: Origin<'_>, args: &Args<'_>) -> P
         .expect("only a cluster distributes queries");
     let must_hold = !map.facts().open.is_empty();
     Box::new(Coordinator {
+        verb,
         request,
         map,
         must_hold,
@@ -38,6 +43,8 @@ pub(crate) fn distribute(phase: Phase, origin: Origin<'_>, args: &Args<'_>) -> P
 }
 
 struct Coordinator {
+    /// Tells the other nodes which phases the query has.
+    verb: &'static str,
     request: Request,
     map: Arc<SlotMap>,
     /// Slots are moving, or `map` is outdated.
@@ -97,11 +104,13 @@ impl Round {
             digest,
         };
         let own = expected(map.own_digest());
+        let verb = self.coordinator.verb;
         let remote = REQUESTS.run(move || {
             let (nodes, digests): (Vec<_>, Vec<_>) =
                 map.owner_digests().filter(|it| it.0 != map.my_id()).unzip();
-            let replies = Network::current()?
-                .call_all(&nodes, &|at| run_request(expected(digests[at]), &request))?;
+            let replies = Network::current()?.call_all(&nodes, &|at| {
+                run_request(verb, expected(digests[at]), &request)
+            })?;
             decode_outputs(replies, codec)
         });
         let join = move |mut outputs: Vec<Output>| {
@@ -128,9 +137,13 @@ impl Round {
         self.coordinator.must_hold = true;
         let (request, codec) = (self.request.clone(), self.codec);
         let index = self.coordinator.request.index.clone();
+        let verb = self.coordinator.verb;
         let all = REQUESTS.run(move || {
             let replies = with_retries(&mut |network| {
-                call_held(network, &|it| run_request(it, &request)).map_err(|error| match &index {
+                call_held(network, &|expectation| {
+                    run_request(verb, expectation, &request)
+                })
+                .map_err(|error| match &index {
                     // Retries could not succeed, and would keep the workers from other queries.
                     Some(index)
                         if error == ErrorReply::INDEX_DIFFERS && index.is_dropped(network) =>
@@ -164,8 +177,8 @@ fn expecting(expectation: Expectation, mut make: MakeTask) -> MakeTask {
     })
 }
 
-fn run_request(expectation: Expectation, request: &[u8]) -> Vec<u8> {
-    node_request("RUN", &[&encode(&expectation), request].concat())
+fn run_request(verb: &str, expectation: Expectation, request: &[u8]) -> Vec<u8> {
+    node_request(verb, &[&encode(&expectation), request].concat())
 }
 
 fn decode_outputs(replies: Vec<Vec<u8>>, codec: Codec) -> Result<Vec<Output>, ErrorReply> {

@@ -38,11 +38,9 @@ pub fn exchange(
         Caller::default(),
         Vec::new(),
     );
-    let mut phase = parse(
-        &mut Origin::new(&mut shard, Reader::default(), caller, &slice),
-        &mut request,
-        caller,
-    )?;
+    let mut origin = Origin::new(&mut shard, Reader::default(), caller, &slice);
+    origin.is_asked_for_revision_4 = true;
+    let mut phase = parse(&mut origin, &mut request, caller)?;
     while let Some(Pending { work, then }) = phase.0 {
         let mut outputs = Vec::new();
         if let Work::Shards(mut make, Some(codec)) = work {

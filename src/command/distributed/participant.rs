@@ -2,7 +2,8 @@
 //!
 //! | Verb | Payload | Reply |
 //! |---|---|---|
-//! | RUN | expectation, query | the output of each shard for one phase |
+//! | RUN4 | expectation, query | the output of each shard for one phase |
+//! | RUN | the same | the same, with the phases of version 0.5 |
 //! | HOLD, RELEASE | ID of the hold | the node's claim; its count of moves |
 //! | SUMMARY | | the state of its catalog |
 //! | STAMPS | names, or none for all | their stamps |
@@ -66,7 +67,10 @@ fn node(origin: &mut Origin<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outc
     };
     reply.bulk(&match args.get(2) {
         _ if args.get(1) != PROTOCOL => return Err(ErrorReply::NODE_MESSAGE),
-        b"RUN" => return run(origin, decoded(payload)?, args.caller),
+        verb @ (b"RUN" | b"RUN4") => {
+            origin.is_asked_for_revision_4 = verb == b"RUN4";
+            return run(origin, decoded(payload)?, args.caller);
+        }
         b"HOLD" => encode(&Claim::hold(shard, decoded(payload)?)?),
         b"RELEASE" => encode(&key_moves::release(decoded(payload)?)),
         b"SCOPE" => catalog::scope(shard.catalog(), &decoded::<Vec<_>>(payload)?),

@@ -254,14 +254,14 @@ impl Ending {
         })
     }
 
-    /// Whether it opens a cursor whose later rows can wait for the second request. That request cannot reach other nodes, and
-    /// would not belong to the transaction or script of this one.
+    /// Whether it opens a cursor whose later rows can wait for the second request. That request would not belong to the
+    /// transaction or script of this one. In a cluster it could not reach the other nodes, or slots that have moved.
     fn can_defer_rows(&self, origin: &Origin<'_>, rows: FirstRows, pipeline: &Pipeline) -> bool {
         self.paging.is_some()
             && rows.order == Order::Key
             && rows.offset == 0
             && pipeline.plan.has_one_segment()
-            && !origin.is_distributed()
+            && !origin.shard.config.cluster_enabled
             && origin.clock.can_yield()
     }
 

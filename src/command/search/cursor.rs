@@ -34,8 +34,6 @@ use crate::shard::Shard;
 const PAGE_ROWS_MAX: usize = 10_000;
 /// The estimated size of a cursor without rows.
 const REMAINDER_BYTES: usize = 4096;
-/// A cursor stays in its index while a request builds its rows, and may be idle for this much longer meanwhile.
-const BUILDING_TIME_MS: i64 = 60_000;
 const ID: Argument = Argument::integer("cursor-id");
 /// A cluster client must send the request to the node that has the cursor.
 const TIPS: &[&str] = &["request_policy:special"];
@@ -118,7 +116,7 @@ pub(super) struct Paging {
 
 /// The rows that a cursor has not returned yet.
 enum Rest {
-    Built(Results),
+    Built(Box<Results>),
     Unbuilt(Arc<Remainder>),
 }
 
@@ -198,7 +196,7 @@ impl Paging {
         rows: Rows,
         slice: &Slice,
     ) -> Result<u64, ErrorReply> {
-        self.open_with(definition, Rest::Built(rows.into_inner()), slice)
+        self.open_with(definition, Rest::Built(Box::new(rows.into_inner())), slice)
     }
 
     fn open_with(
@@ -304,13 +302,8 @@ fn read(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome 
     if let Rest::Unbuilt(remainder) = &state.rest {
         let remainder = remainder.clone();
         let paging = paging.clone();
-        let cursors = &definition.cursors;
-        if origin.is_distributed() {
-            cursors.put_back(id, cursor, now_ms);
-            return Err(ErrorReply::CURSOR_SLOTS_MOVED);
-        }
         // A large query may have to begin again, and must then find the cursor as it was.
-        cursors.put_back(id, cursor, now_ms + BUILDING_TIME_MS);
+        definition.cursors.set_aside(id, cursor, now_ms);
         let then = read_built_rows(origin, definition.clone(), id, paging);
         return Ok(remainder.build(&definition, args.caller.resp3, then));
     }
@@ -340,7 +333,7 @@ fn read_built_rows(
         let mut cursor = cursor.ok_or_else(|| ErrorReply::cursor_not_found(id))?;
         // Another connection may have read the cursor meanwhile, and has then given it its rows.
         if matches!(State::of(&mut cursor).rest, Rest::Unbuilt(_)) {
-            cursor.state = paging.into_state(Rest::Built(rows.into_inner()));
+            cursor.state = paging.into_state(Rest::Built(Box::new(rows.into_inner())));
         }
         next_page(&definition, id, cursor, now_ms).reply(definition, warnings, slice, reply)
     })

@@ -94,7 +94,7 @@ pub(super) fn begin_with(
             && limit > 0
             && !query.has_vectors()
             && !query.has_stored_total()
-            && !origin.has_nodes_of_version_0_5(),
+            && !origin.has_phases_of_version_0_5(),
     };
     let offset = options.offset;
     let format = (match_options.query.dialect, args.caller.resp3);

@@ -44,7 +44,7 @@ impl FirstRows {
     /// Returns `None` unless a search can find these rows.
     pub fn of(origin: &Origin<'_>, pipeline: &Pipeline, schema: &Schema) -> Option<FirstRows> {
         let needs_scan = |input: &Input| matches!(input, Input::Terms | Input::Explanation);
-        if origin.has_nodes_of_version_0_5() || pipeline.inputs.iter().any(needs_scan) {
+        if origin.has_phases_of_version_0_5() || pipeline.inputs.iter().any(needs_scan) {
             return None;
         }
         let sort = pipeline.plan.leading_sort()?;
@@ -89,6 +89,7 @@ impl FirstRows {
             caps_total: false,
         };
         let columns = Arc::new(Columns {
+            plan: pipeline.plan.clone(),
             inputs: pipeline.inputs.clone(),
         });
         let plan = pipeline.plan.clone();
@@ -122,9 +123,7 @@ fn run_plan(
         let Some((hit, values)) = documents.next() else {
             return Ok(Some(Merge::of_page(&mut stage, total as usize)));
         };
-        // A row from another node may lack columns.
-        let value_of = |column: usize| values.get(column).cloned().unwrap_or_default();
-        stage.add_document(&hit.key, &value_of).map(|()| None)
+        stage.add_computed(&hit.key, values).map(|()| None)
     };
     let timeout = matching.timeout;
     let finish: Then<Rows> = Box::new(|rows, slice, reply| {
@@ -144,8 +143,9 @@ fn run_plan(
     )
 }
 
-/// Loads the input columns of a pipeline.
+/// Loads the input columns of a pipeline, and runs its first steps at once, since they may replace large values by small ones.
 struct Columns {
+    plan: Arc<Plan>,
     inputs: Arc<[Input]>,
 }
 
@@ -180,6 +180,7 @@ impl Content for Columns {
             bytes += value.bytes();
             row.push(value);
         }
+        self.plan.compute_row(&mut row)?;
         Ok(row)
     }
 

@@ -65,7 +65,7 @@ impl<C: Content> PageSearch<C> {
         PageSearch {
             selection,
             offset,
-            defers_loading: content.reads_documents() && !origin.has_nodes_of_version_0_5(),
+            defers_loading: content.reads_documents() && !origin.has_phases_of_version_0_5(),
             shard_share: match offset {
                 0 => selection.limit.div_ceil(shards),
                 _ => 0,

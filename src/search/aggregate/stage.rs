@@ -118,6 +118,21 @@ impl Stage {
         )
     }
 
+    /// Adds a row from [`Plan::compute_row`].
+    pub fn add_computed(&mut self, key: &[u8], mut values: Vec<Value>) -> Result<(), ErrorReply> {
+        let Barrier::Sort(sort) = &self.plan.segments[0].barrier else {
+            unreachable!("only a leading sort gets computed rows");
+        };
+        // A row from another node may have any length.
+        values.resize(self.plan.inputs.len(), Value::Null);
+        let row = Row {
+            position: key_position(key),
+            values,
+        };
+        let position = row.position_by(&sort.keys);
+        (self.collected).insert(sort, position, row.values, &mut self.memory)
+    }
+
     pub(super) fn add(
         &mut self,
         mut row: Row,
@@ -269,6 +284,20 @@ impl Stage {
             *score /= self.collected.score_max;
         }
         (!is_skipped).then_some(Row { position, values })
+    }
+}
+
+impl Plan {
+    /// Runs the steps before a [`Plan::leading_sort`] on the input columns of one document.
+    pub fn compute_row(&self, values: &mut Vec<Value>) -> Result<(), ErrorReply> {
+        for is_used in [true, false] {
+            let columns = self.inputs.iter().zip(values.iter());
+            let loaded = columns.filter(|(column, _)| column.is_used == is_used);
+            charge_row(&mut 0, loaded.map(|(_, value)| value.bytes()).sum())?;
+        }
+        let passes = run_steps(&self.segments[0].steps, values)?;
+        assert!(passes, "no filter precedes a leading sort");
+        Ok(())
     }
 }
 

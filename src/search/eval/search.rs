@@ -174,9 +174,9 @@ impl<T> Search<T> {
             && self.is_scanned
             && self.best.worst().is_none()
         {
-            let longer = shortlist.request.longer();
+            let longer = shortlist.longer(self.best.loaded.len() + self.best.fresh.len());
             self.restart();
-            self.scan.pass.shortlist_request = Some(longer);
+            self.scan.pass.shortlist_request = longer;
         }
     }
 

@@ -1,7 +1,7 @@
 //! Shortlists, which let a search stop early.
 //!
 //! For some orders the index can name its first documents without looking at the others. A shortlist is such a start of the
-//! order, and every document outside it ranks below every document in it. If it has enough matches, those are the results. If
+//! order, and every match outside it ranks below every match in it. If it has enough matches, those are the results. If
 //! not, the search begins again with a longer shortlist, and finally with all documents.
 //!
 //! A shortlist only removes candidates from a window, so it cannot add a match.
@@ -11,6 +11,7 @@ use super::{Order, Selection};
 use crate::base::bits::ones;
 use crate::base::simd::vectorized;
 use crate::index::column::CHUNK;
+use crate::index::numeric::encode;
 use crate::query::Kind;
 use crate::{DocId, Index, Query, Scorer};
 
@@ -22,6 +23,8 @@ const INDEX_DIVISOR: usize = 4;
 const DOCUMENTS_MIN: usize = 1024;
 /// Each attempt aims at this many times the matches of the previous one.
 const GROWTH: usize = 8;
+/// If a shortlist of this length has no match, the matches are rare or lie at the other end of the order.
+const FRUITLESS_LENGTH_MIN: usize = 64;
 /// The cost of listing and sorting one ID.
 const ID_COST: usize = 15;
 
@@ -31,6 +34,8 @@ enum Criterion {
     Number {
         field: usize,
         descending: bool,
+        /// The code at which the query's own range of this field begins, in the direction of the order.
+        start: Option<u64>,
     },
     /// The order of `*` under BM25STD.
     ShortestText,
@@ -55,7 +60,11 @@ impl ShortlistRequest {
         let criterion = match selection.order {
             Order::Field {
                 field, descending, ..
-            } => Criterion::Number { field, descending },
+            } => Criterion::Number {
+                field,
+                descending,
+                start: range_start(query, field, descending),
+            },
             Order::Score if ranks_by_text_length(query, index) => Criterion::ShortestText,
             _ => return None,
         };
@@ -64,14 +73,20 @@ impl ShortlistRequest {
             matches: selection.limit,
         })
     }
+}
 
-    /// The attempt after this one has found too few matches.
-    pub fn longer(self) -> Self {
-        ShortlistRequest {
-            matches: self.matches.saturating_mul(GROWTH),
-            ..self
+/// The first code of a range that all matches are in. Applications page with such a range, so its start can be anywhere.
+fn range_start(query: &Query, sorted_field: usize, descending: bool) -> Option<u64> {
+    let required = match query.root.kind {
+        Kind::And(_) => &query.root.children[..],
+        _ => std::slice::from_ref(&query.root),
+    };
+    required.iter().find_map(|clause| match &clause.kind {
+        Kind::Numeric { field, min, max } if *field == sorted_field => {
+            Some(encode(if descending { max.value } else { min.value }))
         }
-    }
+        _ => None,
+    })
 }
 
 fn ranks_by_text_length(query: &Query, index: &Index) -> bool {
@@ -89,7 +104,7 @@ pub struct Shortlist {
     ids: Vec<DocId>,
     /// The version of the index. After an update, the documents may no longer be the first.
     pub version: u64,
-    pub request: ShortlistRequest,
+    request: ShortlistRequest,
 }
 
 impl Shortlist {
@@ -107,9 +122,13 @@ impl Shortlist {
             return None;
         }
         let mut ids = match request.criterion {
-            Criterion::Number { field, descending } => {
+            Criterion::Number {
+                field,
+                descending,
+                start,
+            } => {
                 let numbers = index.sort_numbers(field)?;
-                numbers.first_documents(descending, length, length_max)?
+                numbers.first_documents(descending, start, length, length_max)?
             }
             Criterion::ShortestText => shortest_texts(index, length, length_max)?,
         };
@@ -118,6 +137,15 @@ impl Shortlist {
             ids,
             version: index.version,
             request,
+        })
+    }
+
+    /// The next attempt after this one has found only `found` matches. Returns `None` if that is unlikely to succeed.
+    pub fn longer(&self, found: usize) -> Option<ShortlistRequest> {
+        let is_promising = found > 0 || self.ids.len() < FRUITLESS_LENGTH_MIN;
+        is_promising.then_some(ShortlistRequest {
+            matches: self.request.matches.saturating_mul(GROWTH),
+            ..self.request
         })
     }
 

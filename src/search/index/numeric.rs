@@ -83,34 +83,42 @@ impl NumericIndex {
         Some(ids)
     }
 
-    /// The documents with the `count` lowest or highest numbers, and all that tie with the last of them. Only the first number
-    /// of a document counts. Returns `None` if that takes more than `visits_max` entries, or if there are fewer documents.
+    /// The first `count` documents in the order of their first numbers, and all that tie with the last of them. Returns `None` if
+    /// that takes more than `visits_max` entries, or if there are fewer documents.
+    ///
+    /// If the caller only wants documents with a number from the code `start` on, earlier ones may be left out.
     pub fn first_documents(
         &self,
         descending: bool,
+        start: Option<u64>,
         count: usize,
         visits_max: usize,
     ) -> Option<Vec<DocId>> {
-        let mut entries = self.order.iter();
+        // A document with several numbers can be wanted for one, and ordered by another.
         let has_further_numbers = !self.codes.rest.is_unwritten();
+        let start = start.filter(|_| !has_further_numbers);
+        let entries: &mut dyn Iterator<Item = &Entry> = if descending {
+            let is_wanted = |entry: &Entry| start.is_none_or(|start| { entry.code } <= start);
+            &mut self.order.backward_from(is_wanted)
+        } else {
+            let is_unwanted = |entry: &Entry| start.is_some_and(|start| { entry.code } < start);
+            &mut self.order.reader(is_unwanted)
+        };
         let mut ids = Vec::with_capacity(count);
         let mut last_code = ABSENT;
-        for _ in 0..=visits_max {
-            let next = if descending {
-                entries.next_back()
-            } else {
-                entries.next()
-            };
-            let is_complete = |entry: &Entry| ids.len() >= count && { entry.code } != last_code;
-            let Some(Entry { code, id }) = next.filter(|entry| !is_complete(entry)) else {
-                return (ids.len() >= count).then_some(ids);
-            };
+        for (visits, &Entry { code, id }) in entries.enumerate() {
+            if ids.len() >= count && code != last_code {
+                break;
+            }
+            if visits == visits_max {
+                return None;
+            }
             last_code = code;
             if !has_further_numbers || *self.codes.first.get(id) == code {
                 ids.push(id);
             }
         }
-        None
+        (ids.len() >= count).then_some(ids)
     }
 
     pub fn heap_bytes(&self) -> usize {

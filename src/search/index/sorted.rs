@@ -87,7 +87,18 @@ impl<T: Copy> Sorted<T> {
         }
     }
 
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = T> {
+    /// The elements before the position, from the last to the first.
+    pub fn backward_from<F: Fn(&T) -> bool>(&self, is_before: F) -> impl Iterator<Item = &T> {
+        let (leaf, at) = self.position(is_before);
+        let partial = self
+            .leaves
+            .get(leaf)
+            .map_or(&[][..], |(_, items)| &items[..at]);
+        let whole = self.leaves[..leaf].iter().flat_map(|(_, items)| items);
+        whole.chain(partial).rev()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = T> {
         self.leaves.iter().flat_map(|(_, items)| items).copied()
     }
 

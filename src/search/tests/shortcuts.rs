@@ -110,6 +110,47 @@ fn a_search_that_stops_early_returns_the_first_of_all_matches() {
     );
 }
 
+/// Each document has at most one number here, so a shortlist begins at the range of the query.
+#[test]
+fn a_search_within_a_range_of_its_sort_field_stops_early() {
+    let mut corpus = Corpus::new(schema(), 1);
+    let random = &mut Random::new(11);
+    for key in 0..20_000 {
+        let number = random.below(5000).to_string();
+        let values = [(TAG, &word(random)[..]), (NUMBER, &number)];
+        corpus.set(
+            key,
+            Some(Record::new(&values[..1 + usize::from(key % 50 > 0)])),
+        );
+    }
+    for descending in [false, true].into_iter().cycle().take(100) {
+        let order = Order::Field {
+            field: NUMBER,
+            descending,
+            reverses_ties: descending,
+        };
+        let selection = Selection {
+            caps_total: true,
+            ..top(order, 1 + random.below(30) as usize)
+        };
+        let low = random.below(5000);
+        let exclusive = ["", "("][random.below(2) as usize];
+        let range = format!(
+            "@n:[{exclusive}{low} {exclusive}{}]",
+            low + (1 << random.below(13))
+        );
+        for text in [
+            range.clone(),
+            format!("{range} @tag:{{w0}}"),
+            format!("{range} | @tag:{{w9}}"),
+        ] {
+            compare_with_all_matches(&mut corpus, &text, selection, 1 << (12 + random.below(10)));
+        }
+        let visited = corpus.search("@n:[1000 4000]", selection).profile.count;
+        assert!(visited < 100, "{visited} matches were visited");
+    }
+}
+
 #[test]
 fn a_search_does_not_trust_its_shortlist_after_an_update() {
     let mut corpus = Corpus::new(schema(), 1);

@@ -65,6 +65,8 @@ def test_only_the_returned_page_is_loaded(client):
     assert entries(results[1]) == {"n": b"290", "t": b"<b>red</b>", "padding": padding.encode()}
     total, *rows = run(client, "FT.AGGREGATE idx red LOAD 2 @__key @padding LIMIT 290 2")
     assert (total, numbers_of(rows)) == (300, [290, 291])
+    lengths = run(client, "FT.AGGREGATE idx red LOAD 1 @padding APPLY strlen(@padding) AS padding LIMIT 0 300")
+    assert lengths == [300, *[[b"padding", b"200000"]] * 300]
 
 
 def check_pages_during_writes(reader, write, seed, query_count):
@@ -106,6 +108,8 @@ def test_a_page_from_several_nodes_has_only_matching_content_while_its_documents
                 assert all(reply.startswith(b"MOVED") for reply in errors)
 
         check_pages_during_writes(reader, write, seed, query_count=100)
+        # A node that took the other for an older version would use the former phases, which always count.
+        assert run(reader, "FT.SEARCH idx red NOCONTENT SORTBY n WITHOUTCOUNT LIMIT 1 2") == [3, b"d:1", b"d:2"]
 
 
 @pytest.mark.shards(1, 4)
@@ -160,11 +164,11 @@ def test_connections_that_share_a_new_cursor_get_different_pages(server, client)
 
 
 @pytest.mark.shards(1)
-def test_a_cursor_survives_a_first_read_that_lacks_memory(client):
+def test_a_cursor_whose_first_read_has_failed_does_not_keep_others_from_opening(client):
     run(client, CREATE)
     client.pipeline([("HSET", f"d:{number}", "t", "red", "padding", "x" * 10_000) for number in range(CURSOR_DOCUMENTS)])
-    run(client, "CONFIG SET request-memory-limit 16mb")
-    _, cursor = run(client, "FT.AGGREGATE idx * LOAD 2 @__key @padding APPLY strlen(@padding) AS length WITHCURSOR COUNT 10")
-    for _ in range(2):
+    run(client, "CONFIG SET request-memory-limit 16mb search-index-cursor-limit 2")
+    for _ in range(3):
+        _, cursor = run(client, "FT.AGGREGATE idx * LOAD 2 @__key @padding APPLY strlen(@padding) AS length WITHCURSOR COUNT 10")
         assert "SEARCH_LIMIT_OVER" in error(client, f"FT.CURSOR READ idx {cursor}")
     assert run(client, f"FT.CURSOR DEL idx {cursor}") == b"OK"
