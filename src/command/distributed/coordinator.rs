@@ -8,17 +8,21 @@ use super::request::{Request, Settings, words_of};
 use super::workers::REQUESTS;
 use crate::base::wire::encode;
 use crate::cluster::SlotMap;
+use crate::cluster::members::Member;
 use crate::command::query::{
     Codec, MakeTask, Merge, Origin, Outcome, Output, Pending, Phase, Slice, Work,
 };
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
 
+const RUN: &str = "RUN4";
+const RUN_AS_VERSION_0_5: &str = "RUN";
+
 /// Extends a query that begins with `phase` to the whole cluster.
 pub(crate) fn distribute(phase: Phase, origin: Origin<'_>, args: &Args<'_>) -> Phase {
     let verb = match origin.has_phases_of_version_0_5() {
-        true => "RUN",
-        false => "RUN4",
+        true => RUN_AS_VERSION_0_5,
+        false => RUN,
     };
     let request = Request {
         words: words_of(origin.reader.command, args),
@@ -152,8 +156,11 @@ impl Round {
                     }
                     _ => error,
                 })
-            })?;
-            decode_outputs(replies, codec)
+            });
+            decode_outputs(
+                replies.map_err(|error| explain_refusal(error, verb))?,
+                codec,
+            )
         });
         all.then(|outputs, slice, reply| self.finish(outputs?, slice, reply))
     }
@@ -165,6 +172,21 @@ impl Round {
             .push((self.codec.summarize)(&outputs));
         Ok(self.coordinator.extend((self.then)(outputs, slice, reply)?))
     }
+}
+
+/// A node that has come back with an older version does not know the verb. The client's next attempt will use the older one.
+fn explain_refusal(error: ErrorReply, verb: &str) -> ErrorReply {
+    let has_older_node = |network: Network| {
+        let mut members = network.map.facts().members.iter();
+        members.any(Member::may_lack_revision_4)
+    };
+    if error == ErrorReply::NODE_MESSAGE
+        && verb == RUN
+        && Network::current().is_ok_and(has_older_node)
+    {
+        return ErrorReply::QUERY_PHASES_DIFFER;
+    }
+    error
 }
 
 fn expecting(expectation: Expectation, mut make: MakeTask) -> MakeTask {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::matching::Matching;
-use super::pipeline::{self, Found, Input, Pipeline, Rows, Then};
+use super::pipeline::{self, Found, Input, Pipeline, Rows, Then, memory_limit};
 use super::ranking::{CheckLimits, Content, FoundPage, PageSearch};
 use crate::base::background_drop::BackgroundDrop;
 use crate::command::query::{Origin, Outcome, Phase, Slice};
@@ -77,10 +77,11 @@ impl FirstRows {
     pub fn run(
         self,
         origin: &Origin<'_>,
-        matching: Matching,
+        mut matching: Matching,
         pipeline: &Pipeline,
         then: Then<Ranked>,
     ) -> Phase {
+        matching.rows_limit = Some(memory_limit(&origin.shard.config));
         let selection = Selection {
             order: self.order,
             limit: self.offset + self.count,

@@ -18,6 +18,7 @@ use crate::command::routing::require_whole_slots;
 use crate::config::{OnOom, OnTimeout};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
+use crate::search::aggregate::MemoryLimit;
 use crate::search::arguments::Arguments;
 use crate::search::catalog::{Definition, tagged_slot};
 use crate::search::schema::{FIELDS_MAX, Schema};
@@ -364,6 +365,8 @@ pub(super) struct Matching {
     pub page_rows: usize,
     /// False if it continues a query that the statistics of the index have counted.
     pub is_new_query: bool,
+    /// See [`Meter::rows_limit`].
+    pub rows_limit: Option<MemoryLimit>,
     budget: Budget,
     on_timeout: OnTimeout,
     warnings: Vec<&'static str>,
@@ -394,6 +397,7 @@ impl Matching {
         Matching {
             query,
             is_new_query: true,
+            rows_limit: None,
             definition: definition.clone(),
             dialect: options.query.dialect,
             wants_scores: false,
@@ -472,7 +476,8 @@ impl Matching {
         then: impl FnOnce(Matching, Vec<E::Output>, &Slice, &mut Reply<'_>) -> Outcome + Send + 'static,
     ) -> Phase {
         let (definition, time_left) = (self.definition.clone(), self.timeout);
-        let meter = Meter::new(self.budget, time_left);
+        let mut meter = Meter::new(self.budget, time_left);
+        meter.rows_limit = self.rows_limit;
         let page_rows = self.page_rows;
         let task = move || Evaluating {
             timeout: time_left,

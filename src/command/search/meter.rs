@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::base::budget::Budget;
 use crate::command::query::Slice;
 use crate::resp::ErrorReply;
+use crate::search::aggregate::MemoryLimit;
 
 /// Smaller changes of a task's size are not published, so small queries never write the shared counter.
 const UNIT_BYTES: usize = 64 << 10;
@@ -17,6 +18,8 @@ pub(super) const STALL_MIN: Duration = Duration::from_millis(500);
 #[derive(Clone)]
 pub(super) struct Meter {
     budget: Budget,
+    /// A further limit, for tasks that hold rows of an aggregation before those are reserved.
+    pub rows_limit: Option<MemoryLimit>,
     /// The bytes that the tasks of all shards hold, and this task's share.
     total: Arc<AtomicUsize>,
     published: usize,
@@ -28,6 +31,7 @@ impl Meter {
     pub fn new(budget: Budget, timeout: Duration) -> Meter {
         Meter {
             budget,
+            rows_limit: None,
             total: Arc::default(),
             published: 0,
             stall_max: timeout.max(STALL_MIN),
@@ -51,12 +55,15 @@ impl Meter {
         Ok(())
     }
 
-    /// Declares the size of all that the task holds. Fails if the tasks together exceed the request's budget.
+    /// Declares the size of all that the task holds. Fails if the tasks together exceed a limit.
     pub fn hold(&mut self, bytes: usize) -> Result<(), ErrorReply> {
         if bytes.abs_diff(self.published) >= UNIT_BYTES {
             let change = bytes.wrapping_sub(std::mem::replace(&mut self.published, bytes));
-            self.budget
-                .check(self.total.fetch_add(change, Relaxed).wrapping_add(change))?;
+            let total = self.total.fetch_add(change, Relaxed).wrapping_add(change);
+            if let Some(limit) = self.rows_limit.filter(|limit| total > limit.bytes_max) {
+                return Err(limit.error());
+            }
+            self.budget.check(total)?;
         }
         Ok(())
     }

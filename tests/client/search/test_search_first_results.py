@@ -65,6 +65,7 @@ def test_only_the_returned_page_is_loaded(client):
     assert entries(results[1]) == {"n": b"290", "t": b"<b>red</b>", "padding": padding.encode()}
     total, *rows = run(client, "FT.AGGREGATE idx red LOAD 2 @__key @padding LIMIT 290 2")
     assert (total, numbers_of(rows)) == (300, [290, 291])
+    assert "aggregations and cursors" in error(client, "FT.AGGREGATE idx red LOAD 1 @padding LIMIT 0 300")
     lengths = run(client, "FT.AGGREGATE idx red LOAD 1 @padding APPLY strlen(@padding) AS padding LIMIT 0 300")
     assert lengths == [300, *[[b"padding", b"200000"]] * 300]
 

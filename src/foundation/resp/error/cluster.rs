@@ -11,6 +11,8 @@ texts! {
     TOPOLOGY_CHANGED = "TRYAGAIN The cluster nodes do not agree on the owners of the hash slots";
     /// Another node has another index of that name, or none.
     INDEX_DIFFERS = "TRYAGAIN The cluster nodes do not agree on the definition of the index";
+    /// A node was downgraded while a query ran.
+    QUERY_PHASES_DIFFER = "TRYAGAIN A cluster node has changed its version during the query";
     /// The workers are overloaded, or cannot be started.
     NO_QUERY_THREAD = "ERR No thread is available for requests to other cluster nodes";
     /// A cursor that loads its fields from this node, which had all their slots.
