@@ -274,6 +274,8 @@ pub struct Origin<'a> {
     pub cursor: Option<Arc<CursorAccount>>,
     /// The query's clock, which keeps running if it begins again.
     pub clock: Slice,
+    /// The query runs within FT.PROFILE. Set by that command.
+    pub is_profiled: bool,
     caller: Caller,
     coverage: Option<Coverage>,
     pub(super) reach: Reach,
@@ -290,6 +292,7 @@ impl<'a> Origin<'a> {
             reader,
             cursor: None,
             clock: *slice,
+            is_profiled: false,
             caller,
             coverage: None,
             reach: if slice.can_yield() {

@@ -155,6 +155,7 @@ impl Corpus {
             shards: (0..shards).map(|_| Index::new(schema.clone())).collect(),
             options: QueryOptions {
                 dialect: 2,
+                is_profiled: true,
                 ..QueryOptions::default()
             },
             budget: usize::MAX,

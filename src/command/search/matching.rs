@@ -153,6 +153,7 @@ impl MatchOptions {
             },
             fuzzy_matches_empty: !origin.has_older_nodes(),
             is_for_version_0_3: origin.has_nodes_of_version_0_3(),
+            is_profiled: origin.is_profiled,
             tanh_factor: config.search_tanh_factor.into(),
             ..QueryOptions::default()
         };

@@ -61,6 +61,7 @@ fn profile(origin: &mut Origin<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> O
             Ok(Phase::DONE)
         })
     };
+    origin.is_profiled = true;
     match &kind[..] {
         b"SEARCH" => find::begin(origin, &request, report),
         b"AGGREGATE" => aggregate::begin(origin, &request, report),

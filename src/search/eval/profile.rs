@@ -21,7 +21,11 @@ pub struct Profile {
 wire_struct!(Profile { kind, term, count, children } if |it| !it.kind.contains(['\r', '\n']));
 
 impl Profile {
+    /// It has no clauses unless the query is profiled.
     pub(super) fn new(query: &Query) -> Profile {
+        if !query.is_profiled {
+            return Profile::default();
+        }
         let root = Profile::of_node(query, &query.root);
         match query.knn() {
             Some(_) => Profile {

@@ -17,6 +17,8 @@ use crate::text::FIRST_WORD;
 
 /// How many documents ahead tokens are prefetched.
 const PREFETCH_DISTANCE: usize = 8;
+/// How many tokens of each document are prefetched. The processor finds the rest of a longer one by itself.
+const PREFETCHED_TOKENS_MAX: usize = 384;
 
 /// The estimated nanoseconds to store, sort and compare one occurrence. Reading a token takes one.
 const OCCURRENCE_COST: usize = 32;
@@ -122,7 +124,7 @@ impl Positions {
             .map(|id| text.tokens(id));
         window.retain(documents, &mut |id| {
             if let Some(tokens) = ahead.next() {
-                prefetch_all(&tokens[..tokens.len().min(128)]);
+                prefetch_all(&tokens[..tokens.len().min(PREFETCHED_TOKENS_MAX)]);
             }
             let tokens = text.tokens(id);
             if pair.is_some_and(|pair| !has_pair(tokens, pair)) {

@@ -325,7 +325,9 @@ impl Pass {
             );
             self.next = last.map_or(window.end, |last| last + 1);
             self.total += matches.rank(self.next - base);
-            self.profile.record(&plan, self.next - base);
+            if context.query.is_profiled {
+                self.profile.record(&plan, self.next - base);
+            }
         }
     }
 }

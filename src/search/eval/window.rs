@@ -2,6 +2,7 @@
 
 use crate::DocId;
 use crate::base::bits::ones;
+use crate::base::simd::vectorized;
 use crate::index::column::CHUNK;
 
 /// The number of consecutive document IDs in a group, which is one word of a bitmap.
@@ -41,10 +42,7 @@ impl Bitmap {
     }
 
     pub fn len(&self) -> usize {
-        crate::base::simd::vectorized(
-            #[inline(always)]
-            || self.0.iter().map(|word| word.count_ones() as usize).sum(),
-        )
+        count_ones(&self.0)
     }
 
     #[inline]
@@ -56,7 +54,7 @@ impl Bitmap {
     }
 
     /// The groups that have a document and pass `test`, which receives the position of a group in the chunk.
-    #[inline]
+    #[inline(always)]
     pub fn groups_where(&self, test: impl Fn(usize) -> bool) -> GroupMask {
         let mut mask = 0;
         for (group, &word) in self.0.iter().enumerate() {
@@ -82,19 +80,33 @@ impl Bitmap {
 
     /// The number of bits below `offset`.
     pub fn rank(&self, offset: DocId) -> u64 {
-        let mut below = self.clone();
-        below.truncate(offset);
-        below.len() as u64
+        let (whole_words, rest) = self.0.split_at(offset as usize / 64);
+        let partial_word = rest
+            .first()
+            .map_or(0, |word| word & ((1 << (offset % 64)) - 1));
+        (count_ones(whole_words) + count_ones(&[partial_word])) as u64
     }
 
     /// The IDs, for the chunk that starts at `base`.
     #[inline]
     pub fn ids(&self, base: DocId) -> impl Iterator<Item = DocId> {
-        self.0
-            .iter()
-            .enumerate()
-            .flat_map(move |(at, &word)| ones(word).map(move |bit| base + (at * 64 + bit) as DocId))
+        // Most words are empty for a selective query, and this finds the others without a branch for each.
+        let GroupMask(occupied) = vectorized(
+            #[inline(always)]
+            || self.groups_where(|_| true),
+        );
+        ones(occupied).flat_map(move |group| {
+            let first_id = base + (group * GROUP_SIZE) as DocId;
+            ones(self.0[group % WORDS]).map(move |bit| first_id + bit as DocId)
+        })
     }
+}
+
+fn count_ones(words: &[u64]) -> usize {
+    vectorized(
+        #[inline(always)]
+        || words.iter().map(|word| word.count_ones() as usize).sum(),
+    )
 }
 
 pub struct Window {

@@ -64,6 +64,7 @@ pub struct Query {
     pub(super) scores_tags: bool,
     /// The query is `*`, which BM25STD scores like a word that every document has once.
     pub(super) scores_lengths: bool,
+    pub(super) is_profiled: bool,
     /// Whether the scores of tags, and those of clauses without terms, need the statistics of all shards.
     surveys_tags: bool,
     surveys_lengths: bool,
@@ -285,6 +286,7 @@ impl Query {
                 value_distance: options.value_distance,
                 scores_tags,
                 scores_lengths,
+                is_profiled: options.is_profiled,
                 surveys_tags: surveys_filters,
                 surveys_lengths: surveys_filters && scores_lengths
                     || options.scorer == Scorer::Bm25 && !options.is_for_version_0_3,

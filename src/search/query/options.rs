@@ -47,6 +47,8 @@ pub struct QueryOptions {
     pub fuzzy_matches_empty: bool,
     /// Nodes of version 0.3 or older take part, so the query must have the lookups and phases that it has there.
     pub is_for_version_0_3: bool,
+    /// Whether evaluation counts the matches of each clause, for FT.PROFILE.
+    pub is_profiled: bool,
 }
 
 impl Default for QueryOptions {
@@ -72,6 +74,7 @@ impl Default for QueryOptions {
             tanh_factor: 4.0,
             fuzzy_matches_empty: true,
             is_for_version_0_3: false,
+            is_profiled: false,
         }
     }
 }
