@@ -65,8 +65,8 @@ impl Content for Layout {
         row.fields.len() + row.payload.as_ref().map_or(0, Vec::len)
     }
 
-    fn reads_documents(&self) -> bool {
-        !self.options.no_content || self.options.with_payloads
+    fn is_costly(&self) -> bool {
+        self.reads_documents()
     }
 }
 
@@ -122,6 +122,10 @@ impl Layout {
             dialect,
             is_resp3,
         })
+    }
+
+    fn reads_documents(&self) -> bool {
+        !self.options.no_content || self.options.with_payloads
     }
 
     /// Reads and encodes the fields of a hit.

@@ -167,7 +167,11 @@ impl Content for Columns {
             distances: &hit.distances,
             scanned: None,
         };
-        let document = (self.reads_documents().then(|| documents.get(&hit.key))).flatten();
+        let is_in_document = |input: &Input| matches!(input, Input::Document(_));
+        let document = match self.inputs.iter().any(is_in_document) {
+            true => documents.get(&hit.key),
+            false => None,
+        };
         let mut row = Vec::with_capacity(self.inputs.len());
         let mut bytes = 0;
         for input in self.inputs.iter() {
@@ -189,7 +193,7 @@ impl Content for Columns {
         total_bytes(row)
     }
 
-    fn reads_documents(&self) -> bool {
-        (self.inputs.iter()).any(|input| matches!(input, Input::Document(_)))
+    fn is_costly(&self) -> bool {
+        !self.inputs.is_empty()
     }
 }

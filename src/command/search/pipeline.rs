@@ -145,6 +145,7 @@ pub(super) struct Found<'a> {
 }
 
 impl<'a> From<&'a Match<'a>> for Found<'a> {
+    #[inline]
     fn from(scanned: &'a Match<'a>) -> Self {
         Found {
             id: scanned.id,
@@ -157,6 +158,7 @@ impl<'a> From<&'a Match<'a>> for Found<'a> {
 }
 
 impl Input {
+    #[inline(always)]
     pub fn read(
         &self,
         found: &Found<'_>,
@@ -211,6 +213,7 @@ impl Pipeline {
         self.plan.sources().any(|source| *source == Source::Score)
     }
 
+    #[inline]
     fn skips(&self, key: &[u8]) -> bool {
         let last_skipped = self.after_key.as_ref();
         last_skipped.is_some_and(|last| compare_keys(key, last).is_le())

@@ -38,7 +38,7 @@ pub(super) trait Content: Send + Sync + 'static {
     fn bytes(row: &Self::Row) -> usize;
 
     /// False if loading is too cheap to deserve a phase of its own.
-    fn reads_documents(&self) -> bool;
+    fn is_costly(&self) -> bool;
 }
 
 /// The results of all shards from the offset on.
@@ -65,7 +65,7 @@ impl<C: Content> PageSearch<C> {
         PageSearch {
             selection,
             offset,
-            defers_loading: content.reads_documents() && !origin.has_phases_of_version_0_5(),
+            defers_loading: content.is_costly() && !origin.has_phases_of_version_0_5(),
             shard_share: match offset {
                 0 => selection.limit.div_ceil(shards),
                 _ => 0,

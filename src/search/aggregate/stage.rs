@@ -329,6 +329,7 @@ fn load_columns(
 }
 
 /// False if a filter rejects the row.
+#[inline(always)]
 fn run_steps(steps: &[RowStep], values: &mut Vec<Value>) -> Result<bool, ErrorReply> {
     let mut total = 0;
     for step in steps {
