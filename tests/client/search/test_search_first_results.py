@@ -6,7 +6,7 @@ from random import Random
 import pytest
 from migration_kit import form
 from process_kit import repeating
-from search_kit import CREATE, entries, error, fill, run
+from search_kit import CREATE, count, entries, error, fill, run
 from support import ErrorReply
 
 #: More than the 1,000 matches up to which a cursor's first request builds all rows.
@@ -25,10 +25,10 @@ def numbers_of(rows):
     return [int(entries(row)["__key"].removeprefix(b"d:")) for row in rows]
 
 
-def read_rest(client, cursor, count=1000):
+def read_rest(client, cursor):
     rows = []
     while cursor != 0:
-        (_, *page), cursor = client.must("FT.CURSOR", "READ", "idx", cursor, "COUNT", count)
+        (_, *page), cursor = client.must("FT.CURSOR", "READ", "idx", cursor, "COUNT", 1000)
         rows += page
     return numbers_of(rows)
 
@@ -37,6 +37,9 @@ def read_rest(client, cursor, count=1000):
 def test_queries_that_want_their_first_results_look_at_few_matches(client):
     documents = 60_000
     run(client, CREATE)
+    # The query indexes the first keys before all others, so they get the first IDs however far indexing falls behind.
+    fill(client, 100)
+    assert count(client) == 100
     fill(client, documents)
     newest = [f"d:{number}".encode() for number in range(documents - 1, 0, -1)]
     for query in ("* SORTBY n DESC", "@g:{g1} SORTBY n", "'red @g:{g1}' SORTBY n DESC WITHOUTCOUNT", "*"):
@@ -146,8 +149,9 @@ def test_a_cursor_of_a_transaction_has_the_rows_of_that_moment(client):
     assert read_rest(client, cursor) == list(range(100, CURSOR_DOCUMENTS))
 
 
-@pytest.mark.shards(1, 4)
+@pytest.mark.shards(1)
 def test_connections_that_share_a_new_cursor_get_different_pages(server, client):
+    """Their first reads overlap, because building the rows yields. On several cores, a read could find the cursor taken."""
     run(client, CREATE)
     fill(client, 10 * CURSOR_DOCUMENTS)
     _, cursor = run(client, CURSOR)
