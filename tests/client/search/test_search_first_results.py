@@ -175,5 +175,6 @@ def test_a_cursor_whose_first_read_has_failed_does_not_keep_others_from_opening(
     run(client, "CONFIG SET request-memory-limit 16mb search-index-cursor-limit 2")
     for _ in range(3):
         _, cursor = run(client, "FT.AGGREGATE idx * LOAD 2 @__key @padding APPLY strlen(@padding) AS length WITHCURSOR COUNT 10")
-        assert "SEARCH_LIMIT_OVER" in error(client, f"FT.CURSOR READ idx {cursor}")
+        # The limit of aggregations equals that of the request here, and either may be checked first.
+        assert error(client, f"FT.CURSOR READ idx {cursor}").startswith(("SEARCH_LIMIT_OVER", "OOM"))
     assert run(client, f"FT.CURSOR DEL idx {cursor}") == b"OK"
