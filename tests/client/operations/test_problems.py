@@ -9,6 +9,7 @@ import resource
 import pytest
 from cluster_kit import configure
 from lossless_kit import LOSSLESS, PATIENT
+from process_kit import wait_for_clients
 from replication_kit import NO_LPUSH
 from support import wait_until
 from web_kit import ClusterSite, Site
@@ -88,6 +89,7 @@ def test_the_severity_near_maxmemory_depends_on_the_policy(servers):
 def test_maxclients_is_reported_before_and_when_it_is_reached(servers):
     with Site(servers, "--maxclients", "10") as site:
         clients = [site.server.client() for _ in range(9)]
+        wait_for_clients(clients[0], 9)
         site.wait_for_problem("warning", "Connections: 9, with maxclients 10.*CLIENT LIST")
         clients.append(site.server.client())
         site.wait_for_problem("critical", "New connections are refused")

@@ -3,6 +3,7 @@
 import json
 import socket
 
+from process_kit import wait_for_clients
 from sentinel_kit import ask, new_sentinel, shorten_periods
 from support import wait_until
 from web_kit import SentinelSite
@@ -48,9 +49,10 @@ def test_the_acl_users_of_the_sentinel_apply():
 
 
 def test_metrics_answer_at_maxclients():
-    with SentinelSite("maxclients 2\n") as site:
-        wait_until(lambda: site.metrics()["redis_connected_clients"] == "0", 20, "the startup probe to disconnect")
-        with site.server.client(), site.server.client():
+    with SentinelSite("maxclients 2\n") as site, site.server.client() as first:
+        wait_for_clients(first, 1)
+        with site.server.client() as second:
+            assert second.call("PING") == b"PONG"
             site.wait_for_problem("critical", "New connections are refused")
             assert site.metrics()["redis_connected_clients"] == "2"
 
