@@ -70,7 +70,7 @@ def test_a_primary_whose_aof_stalls_is_failed_over(clusters):
     with primary.client() as client:
         client.must("DEBUG", "AOF-FLUSH-SLEEP", 200_000)
         client.must("INCR", key)  # a thread writes the log from here on, so no shard hangs
-        client.must("DEBUG", "AOF-FLUSH-SLEEP", 600_000_000)
+        client.send("DEBUG", "AOF-FLUSH-SLEEP", 600_000_000)  # its reply may wait for the disk too
         client.send("INCR", key)
         wait_until(lambda: is_primary(replica), 30, "a failover")
     kill(primary)

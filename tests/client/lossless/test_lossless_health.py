@@ -131,7 +131,7 @@ def test_a_slow_aof_causes_no_failover_but_a_stalled_one_does(clusters):
         for _ in range(5):
             client.must("INCR", KEY)
         assert (is_primary(old), status(old)["health"]) == (True, "ok")
-        client.must("DEBUG", "AOF-FLUSH-SLEEP", 600_000_000)
+        client.send("DEBUG", "AOF-FLUSH-SLEEP", 600_000_000)  # its reply may wait for the disk too
         client.send("INCR", KEY)
         wait_for_write(others)
     kill(old)
@@ -167,7 +167,7 @@ def test_a_node_whose_disk_has_failed_reports_that_and_redirects_its_clients(clu
         else:
             client.must("DEBUG", "AOF-FLUSH-SLEEP", 200_000)
             client.must("SET", KEY, "starts the writer thread")
-            client.must("DEBUG", "AOF-FLUSH-SLEEP", 600_000_000)
+            client.send("DEBUG", "AOF-FLUSH-SLEEP", 600_000_000)  # its reply may wait for the disk too
         client.send("SET", KEY, "x" * 200_000)
         wait_for_health(old, fault)
         wait_for_write(others)
