@@ -109,3 +109,22 @@ impl Cursors {
         idle.values().filter(|cursor| !cursor.is_set_aside).count()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cursor_that_is_set_aside_expires_after_a_minute_or_its_longer_idle_time() {
+        for (max_idle_ms, expires_ms) in [(10, 60_000), (90_000, 90_000)] {
+            let cursors = Cursors::default();
+            cursors.set_limit(1);
+            let id = cursors.insert(Box::new(()), max_idle_ms, 0).unwrap();
+            let cursor = cursors.take(id, 0).unwrap();
+            cursors.set_aside(id, cursor, 0);
+            assert_eq!(cursors.count(), 0);
+            assert_eq!(cursors.expire(expires_ms - 1), 0);
+            assert_eq!(cursors.expire(expires_ms), 1);
+        }
+    }
+}

@@ -296,7 +296,8 @@ impl<T> Best<T> {
             None => spend(budget, LOAD_COST),
         }
         let hit = make_hit(batch, id, text, &self.selection);
-        let explained = hit.explanation.as_ref().map_or(0, |it| it.bytes());
+        let explanation = hit.explanation.as_ref();
+        let explained = explanation.map_or(0, |explanation| explanation.bytes());
         spend(budget, EXPLANATION_BYTE_COST * explained);
         self.fresh.push(Box::new(Entry {
             bytes: size_of::<Entry>() + rank.key.len() + rank.text.len() + explained,

@@ -151,6 +151,28 @@ fn a_search_within_a_range_of_its_sort_field_stops_early() {
     }
 }
 
+/// In an index of this size, the fixed limit of 16,384 documents ends a shortlist before its share of the index does.
+#[test]
+fn a_search_is_exact_on_both_sides_of_the_longest_shortlist() {
+    const DOCUMENTS: usize = 70_000;
+    let mut corpus = Corpus::new(schema(), 1);
+    for key in 0..DOCUMENTS {
+        let number = (key * 7919 % DOCUMENTS).to_string();
+        corpus.set(key, Some(Record::new(&[(NUMBER, &number)])));
+    }
+    let order = Order::Field {
+        field: NUMBER,
+        descending: false,
+        reverses_ties: false,
+    };
+    for (limit, stops_early) in [(16_384, true), (16_385, false)] {
+        let selection = top(order, limit);
+        compare_with_all_matches(&mut corpus, "*", selection, 1 << 16);
+        let visited = corpus.search("*", selection).profile.count as usize;
+        assert_eq!(visited < DOCUMENTS, stops_early, "limit {limit}");
+    }
+}
+
 #[test]
 fn a_search_does_not_trust_its_shortlist_after_an_update() {
     let mut corpus = Corpus::new(schema(), 1);

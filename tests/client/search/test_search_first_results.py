@@ -56,6 +56,19 @@ def test_queries_that_want_their_first_results_look_at_few_matches(client):
 
 
 @pytest.mark.shards(1, 4)
+def test_an_aggregation_returns_the_right_rows_on_both_sides_of_the_deepest_ranked_page(client):
+    """A page that ends after row 10,000 is built by the plain pipeline."""
+    documents = 12_000
+    run(client, CREATE, "CONFIG SET search-timeout 0")
+    fill(client, documents)
+    orders = {"": list(range(documents)), "SORTBY 2 @n DESC": list(reversed(range(documents)))}
+    for sort, numbers in orders.items():
+        for offset in (9989, 9990, 9991, documents - 5):
+            total, *rows = run(client, f"FT.AGGREGATE idx * LOAD 1 @__key {sort} LIMIT {offset} 10")
+            assert (total, numbers_of(rows)) == (documents, numbers[offset:offset + 10]), (sort, offset)
+
+
+@pytest.mark.shards(1, 4)
 def test_only_the_returned_page_is_loaded(client):
     """The documents up to the end of each page exceed the request's memory limit."""
     run(client, CREATE, "CONFIG SET request-memory-limit 16mb search-timeout 0")
