@@ -142,7 +142,7 @@ def test_an_unsorted_cursor_returns_each_match_once_up_to_its_limit(client, docu
 
 
 @pytest.mark.shards(1, 4)
-def test_an_unsorted_cursor_fixes_its_later_rows_when_it_is_first_read(client):
+def test_an_unsorted_cursor_builds_its_later_rows_when_it_is_first_read(client):
     run(client, CREATE)
     fill(client, CURSOR_DOCUMENTS)
     (_, *rows), cursor = run(client, CURSOR.replace("*", "'@n:[0 +inf]'"))
