@@ -151,25 +151,31 @@ fn a_search_within_a_range_of_its_sort_field_stops_early() {
     }
 }
 
-/// In an index of this size, the fixed limit of 16,384 documents ends a shortlist before its share of the index does.
+/// A shortlist needs an index of 1,024 documents, and has at most a quarter of the index and at most 16,384 documents.
 #[test]
-fn a_search_is_exact_on_both_sides_of_the_longest_shortlist() {
-    const DOCUMENTS: usize = 70_000;
-    let mut corpus = Corpus::new(schema(), 1);
-    for key in 0..DOCUMENTS {
-        let number = (key * 7919 % DOCUMENTS).to_string();
-        corpus.set(key, Some(Record::new(&[(NUMBER, &number)])));
-    }
+fn a_search_is_exact_on_both_sides_of_each_limit_of_a_shortlist() {
     let order = Order::Field {
         field: NUMBER,
         descending: false,
         reverses_ties: false,
     };
-    for (limit, stops_early) in [(16_384, true), (16_385, false)] {
+    for (documents, limit, stops_early) in [
+        (1023, 10, false),
+        (1024, 10, true),
+        (4000, 1000, true),
+        (4000, 1001, false),
+        (70_000, 16_384, true),
+        (70_000, 16_385, false),
+    ] {
+        let mut corpus = Corpus::new(schema(), 1);
+        for key in 0..documents {
+            let number = (key * 7919 % documents).to_string();
+            corpus.set(key, Some(Record::new(&[(NUMBER, &number)])));
+        }
         let selection = top(order, limit);
         compare_with_all_matches(&mut corpus, "*", selection, 1 << 16);
         let visited = corpus.search("*", selection).profile.count as usize;
-        assert_eq!(visited < DOCUMENTS, stops_early, "limit {limit}");
+        assert_eq!(visited < documents, stops_early, "{limit} of {documents}");
     }
 }
 
