@@ -60,15 +60,22 @@ def state(server):
 
 
 def formed(group):
-    """Waits until these members agree on a serving primary and are in sync, and returns them with the primary first."""
+    """Waits until these members agree on a serving primary and are in sync, and returns them with the primary first.
+
+    The replicas must also be connected. Right after a promotion, a replica still counts as in sync even if it is about to need a
+    full sync, which removes it from the in-sync set.
+    """
     seen = []
 
     def agreed():
         try:
+            roles = [ask(one, "ROLE") for one in group]
             seen[:] = map(state, group)
-            primaries = [one for one in group if ask(one, "ROLE")[0] == b"master"]
         except OSError:  # a demoted primary closes its clients
             return False
+        if any(role[0] == b"slave" and role[3] != b"connected" for role in roles):
+            return False
+        primaries = [one for one, role in zip(group, roles, strict=True) if role[0] == b"master"]
         is_ready = all((one["state"], one["in_sync"], one["members_in_sync"]) == ("ok", "1", str(len(group))) for one in seen)
         return is_ready and len({one["epoch"] for one in seen}) == 1 == len(primaries) and primaries[0]
 

@@ -4,7 +4,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from cluster_kit import DEBUG, ask, gossip_quickly, is_primary, join
+from cluster_kit import DEBUG, ask, gossip_quickly, has_data, is_primary, join
 from support import default_slotwise, wait_until
 
 LOSSLESS = ("--cluster-lossless", "yes")
@@ -32,14 +32,19 @@ def in_sync(node):
 
 
 def wait_until_in_sync(nodes):
-    """Waits until these nodes agree on the record, are in sync and serve, and until all keepers are chosen."""
+    """Waits until these nodes agree on the record, are in sync and serve, and until all keepers are chosen.
+
+    The replicas must also be connected. Right after a promotion, a replica still counts as in sync even if it is about to need a
+    full sync, which removes it from the in-sync set.
+    """
     seen = []
 
     def agreed():
+        are_connected = all(map(has_data, nodes))
         seen[:] = map(status, nodes)
         is_ready = all(one.get("in_sync") == "1" and one["cluster_state"] == "ok" and "reason" not in one for one in seen)
         keepers = min(5, (int(seen[0]["cluster_known_nodes"]) - 1) | 1)
-        return is_ready and len({one["record_version"] for one in seen}) == 1 and int(seen[0]["keepers"]) == keepers
+        return are_connected and is_ready and len({one["record_version"] for one in seen}) == 1 and int(seen[0]["keepers"]) == keepers
 
     try:
         wait_until(agreed, 20, "all nodes to be in sync")

@@ -31,6 +31,7 @@ pub(super) mod tenure;
 pub(super) mod timing;
 
 pub use proposals::Ticket;
+pub use record::InSyncBasis;
 
 #[cfg(test)]
 mod keeper_tests;

@@ -142,6 +142,14 @@ pub struct Version {
     pub index: u64,
 }
 
+/// The inputs from which a node tells who is in sync. While they stay equal, so does the in-sync set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InSyncBasis {
+    pub(in crate::cluster) record_version: Version,
+    /// A node that discards its data leaves the set at once, before the record says so.
+    pub(in crate::cluster) own_copy: Member,
+}
+
 /// One committed state of the record. It doubles as Raft's snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Record {

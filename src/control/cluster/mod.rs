@@ -517,6 +517,7 @@ impl Bus {
                 break;
             }
         }
+        self.publish_in_sync_changes(cx);
     }
 
     /// Gives replication the IDs by which a replica recognizes its primary.

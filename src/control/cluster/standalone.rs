@@ -11,7 +11,7 @@ use crate::base::clock::{boot_ms, steady_ms};
 use crate::base::pool::{Pending, Pool};
 use crate::base::seldom::Seldom;
 use crate::cluster::address::IpText;
-use crate::cluster::lossless::Ticket;
+use crate::cluster::lossless::{InSyncBasis, Ticket};
 use crate::cluster::standalone::{Greeting, GroupSettings, HostPort};
 use crate::command::permit;
 use crate::config::Config;
@@ -57,6 +57,8 @@ pub(super) struct Driver {
     resolvers: Vec<Resolver>,
     /// The takeovers that wait for their outcome.
     takeovers: Vec<(Ticket, FailoverRequest)>,
+    /// What determined the in-sync set when a change of it was last published.
+    in_sync_basis: Option<InSyncBasis>,
 }
 
 impl Driver {
@@ -65,6 +67,7 @@ impl Driver {
             discovery,
             resolvers: Vec::new(),
             takeovers: Vec::new(),
+            in_sync_basis: None,
         }
     }
 }
@@ -131,6 +134,23 @@ impl Bus {
         cx.observatory.group.publish(view.clone());
         self.publish_lease(cx);
         driver.discovery.update(view, &cx.config, &cx.users);
+    }
+
+    /// Publishes a change of the in-sync set without waiting for the next tick. Operators stop a member when INFO says that the
+    /// others are in sync, so it must not say that of a member that has left the set.
+    pub(super) fn publish_in_sync_changes(&mut self, cx: &Context) {
+        // A promotion that is being saved is published with its slot map, when this member has its new role.
+        if self.saves.is_holding() {
+            return;
+        }
+        let Some(driver) = &mut self.standalone else {
+            return;
+        };
+        let basis = self.cluster.lossless().in_sync_basis();
+        if basis != driver.in_sync_basis {
+            driver.in_sync_basis = basis;
+            self.publish_group(cx);
+        }
     }
 
     /// Tells the HTTP probe until when this member is the serving primary.

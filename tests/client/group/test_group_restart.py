@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 from cluster_kit import ask, field, kill, shut_down
-from group_kit import NAME, ask_sentinel, formed, start_group, wipe
+from group_kit import NAME, ask_sentinel, formed, start_group, state, wipe
 from support import wait_until
 
 pytestmark = pytest.mark.shards(1)
@@ -41,3 +41,13 @@ def test_a_replica_that_restarts_without_the_address_of_its_primary_can_take_ove
     assert ask_sentinel(survivor, "FAILOVER", NAME, "TAKEOVER") == b"OK"
     formed([survivor, primary])
     assert [one.call("INCR", "kept") for one in connections] == list(range(2, 10))
+
+
+def test_info_shows_at_once_that_a_member_has_left_the_in_sync_set(servers):
+    primary, replica, _ = start_group(servers)
+    replica.suspend()
+    with primary.client() as client:
+        assert client.call("SET", "key", 1) == b"OK"  # acknowledged only after the removal
+        assert client.call("ROLE")[0] == b"master"  # answered only after the control core has finished the removal
+    [line] = (line for name, line in state(primary).items() if name.startswith("member") and f"port={replica.port}," in line)
+    assert "in_sync=0" in line

@@ -40,7 +40,9 @@ use crate::cluster::lossless::keeper::Keeper;
 use crate::cluster::lossless::message::Message;
 use crate::cluster::lossless::policy::ReplicationStatus;
 use crate::cluster::lossless::proposals::Proposals;
-use crate::cluster::lossless::record::{Group, Identity, Member, Phase, Record, Version};
+use crate::cluster::lossless::record::{
+    Group, Identity, InSyncBasis, Member, Phase, Record, Version,
+};
 use crate::cluster::lossless::report::Reports;
 use crate::cluster::lossless::timing::Timing;
 use crate::cluster::{LinkId, NodeId};
@@ -114,6 +116,14 @@ impl Lossless {
         self.adopted
             .as_ref()
             .filter(|record| record.phase == Phase::On)
+    }
+
+    /// The current inputs of the in-sync set, while the mode is on.
+    pub fn in_sync_basis(&self) -> Option<InSyncBasis> {
+        Some(InSyncBasis {
+            record_version: self.record()?.version,
+            own_copy: self.identity().member,
+        })
     }
 
     fn identity(&self) -> Identity {
