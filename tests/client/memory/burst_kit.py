@@ -1,5 +1,7 @@
 """Bursts of many clients that read their replies promptly, and what they do to a cache."""
 
+import multiprocessing
+import os
 import random
 import selectors
 import socket
@@ -87,14 +89,39 @@ def connect_all(server, count):
 
 
 def run(server, requests):
-    """Sends each socket its bytes while it reads them all, up to END. Returns the peak of resident memory, without mapped files."""
+    """Sends each socket its bytes while it reads them all, up to END. Returns the peak of resident memory, without mapped files.
+
+    The clients run in a session of their own, as the server does. Linux shares the CPUs between sessions, so in the session of the
+    other tests they could be much slower than the server, and a server keeps the replies of slow clients in memory.
+    """
+    processes = multiprocessing.get_context("fork")
+    peak, has_session = processes.RawValue("q"), processes.Event()
+
+    def play_clients():
+        os.setsid()
+        has_session.set()
+        peak.value = exchange(server, unsent)
+
+    clients = processes.Process(target=play_clients, daemon=True)
+    with server.suspended():
+        for sock in requests:
+            sock.setblocking(False)
+        unsent = {sock: memoryview(request)[sock.send(request):] for sock, request in requests.items()}
+        clients.start()
+        for sock in requests:
+            sock.close()
+        assert has_session.wait(60), "the clients have not started"
+    clients.join()
+    assert clients.exitcode == 0, "the clients have failed; see their standard error"
+    return peak.value - field(server, "mem_mapped_files")
+
+
+def exchange(server, unsent):
+    """Sends the rest of the requests and reads all replies. Returns the peak of the server's resident memory."""
     peak = 0
     with selectors.DefaultSelector() as selector:
-        with server.suspended():
-            for sock, request in requests.items():
-                sock.setblocking(False)
-                unsent = memoryview(request)[sock.send(request):]
-                selector.register(sock, selectors.EVENT_READ | selectors.EVENT_WRITE, {"unsent": unsent, "tail": b""})
+        for sock, rest in unsent.items():
+            selector.register(sock, selectors.EVENT_READ | selectors.EVENT_WRITE, {"unsent": rest, "tail": b""})
         buffer = bytearray(MIB)
         while selector.get_map():
             ready = selector.select(60)
@@ -112,7 +139,7 @@ def run(server, requests):
                     if state["tail"] == END:
                         selector.unregister(sock)
                         sock.close()
-    return peak - field(server, "mem_mapped_files")
+    return peak
 
 
 def burst(server, request_of, clients=200):
