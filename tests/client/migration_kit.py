@@ -46,8 +46,18 @@ def start(dialect, source, target, ranges=RANGES):
 
 
 def jobs(dialect, node):
-    """A node's jobs as dictionaries, the newest first."""
-    reply = ask(node, "CLUSTER", *(("MIGRATION", "STATUS", "ALL") if dialect == REDIS else ("GETSLOTMIGRATIONS",)))
+    """A node's jobs as dictionaries, the newest first.
+
+    A source that has lost all its slots becomes a replica of the target, and answers with LOADING during its full sync.
+    """
+    reply = None
+
+    def has_answered():
+        nonlocal reply
+        reply = ask(node, "CLUSTER", *(("MIGRATION", "STATUS", "ALL") if dialect == REDIS else ("GETSLOTMIGRATIONS",)))
+        return not (isinstance(reply, ErrorReply) and reply.startswith(b"LOADING"))
+
+    wait_until(has_answered, 20, "the node to finish loading")
     text = [[item.decode() if isinstance(item, bytes) else item for item in job] for job in reply]
     return [dict(zip(job[::2], job[1::2])) for job in text]
 
