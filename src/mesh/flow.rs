@@ -104,6 +104,17 @@ impl Assembly for Gathered {
     }
 }
 
+/// Whether writers wait for a replica. It counts the closings and openings, so a core also notices an opening that has already ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReplicaThrottle(usize);
+
+impl ReplicaThrottle {
+    /// Whether writers have to wait.
+    pub fn is_closed(self) -> bool {
+        self.0 % 2 == 1
+    }
+}
+
 /// Bytes that have been forwarded and not merged.
 struct Unmerged {
     by_shard: Box<[AtomicUsize]>,
@@ -111,6 +122,8 @@ struct Unmerged {
     /// The most for one shard.
     limit: usize,
     is_lost: AtomicBool,
+    /// A [`ReplicaThrottle`]. Only the consuming end changes it.
+    replica_throttle: AtomicUsize,
 }
 
 /// The producing end of one shard.
@@ -145,6 +158,7 @@ pub fn flows(shards: usize, limit: usize, stamps: Stamps) -> (Vec<Flow>, FlowEnd
         total: AtomicUsize::default(),
         limit,
         is_lost: AtomicBool::default(),
+        replica_throttle: AtomicUsize::default(),
     });
     let flow = |(shard, producer)| Flow {
         shard,
@@ -182,6 +196,12 @@ impl Flow {
     #[inline]
     pub fn has_backpressure(&self) -> bool {
         self.unmerged.total.load(Ordering::Relaxed) > BACKPRESSURE_BYTES
+    }
+
+    /// Whether new writes should wait for a replica.
+    #[inline]
+    pub fn replica_throttle(&self) -> ReplicaThrottle {
+        ReplicaThrottle(self.unmerged.replica_throttle.load(Ordering::Relaxed))
     }
 
     /// Called after `hand_on` in lossless mode. Reserves a stamp for new writes that could not be sent: those of an open unit, behind
@@ -290,6 +310,14 @@ impl FlowEnd {
             self.consumer.release(stamp);
         }
         is_done
+    }
+
+    /// Makes new writes wait for a replica, or lets them continue.
+    pub fn set_replica_throttle(&self, is_closed: bool) {
+        let throttle = &self.unmerged.replica_throttle;
+        if ReplicaThrottle(throttle.load(Ordering::Relaxed)).is_closed() != is_closed {
+            throttle.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     /// How far the items have been received.

@@ -51,6 +51,7 @@ mod tests {
             state: ReplicaState::Online,
             offset: 0,
             lag_s: 0,
+            is_throttling: false,
         };
         let mut state = LostReplicas::default();
         let mut check = |ports: &[u16], now_ms, expected: Option<(usize, &str)>| {

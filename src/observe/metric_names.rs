@@ -532,6 +532,11 @@ pub(super) const OWN_FIELDS: &[Field] = &[
         Counter,
     ),
     ("replica_diverged", "replica_diverged", Gauge),
+    (
+        "repl_throttled_milliseconds",
+        "replication_throttled_seconds_total",
+        Counter,
+    ),
     ("eventloop_duration_aof_sum", "log_seconds_total", Counter),
     (
         "expire_cycle_cpu_milliseconds",

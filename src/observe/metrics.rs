@@ -588,6 +588,20 @@ fn replicas(metrics: &mut Metrics, info: &Info<'_>) {
             metrics.line("", &labels, Text(part(value, field)));
         }
     }
+    let help = "Whether writers have waited for the replica within the last second";
+    metrics.begin(
+        ["slotwise_replica_throttling", ""],
+        Gauge.word(),
+        [help, ""],
+    );
+    for value in info.replicas.iter().take(REPLICAS_MAX) {
+        let [ip, port] = ["ip", "port"].map(|name| word(value, name).unwrap_or(""));
+        let address = format!("{ip}:{port}");
+        let mut throttling = info.text("repl_throttled_by").split(' ');
+        let is_throttling = throttling.any(|throttling| throttling == address);
+        let labels = [("slave_ip", ip), ("slave_port", port)];
+        metrics.line("", &labels, Count(is_throttling.into()));
+    }
 }
 
 fn shards(metrics: &mut Metrics, info: &Info<'_>) {

@@ -56,6 +56,12 @@ pub(super) fn write(lines: &mut Lines, report: Option<&Report>, config: &Config)
     let (first, length) = backlog.unwrap_or_default();
     lines.put("repl_backlog_first_byte_offset", first);
     lines.put("repl_backlog_histlen", length);
+    let throttled_ms = report.map_or(0, |report| report.throttled_ms);
+    lines.put("repl_throttled_milliseconds", throttled_ms);
+    let throttling = report.map(Report::throttling_replicas).unwrap_or_default();
+    if !throttling.is_empty() {
+        lines.put("repl_throttled_by", throttling.join(" "));
+    }
 }
 
 fn write_link(lines: &mut Lines, link: &LinkReport, diverged: bool, config: &Config) {
@@ -111,6 +117,7 @@ mod tests {
             failover: "no-failover",
             history,
             backlog: None,
+            throttled_ms: 0,
         }
     }
 
@@ -130,7 +137,7 @@ mod tests {
         );
         let lone = format!(
             "role:master connected_slaves:0 {tail}0 repl_backlog_size:1048576 repl_backlog_first_byte_offset:0 \
-             repl_backlog_histlen:0 "
+             repl_backlog_histlen:0 repl_throttled_milliseconds:0 "
         );
         assert_eq!(text(&report), lone);
         report.replicas.push(ReplicaReport {
@@ -139,13 +146,16 @@ mod tests {
             state: ReplicaState::Online,
             offset: 114,
             lag_s: 1,
+            is_throttling: true,
         });
+        report.throttled_ms = 7;
         report.good_replicas = Some(1);
         report.backlog = Some((1, 114));
         let with_one = format!(
             "role:master connected_slaves:1 min_slaves_good_slaves:1 \
              slave0:ip=127.0.0.1,port=22002,state=online,offset=114,lag=1 {tail}1 repl_backlog_size:1048576 \
-             repl_backlog_first_byte_offset:1 repl_backlog_histlen:114 "
+             repl_backlog_first_byte_offset:1 repl_backlog_histlen:114 repl_throttled_milliseconds:7 \
+             repl_throttled_by:127.0.0.1:22002 "
         );
         assert_eq!(text(&report), with_one);
     }

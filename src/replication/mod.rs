@@ -16,6 +16,7 @@
 //! - `report.rs`: what INFO replication and ROLE say, as the control core knows it at one moment
 //! - `standing.rs`: how a replica's data relate to its primary's
 //! - `status.rs`: what every core knows about this server's part in replication
+//! - `throttle.rs`: when writers wait for a replica that is behind
 //! - `translate.rs`: rewrites the stream for Valkey replicas
 //! - `commit.rs`: what is committed in lossless mode, as the data cores see it
 //! - `commit_latency.rs`: how long that takes
@@ -37,6 +38,7 @@ pub mod relay;
 pub mod report;
 mod standing;
 mod status;
+pub mod throttle;
 mod translate;
 
 pub use backlog::Backlog;

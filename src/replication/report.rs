@@ -37,6 +37,8 @@ pub struct ReplicaReport {
     pub offset: u64,
     /// Seconds since it last acknowledged something; 0 unless it is online.
     pub lag_s: u64,
+    /// Writers have waited for it within the last second.
+    pub is_throttling: bool,
 }
 
 /// The state of a replica's link to its primary: ROLE's words.
@@ -131,9 +133,18 @@ pub struct Report {
     pub history: History,
     /// The backlog's first byte and its length.
     pub backlog: Option<(u64, u64)>,
+    /// The milliseconds for which writers have waited for replicas since the server started.
+    pub throttled_ms: u64,
 }
 
 impl Report {
+    /// The addresses of the replicas for which writers have waited within the last second.
+    pub fn throttling_replicas(&self) -> Vec<String> {
+        let throttling = self.replicas.iter().filter(|replica| replica.is_throttling);
+        let addresses = throttling.map(|replica| format!("{}:{}", replica.ip, replica.port));
+        addresses.collect()
+    }
+
     /// The bytes that the slowest online replica has not acknowledged; `None` without one.
     pub fn lag_bytes(&self) -> Option<u64> {
         self.replicas

@@ -374,6 +374,13 @@ impl Problems {
                 "Check its load and its network. It is disconnected after repl-timeout.",
             );
         }
+        for address in report.throttling_replicas() {
+            self.add(
+                Warning,
+                format!("Writes are slowed down, because the replica {address} cannot keep up."),
+                "Check its CPU, disk and network. Writes return to full speed when it has caught up.",
+            );
+        }
         let summary = match lost.latest() {
             None => return,
             Some((1, address)) => format!("The replica {address} has disconnected."),

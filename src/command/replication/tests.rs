@@ -208,10 +208,12 @@ fn role_tells_of_online_replicas_or_of_the_link() {
         state,
         offset: 12,
         lag_s: 0,
+        is_throttling: false,
     };
     let mut report = Report {
         link: None,
         diverged: false,
+        throttled_ms: 0,
         replicas: vec![
             replica(ReplicaState::WaitsForCopy),
             replica(ReplicaState::Online),

@@ -42,6 +42,7 @@ use crate::engine::clients::migration::Departures;
 use crate::engine::clients::outbox::Outbox;
 use crate::engine::clients::publish_barrier::PublishBarrier;
 use crate::engine::clients::subscriptions::Subscribers;
+use crate::engine::replication::backpressure::ThrottleView;
 use crate::engine::request::suspend::Suspended;
 
 /// See the module documentation.
@@ -55,4 +56,5 @@ pub(crate) struct Clients {
     pub outbox: Outbox,
     pub barrier: PublishBarrier,
     pub suspended: Suspended,
+    pub throttle_view: ThrottleView,
 }

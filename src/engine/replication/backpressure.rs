@@ -1,12 +1,36 @@
-//! Makes writers wait while the control core is behind with the replication stream, so that a burst costs no full sync.
-//! They also wait while the journal has more than `aof-buffer-limit` to commit.
+//! Makes writers wait while the replication stream is behind, so that a burst costs no full sync. The stream is behind while the
+//! control core has much to merge, and while a replica has much to receive (`replication/throttle.rs`).
+//! Writers also wait while the journal has more than `aof-buffer-limit` to commit.
 
 use crate::engine::clients::Clients;
 use crate::engine::context::Context;
+use crate::mesh::flow::ReplicaThrottle;
 use crate::net::Awaited;
 
 /// How often a core checks whether its writers may continue.
 const POLL_MS: i64 = 5;
+
+/// One core's view of the throttle for replicas.
+///
+/// The first core that sees the throttle open can close it again with its own writes, long before the next core checks. So that no
+/// core's writers starve, each opening gives every core one iteration of its event loop, even if the core sees that opening late.
+#[derive(Default)]
+pub(crate) struct ThrottleView {
+    last_seen: ReplicaThrottle,
+    /// The last iteration in which writes run although the throttle is closed.
+    open_until_turn: u64,
+}
+
+impl ThrottleView {
+    /// Whether writers have to wait in the iteration with the number `turn`.
+    fn holds_writers(&mut self, throttle: ReplicaThrottle, turn: u64) -> bool {
+        if self.last_seen.is_closed() && throttle != self.last_seen {
+            self.open_until_turn = turn + 1;
+        }
+        self.last_seen = throttle;
+        throttle.is_closed() && turn > self.open_until_turn
+    }
+}
 
 impl Clients {
     /// Called between requests, after the next tick has been scheduled. While the home shard is lent, the last state holds.
@@ -14,9 +38,12 @@ impl Clients {
     pub(crate) fn update_backpressure(&mut self, cx: &mut Context) {
         let was_on = cx.gates.stream_backpressure;
         if let Some(shard) = &cx.shard {
-            cx.gates.stream_backpressure =
-                shard.flow.as_ref().is_some_and(|it| it.has_backpressure())
-                    || cx.is_journal_behind();
+            let is_stream_behind = shard.flow.as_ref().is_some_and(|flow| {
+                let throttle = flow.replica_throttle();
+                (self.throttle_view).holds_writers(throttle, cx.clock.turn())
+                    || flow.has_backpressure()
+            });
+            cx.gates.stream_backpressure = is_stream_behind || cx.is_journal_behind();
         }
         if cx.gates.stream_backpressure {
             cx.cron.bring_forward(cx.clock.steady_ms() + POLL_MS);

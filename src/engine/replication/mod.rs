@@ -5,10 +5,11 @@
 //! replica's connection to the control core. In lossless mode, `dependencies.rs` finds out what output depends on, and
 //! `commit_gates.rs` holds it until that is committed.
 //! `member.rs` decides whether a member of a standalone group serves requests.
-//! `backpressure.rs` makes writers wait while the control core is behind with the stream. `relay.rs` sends it while that core sleeps.
+//! `backpressure.rs` makes writers wait while the control core or a replica is behind with the stream.
+//! `relay.rs` sends it while that core sleeps.
 
 pub(crate) mod apply;
-mod backpressure;
+pub(crate) mod backpressure;
 pub(crate) mod commit_gates;
 pub(crate) mod cuts;
 mod dependencies;

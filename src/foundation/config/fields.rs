@@ -607,6 +607,8 @@ fields! {
     repl_backlog_size: u64 = "repl-backlog-size";
     /// Seconds without replicas after which the backlog is given up; 0 means never.
     repl_backlog_ttl_s: i64 = "repl-backlog-ttl";
+    /// Whether writers wait for an asynchronous replica that is behind, so that it is not dropped.
+    repl_throttling_enabled: bool = "repl-throttling-enabled";
     /// Seconds of silence after which a link is closed.
     repl_timeout_s: u32 = "repl-timeout";
     /// Seconds between the PINGs in the stream.

@@ -24,12 +24,14 @@ use crate::command::table::commands;
 use crate::control::context::Context;
 use crate::control::replication::Replication;
 use crate::control::replication::replicas::full_sync::FullSyncs;
+use crate::control::replication::replicas::limits::ThrottledTime;
 use crate::control::replication::replicas::sender::Sender;
 use crate::control::replication::replicas::stream::ReplicationStream;
 use crate::control::replication::role::Upstream;
 use crate::mesh::control_message::Candidate;
 use crate::replication::relay::ReplicaSocket;
 use crate::replication::report::ReplicaState;
+use crate::replication::throttle::Throttle;
 use crate::replication::{ChunkQueue, PeerFacts, Status, SyncRequest, Translator};
 use crate::ring::{Completion, Operation};
 use crate::tls::Stream;
@@ -102,9 +104,10 @@ pub(in crate::control) struct Replica {
     pub(in crate::control::replication) sender: Sender,
     pub(in crate::control::replication) is_closed: bool,
     /// Since when it is too far behind for the soft limit, in milliseconds on the steady clock; zero when it is not.
-    over_soft_ms: i64,
+    pub(super) over_soft_ms: i64,
+    pub(super) throttle: Throttle,
     /// Its number in the order of connecting.
-    came: u64,
+    pub(super) came: u64,
 }
 
 impl Replica {
@@ -231,6 +234,7 @@ pub(in crate::control) struct Replicas {
     /// These counts have changed: a new report is due at the end of the turn, for scripts, which cannot ask this core.
     pub(in crate::control::replication) report_due: bool,
     pub(in crate::control::replication) full_syncs: FullSyncs,
+    pub(super) throttled_time: ThrottledTime,
 }
 
 impl Replicas {
@@ -329,14 +333,6 @@ impl Replicas {
         self.trim_backlog(cx, stream);
     }
 
-    /// Checks every replica against the limit of its output.
-    fn limit_replicas(&mut self, cx: &Context, stream: &mut ReplicationStream) {
-        let places: Vec<u32> = self.iter().map(|replica| replica.place).collect();
-        for place in places {
-            self.limit_replica(cx, stream, place);
-        }
-    }
-
     pub(in crate::control::replication) fn trim_backlog(
         &self,
         cx: &Context,
@@ -371,39 +367,6 @@ impl Replicas {
     ) {
         if let Some(replica) = self.get_mut(place) {
             replica.send_more(&cx.observatory.replication, stream);
-        }
-    }
-
-    /// Closes a replica that is too far behind, as `client-output-buffer-limit` says.
-    fn limit_replica(&mut self, cx: &Context, stream: &mut ReplicationStream, place: u32) {
-        let Some(backlog) = &stream.backlog else {
-            return;
-        };
-        let Some(replica) = self.get_mut(place).filter(|one| one.needs_stream()) else {
-            return;
-        };
-        let behind = backlog.next().saturating_sub(replica.next);
-        let limits = &cx.config.client_output_buffer_limit[1];
-        // A limit below the backlog's size would make no sense: that much is kept anyway.
-        let hard = match limits.hard_bytes {
-            0 => u64::MAX,
-            hard => hard.max(cx.config.repl_backlog_size),
-        };
-        let now = steady_ms();
-        if limits.soft_bytes == 0 || behind <= limits.soft_bytes {
-            replica.over_soft_ms = 0;
-        } else if replica.over_soft_ms == 0 {
-            replica.over_soft_ms = now;
-        }
-        let too_long = replica.over_soft_ms > 0
-            && now - replica.over_soft_ms > limits.soft_seconds as i64 * 1000;
-        if behind > hard || too_long {
-            let line = self.line_of(place);
-            log::warn!(
-                "Client {line} scheduled to be closed ASAP for overcoming of output buffer limits."
-            );
-            cx.counters().output_limit_closed.add(1);
-            self.close_replica(cx, stream, place);
         }
     }
 
@@ -599,6 +562,7 @@ impl Replication {
             sender: Sender::new(token_of(place)),
             is_closed: false,
             over_soft_ms: 0,
+            throttle: Throttle::default(),
             came: self.replicas.came,
         }));
         self.take_or_refuse(cx, place, &request);
@@ -652,6 +616,7 @@ impl Replication {
         if std::mem::take(&mut self.replicas.is_corked) {
             self.replicas.stream_grew(cx, &mut self.stream);
         }
+        self.throttle_writers(cx);
         if std::mem::take(&mut self.replicas.report_due) {
             self.publish_report(cx);
         }

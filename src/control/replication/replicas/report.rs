@@ -91,6 +91,7 @@ impl Replication {
                 state: replica.state(),
                 offset: replica.acked,
                 lag_s: replica.lag_s(now),
+                is_throttling: replica.throttle.has_held_writers(now),
             });
         let backlog = self.stream.backlog.as_ref();
         Report {
@@ -103,6 +104,7 @@ impl Replication {
             failover: self.failover_state(),
             history: self.stream.history,
             backlog: backlog.map(|backlog| (backlog.first(), backlog.len())),
+            throttled_ms: self.replicas.throttled_time.total_ms,
         }
     }
 

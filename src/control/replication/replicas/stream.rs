@@ -121,6 +121,13 @@ impl ReplicationStream {
         self.flows.as_ref().map(|flows| flows.received)
     }
 
+    /// Tells the data cores whether their writers have to wait for a replica.
+    pub(super) fn set_replica_throttle(&self, is_closed: bool) {
+        if let Some(flows) = &self.flows {
+            flows.set_replica_throttle(is_closed);
+        }
+    }
+
     /// Whether the shards send their changes here.
     pub fn has_flows(&self) -> bool {
         self.flows.is_some()

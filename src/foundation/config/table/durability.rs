@@ -346,6 +346,14 @@ pub(super) const DIRECTIVES: &[Directive] = &[
         Honoured,
     ),
     Directive::new(
+        "repl-throttling-enabled",
+        None,
+        Kind::YesNo,
+        "no",
+        AtRunTime,
+        Honoured,
+    ),
+    Directive::new(
         "repl-timeout",
         None,
         Kind::Number(1, INT_MAX),

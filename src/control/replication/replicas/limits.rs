@@ -1,0 +1,161 @@
+//! Keeps replicas within `client-output-buffer-limit`. Either writers wait for a replica (`replication/throttle.rs`), or the
+//! replica is dropped when it is too far behind.
+
+use crate::base::clock::steady_ms;
+use crate::base::seldom::Seldom;
+use crate::config::Config;
+use crate::control::context::Context;
+use crate::control::replication::Replication;
+use crate::control::replication::replicas::replica::{Replica, Replicas, Stage};
+use crate::control::replication::replicas::stream::ReplicationStream;
+use crate::replication::throttle::{OutputLimits, Phase, Progress};
+
+/// The index of the replicas' class in `client-output-buffer-limit`.
+const REPLICA_CLASS: usize = 1;
+
+static THROTTLED: Seldom = Seldom::new();
+
+/// How long writers have waited for replicas. Times are in milliseconds on the steady clock.
+#[derive(Default)]
+pub(in crate::control::replication) struct ThrottledTime {
+    pub total_ms: u64,
+    /// While writers wait: the time up to which `total_ms` has been counted.
+    counted_until_ms: Option<i64>,
+}
+
+impl ThrottledTime {
+    fn update(&mut self, is_throttled: bool, now_ms: i64) {
+        if let Some(counted_until_ms) = self.counted_until_ms {
+            self.total_ms += (now_ms - counted_until_ms) as u64;
+        }
+        self.counted_until_ms = is_throttled.then_some(now_ms);
+    }
+}
+
+fn output_limits(config: &Config) -> OutputLimits {
+    let limits = &config.client_output_buffer_limit[REPLICA_CLASS];
+    OutputLimits {
+        // A limit below the backlog's size would make no sense: that much is kept anyway.
+        hard: (limits.hard_bytes > 0).then(|| limits.hard_bytes.max(config.repl_backlog_size)),
+        soft: (limits.soft_bytes > 0).then_some(limits.soft_bytes),
+    }
+}
+
+impl Replicas {
+    /// Checks every replica against the limit of its output.
+    pub(super) fn limit_replicas(&mut self, cx: &Context, stream: &mut ReplicationStream) {
+        let places: Vec<u32> = self.iter().map(|replica| replica.place).collect();
+        for place in places {
+            self.limit_replica(cx, stream, place);
+        }
+    }
+
+    /// Closes a replica that is too far behind, unless writers wait for it instead.
+    pub(super) fn limit_replica(
+        &mut self,
+        cx: &Context,
+        stream: &mut ReplicationStream,
+        place: u32,
+    ) {
+        let Some(backlog) = &stream.backlog else {
+            return;
+        };
+        let Some(replica) = self.get_mut(place).filter(|replica| replica.needs_stream()) else {
+            return;
+        };
+        if replica.throttle.is_protecting() {
+            replica.over_soft_ms = 0;
+            return;
+        }
+        let unsent_bytes = backlog.next().saturating_sub(replica.next);
+        let exceeds = |limit: Option<u64>| limit.is_some_and(|bytes| unsent_bytes > bytes);
+        let limits = output_limits(&cx.config);
+        let now_ms = steady_ms();
+        if !exceeds(limits.soft) {
+            replica.over_soft_ms = 0;
+        } else if replica.over_soft_ms == 0 {
+            replica.over_soft_ms = now_ms;
+        }
+        let soft_seconds = cx.config.client_output_buffer_limit[REPLICA_CLASS].soft_seconds;
+        let has_lagged_too_long =
+            replica.over_soft_ms > 0 && now_ms - replica.over_soft_ms > soft_seconds as i64 * 1000;
+        if !exceeds(limits.hard) && !has_lagged_too_long {
+            return;
+        }
+        let could_throttle =
+            !cx.config.repl_throttling_enabled && stream.has_flows() && !replica.facts.is_backup();
+        let advice = match could_throttle {
+            true => {
+                " If this replica works but is slower than its primary, 'repl-throttling-enabled yes' makes writers wait for it."
+            }
+            false => "",
+        };
+        let line = self.line_of(place);
+        log::warn!(
+            "Client {line} scheduled to be closed ASAP for overcoming of output buffer limits.{advice}"
+        );
+        cx.counters().output_limit_closed.add(1);
+        self.close_replica(cx, stream, place);
+    }
+}
+
+impl Replication {
+    /// Makes writers wait, or lets them continue. Called in every iteration of the control core.
+    pub(super) fn throttle_writers(&mut self, cx: &Context) {
+        let now_ms = steady_ms();
+        let limits = output_limits(&cx.config);
+        let stream_end = (self.stream.backlog.as_ref()).map_or(0, |backlog| backlog.next());
+        let mut must_wait = false;
+        for place in 0..self.replicas.places.len() as u32 {
+            let phase = (self.replicas.get(place)).map(|replica| self.phase_of(cx, replica));
+            let Some((replica, phase)) = self.replicas.get_mut(place).zip(phase) else {
+                continue;
+            };
+            let progress = Progress {
+                sent: replica.next,
+                acknowledged: replica.acked,
+            };
+            let unsent_bytes = stream_end.saturating_sub(replica.next);
+            let was_reported = replica.throttle.has_held_writers(now_ms);
+            if !(replica.throttle).update(phase, progress, unsent_bytes, limits, now_ms) {
+                continue;
+            }
+            must_wait = true;
+            if !was_reported && let Some(more) = THROTTLED.due() {
+                let name = replica.name();
+                log::info!("Slowing down writes, because replica {name} is behind.{more}");
+            }
+        }
+        self.replicas.throttled_time.update(must_wait, now_ms);
+        self.stream.set_replica_throttle(must_wait);
+    }
+
+    fn phase_of(&self, cx: &Context, replica: &Replica) -> Phase {
+        // Only a primary produces its stream. A replica cannot slow down the stream that it passes on.
+        if !self.stream.has_flows()
+            || !replica.needs_stream()
+            || replica.facts.is_backup()
+            || replica.diverged
+        {
+            return Phase::Ignored;
+        }
+        match replica.stage {
+            Stage::Follows if self.is_awaited_by_commits(replica) => Phase::InSync,
+            _ if !cx.config.repl_throttling_enabled => Phase::Ignored,
+            Stage::Follows => Phase::Streaming,
+            _ => Phase::FullSync,
+        }
+    }
+
+    /// Whether commits wait for acknowledgements on this connection. A replica that has reconnected may still have an older one.
+    fn is_awaited_by_commits(&self, replica: &Replica) -> bool {
+        let (Some(rule), Some(token)) = (self.lossless.rule(), replica.facts.token) else {
+            return false;
+        };
+        let is_newer = |other: &Replica| {
+            other.came > replica.came
+                && (other.facts.token).is_some_and(|other| other.replica.node == token.replica.node)
+        };
+        rule.waits_for.contains(&token.replica) && !self.replicas.iter().any(is_newer)
+    }
+}

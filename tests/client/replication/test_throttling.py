@@ -1,0 +1,142 @@
+"""With `repl-throttling-enabled yes`, writers wait for a replica that works, and it needs no further full sync."""
+
+import contextlib
+import itertools
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from replication_kit import DEBUG, QUICK, Node, Proxy, wait_same
+from support import wait_until
+from web_kit import Site
+
+MEGABYTE = 1 << 20
+LIMIT_BYTES = 8 * MEGABYTE
+LIMITED = ("--client-output-buffer-limit", f"replica {LIMIT_BYTES} 0 0", "--save", "")
+THROTTLED = (*LIMITED, "--repl-throttling-enabled", "yes")
+VALUE = b"x" * 50_000
+#: More than the limit and the sockets' buffers together.
+BEYOND_THE_LIMIT = 4 * LIMIT_BYTES
+
+
+def slow_replica(topology, primary):
+    """A replica that takes the stream at 8 MB per second, and the proxy that slows it down."""
+    proxy = topology.keep(Proxy(primary.port))
+    proxy.rate = 8 * MEGABYTE
+    replica = topology.replica()
+    replica.must("REPLICAOF", "127.0.0.1", proxy.port)
+    replica.wait_up()
+    wait_until(lambda: "Started streaming" in primary.log(), 15, "the stream")
+    return replica, proxy
+
+
+@contextlib.contextmanager
+def writers(primary, count=8):
+    """Runs clients that write as fast as they can. Yields the number of pipelines that each has completed."""
+    stop, pipelines = threading.Event(), [0] * count
+
+    def write(number):
+        with primary.client(timeout=120) as client:
+            for round_number in itertools.takewhile(lambda _: not stop.is_set(), itertools.count()):
+                assert client.pipeline([("SET", f"key:{number}", VALUE), ("INCR", f"count:{number}")]) == [b"OK", round_number + 1]
+                pipelines[number] += 1
+
+    with ThreadPoolExecutor(count) as pool:
+        running = [pool.submit(write, number) for number in range(count)]
+        try:
+            yield pipelines
+        finally:
+            stop.set()
+        for writer in running:
+            writer.result()
+
+
+def wait_for_writes(pipelines, byte_count):
+    goal = sum(pipelines) + byte_count // len(VALUE)
+    wait_until(lambda: sum(pipelines) >= goal, 30, f"{byte_count} bytes to be written")
+
+
+def test_by_default_a_slow_replica_is_dropped_and_the_log_names_the_directive(topology):
+    primary = topology.primary(*LIMITED)
+    slow_replica(topology, primary)[1].rate = MEGABYTE // 4
+    with writers(primary):
+        wait_until(lambda: "'repl-throttling-enabled yes' makes writers wait" in primary.log(), 30, "the replica to be dropped")
+    assert primary.info()["repl_throttled_milliseconds"] == "0"
+
+
+@pytest.mark.ends("primary", default=("s1:s1", "s16:s16", "s4:r"))
+def test_all_writers_slow_down_for_a_slow_replica(topology):
+    primary = topology.primary(*THROTTLED)
+    replica, _ = slow_replica(topology, primary)
+    with writers(primary) as pipelines:
+        wait_until(lambda: primary.info().get("repl_throttled_by") == f"127.0.0.1:{replica.port}", 30, "INFO to name the replica")
+        before = list(pipelines)
+        wait_for_writes(pipelines, BEYOND_THE_LIMIT)
+        assert all(now > earlier for now, earlier in zip(pipelines, before, strict=True)), "a writer has starved"
+    wait_same(primary, replica)
+    assert (primary.stat("sync_full"), primary.stat("client_output_buffer_limit_disconnections")) == (1, 0)
+    assert int(primary.info()["repl_throttled_milliseconds"]) > 0
+    wait_until(lambda: "repl_throttled_by" not in primary.info(), 10, "the throttle to end")
+
+
+def test_a_write_beyond_the_limit_holds_later_writes_but_no_reads(topology):
+    primary = topology.primary(*THROTTLED)
+    primary.must("SET", "other", 1)
+    replica, proxy = slow_replica(topology, primary)
+    proxy.rate = 2 * MEGABYTE
+    primary.must("SET", "large", bytes(2 * BEYOND_THE_LIMIT))
+    with primary.client(timeout=120) as writer:
+        wait_until(lambda: "repl_throttled_by" in primary.info(), 10, "the throttle")
+
+        def is_held():
+            writer.send("INCR", "later")
+            return primary.info("clients")["blocked_clients"] == "1"
+
+        wait_until(is_held, 10, "a write to wait")
+        assert primary.must("GET", "other") == b"1"
+        proxy.rate = 0
+        assert writer.read()[0].value() == 1
+    wait_same(primary, replica)
+    assert primary.stat("sync_full") == 1
+
+
+def test_a_replica_that_stops_is_dropped_and_writes_continue(topology):
+    primary = topology.primary(*THROTTLED)
+    replica = topology.replica(primary)
+    with writers(primary) as pipelines, replica.server.suspended():
+        wait_until(lambda: primary.stat("client_output_buffer_limit_disconnections") == 1, 30, "the replica to be dropped")
+        wait_for_writes(pipelines, BEYOND_THE_LIMIT)
+
+
+def test_a_full_sync_completes_under_load(topology):
+    primary = topology.primary(*THROTTLED, "--rdb-key-save-delay", "2000")
+    primary.must("DEBUG", "POPULATE", 4000)
+    with writers(primary) as pipelines:
+        wait_for_writes(pipelines, MEGABYTE)
+        replica = topology.replica(primary)
+        wait_for_writes(pipelines, BEYOND_THE_LIMIT)
+    wait_same(primary, replica)
+    assert primary.stat("sync_full") == 1 and int(primary.info()["repl_throttled_milliseconds"]) > 0
+
+
+def test_a_replica_does_not_wait_for_its_own_replicas(topology):
+    primary = topology.primary("--save", "")
+    middle = topology.replica(primary, *THROTTLED)
+    slow_replica(topology, middle)[1].rate = MEGABYTE // 4
+    with writers(primary):
+        wait_until(lambda: middle.stat("client_output_buffer_limit_disconnections") > 0, 30, "the last replica to be dropped")
+    assert "repl-throttling-enabled" not in middle.log()
+
+
+def test_the_metrics_and_the_dashboard_name_the_replica(topology, servers):
+    with Site(servers, *DEBUG, *QUICK, *THROTTLED) as site:
+        primary = Node(site.server, "s4")
+        replica, _ = slow_replica(topology, primary)
+        gauge = f'slotwise_replica_throttling{{slave_ip="127.0.0.1",slave_port="{replica.port}"}}'
+        wait_until(lambda: site.metrics().get(gauge) == "0", 20, "the gauge")
+        with writers(primary):
+            site.wait_for_problem("warning", f"Writes are slowed down, because the replica 127.0.0.1:{replica.port} cannot keep up")
+            wait_until(lambda: site.metrics()[gauge] == "1", 20, "the gauge to rise")
+        assert float(site.metrics()["slotwise_replication_throttled_seconds_total"]) > 0
+        site.wait_for_no_problems()
+        primary.forget()
