@@ -117,6 +117,8 @@ simulation() {
     step simulation-waits tools/simulate.sh "$server" 0-80 --waits --covering
     step simulation-hot-keys tools/simulate.sh "$server" 0-40 --fault KeyMigration
     step simulation-groups tools/simulate.sh "$server" 0-16 --group
+    step simulation-bursts tools/simulate.sh "$server" 0-24 --fault WriteBurst
+    step simulation-group-bursts tools/simulate.sh "$server" 0-12 --fault WriteBurst --group
     step simulation-determinism tools/simulate.sh "$server" 140-148 --twice
 }
 

@@ -9,7 +9,7 @@ use crate::operator::{attempt, migrate, promote, set_lossless, standalone_primar
 use crate::setup::{Mode, Setup};
 use crate::workload::TAGS;
 use crate::world::{Result, World, note};
-use crate::{availability, data_files, group, runbook, verbs, waits};
+use crate::{availability, data_files, group, runbook, verbs, waits, write_burst};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Fault {
@@ -41,6 +41,8 @@ pub enum Fault {
     ModeSwitch,
     /// One node has other timeouts than the rest.
     MixedTimeouts,
+    /// See `write_burst.rs`.
+    WriteBurst,
     // See `verbs.rs`.
     Reshard,
     Rebalance,
@@ -102,6 +104,7 @@ pub const FAULTS: &[(Fault, usize)] = &[
     (StalledLeader, 12),
     (FullDisk, 2),
     (LastingPartition, 2),
+    (WriteBurst, 2),
 ];
 
 impl Fault {
@@ -127,6 +130,8 @@ impl Fault {
             Failover | MixedTimeouts | RollingRestart | NewAddress | Import | Administration
             | Reset | Removal => setup.mode != Mode::Standalone,
             ModeSwitch => is_lossless,
+            // With forced waits, the server may be out of memory.
+            WriteBurst => is_lossless && !setup.forces_waits,
             MajorityLoss => is_lossless && setup.copies_min() == 1,
             Repair | Restore => is_lossless && setup.appendfsync.is_some(),
             // In the default mode, an election needs most primaries.
@@ -199,6 +204,7 @@ impl Fault {
         match (earlier, self) {
             _ if self.comes_first() || self == ModeSwitch => false,
             _ if earlier.moves_data() && self.moves_data() => false,
+            (WriteBurst, WriteBurst) => false,
             // A takeover during a partition is documented to split the cluster.
             (MajorityLoss, _) => self.keeps_roles(),
             // The group may have only one other copy.
@@ -428,6 +434,7 @@ async fn strike_host(
             }
             _ => attempt(world, host, "CLUSTER FAILOVER FORCE").await,
         },
+        WriteBurst => write_burst::strike(world, host, tag, random).await,
         AtomicMigration | KeyMigration => migrate(world, cluster, fault == AtomicMigration).await,
     }
     note(format!("fault {fault:?} ends on node {host}"));
@@ -454,6 +461,9 @@ fn victim(world: &World, cluster: &[Node], fault: Fault, random: &mut Random) ->
     match fault {
         Failover | ForcedFailover | Reset | Removal => replica,
         Replacement => random.pick(&[primary, replica]),
+        WriteBurst => (cluster.iter())
+            .find(|node| node.is_primary && node.owns(TAGS[0].1))
+            .map_or(primary, |node| node.host),
         _ if fault.comes_first() || fault.is_procedure() => {
             random.pick(&[primary, primary, replica])
         }

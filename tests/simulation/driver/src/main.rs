@@ -22,6 +22,7 @@ mod verbs;
 mod waits;
 mod workload;
 mod world;
+mod write_burst;
 
 use std::collections::BTreeMap;
 use std::ops::Range;

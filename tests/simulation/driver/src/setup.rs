@@ -6,6 +6,8 @@ use kernel::host::Host;
 use kernel::random::Random;
 use kernel::{DRIVER, Kernel, MS, SECOND, US};
 
+use crate::write_burst::OUTPUT_LIMIT_BYTES;
+
 /// Two `--save` spaces pass an empty argument.
 pub const ARGUMENTS: &str = "--io-backend epoll --pin no --jemalloc-bg-thread no --maxclients 200 --protected-mode no --save  \
     --enable-debug-command yes --repl-diskless-sync-delay 0 --repl-ping-replica-period 1 --repl-timeout 3 --shutdown-timeout 1";
@@ -106,6 +108,10 @@ impl Setup {
             arguments += CLUSTER_ARGUMENTS;
         }
         if mode == Mode::Lossless {
+            if !forces_waits {
+                arguments +=
+                    &format!(" --client-output-buffer-limit replica {OUTPUT_LIMIT_BYTES} 0 0");
+            }
             if !is_group {
                 arguments += " --cluster-lossless yes";
             }
