@@ -122,6 +122,9 @@ impl Core {
                     .take(order, self.cx.index, self.cx.shards);
             }
             CoreMessage::Notice(notice) => self.clients.deliver_notice(&mut self.cx, &notice),
+            CoreMessage::DismissWriter { client_id } => {
+                self.clients.dismiss_writer_by_id(&mut self.cx, client_id)
+            }
             CoreMessage::DropAllKeys => on_drop_all_keys(&mut self.cx),
             CoreMessage::DropSharedCatalog => on_drop_shared_catalog(&mut self.cx),
             CoreMessage::Answer { ticket, answer } => self.on_answer(ticket, answer),

@@ -73,6 +73,11 @@ pub enum CoreMessage {
         /// The answer.
         answer: CoreAnswer,
     },
+    /// A script has tried to write on this replica of a group. The core that serves its client closes the connection.
+    DismissWriter {
+        /// The ID of the client.
+        client_id: u64,
+    },
     /// A client no longer watches these keys of the receiver's shard.
     Forget {
         /// Its watch.

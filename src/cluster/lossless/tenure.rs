@@ -36,6 +36,8 @@ pub struct Inputs<'a> {
     pub is_sole_primary: bool,
     /// A change of the in-sync set is waiting for its outcome.
     pub is_proposing: bool,
+    /// How long the primary holds output without a lease, before it refuses its clients.
+    pub unleased_limit_ms: i64,
     /// The nodes that may join the in-sync set, unless all may.
     pub eligible: Option<&'a [NodeId]>,
 }
@@ -242,7 +244,7 @@ impl Tenure {
         }
         self.outage = match changes.len() > removable {
             true => Some(ErrorReply::LOSSLESS_NO_REPLICAS),
-            false => (now_ms - self.leased_ms >= inputs.timing.stall_ms())
+            false => (now_ms - self.leased_ms >= inputs.unleased_limit_ms)
                 .then_some(ErrorReply::LOSSLESS_NO_LEASE),
         };
         // An earlier primary that is stopping ends its lease only by following this one, so it stays until it has.

@@ -280,6 +280,7 @@ impl Primary {
             replicas_min: self.replicas_min,
             is_sole_primary: self.is_sole_primary,
             is_proposing: false,
+            unleased_limit_ms: TIMING.stall_ms(),
         });
         changes.into_iter().map(|(change, _)| change).collect()
     }

@@ -34,6 +34,12 @@ impl Timing {
 
     /// How long a primary holds output without progress.
     pub fn stall_ms(self) -> i64 {
-        self.node_timeout_ms.max(4 * self.lease_ms)
+        self.node_timeout_ms.max(self.shortest_stall_ms())
+    }
+
+    /// The least that `stall_ms` can be. A failover takes less, so a primary that has been cut off for this long has been replaced
+    /// if that is possible.
+    pub fn shortest_stall_ms(self) -> i64 {
+        4 * self.lease_ms
     }
 }

@@ -30,11 +30,12 @@ impl Clients {
 impl Core {
     /// The server has become a replica or a primary, or its link has come up or gone down.
     pub(crate) fn set_role(&mut self, role: Role) {
+        let was_replica = self.cx.role.is_replica;
         self.cx.role = role;
         self.cx.role_configured();
         self.memory
             .memory_configured(&mut self.cx, &mut self.clients);
-        self.clients.update_member_role(&mut self.cx);
+        self.clients.update_member_role(&mut self.cx, was_replica);
         if role.has_become_replica {
             self.clients.unblock_for_role(&mut self.cx);
         }

@@ -24,6 +24,7 @@ use crate::engine::eviction::Memory;
 use crate::engine::eviction::Room;
 use crate::engine::persistence::load::check_loading;
 use crate::engine::persistence::slow_disk::{note_read, note_refusal};
+use crate::engine::replication::member::dismiss_misdirected_publisher;
 use crate::engine::request::gate::{self, Obstacle};
 use crate::engine::request::parse::{Found, Item, resolve_command};
 use crate::engine::request::pipeline::Flow;
@@ -295,6 +296,9 @@ impl Core {
                 self.clients
                     .stop_at(&mut self.cx, connection, (command, args), obstacle),
             );
+        }
+        if self.cx.gates.read_only && matches!(command.spec.name, "PUBLISH" | "SPUBLISH") {
+            dismiss_misdirected_publisher(&self.cx, connection);
         }
         if room == Room::Later {
             return Some(

@@ -12,6 +12,7 @@ use crate::resp::request::Args;
 use crate::engine::clients::Clients;
 use crate::engine::clients::permissions::note_refusal;
 use crate::engine::context::Context;
+use crate::engine::replication::member::dismiss_writer;
 use crate::engine::request::pipeline::Flow;
 use crate::engine::transaction::multi::forget_watches;
 
@@ -38,6 +39,9 @@ impl Clients {
             note_refusal(cx, who, context, command, args, &refusal);
         }
         let error = refusal.into_reply(&connection.client.user, command);
+        if error == ErrorReply::READONLY {
+            dismiss_writer(cx, connection);
+        }
         self.refuse_command(cx, connection, command, &error)
     }
 

@@ -28,6 +28,7 @@ use crate::engine::cluster::slots::redirection_on_held;
 use crate::engine::context::{Context, Held, begin_unit_on};
 use crate::engine::core::Core;
 use crate::engine::persistence::log::end_unit_on;
+use crate::engine::replication::member::dismiss_script_writer;
 use crate::engine::request::plan::Plan;
 use crate::engine::request::window::need_of;
 use host::{Leaving, ScriptHost, log_line};
@@ -247,6 +248,9 @@ impl Core {
                 self.cx
                     .failed_for(&args.caller, command, &error, out, start);
             }
+        }
+        if self.cx.gates.read_only && out[start..].starts_with(b"-READONLY ") {
+            dismiss_script_writer(&mut self.cx, client.id);
         }
         // The time of the called commands is counted for them and for the script.
         self.cx.clock.restart(begun);

@@ -216,6 +216,8 @@ impl Lossless {
             return;
         }
         let eligible = self.role.eligible.clone();
+        let hears_most_keepers =
+            record.has_majority(|keeper| self.was_heard(keeper.node, self.timing.lease_ms));
         let inputs = Inputs {
             group,
             eligible: eligible.as_deref(),
@@ -229,6 +231,11 @@ impl Lossless {
             is_proposing: self.is_pending(|change| {
                 matches!(change, Change::AddReplica(_) | Change::RemoveReplica(_))
             }),
+            // The clients of a standalone group look for a successor only when they lose their connection.
+            unleased_limit_ms: match cx.env.is_standalone() && !hears_most_keepers {
+                true => self.timing.shortest_stall_ms(),
+                false => self.timing.stall_ms(),
+            },
         };
         let role = &mut self.role;
         let tenure = role.tenure.as_mut().expect("a promotion begins a tenure");
@@ -252,10 +259,7 @@ impl Lossless {
         }
         // A primary that can send but not receive would remove the replicas that could replace it, and never learn the outcome.
         let is_removal = |(change, _): &(Change, _)| matches!(change, Change::RemoveReplica(_));
-        let recent_ms = timing.lease_ms;
-        if changes.iter().any(is_removal)
-            && !record.has_majority(|keeper| self.was_heard(keeper.node, recent_ms))
-        {
+        if changes.iter().any(is_removal) && !hears_most_keepers {
             changes.retain(|change| !is_removal(change));
             for keeper in &record.keepers {
                 self.tell(cx, keeper.node, Message::Ping);
