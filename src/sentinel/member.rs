@@ -110,15 +110,13 @@ impl Query {
                 let primary = view.primary().ok_or_else(|| not_ready(view))?;
                 primary_fields(view, primary).write(reply);
             }
-            Query::Address => match view.primary() {
-                // Without an address, a client asks the next member.
-                Some(primary) if view.is_current && args.get(2) == view.name.as_bytes() => {
-                    reply.array(2);
-                    reply.bulk(primary.address.host.as_bytes());
-                    reply.bulk_integer(primary.address.port.into());
-                }
-                _ => reply.null_array(),
-            },
+            Query::Address if args.get(2) != view.name.as_bytes() => reply.null_array(),
+            Query::Address => {
+                let primary = primary_for_clients(view).ok_or(ErrorReply::GROUP_PRIMARY_UNKNOWN)?;
+                reply.array(2);
+                reply.bulk(primary.address.host.as_bytes());
+                reply.bulk_integer(primary.address.port.into());
+            }
             Query::Replicas => {
                 reply.array(view.replicas().count());
                 (view.replicas()).for_each(|it| replica_fields(view, it).write(reply));
@@ -140,6 +138,17 @@ impl Query {
         }
         Ok(())
     }
+}
+
+/// The last known primary, as a Sentinel names it even when it is cut off. The exception is a primary that is cut off together with
+/// this member: it cannot serve, and clients that were sent to it would never ask the members that know its successor.
+/// A server that has left the group names no primary either, because its answer would stay outdated for ever.
+fn primary_for_clients(view: &GroupView) -> Option<&MemberView> {
+    let is_cut_off = |primary: &MemberView| {
+        !view.is_current && primary.is_up && (primary.is_myself || primary.has_outage)
+    };
+    view.primary()
+        .filter(|primary| !view.has_left && !is_cut_off(primary))
 }
 
 fn not_ready(view: &GroupView) -> ErrorReply {

@@ -46,7 +46,7 @@ def start_group(servers, *extra, count=3):
 
 
 def ask_again(server, *words):
-    """Repeats a request whose connection the member closes, as it does when it becomes a replica."""
+    """Repeats a request whose connection the member closes, as it does when its role changes."""
     for _ in range(3):
         with contextlib.suppress(ConnectionError):
             return ask(server, *words)
@@ -71,7 +71,7 @@ def formed(group):
         try:
             roles = [ask(one, "ROLE") for one in group]
             seen[:] = map(state, group)
-        except OSError:  # a demoted primary closes its clients
+        except OSError:  # a member closes its clients when its role changes
             return False
         if any(role[0] == b"slave" and role[3] != b"connected" for role in roles):
             return False

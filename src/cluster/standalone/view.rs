@@ -43,6 +43,8 @@ pub struct MemberView {
     pub silent_ms: i64,
     /// It is a replica that applies the stream of its primary.
     pub is_linked: bool,
+    /// It reports that it refuses requests for data.
+    pub has_outage: bool,
     /// Its replication offset.
     pub offset: u64,
 }
@@ -62,6 +64,8 @@ pub struct GroupView {
     pub quorum: usize,
     /// This member hears most members, or has a lease. Otherwise the group may have a primary that it does not know.
     pub is_current: bool,
+    /// This server has been removed from the group, and learns of no further changes.
+    pub has_left: bool,
     /// Why the group cannot serve, as far as this member knows.
     pub reason: Option<String>,
     /// While the group has no serving primary: the reachable member with the most data.

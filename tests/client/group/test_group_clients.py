@@ -6,7 +6,7 @@ import urllib.request
 import ports
 import pytest
 from cluster_kit import ask, configure, kill, shut_down
-from group_kit import NAME, ask_sentinel, formed, is_closed, members, sentinel, start_group, state
+from group_kit import NAME, ask_again, ask_sentinel, formed, is_closed, members, sentinel, start_group, state, wait_for_reason
 from lossless_kit import AOF
 from support import wait_until
 
@@ -94,15 +94,16 @@ def test_a_stopping_primary_hands_over_and_roles_cannot_be_set_by_hand(servers):
     assert ask(formed(replicas)[0], "INCR", "a") == 2
 
 
-def test_a_member_that_is_cut_off_names_no_primary(servers):
+def test_a_replica_that_is_cut_off_names_the_last_primary(servers):
     primary, survivor, other = start_group(servers)
     kill(other)
     kill(primary)
-    wait_until(lambda: ask_sentinel(survivor, "GET-MASTER-ADDR-BY-NAME", NAME) is None, 20, "no address")
+    wait_for_reason(survivor, "cannot reach most members")
+    assert ask_sentinel(survivor, "GET-MASTER-ADDR-BY-NAME", NAME) == place(primary)
     shown = fields(ask_sentinel(survivor, "MASTER", NAME))
     assert "s_down" in shown["flags"] and "s-down-time" in shown
     assert ask_sentinel(survivor, "CKQUORUM", NAME).startswith(b"NOQUORUM")
-    assert state(survivor)["state"] == "down" and "cannot reach most members" in state(survivor)["reason"]
+    assert state(survivor)["state"] == "down"
 
 
 def test_the_http_probe_is_true_only_on_the_primary(servers):
@@ -140,7 +141,7 @@ def test_a_primary_in_an_endless_script_is_replaced(servers, is_requested):
         def is_replaced():
             if is_requested:
                 ask_sentinel(replicas[0], "FAILOVER", NAME)
-            return any(ask(one, "ROLE")[0] == b"master" for one in replicas)
+            return any(ask_again(one, "ROLE")[0] == b"master" for one in replicas)
 
         wait_until(is_replaced, 30, "a successor")
         kill(old)

@@ -7,7 +7,7 @@ import programs
 import pytest
 import redis
 import tls_kit
-from cluster_kit import ask, kill, log_of
+from cluster_kit import ask, kill, log_of, shut_down
 from group_kit import NAME, formed, members, sentinel, set_list, wait_for_reason
 from ports import BUS_OFFSET
 from support import Client, ProtocolError, encode, wait_until
@@ -108,3 +108,30 @@ def test_a_group_with_host_names_speaks_tls_between_members_and_on_its_sentinel_
     kill(primary)
     formed([one for one in group if one is not primary])
     assert found.master_for(NAME).incr("a") == 2
+
+
+def test_members_with_another_password_say_so_and_advise_no_takeover(servers):
+    primary, *replicas = formed([one.start() for one in with_password(servers)])
+    for count, replica in enumerate(replicas, 1):
+        shut_down(replica)
+        replica.command += ["--requirepass", "new"]
+        replica.login = ("new",)
+        replica.start()
+        for changed in replicas[:count]:
+            assert "TAKEOVER" not in wait_for_reason(changed, "refuses this member: the password or the user is wrong")
+    assert ask(primary, "SET", "a", 1) == b"OK"
+
+
+def test_the_password_can_be_changed_while_the_group_serves(servers):
+    group = formed([one.start() for one in with_password(servers)])
+    for one in group:
+        assert ask(one, "ACL", "SETUSER", "default", ">new") == b"OK"
+    for one in group:
+        assert ask(one, "CONFIG", "SET", "masterauth", "new") == b"OK"
+    for one in group:
+        assert ask(one, "CONFIG", "SET", "requirepass", "new", "masterauth", "") == b"OK"
+        one.command += ["--requirepass", "new"]
+        one.login = ("new",)
+        assert ask(group[0], "INCR", "writes") > 0
+    kill(group[0])
+    assert ask(formed([*group[1:], group[0].start()])[0], "GET", "writes") == b"3"

@@ -20,7 +20,10 @@ RESOLVES = "sentinel resolve-hostnames yes\n"
 
 
 class NameServer:
-    """Answers while `answers` is set, after `delay` seconds. Every name except unknown.test is 127.0.0.N, with N from `hosts` or 1."""
+    """Answers while `answers` is set, after `delay` seconds. Every name except unknown.test is 127.0.0.N, with N from `hosts` or 1.
+
+    A name has several addresses if its entry in `hosts` is a list.
+    """
 
     def __init__(self, directory):
         self.directory, self.delay, self.queries, self.repliers = directory, 0, [], []
@@ -46,9 +49,11 @@ class NameServer:
         self.stops.wait(self.delay)
         question, exists = query[12:query.index(0, 12) + 5], b"unknown" not in query
         is_ipv4 = question[-3] == 1
-        host = self.hosts.get(question[1:1 + question[0]].decode(), 1)
-        record = struct.pack(">3HIH4B", 0xC00C, 1, 1, 0, 4, 127, 0, 0, host) if exists and is_ipv4 else b""
-        self.socket.sendto(query[:2] + struct.pack(">5H", 0x8180 if exists else 0x8183, 1, bool(record), 0, 0) + question + record, peer)
+        entry = self.hosts.get(question[1:1 + question[0]].decode(), 1)
+        hosts = entry if isinstance(entry, list) else [entry]
+        records = [struct.pack(">3HIH4B", 0xC00C, 1, 1, 0, 4, 127, 0, 0, host) for host in hosts if exists and is_ipv4]
+        header = query[:2] + struct.pack(">5H", 0x8180 if exists else 0x8183, 1, len(records), 0, 0)
+        self.socket.sendto(header + question + b"".join(records), peer)
 
     def wait_for_query(self, label):
         wait_until(lambda: any(label in query for query in self.queries), 30, f"the lookup of {label}")
@@ -227,3 +232,19 @@ def test_members_of_a_group_return_at_swapped_and_new_addresses_and_fail_over_wi
     dns.answers.clear()
     kill(primary)
     assert increment(group_kit.formed(replicas)[0]) == 3
+
+
+def test_a_group_forms_and_fails_over_when_each_name_has_several_addresses(dns, servers, port):
+    dns.hosts.update(a=[2, 3, 12], b=[4, 5, 14], c=[6, 7, 16])  # nothing listens at the last ones
+    dns.answers.set()
+    options = ("--appendonly", "yes", "--port", str(port), "--group-members", "a.test b.test c.test")
+    group = [dns.used_by(group_kit.member(servers, *options, name=name)) for name in "abc"]
+    for one in group:
+        one.client = functools.partial(one.client, unix=True)
+        one.command += ["--bind", *(f"127.0.0.{host}" for host in dns.hosts[one.name][:2])]
+    group_kit.wait_for_reason(group[0].start(), f"b.test:{port} (resolved to 127.0.0.")
+    primary, *replicas = group_kit.formed([group[0], *(one.start() for one in group[1:])])
+    assert group_kit.ask_again(primary, "INCR", "counter") == 1
+    kill(primary)
+    assert group_kit.ask_again(group_kit.formed(replicas)[0], "INCR", "counter") == 2
+    group_kit.formed([primary.start(), *replicas])

@@ -92,7 +92,8 @@ impl Cluster {
                 false => self.recent_report(id).map(|report| report.data),
             };
             if let Some((_, other, _)) = candidates.iter().find(|it| it.0 == id) {
-                return Err(format!("{other} and {member} are the same server"));
+                let name = self.describe(member);
+                return Err(format!("{other} and {name} are the same server"));
             }
             let data = data.ok_or_else(|| format!("{member} has not met this member yet"))?;
             candidates.push((id, member.to_string(), data));

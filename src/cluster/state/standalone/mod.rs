@@ -20,6 +20,7 @@ use crate::cluster::NodeId;
 use crate::cluster::address::IpText;
 use crate::cluster::lossless::message::{LocalData, Message, Presence};
 use crate::cluster::standalone::GroupSettings;
+use crate::config::MemberAddress;
 use crate::resp::ErrorReply;
 
 /// A member that has been silent for this many leases is reported as down.
@@ -30,8 +31,10 @@ const SILENT_LEASES: i64 = 3;
 pub(super) struct Standalone {
     /// The IP addresses of each listed host.
     resolved: BTreeMap<String, Vec<IpText>>,
+    /// For each known member that does not answer: when the other addresses of its name are tried next.
+    next_search_ms: BTreeMap<MemberAddress, i64>,
     /// Why the server at an IP address and bus port has refused this member's last link.
-    refusals: BTreeMap<(String, u16), String>,
+    refusals: BTreeMap<(String, u16), roster::Refusal>,
     /// The last report of each other member, and its time.
     reports: BTreeMap<NodeId, (Presence, i64)>,
     /// Some member has another list, and that has been logged.

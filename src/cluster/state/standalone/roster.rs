@@ -1,5 +1,7 @@
 //! Which node answers at which listed address. Nodes are met, moved and forgotten to match `group-members`.
 
+use std::net::IpAddr;
+
 use crate::cluster::address::{Address, IpText};
 use crate::cluster::lossless::change::Change;
 use crate::cluster::lossless::record::Voter;
@@ -8,6 +10,17 @@ use crate::cluster::standalone::{Greeting, GroupSettings};
 use crate::cluster::state::{Cluster, NodeKey};
 use crate::cluster::{LinkId, NodeFlags, NodeId};
 use crate::config::MemberAddress;
+
+/// How long a known member has to answer at its address, before the other addresses of its name are tried.
+const SEARCH_PERIOD_MS: i64 = 1000;
+/// A refusal explains an outage for this long. A member that keeps refusing renews it with each attempt to connect.
+const REFUSAL_VALID_MS: i64 = 3000;
+
+/// A server's refusal of the last link that this member has opened to it.
+pub(super) struct Refusal {
+    reason: String,
+    at_ms: i64,
+}
 
 impl Cluster {
     /// Takes over the addresses of a listed host.
@@ -68,12 +81,37 @@ impl Cluster {
         })
     }
 
+    /// Whether to look for a member that does not answer at all of its addresses now.
+    ///
+    /// A node that is known at one address first gets time to answer there. An answer at another address of the same name moves
+    /// the node and replaces its link, so it would never keep a link if all addresses were tried in each tick.
+    fn is_search_due(&mut self, member: &MemberAddress) -> bool {
+        if !self.known_nodes().any(|key| self.is_at(key, member)) {
+            return true;
+        }
+        let now_ms = self.env.now_ms;
+        let searches = &mut self.standalone.next_search_ms;
+        let next_search_ms = (searches.entry(member.clone())).or_insert(now_ms + SEARCH_PERIOD_MS);
+        let is_due = now_ms >= *next_search_ms;
+        if is_due {
+            *next_search_ms = now_ms + SEARCH_PERIOD_MS;
+        }
+        is_due
+    }
+
     /// Begins handshakes with the listed addresses at which no node answers or is expected. This node finds its own that way.
     pub(super) fn meet_missing_members(&mut self, group: &GroupSettings) {
         let is_listed = |host: &String| group.members.iter().any(|it| it.host == *host);
         self.standalone.resolved.retain(|host, _| is_listed(host));
+        let missing: Vec<&MemberAddress> = (group.members.iter())
+            .filter(|member| self.node_at(member).is_none())
+            .collect();
+        (self.standalone.next_search_ms).retain(|member, _| missing.contains(&member));
         let mut addresses = Vec::new();
-        for member in group.members.iter().filter(|it| self.node_at(it).is_none()) {
+        for member in missing {
+            if !self.is_search_due(member) {
+                continue;
+            }
             let (port, bus_port, tls) = (member.port, member.bus_port, self.env.settings.tls);
             let ips = self.ips_of(member).iter();
             addresses.extend(ips.map(|ip| Address::of_wire(*ip, port, 0, bus_port, tls)));
@@ -134,18 +172,40 @@ impl Cluster {
             && group.members.iter().all(|it| self.node_at(it).is_some())
     }
 
-    /// Why the group cannot form without this member, if it does not answer.
+    /// A listed member for an operator. A host name is followed by the addresses to which it has resolved.
+    pub(super) fn describe(&self, member: &MemberAddress) -> String {
+        let ips: Vec<String> = self.ips_of(member).iter().map(IpText::to_string).collect();
+        match ips.is_empty() || member.host.parse::<IpAddr>().is_ok() {
+            true => member.to_string(),
+            false => format!("{member} (resolved to {})", ips.join(" and ")),
+        }
+    }
+
+    /// Why a listed member refuses this one, if it has done so recently.
+    pub(super) fn refusal_by(&self, member: &MemberAddress) -> Option<String> {
+        let refusals = &self.standalone.refusals;
+        let is_recent = |refusal: &&Refusal| self.env.now_ms - refusal.at_ms <= REFUSAL_VALID_MS;
+        let refusal = self.ips_of(member).iter().find_map(|ip| {
+            let refusal = refusals.get(&(ip.to_string(), member.bus_port));
+            refusal.filter(is_recent)
+        })?;
+        let name = self.describe(member);
+        Some(format!("{name} refuses this member: {}", refusal.reason))
+    }
+
+    /// Why a listed member is missing, if it does not answer.
     pub(super) fn absence(&self, member: &MemberAddress) -> Option<String> {
         if self.node_at(member).is_some() {
             return None;
         }
-        let (ips, refusals) = (self.ips_of(member), &self.standalone.refusals);
-        let refusal = (ips.iter()).find_map(|ip| refusals.get(&(ip.to_string(), member.bus_port)));
-        Some(match refusal {
-            Some(reason) => format!("{member} refuses this member: {reason}"),
-            None if ips.is_empty() => format!("the host name of {member} does not resolve"),
+        Some(match self.refusal_by(member) {
+            Some(refusal) => refusal,
+            None if self.ips_of(member).is_empty() => {
+                format!("the host name of {member} does not resolve")
+            }
             None => format!(
-                "{member} does not answer on its bus port, {}",
+                "{} does not answer on its bus port, {}",
+                self.describe(member),
                 member.bus_port
             ),
         })
@@ -231,7 +291,12 @@ impl Cluster {
             Ok(()) => drop(refusals.remove(&(ip, port))),
             Err(reason) => {
                 let text = format!("The server at {ip}:{port} refuses this member: {reason}");
-                if refusals.insert((ip, port), reason.clone()) != Some(reason) {
+                let refusal = Refusal {
+                    reason: reason.clone(),
+                    at_ms: self.env.now_ms,
+                };
+                let earlier = refusals.insert((ip, port), refusal);
+                if earlier.is_none_or(|earlier| earlier.reason != reason) {
                     self.env.note(log::Level::Warn, text);
                 }
             }

@@ -62,8 +62,56 @@ impl Cluster {
             silent_ms: (self.standalone.reports.get(&node.id))
                 .map_or(0, |it| self.env.now_ms - it.1),
             is_linked: is_up && report.is_linked,
+            has_outage: report.outage.is_some(),
             offset: report.data.offset,
         })
+    }
+
+    /// Why the group cannot serve, as far as this member knows.
+    ///
+    /// The errors for clients can advise a TAKEOVER, which loses writes if a primary still serves elsewhere. So they are repeated here
+    /// only if this member hears most others, none refuses it, and none has a link to a primary.
+    fn reason_for_outage(
+        &self,
+        group: &GroupSettings,
+        members: &[MemberView],
+        is_current: bool,
+    ) -> Option<String> {
+        let own_outage = self.group_outage().as_ref().map(without_code);
+        let Some(primary) = members.iter().find(|member| member.is_primary) else {
+            return own_outage.or_else(|| Some(without_code(&ErrorReply::GROUP_NO_SUCCESSOR)));
+        };
+        if own_outage.is_none() && is_current && primary.is_up {
+            let report = primary.id.and_then(|node| self.recent_report(node));
+            let outage = report.and_then(|report| report.outage.as_ref());
+            return outage.map(|outage| format!("{} reports: {outage}", primary.address));
+        }
+        if let Some(refusal) = group
+            .members
+            .iter()
+            .find_map(|member| self.refusal_by(member))
+        {
+            return Some(refusal);
+        }
+        let absences = group
+            .members
+            .iter()
+            .filter_map(|member| self.absence(member));
+        let absences: String = absences.map(|absence| format!("; {absence}")).collect();
+        if !is_current {
+            return Some(format!(
+                "This member cannot reach most members of its group{absences}. Start them, or check the network. They may have a \
+                 primary that serves. If they are lost for good, see 'Standalone group' in the runbook"
+            ));
+        }
+        let linked = (members.iter()).find(|member| member.is_linked && !member.is_myself);
+        match linked.filter(|_| !primary.is_up) {
+            Some(linked) => Some(format!(
+                "This member cannot reach the primary, but {} can{absences}. Check the network",
+                linked.address
+            )),
+            None => own_outage.or_else(|| Some(without_code(&ErrorReply::GROUP_NO_SUCCESSOR))),
+        }
     }
 
     /// The group as this member sees it. `source` is the server that it replicates, and `boot_ms` the clock of leases.
@@ -88,7 +136,7 @@ impl Cluster {
             let key = member.id.and_then(|node| self.members.nodes.find(&node));
             key.is_some_and(|key| self.is_listed(key, group))
         };
-        let has_left = group.members.iter().all(|it| self.node_at(it).is_some())
+        let is_unlisted = group.members.iter().all(|it| self.node_at(it).is_some())
             && !self.is_listed(self.members.myself, group)
             && !members.iter().any(|it| it.is_myself && it.is_in_sync);
         let is_current = recorded.is_none()
@@ -98,20 +146,10 @@ impl Cluster {
                 .filter(|it| it.is_up && is_listed(it))
                 .count()
                 >= quorum;
-        let primary = members.iter().find(|it| it.is_primary);
-        let reason = match (self.group_outage(), primary) {
-            (Some(error), _) => Some(without_code(&error)),
-            (None, _) if !is_current && has_left => {
-                Some("This server is no longer a member. Stop it".to_owned())
-            }
-            (None, _) if !is_current => Some(
-                "This member cannot reach most members of its group. Start them, or check the network".to_owned(),
-            ),
-            (None, Some(primary)) if primary.is_myself => None,
-            (None, Some(primary)) if primary.is_up => (primary.id)
-                .and_then(|node| self.recent_report(node)?.outage.as_ref())
-                .map(|reason| format!("{} reports: {reason}", primary.address)),
-            (None, _) => Some(without_code(&ErrorReply::GROUP_NO_SUCCESSOR)),
+        let has_left = is_unlisted && !is_current;
+        let reason = match has_left {
+            true => Some("This server is no longer a member. Stop it".to_owned()),
+            false => self.reason_for_outage(group, &members, is_current),
         };
         let best_copy = (self.lossless.best_copy())
             .and_then(|node| members.iter().find(|it| it.id == Some(node)));
@@ -128,6 +166,7 @@ impl Cluster {
                 }),
             quorum,
             is_current,
+            has_left,
             reason,
             best_copy: best_copy.map(|it| it.address.clone()),
             down_after_ms: settings.lossless_timeout_ms * 3 / 2,

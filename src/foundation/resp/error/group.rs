@@ -11,6 +11,8 @@ texts! {
     GROUP_NO_LEASE = "MASTERDOWN This primary cannot reach most members of its group. Restore them. If they are lost for good, send SENTINEL FAILOVER <name> TAKEOVER to its Sentinel port";
     /// A primary that has not been replaced.
     GROUP_NO_SUCCESSOR = "MASTERDOWN This member cannot reach the primary, and no other has replaced it. If the other members report that too, start the missing ones. If they are lost, send SENTINEL FAILOVER <name> TAKEOVER to the Sentinel port of the member with the most data, which can lose writes";
+    /// GET-MASTER-ADDR-BY-NAME on a member that can name no primary. Libraries know this code from Sentinel, and ask the next member.
+    GROUP_PRIMARY_UNKNOWN = "IDONTKNOW This member does not know the current primary of its group. Ask another member";
     /// REPLICAOF or FAILOVER on the client port.
     GROUP_ROLE = "ERR The group chooses its primary. To replace it, send SENTINEL FAILOVER <name> to the Sentinel port of a member";
     /// SENTINEL FAILOVER with TAKEOVER.
