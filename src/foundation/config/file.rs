@@ -261,6 +261,11 @@ impl Loader<'_> {
         let Some((name, rest)) = all_words.split_first() else {
             return Ok(Next::Line);
         };
+        if name.eq_ignore_ascii_case(b"group-members") && line.trim_ascii_end().ends_with(b"\\") {
+            return Err(
+                "A backslash does not continue a line. List all members on one line".to_string(),
+            );
+        }
         let taken = match directive::find(name) {
             Some(place) => {
                 self.explicit.push(place);
@@ -335,7 +340,7 @@ impl Loader<'_> {
                 return Err("sentinel directive while not in sentinel mode".to_string());
             }
             (name, [_]) if DROPPED.contains(&name) => {}
-            (name, _) if name.contains('.') && name.is_ascii() => {
+            (name, [_, ..]) if is_module_setting(name) => {
                 return Err(refusal_text("modules", None));
             }
             (name, rest) => {
@@ -444,4 +449,10 @@ impl Loader<'_> {
 enum Next {
     Line,
     Include(Vec<u8>),
+}
+
+/// Whether a directive has the form `module.setting`, as opposed to an address that has slipped onto a line of its own.
+fn is_module_setting(name: &str) -> bool {
+    let is_address = name.contains(':') || name.parse::<std::net::Ipv4Addr>().is_ok();
+    name.contains('.') && name.is_ascii() && !is_address
 }

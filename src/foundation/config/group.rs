@@ -47,6 +47,62 @@ impl MemberAddress {
     }
 }
 
+impl MemberAddress {
+    /// Checks that the host can be one. The resolver reads any digits and dots as an IPv4 address, whose last number fills the
+    /// remaining bytes, as in `127.1`.
+    fn check_host(&self) -> Result<(), String> {
+        let host = &self.host;
+        if !host
+            .bytes()
+            .all(|byte| byte.is_ascii_digit() || byte == b'.')
+        {
+            return Ok(());
+        }
+        if host.parse::<u16>().is_ok() {
+            return Err(format!(
+                "'{host}' is a port without a host. Write each member as one word, such as 127.0.0.1:{host}"
+            ));
+        }
+        let numbers: Option<Vec<u64>> = host.split('.').map(|part| part.parse().ok()).collect();
+        match numbers.as_deref() {
+            Some([first @ .., last])
+                if first.len() < 4
+                    && first.iter().all(|number| *number < 256)
+                    && *last < 1 << (8 * (4 - first.len())) =>
+            {
+                Ok(())
+            }
+            _ => Err(format!("'{host}' is not a valid IPv4 address")),
+        }
+    }
+
+    /// Checks that this member and a different entry of the list can both exist.
+    fn check_beside(&self, other: &MemberAddress) -> Result<(), String> {
+        if self == other {
+            return Err(format!("{self} is listed twice"));
+        }
+        let other_ports = [other.port, other.bus_port];
+        let mut own_ports = [self.port, self.bus_port].into_iter();
+        let Some(shared_port) = own_ports.find(|port| other_ports.contains(port)) else {
+            return Ok(());
+        };
+        if self.host == other.host {
+            return Err(format!("{self} and {other} both need port {shared_port}"));
+        }
+        // On one machine, a wildcard with a port of its own works like a loopback address.
+        let is_wildcard = |member: &&MemberAddress| {
+            (member.host.parse::<std::net::IpAddr>()).is_ok_and(|ip| ip.is_unspecified())
+        };
+        match [self, other].into_iter().find(is_wildcard) {
+            Some(member) => Err(format!(
+                "'{}' is the wildcard address. List the address at which the other members reach that member",
+                member.host
+            )),
+            None => Ok(()),
+        }
+    }
+}
+
 impl fmt::Display for MemberAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.host.contains(':') {
@@ -116,14 +172,32 @@ impl Config {
         let members = words.filter(|word| !word.is_empty()).map(parse);
         let mut members = members.collect::<Result<Vec<_>, _>>()?;
         members.cold_sort();
-        match members.windows(2).find(|pair| pair[0] == pair[1]) {
-            Some(pair) => Err(format!("{} is listed twice", pair[0])),
-            None if matches!(members.len(), 3 | 5) => Ok(members),
-            None => Err(format!(
-                "a group has three or five members, including this server, but {} are listed",
-                members.len()
+        for (index, member) in members.iter().enumerate() {
+            member.check_host()?;
+            if member.port == member.bus_port {
+                return Err(format!(
+                    "{member} has the same port for clients and the bus"
+                ));
+            }
+            for earlier in &members[..index] {
+                earlier.check_beside(member)?;
+            }
+        }
+        match members.len() {
+            3 | 5 => Ok(members),
+            count => Err(format!(
+                "a group has three or five members, including this server, but {count} are listed"
             )),
         }
+    }
+
+    /// Whether a member listens for clients or for the bus on this port.
+    fn is_client_or_bus_port(&self, port: u16) -> bool {
+        let bus_port = match self.cluster_port {
+            0 => self.member_port().checked_add(BUS_PORT_OFFSET),
+            bus_port => Some(bus_port),
+        };
+        [Some(self.port), Some(self.tls_port), bus_port].contains(&Some(port))
     }
 
     /// Checks the settings of lossless failover against each other. The error has a directive and the reason.
@@ -159,6 +233,11 @@ impl Config {
             (
                 "group-name",
                 "the Sentinel port, which is the port plus 20000, is too high. Set 'group-sentinel-port'",
+            )
+        } else if (self.sentinel_port()).is_some_and(|port| self.is_client_or_bus_port(port)) {
+            (
+                "group-sentinel-port",
+                "the Sentinel port must differ from 'port', 'tls-port' and the bus port, which is the port plus 10000 by default",
             )
         } else {
             let members = self.member_addresses();

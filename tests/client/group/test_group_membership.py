@@ -26,7 +26,7 @@ def test_a_group_waits_for_all_members_and_keeps_the_data_of_the_last(servers, c
     wait_for_reason(empty[0], f"127.0.0.1:{late.port} does not answer")
     assert ask(empty[0], "SET", "a", 1).startswith(b"LOADING The group is not ready")
     assert ask(empty[0], "DBSIZE").startswith(b"LOADING")
-    assert ask_sentinel(empty[0], "GET-MASTER-ADDR-BY-NAME", NAME) is None
+    assert ask_sentinel(empty[0], "GET-MASTER-ADDR-BY-NAME", NAME).startswith(b"IDONTKNOW")
     assert formed([*empty, late.start()])[0] is late
     for one in empty:
         assert b"db2:keys=1" in ask(one, "INFO", "keyspace")
@@ -104,7 +104,7 @@ def test_a_member_is_replaced_by_one_at_another_address_and_the_group_grows_and_
     wait_until(lambda: all(state(one)["members"] == "3" for one in staying), 30, "three members")
     for one in leaving:
         wait_for_reason(one, "no longer a member")
-        assert ask_sentinel(one, "GET-MASTER-ADDR-BY-NAME", NAME) is None
+        assert ask_sentinel(one, "GET-MASTER-ADDR-BY-NAME", NAME).startswith(b"IDONTKNOW")
         kill(one)
     primary, *replicas = formed(staying)
     kill(primary)
@@ -157,6 +157,17 @@ def test_settings_that_disagree_are_named(servers, what):
     ("--group-name g --group-members a b", "but 2 are listed"),
     ("--group-name g --group-members a b b:6379", "b:6379 is listed twice"),
     ("--group-name g --group-members a,b,c:x", "'c:x' is not host"),
+    ("--group-name g --group-members 7001 7002 7003", "'7001' is a port without a host"),
+    ("--group-name g --group-members a 7001 b 7001 c 7001", "'7001' is a port without a host"),
+    ("--group-name g --group-members a b 10.0.0.300", "'10.0.0.300' is not a valid IPv4 address"),
+    ("--group-name g --group-members a b 10.0.0.1.2", "'10.0.0.1.2' is not a valid IPv4 address"),
+    ("--group-name g --group-members a b 0.0.0.0", "'0.0.0.0' is the wildcard address"),
+    ("--group-name g --group-members a b ::", "'::' is the wildcard address"),
+    ("--group-name g --group-members a a:16379 b", "both need port 16379"),
+    ("--group-name g --group-members a b c:7000@7000", "the same port for clients and the bus"),
+    ("--group-name g --group-members a b c --group-sentinel-port 6379", "the Sentinel port must differ"),
+    ("--group-name g --group-members a b c --group-sentinel-port 16379", "the Sentinel port must differ"),
+    ("--group-name g --group-members a b c --cluster-port 26379", "the Sentinel port must differ"),
     ("--group-members a b c", "it needs 'group-name'"),
     ("--group-name a,b --group-members a b c", "a group name has"),
     ("--group-name g --group-members a b c --cluster-enabled yes", "a group is not a cluster"),
@@ -165,6 +176,19 @@ def test_settings_that_disagree_are_named(servers, what):
 def test_a_wrong_configuration_is_refused(servers, options, error):
     check = subprocess.run([servers.slotwise().command[0], "--check-config", *options.split()], capture_output=True, text=True, timeout=60)
     assert check.returncode == 1 and error in check.stderr, check.stderr
+
+
+@pytest.mark.parametrize(("lines", "answer"), [
+    ("group-members 10.0.0.1 \\\n  10.0.0.2 \\\n  10.0.0.3", "A backslash does not continue a line"),
+    ("group-members 10.0.0.1\n  10.0.0.2 10.0.0.3", "Bad directive"),
+    ("group-members 127.1:7001 127.1:7002 127.1:7003", "is valid"),
+    ("group-members 0.0.0.0:7001 0.0.0.0:7002 0.0.0.0:7003", "is valid"),
+])
+def test_a_member_list_in_a_file_is_checked(servers, tmp_path, lines, answer):
+    path = tmp_path / "slotwise.conf"
+    path.write_text(f"group-name g\n{lines}\n")
+    check = subprocess.run([servers.slotwise().command[0], "--check-config", path], capture_output=True, text=True, timeout=60)
+    assert answer in check.stdout + check.stderr
 
 
 def test_the_directory_of_a_cluster_node_is_refused(clusters, servers):
