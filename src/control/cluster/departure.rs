@@ -14,6 +14,9 @@ use crate::control::replication::Replication;
 use crate::mesh::control_message::ClusterAsk;
 use crate::resp::encode_command;
 
+/// A replica has this fraction of `cluster-manual-failover-timeout` to answer, before the next one is asked.
+const ANSWER_TIME_DIVISOR: i64 = 5;
+
 /// The progress of that stage.
 pub(in crate::control) struct Departure {
     until_ms: i64,
@@ -21,7 +24,10 @@ pub(in crate::control) struct Departure {
     wants_failover: bool,
     /// The offset at which the replicas were asked for acknowledgements.
     acks_requested: Option<u64>,
-    has_requested_failover: bool,
+    /// The replicas that have been asked to take over.
+    asked: Vec<NodeId>,
+    /// When the next replica is asked, unless one has answered.
+    next_request_ms: i64,
 }
 
 impl Departure {
@@ -33,7 +39,8 @@ impl Departure {
             until_ms: steady_ms().saturating_add(cx.config.cluster_manual_failover_timeout_ms),
             wants_failover,
             acks_requested: None,
-            has_requested_failover: false,
+            asked: Vec::new(),
+            next_request_ms: 0,
         })
     }
 
@@ -63,19 +70,24 @@ impl Departure {
         if !self.wants_failover || !cluster.me().is_voter() {
             return !is_demoting;
         }
-        if is_paused && !self.has_requested_failover {
-            match best_replica(cx, cluster, replication) {
+        // A replica answers by asking this primary to pause its writes.
+        let has_answer = !self.asked.is_empty() && cluster.pauses_writes();
+        if is_paused && !has_answer && steady_ms() >= self.next_request_ms {
+            match best_replica(cx, cluster, replication, &self.asked) {
                 Some((acked, node)) if acked >= offset => {
                     log::info!("Handing over to replica {node} before shutting down.");
                     let words: [&[u8]; 4] =
                         [b"CLUSTER", b"FAILOVER", b"REPLICAID", node.as_bytes()];
                     replication.append_to_stream(cx, &encode_command(&words));
-                    self.has_requested_failover = true;
+                    self.asked.push(node);
+                    let timeout_ms = cx.config.cluster_manual_failover_timeout_ms;
+                    self.next_request_ms = steady_ms() + timeout_ms / ANSWER_TIME_DIVISOR;
                 }
                 Some(_) => {
                     replication.replicas.ack_wanted |=
                         self.acks_requested.replace(offset) != Some(offset)
                 }
+                None if !self.asked.is_empty() => {} // one of them may still answer
                 None => {
                     log::warn!("No replica can take over. Shutting down without a failover.");
                     return true;
@@ -86,11 +98,12 @@ impl Departure {
     }
 }
 
-/// The connected replica that may be promoted and has acknowledged the most, with its offset.
+/// The connected replica that may be promoted and has acknowledged the most, with its offset. Those in `asked` are left out.
 fn best_replica(
     cx: &Context,
     cluster: &Cluster,
     replication: &Replication,
+    asked: &[NodeId],
 ) -> Option<(u64, NodeId)> {
     let excluded = NodeFlags::NO_FAILOVER | NodeFlags::PFAIL | NodeFlags::FAIL;
     let nodes = cluster
@@ -98,7 +111,7 @@ fn best_replica(
         .replicas
         .iter()
         .map(|key| &cluster.nodes()[*key]);
-    let candidates = nodes.filter(|node| !node.flags.has(excluded));
+    let candidates = nodes.filter(|node| !node.flags.has(excluded) && !asked.contains(&node.id));
     let links = || {
         replication
             .replicas

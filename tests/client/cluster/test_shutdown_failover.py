@@ -31,6 +31,25 @@ def test_a_stopping_primary_hands_over(clusters, kind):
     wait_until(lambda: is_primary(replica) and ask(replica, "GET", key) == b"2", 20, "the replica to serve")
 
 
+@pytest.mark.parametrize("hung_index", [0, 1])
+def test_a_stopping_primary_asks_the_next_replica_if_one_does_not_answer(clusters, hung_index):
+    patient = ("--cluster-node-timeout", "600000", "--cluster-manual-failover-timeout", "20000", "--repl-ping-replica-period", "3600")
+    primary, *others = nodes = clusters.cluster("sss", extra=patient)
+    replicas = [clusters.node(extra=patient) for _ in range(2)]
+    for replica in replicas:
+        for node in nodes:
+            ask(replica, "CLUSTER", "MEET", "127.0.0.1", node.port)
+        wait_until(lambda replica=replica: ask(replica, "CLUSTER", "REPLICATE", node_id(primary)) == b"OK", 20, "the primary to be known")
+    ready([primary, *others, *replicas], 2)
+    with primary.client() as client:
+        assert client.pipeline([("SET", key_in(first_slot(primary)), 1), ("WAIT", 2, 0)]) == [b"OK", 2]
+    replicas.sort(key=node_id)
+    with replicas.pop(hung_index).suspended():
+        configure([primary], "shutdown-on-sigterm", "failover")
+        shut_down(primary)
+        assert is_primary(replicas[0])
+
+
 def test_a_safe_shutdown_needs_a_successor(clusters):
     nodes = clusters.cluster("sss", extra=("--cluster-manual-failover-timeout", "60000"))
     primary = nodes[0]
