@@ -119,8 +119,8 @@ impl ReplicaThrottle {
 struct Unmerged {
     by_shard: Box<[AtomicUsize]>,
     total: AtomicUsize,
-    /// The most for one shard.
-    limit: usize,
+    /// The most for one shard. Only the consuming end changes it.
+    limit: AtomicUsize,
     is_lost: AtomicBool,
     /// A [`ReplicaThrottle`]. Only the consuming end changes it.
     replica_throttle: AtomicUsize,
@@ -150,13 +150,13 @@ pub struct FlowEnd {
     pub received: i64,
 }
 
-/// Creates a flow for each shard, with at most `limit` unmerged bytes, and their common end.
-pub fn flows(shards: usize, limit: usize, stamps: Stamps) -> (Vec<Flow>, FlowEnd) {
+/// Creates a flow for each shard, and their common end. They have no limit until that end sets one.
+pub fn flows(shards: usize, stamps: Stamps) -> (Vec<Flow>, FlowEnd) {
     let (producers, consumer) = sequencer(shards, stamps);
     let unmerged = Arc::new(Unmerged {
         by_shard: (0..shards).map(|_| AtomicUsize::default()).collect(),
         total: AtomicUsize::default(),
-        limit,
+        limit: AtomicUsize::new(usize::MAX),
         is_lost: AtomicBool::default(),
         replica_throttle: AtomicUsize::default(),
     });
@@ -276,7 +276,8 @@ impl Flow {
             &self.unmerged,
         );
         unmerged.total.fetch_add(bytes, Ordering::Relaxed);
-        if unmerged.by_shard[shard].fetch_add(bytes, Ordering::Relaxed) + bytes > unmerged.limit {
+        let limit = unmerged.limit.load(Ordering::Relaxed);
+        if unmerged.by_shard[shard].fetch_add(bytes, Ordering::Relaxed) + bytes > limit {
             self.is_lost = true;
             unmerged.is_lost.store(true, Ordering::SeqCst);
         }
@@ -310,6 +311,13 @@ impl FlowEnd {
             self.consumer.release(stamp);
         }
         is_done
+    }
+
+    /// Sets the most unmerged bytes of one shard. An unchanged limit causes no write to the memory that all cores read.
+    pub fn set_limit(&self, bytes: usize) {
+        if self.unmerged.limit.load(Ordering::Relaxed) != bytes {
+            self.unmerged.limit.store(bytes, Ordering::Relaxed);
+        }
     }
 
     /// Makes new writes wait for a replica, or lets them continue.

@@ -13,11 +13,10 @@ use crate::persistence::status::Purpose;
 /// What the shards send to the stream from a cut on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Streaming {
-    /// The shards send their changes; those that did not before begin here. At most this many bytes of one shard may be
-    /// waiting.
-    On(usize),
+    /// The shards send their changes; those that did not before begin here.
+    On,
     /// Like `On`, with new flows for all shards.
-    Anew(usize),
+    Anew,
     /// The shards send nothing any more.
     Off,
     /// Nothing changes.

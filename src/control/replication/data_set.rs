@@ -74,8 +74,7 @@ impl Replication {
             history.offset = backlog.next() - 1;
             self.stream.backlog = Some(backlog);
             // The stream must hold what is written from the first command on, for these replicas.
-            let streaming = Streaming::On(cx.flow_limit());
-            let cut = self.stream.cut_stream(cx, streaming, None);
+            let cut = self.stream.cut_stream(cx, Streaming::On, None);
             self.replicas.full_syncs.beginning = Some((cut, begun));
         }
     }

@@ -646,10 +646,7 @@ impl Replication {
                     .begin_own_history(cx, &mut self.stream, &mut self.replicas);
                 // The own stream must continue before clients may write.
                 match self.stream.backlog.is_some() {
-                    true => {
-                        let streaming = Streaming::On(cx.flow_limit());
-                        Step::Cuts(self.stream.cut_stream(cx, streaming, None))
-                    }
+                    true => Step::Cuts(self.stream.cut_stream(cx, Streaming::On, None)),
                     false => Step::Announces(self.upstream.announce_role(cx, false)),
                 }
             }

@@ -62,10 +62,8 @@ impl StreamCuts {
         }
         aof.flush_all(cx, held);
         match cut.streaming {
-            Streaming::On(limit) if held.iter().any(|shard| shard.flow.is_none()) => {
-                begin_flows(cx, held, limit);
-            }
-            Streaming::Anew(limit) => begin_flows(cx, held, limit),
+            Streaming::On if held.iter().any(|shard| shard.flow.is_none()) => begin_flows(cx, held),
+            Streaming::Anew => begin_flows(cx, held),
             _ => {}
         }
         if let (Some(result), Some(map)) =
@@ -110,8 +108,8 @@ fn must_wait(cx: &Context, cut: &Cut) -> bool {
 }
 
 /// Makes the shards forward their changes from now on.
-fn begin_flows(cx: &Context, held: &mut Held, limit: usize) {
-    let (producers, mut end) = flows(held.len(), limit, cx.links.stamps.clone());
+fn begin_flows(cx: &Context, held: &mut Held) {
+    let (producers, mut end) = flows(held.len(), cx.links.stamps.clone());
     end.received = cx.observatory.snapshots.position.counted();
     held.sort_unstable_by_key(|shard| shard.index);
     for (shard, producer) in held.iter_mut().zip(producers) {

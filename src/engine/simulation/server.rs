@@ -65,7 +65,7 @@ impl Server {
             _ = observatory.snapshots.tiers.disk.set(file);
         }
         let (links, users) = (Arc::new(Links::new(shards)), Arc::new(users));
-        let (producers, flows) = flows(shards, usize::MAX / 2, links.stamps.clone());
+        let (producers, flows) = flows(shards, links.stamps.clone());
         let (tracked_keys, mut producers) = (Arc::default(), producers.into_iter());
         for index in 0..shards {
             let mut shard = Box::new(Shard::new(index, shards, config.clone(), seed));

@@ -39,7 +39,8 @@ impl Model {
             effects.set_streamed(true);
             effects
         };
-        let (flows, end) = flows(shards, LIMIT, Stamps::default());
+        let (flows, end) = flows(shards, Stamps::default());
+        end.set_limit(LIMIT);
         Model {
             shards: (0..shards).map(streaming).collect(),
             flows,
@@ -441,7 +442,8 @@ fn random_histories_keep_order_databases_whole_steps_and_whole_cuts() {
 fn a_write_that_was_not_sent_holds_back_later_stamps() {
     for is_lost in [false, true] {
         let stamps = Stamps::default();
-        let (mut flows, mut end) = flows(1, if is_lost { 1 } else { usize::MAX }, stamps.clone());
+        let (mut flows, mut end) = flows(1, stamps.clone());
+        end.set_limit(if is_lost { 1 } else { usize::MAX });
         let mut effects = Effects::default();
         effects.set_streamed(true);
         let mut is_merged = |effects: &mut Effects, has_writes| {

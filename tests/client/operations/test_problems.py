@@ -3,6 +3,7 @@
 These tests read the event stream. test_dashboard.py checks the banner in a browser, for a cluster that is down.
 """
 
+import contextlib
 import random
 import resource
 
@@ -10,7 +11,7 @@ import pytest
 from cluster_kit import configure
 from lossless_kit import LOSSLESS, PATIENT
 from process_kit import wait_for_clients
-from replication_kit import NO_LPUSH
+from replication_kit import NO_LPUSH, Proxy
 from support import wait_until
 from web_kit import ClusterSite, Site
 
@@ -37,6 +38,22 @@ def test_a_primary_reports_a_dead_replica_until_it_is_replaced(servers):
             site.wait_for_problem("warning", f"replica 127.0.0.1:{replica.port} has disconnected")
         with servers.slotwise(*follow):
             site.wait_for_no_problems()
+
+
+def test_a_primary_names_the_replica_that_slows_its_writers_down(servers):
+    options = ("--repl-diskless-sync-delay", "0", "--repl-throttling-enabled", "yes", "--client-output-buffer-limit", "replica 4mb 0 0")
+    with Site(servers, *options) as site, site.server.client() as client, contextlib.closing(Proxy(site.server.port)) as proxy, \
+            servers.slotwise("--replicaof", f"127.0.0.1 {proxy.port}") as replica:
+        wait_until(lambda: client.pipeline([("SET", "first", 1), ("WAIT", 1, 100)])[1] == 1, 30, "the replica")
+        gauge = f'slotwise_replica_throttling{{slave_ip="127.0.0.1",slave_port="{replica.port}"}}'
+        wait_until(lambda: site.metrics().get(gauge) == "0", 20, "the gauge")
+        proxy.rate = 2 << 20
+        client.must("SET", "large", bytes(64 << 20))
+        site.wait_for_problem("warning", f"Writes are slowed down, because the replica 127.0.0.1:{replica.port} cannot keep up")
+        wait_until(lambda: site.metrics()[gauge] == "1", 20, "the gauge to rise")
+        proxy.rate = 0
+        site.wait_for_no_problems()
+        assert float(site.metrics()["slotwise_replication_throttled_seconds_total"]) > 0
 
 
 def test_a_primary_reports_too_few_replicas(servers):

@@ -6,9 +6,8 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from replication_kit import DEBUG, QUICK, Node, Proxy, wait_same
+from replication_kit import Proxy, wait_same
 from support import wait_until
-from web_kit import Site
 
 MEGABYTE = 1 << 20
 LIMIT_BYTES = 8 * MEGABYTE
@@ -100,6 +99,30 @@ def test_a_write_beyond_the_limit_holds_later_writes_but_no_reads(topology):
     assert primary.stat("sync_full") == 1
 
 
+def test_a_mass_insertion_is_held_back_instead_of_being_buffered(topology):
+    primary = topology.primary(*THROTTLED, "--client-query-buffer-limit", "1mb")
+    replica, _ = slow_replica(topology, primary)
+    count = BEYOND_THE_LIMIT // len(VALUE)
+    with primary.client(timeout=120) as client:
+        assert client.pipeline([("SET", f"key:{number % 10}", VALUE) for number in range(count)]) == [b"OK"] * count
+    wait_same(primary, replica)
+    assert primary.stat("sync_full") == 1 and int(primary.info()["repl_throttled_milliseconds"]) > 0
+    assert int(primary.info("clients")["client_recent_max_input_buffer"]) < LIMIT_BYTES
+
+
+def test_a_huge_transaction_costs_no_full_sync(topology, size):
+    primary = topology.primary(*LIMITED)
+    replica = topology.replica(primary)
+    primary.must("CONFIG", "SET", "repl-throttling-enabled", "yes")
+    with primary.client(timeout=300) as client:
+        client.must("SET", "large", bytes(4 * MEGABYTE))
+        # Each command records the whole value. Without throttling, 513 of them exceed what may wait for the control thread.
+        rewrite = ("EVAL", "redis.call('SET', KEYS[1], redis.call('GET', KEYS[1]))", 1, "large")
+        client.transaction([rewrite] * size(17, 513))
+        assert client.pipeline([("SET", "last", 1), ("WAIT", 1, 0)]) == [b"OK", 1]
+    assert primary.stat("sync_full") == 1
+
+
 def test_a_replica_that_stops_is_dropped_and_writes_continue(topology):
     primary = topology.primary(*THROTTLED)
     replica = topology.replica(primary)
@@ -126,17 +149,3 @@ def test_a_replica_does_not_wait_for_its_own_replicas(topology):
     with writers(primary):
         wait_until(lambda: middle.stat("client_output_buffer_limit_disconnections") > 0, 30, "the last replica to be dropped")
     assert "repl-throttling-enabled" not in middle.log()
-
-
-def test_the_metrics_and_the_dashboard_name_the_replica(topology, servers):
-    with Site(servers, *DEBUG, *QUICK, *THROTTLED) as site:
-        primary = Node(site.server, "s4")
-        replica, _ = slow_replica(topology, primary)
-        gauge = f'slotwise_replica_throttling{{slave_ip="127.0.0.1",slave_port="{replica.port}"}}'
-        wait_until(lambda: site.metrics().get(gauge) == "0", 20, "the gauge")
-        with writers(primary):
-            site.wait_for_problem("warning", f"Writes are slowed down, because the replica 127.0.0.1:{replica.port} cannot keep up")
-            wait_until(lambda: site.metrics()[gauge] == "1", 20, "the gauge to rise")
-        assert float(site.metrics()["slotwise_replication_throttled_seconds_total"]) > 0
-        site.wait_for_no_problems()
-        primary.forget()

@@ -454,9 +454,8 @@ log::info!("Removing the RDB file {path} used to feed replicas in a persistence-
         let next = stream.history.offset + 1;
         stream.backlog = Some(crate::replication::Backlog::new(next));
         self.drop_replicas(cx, stream, upstream);
-        let restart = Streaming::Anew(cx.flow_limit());
         stream.on_stream_ended();
-        let cut = stream.cut_stream(cx, restart, None);
+        let cut = stream.cut_stream(cx, Streaming::Anew, None);
         // Barriers that were not merged yet have been dropped with the flows.
         self.full_syncs.ending = None;
         upstream.repeat_role_cut(cx, stream, cut);

@@ -12,6 +12,9 @@ use crate::replication::throttle::{OutputLimits, Phase, Progress};
 
 /// The index of the replicas' class in `client-output-buffer-limit`.
 const REPLICA_CLASS: usize = 1;
+/// Bytes of one shard's effects that may wait for this core, at least. Backpressure begins far earlier, so only a huge transaction
+/// or script reaches it.
+const UNMERGED_LIMIT_MIN: usize = 2 << 30;
 
 static THROTTLED: Seldom = Seldom::new();
 
@@ -38,6 +41,15 @@ fn output_limits(config: &Config) -> OutputLimits {
         // A limit below the backlog's size would make no sense: that much is kept anyway.
         hard: (limits.hard_bytes > 0).then(|| limits.hard_bytes.max(config.repl_backlog_size)),
         soft: (limits.soft_bytes > 0).then_some(limits.soft_bytes),
+    }
+}
+
+/// The most bytes of one shard that may wait for the merge, before all replicas are dropped. Where writers wait for replicas, no
+/// write may cost a replica, so there is no limit.
+fn unmerged_limit(config: &Config) -> usize {
+    match config.wants_lossless() || config.repl_throttling_enabled {
+        true => usize::MAX,
+        false => (config.repl_backlog_size as usize).max(UNMERGED_LIMIT_MIN),
     }
 }
 
@@ -127,7 +139,10 @@ impl Replication {
             }
         }
         self.replicas.throttled_time.update(must_wait, now_ms);
-        self.stream.set_replica_throttle(must_wait);
+        if let Some(flows) = self.stream.flows() {
+            flows.set_replica_throttle(must_wait);
+            flows.set_limit(unmerged_limit(&cx.config));
+        }
     }
 
     fn phase_of(&self, cx: &Context, replica: &Replica) -> Phase {

@@ -15,9 +15,6 @@ use crate::mesh::message::CoreMessage;
 use crate::persistence::position::PositionTracker;
 use crate::replication::{Backlog, Copy, Cut, History, Merge, Milestones, Status, Streaming};
 
-/// Bytes of one shard's effects that may wait for this core, at least. Backpressure begins far earlier, so only a huge transaction
-/// or script reaches it.
-const FLOW_LIMIT_MIN: usize = 2 << 30;
 /// The work of the merge in one turn of this core, in bytes, so that replicas, the bus and other threads on its processor get their turn.
 const MERGED_AT_ONCE: usize = 256 * 1024;
 /// Bytes merged and sent before this core yields the processor: some hundred microseconds of work.
@@ -121,11 +118,9 @@ impl ReplicationStream {
         self.flows.as_ref().map(|flows| flows.received)
     }
 
-    /// Tells the data cores whether their writers have to wait for a replica.
-    pub(super) fn set_replica_throttle(&self, is_closed: bool) {
-        if let Some(flows) = &self.flows {
-            flows.set_replica_throttle(is_closed);
-        }
+    /// The receiving end of the shards' changes, if they send them here.
+    pub(super) fn flows(&self) -> Option<&FlowEnd> {
+        self.flows.as_deref()
     }
 
     /// Whether the shards send their changes here.
@@ -194,12 +189,6 @@ impl ReplicationStream {
     }
 }
 
-impl Context {
-    pub fn flow_limit(&self) -> usize {
-        (self.config.repl_backlog_size as usize).max(FLOW_LIMIT_MIN)
-    }
-}
-
 impl ReplicationStream {
     /// The offset of the last change: what follows it in the stream changes no data.
     pub fn offset_of_changes(&self) -> u64 {
@@ -242,7 +231,7 @@ impl ReplicationStream {
             let next = self.history.offset + 1;
             self.backlog = Some(Backlog::new(next));
         }
-        Streaming::On(cx.flow_limit())
+        Streaming::On
     }
 
     /// The shards have begun to send their changes over these flows.
