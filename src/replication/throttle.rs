@@ -229,6 +229,15 @@ mod tests {
     }
 
     #[test]
+    fn a_replica_is_reported_for_a_while_after_writers_last_waited() {
+        let mut model = Model::new(DEFAULT_LIMITS);
+        model.run(Phase::Streaming, 1000, 0);
+        let last_reported_ms = model.now_ms + REPORTED_FOR_MS;
+        assert!(model.throttle.has_held_writers(last_reported_ms));
+        assert!(!model.throttle.has_held_writers(last_reported_ms + 1));
+    }
+
+    #[test]
     fn a_stopped_replica_loses_its_protection_unless_it_is_in_sync() {
         for (phase, is_protected) in [(Phase::Streaming, false), (Phase::InSync, true)] {
             let mut model = Model::new(DEFAULT_LIMITS);

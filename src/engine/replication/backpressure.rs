@@ -52,3 +52,22 @@ impl Clients {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mesh::flow::{Stamps, flows};
+
+    #[test]
+    fn a_core_that_has_missed_an_opening_lets_its_writers_run_once() {
+        let (flows, end) = flows(1, Stamps::default());
+        let mut view = ThrottleView::default();
+        let mut holds_writers_in = |turn| view.holds_writers(flows[0].replica_throttle(), turn);
+        assert!(!holds_writers_in(1));
+        end.set_replica_throttle(true);
+        assert!(holds_writers_in(2));
+        end.set_replica_throttle(false);
+        end.set_replica_throttle(true);
+        assert_eq!([3, 4, 5].map(holds_writers_in), [false, false, true]);
+    }
+}

@@ -120,6 +120,8 @@ def test_members_with_another_password_say_so_and_advise_no_takeover(servers):
         for changed in replicas[:count]:
             assert "TAKEOVER" not in wait_for_reason(changed, "refuses this member: the password or the user is wrong")
     assert ask(primary, "SET", "a", 1) == b"OK"
+    kill(primary)
+    wait_for_reason(replicas[0], "This member cannot reach the primary")  # the refusal no longer explains the outage
 
 
 def test_the_password_can_be_changed_while_the_group_serves(servers):

@@ -235,7 +235,7 @@ def test_members_of_a_group_return_at_swapped_and_new_addresses_and_fail_over_wi
 
 
 def test_a_group_forms_and_fails_over_when_each_name_has_several_addresses(dns, servers, port):
-    dns.hosts.update(a=[2, 3, 12], b=[4, 5, 14], c=[6, 7, 16])  # nothing listens at the last ones
+    dns.hosts.update(a=[2, 3, 12], b=[4, 5, 14], c=[6, 7, 16])  # at first, nothing listens at the last ones
     dns.answers.set()
     options = ("--appendonly", "yes", "--port", str(port), "--group-members", "a.test b.test c.test")
     group = [dns.used_by(group_kit.member(servers, *options, name=name)) for name in "abc"]
@@ -247,4 +247,5 @@ def test_a_group_forms_and_fails_over_when_each_name_has_several_addresses(dns, 
     assert group_kit.ask_again(primary, "INCR", "counter") == 1
     kill(primary)
     assert group_kit.ask_again(group_kit.formed(replicas)[0], "INCR", "counter") == 2
+    primary.command += ["--bind", f"127.0.0.{dns.hosts[primary.name][2]}"]  # the others know it at one of its first two addresses
     group_kit.formed([primary.start(), *replicas])
