@@ -45,3 +45,4 @@ pub use settings::{SettingError, declare_the_same, host_names, is_sentinel_line,
 pub use state::Sentinel;
 pub use status::{PrimaryStatus, Status};
 pub use text::text;
+pub use watch::HELLO_CHANNEL;

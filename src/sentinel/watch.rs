@@ -10,7 +10,7 @@ use super::state::Sentinel;
 use crate::resp::value::Value;
 
 /// The channel on which Sentinels find each other.
-pub(super) const HELLO_CHANNEL: &str = "__sentinel__:hello";
+pub const HELLO_CHANNEL: &str = "__sentinel__:hello";
 /// Requests without a reply, for each instance that shares a link, beyond which no more are sent.
 const PENDING_MAX: usize = 100;
 /// How often the replica that was told to become a primary is asked whether it is one.

@@ -16,6 +16,7 @@ use crate::mesh::fragment::FragmentRequest;
 use crate::net::{Batch, Connection};
 use crate::resp::ErrorReply;
 use crate::resp::request::{Args, Span};
+use crate::sentinel::HELLO_CHANNEL;
 
 use crate::engine::clients::permissions::{check_again, note_refusal};
 use crate::engine::cluster::slots::{Routing, route_by_slot};
@@ -92,8 +93,16 @@ pub(super) fn is_throttled(
     command: &Registered,
     args: &Args<'_>,
 ) -> bool {
-    cx.gates.stream_backpressure && may_write(cx, command, args, client)
+    let waits_for_stream = cx.gates.stream_backpressure
+        && may_write(cx, command, args, client)
+        && !is_sentinel_hello(command, args);
+    waits_for_stream
         || cx.gates.snapshot_memory_full && waits_for_snapshot(cx, command, args, client)
+}
+
+/// A Sentinel sends its hello and its PING on one connection. If the hello waited, the Sentinel would fail a healthy primary over.
+fn is_sentinel_hello(command: &Registered, args: &Args<'_>) -> bool {
+    command.spec.name == "PUBLISH" && args.opt(1) == Some(HELLO_CHANNEL.as_bytes())
 }
 
 /// The part of [`check`] that concerns hash slots. A request that passes may still be redirected by the holder of its shard.
