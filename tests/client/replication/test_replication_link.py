@@ -33,6 +33,23 @@ def log_is_whole(node):
 
 # --- partial and full resyncs ----------------------------------------------------------------------------------------------
 
+@pytest.mark.ends("replica", default=("s1:s1", "s1:s4"))
+def test_a_replica_that_was_dropped_while_it_was_stopped_reconnects(topology):
+    """Its first acknowledgement causes a reset of the connection, while much of the stream is still unread."""
+    primary, replica = topology.pair("--repl-backlog-size", "64mb")
+    replica.config(repl_timeout=3600)
+    writes = [("SET", f"key:{number}", bytes(100_000)) for number in range(200)]
+    with primary.client(timeout=120) as client:
+        for round_number in range(1, 9):
+            assert client.pipeline([*writes, ("WAIT", 1, 0)])[-1] == 1  # this enlarges the socket's buffer
+            with replica.server.suspended():
+                client.pipeline(writes)
+                assert client.call("CLIENT", "KILL", "TYPE", "replica") == 1
+                time.sleep(1.1)  # an acknowledgement is due every second
+            wait_until(lambda wanted=round_number: primary.stat("sync_partial_ok") == wanted, 30, "the replica to reconnect")
+    wait_same(primary, replica)
+
+
 def links_killed_under_load(topology, kill):
     primary, replica = topology.pair("--repl-backlog-size", "20mb")
     with Load(primary) as load:

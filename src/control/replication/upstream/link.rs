@@ -402,15 +402,19 @@ impl Thread {
             socket: incoming.client.stream.socket().try_clone()?,
             first,
         }));
+        let mut has_ended = false;
         loop {
             link.acknowledge(link.applied.load(Relaxed), status);
-            let is_closed = link.wait_until_closed(SECOND);
+            // A multishot receive of io_uring misses a reset that came while much was unread. So an end that this thread has seen
+            // counts too, after the applying core has had one more wait to handle the last bytes.
+            let is_closed = link.wait_until_closed(SECOND) || has_ended;
             if self.is_over() {
                 return Err(Failure::Stopped);
             }
             if link.has_unread() {
                 link.last_io_ms.store(steady_ms(), Relaxed);
             }
+            has_ended = link.has_ended();
             let is_silent =
                 steady_ms() - link.last_io_ms.load(Relaxed) > status.timeout().as_millis() as i64;
             if is_silent {
