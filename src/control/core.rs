@@ -397,7 +397,7 @@ impl Control {
                 self.replication.on_link(&mut self.cx, link, event);
             }
             ControlMessage::Applied(link, bytes) => {
-                self.replication.on_applied(&mut self.cx, link, &bytes)
+                self.replication.on_applied(&mut self.cx, link, bytes)
             }
             ControlMessage::FeedEnded { link, db, broken } => {
                 self.replication

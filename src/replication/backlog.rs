@@ -16,6 +16,9 @@ use crate::structures::entry::class_size;
 const REFERENCE_COUNT_BYTES: usize = 32;
 /// Bytes freed at a time: a replica that has caught up leaves thousands of chunks, which take milliseconds.
 const TRIMMED_MAX: u64 = 1 << 20;
+/// The most bytes of a replica's applied writes that are copied at a time. Copying hundreds of megabytes would keep the control core
+/// from answering heartbeats.
+const COPIED_MAX: usize = 8 << 20;
 
 #[derive(Debug)]
 struct Chunk {
@@ -113,6 +116,22 @@ impl Backlog {
         self.next += chunk.len() as u64;
         let memory = class_size(chunk.capacity()) + REFERENCE_COUNT_BYTES;
         self.push(chunk.into(), memory);
+    }
+
+    /// Appends the writes that a replica has applied. They lie in its input buffers, which can be much larger than the writes.
+    ///
+    /// The last [`COPIED_MAX`] bytes are copied, and earlier ones are shared. So a backlog of the usual size keeps no input buffer.
+    pub fn append_applied(&mut self, mut applied: ChunkQueue) {
+        let shared_bytes = applied.len().saturating_sub(COPIED_MAX);
+        for chunk in applied.drain(shared_bytes) {
+            self.freeze_tail();
+            self.next += chunk.len() as u64;
+            let memory = chunk.len() + REFERENCE_COUNT_BYTES;
+            self.push(chunk, memory);
+        }
+        for bytes in applied.slices() {
+            self.append(bytes);
+        }
     }
 
     fn freeze_tail(&mut self) {
@@ -247,6 +266,24 @@ mod tests {
             }
         }
         assert!(!backlog.holds(100) && !backlog.holds(backlog.next() + 1));
+    }
+
+    #[test]
+    fn of_a_large_applied_write_only_the_end_is_copied_and_kept() {
+        for length in [100, COPIED_MAX, COPIED_MAX + 1, 3 * COPIED_MAX] {
+            let mut backlog = Backlog::new(1);
+            backlog.append(&bytes(1, 10));
+            let mut applied = ChunkQueue::default();
+            applied.push(bytes(11, length - 50).into());
+            applied.push(bytes(11 + length as u64 - 50, 50).into());
+            backlog.append_applied(applied);
+            assert_eq!(backlog.copied, 10 + length.min(COPIED_MAX));
+            let mut read = ChunkQueue::default();
+            backlog.read(1, usize::MAX, &mut read);
+            assert!(read.into_vec() == bytes(1, 10 + length));
+            while backlog.trim(1 << 20, None) {}
+            assert!(backlog.memory() < 2 << 20);
+        }
     }
 
     #[test]

@@ -864,11 +864,9 @@ impl Replication {
     }
 
     /// The first core has applied bytes of the primary's stream: they become part of the own stream.
-    pub fn on_applied(&mut self, cx: &mut Context, generation: u64, bytes: &ChunkQueue) {
+    pub fn on_applied(&mut self, cx: &mut Context, generation: u64, bytes: ChunkQueue) {
         if self.upstream.is_current_link(generation) {
-            for bytes in bytes.slices() {
-                self.stream.append(bytes);
-            }
+            self.stream.append_applied(bytes);
             self.replicas.stream_grew(cx, &mut self.stream);
         }
     }

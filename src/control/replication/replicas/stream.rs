@@ -13,7 +13,9 @@ use crate::control::replication::replicas::verification::PendingCount;
 use crate::mesh::flow::{FlowEnd, Item, Position};
 use crate::mesh::message::CoreMessage;
 use crate::persistence::position::PositionTracker;
-use crate::replication::{Backlog, Copy, Cut, History, Merge, Milestones, Status, Streaming};
+use crate::replication::{
+    Backlog, ChunkQueue, Copy, Cut, History, Merge, Milestones, Status, Streaming,
+};
 
 /// The work of the merge in one turn of this core, in bytes, so that replicas, the bus and other threads on its processor get their turn.
 const MERGED_AT_ONCE: usize = 256 * 1024;
@@ -177,6 +179,14 @@ impl ReplicationStream {
         // A data core may do this while the control core sleeps.
         if let Some(tracker) = &self.tracker {
             tracker.add(bytes.len() as u64);
+        }
+    }
+
+    /// Appends the part of its primary's stream that this replica has applied.
+    pub(in crate::control::replication) fn append_applied(&mut self, applied: ChunkQueue) {
+        self.history.offset += applied.len() as u64;
+        if let Some(backlog) = &mut self.backlog {
+            backlog.append_applied(applied);
         }
     }
 
