@@ -87,6 +87,8 @@ pub struct ReplicaProgress {
     pub state: ReplicaState,
     /// The offset that it has acknowledged.
     pub acked: u64,
+    /// The offset of the first byte that its connection has not taken, unless it has taken the whole stream.
+    pub first_unsent: Option<u64>,
     /// It is in [`CommitRule::waits_for`], and has acknowledged all data that could become visible without waiting for it. After a
     /// promotion, that includes all data that this node had then.
     pub is_caught_up: bool,

@@ -69,6 +69,8 @@ struct Replica {
     offline_ms: i64,
     /// When it last acknowledged more, or had everything.
     progress_ms: i64,
+    /// When its connection last took more of a stream that was waiting for it. A large write is acknowledged only at its end.
+    receiving_ms: i64,
     /// An offset of the primary with its time, and how long the replica took to reach the previous one.
     mark: Option<(u64, i64)>,
     lag_ms: Option<i64>,
@@ -86,6 +88,7 @@ impl Replica {
             online_ms: now_ms,
             offline_ms: now_ms,
             progress_ms: now_ms,
+            receiving_ms: now_ms,
             mark: None,
             lag_ms: None,
             joining: None,
@@ -102,6 +105,10 @@ impl Replica {
         if link.acked >= offset || before.is_some_and(|before| link.acked > before.acked) {
             self.progress_ms = now_ms;
         }
+        let was_unsent = before.and_then(|before| before.first_unsent);
+        if was_unsent.is_some() && link.first_unsent > was_unsent {
+            self.receiving_ms = now_ms;
+        }
         let (marked, marked_ms) = *self.mark.get_or_insert((offset, now_ms));
         self.lag_ms = (link.acked >= marked).then_some(now_ms - marked_ms);
         if self.lag_ms.is_some() {
@@ -112,6 +119,11 @@ impl Replica {
     /// Why the primary cannot wait for `member`, which is this replica.
     fn fault(&self, member: &Member, inputs: &Inputs<'_>) -> Option<&'static str> {
         let (now_ms, timing) = (inputs.now_ms, inputs.timing);
+        // A replica whose disk is slow keeps receiving, although it cannot acknowledge anything.
+        let progress_ms = match inputs.health(member) {
+            NodeHealth::Ok => self.progress_ms.max(self.receiving_ms),
+            _ => self.progress_ms,
+        };
         Some(match self.link.map(|link| link.state) {
             _ if self
                 .grant
@@ -123,9 +135,7 @@ impl Replica {
             Some(ReplicaState::FullSync) => "needs a full sync",
             Some(ReplicaState::Diverged) => "has failed to apply a write",
             _ if now_ms - self.online_ms >= timing.removal_ms() => "is disconnected",
-            _ if now_ms - self.progress_ms >= inputs.progress_limit_ms(member) => {
-                "makes no progress"
-            }
+            _ if now_ms - progress_ms >= inputs.progress_limit_ms(member) => "makes no progress",
             _ => return None,
         })
     }

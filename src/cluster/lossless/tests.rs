@@ -244,6 +244,9 @@ struct Primary {
     replicas_min: usize,
     reports: Reports,
     is_sole_primary: bool,
+    /// Its replication offset. The replica has acknowledged 5.
+    offset: u64,
+    first_unsent: Option<u64>,
 }
 
 impl Primary {
@@ -255,6 +258,8 @@ impl Primary {
             replicas_min: 0,
             reports: Reports::default(),
             is_sole_primary: true,
+            offset: 5,
+            first_unsent: None,
         }
     }
 
@@ -263,13 +268,14 @@ impl Primary {
             id: node(2).member.replica_id(),
             state: ReplicaState::Online,
             acked: 5,
+            first_unsent: self.first_unsent,
             is_caught_up: self.is_caught_up,
         };
         let changes = self.tenure.tick(&Inputs {
             eligible: None,
             group: &self.record.groups[0],
             replication: &ReplicationStatus {
-                offset: 5,
+                offset: self.offset,
                 replicas: vec![link],
                 linked_epoch: None,
             },
@@ -314,6 +320,20 @@ fn a_new_primary_has_no_lease_until_the_old_one_has_stopped_and_its_replicas_hav
         primary.grant(0);
         assert_eq!(primary.rule(), (1, lease_ms));
     }
+}
+
+#[test]
+fn a_replica_stays_in_sync_for_as_long_as_it_receives_a_large_write() {
+    let mut primary = Primary::new();
+    primary.tick(0);
+    primary.offset = 1 << 30;
+    let transfer_ends_ms = 3 * TIMING.stall_ms();
+    let removed_ms = (100..10 * TIMING.stall_ms()).step_by(100).find(|&now_ms| {
+        primary.first_unsent = Some(now_ms.min(transfer_ends_ms) as u64);
+        primary.grant(now_ms - 10);
+        !primary.tick(now_ms).is_empty()
+    });
+    assert_eq!(removed_ms, Some(transfer_ends_ms + TIMING.stall_ms()));
 }
 
 #[test]

@@ -180,6 +180,7 @@ impl Replication {
                 id,
                 state,
                 acked: replica.acked,
+                first_unsent: Some(replica.next).filter(|next| *next <= self.stream.history.offset),
                 is_caught_up,
             });
         }
