@@ -50,6 +50,8 @@ pub struct Status {
     pub replica_buffer_bytes: AtomicU64,
     /// Bytes that the connections of replicas take beside that.
     pub replica_bytes: AtomicU64,
+    /// The snapshots that are being sent to a replica which has stopped taking them.
+    pub stalled_transfers: AtomicU32,
     /// INFO's `sync_full`.
     pub syncs_full: AtomicU64,
     /// INFO's `sync_partial_ok`.

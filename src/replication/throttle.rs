@@ -51,6 +51,8 @@ pub enum Phase {
     Ignored,
     /// It receives or loads a snapshot, while the stream accumulates for it.
     FullSync,
+    /// It has stopped during its full sync. Writers no longer wait for that full sync, even if it continues.
+    StalledFullSync,
     /// It applies the stream. Writers wait for it as long as it makes progress.
     Streaming,
     /// It applies the stream, and commits wait for it. The rules of the in-sync set decide whether it makes progress.
@@ -74,6 +76,8 @@ enum Allowance {
     FullSync {
         began_ms: i64,
     },
+    /// Writers have stopped waiting for its full sync. It may now be so far behind that waiting again would stop them for long.
+    Forfeited,
     Streaming {
         bytes: u64,
     },
@@ -83,6 +87,8 @@ enum Allowance {
 #[derive(Debug, Default)]
 pub struct Throttle {
     allowance: Allowance,
+    /// The offset that the replica had acknowledged when it was last in the in-sync set.
+    acknowledged_in_sync: Option<u64>,
     progress: Progress,
     /// When the replica last made progress, or had been sent everything.
     progress_ms: i64,
@@ -93,7 +99,7 @@ pub struct Throttle {
 impl Throttle {
     /// Whether writers wait for this replica when it falls behind. The output buffer limits do not apply to it then.
     pub fn is_protecting(&self) -> bool {
-        !matches!(self.allowance, Allowance::None)
+        !matches!(self.allowance, Allowance::None | Allowance::Forfeited)
     }
 
     /// Whether writers have recently waited for this replica.
@@ -116,10 +122,19 @@ impl Throttle {
             self.progress = progress;
             self.progress_ms = now_ms;
         }
-        let has_stopped = now_ms - self.progress_ms >= STOPPED_AFTER_MS;
+        if phase == Phase::InSync {
+            self.acknowledged_in_sync = Some(progress.acknowledged);
+        }
+        // Writers have already waited for a replica that has left the in-sync set. They wait again only once it acknowledges more,
+        // because the kernel of a frozen replica can still take bytes.
+        let has_stopped = now_ms - self.progress_ms >= STOPPED_AFTER_MS
+            || self.acknowledged_in_sync == Some(progress.acknowledged);
         self.allowance = match (phase, self.allowance) {
             (Phase::Ignored, _) => Allowance::None,
             (Phase::Streaming, _) if has_stopped => Allowance::None,
+            (Phase::StalledFullSync, _) | (Phase::FullSync, Allowance::Forfeited) => {
+                Allowance::Forfeited
+            }
             (Phase::FullSync, Allowance::FullSync { began_ms }) => Allowance::FullSync { began_ms },
             (Phase::FullSync, _) => Allowance::FullSync { began_ms: now_ms },
             (Phase::Streaming | Phase::InSync, Allowance::Streaming { bytes }) => {
@@ -132,7 +147,7 @@ impl Throttle {
             },
         };
         let allowed_bytes = match self.allowance {
-            Allowance::None => u64::MAX,
+            Allowance::None | Allowance::Forfeited => u64::MAX,
             Allowance::FullSync { began_ms } => {
                 limits.allowance_in_full_sync((now_ms - began_ms) as u64)
             }
@@ -162,6 +177,7 @@ mod tests {
         limits: OutputLimits,
         written: u64,
         sent: u64,
+        acknowledged: u64,
         now_ms: i64,
     }
 
@@ -172,6 +188,7 @@ mod tests {
                 limits,
                 written: 0,
                 sent: 0,
+                acknowledged: 0,
                 now_ms: 0,
             }
         }
@@ -188,7 +205,7 @@ mod tests {
                 self.sent = self.written.min(self.sent + sent_per_ms);
                 let progress = Progress {
                     sent: self.sent,
-                    acknowledged: 0,
+                    acknowledged: self.acknowledged,
                 };
                 let unsent = self.unsent();
                 if !(self.throttle).update(phase, progress, unsent, self.limits, self.now_ms) {
@@ -247,6 +264,29 @@ mod tests {
             assert_eq!(model.run(phase, 1, 0) == 0, is_protected);
             assert_eq!(model.throttle.is_protecting(), is_protected);
         }
+    }
+
+    #[test]
+    fn writers_do_not_wait_again_for_a_replica_that_has_left_the_in_sync_set() {
+        let mut model = Model::new(DEFAULT_LIMITS);
+        model.run(Phase::InSync, 1000, 10_000);
+        model.run(Phase::InSync, 600, 0);
+        assert_eq!(model.run(Phase::Streaming, 100, 10_000), 100 * 100_000);
+        model.acknowledged = model.sent;
+        model.run(Phase::Streaming, 1, 10_000);
+        assert!(model.throttle.is_protecting());
+    }
+
+    #[test]
+    fn writers_do_not_wait_for_a_full_sync_that_has_stalled_once() {
+        let mut model = Model::new(DEFAULT_LIMITS);
+        model.run(Phase::FullSync, 5000, 0);
+        for phase in [Phase::StalledFullSync, Phase::FullSync] {
+            assert_eq!(model.run(phase, 100, 0), 100 * 100_000);
+            assert!(!model.throttle.is_protecting());
+        }
+        model.run(Phase::Streaming, 1, 10_000);
+        assert!(model.throttle.is_protecting());
     }
 
     #[test]

@@ -6,7 +6,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from replication_kit import Proxy, wait_same
+from replication_kit import FakeReplica, Proxy, wait_same
 from support import wait_until
 
 MEGABYTE = 1 << 20
@@ -93,6 +93,9 @@ def test_a_write_beyond_the_limit_holds_later_writes_but_no_reads(topology):
 
         wait_until(is_held, 10, "a write to wait")
         assert primary.must("GET", "other") == b"1"
+        # A Sentinel whose hello waited would get no answer to its next PING either, and start a failover.
+        assert primary.must("PUBLISH", "__sentinel__:hello", "hello") == 0
+        assert primary.info("clients")["blocked_clients"] == "1"
         proxy.rate = 0
         assert writer.read()[0].value() == 1
     wait_same(primary, replica)
@@ -140,6 +143,17 @@ def test_a_full_sync_completes_under_load(topology):
         wait_for_writes(pipelines, BEYOND_THE_LIMIT)
     wait_same(primary, replica)
     assert primary.stat("sync_full") == 1 and int(primary.info()["repl_throttled_milliseconds"]) > 0
+
+
+@pytest.mark.parametrize("snapshot_megabytes", [0, 64], ids=["while loading", "during the transfer"])
+def test_a_replica_that_stops_in_its_full_sync_is_dropped_long_before_the_timeout(topology, snapshot_megabytes):
+    primary = topology.primary(*THROTTLED, "--repl-timeout", "3600", "--rdbcompression", "no")
+    primary.must("SET", "large", bytes(snapshot_megabytes * MEGABYTE))
+    stopped = topology.keep(FakeReplica(primary, capa=("eof", "psync2")))
+    assert stopped.psync().startswith(b"+FULLRESYNC")
+    with writers(primary) as pipelines:
+        wait_until(lambda: primary.stat("client_output_buffer_limit_disconnections") == 1, 30, "the replica to be dropped")
+        wait_for_writes(pipelines, BEYOND_THE_LIMIT)
 
 
 def test_a_replica_does_not_wait_for_its_own_replicas(topology):

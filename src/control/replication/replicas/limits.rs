@@ -1,6 +1,8 @@
 //! Keeps replicas within `client-output-buffer-limit`. Either writers wait for a replica (`replication/throttle.rs`), or the
 //! replica is dropped when it is too far behind.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use crate::base::clock::steady_ms;
 use crate::base::seldom::Seldom;
 use crate::config::Config;
@@ -8,6 +10,7 @@ use crate::control::context::Context;
 use crate::control::replication::Replication;
 use crate::control::replication::replicas::replica::{Replica, Replicas, Stage};
 use crate::control::replication::replicas::stream::ReplicationStream;
+use crate::control::replication::replicas::transfer::STALLED_AFTER;
 use crate::replication::throttle::{OutputLimits, Phase, Progress};
 
 /// The index of the replicas' class in `client-output-buffer-limit`.
@@ -51,6 +54,14 @@ fn unmerged_limit(config: &Config) -> usize {
         true => usize::MAX,
         false => (config.repl_backlog_size as usize).max(UNMERGED_LIMIT_MIN),
     }
+}
+
+/// Whether a replica is silent although it has its snapshot, or while a transfer has stalled. Replicas can share a transfer, so one
+/// that stalls may hold up the others.
+fn has_stalled_in_full_sync(cx: &Context, replica: &Replica, now_ms: i64) -> bool {
+    let is_silent = now_ms - replica.acked_ms >= STALLED_AFTER.as_millis() as i64;
+    let stalled_transfers = cx.observatory.replication.stalled_transfers.load(Relaxed);
+    is_silent && (replica.stage == Stage::Silent || stalled_transfers > 0)
 }
 
 impl Replicas {
@@ -119,7 +130,8 @@ impl Replication {
         let stream_end = (self.stream.backlog.as_ref()).map_or(0, |backlog| backlog.next());
         let mut must_wait = false;
         for place in 0..self.replicas.places.len() as u32 {
-            let phase = (self.replicas.get(place)).map(|replica| self.phase_of(cx, replica));
+            let phase =
+                (self.replicas.get(place)).map(|replica| self.phase_of(cx, replica, now_ms));
             let Some((replica, phase)) = self.replicas.get_mut(place).zip(phase) else {
                 continue;
             };
@@ -145,7 +157,7 @@ impl Replication {
         }
     }
 
-    fn phase_of(&self, cx: &Context, replica: &Replica) -> Phase {
+    fn phase_of(&self, cx: &Context, replica: &Replica, now_ms: i64) -> Phase {
         // Only a primary produces its stream. A replica cannot slow down the stream that it passes on.
         if !self.stream.has_flows()
             || !replica.needs_stream()
@@ -158,6 +170,7 @@ impl Replication {
             Stage::Follows if self.is_awaited_by_commits(replica) => Phase::InSync,
             _ if !cx.config.repl_throttling_enabled => Phase::Ignored,
             Stage::Follows => Phase::Streaming,
+            _ if has_stalled_in_full_sync(cx, replica, now_ms) => Phase::StalledFullSync,
             _ => Phase::FullSync,
         }
     }

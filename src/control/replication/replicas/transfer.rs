@@ -29,6 +29,9 @@ use crate::tls::{Stream, is_wait};
 
 /// How long a write may block before `repl-timeout` is checked.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// A replica has stalled in its full sync when it has neither taken nor sent anything for this long. Replicas send a keepalive every
+/// second while they are too busy to read.
+pub(super) const STALLED_AFTER: Duration = Duration::from_secs(5);
 /// Bytes of a file sent at a time, after which the thread yields the processor.
 const CHUNK: usize = 64 * 1024;
 
@@ -92,11 +95,28 @@ impl Reporter {
     }
 }
 
+/// Counts a transfer in `stalled_transfers` until it is dropped.
+struct Stall<'a>(&'a Status);
+
+impl<'a> Stall<'a> {
+    fn begin(status: &'a Status) -> Self {
+        status.stalled_transfers.fetch_add(1, Relaxed);
+        Stall(status)
+    }
+}
+
+impl Drop for Stall<'_> {
+    fn drop(&mut self) {
+        self.0.stalled_transfers.fetch_sub(1, Relaxed);
+    }
+}
+
 /// Writes all bytes. Fails if the other end takes none for `repl-timeout`.
 fn write_all(stream: &Stream, bytes: &[u8], status: &Status) -> io::Result<()> {
     let sealed = stream.sealed(bytes);
     let (mut socket, mut bytes) = (stream.socket(), &sealed[..]);
     let mut taken = Instant::now();
+    let mut stall = None;
     while !bytes.is_empty() {
         match socket.write(bytes) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
@@ -104,9 +124,14 @@ fn write_all(stream: &Stream, bytes: &[u8], status: &Status) -> io::Result<()> {
                 bytes = &bytes[count..];
                 status.bytes_out.fetch_add(count as u64, Relaxed);
                 taken = Instant::now();
+                stall = None;
             }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) if is_wait(&error) && taken.elapsed() <= status.timeout() => {}
+            Err(error) if is_wait(&error) && taken.elapsed() <= status.timeout() => {
+                if taken.elapsed() >= STALLED_AFTER {
+                    stall.get_or_insert_with(|| Stall::begin(status));
+                }
+            }
             Err(error) => return Err(error),
         }
     }
