@@ -136,7 +136,10 @@ impl Cluster {
             let key = member.id.and_then(|node| self.members.nodes.find(&node));
             key.is_some_and(|key| self.is_listed(key, group))
         };
-        let is_unlisted = group.members.iter().all(|it| self.node_at(it).is_some())
+        let is_unlisted = group
+            .members
+            .iter()
+            .all(|member| self.node_at(member).is_some())
             && !self.is_listed(self.members.myself, group)
             && !members.iter().any(|it| it.is_myself && it.is_in_sync);
         let is_current = recorded.is_none()
