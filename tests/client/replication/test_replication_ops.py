@@ -57,6 +57,7 @@ slave_read_repl_offset slave_repl_offset slave_priority slave_read_only replica_
 master_failover_state master_replid master_replid2 master_repl_offset second_repl_offset repl_backlog_active repl_backlog_size
 repl_backlog_first_byte_offset repl_backlog_histlen""".split()
 VALKEY_FIELDS = ("replicas_repl_buffer_size", "replicas_repl_buffer_peak", "replicas_waiting_psync")
+SLOTWISE_FIELDS = ("replica_diverged", "repl_throttled_milliseconds")
 REDIS8_FIELDS = ("replica_full_sync_buffer_size", "replica_full_sync_buffer_peak", "master_current_sync_attempts",
                  "master_total_sync_attempts", "master_link_up_since_seconds", "total_disconnect_time_sec")
 
@@ -67,7 +68,7 @@ def test_info_tells_both_sides_of_a_link(topology):
     primary.must("SET", "a", 1)
     wait_same_offset(primary, replica)
     found = primary.info()
-    assert [name for name in found if name not in VALKEY_FIELDS] == PRIMARY_FIELDS, "fields of the primary"
+    assert [name for name in found if name not in VALKEY_FIELDS + SLOTWISE_FIELDS] == PRIMARY_FIELDS, "fields of the primary"
     assert re.fullmatch(rf"ip=127\.0\.0\.1,port={replica.port},state=online,offset=\d+,lag=\d+(,type=replica)?", found["slave0"]), \
         found["slave0"]
     assert (found["role"], found["master_replid2"], found["second_repl_offset"], found["repl_backlog_active"]) == ("master", "0" * 40, "-1", "1")
@@ -75,7 +76,7 @@ def test_info_tells_both_sides_of_a_link(topology):
     assert int(found["repl_backlog_first_byte_offset"]) + int(found["repl_backlog_histlen"]) == int(found["master_repl_offset"]) + 1, \
         "the end of the backlog"
     found = replica.info()
-    own = [name for name in found if "_flow" in name or name == "replica_diverged" or name in VALKEY_FIELDS + REDIS8_FIELDS]
+    own = [name for name in found if "_flow" in name or name in VALKEY_FIELDS + REDIS8_FIELDS + SLOTWISE_FIELDS]
     assert [name for name in found if name not in own] == REPLICA_FIELDS, "fields of the replica"
     assert (found["role"], found["master_host"], found["master_port"], found["master_link_status"], found["master_sync_in_progress"],
            found["slave_priority"], found["slave_read_only"], found["replica_announced"]) == \

@@ -115,7 +115,7 @@ def test_a_mass_insertion_is_held_back_instead_of_being_buffered(topology):
 
 def test_a_huge_transaction_costs_no_full_sync(topology, size):
     primary = topology.primary(*LIMITED)
-    replica = topology.replica(primary)
+    topology.replica(primary)
     primary.must("CONFIG", "SET", "repl-throttling-enabled", "yes")
     with primary.client(timeout=300) as client:
         client.must("SET", "large", bytes(4 * MEGABYTE))
