@@ -1,8 +1,11 @@
 //! One member of a big sorted set: score and bytes in one allocation, behind a handle of one pointer.
 //!
 //! ```text
-//! handle --> | score, f64: 8 bytes | length, 31 bits + shared, 1 bit: 4 bytes | the member's bytes |
+//! handle --> | score, f64 | tag, u8: shared bit and length 0 to 126 | the member's bytes |
+//! handle --> | score, f64 | tag, u8: shared bit and 127 | length, u32 | the member's bytes |
 //! ```
+//!
+//! The usual header has 9 bytes, so that a name of up to 15 bytes fits the allocator's size class of 24 bytes.
 //!
 //! A sorted set reaches its members two ways, by name (hash table) and by order (tree), and the bytes should lie in
 //! memory once. So a member has at most two handles, and one bit says whether there are two: the first to be
@@ -15,9 +18,9 @@
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
-use super::table::{Element, Table};
+use super::table::{Element, Table, prefetch};
 use crate::base::hash::hash;
 use crate::base::relocate::Relocator;
 
@@ -27,12 +30,20 @@ pub struct Member {
 }
 
 const TAG_OFFSET: usize = 8;
-const BYTES_OFFSET: usize = 12;
+/// The header of a member whose length is in the tag.
+const SHORT_HEADER_BYTES: usize = TAG_OFFSET + 1;
+/// The header of a member whose length follows the tag.
+const LONG_HEADER_BYTES: usize = SHORT_HEADER_BYTES + size_of::<u32>();
 const BLOB_ALIGN: usize = 8;
-const SHARED: u32 = 1 << 31;
+/// The bit of the tag that is set while the member has two handles.
+const SHARED: u8 = 1 << 7;
+/// The other bits of the tag have this value if the name has at least this many bytes.
+const LONG: u8 = SHARED - 1;
+/// How much of a member is prefetched. An allocation of this size may span two cache lines.
+const PREFETCHED_BYTES: usize = 24;
 
-/// Longest member: the length field has 31 bits. (`proto-max-bulk-len` is 512 MiB by default.)
-pub const MEMBER_BYTES_MAX: usize = (SHARED - 1) as usize;
+/// Longest member. (`proto-max-bulk-len` is 512 MiB by default.)
+pub const MEMBER_BYTES_MAX: usize = i32::MAX as usize;
 
 // SAFETY: the bytes never change after `new`; score and tag are atomics (plain loads and stores on x86-64 and arm64).
 // Only one of several threads that share a handle at once finds the shared bit clear. With the bit set, two drops at once may
@@ -47,14 +58,19 @@ impl Member {
     pub fn new(score: f64, bytes: &[u8]) -> Member {
         assert!(!score.is_nan(), "a score is never NaN");
         let layout = Member::layout(bytes.len());
-        // SAFETY: the layout is never empty. The writes stay within it: 8 bytes, 4 bytes, then the member.
+        let tag = bytes.len().min(LONG.into()) as u8;
+        // SAFETY: the layout is never empty. The writes stay within it: the header for this length, then the name.
         unsafe {
             let Some(blob) = NonNull::new(alloc(layout)) else {
                 handle_alloc_error(layout)
             };
             blob.cast::<u64>().write(score.to_bits());
-            blob.add(TAG_OFFSET).cast::<u32>().write(bytes.len() as u32);
-            blob.add(BYTES_OFFSET)
+            blob.add(TAG_OFFSET).write(tag);
+            if tag == LONG {
+                let length_field = blob.add(SHORT_HEADER_BYTES).cast::<u32>();
+                length_field.write_unaligned(bytes.len() as u32);
+            }
+            blob.add(header_bytes(bytes.len()))
                 .copy_from_nonoverlapping(NonNull::from(bytes).cast(), bytes.len());
             Member { blob }
         }
@@ -69,13 +85,30 @@ impl Member {
     /// The member's name.
     #[inline]
     pub fn bytes(&self) -> &[u8] {
-        // SAFETY: `new` wrote that many bytes there, nothing changes them, and they live as long as any handle.
-        unsafe { NonNull::slice_from_raw_parts(self.blob.add(BYTES_OFFSET), self.len()).as_ref() }
+        let short_len = self.tag_cell().load(Ordering::Relaxed) & !SHARED;
+        // SAFETY: `new` wrote the header that the tag announces, and that many bytes after it. Nothing changes the length or
+        // the bytes, and they live as long as any handle.
+        unsafe {
+            let after_tag = self.blob.add(SHORT_HEADER_BYTES);
+            if short_len < LONG {
+                return NonNull::slice_from_raw_parts(after_tag, short_len.into()).as_ref();
+            }
+            let len = after_tag.cast::<u32>().read_unaligned() as usize;
+            NonNull::slice_from_raw_parts(self.blob.add(LONG_HEADER_BYTES), len).as_ref()
+        }
     }
 
     /// Bytes asked of the allocator for this member.
     pub fn memory_bytes(&self) -> usize {
-        BYTES_OFFSET + self.len()
+        let len = self.bytes().len();
+        header_bytes(len) + len
+    }
+
+    /// Prefetches the score and the start of the name, without reading the member.
+    #[inline]
+    pub fn prefetch(&self) {
+        prefetch(self.address());
+        self.prefetch_rest();
     }
 
     /// Makes the second handle. A member that has two already is an error of the caller.
@@ -96,7 +129,7 @@ impl Member {
         let other = table.find_mut_by(self.hash(), |other| other.is_same(self));
         let other = other.expect("table and order hold the same members");
         // SAFETY: it was allocated with this layout, and both of its handles are borrowed exclusively.
-        self.blob = unsafe { relocator.raw(self.blob, Member::layout(self.len())) };
+        self.blob = unsafe { relocator.raw(self.blob, Member::layout(self.bytes().len())) };
         other.blob = self.blob;
     }
 
@@ -107,26 +140,31 @@ impl Member {
     }
 
     #[inline]
-    fn len(&self) -> usize {
-        (self.tag_cell().load(Ordering::Relaxed) & !SHARED) as usize
-    }
-
-    #[inline]
     fn score_cell(&self) -> &AtomicU64 {
         // SAFETY: 8 initialized bytes at an address that is a multiple of 8, only ever used as this atomic.
         unsafe { AtomicU64::from_ptr(self.blob.as_ptr().cast()) }
     }
 
     #[inline]
-    fn tag_cell(&self) -> &AtomicU32 {
-        // SAFETY: 4 initialized bytes at an address that is a multiple of 4, only ever used as this atomic.
-        unsafe { AtomicU32::from_ptr(self.blob.as_ptr().add(TAG_OFFSET).cast()) }
+    fn tag_cell(&self) -> &AtomicU8 {
+        // SAFETY: an initialized byte that is only ever used as this atomic.
+        unsafe { AtomicU8::from_ptr(self.blob.as_ptr().add(TAG_OFFSET)) }
     }
 
     fn layout(len: usize) -> Layout {
         assert!(len <= MEMBER_BYTES_MAX, "a member is shorter than 2 GiB");
-        Layout::from_size_align(BYTES_OFFSET + len, BLOB_ALIGN)
+        Layout::from_size_align(header_bytes(len) + len, BLOB_ALIGN)
             .expect("the size is far below isize::MAX")
+    }
+}
+
+/// The size of the header before a name of `len` bytes.
+#[inline]
+fn header_bytes(len: usize) -> usize {
+    if len < LONG.into() {
+        SHORT_HEADER_BYTES
+    } else {
+        LONG_HEADER_BYTES
     }
 }
 
@@ -145,6 +183,11 @@ impl Element for Member {
     fn address(&self) -> *const u8 {
         self.blob.as_ptr()
     }
+
+    #[inline]
+    fn prefetch_rest(&self) {
+        prefetch(self.address().wrapping_add(PREFETCHED_BYTES - 1));
+    }
 }
 
 impl Drop for Member {
@@ -155,7 +198,7 @@ impl Drop for Member {
             return;
         }
         // SAFETY: this is the last handle, and the layout is the one of `new`.
-        unsafe { dealloc(self.blob.as_ptr(), Member::layout(tag as usize)) }
+        unsafe { dealloc(self.blob.as_ptr(), Member::layout(self.bytes().len())) }
     }
 }
 
@@ -171,9 +214,11 @@ mod tests {
 
     #[test]
     fn a_member_keeps_its_score_and_bytes_until_the_last_handle_goes() {
-        for len in [0, 1, 3, 4, 5, 100] {
-            let bytes: Vec<u8> = (0..len).collect();
+        for len in (0..300).chain([65_535, 65_536]) {
+            let bytes: Vec<u8> = (0..len).map(|at| at as u8).collect();
             let first = Member::new(-1.5, &bytes);
+            let header_bytes = if len < 127 { 9 } else { 13 };
+            assert_eq!(first.memory_bytes(), header_bytes + len);
             let second = first.share();
             assert!(first.is_same(&second));
             second.set_score(2.5);

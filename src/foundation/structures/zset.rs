@@ -23,7 +23,7 @@ use super::listpack::{Item, Listpack, Needle, Pos, TextBuffer};
 use super::member::Member;
 use super::ordered::{self, LexBound, Ordered, ScoreBound};
 use super::ordered_walk::{Direction, OrderedWalk};
-use super::table::{Element, Table, prefetch};
+use super::table::Table;
 
 use crate::base::hash::hash;
 use packed::{score_checked, score_of};
@@ -162,7 +162,7 @@ impl<'a> Found<'a> {
     #[inline]
     pub fn prefetch(self) {
         if let Found::Tree(member) = self {
-            prefetch(member.address());
+            member.prefetch();
         }
     }
 }

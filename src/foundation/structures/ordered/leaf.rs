@@ -2,7 +2,7 @@
 
 use super::{Edge, LEAF_MAX, Node, Rim, Separator, split_place};
 use crate::structures::member::Member;
-use crate::structures::table::{Element, prefetch, prefetch_all};
+use crate::structures::table::prefetch_all;
 
 /// Members with equal scores that a search prefetches before it compares their names.
 const TIES_PREFETCHED: usize = 16;
@@ -36,7 +36,7 @@ impl Leaf {
     #[inline]
     pub fn prefetch(&self, at: usize) {
         if let Some(Some(member)) = self.members.get(at) {
-            prefetch(member.address());
+            member.prefetch();
         }
     }
 
