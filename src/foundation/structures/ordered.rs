@@ -16,6 +16,7 @@
 //!
 //! See `member.rs` for the handles and `ordered_walk.rs` for walks that writers may interrupt.
 
+mod balance;
 mod build;
 mod leaf;
 mod memory;
@@ -33,8 +34,7 @@ const LEAF_MAX: usize = 63;
 const INNER_MAX: usize = 64;
 /// How many members ahead an iterator asks for: their blobs are scattered, and the reader wants each in turn.
 const PREFETCH_AHEAD: usize = 8;
-/// A node below this size is joined or levelled with a neighbour.
-const LEAF_MIN: usize = LEAF_MAX / 3;
+/// An inner node with fewer children is joined or levelled with a neighbour.
 const INNER_MIN: usize = INNER_MAX / 3;
 
 /// The members of one sorted set in order. It holds the second handle of each member; the first is the caller's.
@@ -544,13 +544,6 @@ impl Node {
         }
     }
 
-    fn is_below_minimum(&self) -> bool {
-        match self {
-            Node::Leaf(leaf) => leaf.len < LEAF_MIN,
-            Node::Inner(inner) => inner.children.len() < INNER_MIN,
-        }
-    }
-
     /// Members below this node.
     fn count(&self) -> usize {
         match self {
@@ -614,25 +607,25 @@ impl Node {
         }
     }
 
-    fn first(&self) -> &Member {
+    fn first_leaf(&self) -> &Leaf {
         match self {
-            Node::Leaf(leaf) => leaf.member(0),
+            Node::Leaf(leaf) => leaf,
             Node::Inner(inner) => inner
                 .children
                 .first()
                 .expect("an inner node has children")
-                .first(),
+                .first_leaf(),
         }
     }
 
-    fn last(&self) -> &Member {
+    fn last_leaf(&self) -> &Leaf {
         match self {
-            Node::Leaf(leaf) => leaf.member(leaf.len - 1),
+            Node::Leaf(leaf) => leaf,
             Node::Inner(inner) => inner
                 .children
                 .last()
                 .expect("an inner node has children")
-                .last(),
+                .last_leaf(),
         }
     }
 
@@ -659,12 +652,14 @@ impl Node {
                 }
                 for at in 1..children {
                     let (score, text) = (inner.separators[at - 1], &inner.texts[at - 1]);
+                    let left = inner.children[at - 1].last_leaf();
+                    let right = inner.children[at].first_leaf();
                     assert_eq!(
-                        compare(inner.children[at - 1].last(), score, text),
+                        compare(left.member(left.len - 1), score, text),
                         Ordering::Less
                     );
                     assert_ne!(
-                        compare(inner.children[at].first(), score, text),
+                        compare(right.member(0), score, text),
                         Ordering::Less
                     );
                 }
@@ -727,7 +722,12 @@ impl Inner {
     }
 
     fn insert(&mut self, member: Member, rim: Rim) -> Option<(Separator, Node)> {
-        let at = self.child_of(member.score(), Edge::Before(member.bytes()));
+        let (score, edge) = (member.score(), Edge::Before(member.bytes()));
+        let mut at = self.child_of(score, edge);
+        let is_leaf = matches!(self.children[at], Node::Leaf(_));
+        if is_leaf && self.counts[at] == LEAF_MAX && self.make_room(at) {
+            at = self.child_of(score, edge);
+        }
         let rim = Rim {
             left: rim.left && at == 0,
             right: rim.right && at + 1 == self.children.len(),
@@ -791,20 +791,24 @@ impl Inner {
             }
             return;
         }
-        if self.children.len() < 2 || !self.children[at].is_below_minimum() {
-            return;
+        match &self.children[at] {
+            Node::Leaf(_) => self.compact_if_sparse(at),
+            Node::Inner(child) => {
+                if child.children.len() < INNER_MIN && self.children.len() > 1 {
+                    self.level_children(at.saturating_sub(1));
+                }
+            }
         }
-        let left_at = at.saturating_sub(1);
-        let (left, right) = self.children.split_at_mut(left_at + 1);
-        let separator = (
-            self.separators[left_at],
-            std::mem::take(&mut self.texts[left_at]),
-        );
-        let separator = match (&mut left[left_at], &mut right[0]) {
-            (Node::Leaf(left), Node::Leaf(right)) => Leaf::level(left, right),
-            (Node::Inner(left), Node::Inner(right)) => Inner::level(left, separator, right),
-            _ => unreachable!("neighbours are equally deep"),
+    }
+
+    /// Joins the inner node at `left_at` and its right neighbour, or makes them about equal.
+    fn level_children(&mut self, left_at: usize) {
+        let [Node::Inner(left), Node::Inner(right)] = &mut self.children[left_at..=left_at + 1]
+        else {
+            unreachable!("neighbours are equally deep")
         };
+        let text = std::mem::take(&mut self.texts[left_at]);
+        let separator = Inner::level(left, (self.separators[left_at], text), right);
         self.counts[left_at] = self.children[left_at].count();
         match separator {
             Some((score, text)) => {
@@ -812,13 +816,16 @@ impl Inner {
                 self.separators[left_at] = score;
                 self.texts[left_at] = text;
             }
-            None => {
-                self.children.remove(left_at + 1);
-                self.counts.remove(left_at + 1);
-                self.separators.remove(left_at);
-                self.texts.remove(left_at);
-            }
+            None => self.remove_child_after(left_at),
         }
+    }
+
+    /// Removes the child after the one at `at`, with what separates the two.
+    fn remove_child_after(&mut self, at: usize) {
+        self.separators.remove(at);
+        self.texts.remove(at);
+        self.counts.remove(at + 1);
+        self.children.remove(at + 1);
     }
 
     /// Joins two neighbours into the left one (None) or makes them about equal (the new separator).

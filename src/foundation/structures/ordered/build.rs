@@ -2,7 +2,7 @@
 //!
 //! Every level has as few nodes as possible, and they are equally full, so that none begins below its minimum.
 
-use super::leaf::{Leaf, separate};
+use super::leaf::Leaf;
 use super::{INNER_MAX, Inner, LEAF_MAX, Member, Node, Ordered};
 
 impl Ordered {
@@ -46,7 +46,7 @@ fn parent_of(children: impl Iterator<Item = Node>) -> Node {
     let mut inner = Inner::empty();
     for child in children {
         if let Some(left) = inner.children.last() {
-            let (score, text) = separate(left.last(), child.first());
+            let (score, text) = left.last_leaf().separator(child.first_leaf());
             inner.separators.push(score);
             inner.texts.push(text);
         }

@@ -113,8 +113,7 @@ impl Leaf {
         } else {
             right.insert_at(at - cut, member);
         }
-        let separator = separate(self.member(self.len - 1), right.member(0));
-        Some((separator, Node::Leaf(right)))
+        Some((self.separator(&right), Node::Leaf(right)))
     }
 
     fn insert_at(&mut self, at: usize, member: Member) {
@@ -138,8 +137,8 @@ impl Leaf {
         count
     }
 
-    /// Moves what stands at `cut` and after to the empty front of `right`.
-    fn move_tail(&mut self, cut: usize, right: &mut Leaf) {
+    /// Moves what stands at `cut` and after to the front of `right`.
+    pub fn move_tail(&mut self, cut: usize, right: &mut Leaf) {
         let count = self.len - cut;
         right.scores.copy_within(0..right.len, count);
         right.members[..right.len + count].rotate_right(count);
@@ -150,7 +149,7 @@ impl Leaf {
     }
 
     /// Moves the first `count` pairs of `right` to the end.
-    fn move_head(&mut self, right: &mut Leaf, count: usize) {
+    pub fn move_head(&mut self, right: &mut Leaf, count: usize) {
         self.scores[self.len..self.len + count].copy_from_slice(&right.scores[..count]);
         self.members[self.len..self.len + count].swap_with_slice(&mut right.members[..count]);
         self.len += count;
@@ -159,35 +158,19 @@ impl Leaf {
         right.len -= count;
     }
 
-    /// Joins two neighbours into the left one (None) or makes them about equal (the new separator).
-    pub fn level(left: &mut Leaf, right: &mut Leaf) -> Option<Separator> {
-        let total = left.len + right.len;
-        if total <= LEAF_MAX {
-            let count = right.len;
-            left.move_head(right, count);
-            return None;
+    /// The shortest key that is above this leaf's members and not above those of `right`. Neither leaf may be empty.
+    pub fn separator(&self, right: &Leaf) -> Separator {
+        let score = right.scores[0];
+        if self.scores[self.len - 1] < score {
+            return (score, Box::default());
         }
-        let half = total / 2;
-        if left.len > half {
-            left.move_tail(half, right);
-        } else {
-            let count = half - left.len;
-            left.move_head(right, count);
-        }
-        Some(separate(left.member(left.len - 1), right.member(0)))
+        let below = self.member(self.len - 1).bytes();
+        let above = right.member(0).bytes();
+        let common = below
+            .iter()
+            .zip(above)
+            .take_while(|(one, other)| one == other)
+            .count();
+        (score, above[..common + 1].into())
     }
-}
-
-/// The shortest key that is above `left` and not above `right`.
-pub(super) fn separate(left: &Member, right: &Member) -> Separator {
-    if left.score() < right.score() {
-        return (right.score(), Box::default());
-    }
-    let (left, bytes) = (left.bytes(), right.bytes());
-    let common = left
-        .iter()
-        .zip(bytes)
-        .take_while(|(one, other)| one == other)
-        .count();
-    (right.score(), bytes[..common + 1].into())
 }

@@ -1,0 +1,120 @@
+//! Keeps the leaves of the tree well filled, by moving members between the leaves of one parent.
+//!
+//! A leaf has the same size however few members it holds. A B+ tree that splits every full leaf and merges only nearly empty
+//! ones fills them to between a half and two thirds. Two rules raise that to more than four fifths:
+//!
+//! - A full leaf passes members towards a nearby leaf that has room. It splits only if there is none.
+//! - When the leaves around a removal fit into one leaf less, they are compacted.
+//!
+//! Both rules decide by the parent's counts, so they read only the leaves that they change. Leaves of several sizes were
+//! rejected: they would be reallocated as they grow, and leave partly used slabs behind in each size class.
+
+use std::ops::Range;
+
+use super::leaf::Leaf;
+use super::{Inner, LEAF_MAX, Node};
+use crate::structures::table::prefetch_all;
+
+/// How many leaves on each side of a leaf count as nearby.
+pub(super) const REACH: usize = 2;
+/// A leaf takes members from a full one only if it has this many free places. Fewer would not repay the move.
+pub(super) const ROOM_MIN: usize = 8;
+/// Compaction fills leaves up to this length. The places left free keep the next insertions from undoing it.
+pub(super) const COMPACTED_LEN: usize = 56;
+
+impl Inner {
+    /// Frees places in the full leaf at `full`, by passing members towards the nearest leaf that has room. The leaves between
+    /// the two keep their lengths. Returns false, and changes nothing, if no nearby leaf has room.
+    #[inline(never)]
+    pub(super) fn make_room(&mut self, full: usize) -> bool {
+        let room = |at: usize| LEAF_MAX - self.counts[at];
+        let with_room = self.nearby(full).filter(|&at| room(at) >= ROOM_MIN);
+        let Some(target) = with_room.min_by_key(|&at| (at.abs_diff(full), self.counts[at])) else {
+            return false;
+        };
+        let count = room(target) / 2;
+        self.prefetch_leaves(full.min(target)..full.max(target) + 1);
+        if target < full {
+            (target..full).for_each(|left| self.move_left(left, count));
+        } else {
+            let boundaries = (full..target).rev();
+            boundaries.for_each(|left| self.move_right(left, count));
+        }
+        true
+    }
+
+    /// Frees one of the leaves near the leaf at `at`, if the others can hold its members.
+    #[inline]
+    pub(super) fn compact_if_sparse(&mut self, at: usize) {
+        let leaves = self.nearby(at);
+        let members: usize = self.counts[leaves.clone()].iter().sum();
+        if members <= (leaves.len() - 1) * COMPACTED_LEN {
+            self.compact(leaves);
+        }
+    }
+
+    /// Fills each of the leaves from its right neighbour, until a neighbour is used up.
+    #[inline(never)]
+    fn compact(&mut self, leaves: Range<usize>) {
+        self.prefetch_leaves(leaves.clone());
+        for left in leaves.start..leaves.end - 1 {
+            let room = COMPACTED_LEN.saturating_sub(self.counts[left]);
+            let right_len = self.counts[left + 1];
+            if right_len <= room {
+                let (left_leaf, right_leaf) = self.leaf_pair(left);
+                left_leaf.move_head(right_leaf, right_len);
+                self.counts[left] += right_len;
+                self.remove_child_after(left);
+                return;
+            }
+            if room > 0 {
+                self.move_left(left, room);
+            }
+        }
+        unreachable!("the members fit into one leaf less");
+    }
+
+    /// The child at `at` and those within [`REACH`] of it.
+    #[inline]
+    fn nearby(&self, at: usize) -> Range<usize> {
+        at.saturating_sub(REACH)..(at + REACH + 1).min(self.counts.len())
+    }
+
+    /// Moves `count` members to the leaf at `left` from its right neighbour, which must have more.
+    fn move_left(&mut self, left: usize, count: usize) {
+        let (left_leaf, right_leaf) = self.leaf_pair(left);
+        left_leaf.move_head(right_leaf, count);
+        self.update_boundary(left);
+    }
+
+    /// Moves `count` members from the leaf at `left`, which must have more, to its right neighbour.
+    fn move_right(&mut self, left: usize, count: usize) {
+        let (left_leaf, right_leaf) = self.leaf_pair(left);
+        left_leaf.move_tail(left_leaf.len - count, right_leaf);
+        self.update_boundary(left);
+    }
+
+    /// Updates the counts and the separator after a move between the leaf at `left` and its right neighbour.
+    fn update_boundary(&mut self, left: usize) {
+        let (left_leaf, right_leaf) = self.leaf_pair(left);
+        let lengths = [left_leaf.len, right_leaf.len];
+        (self.separators[left], self.texts[left]) = left_leaf.separator(right_leaf);
+        self.counts[left..=left + 1].copy_from_slice(&lengths);
+    }
+
+    /// The leaf at `left` and its right neighbour.
+    fn leaf_pair(&mut self, left: usize) -> (&mut Leaf, &mut Leaf) {
+        match &mut self.children[left..=left + 1] {
+            [Node::Leaf(left), Node::Leaf(right)] => (left, right),
+            _ => unreachable!("the neighbours of a leaf are leaves"),
+        }
+    }
+
+    fn prefetch_leaves(&self, leaves: Range<usize>) {
+        for child in &self.children[leaves] {
+            if let Node::Leaf(leaf) = child {
+                prefetch_all(std::slice::from_ref::<Leaf>(leaf));
+            }
+        }
+    }
+}
