@@ -132,21 +132,15 @@ impl Ordered {
 
     /// Adds a member at the place its score and bytes give it. It must not be in here yet.
     pub fn insert(&mut self, member: &Member) {
-        let rim = Rim {
-            left: true,
-            right: true,
-        };
-        if let Some((separator, right)) = self.root.insert(member.share(), rim) {
-            let left = std::mem::replace(&mut self.root, Node::Leaf(Leaf::new()));
-            self.root = Node::Inner(Inner::over(left, separator, right));
-        }
+        self.insert_handle(member.share());
         self.len += 1;
         self.member_bytes += member.memory_bytes();
     }
 
     /// Takes a member out. It must be in here.
     pub fn remove(&mut self, member: &Member) {
-        self.root.remove(member);
+        let take = |leaf: &mut Leaf| Some(leaf.remove_at(leaf.index_of(member)));
+        self.root.take_member(member, take);
         self.len -= 1;
         self.member_bytes -= member.memory_bytes();
         self.shrink_root();
@@ -155,13 +149,16 @@ impl Ordered {
     /// Moves a member to the place of a new score and notes the score in the member. It must be in here.
     pub fn update(&mut self, member: &Member, score: f64) {
         assert!(!score.is_nan(), "a score is never NaN");
-        if self.root.move_within_leaf(member, score) {
-            member.set_score(score);
-            return;
-        }
-        self.remove(member);
+        let taken = self.root.take_member(member, |leaf| {
+            let at = leaf.index_of(member);
+            let has_moved = leaf.move_to(at, score);
+            (!has_moved).then(|| leaf.remove_at(at))
+        });
         member.set_score(score);
-        self.insert(member);
+        if let Some(handle) = taken {
+            self.shrink_root();
+            self.insert_handle(handle);
+        }
     }
 
     /// The rank, from 0 for the lowest, of the member with this score and name.
@@ -318,6 +315,19 @@ impl Ordered {
         }
     }
 
+    /// Puts a handle into the tree. The caller updates the totals.
+    #[inline]
+    fn insert_handle(&mut self, handle: Member) {
+        let rim = Rim {
+            left: true,
+            right: true,
+        };
+        if let Some((separator, right)) = self.root.insert(handle, rim) {
+            let left = std::mem::replace(&mut self.root, Node::Leaf(Leaf::new()));
+            self.root = Node::Inner(Inner::over(left, separator, right));
+        }
+    }
+
     fn shrink_root(&mut self) {
         loop {
             let Node::Inner(inner) = &mut self.root else {
@@ -432,6 +442,25 @@ impl Edge<'_> {
             Edge::Highest => true,
         }
     }
+}
+
+/// How many of a node's ascending `scores` satisfy `is_before`, which must hold for a prefix of them.
+///
+/// This is `partition_point` in two rounds: the first finds a block of eight scores, and the second counts within it. The
+/// comparisons of one round run in parallel, whereas each of the seven in a binary search waits for the one before.
+#[inline]
+fn count_scores(scores: &[f64], is_before: impl Fn(f64) -> bool) -> usize {
+    const BLOCK: usize = 8;
+    const { assert!(LEAF_MAX <= BLOCK * BLOCK && INNER_MAX <= BLOCK * BLOCK) };
+    let Some(last) = scores.len().checked_sub(1) else {
+        return 0;
+    };
+    // Places past the end repeat the last score, so that no branch depends on the length.
+    let probe = |at: usize| usize::from(is_before(scores[at.min(last)]));
+    let blocks: usize = (1..BLOCK).map(|block| probe(block * BLOCK - 1)).sum();
+    let start = blocks * BLOCK;
+    let within: usize = (0..BLOCK).map(|at| probe(start + at)).sum();
+    (start + within).min(scores.len())
 }
 
 /// The order of the whole file.
@@ -575,34 +604,21 @@ impl Node {
         }
     }
 
-    /// Takes out a member that lies below this node.
-    fn remove(&mut self, member: &Member) {
+    /// Descends to the leaf of a member that lies below this node, and calls `take` on it. That returns the member's handle if
+    /// it has taken the member out.
+    fn take_member(
+        &mut self,
+        member: &Member,
+        take: impl FnOnce(&mut Leaf) -> Option<Member>,
+    ) -> Option<Member> {
         match self {
-            Node::Leaf(leaf) => {
-                leaf.take(leaf.index_of(member), 1, &mut drop);
-            }
+            Node::Leaf(leaf) => take(leaf),
             Node::Inner(inner) => {
                 let at = inner.child_of(member.score(), Edge::Before(member.bytes()));
-                inner.children[at].remove(member);
+                let handle = inner.children[at].take_member(member, take)?;
                 inner.counts[at] -= 1;
                 inner.mend(at);
-            }
-        }
-    }
-
-    /// Moves a member to the place of a new score, if that is within its leaf.
-    fn move_within_leaf(&mut self, member: &Member, score: f64) -> bool {
-        let (old, bytes) = (member.score(), member.bytes());
-        let mut node = self;
-        loop {
-            match node {
-                Node::Inner(inner) => {
-                    let at = inner.child_of(old, Edge::Before(bytes));
-                    node = &mut inner.children[at];
-                }
-                Node::Leaf(leaf) => {
-                    return leaf.move_to(member, score);
-                }
+                Some(handle)
             }
         }
     }
@@ -658,10 +674,7 @@ impl Node {
                         compare(left.member(left.len - 1), score, text),
                         Ordering::Less
                     );
-                    assert_ne!(
-                        compare(right.member(0), score, text),
-                        Ordering::Less
-                    );
+                    assert_ne!(compare(right.member(0), score, text), Ordering::Less);
                 }
                 inner.counts.iter().sum()
             }
@@ -691,16 +704,16 @@ impl Inner {
     /// The child in which this place lies: as many as there are separators not above it.
     #[inline]
     fn child_of(&self, score: f64, edge: Edge<'_>) -> usize {
-        // A binary search would otherwise wait for one cache line after another.
+        // The search would otherwise wait for one cache line after another.
         prefetch_all(&self.separators);
         prefetch_all(&self.children);
-        let low = self.separators.partition_point(|&other| other < score);
+        let low = count_scores(&self.separators, |other| other < score);
         if matches!(edge, Edge::Lowest)
             || self.separators.get(low).is_none_or(|&other| other != score)
         {
             return low;
         }
-        let high = low + self.separators[low..].partition_point(|&other| other <= score);
+        let high = count_scores(&self.separators, |other| other <= score);
         match edge {
             Edge::Lowest => low,
             Edge::Before(bytes) | Edge::After(bytes) => {

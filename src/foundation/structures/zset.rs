@@ -311,7 +311,7 @@ impl Zset {
                     if room {
                         packed::insert(pack, name, score);
                     } else {
-                        self.unpack().insert(name, score);
+                        self.unpack().insert(hash(name), name, score);
                     }
                     return Added::New(score);
                 };
@@ -323,11 +323,12 @@ impl Zset {
             }
             Form::Tree(tree) => {
                 let tree = &mut **tree;
-                let Some(member) = tree.table.find(hash(name), name) else {
+                let hash = hash(name);
+                let Some(member) = tree.table.find(hash, name) else {
                     if options.only_existing {
                         return Added::Refused;
                     }
-                    tree.insert(name, score);
+                    tree.insert(hash, name, score);
                     return Added::New(score);
                 };
                 let added = options.judge(member.score(), score);
@@ -639,7 +640,7 @@ impl Zset {
             }
         }
         for (name, score) in kept {
-            tree.insert(&name, score);
+            tree.insert(hash(&name), &name, score);
         }
     }
 
@@ -761,14 +762,14 @@ impl Form {
 }
 
 impl Tree {
-    /// Adds a member whose name is not in the set.
-    fn insert(&mut self, name: &[u8], score: f64) {
+    /// Adds a member whose name is not in the set. `hash` is the hash of the name.
+    fn insert(&mut self, hash: u64, name: &[u8], score: f64) {
         if let Some(walk) = &mut self.walk {
             walk.before_write(name, None, Some(score));
         }
         let member = Member::new(score, name);
         self.order.insert(&member);
-        self.table.insert(hash(name), member);
+        self.table.insert(hash, member);
     }
 
     /// See [`Zset::take_ranks`].
@@ -780,7 +781,7 @@ impl Tree {
             if let Some(walk) = walk {
                 walk.before_write(name, Some(member.score()), None);
             }
-            let removed = table.remove(hash(name), name);
+            let removed = table.remove_by(hash(name), |other| other.is_same(&member));
             assert!(removed.is_some(), "table and order hold the same members");
         });
     }

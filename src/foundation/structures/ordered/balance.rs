@@ -18,9 +18,9 @@ use crate::structures::table::prefetch_all;
 /// How many leaves on each side of a leaf count as nearby.
 pub(super) const REACH: usize = 2;
 /// A leaf takes members from a full one only if it has this many free places. Fewer would not repay the move.
-pub(super) const ROOM_MIN: usize = 8;
+pub(super) const ROOM_MIN: usize = 6;
 /// Compaction fills leaves up to this length. The places left free keep the next insertions from undoing it.
-pub(super) const COMPACTED_LEN: usize = 56;
+pub(super) const COMPACTED_LEN: usize = 58;
 
 impl Inner {
     /// Frees places in the full leaf at `full`, by passing members towards the nearest leaf that has room. The leaves between

@@ -1,6 +1,6 @@
 //! A leaf of the order of a sorted set: scores and member handles in two parallel arrays.
 
-use super::{Edge, LEAF_MAX, Node, Rim, Separator, split_place};
+use super::{Edge, LEAF_MAX, Node, Rim, Separator, count_scores, split_place};
 use crate::structures::member::Member;
 use crate::structures::table::prefetch_all;
 
@@ -44,7 +44,7 @@ impl Leaf {
     #[inline]
     fn count_below(&self, score: f64) -> usize {
         prefetch_all(std::slice::from_ref(self));
-        self.scores[..self.len].partition_point(|&other| other < score)
+        count_scores(&self.scores[..self.len], |other| other < score)
     }
 
     /// Where a member of this leaf is. Among equal scores it is told by its handle, so no other member is read.
@@ -54,10 +54,9 @@ impl Leaf {
             .expect("the member is in the order")
     }
 
-    /// Moves a member of this leaf to the place of a new score. False if that is at either end, where it may be beyond a separator.
-    pub fn move_to(&mut self, member: &Member, score: f64) -> bool {
-        let from = self.index_of(member);
-        let before = self.position(score, Edge::Before(member.bytes()));
+    /// Moves the member at `from` to the place of a new score. False if that is at either end, where it may be beyond a separator.
+    pub fn move_to(&mut self, from: usize, score: f64) -> bool {
+        let before = self.position(score, Edge::Before(self.member(from).bytes()));
         if before == 0 || before == self.len {
             return false;
         }
@@ -80,7 +79,7 @@ impl Leaf {
         if matches!(edge, Edge::Lowest) || scores.get(low).is_none_or(|&other| other != score) {
             return low;
         }
-        let high = low + scores[low..].partition_point(|&other| other <= score);
+        let high = count_scores(scores, |other| other <= score);
         if matches!(edge, Edge::Highest) {
             return high;
         }
@@ -124,6 +123,13 @@ impl Leaf {
         let replaced = self.members[at].replace(member);
         debug_assert!(replaced.is_none());
         self.len += 1;
+    }
+
+    /// Takes out the member at `at`.
+    pub fn remove_at(&mut self, at: usize) -> Member {
+        let mut removed = None;
+        self.take(at, 1, &mut |member| removed = Some(member));
+        removed.expect("places below the length are taken")
     }
 
     pub fn take(&mut self, at: usize, count: usize, take: &mut impl FnMut(Member)) -> usize {
