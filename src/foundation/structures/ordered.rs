@@ -2,11 +2,11 @@
 //!
 //! A counted B+ tree: leaves hold up to 63 (score, handle) pairs, inner nodes hold for each child how many members
 //! lie below it. Every range (by score, by name, by rank) becomes a range of ranks first, and reading or deleting
-//! works on ranks. A skiplist as in Redis was rejected: it takes about 70 bytes a member against 23 here, and visits
+//! works on ranks. A skiplist as in Redis was rejected: it takes about 70 bytes a member against 20 here, and visits
 //! twenty scattered nodes where this visits four wide ones.
 //!
 //! - Leaves repeat the score beside the handle, so a search touches members only among equal scores.
-//! - There are no links between leaves: going to the next leaf is a new descent from the root, once in some forty
+//! - There are no links between leaves: going to the next leaf is a new descent from the root, once in some fifty
 //!   members. In exchange all of this file is safe code without shared ownership.
 //! - A separator is a score and the shortest text that tells left from right among equal scores (none when the
 //!   scores differ). It is a bound, not a copy of a member, so removals never need to correct one.
@@ -14,7 +14,8 @@
 //! Invariants (`check` walks them): members strictly rise; all leaves are equally deep; counts are exact; what lies
 //! left of a separator is below it, what lies right of it is not; no node but an empty root is empty.
 //!
-//! See `member.rs` for the handles and `ordered_walk.rs` for walks that writers may interrupt.
+//! See `member.rs` for the handles, `ordered/balance.rs` for how leaves are kept well filled, and `ordered_walk.rs` for walks
+//! that writers may interrupt.
 
 mod balance;
 mod build;
@@ -604,8 +605,8 @@ impl Node {
         }
     }
 
-    /// Descends to the leaf of a member that lies below this node, and calls `take` on it. That returns the member's handle if
-    /// it has taken the member out.
+    /// Calls `take` on the leaf of a member that lies below this node. If `take` removes the member and returns its handle, the
+    /// nodes above the leaf are updated, and the handle is passed on.
     fn take_member(
         &mut self,
         member: &Member,

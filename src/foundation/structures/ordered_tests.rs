@@ -351,3 +351,17 @@ fn the_estimate_of_the_heap_is_near_the_sum_over_all_leaves() {
         }
     }
 }
+
+#[test]
+fn the_search_in_a_node_agrees_with_a_binary_search() {
+    for len in 0..=INNER_MAX {
+        for ties in [1, 3, 100] {
+            let scores: Vec<f64> = (0..len).map(|at| (at / ties) as f64).collect();
+            for bound in 0..=len + 1 {
+                let is_before = |score: f64| score < bound as f64;
+                let expected = scores.partition_point(|&score| is_before(score));
+                assert_eq!(count_scores(&scores, is_before), expected);
+            }
+        }
+    }
+}

@@ -453,3 +453,83 @@ fn a_copy_of_a_tree_of_any_size_has_the_same_members_and_takes_further_writes() 
         assert_eq!(copy.len(), len);
     }
 }
+
+/// A member has a longer header from 127 bytes on.
+#[test]
+fn names_of_every_length_survive_updates_defragmentation_and_removal() {
+    use crate::base::relocate::{Cursor, Relocate, Relocator};
+
+    let mut set = Zset::new();
+    let mut model: Vec<(Vec<u8>, f64)> = (0..300).map(|len| (vec![b'n'; len], 1.0)).collect();
+    for score in [0.0, 1.0] {
+        for (name, _) in &model {
+            set.add(name, score, AddOptions::default(), NEVER);
+        }
+    }
+    let mut relocator = Relocator::moving_everything();
+    relocator.set_budget(usize::MAX);
+    assert!(set.relocate(&mut Cursor::default(), &mut relocator));
+    while let Some((name, score)) = model.pop() {
+        assert_eq!(set.rank(&name), Some((model.len(), score)));
+        assert_eq!(set.remove(&name), Some(score));
+        assert_eq!(pairs(&set), model);
+        set.check();
+    }
+}
+
+/// Counts the bytes that the allocator hands out, which include its rounding to size classes.
+#[test]
+fn a_large_set_takes_at_most_59_bytes_per_member_of_13_bytes() {
+    use crate::base::allocator::{Allocation, is_jemalloc, size_classes};
+
+    const MEMBERS: usize = 30_000;
+    let has_class_of_24 = || size_classes().iter().any(|class| class.region_bytes == 24);
+    if !is_jemalloc() || !has_class_of_24() {
+        return;
+    }
+    type ScoreOf = fn(usize, &mut Random) -> f64;
+    let patterns: [(&str, ScoreOf); 6] = [
+        ("random", |_, random| random.below(MEMBERS) as f64),
+        ("ascending", |at, _| at as f64),
+        ("nearly ascending", |at, random| {
+            (at + random.below(500)) as f64
+        }),
+        ("descending", |at, _| -(at as f64)),
+        ("evenly spread", |at, _| (at * 7919 % 30_011) as f64),
+        ("equal", |_, _| 0.0),
+    ];
+    let write = |set: &mut Zset, number: usize, score: f64, increment: bool| {
+        let options = AddOptions {
+            increment,
+            ..AddOptions::default()
+        };
+        set.add(format!("m{number:012}").as_bytes(), score, options, NEVER);
+    };
+    let allocation = Allocation::of_this_thread();
+    for (pattern, score_of) in patterns {
+        let mut random = Random(17);
+        let before = allocation.balance();
+        let assert_small = |set: &Zset, stage: &str| {
+            let bytes = allocation.balance().wrapping_sub(before) as f64 / set.len() as f64;
+            assert!(bytes <= 59.0, "{bytes} bytes, {pattern} scores, {stage}");
+            set.check();
+        };
+        let mut set = Zset::new();
+        for at in 0..MEMBERS {
+            write(&mut set, at, score_of(at, &mut random), false);
+        }
+        assert_small(&set, "after filling");
+        for _ in 0..2 * MEMBERS {
+            let increment = random.below(MEMBERS / 10) as f64;
+            write(&mut set, random.below(MEMBERS), increment, true);
+        }
+        assert_small(&set, "after increments");
+        for at in MEMBERS..2 * MEMBERS {
+            set.take_ranks(0, 1, |_, _| {});
+            write(&mut set, at, score_of(at, &mut random), false);
+        }
+        assert_small(&set, "after use as a queue");
+        set = set.copy();
+        assert_small(&set, "after copying");
+    }
+}

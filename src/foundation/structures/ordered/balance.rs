@@ -1,7 +1,7 @@
 //! Keeps the leaves of the tree well filled, by moving members between the leaves of one parent.
 //!
 //! A leaf has the same size however few members it holds. A B+ tree that splits every full leaf and merges only nearly empty
-//! ones fills them to between a half and two thirds. Two rules raise that to more than four fifths:
+//! ones fills them to between a half and two thirds. Two rules raise that to about five sixths:
 //!
 //! - A full leaf passes members towards a nearby leaf that has room. It splits only if there is none.
 //! - When the leaves around a removal fit into one leaf less, they are compacted.
@@ -16,11 +16,14 @@ use super::{Inner, LEAF_MAX, Node};
 use crate::structures::table::prefetch_all;
 
 /// How many leaves on each side of a leaf count as nearby.
-pub(super) const REACH: usize = 2;
+const REACH: usize = 2;
 /// A leaf takes members from a full one only if it has this many free places. Fewer would not repay the move.
-pub(super) const ROOM_MIN: usize = 6;
+const ROOM_MIN: usize = 6;
 /// Compaction fills leaves up to this length. The places left free keep the next insertions from undoing it.
-pub(super) const COMPACTED_LEN: usize = 58;
+const COMPACTED_LEN: usize = 58;
+
+// A leaf without room has more members than are ever passed through it.
+const _: () = assert!(LEAF_MAX - ROOM_MIN > LEAF_MAX / 2);
 
 impl Inner {
     /// Frees places in the full leaf at `full`, by passing members towards the nearest leaf that has room. The leaves between
@@ -114,6 +117,119 @@ impl Inner {
         for child in &self.children[leaves] {
             if let Node::Leaf(leaf) = child {
                 prefetch_all(std::slice::from_ref::<Leaf>(leaf));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::structures::member::Member;
+    use crate::structures::ordered::build::parent_of;
+    use crate::structures::ordered::{Ordered, compare};
+
+    /// An order of one parent with its leaves, and the same members in a sorted vector.
+    struct Case {
+        order: Ordered,
+        model: Vec<Member>,
+    }
+
+    impl Case {
+        /// Each `ties` consecutive members share a score.
+        fn new(lengths: &[usize], ties: usize) -> Case {
+            let total: usize = lengths.iter().sum();
+            let member = |at: usize| Member::new((at / ties) as f64, format!("{at:04}").as_bytes());
+            let model: Vec<Member> = (0..total).map(member).collect();
+            let mut handles = model.iter().map(Member::share);
+            let leaves = lengths
+                .iter()
+                .map(|&len| Ordered::of_ascending(len, handles.by_ref()).root);
+            let order = Ordered {
+                root: parent_of(leaves),
+                len: total,
+                member_bytes: model.iter().map(Member::memory_bytes).sum(),
+            };
+            Case { order, model }
+        }
+
+        fn insert_after(&mut self, rank: usize) {
+            let previous = &self.model[rank];
+            let member = Member::new(previous.score(), &[previous.bytes(), b"+"].concat());
+            self.order.insert(&member);
+            self.model.insert(rank + 1, member);
+        }
+
+        /// Compares the order with the model, and returns the lengths of the leaves.
+        fn checked_lengths(&self) -> Vec<usize> {
+            self.order.check();
+            assert_eq!(self.order.len(), self.model.len());
+            for (rank, member) in self.model.iter().enumerate() {
+                let found = self.order.get(rank).unwrap();
+                assert!(compare(found, member.score(), member.bytes()).is_eq());
+                assert_eq!(self.order.rank(member), rank);
+            }
+            match &self.order.root {
+                Node::Leaf(leaf) => vec![leaf.len],
+                Node::Inner(inner) => inner.counts.clone(),
+            }
+        }
+    }
+
+    #[test]
+    fn a_full_leaf_splits_only_if_no_nearby_leaf_has_room() {
+        const LEAVES: usize = 2 * REACH + 3;
+        for ties in [1, 7, usize::MAX] {
+            for full in 0..LEAVES {
+                for roomy in (0..LEAVES).filter(|&roomy| roomy != full) {
+                    for room in [ROOM_MIN - 1, ROOM_MIN, LEAF_MAX - 1] {
+                        let mut lengths = [LEAF_MAX; LEAVES];
+                        lengths[roomy] -= room;
+                        let mut case = Case::new(&lengths, ties);
+                        case.insert_after(lengths[..full].iter().sum::<usize>() + LEAF_MAX / 2);
+                        let has_room = room >= ROOM_MIN && roomy.abs_diff(full) <= REACH;
+                        let expected = LEAVES + usize::from(!has_room);
+                        assert_eq!(case.checked_lengths().len(), expected, "{lengths:?}");
+                    }
+                }
+            }
+        }
+    }
+
+    /// The new member may belong among the members that move, and then follows them into a leaf that may be full.
+    #[test]
+    fn a_member_finds_its_place_wherever_it_falls_in_a_full_leaf() {
+        let full = LEAF_MAX;
+        for lengths in [[1, full, full], [full, 1, full], [full, full, 1]] {
+            for ties in [1, usize::MAX] {
+                for rank in 0..lengths.iter().sum() {
+                    let mut case = Case::new(&lengths, ties);
+                    case.insert_after(rank);
+                    case.checked_lengths();
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn leaves_are_compacted_as_soon_as_they_fit_into_one_less() {
+        let cases: [&[usize]; 6] = [
+            &[30, 30],
+            &[40, 40, 40],
+            &[48, 48, 48, 48, 48],
+            &[63, 63, 50, 63, 1],
+            &[1, 63, 50, 63, 63],
+            &[59, 58, 30, 30, 63],
+        ];
+        for lengths in cases {
+            for ties in [1, 7, usize::MAX] {
+                let mut case = Case::new(lengths, ties);
+                let middle_rank = lengths[..lengths.len() / 2].iter().sum();
+                while case.model.len() > (lengths.len() - 1) * COMPACTED_LEN {
+                    assert_eq!(case.checked_lengths().len(), lengths.len());
+                    case.order.remove(&case.model.remove(middle_rank));
+                }
+                assert_eq!(case.checked_lengths().len(), lengths.len() - 1);
             }
         }
     }

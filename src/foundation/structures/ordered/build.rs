@@ -42,7 +42,7 @@ fn node_sizes(items: usize, most: usize) -> impl Iterator<Item = usize> {
     (0..nodes).map(move |at| items / nodes + usize::from(at < items % nodes))
 }
 
-fn parent_of(children: impl Iterator<Item = Node>) -> Node {
+pub(super) fn parent_of(children: impl Iterator<Item = Node>) -> Node {
     let mut inner = Inner::empty();
     for child in children {
         if let Some(left) = inner.children.last() {
