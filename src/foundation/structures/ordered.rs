@@ -754,8 +754,9 @@ impl Inner {
             self.insert_child(at, score, text, moved, node);
             return None;
         }
-        // The new child goes to `at + 1`; at a rim of the tree that decides where to cut.
-        let cut = split_place(self.children.len(), at + 1, rim).clamp(1, INNER_MAX - 1);
+        // The new child goes to `at + 1` even if the tree grows to the left, where the first child keeps the new members.
+        let grows_at = if rim.left { 0 } else { at + 1 };
+        let cut = split_place(self.children.len(), grows_at, rim).clamp(1, INNER_MAX - 1);
         let mut right = Inner::empty();
         let separator = self.move_tail(cut, &mut right);
         if at < cut {

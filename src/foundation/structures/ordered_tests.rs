@@ -227,7 +227,7 @@ fn the_order_is_that_of_a_sorted_vector() {
 }
 
 #[test]
-fn keys_that_arrive_in_order_leave_full_leaves() {
+fn keys_that_arrive_in_order_leave_full_nodes() {
     for falling in [false, true] {
         let mut order = Ordered::new();
         let mut members = Vec::new();
@@ -239,6 +239,10 @@ fn keys_that_arrive_in_order_leave_full_leaves() {
         }
         order.check();
         assert!(leaves(&order.root) <= 100_000 / LEAF_MAX + 2);
+        let Node::Inner(root) = &order.root else {
+            panic!("the tree has three levels");
+        };
+        assert!(root.children.len() <= 100_000 / LEAF_MAX / (INNER_MAX - 1) + 2);
     }
 }
 

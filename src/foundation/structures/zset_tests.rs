@@ -479,7 +479,7 @@ fn names_of_every_length_survive_updates_defragmentation_and_removal() {
 
 /// Counts the bytes that the allocator hands out, which include its rounding to size classes.
 #[test]
-fn a_large_set_takes_at_most_59_bytes_per_member_of_13_bytes() {
+fn a_large_set_takes_at_most_58_bytes_per_member_of_13_bytes() {
     use crate::base::allocator::{Allocation, is_jemalloc, size_classes};
 
     const MEMBERS: usize = 30_000;
@@ -511,7 +511,7 @@ fn a_large_set_takes_at_most_59_bytes_per_member_of_13_bytes() {
         let before = allocation.balance();
         let assert_small = |set: &Zset, stage: &str| {
             let bytes = allocation.balance().wrapping_sub(before) as f64 / set.len() as f64;
-            assert!(bytes <= 59.0, "{bytes} bytes, {pattern} scores, {stage}");
+            assert!(bytes <= 58.0, "{bytes} bytes, {pattern} scores, {stage}");
             set.check();
         };
         let mut set = Zset::new();

@@ -1,7 +1,7 @@
 //! Keeps the leaves of the tree well filled, by moving members between the leaves of one parent.
 //!
 //! A leaf has the same size however few members it holds. A B+ tree that splits every full leaf and merges only nearly empty
-//! ones fills them to between a half and two thirds. Two rules raise that to about five sixths:
+//! ones fills them to between a half and two thirds. Two rules raise that to about six sevenths:
 //!
 //! - A full leaf passes members towards a nearby leaf that has room. It splits only if there is none.
 //! - When the leaves around a removal fit into one leaf less, they are compacted.
@@ -15,12 +15,13 @@ use super::leaf::Leaf;
 use super::{Inner, LEAF_MAX, Node};
 use crate::structures::table::prefetch_all;
 
-/// How many leaves on each side of a leaf count as nearby.
-const REACH: usize = 2;
+/// How many leaves on each side of a leaf count as nearby. With 2, a member takes up to a byte more after many updates.
+/// With 4, it takes 0.3 bytes less, and insertions are 2 % slower.
+const REACH: usize = 3;
 /// A leaf takes members from a full one only if it has this many free places. Fewer would not repay the move.
 const ROOM_MIN: usize = 6;
 /// Compaction fills leaves up to this length. The places left free keep the next insertions from undoing it.
-const COMPACTED_LEN: usize = 58;
+const COMPACTED_LEN: usize = 60;
 
 // A leaf without room has more members than are ever passed through it.
 const _: () = assert!(LEAF_MAX - ROOM_MIN > LEAF_MAX / 2);
@@ -214,12 +215,12 @@ mod tests {
     #[test]
     fn leaves_are_compacted_as_soon_as_they_fit_into_one_less() {
         let cases: [&[usize]; 6] = [
-            &[30, 30],
-            &[40, 40, 40],
-            &[48, 48, 48, 48, 48],
-            &[63, 63, 50, 63, 1],
-            &[1, 63, 50, 63, 63],
-            &[59, 58, 30, 30, 63],
+            &[32, 32],
+            &[42, 42, 42],
+            &[53; 2 * REACH + 1],
+            &[63, 63, 63, 50, 63, 63, 1],
+            &[1, 63, 63, 50, 63, 63, 63],
+            &[61, 60, 30, 30, 63],
         ];
         for lengths in cases {
             for ties in [1, 7, usize::MAX] {
