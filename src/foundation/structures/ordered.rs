@@ -235,8 +235,8 @@ impl Ordered {
         Iter {
             order: self,
             ranks: ranks.start.min(end)..end,
-            front: None,
-            back: None,
+            front: &[],
+            back: &[],
         }
     }
 
@@ -478,10 +478,30 @@ pub(super) fn compare(member: &Member, score: f64, bytes: &[u8]) -> Ordering {
 pub struct Iter<'a> {
     order: &'a Ordered,
     ranks: Range<usize>,
-    /// The leaf at hand and the place in it of the next member from the front.
-    front: Option<(&'a Leaf, usize)>,
-    /// The leaf at hand and the place in it just past the next member from the back.
-    back: Option<(&'a Leaf, usize)>,
+    /// The next members from the front, up to the end of their leaf or of the range.
+    front: &'a [Option<Member>],
+    /// The next members from the back, down to the start of their leaf or of the range.
+    back: &'a [Option<Member>],
+}
+
+impl Iter<'_> {
+    /// Descends to the leaf of the first remaining rank.
+    #[inline(never)]
+    fn refill_front(&mut self) {
+        let (leaf, at) = self.order.leaf_of_rank(self.ranks.start);
+        self.front = &leaf.members[at..leaf.len.min(at + self.ranks.len())];
+        let first_members = self.front.iter().take(PREFETCH_AHEAD);
+        first_members.flatten().for_each(Member::prefetch);
+    }
+
+    /// Descends to the leaf of the last remaining rank.
+    #[inline(never)]
+    fn refill_back(&mut self) {
+        let (leaf, at) = self.order.leaf_of_rank(self.ranks.end - 1);
+        self.back = &leaf.members[(at + 1).saturating_sub(self.ranks.len())..=at];
+        let last_members = self.back.iter().rev().take(PREFETCH_AHEAD);
+        last_members.flatten().for_each(Member::prefetch);
+    }
 }
 
 impl<'a> Iterator for Iter<'a> {
@@ -492,21 +512,14 @@ impl<'a> Iterator for Iter<'a> {
         if self.ranks.is_empty() {
             return None;
         }
-        let (leaf, at) = match self.front {
-            Some((leaf, at)) if at < leaf.len => (leaf, at),
-            _ => {
-                let (leaf, at) = self.order.leaf_of_rank(self.ranks.start);
-                let asked = PREFETCH_AHEAD.min(self.ranks.len());
-                (at + 1..at + asked).for_each(|at| leaf.prefetch(at));
-                (leaf, at)
-            }
-        };
-        if self.ranks.len() > PREFETCH_AHEAD {
-            leaf.prefetch(at + PREFETCH_AHEAD);
+        if self.front.is_empty() {
+            self.refill_front();
         }
-        self.front = Some((leaf, at + 1));
+        if let Some(Some(ahead)) = self.front.get(PREFETCH_AHEAD) {
+            ahead.prefetch();
+        }
         self.ranks.start += 1;
-        Some(leaf.member(at))
+        self.front.split_off_first()?.as_ref()
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -520,21 +533,14 @@ impl DoubleEndedIterator for Iter<'_> {
         if self.ranks.is_empty() {
             return None;
         }
-        let (leaf, past) = match self.back {
-            Some((leaf, past)) if past > 0 => (leaf, past),
-            _ => {
-                let (leaf, at) = self.order.leaf_of_rank(self.ranks.end - 1);
-                let asked = PREFETCH_AHEAD.min(self.ranks.len());
-                (1..asked).for_each(|back| leaf.prefetch(at.wrapping_sub(back)));
-                (leaf, at + 1)
-            }
-        };
-        if self.ranks.len() > PREFETCH_AHEAD {
-            leaf.prefetch(past.wrapping_sub(1 + PREFETCH_AHEAD));
+        if self.back.is_empty() {
+            self.refill_back();
         }
-        self.back = Some((leaf, past - 1));
+        if let Some(Some(ahead)) = self.back.iter().nth_back(PREFETCH_AHEAD) {
+            ahead.prefetch();
+        }
         self.ranks.end -= 1;
-        Some(leaf.member(past - 1))
+        self.back.split_off_last()?.as_ref()
     }
 }
 
