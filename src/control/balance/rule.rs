@@ -2,11 +2,15 @@
 //!
 //! Requests are cheaper on fewer cores: each handles more of them per wakeup, and borrows the parked shards of the others. So another
 //! core serves only if the present ones are busy and a CPU is free for it. The more the requests contend, the stricter both conditions
-//! are, because spreading then adds waiting as well as capacity.
+//! are, because spreading then adds waiting as well as capacity. A core whose capacity is not needed at all serves only if it has a
+//! CPU nearly to itself: two cores that take turns on one CPU only make requests dearer.
 
 /// What a core has to lack of a CPU to stop serving, and what it may lack to begin: without contention, and with it.
 const LACK_TO_STOP: [f64; 2] = [0.6, 0.2];
 const LACK_TO_BEGIN: [f64; 2] = [0.45, 0.1];
+/// The same two limits for a core whose capacity is not needed, because the other serving cores could do all the work.
+const SPARE_LACK_TO_STOP: f64 = 0.2;
+const SPARE_LACK_TO_BEGIN: f64 = 0.1;
 /// Clients spread when the process uses this much of a CPU for each serving core, and gather if fewer cores would each use at most that.
 const USE_TO_SPREAD: [f64; 2] = [0.7, 0.9];
 const USE_TO_GATHER: [f64; 2] = [0.55, 0.75];
@@ -80,7 +84,12 @@ impl Rule {
         };
         let cores = |room: f64| (room as usize).clamp(1, self.shards);
         let needed = cores((load.used / limit(USE_TO_GATHER)).ceil());
+        let saturates = |cores: usize| load.used >= USE_SATURATED * cores as f64;
         let most = cores(available + limit(LACK_TO_STOP));
+        let worthwhile = match saturates(self.serving - 1) {
+            true => most,
+            false => cores(available + SPARE_LACK_TO_STOP),
+        };
         let (others, noise) = (load.cpus - available, NOISE * (load.cpus - available));
         let room = available + limit(LACK_TO_BEGIN) - noise;
 
@@ -94,20 +103,20 @@ impl Rule {
                 || others < RETRY_MARGIN / 2.0
         });
         let is_confirmed = std::mem::take(&mut self.wants_fewer);
-        if most.min(needed) >= self.serving {
+        if worthwhile.min(needed) >= self.serving {
             if self.shortage.is_none() && load.used >= limit(USE_TO_SPREAD) * self.serving as f64 {
-                let is_saturated = load.used >= USE_SATURATED * self.serving as f64;
-                self.serving = cores(room).clamp(
-                    self.serving,
-                    if is_saturated { self.shards } else { needed },
-                );
+                let wanted = match saturates(self.serving) {
+                    true => cores(room),
+                    false => cores(available + SPARE_LACK_TO_BEGIN - noise).min(needed),
+                };
+                self.serving = wanted.max(self.serving);
             }
         } else if is_confirmed {
             self.shortage = (most < self.serving).then_some(Shortage {
                 room: self.serving as f64 + 1.0,
                 samples: 0,
             });
-            self.serving = most.min(needed);
+            self.serving = worthwhile.min(needed);
         } else {
             self.wants_fewer = true;
         }

@@ -108,6 +108,25 @@ fn a_load_that_fits_on_one_core_gathers() {
 }
 
 #[test]
+fn a_load_that_nearly_fills_one_core_spreads_only_if_the_next_cpu_is_free() {
+    let nearly_full = Workload {
+        demand: 0.75,
+        ..IDLE
+    };
+    assert_eq!(nearly_full.settled(2), [2, 2]);
+    let beside_its_client = Workload {
+        clients: 0.5,
+        ..nearly_full
+    };
+    assert_eq!(beside_its_client.settled(2), [1, 1]);
+    let saturating = Workload {
+        clients: 0.3,
+        ..SATURATING
+    };
+    assert_eq!(saturating.settled(2), [2, 2]);
+}
+
+#[test]
 fn clients_spread_when_one_core_is_the_limit_and_cpus_are_free() {
     for cpus in [2, 8, 64] {
         assert_eq!(SATURATING.settled(cpus), [cpus; 2]);
