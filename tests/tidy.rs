@@ -52,6 +52,10 @@ const UNSAFE: &[(&str, &str)] = &[
         "structures/entry/shared.rs",
         "the layout of entries whose value other threads read",
     ),
+    (
+        "structures/entry/text.rs",
+        "a long string as the pointer that an entry stores",
+    ),
     ("base/fault.rs", "a handler of signals"),
     ("base/relocate.rs", "moving allocations"),
     ("base/simd.rs", "vector instructions, detected at run time"),
@@ -66,6 +70,10 @@ const UNSAFE: &[(&str, &str)] = &[
     ("ring/buffers.rs", "buffers that the kernel fills"),
     ("ring/completion.rs", "bytes in the memory of a ring"),
     ("ring/epoll.rs", "system calls without a safe form"),
+    (
+        "ring/outgoing.rs",
+        "the description of a send for the kernel",
+    ),
     ("ring/readiness.rs", "system calls without a safe form"),
     ("ring/syncs.rs", "system calls without a safe form"),
     ("ring/uring.rs", "operations whose memory the kernel reads"),

@@ -243,7 +243,9 @@ impl Context {
 
     /// Frees large buffers incrementally. Without the home shard they are freed at once, which is rare.
     pub fn free_texts(&mut self, texts: impl Iterator<Item = Vec<u8>>) {
-        for text in texts.filter(|it| it.len() >= crate::resp::LENT_MIN / 2) {
+        /// Freeing less is not worth publishing this core's memory.
+        const LARGE_MIN: usize = 32 << 10;
+        for text in texts.filter(|text| text.len() >= LARGE_MIN) {
             if let Some(shard) = &mut self.shard {
                 shard.discard_string(text);
             }

@@ -4,6 +4,7 @@
 //! - `server.rs`: starts the cores, and stands in for the control core
 //! - `disk.rs`: the append-only files, their rewrites, and recovery
 //! - `workload.rs`: the operations that clients send, and what their replies mean
+//! - `long_values.rs`: further operations, whose strings are sent and received without copies
 //! - `client.rs`: a connection as its client sees it
 //! - `history.rs`: checks the order of operations, also in recovered and replicated data
 //! - `eviction.rs`: checks that only stored memory evicts keys
@@ -25,6 +26,8 @@ mod disk;
 pub(super) mod eviction;
 #[cfg(test)]
 mod history;
+#[cfg(test)]
+mod long_values;
 #[cfg(test)]
 mod messages;
 #[cfg(test)]

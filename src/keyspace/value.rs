@@ -2,8 +2,6 @@
 //!
 //! `types/mod.rs` lists the value types. What each must provide is in `value_type.rs`.
 
-use std::sync::Arc;
-
 use super::blocked::Awaits;
 use super::db::KeyEntry;
 use super::sizes::Group;
@@ -13,7 +11,7 @@ use crate::base::module::Module;
 use crate::base::relocate::{Cursor, Relocate, Relocator};
 use crate::base::sys;
 use crate::codec::{Codec, Limits};
-use crate::structures::entry::{Held, Payload};
+use crate::structures::entry::{Held, Payload, Text};
 use crate::structures::quicklist;
 use crate::structures::stream::Extras;
 use crate::structures::thin::{Packed, ThinBytes};
@@ -219,7 +217,7 @@ impl LazyFree {
             // If a reply is still being sent from the string, the connection frees it.
             Payload::Bytes(bytes) if bytes.len() > LAZY_FREE_STRING_BYTES => entry
                 .take_text()
-                .and_then(Arc::into_inner)
+                .and_then(Text::into_inner)
                 .map(LazyFree::String),
             _ => None,
         }

@@ -76,6 +76,7 @@ pub struct Extras {
 impl Extras {
     /// Counts the strings that only these replies hold as in flight.
     pub fn measure(&mut self) {
+        self.lent.iter_mut().for_each(Lent::adopt);
         let owned: usize = self.lent.iter().map(Lent::owned_bytes).sum();
         self.lent_memory.set(owned + allocated(&self.lent));
     }

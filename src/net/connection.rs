@@ -25,7 +25,7 @@ use crate::tls::Channel;
 
 use super::batch::Batch;
 use super::exposure::Exposure;
-use super::long_input::{LONG_MIN, LongInput};
+use super::long_input::{LONG_MIN, LongInput, LongStreak};
 use super::output::Output;
 use super::pacing::Pacing;
 use super::state::{Awaited, State};
@@ -57,6 +57,8 @@ pub struct Connection {
     pub input_at: usize,
     /// Long arguments of the first request in it.
     pub long: Option<Box<LongInput>>,
+    /// Whether its recent requests had long arguments.
+    pub long_streak: LongStreak,
     /// The kept input cannot hold a whole request before it has this many bytes.
     pub needs: usize,
     /// Replies.
@@ -355,6 +357,7 @@ impl Connection {
             input: Vec::new(),
             input_at: 0,
             long: None,
+            long_streak: LongStreak::default(),
             needs: 0,
             output: Output::default(),
             tls: None,
@@ -422,36 +425,51 @@ impl Connection {
         })
     }
 
-    /// Called when the input has been parsed as far as possible: if it ends within a long argument, the rest of that is stored
-    /// separately. True if the rest is also received separately.
-    pub fn begin_long(&mut self) -> bool {
+    /// Called when the input has been parsed as far as possible. `rest` is the part of it that has not been kept yet.
+    /// If the input ends within a long argument, that argument is stored separately from now on.
+    pub fn begin_long(&mut self, rest: &[u8]) {
         let Some((at, length)) = self.parser.coming() else {
-            return false;
+            return self.keep_unless_empty(rest);
         };
-        let from = self.input_at + at;
         // Long arguments belong to the first request of the input, which a rewind would change.
         let may_rewind = self
             .batch
             .as_ref()
             .is_some_and(|it| it.rewind.is_possible());
-        if length < LONG_MIN || may_rewind || from > self.input.len() || self.client.primary {
-            return false;
+        let is_eligible = length >= LONG_MIN
+            && at <= self.pending_input() + rest.len()
+            && !(may_rewind || self.client.primary);
+        let has_begun = is_eligible && {
+            let long = self.long.get_or_insert_default();
+            !long.is_coming() && long.begin(length)
+        };
+        if !has_begun {
+            return self.keep_unless_empty(rest);
         }
-        let long = self.long.get_or_insert_default();
-        if !long.is_coming() && long.begin(length) {
-            let there = self.input.split_off(from);
-            if length >= 1 << 20 {
-                self.input.shrink_to(2 * from); // it stays unused for many reads
-            }
-            self.take_long(&there);
+        let (header, unkept_start) = rest.split_at(at.saturating_sub(self.pending_input()));
+        self.keep_unless_empty(header);
+        let (input, from) = (std::mem::take(&mut self.input), self.input_at + at);
+        self.take_long(&input[from..]);
+        self.take_long(unkept_start);
+        self.input = input;
+        self.input.truncate(from);
+        if length >= 1 << 20 {
+            self.input.shrink_to(2 * from); // it stays unused for many reads
         }
-        self.receives_apart()
+    }
+
+    fn keep_unless_empty(&mut self, bytes: &[u8]) {
+        if !bytes.is_empty() {
+            self.keep_input(bytes);
+        }
     }
 
     /// Whether the next data is received by [`Connection::receive_long`].
     pub fn receives_apart(&self) -> bool {
-        let long = self.long.as_ref();
-        long.is_some_and(|long| long.is_received_apart()) && self.tls.is_none()
+        let is_worthwhile = |long: &LongInput| {
+            long.is_received_apart() || self.long_streak.is_on() && long.is_coming()
+        };
+        self.long.as_deref().is_some_and(is_worthwhile) && self.tls.is_none()
     }
 
     /// Receives more of a long argument; returns the number of bytes and whether it is complete.

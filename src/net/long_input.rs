@@ -23,6 +23,45 @@ const STEP_BYTES: usize = 512 * 1024;
 /// Bytes after an argument: its line end.
 const LINE_END: usize = 2;
 
+/// Recognizes a client that sends one long request after another, such as a cache that stores pages.
+///
+/// Only the start of each of its requests is received into a shared buffer, and the rest directly into the argument's memory.
+/// That takes more system calls if the guess is wrong, so any other input ends the streak.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LongStreak(u8);
+
+impl LongStreak {
+    /// Requests of at least this length are long. For shorter ones, a copy costs less than the second receive.
+    pub const REQUEST_BYTES_MIN: usize = 40 * 1024;
+    /// During a streak, this many bytes of a request are received first. They usually include the length of its long argument.
+    pub const START_BYTES: usize = 1024;
+    /// The number of consecutive long requests that make a streak.
+    const LENGTH: u8 = 3;
+
+    /// Whether the next request is expected to be long.
+    #[inline]
+    pub fn is_on(self) -> bool {
+        self.0 >= Self::LENGTH
+    }
+
+    /// Whether the last request was long.
+    #[inline]
+    pub fn has_begun(self) -> bool {
+        self.0 > 0
+    }
+
+    /// Notes a long request.
+    pub fn extend(&mut self) {
+        self.0 = self.0.saturating_add(1);
+    }
+
+    /// Notes any other input.
+    #[inline]
+    pub fn end(&mut self) {
+        self.0 = 0;
+    }
+}
+
 /// Long arguments of one request.
 #[derive(Default)]
 pub struct LongInput {

@@ -28,7 +28,9 @@ pub use batch::{Batch, Origin, RunningQuery, Summary};
 pub use connection::{Awaiting, Blocking, Connection, Counted, Held, Leaving, Sent, Written};
 pub use exposure::Exposure;
 pub use group::{Group, Pool};
-pub use long_input::LongInput;
+#[cfg(test)]
+pub use long_input::LONG_MIN;
+pub use long_input::{LongInput, LongStreak};
 pub use output::{Hold, Output};
 pub use pacing::ExpectedReplies;
 pub use shared::Shared;

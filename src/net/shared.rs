@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use crate::mesh::message::SharedReply;
 use crate::pubsub::Publication;
-use crate::structures::entry::Text;
+use crate::structures::entry::TextReader;
 
 /// See the module documentation.
 #[derive(Debug)]
 pub enum Shared {
-    /// A string that a key holds too.
-    Value(Text),
+    /// The string of a key. The key may have changed since.
+    Value(TextReader),
     /// A string that only one output holds.
-    Owned(Text),
+    Owned(Vec<u8>),
     /// The payload of a message.
     Message(Arc<Publication>),
     /// A reply without its last line end.
@@ -24,7 +24,8 @@ impl std::ops::Deref for Shared {
 
     fn deref(&self) -> &[u8] {
         match self {
-            Shared::Value(text) | Shared::Owned(text) => text,
+            Shared::Value(text) => text,
+            Shared::Owned(bytes) => bytes,
             Shared::Message(publication) => publication.payload(),
             Shared::Reply(reply) => &reply.bytes[..reply.bytes.len() - 2],
         }
@@ -34,17 +35,19 @@ impl std::ops::Deref for Shared {
 impl Shared {
     /// Whether nothing else refers to its bytes.
     pub(super) fn is_unique(&self) -> bool {
-        1 == match self {
-            Shared::Value(text) | Shared::Owned(text) => Arc::strong_count(text),
-            Shared::Message(publication) => Arc::strong_count(publication),
-            Shared::Reply(reply) => Arc::strong_count(reply),
+        match self {
+            Shared::Value(text) => text.is_unique(),
+            Shared::Owned(_) => true,
+            Shared::Message(publication) => Arc::strong_count(publication) == 1,
+            Shared::Reply(reply) => Arc::strong_count(reply) == 1,
         }
     }
 
     /// The string, if this was its last user.
     pub(super) fn into_orphan(self) -> Option<Vec<u8>> {
         match self {
-            Shared::Value(text) | Shared::Owned(text) => Arc::into_inner(text),
+            Shared::Value(text) => text.into_inner(),
+            Shared::Owned(bytes) => Some(bytes),
             Shared::Message(_) | Shared::Reply(_) => None,
         }
     }
@@ -54,7 +57,8 @@ impl Shared {
         match self {
             Shared::Message(publication) => publication.memory.release(),
             Shared::Reply(reply) => reply.memory.release(),
-            Shared::Value(_) | Shared::Owned(_) => {}
+            Shared::Value(text) => text.count_as_stored(),
+            Shared::Owned(_) => {}
         }
     }
 }

@@ -64,7 +64,7 @@ impl SpareBuffers {
     /// Keeps a buffer, or frees it if it is large or there are enough.
     #[inline]
     pub fn put(&mut self, mut buffer: Vec<u8>) {
-        if self.buffers.len() < SPARES_MAX && buffer.capacity() <= KEEP_BYTES {
+        if self.buffers.len() < SPARES_MAX && (1..=KEEP_BYTES).contains(&buffer.capacity()) {
             buffer.clear();
             self.memory.add(allocated(&buffer));
             self.buffers.push(buffer);

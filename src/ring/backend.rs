@@ -4,10 +4,13 @@
 //! nothing that could be measured, and doubles the program.
 
 use std::io;
+use std::ops::Range;
 use std::os::fd::RawFd;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::completion::{Completion, Received};
+use super::outgoing::{Gathered, Outgoing, Slices};
 use super::wake::WakeHandle;
 use super::{epoll, uring};
 
@@ -89,12 +92,19 @@ impl Ring {
         either!(self, ring => ring.receive(fd, token));
     }
 
-    /// Like `receive`, but takes one buffer per turn at most, and may end after that.
-    pub fn receive_slowly(&mut self, fd: RawFd, token: u64) {
+    /// Like `receive`, but ends after one buffer of at most `most` bytes. Epoll takes one buffer per turn anyway, and goes on.
+    pub fn receive_once(&mut self, fd: RawFd, token: u64, most: usize) {
         match self {
-            Ring::Uring(ring) => ring.receive_once(fd, token),
-            _ => self.receive(fd, token),
+            Ring::Uring(ring) => ring.receive_once(fd, token, most),
+            Ring::Epoll(ring) => ring.receive(fd, token),
+            #[cfg(test)]
+            Ring::Simulated(ring) => ring.receive_once(fd, token, most),
         }
+    }
+
+    /// Whether `receive_once` keeps to its limit and ends.
+    pub fn can_receive_once(&self) -> bool {
+        !matches!(self, Ring::Epoll(_))
     }
 
     /// Sends `bytes[from..]`; the ring keeps them until the completion hands them back by `take_sent`. One send for each
@@ -104,10 +114,24 @@ impl Ring {
     /// what such an attempt has left over.
     #[inline]
     pub fn send(&mut self, fd: RawFd, token: u64, bytes: Vec<u8>, from: usize, patient: bool) {
-        either!(self, ring => ring.send(fd, token, bytes, from, patient));
+        let outgoing = Outgoing::Buffer { bytes, from };
+        either!(self, ring => ring.send(fd, token, outgoing, patient));
     }
 
-    /// The bytes of a send that is over.
+    /// Like `send`, for a range of bytes that lie in several places. The ring keeps its share of `source` until `take_sent`.
+    pub fn send_slices(
+        &mut self,
+        fd: RawFd,
+        token: u64,
+        source: Arc<dyn Slices>,
+        range: Range<usize>,
+        patient: bool,
+    ) {
+        let outgoing = Outgoing::Gathered(Gathered::new(source, range));
+        either!(self, ring => ring.send(fd, token, outgoing, patient));
+    }
+
+    /// The bytes of a send that is over. There are none after `send_slices`.
     #[inline]
     pub fn take_sent(&mut self, token: u64) -> Vec<u8> {
         either!(self, ring => ring.take_sent(token))
@@ -308,11 +332,56 @@ mod tests {
     on_each_backend!(
         all_that_comes_is_received_and_then_the_end,
         a_send_takes_what_has_room_and_a_patient_one_takes_the_rest,
+        slices_are_sent_in_order_from_any_offset,
         a_receive_that_was_ended_begins_anew_with_what_has_come_meanwhile,
         a_descriptor_that_is_used_again_is_a_new_connection,
         connections_are_accepted_until_that_is_ended,
         files_are_synced_sockets_awaited_and_sleepers_woken
     );
+
+    impl Slices for Vec<Vec<u8>> {
+        fn slice_count(&self) -> usize {
+            self.len()
+        }
+
+        fn for_each_slice<'a>(&'a self, visit: &mut dyn FnMut(&'a [u8])) {
+            self.iter().for_each(|slice| visit(slice));
+        }
+    }
+
+    fn slices_are_sent_in_order_from_any_offset(ring: &mut Ring) {
+        // They are far more than the socket takes at once.
+        let slice = |index: usize| vec![index as u8; index % 3 * 2000];
+        let slices = Arc::new(Vec::from_iter((0..super::super::SLICES_MAX).map(slice)));
+        let expected = slices.concat();
+        let (ours, mut theirs) = UnixStream::pair().unwrap();
+        let mut send = |from: usize, patient: bool| {
+            let source = slices.clone();
+            ring.send_slices(
+                ours.as_raw_fd(),
+                7,
+                source,
+                from..expected.len() - 1,
+                patient,
+            );
+            let sent = next(ring, Operation::Send)[0].result as usize;
+            assert!(ring.take_sent(7).is_empty());
+            from + sent
+        };
+        let mut sent = send(1, false);
+        assert!(sent < expected.len() / 2);
+        let reader = std::thread::spawn(move || {
+            let mut received = Vec::new();
+            theirs.read_to_end(&mut received).unwrap();
+            received
+        });
+        while sent < expected.len() - 1 {
+            sent = send(sent, true);
+        }
+        ours.shutdown(Shutdown::Write).unwrap();
+        assert!(reader.join().unwrap() == expected[1..expected.len() - 1]);
+        assert_eq!(Arc::strong_count(&slices), 1);
+    }
 
     /// The next completions of this kind, of which there must be some.
     fn next(ring: &mut Ring, operation: Operation) -> Vec<Completion> {

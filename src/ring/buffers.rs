@@ -4,6 +4,9 @@
 //! serve many connections and an idle one holds none. The ring starts small, which keeps the buffers in the cache, and
 //! doubles when the kernel reports that it ran dry (ENOBUFS) with many connections to serve. It does not grow for a few
 //! connections that send a lot: buffers are never freed, and that input can wait in its socket.
+//!
+//! The kernel fills the buffers in the order of the ring, which is kept the same as their order in memory. So a request that is
+//! longer than a buffer usually lies in adjacent ones, and can be parsed in place.
 #![allow(unsafe_code)]
 
 use std::alloc::{Layout, alloc_zeroed, handle_alloc_error};
@@ -20,6 +23,9 @@ use super::completion::Received;
 
 /// Bytes in a buffer: a pipeline of a hundred small commands fits.
 pub const BUFFER_BYTES: usize = 16 * 1024;
+/// The most bytes of adjacent buffers that are handed out together. Larger requests have to pass the checks for incomplete input,
+/// which make them take turns while memory is short.
+pub const JOINED_BYTES_MAX: usize = 128 * 1024;
 /// Buffers at start: one megabyte, about what stays in a core's own cache.
 const BUFFERS_START: u16 = 64;
 /// Buffers at most: a burst past it ends in ENOBUFS and a re-armed receive, never in an error.
@@ -42,6 +48,8 @@ pub struct Buffers {
     in_use: usize,
     /// An estimate of the connections with input since the last `publish`: each one's last receive is short, or finds no buffer.
     connections: usize,
+    /// A receive has filled its buffer since the last `restore_order`.
+    has_filled_one: bool,
 }
 
 // SAFETY: the pointers are to memory this value owns; it may move to the thread that drives the ring.
@@ -89,6 +97,7 @@ impl Buffers {
             tail: 0,
             in_use: 0,
             connections: 0,
+            has_filled_one: false,
         };
         buffers.add(BUFFERS_START);
         buffers.publish();
@@ -146,17 +155,51 @@ impl Buffers {
     pub fn received(&mut self, id: u16, length: usize) -> Received {
         assert!(length <= BUFFER_BYTES, "the kernel fills a buffer at most");
         self.connections += usize::from(length < BUFFER_BYTES);
+        self.has_filled_one |= length == BUFFER_BYTES;
         self.in_use += 1;
         let at = self.memory[usize::from(id)];
         // SAFETY: buffers are never freed, and the kernel writes to this one only after `provide` has taken this value.
         unsafe { Received::new(at, length as u32, id) }
     }
 
-    /// Gives a buffer back to the kernel; it learns of it with the next `publish`.
+    /// Appends `next` to `first` if its bytes follow directly in memory. Otherwise it returns `next`.
+    #[inline]
+    pub fn join(&self, first: &mut Received, next: Received) -> Option<Received> {
+        let is_adjacent = first.len() == usize::from(next.id.wrapping_sub(first.id)) * BUFFER_BYTES
+            && !next.id.is_multiple_of(BUFFERS_START); // such a buffer may begin another allocation
+        if !is_adjacent || next.is_empty() || first.len() + next.len() > JOINED_BYTES_MAX {
+            return Some(next);
+        }
+        // SAFETY: `first` fills all buffers up to that of `next`, and consecutive IDs within a run are adjacent in memory.
+        unsafe { first.join(next) };
+        None
+    }
+
+    /// Gives the buffers of a receive back to the kernel; it learns of them with the next `publish`.
     #[inline]
     pub fn provide(&mut self, received: Received) {
-        self.in_use -= 1;
-        self.provide_id(received.id);
+        let count = received.len().div_ceil(BUFFER_BYTES).max(1);
+        self.in_use -= count;
+        for id in received.id..received.id + count as u16 {
+            self.provide_id(id);
+        }
+    }
+
+    /// Whether long requests are arriving, and no buffer is in use.
+    #[inline]
+    pub fn should_restore_order(&self) -> bool {
+        self.has_filled_one && self.in_use == 0
+    }
+
+    /// Makes the kernel continue with the first buffer, which is likely to be in the cache, and take the others in their order in memory.
+    ///
+    /// # Safety
+    /// The kernel is not using the ring, and each buffer that it has filled has been passed to `received` and then to `provide`.
+    pub unsafe fn restore_order(&mut self) {
+        let count = self.memory.len() as u16;
+        self.tail = self.tail.wrapping_sub(count);
+        (0..count).for_each(|id| self.provide_id(id));
+        self.has_filled_one = false;
     }
 
     #[inline]

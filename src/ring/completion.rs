@@ -62,7 +62,7 @@ impl Completion {
 pub struct Received {
     at: NonNull<u8>,
     length: u32,
-    /// Which buffer they lie in.
+    /// Which buffer they lie in, or the first of several.
     pub(super) id: u16,
 }
 
@@ -74,6 +74,15 @@ impl Received {
     #[inline]
     pub(super) unsafe fn new(at: NonNull<u8>, length: u32, id: u16) -> Self {
         Received { at, length, id }
+    }
+
+    /// Appends the bytes of `next`.
+    ///
+    /// # Safety
+    /// They directly follow these bytes, in the same allocation.
+    #[inline]
+    pub(super) unsafe fn join(&mut self, next: Received) {
+        self.length += next.length;
     }
 }
 

@@ -20,6 +20,7 @@ use hashbrown::HashMap;
 
 use super::arena::Arena;
 use super::completion::{Completion, Operation, Received};
+use super::outgoing::{Outgoing, Sending};
 use super::readiness::readable;
 use super::syncs::Syncs;
 use super::wake::{self, WakeHandle};
@@ -56,10 +57,9 @@ enum Reader {
 enum Writer {
     #[default]
     Nobody,
-    /// A send that found no room for everything: where in its bytes it began, and how many of them have left.
+    /// A send that found no room for everything, and the number of its bytes that have been sent.
     Send {
         token: u64,
-        from: usize,
         sent: usize,
     },
     Writable(u64),
@@ -91,7 +91,7 @@ pub struct Ring {
     arena: Arena,
     syncs: Syncs,
     /// The bytes of sends, by connection place, until their completion has been taken.
-    sending: Vec<Vec<u8>>,
+    sending: Sending,
     calls: u64,
 }
 
@@ -121,7 +121,7 @@ impl Ring {
             is_pressing: false,
             is_behind: false,
             arena: Arena::new(),
-            sending: Vec::new(),
+            sending: Sending::default(),
             calls: 0,
         };
         // Each write to it is told of, so nobody has to read it.
@@ -276,22 +276,16 @@ impl Ring {
         true
     }
 
-    /// Sends `bytes[from..]`; the ring keeps them until the completion hands them back by `take_sent`. One send for each
-    /// place (the low half of `token`) at a time.
-    ///
-    /// The first attempt never waits for room in the socket; `patient` is for what such an attempt has left over.
+    /// Starts a send, as described at [`Ring::send`](super::Ring::send).
     #[inline]
-    pub fn send(&mut self, fd: RawFd, token: u64, bytes: Vec<u8>, from: usize, patient: bool) {
-        let length = bytes.len() - from;
-        let result = self.send_now(fd, &bytes[from..]);
-        let place = (token & 0xffff_ffff) as usize;
-        if place >= self.sending.len() {
-            self.sending.resize_with(place + 1, Vec::new);
-        }
-        self.sending[place] = bytes;
+    pub fn send(&mut self, fd: RawFd, token: u64, outgoing: Outgoing, patient: bool) {
+        let length = outgoing.len();
+        *self.sending.of(token) = outgoing;
+        let result = self.send_now(fd, token);
         let sent = usize::try_from(result).unwrap_or(0);
         if patient && sent < length && (result >= 0 || result == -libc::EAGAIN) {
-            self.write_for(fd, Writer::Send { token, from, sent });
+            self.sending.of(token).advance(sent);
+            self.write_for(fd, Writer::Send { token, sent });
             return;
         }
         // A quick one that has sent everything is no reason to stay awake.
@@ -300,14 +294,21 @@ impl Ring {
             .push(Completion::of(Operation::Send, token, result));
     }
 
-    /// What a send says: bytes, or a negative errno.
+    /// Offers the rest of a send to the socket. Returns the number of bytes that it has taken, or a negative errno.
     #[inline]
-    fn send_now(&mut self, fd: RawFd, bytes: &[u8]) -> i32 {
+    fn send_now(&mut self, fd: RawFd, token: u64) -> i32 {
         self.calls += 1;
-        let length = bytes.len().min(SEND_MAX);
         let flags = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
-        // SAFETY: the bytes are live for the call.
-        match unsafe { libc::send(fd, bytes.as_ptr().cast(), length, flags) } {
+        let result = match self.sending.of(token) {
+            Outgoing::Buffer { bytes, from } => {
+                let rest = &bytes[*from..];
+                // SAFETY: the bytes are live for the call.
+                unsafe { libc::send(fd, rest.as_ptr().cast(), rest.len().min(SEND_MAX), flags) }
+            }
+            // SAFETY: the header and all that it points to are live for the call.
+            Outgoing::Gathered(gathered) => unsafe { libc::sendmsg(fd, gathered.header(), flags) },
+        };
+        match result {
             sent @ 0.. => sent as i32,
             _ => -last_errno(),
         }
@@ -316,7 +317,7 @@ impl Ring {
     /// The bytes of a send that is over.
     #[inline]
     pub fn take_sent(&mut self, token: u64) -> Vec<u8> {
-        std::mem::take(&mut self.sending[(token & 0xffff_ffff) as usize])
+        self.sending.take_buffer(token)
     }
 
     /// Puts what has been written to the file `fd` on disk; its completion says so. The caller keeps the file open until
@@ -455,7 +456,7 @@ impl Ring {
             match writer {
                 Writer::Nobody if events & (READABLE | FAILED) == 0 => self.be_quiet(fd),
                 Writer::Nobody => {}
-                Writer::Send { token, from, sent } => self.send_on(fd, token, (from, sent), into),
+                Writer::Send { token, sent } => self.send_on(fd, token, sent, into),
                 Writer::Writable(token) => {
                     self.of(fd).writer = Writer::Nobody;
                     if reader == Reader::Nobody {
@@ -532,20 +533,15 @@ impl Ring {
     }
 
     /// There is room again for the rest of a send.
-    fn send_on(
-        &mut self,
-        fd: RawFd,
-        token: u64,
-        (from, sent): (usize, usize),
-        into: &mut Vec<Completion>,
-    ) {
-        let bytes = self.take_sent(token);
-        let result = self.send_now(fd, &bytes[from + sent..]);
-        let sent = sent + usize::try_from(result).unwrap_or(0);
-        let is_over = from + sent == bytes.len() || sent >= SEND_MAX;
-        self.sending[(token & 0xffff_ffff) as usize] = bytes;
+    fn send_on(&mut self, fd: RawFd, token: u64, sent_before: usize, into: &mut Vec<Completion>) {
+        let result = self.send_now(fd, token);
+        let sent_now = usize::try_from(result).unwrap_or(0);
+        let rest = self.sending.of(token);
+        rest.advance(sent_now);
+        let sent = sent_before + sent_now;
+        let is_over = rest.len() == 0 || sent >= SEND_MAX;
         if !is_over && (result > 0 || result == -libc::EAGAIN) {
-            self.write_for(fd, Writer::Send { token, from, sent });
+            self.write_for(fd, Writer::Send { token, sent });
             return;
         }
         let socket = self.of(fd);

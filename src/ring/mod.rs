@@ -6,6 +6,7 @@
 //! - `arena.rs`: where the epoll ring receives to
 //! - `buffers.rs`: the registered buffer ring: where the kernel puts what multishot receives bring
 //! - `completion.rs`: what a ring hands out: completions, and the bytes that came with them
+//! - `outgoing.rs`: the memory that a send transmits: one buffer, or slices that the kernel gathers
 //! - `probe.rs`: is io_uring to be had here?
 //! - `readiness.rs`: tells other threads whether a sleeping ring has input
 //! - `syncs.rs`: runs fsync on a thread pool: with epoll, for cores bound to CPUs, and when io_uring cannot run it
@@ -16,6 +17,7 @@ mod backend;
 mod buffers;
 mod completion;
 mod epoll;
+mod outgoing;
 mod probe;
 mod readiness;
 #[cfg(test)]
@@ -26,6 +28,7 @@ mod wake;
 
 pub use backend::{Backend, Ring};
 pub use completion::{Completion, Operation};
+pub use outgoing::{SLICES_MAX, Slices};
 pub use probe::probe;
 pub use readiness::{ProbeSet, readable};
 pub use syncs::start_sync_thread;

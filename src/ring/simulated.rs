@@ -10,13 +10,13 @@ use crate::base::sim_scheduler::{self, State};
 use crate::base::sim_sockets::Sync;
 
 use super::completion::{Completion, Operation, Received};
+use super::outgoing::Outgoing;
 use super::wake::{self, WakeHandle};
 
 /// A send that has not completed.
 struct Send {
     fd: RawFd,
     token: u64,
-    from: usize,
     sent: usize,
     is_patient: bool,
 }
@@ -27,8 +27,10 @@ pub struct Ring {
     actor: usize,
     /// Multishot receives and single waits for input, by token.
     readers: BTreeMap<u64, (RawFd, Operation)>,
+    /// The receives among them that end after one buffer, with the most bytes for it.
+    single_receives: BTreeMap<u64, usize>,
     sends: Vec<Send>,
-    sending: BTreeMap<u32, Vec<u8>>,
+    sending: BTreeMap<u32, Outgoing>,
     wake_ups: Vec<usize>,
     done: Vec<Completion>,
     /// Completions that do not end a wait: those of sends that went through at once.
@@ -53,6 +55,7 @@ impl Ring {
             },
             actor,
             readers: BTreeMap::new(),
+            single_receives: BTreeMap::new(),
             sends: Vec::new(),
             sending: BTreeMap::new(),
             wake_ups: Vec::new(),
@@ -71,11 +74,17 @@ impl Ring {
         self.read(fd, token, Operation::Receive);
     }
 
+    pub fn receive_once(&mut self, fd: RawFd, token: u64, most: usize) {
+        self.read(fd, token, Operation::Receive);
+        self.single_receives.insert(token, most);
+    }
+
     pub fn await_readable(&mut self, fd: RawFd, token: u64) {
         self.read(fd, token, Operation::Readable);
     }
 
     fn read(&mut self, fd: RawFd, token: u64, operation: Operation) {
+        self.single_receives.remove(&token);
         let earlier = self.readers.insert(token, (fd, operation));
         assert!(earlier.is_none(), "a socket has one reader");
     }
@@ -88,20 +97,20 @@ impl Ring {
         }
     }
 
-    pub fn send(&mut self, fd: RawFd, token: u64, bytes: Vec<u8>, from: usize, is_patient: bool) {
-        let earlier = self.sending.insert(token as u32, bytes);
+    pub fn send(&mut self, fd: RawFd, token: u64, outgoing: Outgoing, is_patient: bool) {
+        let earlier = self.sending.insert(token as u32, outgoing);
         assert!(earlier.is_none(), "a socket has one send");
         self.sends.push(Send {
             fd,
             token,
-            from,
             sent: 0,
             is_patient,
         });
     }
 
     pub fn take_sent(&mut self, token: u64) -> Vec<u8> {
-        self.sending.remove(&(token as u32)).unwrap_or_default()
+        let outgoing = self.sending.remove(&(token as u32));
+        outgoing.unwrap_or_default().into_buffer()
     }
 
     pub fn accept(&mut self, _: RawFd, _: u64) {
@@ -139,17 +148,19 @@ impl Ring {
                 let socket = state.sockets.get(send.fd);
                 assert!(!socket.is_closed, "a closed descriptor is not used");
                 socket.actor = Some(self.actor);
-                let rest = &self.sending[&(send.token as u32)][send.from + send.sent..];
-                let length = rest.len().min(socket.capacity - socket.replies.len());
+                let rest = self.sending.get_mut(&(send.token as u32));
+                let rest = rest.expect("a send has its bytes");
                 let result = if socket.is_reset || socket.is_shut_down {
                     -libc::EPIPE
                 } else {
-                    socket.replies.extend(&rest[..length]);
-                    send.sent += length;
-                    if length < rest.len() && send.is_patient {
+                    let taken = rest.copy_start(socket.capacity - socket.replies.len());
+                    socket.replies.extend(&taken);
+                    send.sent += taken.len();
+                    rest.advance(taken.len());
+                    if rest.len() > 0 && send.is_patient {
                         return true;
                     }
-                    self.quiet += usize::from(length == rest.len() && !send.is_patient);
+                    self.quiet += usize::from(rest.len() == 0 && !send.is_patient);
                     if send.sent == 0 {
                         -libc::EAGAIN
                     } else {
@@ -205,8 +216,10 @@ impl Ring {
                     return false;
                 }
                 // A multishot receive may complete several times in one turn.
-                for _ in 0..4 {
-                    let length = socket.requests.len().min(socket.segment);
+                let single_limit = self.single_receives.remove(&token);
+                let most = socket.segment.min(single_limit.unwrap_or(usize::MAX));
+                for _ in 0..if single_limit.is_some() { 1 } else { 4 } {
+                    let length = socket.requests.len().min(most);
                     if length == 0 {
                         break;
                     }
@@ -222,13 +235,13 @@ impl Ring {
                     let at = NonNull::from(&mut bytes[..]).cast();
                     self.buffers[id] = Some(bytes);
                     self.done.push(Completion {
-                        more: true,
+                        more: single_limit.is_none(),
                         // SAFETY: the buffer stays in `buffers`, unused, until `recycle` frees it.
                         received: Some(unsafe { Received::new(at, length as u32, id as u16) }),
                         ..Completion::of(operation, token, length as i32)
                     });
                 }
-                true
+                single_limit.is_none()
             });
         });
     }

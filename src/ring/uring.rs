@@ -20,6 +20,7 @@ use crate::base::seldom::Seldom;
 
 use super::buffers::{BUFFER_BYTES, Buffers, GROUP};
 use super::completion::{Completion, Operation, Received};
+use super::outgoing::{Outgoing, Sending};
 use super::readiness::SocketProbe;
 use super::syncs::Syncs;
 use super::wake::{self, WakeHandle};
@@ -65,7 +66,7 @@ pub struct Ring {
     timer_ends: Option<u64>,
     /// What the kernel is sending, by connection place. Dropping a buffer before its completion would free memory that
     /// the kernel reads; hence the ring keeps them.
-    sending: Vec<Vec<u8>>,
+    sending: Sending,
     /// Quick sends queued since completions were last taken, with how many bytes each is to send. One that sends all of
     /// them makes no completion: it is over when the kernel has taken it, which spares an entry and, above all, being
     /// woken by it.
@@ -112,7 +113,7 @@ impl Ring {
             enters: 0,
             timer: Box::new(types::Timespec::new()),
             timer_ends: None,
-            sending: Vec::new(),
+            sending: Sending::default(),
             quick: Vec::new(),
             quick_taken: 0,
             syncing: Vec::new(),
@@ -143,10 +144,12 @@ impl Ring {
         );
     }
 
-    /// Receives one buffer from `fd`.
-    pub fn receive_once(&mut self, fd: RawFd, token: u64) {
+    /// Receives one buffer of at most `most` bytes from `fd`.
+    pub fn receive_once(&mut self, fd: RawFd, token: u64, most: usize) {
+        let length = most.min(BUFFER_BYTES) as u32;
         self.probe.add(fd);
-        let receive = opcode::Recv::new(types::Fd(fd), std::ptr::null_mut(), 0).buf_group(GROUP);
+        let receive =
+            opcode::Recv::new(types::Fd(fd), std::ptr::null_mut(), length).buf_group(GROUP);
         self.push(
             receive
                 .build()
@@ -155,29 +158,30 @@ impl Ring {
         );
     }
 
-    /// Sends `bytes[from..]`; the ring keeps them until the completion hands them back by `take_sent`. One send for each
-    /// place (the low half of `token`) at a time.
-    ///
-    /// The first attempt never waits for room in the socket, so that it is over when `turn` returns; `patient` is for
-    /// what such an attempt has left over.
+    /// Starts a send, as described at [`Ring::send`](super::Ring::send).
     #[inline]
-    pub fn send(&mut self, fd: RawFd, token: u64, bytes: Vec<u8>, from: usize, patient: bool) {
-        let place = (token & 0xffff_ffff) as usize;
-        if place >= self.sending.len() {
-            self.sending.resize_with(place + 1, Vec::new);
+    pub fn send(&mut self, fd: RawFd, token: u64, outgoing: Outgoing, patient: bool) {
+        let length = u32::try_from(outgoing.len()).unwrap_or(u32::MAX);
+        let mut flags = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
+        if !patient {
+            flags |= libc::MSG_DONTWAIT;
         }
-        let length = u32::try_from(bytes.len() - from).unwrap_or(u32::MAX);
-        let start = bytes[from..].as_ptr();
-        self.sending[place] = bytes; // the heap block stays where it is
-        let send = opcode::Send::new(types::Fd(fd), start, length);
-        let whole = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
-        let entry = if patient {
-            send.flags(whole).build()
-        } else {
-            send.flags(whole | libc::MSG_DONTWAIT)
-                .build()
-                .flags(squeue::Flags::SKIP_SUCCESS)
+        let kept = self.sending.of(token);
+        *kept = outgoing;
+        // The pointers are to heap blocks, which stay where they are when `sending` grows.
+        let mut entry = match kept {
+            Outgoing::Buffer { bytes, from } => {
+                let send = opcode::Send::new(types::Fd(fd), bytes[*from..].as_ptr(), length);
+                send.flags(flags).build()
+            }
+            Outgoing::Gathered(gathered) => {
+                let send = opcode::SendMsg::new(types::Fd(fd), gathered.header());
+                send.flags(flags as u32).build()
+            }
         };
+        if !patient {
+            entry = entry.flags(squeue::Flags::SKIP_SUCCESS);
+        }
         self.push(entry.user_data(TAG_SEND << TAG_SHIFT | token));
         // Only now: a full queue is submitted first, and all of `quick` then counts as taken.
         if !patient {
@@ -188,7 +192,7 @@ impl Ring {
     /// The bytes of a send that is over.
     #[inline]
     pub fn take_sent(&mut self, token: u64) -> Vec<u8> {
-        std::mem::take(&mut self.sending[(token & 0xffff_ffff) as usize])
+        self.sending.take_buffer(token)
     }
 
     /// Accepts from the listener `fd` until told otherwise.
@@ -342,6 +346,10 @@ impl Ring {
     /// setting up a clock of its own; a wait may therefore end early. It is brought forward for a wait that ends before it.
     #[inline]
     pub fn turn(&mut self, wait: Option<Duration>) {
+        if self.buffers.should_restore_order() && !self.has_unreaped() {
+            // SAFETY: with DEFER_TASKRUN the kernel takes buffers only within this thread's calls, and all completions are taken.
+            unsafe { self.buffers.restore_order() };
+        }
         self.buffers.publish();
         match wait {
             None => {
@@ -551,13 +559,27 @@ impl Ring {
                 }
                 _ => continue,
             };
+            let token = data & ((1 << TAG_SHIFT) - 1);
+            let more = cqueue::more(entry.flags());
+            let mut received = cqueue::buffer_select(entry.flags())
+                .map(|id| self.buffers.received(id, entry.result().max(0) as usize));
+            // Input of one connection that continues in the next buffer is handed out as a whole.
+            if let Some(last) = into.last_mut().filter(|last| last.token == token)
+                && let Some(earlier) = &mut last.received
+                && let Some(next) = received.take()
+            {
+                received = self.buffers.join(earlier, next);
+                if received.is_none() {
+                    (last.result, last.more) = (earlier.len() as i32, more);
+                    continue;
+                }
+            }
             into.push(Completion {
                 operation,
-                token: data & ((1 << TAG_SHIFT) - 1),
+                token,
                 result: entry.result(),
-                more: cqueue::more(entry.flags()),
-                received: cqueue::buffer_select(entry.flags())
-                    .map(|id| self.buffers.received(id, entry.result().max(0) as usize)),
+                more,
+                received,
                 // SAFETY: the kernel has just made this descriptor for this completion, which is read once.
                 connection: (operation == Operation::Accept && entry.result() >= 0)
                     .then(|| unsafe { OwnedFd::from_raw_fd(entry.result()) }),
@@ -619,7 +641,15 @@ mod tests {
     use std::os::unix::net::UnixStream;
     use std::time::Instant;
 
+    use super::super::buffers::JOINED_BYTES_MAX;
     use super::*;
+
+    fn buffer(bytes: &[u8]) -> Outgoing {
+        Outgoing::Buffer {
+            bytes: bytes.to_vec(),
+            from: 0,
+        }
+    }
 
     #[test]
     fn a_send_is_over_when_the_kernel_has_taken_it_and_not_before() {
@@ -634,9 +664,9 @@ mod tests {
                 .map(|one| (one.token, one.result));
             sends.collect::<Vec<_>>()
         };
-        ring.send(ours.as_raw_fd(), 3, b"first".to_vec(), 0, false);
+        ring.send(ours.as_raw_fd(), 3, buffer(b"first"), false);
         ring.turn(None);
-        ring.send(ours.as_raw_fd(), 4, b"second".to_vec(), 0, false);
+        ring.send(ours.as_raw_fd(), 4, buffer(b"second"), false);
         assert_eq!(
             taken(&mut ring),
             [(3, 5)],
@@ -649,7 +679,7 @@ mod tests {
         theirs.read_exact(&mut all).unwrap();
         assert_eq!(&all, b"firstsecond");
         drop(theirs);
-        ring.send(ours.as_raw_fd(), 3, b"third".to_vec(), 0, false);
+        ring.send(ours.as_raw_fd(), 3, buffer(b"third"), false);
         ring.turn(None);
         assert_eq!(taken(&mut ring), [(3, -libc::EPIPE)], "and once only");
     }
@@ -706,6 +736,41 @@ mod tests {
         }
         assert!(has_run_out);
         ring.buffers.count()
+    }
+
+    #[test]
+    fn long_input_is_handed_out_in_one_piece_up_to_a_limit_even_after_buffers_came_back_out_of_order()
+     {
+        let mut ring = Ring::new(false).expect("this kernel has rings");
+        let (ours, mut theirs) = UnixStream::pair().unwrap();
+        ring.receive(ours.as_raw_fd(), 1);
+        for round in 0..40 {
+            let length = [BUFFER_BYTES + 1, JOINED_BYTES_MAX, JOINED_BYTES_MAX + 1][round % 3];
+            let sent = Vec::from_iter((0..length).map(|at| (at / 100 + round) as u8));
+            theirs.write_all(&sent).unwrap();
+            let mut pieces = Vec::new();
+            while pieces
+                .iter()
+                .map(|piece: &Received| piece.len())
+                .sum::<usize>()
+                < length
+            {
+                let mut done = Vec::new();
+                ring.turn(Some(Duration::from_secs(10)));
+                ring.completions(&mut done);
+                pieces.extend(
+                    done.into_iter()
+                        .filter_map(|completion| completion.received),
+                );
+            }
+            assert!(pieces.iter().flat_map(|piece| piece.iter()).eq(&sent));
+            assert_eq!(pieces.len(), length.div_ceil(JOINED_BYTES_MAX), "{round}");
+            pieces
+                .into_iter()
+                .rev()
+                .for_each(|piece| ring.recycle(piece));
+            ring.turn(None);
+        }
     }
 
     #[test]

@@ -18,8 +18,8 @@ use crate::persistence::Status;
 use crate::persistence::aof::log::Log;
 use crate::persistence::rdb::Restoring;
 use crate::pubsub::{PendingPushes, Topic};
+use crate::resp::Lent;
 use crate::resp::request::Key;
-use crate::resp::{LENT_MIN, Lent};
 use crate::script::Scripts;
 use crate::structures::quicklist;
 
@@ -139,8 +139,6 @@ pub struct Shard {
     pub pushes: PendingPushes,
     /// Long strings that the running command's reply refers to instead of copying them.
     pub shared_strings: Vec<Lent>,
-    /// The length from which strings are shared with replies.
-    pub shared_string_min: usize,
     /// What the last handler has returned for a worker thread, until the engine takes it.
     pub job: Option<Box<Job>>,
     /// Runs a removal on a worker thread. It gets the key, whose requests wait, and the memory that the removal frees.
@@ -391,7 +389,6 @@ impl Shard {
             uncommitted: 0,
             pushes: PendingPushes::default(),
             shared_strings: Vec::new(),
-            shared_string_min: LENT_MIN,
             job: None,
             remover: None,
             skipped: None,
@@ -807,10 +804,10 @@ mod tests {
         let mut shard = Shard::new(0, 1, Arc::new(Config::default()), 7);
         let caller = Caller::default();
         for name in ["one", "two"] {
-            let text = NewValue::Long(Arc::new(vec![b'x'; 10 << 20]));
+            let text = NewValue::Long(crate::structures::entry::Text::new(vec![b'x'; 10 << 20]));
             shard.put(&caller, &Key::new(name.as_bytes()), text, false);
         }
-        let short = NewValue::Long(Arc::new(vec![b'x'; 1000]));
+        let short = NewValue::Long(crate::structures::entry::Text::new(vec![b'x'; 1000]));
         shard.put(&caller, &Key::new(b"short"), short, false);
         assert!(shard.delete(0, &Key::new(b"short")) && !shard.has_garbage());
         assert!(shard.delete(0, &Key::new(b"one")));

@@ -5,13 +5,12 @@
 //! - `op.rs`: BITOP: whole strings combined bit by bit
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use crate::base::number::parse_i64;
 use crate::resp::ErrorReply;
 use crate::resp::request::{Args, Key};
 use crate::shard::Shard;
-use crate::structures::entry::{INLINE_MAX, NewValue};
+use crate::structures::entry::{INLINE_MAX, NewValue, Text};
 
 use super::spec::Command;
 use super::string::{Edited, edit};
@@ -61,7 +60,7 @@ fn room_for<'a>(
     static ZEROS: [u8; INLINE_MAX] = [0; INLINE_MAX];
     let zeros = || match ZEROS.get(..bytes) {
         Some(zeros) => NewValue::Bytes(zeros),
-        None => NewValue::Long(Arc::new(vec![0; bytes])),
+        None => NewValue::Long(Text::new(vec![0; bytes])),
     };
     let (entry, new) = shard.write_bytes_or_put(&args.caller, key, first..bytes, zeros);
     if !entry.is_string() {

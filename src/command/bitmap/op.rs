@@ -1,7 +1,6 @@
 //! BITOP: whole strings combined bit by bit.
 
 use std::borrow::Cow;
-use std::sync::Arc;
 
 use crate::base::number::format_i64;
 use crate::command::derived::{self, Replayable};
@@ -15,7 +14,7 @@ use crate::resp::{ErrorReply, Reply};
 use crate::shard::job::{self, Handled, long};
 use crate::shard::{Class, Shards};
 use crate::structures::bitmap::{self, Combine};
-use crate::structures::entry::{INLINE_MAX, NewValue, Payload};
+use crate::structures::entry::{INLINE_MAX, NewValue, Payload, Text};
 
 pub(super) const BITOP: Command = Command {
     name: "BITOP",
@@ -128,7 +127,7 @@ fn store(
     let shard = shards.of(key);
     if !result.is_empty() {
         let value = if result.len() > INLINE_MAX {
-            NewValue::Long(Arc::new(result))
+            NewValue::Long(Text::new(result))
         } else {
             NewValue::Bytes(&result)
         };

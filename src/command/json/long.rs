@@ -6,7 +6,6 @@ use crate::resp::request::Args;
 use crate::resp::{Lent, Reply};
 use crate::shard::Shard;
 use crate::shard::job::{self, Handled, Job};
-use crate::structures::entry::Text;
 use crate::structures::json::UpdateLimits;
 use crate::structures::json::{Budget, Document, Editor, Json};
 
@@ -74,11 +73,10 @@ pub(super) fn update<T: Send + 'static>(
                 && let Some(last) = out.pop()
             {
                 // A shared string belongs to the reply that has the next byte.
-                let text = Text::new(std::mem::replace(&mut out, vec![last]));
-                shard.shared_strings.push(Lent {
-                    at: reply.written(),
-                    text,
-                });
+                let text = std::mem::replace(&mut out, vec![last]);
+                shard
+                    .shared_strings
+                    .push(Lent::owned(reply.written(), text));
             }
             reply.buffer().append(&mut out);
             then(shard, args, reply, Some((result, is_changed)))

@@ -2,7 +2,7 @@
 
 use crate::base::number::format_i64;
 use crate::resp::request::Args;
-use crate::resp::{ErrorReply, LENT_MIN, Reply};
+use crate::resp::{ErrorReply, Reply};
 use crate::shard::{Class, Shard};
 
 use super::set::{Expiry, Options, options};
@@ -105,7 +105,7 @@ fn getex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
         Expiry::At(unit, number) => Some(unit.deadline(number, 1, now, "getex")?),
         _ => None,
     };
-    let lent = reply_or_lend(entry, LENT_MIN, args, reply)?;
+    let lent = reply_or_lend(entry, args, reply)?;
     shard.shared_strings.extend(lent);
     match (expire_at, expiry) {
         (Some(at), _) if at <= now => {

@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 use crate::base::number::{format_i64, parse_i64};
 use crate::keyspace::{Hint, Keyspace};
 use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Lent, Reply};
+use crate::resp::{ErrorReply, LENT_MIN, Lent, Reply};
 use crate::shard::{Class, Shards};
 use crate::structures::entry::Payload;
 
@@ -144,9 +144,9 @@ fn mget(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resu
         let payload = entry.payload();
         if let Payload::Bytes(bytes) = payload {
             total += weight * bytes.len();
-            if Lent::is_worthwhile(bytes.len(), total)
+            if (bytes.len() >= LENT_MIN || Lent::is_worthwhile(bytes.len(), total))
                 && args.caller.borrows
-                && let Some(text) = entry.text()
+                && let Some(text) = entry.text_reader()
             {
                 reply.charge(text.len());
                 let lent = reply.check().ok().map(|()| reply.bulk_lent(text));

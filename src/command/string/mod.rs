@@ -15,7 +15,7 @@
 
 use crate::base::number::{format_i64, parse_i64};
 use crate::keyspace::{KeyEntry, Value};
-use crate::resp::{Args, ErrorReply, Key, Lent, Reply};
+use crate::resp::{Args, ErrorReply, Key, LENT_MIN, Lent, Reply};
 use crate::shard::Shard;
 use crate::structures::entry::{INLINE_MAX, NewValue, Payload};
 
@@ -95,12 +95,11 @@ pub(super) fn reply_entry(
     key: &Key<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<bool, ErrorReply> {
-    let shared_min = shard.shared_string_min;
     let Some(entry) = shard.read(&args.caller, key) else {
         reply.null();
         return Ok(false);
     };
-    if let Some(lent) = reply_or_lend(entry, shared_min, args, reply)? {
+    if let Some(lent) = reply_or_lend(entry, args, reply)? {
         shard.shared_strings.push(lent);
     }
     Ok(true)
@@ -110,20 +109,26 @@ pub(super) fn reply_entry(
 #[inline(always)]
 fn reply_or_lend(
     entry: &KeyEntry,
-    shared_min: usize,
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<Option<Lent>, ErrorReply> {
     let payload = entry.payload();
     if let Payload::Bytes(bytes) = payload
-        && bytes.len() >= shared_min
-        && args.caller.borrows
-        && let Some(text) = entry.text()
+        && bytes.len() >= LENT_MIN
+        && let Some(lent) = lend(entry, args, reply)
     {
-        return Ok(Some(reply.bulk_lent(text)));
+        return Ok(Some(lent));
     }
     reply_string(&payload, reply)?;
     Ok(None)
+}
+
+/// Replies with the string of an entry without copying it. It writes nothing if the caller takes no lent strings, or the
+/// string has no memory of its own.
+/// The result belongs in `Shard::shared_strings`.
+fn lend(entry: &KeyEntry, args: &Args<'_>, reply: &mut Reply<'_>) -> Option<Lent> {
+    let text = args.caller.borrows.then(|| entry.text_reader())??;
+    Some(reply.bulk_lent(text))
 }
 
 /// Replies with a string entry's value.

@@ -5,13 +5,13 @@ use std::ops::Range;
 use crate::base::number::parse_i64;
 use crate::keyspace::KeyEntry;
 use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use crate::resp::{ErrorReply, LENT_MIN, Reply};
 use crate::shard::job::{self, Handled, long};
 use crate::shard::{Class, Shard};
 use crate::structures::entry::NewValue;
 
 use super::long_edit::{Edited, edit_long};
-use super::{string_argument, with_bytes};
+use super::{lend, string_argument, with_bytes};
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
@@ -233,7 +233,16 @@ fn getrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handle
         reply.bulk(b"");
         return Ok(None);
     };
-    let part = cut(length(entry)?, start, end);
+    let whole = 0..length(entry)?;
+    let part = cut(whole.end, start, end);
+    // A part is copied. Lending it would make the next change of the key copy the whole string, however long that is.
+    if part == whole
+        && part.len() >= LENT_MIN
+        && let Some(lent) = lend(entry, args, reply)
+    {
+        shard.shared_strings.push(lent);
+        return Ok(None);
+    }
     job::read(
         entry,
         args,

@@ -210,11 +210,8 @@ impl Connections {
         }
         let mut dirty = std::mem::take(&mut self.dirty);
         let (stamp, now, mut moment) = (cx.links.stamps.next(), ticks(), None);
-        let (count, uses_journal) = (dirty.len(), cx.uses_journal());
-        for index in 0.. {
-            let Some(&place) = dirty.get(index) else {
-                break;
-            };
+        let uses_journal = cx.uses_journal();
+        for (index, &place) in dirty.iter().enumerate() {
             if let Some(&next) = dirty.get(index + 1) {
                 self.prefetch(next);
             }
@@ -224,14 +221,6 @@ impl Connections {
                 }
                 continue;
             };
-            // Long strings bypass the ring. They go last, or a writer's reply would overtake a queued invalidation.
-            if index == count {
-                cx.ring.submit();
-            } else if index < count && connection.output.starts_with_lent() {
-                dirty.push(place);
-                self.put(connection);
-                continue;
-            }
             if uses_journal && connection.output.needs_journal_gate() {
                 cx.gate_until_durable(&mut connection);
             }
@@ -248,7 +237,7 @@ impl Connections {
             if sends && connection.state.is_detached() {
                 sends = false;
                 self.spare_buffers.put(connection.output.take(true));
-                connection.output.sent(0);
+                connection.output.end_send(&mut self.spare_buffers);
                 if connection.output.can_send() && !std::mem::replace(&mut connection.dirty, true) {
                     self.dirty.push(place);
                     cx.poll_again(true);
@@ -273,36 +262,12 @@ impl Connections {
                 }
                 connection.corked_until_ms = None;
                 connection.client.active_ms = cx.clock.steady_ms();
-            }
-            let mut is_socket_full = false;
-            if sends && connection.output.starts_with_lent() && connection.tls.is_none() {
-                let fd = connection.fd;
-                let (sent, took_all) = connection.output.send_direct(|it| sys::send_slices(fd, it));
-                cx.counters().bytes_out.add(sent as u64);
-                connection.bytes_out += sent as u64;
-                is_socket_full = !took_all;
-                if took_all && connection.output.starts_with_lent() {
-                    (sends, connection.dirty) = (false, true);
-                    self.dirty.push(place);
-                    cx.poll_again(true);
-                }
-            }
-            if sends {
-                let mut block = connection
-                    .output
-                    .take(is_socket_full || cx.has_backpressure());
-                if let Some(channel) = &mut connection.tls {
-                    channel.seal(&mut block);
-                    connection.output.sent(block.len());
-                }
                 let rests = !connection.state.is_waiting() && connection.batch.is_none();
                 connection.sent = Sent {
                     stamp,
                     commands: if rests { connection.commands } else { 0 },
                 };
-                cx.counters().writes.add(1);
-                cx.ring
-                    .send(connection.fd, connection.place.token(), block, 0, false);
+                begin_send(cx, &mut connection);
                 let is_ending = !connection.state.is_open() || connection.state.is_half_closed();
                 let awaits_send = is_ending
                     || connection.state.waits_for(Awaited::Output)
@@ -406,31 +371,36 @@ impl Clients {
             return Some(block);
         };
         let sent = completion.result.max(0) as usize;
-        let before = block.len() - connection.output.in_flight();
         cx.counters().bytes_out.add(sent as u64);
         connection.bytes_out += sent as u64;
         if sent > 0 {
             connection.client.active_ms = cx.clock.steady_ms();
         }
         let retry = completion.result == -libc::EAGAIN || completion.result == -libc::EINTR;
-        if completion.result <= 0 && !retry {
-            connection.output.sent(0);
-            connection.output.clear();
-            self.shut_down(cx, &mut connection);
-        } else if before + sent < block.len() {
-            connection.output.sent(block.len() - before - sent);
-            if connection.state.is_closed() {
-                connection.output.sent(0);
-            } else {
-                cx.ring
-                    .send(connection.fd, completion.token, block, before + sent, true);
+        let has_failed = completion.result <= 0 && !retry;
+        let rest = connection.output.in_flight() - sent;
+        if rest > 0 && !has_failed && !connection.state.is_closed() {
+            let is_socket_full = sent < connection.output.offered();
+            connection.output.set_in_flight(rest);
+            offer_to_socket(cx, &connection, block, is_socket_full);
+            if is_socket_full {
                 connection.pacing.is_congested = true;
                 cx.cron.has_idle_client = true; // ticks watch its progress
-                self.put_back(cx, connection);
-                return None;
+            } else {
+                cx.poll_again(true); // a send that goes through at once does not end a sleep
             }
-        } else {
-            connection.output.sent(0);
+            self.put_back(cx, connection);
+            return None;
+        }
+        connection
+            .output
+            .end_send(&mut self.connections.spare_buffers);
+        if has_failed {
+            connection.output.clear();
+            self.shut_down(cx, &mut connection);
+        }
+        if connection.output.has_orphans() {
+            free_orphans(cx, &mut connection);
         }
         self.connections.spare_buffers.put(block);
         self.put_back(cx, connection);
@@ -598,6 +568,9 @@ impl Core {
                     }
                 }
             }
+            if !connection.receiving && connection.long.is_some() {
+                self.clients.receive_long(&mut self.cx, &mut connection);
+            }
             resume_reading(&mut self.cx, &mut connection);
             self.clients.put_back(&mut self.cx, connection);
         } else {
@@ -644,6 +617,38 @@ impl Core {
         match connection.client.primary {
             true => self.run_feed_input(connection),
             false => self.run_kept_input(connection),
+        }
+    }
+}
+
+/// Passes the next output of a connection to the ring.
+#[inline]
+fn begin_send(cx: &mut Context, connection: &mut Connection) {
+    let output = &mut connection.output;
+    let mut buffer = Vec::new();
+    if connection.tls.is_none() && output.is_worth_gathering() {
+        output.gather();
+    } else {
+        buffer = output.take(cx.has_backpressure());
+        if let Some(channel) = &mut connection.tls {
+            channel.seal(&mut buffer);
+            output.set_in_flight(buffer.len());
+        }
+    }
+    cx.counters().writes.add(1);
+    offer_to_socket(cx, connection, buffer, false);
+}
+
+/// Offers the rest of the running send to the socket. Its bytes are in `buffer`, unless they are gathered.
+/// A `patient` send waits for room in the socket.
+#[inline]
+fn offer_to_socket(cx: &mut Context, connection: &Connection, buffer: Vec<u8>, patient: bool) {
+    let (fd, token) = (connection.fd, connection.place.token());
+    match connection.output.gathered() {
+        Some((blocks, range)) => cx.ring.send_slices(fd, token, blocks, range, patient),
+        None => {
+            let from = buffer.len() - connection.output.in_flight();
+            cx.ring.send(fd, token, buffer, from, patient);
         }
     }
 }

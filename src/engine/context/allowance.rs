@@ -103,11 +103,6 @@ impl Context {
         self.free_allowance() == 0
     }
 
-    /// Whether requests that cannot wait have taken the load far beyond the allowance.
-    pub fn is_overloaded(&self) -> bool {
-        self.has_backpressure() && self.links.allowance.load() / 3 >= self.allowance.limit / 2
-    }
-
     /// Queues a connection for about this many bytes. `CoreMessage::Granted` ends its wait.
     pub fn await_allowance(&self, place: Place, bytes: usize) {
         let (core, bytes) = (self.index, bytes.min(self.allowance.limit.div_ceil(2)));

@@ -124,6 +124,7 @@ impl Context {
 
     /// Marks the end of startup. Earlier allocations do not count as `used_memory`, or a small cache on many cores could hold nothing.
     pub fn begin_serving(&mut self) {
+        crate::base::in_flight::publish_thread();
         self.allocated_at_start = self.counters().end_startup(self.ring.memory());
     }
 

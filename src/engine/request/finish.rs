@@ -9,7 +9,7 @@ use crate::command::client::ReplyMode;
 use crate::command::spec::Flags;
 use crate::mesh::{Fragment, Place};
 use crate::net::{Awaited, Batch, Connection, Summary};
-use crate::resp::{ErrorReply, LENT_MIN, Lent};
+use crate::resp::{ErrorReply, Lent};
 
 use crate::transaction::plan::Order;
 
@@ -235,13 +235,6 @@ impl Core {
                 other_bytes += extras.pushed_bytes;
                 connection.pacing.pushed_bytes += extras.pushed_bytes;
                 summary.spent = summary.spent.max(section.spent); // it now includes the time of workers
-                // The next batch may copy the strings that were shared only because of overload.
-                let lengths = extras
-                    .lent
-                    .iter()
-                    .filter(|it| it.owned_bytes() == 0)
-                    .map(|it| it.text.len());
-                other_bytes += lengths.filter(|it| *it < LENT_MIN).sum::<usize>();
                 strings.push(extras.lent.into());
                 blocked = blocked.take().or(extras.blocked);
                 is_over_budget |= extras.is_over_budget;

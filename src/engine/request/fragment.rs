@@ -15,7 +15,7 @@ use crate::mesh::fragment::{ExecUnit, FragmentRequest, SEVERAL_SHARDS};
 use crate::mesh::message::Push;
 use crate::mesh::section::Section;
 use crate::resp::request::{Args, KeyHash};
-use crate::resp::{ErrorReply, LENT_MIN, Lent, Reply};
+use crate::resp::{ErrorReply, Lent, Reply};
 use crate::structures::table::prefetch_spare;
 use crate::transaction::Split;
 use crate::transaction::plan::merge;
@@ -32,6 +32,10 @@ use crate::engine::request::parse::LOOKAHEAD;
 use crate::engine::request::query::run_job;
 use crate::engine::transaction::multi::end_watch_on;
 use crate::engine::transaction::script::show_script;
+
+/// Once an EXEC has replies of this size, further strings are copied instead of lent. The EXEC may overwrite each string that it has
+/// read, and only copies count toward the limit that keeps its replies from exhausting the memory.
+const EXEC_LENT_BYTES_MAX: usize = 16 << 20;
 
 /// How far a fragment has got.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -182,7 +186,11 @@ impl Core {
             merge(&mut fragment.shards, &self.cx.everyone());
         }
         for shard in held.iter_mut() {
-            (shard.replaying, shard.shared_string_min) = (false, LENT_MIN);
+            shard.replaying = false;
+            debug_assert!(
+                shard.shared_strings.is_empty(),
+                "each reply has taken its strings"
+            );
             // A split transaction that writes cannot have committed yet, which saves reading global state.
             let commit = match fragment.is_atomic {
                 true => shard.uncommitted,
@@ -337,7 +345,7 @@ impl<'a> Execution<'a> {
             args.caller.waits = may_wait & (args.caller.borrows | args.caller.primary);
             core.execute(shard, command, handler, &args, &mut self.out);
             self.end_reply(core, request, start);
-            self.measure(core);
+            self.measure();
         } else if !self.run_checked(core, now) {
             return false;
         }
@@ -406,7 +414,7 @@ impl<'a> Execution<'a> {
             Some(unit) => self.run_exec(core, unit),
             None => self.run_alone(core, request),
         }
-        self.measure(core);
+        self.measure();
         if !self.shown.is_empty() {
             send_to_monitors(&mut core.cx, std::mem::take(&mut self.shown));
         }
@@ -716,7 +724,7 @@ impl<'a> Execution<'a> {
             let mut args = fragment.args(request);
             let (command, start) = (table.by_id(request.command), self.out.len());
             args.caller.deny_blocking = true;
-            args.caller.borrows &= request.is_share(); // other replies can leave the buffer whole
+            args.caller.borrows &= request.is_share() || self.reply_bytes() < EXEC_LENT_BYTES_MAX;
             match self.check_limits(core, command, &args) {
                 Some(error) => self.refuse(core, &error),
                 None => self.execute(core, command, request, args),
@@ -724,7 +732,7 @@ impl<'a> Execution<'a> {
             self.separate_reply(request, start);
             self.ends.push(self.out.len());
             self.drop_excess_replies();
-            self.measure(core);
+            self.measure();
         }
         if !unit.is_whole {
             self.set_position(core, unit.number); // for the clients that it unblocks

@@ -1,13 +1,13 @@
 //! A connection's input: runs received bytes in place, keeps those that have to wait, and limits them.
 
 use crate::base::seldom::Seldom;
-use crate::net::Connection;
+use crate::net::{Connection, LongStreak};
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::connections::stop_reading;
 use crate::engine::context::Context;
 use crate::engine::core::Core;
-use crate::engine::request::long_input::{begin_long, resume_reading};
+use crate::engine::request::long_input::{keep_unfinished, resume_reading, update_long_streak};
 use crate::engine::request::pipeline::Flow;
 
 /// Unexecuted bytes of a connection above which it is not read any further: the kernel's buffers then hold the client back. An
@@ -26,6 +26,9 @@ impl Clients {
     pub fn keep_bytes(&mut self, cx: &mut Context, connection: &mut Connection, bytes: &[u8]) {
         match connection.take_long(bytes) {
             Some(rest) => {
+                if !rest.is_empty() {
+                    connection.long_streak.end(); // this input is not parsed now, and may consist of short requests
+                }
                 connection.keep_input(rest);
                 self.after_keeping(cx, connection);
             }
@@ -103,10 +106,15 @@ impl Core {
             return self.clients.keep_bytes(&mut self.cx, connection, bytes);
         }
         connection.barrier = self.cx.links.barrier();
+        let commands_before = connection.commands;
         let (used, flow) = self.run_input(connection, bytes);
+        let may_be_long = connection.needs.max(used) >= LongStreak::REQUEST_BYTES_MIN;
+        if may_be_long || connection.long_streak.has_begun() {
+            let requests = connection.commands.saturating_sub(commands_before);
+            update_long_streak(&mut self.cx, connection, requests, used);
+        }
         if used < bytes.len() && connection.state.is_open() {
-            connection.keep_input(&bytes[used..]);
-            begin_long(&mut self.cx, connection);
+            keep_unfinished(&mut self.cx, connection, &bytes[used..]);
             self.clients.continue_later(&mut self.cx, connection, flow);
             self.clients.limit_input(&mut self.cx, connection);
         } else if connection.client.multi.is_some() {
@@ -134,7 +142,7 @@ impl Core {
         } else {
             self.cx.free_texts(connection.consumed(used).into_iter());
         }
-        begin_long(&mut self.cx, connection);
+        keep_unfinished(&mut self.cx, connection, &[]);
         self.clients.continue_later(&mut self.cx, connection, flow);
         self.clients.limit_input(&mut self.cx, connection);
         resume_reading(&mut self.cx, connection);

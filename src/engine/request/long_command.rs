@@ -38,7 +38,6 @@ use crate::shard::job::{self, Computed, Job, Kind, Store, Values};
 use crate::shard::{Freeing, Shards, stored_bytes};
 use crate::structures::deferred::Removal;
 use crate::structures::entry::Reader;
-use crate::structures::entry::Text;
 
 use crate::engine::context::{Context, Held};
 use crate::engine::request::pipeline::Flow;
@@ -441,13 +440,7 @@ impl CommandLog {
             self.count_run(cx, command, &long.args.args(caller), spent, reply.len());
             reply.pop(); // `reserve_reply` has written the last byte
             let index = extras.lent.partition_point(|it| it.at <= at);
-            extras.lent.insert(
-                index,
-                Lent {
-                    at,
-                    text: Text::new(reply),
-                },
-            );
+            extras.lent.insert(index, Lent::owned(at, reply));
         }
         extras.is_over_budget |=
             extras.lent.iter().map(|it| it.text.len()).sum::<usize>() > section.reply_budget;

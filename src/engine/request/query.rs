@@ -23,7 +23,6 @@ use crate::net::{Awaited, Batch, Connection, RunningQuery};
 use crate::resp::request::{Args, OwnedArgs};
 use crate::resp::{ErrorReply, Lent};
 use crate::shard::Shard;
-use crate::structures::entry::Text;
 
 use crate::engine::clients::monitor::feed_monitors;
 use crate::engine::context::{Context, Held, shard_refs};
@@ -322,10 +321,7 @@ impl Core {
                 if bytes > COPIED_BYTES_MAX && connection.client.reply_mode == ReplyMode::On =>
             {
                 out.extend(reply.pop()); // a lent text must be followed by something
-                connection.output.insert(&mut vec![Lent {
-                    at,
-                    text: Text::new(reply),
-                }]);
+                connection.output.insert(&mut vec![Lent::owned(at, reply)]);
             }
             Ok(reply) => out.extend_from_slice(&reply),
         }

@@ -204,11 +204,13 @@ impl Op {
     }
 }
 
-type Generator = fn(&mut Workload, &mut Random) -> Vec<Op>;
+pub(super) type Generator = fn(&mut Workload, &mut Random) -> Vec<Op>;
 
 /// Generates operations. Each run uses a random subset of the kinds, so that rare combinations get dense runs too.
 pub(super) struct Workload {
-    generators: Vec<Generator>,
+    pub generators: Vec<Generator>,
+    /// The most generators whose operations are in one pipeline.
+    pub depth_max: usize,
     has_trackers: bool,
     /// The channels of the subscribers.
     channels: Vec<&'static str>,
@@ -282,6 +284,7 @@ impl Workload {
         }
         Workload {
             generators,
+            depth_max: usize::MAX,
             has_trackers: one_in(random, 2),
             channels,
             changes_subscriptions: false,
@@ -335,7 +338,7 @@ impl Workload {
         let depths = pick(random, &[[1, 1, 1], [1, 2, 4], [2, 6, 40]]);
         for _ in 0..8 {
             let mut pipeline = Vec::new();
-            for _ in 0..pick(random, &depths) {
+            for _ in 0..pick(random, &depths).min(self.depth_max) {
                 pipeline.append(&mut pick(random, &self.generators)(self, random));
             }
             pipelines.push(pipeline);
@@ -387,7 +390,7 @@ impl Workload {
         ops
     }
 
-    fn token(&mut self) -> Vec<u8> {
+    pub fn token(&mut self) -> Vec<u8> {
         self.tokens += 1;
         format!("{:05},", self.tokens).into_bytes()
     }
@@ -409,7 +412,7 @@ impl Workload {
     }
 
     /// A key that no other operation uses.
-    fn private_key(&mut self) -> String {
+    pub fn private_key(&mut self) -> String {
         format!("p{}", self.token().escape_ascii())
     }
 

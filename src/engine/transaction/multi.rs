@@ -47,9 +47,12 @@ pub(crate) struct Exec {
     pub watching: Option<Box<Watching>>,
     pub held: Held,
     pub out: Vec<u8>,
-    /// The large replies, which belong into `out`, and their memory.
+    /// The large replies and long strings, which belong into `out`.
     lent: Vec<Lent>,
+    /// Their length. All of it counts toward the limits, because the EXEC may overwrite each string that it has read.
     lent_bytes: usize,
+    /// The memory of those that no key holds.
+    owned_bytes: usize,
     /// The replies exceed a limit, so they are dropped and the client is closed.
     is_over_budget: bool,
     /// The memory of the commands that have not run, and that of the replies.
@@ -86,14 +89,24 @@ impl Exec {
             ReplyMode::Off => self.muted = true,
             ReplyMode::Skip | ReplyMode::SkipNext => {}
         }
+        let earlier = self.lent.len();
+        for shard in &mut self.held {
+            self.lent.append(&mut shard.shared_strings);
+        }
         if self.muted || self.is_over_budget {
             self.out.truncate(start);
-        } else if let Some(lent) = Lent::detach(&mut self.out, start, start + self.lent_bytes) {
-            self.lent_bytes += lent.owned_bytes();
-            self.lent.push(lent);
+            self.lent.truncate(earlier);
+        } else if self.lent.len() == earlier {
+            let detached = Lent::detach(&mut self.out, start, start + self.lent_bytes);
+            self.lent.extend(detached);
+        }
+        for lent in &mut self.lent[earlier..] {
+            lent.adopt();
+            self.lent_bytes += lent.text.len();
+            self.owned_bytes += lent.owned_bytes();
         }
         self.reply_memory
-            .set(allocated(&self.out) + self.lent_bytes);
+            .set(allocated(&self.out) + self.owned_bytes);
     }
 }
 
@@ -234,6 +247,7 @@ impl Core {
             out: Vec::new(),
             lent: Vec::new(),
             lent_bytes: 0,
+            owned_bytes: 0,
             is_over_budget: false,
             started: false,
             changes_slots: false,
@@ -314,6 +328,7 @@ impl Core {
         while let Some(queued) = exec.queue.next() {
             let mut caller = connection.client.caller();
             caller.deny_blocking = true;
+            caller.borrows = matches!(queued.command.spec.run, Run::Shard(_) | Run::Keys { .. });
             let args = queued.args(caller);
             let start = exec.out.len();
             exec.queue_memory

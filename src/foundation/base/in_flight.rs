@@ -10,6 +10,28 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 thread_local! {
     /// This thread's changes to all counts of each kind, modulo 2^64.
     static SUMS: [Cell<u64>; 2] = const { [Cell::new(0), Cell::new(0)] };
+    /// Whether this thread publishes its sums.
+    static IS_PUBLISHED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Notes that the calling thread is a data core, which publishes its sums.
+pub fn publish_thread() {
+    IS_PUBLISHED.set(true);
+}
+
+/// Whether the calling thread publishes its sums.
+pub fn is_thread_published() -> bool {
+    IS_PUBLISHED.get()
+}
+
+/// Counts bytes like a [`Buffered`], for an owner that has no room for one. It must call [`uncount_buffered`] later.
+pub fn count_buffered(bytes: usize) {
+    Buffered::replace(0, bytes);
+}
+
+/// Undoes [`count_buffered`], on any data core.
+pub fn uncount_buffered(bytes: usize) {
+    Buffered::replace(bytes, 0);
 }
 
 /// The calling thread's changes to [`Buffered`] and [`Reserved`], modulo 2^64.

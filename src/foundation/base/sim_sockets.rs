@@ -120,20 +120,3 @@ pub fn receive_to(
         Ok(length)
     })
 }
-
-/// `sys::send_slices`. `None` outside of a simulation.
-pub fn send_slices(fd: RawFd, slices: &[io::IoSlice<'_>]) -> Option<usize> {
-    super::sim_scheduler::with(|world, _| {
-        let mut state = world.state();
-        let socket = state.sockets.get(fd);
-        let (before, is_open) = (
-            socket.replies.len(),
-            !(socket.is_reset || socket.is_shut_down),
-        );
-        for slice in slices.iter().filter(|_| is_open) {
-            let room = socket.capacity - socket.replies.len();
-            socket.replies.extend(&slice[..slice.len().min(room)]);
-        }
-        socket.replies.len() - before
-    })
-}

@@ -557,20 +557,6 @@ pub fn fault() {
     unsafe { libc::raise(libc::SIGSEGV) };
 }
 
-/// Sends as much of `slices` as the socket takes without waiting, and announces that more follows. Returns the number of bytes, which
-/// is zero after an error: the next send reports it.
-pub fn send_slices(fd: RawFd, slices: &[io::IoSlice<'_>]) -> usize {
-    #[cfg(any(test, debug_assertions))]
-    if let Some(sent) = super::sim_sockets::send_slices(fd, slices) {
-        return sent;
-    }
-    // SAFETY: the caller's connection keeps the descriptor open.
-    let fd = unsafe { std::os::fd::BorrowedFd::borrow_raw(fd) };
-    let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL | libc::MSG_MORE;
-    let sent = socket2::SockRef::from(&fd).send_vectored_with_flags(slices, flags);
-    sent.unwrap_or(0)
-}
-
 /// Switches O_DIRECT on or off for an open file that has no other status flags.
 pub fn set_direct_io(file: &impl AsRawFd, is_direct: bool) -> io::Result<()> {
     let flags = if is_direct { libc::O_DIRECT } else { 0 };
@@ -600,6 +586,26 @@ pub fn preallocate(file: &impl AsRawFd, bytes: u64) -> io::Result<bool> {
     error
         .filter(|it| it.raw_os_error() != Some(libc::EOPNOTSUPP))
         .map_or(Ok(!has_failed), Err)
+}
+
+/// Makes the receive buffer of a TCP socket large enough for `bytes`, as far as the system's limit allows.
+///
+/// Setting `SO_RCVBUF` would keep the kernel from growing the buffer further. A raised low-water mark grows it too, and the
+/// buffer keeps its size when the mark is set back.
+pub fn widen_receive_window(socket: RawFd, bytes: usize) {
+    for mark in [libc::c_int::try_from(bytes).unwrap_or(libc::c_int::MAX), 1] {
+        let length = size_of_val(&mark) as libc::socklen_t;
+        // SAFETY: the option is one `int`, which is live for the call. A failure leaves the socket as it was.
+        unsafe {
+            libc::setsockopt(
+                socket,
+                libc::SOL_SOCKET,
+                libc::SO_RCVLOWAT,
+                (&raw const mark).cast(),
+                length,
+            )
+        };
+    }
 }
 
 /// The bytes in a socket's receive queue (`FIONREAD`), or in its send queue (`TIOCOUTQ`).

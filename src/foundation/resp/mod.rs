@@ -2,6 +2,7 @@
 //!
 //! - `encode.rs`: appends lines with a number, and bulk strings
 //! - `error.rs`: every error text a client can read, in one place, because clients match on them byte for byte
+//! - `lent.rs`: long parts of replies that stay outside the buffer of replies
 //! - `parser.rs`: requests out of bytes, in place
 //! - `reply.rs`: a reply on its way into the output buffer, in RESP2 or RESP3
 //! - `request.rs`: a request as a handler sees it: arguments that point into the bytes as they arrived, copied nowhere
@@ -10,6 +11,7 @@
 
 mod encode;
 pub mod error;
+mod lent;
 pub mod parser;
 pub mod reply;
 pub mod request;
@@ -17,5 +19,6 @@ pub mod uri;
 pub mod value;
 
 pub use error::ErrorReply;
-pub use reply::{LENT_MIN, Lent, Reply};
+pub use lent::{LENT_MIN, Lent, LentText};
+pub use reply::Reply;
 pub use request::{Args, Caller, Key, Span, encode_command, write_command};

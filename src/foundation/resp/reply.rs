@@ -8,69 +8,16 @@
 
 use super::encode;
 use super::error::ErrorReply;
+use super::lent::{Lent, LentText};
 use crate::base::allocator::grow_large;
 use crate::base::budget::{Budget, OverBudget, process_bytes_max};
-use crate::base::in_flight::allocated;
 use crate::base::number;
-use crate::structures::entry::Text;
+use crate::structures::entry::TextReader;
 use crate::structures::listpack::Item;
 use crate::structures::stream::StreamId;
 
-/// Strings from this length on are lent to a reply where the caller can take them, which spares copying them into it.
-pub const LENT_MIN: usize = 64 * 1024;
 /// From this size on, a reply also exceeds its budget if the system has no room for it.
 const FALLIBLE_MIN: usize = 8 << 20;
-
-/// A long text that belongs into a buffer of replies: the string of a key, or a whole reply.
-#[derive(Debug)]
-pub struct Lent {
-    /// How many bytes come before it in the buffer to which the reply was written.
-    pub at: usize,
-    /// The string.
-    pub text: Text,
-}
-
-impl Lent {
-    /// A reply of this length always gets its own allocation.
-    pub const DETACHED_MIN: usize = 256 << 10;
-    /// A shorter text is always copied.
-    pub const SHORTEST: usize = 512;
-
-    /// Whether a text that follows this many bytes of replies stays out of their buffer. Copying is faster while they are few:
-    /// it is done up to 4 KB after the first megabyte.
-    #[inline]
-    pub fn is_worthwhile(length: usize, before: usize) -> bool {
-        length >= Lent::SHORTEST && (length >= Lent::DETACHED_MIN || length * before >= 1 << 32)
-    }
-
-    /// Takes the reply that begins at `start` out of a buffer, if that is worthwhile. Its last byte stays, to mark its place.
-    pub fn detach(out: &mut Vec<u8>, start: usize, before: usize) -> Option<Lent> {
-        let length = out.len().saturating_sub(start);
-        let last = out.pop_if(|_| Lent::is_worthwhile(length, before))?;
-        let mut text;
-        if length >= Lent::DETACHED_MIN.max(start) {
-            text = std::mem::take(out);
-            out.extend(text.drain(..start));
-            text.shrink_to_fit();
-        } else {
-            text = out[start..].to_vec();
-            out.truncate(start);
-        }
-        out.push(last);
-        Some(Lent {
-            at: start,
-            text: Text::new(text),
-        })
-    }
-
-    /// Its memory, unless a key or another reply holds it too.
-    pub fn owned_bytes(&self) -> usize {
-        match Text::strong_count(&self.text) {
-            1 => allocated(&self.text),
-            _ => 0,
-        }
-    }
-}
 
 /// Writes one reply to the end of a buffer.
 pub struct Reply<'a> {
@@ -240,12 +187,14 @@ impl<'a> Reply<'a> {
     }
 
     /// A bulk string whose bytes the reader puts in.
-    #[cold]
-    pub fn bulk_lent(&mut self, text: Text) -> Lent {
+    pub fn bulk_lent(&mut self, text: TextReader) -> Lent {
         self.header(b'$', text.len() as i64);
         let at = self.out.len();
         self.out.extend_from_slice(b"\r\n");
-        Lent { at, text }
+        Lent {
+            at,
+            text: LentText::Value(text),
+        }
     }
 
     /// Counts bytes against the budget that are not in the buffer.

@@ -29,12 +29,12 @@
 
 mod cold;
 mod shared;
+mod text;
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::marker::PhantomData;
 use std::mem::ManuallyDrop;
 use std::ptr::NonNull;
-use std::sync::Arc;
 
 use crate::base::hash::hash;
 use crate::base::relocate::Relocator;
@@ -44,6 +44,7 @@ use super::thin::Packed;
 
 pub use cold::{Age, ColdStore, Loaded, STUB_MAX};
 pub use shared::{Reader, Shared};
+pub use text::{Text, TextReader};
 
 /// Strings up to this many bytes lie beside their key; longer ones in an allocation of their own.
 pub const INLINE_MAX: usize = 512;
@@ -55,10 +56,6 @@ const EMBEDDED_MAX: usize = 256;
 const LINE: usize = 64;
 /// What of an entry is fetched ahead, in bytes: beyond that the CPU sees for itself that one line follows another.
 const REST_MAX: usize = 256;
-
-/// The bytes of a long string. They are shared with the request that brought them and with replies that are being sent, so
-/// that neither copies them; a change while they are shared copies them first.
-pub type Text = Arc<Vec<u8>>;
 
 const HEADER: usize = 8;
 const LONG_KEY: u8 = 255;
@@ -243,7 +240,7 @@ impl<V: Held> Entry<V> {
                     self.at.as_ptr().add(offset),
                     self.inline_len(),
                 )),
-                KIND_LONG => Payload::Bytes(&*self.take::<*const Vec<u8>>(offset)), // as `Arc::into_raw` gave it
+                KIND_LONG => Payload::Bytes(&(*self.take::<*const text::Content>(offset)).bytes),
                 KIND_VALUE | KIND_EMBEDDED => Payload::Boxed(&*self.value_at(offset)),
                 KIND_SHARED => Payload::Boxed(&(*self.take::<*const Shared<V>>(offset)).value),
                 _ => self.load().payload(),
@@ -336,7 +333,7 @@ impl<V: Held> Entry<V> {
         self.follow_move();
         self.relocate_cached(relocator);
         if let Some(mut text) = self.take_text() {
-            relocator.unshared(&mut text);
+            text.relocate(relocator);
             // SAFETY: the pointer goes back to where it was, over the integer that took its place.
             unsafe {
                 self.put(4, KIND_LONG);
@@ -497,7 +494,9 @@ impl<V: Held> Entry<V> {
                 Payload::Bytes(bytes) => Some(bytes.to_vec()),
                 _ => None,
             },
-            KIND_LONG => self.take_text().map(Arc::unwrap_or_clone),
+            KIND_LONG => self
+                .take_text()
+                .map(|mut text| std::mem::take(text.make_mut())),
             _ => None,
         }
     }
@@ -508,10 +507,10 @@ impl<V: Held> Entry<V> {
             return None;
         }
         let offset = self.value_offset();
-        // SAFETY: the pointer came from `Arc::into_raw`; the integer written over it, which needs the same eight bytes,
+        // SAFETY: the pointer came from `Text::into_raw`; the integer written over it, which needs the same eight bytes,
         // keeps the entry from letting go of it again.
         unsafe {
-            let text = Arc::from_raw(self.take::<*const Vec<u8>>(offset));
+            let text = Text::from_raw(self.take(offset));
             self.put(4, KIND_INT);
             self.put(offset, 0i64);
             Some(text)
@@ -520,22 +519,30 @@ impl<V: Held> Entry<V> {
 
     /// A resident long string, to be read on when the entry has changed.
     pub fn text(&self) -> Option<Text> {
+        self.with_text(Text::clone)
+    }
+
+    /// A resident long string, for a reply that is sent from it.
+    #[inline]
+    pub fn text_reader(&self) -> Option<TextReader> {
+        self.with_text(Text::reader)
+    }
+
+    /// Calls `read` with a resident long string.
+    #[inline]
+    fn with_text<R>(&self, read: impl FnOnce(&Text) -> R) -> Option<R> {
         if self.kind() != KIND_LONG {
             return None;
         }
-        // SAFETY: the pointer came from `Arc::into_raw`, and the entry keeps its own share.
-        unsafe {
-            let text = ManuallyDrop::new(Arc::from_raw(
-                self.take::<*const Vec<u8>>(self.value_offset()),
-            ));
-            Some(Text::clone(&text))
-        }
+        // SAFETY: the pointer came from `Text::into_raw`, and the entry keeps its own share.
+        let text = ManuallyDrop::new(unsafe { Text::from_raw(self.take(self.value_offset())) });
+        Some(read(&text))
     }
 
     /// Puts edited bytes in as the value; long ones keep their allocation.
     pub fn set_string(&mut self, bytes: Vec<u8>) {
         if bytes.len() > INLINE_MAX {
-            self.set_value(NewValue::Long(Arc::new(bytes)));
+            self.set_value(NewValue::Long(Text::new(bytes)));
         } else {
             self.set_value(NewValue::Bytes(&bytes));
         }
@@ -543,9 +550,11 @@ impl<V: Held> Entry<V> {
 
     /// So many bytes of it are copied when it is changed and `length` long then: all, where it is shared or has no room.
     pub fn copied_for(&self, length: usize) -> usize {
-        let text = self.text();
-        let moves = |text: &Text| Arc::strong_count(text) > 2 || text.capacity() < length;
-        text.filter(moves).map_or(0, |text| text.len())
+        let copied = self.with_text(|text| match text.is_shared() || text.capacity() < length {
+            true => text.len(),
+            false => 0,
+        });
+        copied.unwrap_or(0)
     }
 
     /// The bytes of a string that is not an integer, to change without changing the length.
@@ -580,14 +589,14 @@ impl<V: Held> Entry<V> {
     /// # Safety
     /// The value at `offset` is a long string.
     unsafe fn own_text(&mut self, offset: usize) -> &mut Vec<u8> {
-        // SAFETY: the pointer came from `Arc::into_raw`, and the one to the same or to the copied text takes its place.
+        // SAFETY: the pointer came from `Text::into_raw`, and the one to the same or to the copied text takes its place.
         // What it points to is only this entry's, which is borrowed exclusively.
         unsafe {
-            let mut text = Arc::from_raw(self.take::<*const Vec<u8>>(offset));
-            Arc::make_mut(&mut text);
-            let own = Arc::into_raw(text);
+            let mut text = Text::from_raw(self.take(offset));
+            text.make_mut();
+            let own = text.into_raw();
             self.put(offset, own);
-            &mut *own.cast_mut()
+            &mut (*own.cast_mut()).bytes
         }
     }
 
@@ -640,7 +649,7 @@ impl<V: Held> Entry<V> {
         }
         let long = match self.payload() {
             Payload::Bytes(bytes) if self.kind() == KIND_LONG => {
-                class_size(bytes.len()) + size_of::<[usize; 2]>() + size_of::<Vec<u8>>()
+                class_size(bytes.len()) + Text::HEADER_BYTES
             }
             _ => 0,
         };
@@ -673,7 +682,7 @@ impl<V: Held> Entry<V> {
                         .to_vec(),
                 ),
                 KIND_LONG => {
-                    let long = Arc::from_raw(self.take::<*const Vec<u8>>(offset));
+                    let long = Text::from_raw(self.take(offset));
                     self.put(4, KIND_INT);
                     Taken::Owned(NewValue::Long(long))
                 }
@@ -708,9 +717,9 @@ impl<V: Held> Entry<V> {
                         .copy_from_nonoverlapping(bytes.as_ptr(), bytes.len());
                 }
                 NewValue::Bytes(bytes) => {
-                    self.put(offset, Arc::into_raw(Arc::new(bytes.to_vec())));
+                    self.put(offset, Text::new(bytes.to_vec()).into_raw());
                 }
-                NewValue::Long(long) => self.put(offset, Arc::into_raw(long)),
+                NewValue::Long(long) => self.put(offset, long.into_raw()),
                 NewValue::Boxed(boxed) => {
                     let room = embedded_len(&*boxed);
                     self.value_at(offset).write(*boxed);

@@ -266,7 +266,7 @@ fn what_a_walk_or_a_reply_refers_to_stays_in_place() {
             .unwrap()
             .text()
             .unwrap();
-        assert!(std::sync::Arc::ptr_eq(&reply, &stored));
+        assert_eq!(reply.as_ptr(), stored.as_ptr());
         let value = keyspace.find_mut(0, &key).unwrap().boxed_mut().unwrap();
         assert_eq!(value.address(), address);
         let [written, expected] = [value, &mut twin].map(|value| {

@@ -80,6 +80,7 @@ impl Batch {
                 }
                 Source::ExecEnd => {
                     if let Some(error) = &group.exec_refusal {
+                        lent.retain(|text: &Lent| text.at < exec_start);
                         out.truncate(exec_start);
                         Reply::new(out, false).error(error);
                     }

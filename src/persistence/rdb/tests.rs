@@ -1,7 +1,5 @@
 //! Tests the format with files of real servers, and by reading what we write.
 
-use std::sync::Arc;
-
 use super::payload::{PayloadError, dump, restore};
 use super::*;
 use crate::base::crc64::{self, crc64};
@@ -459,7 +457,9 @@ fn random_value(random: &mut Random) -> NewValue<'static, Value> {
     match random.below(8) {
         7 => NewValue::Boxed(Box::new(Value::Stream(random_stream(random).into()))),
         0 => NewValue::Int(random.next_u64() as i64 >> random.below(60)),
-        1 => NewValue::Long(Arc::new([&b"x"[..], &word()].concat())),
+        1 => NewValue::Long(crate::structures::entry::Text::new(
+            [&b"x"[..], &word()].concat(),
+        )),
         2 => {
             let mut list = List::new();
             let fill =

@@ -3,8 +3,6 @@
 //! [`Building`] decodes a value of any size while its bytes arrive. An element is read completely or not at all: if bytes are
 //! missing, the input goes back to the beginning of the element, and the next call reads it again.
 
-use std::sync::Arc;
-
 use super::code::{self, value_type};
 use super::input::{Input, Text};
 use super::problem::{Halt, Problem, What};
@@ -14,7 +12,7 @@ use crate::codec::module::{ModuleId, skip_field, skip_trailer};
 use crate::codec::template::{TemplateReader, Templates};
 use crate::codec::{Codec, Limits, Part};
 use crate::keyspace::{Value, ValueType, for_each_type, with_type};
-use crate::structures::entry::{NewValue, Payload};
+use crate::structures::entry::{self, NewValue, Payload};
 
 /// A value read.
 #[derive(Debug)]
@@ -185,7 +183,7 @@ impl Content {
     pub fn into_new(self) -> NewValue<'static, Value> {
         match self {
             Content::Int(value) => NewValue::Int(value),
-            Content::Bytes(bytes) => NewValue::Long(Arc::new(bytes)),
+            Content::Bytes(bytes) => NewValue::Long(entry::Text::new(bytes)),
             Content::Value(value) => NewValue::Boxed(value),
             Content::Empty => panic!("an empty structure is no value"),
             Content::Raw(_) => panic!("a raw value is decoded first"),

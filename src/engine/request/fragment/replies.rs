@@ -8,6 +8,7 @@ use crate::command::table::Registered;
 use crate::mesh::fragment::FragmentRequest;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Lent};
+use crate::shard::ShardGuard;
 use crate::structures::entry::Payload;
 use crate::transaction::Tally;
 
@@ -16,8 +17,6 @@ use crate::engine::request::reply_limit::Verdict;
 
 use super::Execution;
 
-/// If replies are far larger than was reserved for them, strings are shared from this length on, although copying them is faster.
-const OVERLOADED_SHARED_MIN: usize = 4096;
 /// An MGET that cannot copy this much is checked only when its shares are merged.
 const COPIED_BYTES_MAX: usize = 64 << 20;
 
@@ -65,15 +64,15 @@ impl Execution<'_> {
     /// Takes the strings of the reply that begins at `start`, or moves all of it out of the buffer if it is large.
     #[inline(always)]
     pub(super) fn separate_reply(&mut self, request: &FragmentRequest, start: usize) {
-        // A handler with several shards leaves its strings on the first.
-        let has_strings = |at: &usize| !self.held[*at].shared_strings.is_empty();
-        let lender = [self.at, 0].into_iter().find(has_strings);
+        // A handler leaves all its strings on one shard. Within an EXEC, that can be any of those that are held.
+        let has_strings = |shard: &ShardGuard| !shard.shared_strings.is_empty();
+        let lender = self.held.iter().position(has_strings);
         if lender.is_some() || self.reply_bytes() >= Lent::DETACHED_MIN {
             self.separate_large_reply(request, start, lender);
         }
     }
 
-    #[cold]
+    #[inline(never)]
     fn separate_large_reply(
         &mut self,
         request: &FragmentRequest,
@@ -84,8 +83,9 @@ impl Execution<'_> {
         let may_detach =
             lender.is_none() && !request.is_share() && self.fragment.caller_of(request).borrows;
         let detached = may_detach.then(|| Lent::detach(&mut self.out, start, before));
-        let strings = std::mem::take(&mut self.held[lender.unwrap_or(0)].shared_strings);
-        for lent in strings.into_iter().chain(detached.flatten()) {
+        let strings = self.held[lender.unwrap_or(0)].shared_strings.drain(..);
+        for mut lent in strings.chain(detached.flatten()) {
+            lent.adopt();
             self.replies.count(&lent);
             self.growth.add(lent.owned_bytes());
             self.section.extras().lent.push(lent);
@@ -94,14 +94,11 @@ impl Execution<'_> {
 
     /// Counts the growth of the replies as in flight.
     #[inline(always)]
-    pub(super) fn measure(&mut self, core: &Core) {
+    pub(super) fn measure(&mut self) {
         if self.out.capacity() != self.capacity {
             let before = size_class(std::mem::replace(&mut self.capacity, self.out.capacity()));
             self.growth
                 .set((self.growth.get() + allocated(&self.out)).saturating_sub(before));
-            if self.capacity > core.cx.allowance.step && core.cx.is_overloaded() {
-                self.held[self.at].shared_string_min = OVERLOADED_SHARED_MIN;
-            }
         }
     }
 

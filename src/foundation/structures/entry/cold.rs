@@ -251,7 +251,7 @@ impl<V: Held> Entry<V> {
             Loaded::String(bytes) if bytes.len() <= INLINE_MAX => {
                 self.with_value(NewValue::Bytes(&bytes))
             }
-            Loaded::String(bytes) => self.with_value(NewValue::Long(Arc::new(bytes))),
+            Loaded::String(bytes) => self.with_value(NewValue::Long(super::Text::new(bytes))),
             Loaded::Value(value) => self.with_value(NewValue::Boxed(Box::new(value))),
             Loaded::Shared(shared) => self.with_shared(shared),
         }

@@ -1,5 +1,7 @@
 //! An entry against a model of its key, value and metadata.
 
+use std::sync::Arc;
+
 use super::*;
 use crate::base::random::Random;
 use crate::structures::listpack::Listpack;
