@@ -79,6 +79,7 @@ BURSTS = {
     "SET pipelines": lambda _: b"".join(encode("SET", f"key:{n}", bytes(VALUE_BYTES)) for n in range(100)),
     "SET in MULTI": lambda number: encode("MULTI") + BURSTS["SET pipelines"](number) + encode("EXEC"),
     "MSET": lambda _: encode("MSET", *(word for n in range(100) for word in (f"key:{n}", bytes(VALUE_BYTES)))),
+    "GET and SET pipelines": lambda number: b"".join(encode("GET", key) + encode("SET", key, bytes(VALUE_BYTES)) for key in keys(number, 50)),
     "SET with GET": lambda _: encode("SET", "string", bytes(MIB), "GET"),
     "large SET": lambda _: encode("SET", "string", bytes(MIB)) + encode("GET", "string"),
 }

@@ -47,6 +47,17 @@ def test_random_bursts_cost_no_keys(servers, shards, tier):
 
 
 @pytest.mark.shards(1, 4)
+def test_overwriting_the_values_of_unsent_replies_costs_no_keys(cache):
+    def request_of(number):
+        if number % 2:
+            return b"".join(encode("GET", key) for key in burst_kit.keys(number, 1000))
+        return b"".join(encode("SET", key, bytes(burst_kit.VALUE_BYTES)) for key in burst_kit.keys(number, 200))
+
+    assert burst_kit.burst(cache, request_of, 100) < RESIDENT_MAX
+    assert field(cache, "evicted_keys") == 0
+
+
+@pytest.mark.shards(1, 4)
 def test_messages_to_many_clients_cost_no_keys(cache):
     for name, (listen, requests) in FAN_OUTS.items():
         assert burst_kit.fan_out(cache, listen, requests) < RESIDENT_MAX, name
