@@ -1,4 +1,5 @@
-# Tests the project and builds the Debian package, the tarball and the image, natively on x86-64 and on arm64.
+# Tests the project and builds the Debian package, the tarball and the image, natively on x86-64 and on arm64, with
+# profile-guided optimization.
 # For a tag such as v1.2.3, it attaches them to a draft release.
 name: Release
 
@@ -50,7 +51,7 @@ jobs:
           - { architecture: amd64, runner: ubuntu-24.04, image: slotwise-image }
           - { architecture: arm64, runner: ubuntu-24.04-arm, image: slotwise-image-arm64 }
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 45
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
       - name: Check that the tag matches Cargo.toml
@@ -58,7 +59,13 @@ jobs:
         run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - name: Build the packages on Debian 12, the image's base
         run: |
-          docker run --rm --volume "$PWD:/source" --workdir /source rust:1.95.0-bookworm tools/package.sh
+          # Docker's default seccomp profile forbids io_uring, so the training run would only use epoll.
+          docker run --rm --security-opt seccomp=unconfined --volume "$PWD:/source" --workdir /source rust:1.95.0-bookworm sh -ec '
+            apt-get update
+            apt-get install -y --no-install-recommends redis-tools
+            rustup component add llvm-tools
+            tools/build-pgo.sh
+            tools/package.sh'
           sudo chown -R "$(id -u)" target
       - name: Build the image from the same binaries
         run: tools/image.sh --program target/release/slotwise
