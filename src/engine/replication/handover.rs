@@ -41,7 +41,10 @@ impl Clients {
         mut connection: Box<Connection>,
     ) -> Option<Box<Connection>> {
         let is_moving = matches!(connection.leaving, Some(Leaving::ToCore(_)));
-        if is_moving && (connection.state.is_half_closed() || connection.state.is_closed()) {
+        let has_ended = connection.state.is_half_closed() || connection.state.is_closed();
+        // A client with a full socket may read only after it has sent its whole pipeline, and nobody reads a connection that moves.
+        let is_socket_full = connection.pacing.is_congested && connection.output.is_sending();
+        if is_moving && (has_ended || is_socket_full) {
             self.stay(cx, &mut connection);
             return Some(connection);
         }

@@ -1,22 +1,27 @@
 """Values of several kilobytes are sent from the memory of their keys, and received directly into it."""
 
 import random
+import re
 import socket
 
 import pytest
-from cluster_kit import field
+from cluster_kit import DEBUG, field
 from support import encode, wait_until
 
 KIB = 1 << 10
 MIB = 1 << 20
 # On both sides of each threshold: sending from the key, a receive buffer, an allocation of its own, a streak of long requests,
-# reserving memory, joining receive buffers, a piece for TLS, and one offer to the socket.
+# an output block, joining receive buffers, a piece for TLS, and one offer to the socket.
 LENGTHS = [length + step for length in (3 * KIB, 16 * KIB, 32 * KIB, 40 * KIB, 64 * KIB, 128 * KIB, 256 * KIB, MIB) for step in (-1, 0)]
 READS = {
     "GET": lambda key: ("GET", key),
     "GETEX": lambda key: ("GETEX", key, "EX", 1000),
     "GETRANGE": lambda key: ("GETRANGE", key, 0, -1),
 }
+
+
+def core_of(client):
+    return re.search(rb" io-thread=(\d+)", client.must("CLIENT", "INFO"))[1]
 
 
 def random_requests(draw, model, count, lengths):
@@ -70,6 +75,21 @@ def test_a_client_may_change_between_long_and_short_requests(servers, shards):
                 assert client.read()[0].value() == b"OK"
             assert client.pipeline([("INCR", f"count{length}")] * 3000) == list(range(1, 3001))
             assert client.must("MGET", *model) == list(model.values())
+
+
+@pytest.mark.shards(4)
+def test_a_client_that_reads_only_after_sending_is_not_stuck_when_it_is_to_move(servers):
+    with servers.slotwise(*DEBUG) as server, server.client() as client:
+        client.must("SET", "read", bytes(MIB))
+        client.must("DEBUG", "MOVE-CLIENTS", 1)
+        client.send_raw(encode("GET", "read") * 40)
+        # Clients are asked to move ten times a second. Another one shows that this has happened, while the first one's socket is full.
+        with server.client() as other:
+            for _ in range(3):
+                core = core_of(other)
+                wait_until(lambda core=core: core_of(other) != core, 30, "a client to move")
+        client.send_raw(encode("SET", "written", bytes(MIB)) * 40)
+        assert [client.read()[0].value() for _ in range(80)] == [bytes(MIB)] * 40 + [b"OK"] * 40
 
 
 @pytest.mark.shards(1, 4)
