@@ -55,7 +55,7 @@ def test_index_memory_counts_toward_maxmemory_and_evicted_keys_leave_the_index(c
     run(client, CREATE)
     size = float(info(client)["total_index_memory_sz_mb"]) * 2**20
     assert size / 2 < info_number(client, "memory", "used_memory") - before
-    run(client, f"CONFIG SET maxmemory-policy allkeys-random maxmemory {info_number(client, 'memory', 'used_memory') - 200_000}")
+    run(client, f"CONFIG SET maxmemory-policy allkeys-random maxmemory {info_number(client, 'memory', 'mem_stored') - 200_000}")
     wait_until(lambda: client.must("DBSIZE") < 1000, 10, "eviction")
     run(client, "CONFIG SET maxmemory 0")
     assert found(client) == sorted(key.decode() for key in client.must("KEYS", "*"))
