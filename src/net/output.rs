@@ -230,7 +230,7 @@ impl Output {
         }
     }
 
-    /// The bytes that have been written since the connection began, without shared ones that reserve no memory.
+    /// The bytes that have been written since the connection began, with shared ones as far as they reserve memory.
     #[inline]
     pub fn written(&self) -> usize {
         self.closed_bytes + self.current.len()

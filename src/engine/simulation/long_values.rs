@@ -10,7 +10,7 @@ use crate::resp::LENT_MIN;
 use super::workload::{Meaning, Op, Workload};
 use super::{check_seeds, one_in, pick, simulate_workload};
 
-/// The last three are where replies stop reserving memory, and where the rest of any argument is received directly.
+/// The last two are the size of an output block, and a length at which the rest of any argument is received directly.
 const THRESHOLDS: [usize; 7] = [
     LENT_MIN,
     LENT_MIN,

@@ -6,11 +6,11 @@ use crate::base::in_flight::allocated;
 use crate::net::Shared;
 use crate::ring::Slices;
 
-/// A string of a key that is shorter than this reserves its length of the allowance for memory in flight, as a copy would take it.
+/// The string of a key reserves its length of the allowance for memory in flight, as a copy would take it, up to this many bytes.
 ///
-/// The string starts to take memory of its own when its key is overwritten. Writes of this size never wait for the allowance, so
-/// only the reservation bounds that memory. Larger writes take turns once the replaced strings have used up the allowance.
-pub(super) const RESERVED_BELOW: usize = 64 * 1024;
+/// The string starts to take memory of its own when its key changes. A short write such as SETRANGE can cause that, and never waits
+/// for the allowance. So only pacing the readers bounds that memory. The limit keeps one huge reply from slowing all other clients.
+pub(super) const RESERVED_MAX: usize = 1 << 20;
 
 /// A part of the output that is complete.
 #[derive(Debug)]
@@ -66,11 +66,11 @@ impl Block {
         }
     }
 
-    /// What it reserves of the allowance. See [`RESERVED_BELOW`].
+    /// What it reserves of the allowance. See [`RESERVED_MAX`].
     #[inline]
     pub fn reserved(&self) -> usize {
         match self.text() {
-            Some(Shared::Value(text)) if text.len() < RESERVED_BELOW => text.len(),
+            Some(Shared::Value(text)) => text.len().min(RESERVED_MAX),
             _ => 0,
         }
     }

@@ -106,7 +106,7 @@ impl Output {
     /// Copies the next piece of the first long string into a buffer, or as many whole strings as fit into a piece.
     fn copy_lent_blocks(&mut self, saves_memory: bool) -> Vec<u8> {
         let piece_bytes = match saves_memory {
-            // Strings that have reserved their memory may use it.
+            // The strings of keys have reserved the memory for a copy.
             true => self.reserved_bytes.clamp(SHORT_PIECE_BYTES, BLOCK_BYTES),
             false => PIECE_BYTES,
         };

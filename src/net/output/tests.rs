@@ -5,7 +5,7 @@ use crate::base::random::Random;
 use crate::base::seeds::seeds;
 use crate::structures::entry::Text;
 
-use super::block::RESERVED_BELOW;
+use super::block::RESERVED_MAX;
 use super::sending::GATHERED_BLOCKS_MAX;
 use super::*;
 
@@ -125,8 +125,8 @@ fn a_pipeline_of_long_strings_takes_one_send_unless_it_has_too_many_blocks() {
 }
 
 #[test]
-fn only_strings_below_the_limit_reserve_memory_and_only_while_their_client_reads() {
-    let texts = [RESERVED_BELOW - 1, RESERVED_BELOW].map(|length| Text::new(vec![b'a'; length]));
+fn strings_reserve_their_length_up_to_a_limit_while_their_client_reads() {
+    let texts = [RESERVED_MAX - 1, RESERVED_MAX + 1].map(|length| Text::new(vec![b'a'; length]));
     let mut output = Output::default();
     for text in &texts {
         lend(&mut output, text);
@@ -135,9 +135,9 @@ fn only_strings_below_the_limit_reserve_memory_and_only_while_their_client_reads
         output.measure();
         output.reserved.get()
     };
-    assert_eq!(reserved(&mut output), RESERVED_BELOW - 1);
+    assert_eq!(reserved(&mut output), 2 * RESERVED_MAX - 1);
     output.gather();
-    assert_eq!(reserved(&mut output), RESERVED_BELOW - 1);
+    assert_eq!(reserved(&mut output), 2 * RESERVED_MAX - 1);
     output.set_unread(true);
     assert_eq!(reserved(&mut output), 0);
     output.set_unread(false);
@@ -152,8 +152,8 @@ fn any_mix_of_replies_gates_and_sends_delivers_the_cleared_bytes_in_order() {
         1,
         3000,
         KEEP_BYTES,
-        RESERVED_BELOW - 1,
-        RESERVED_BELOW,
+        BLOCK_BYTES - 1,
+        BLOCK_BYTES,
         PIECE_BYTES + 1,
         GATHERED_BYTES_MAX,
         GATHERED_BYTES_MAX + 5,

@@ -58,6 +58,18 @@ def test_overwriting_the_values_of_unsent_replies_costs_no_keys(cache):
 
 
 @pytest.mark.shards(1, 4)
+def test_editing_the_long_values_of_unsent_replies_takes_bounded_memory(servers):
+    def request_of(number):
+        keys = [f"key:{n}" for n in random.Random(number).sample(range(800), 80)]
+        return b"".join(encode("GET", key) for key in keys) + b"".join(encode("SETRANGE", key, 0, "edited") for key in keys)
+
+    with servers.slotwise(*CACHE) as server, server.client() as client:
+        client.must("DEBUG", "POPULATE", 800, "key", 100_000)
+        assert burst_kit.burst(server, request_of, 100) < RESIDENT_MAX
+        assert field(server, "evicted_keys") == 0
+
+
+@pytest.mark.shards(1, 4)
 def test_messages_to_many_clients_cost_no_keys(cache):
     for name, (listen, requests) in FAN_OUTS.items():
         assert burst_kit.fan_out(cache, listen, requests) < RESIDENT_MAX, name
