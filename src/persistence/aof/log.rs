@@ -35,7 +35,7 @@ use smallvec::SmallVec;
 use super::offsets::{OffsetWriter, Recorded};
 use super::order::{AppendOrder, Numbering, SEALED_BYTES_MIN, Ticket};
 use super::seal::Unsealed;
-use super::writer::{Deferred, Failure, Writer};
+use super::writer::{Deferred, Failure, Writer, length_of};
 use crate::base::background_drop;
 use crate::base::clock::{origin_unix_us, uptime_us};
 use crate::base::number::{format_i64, format_u64};
@@ -671,11 +671,11 @@ impl Log {
 
     fn queue_frame(&mut self, mut frame: Frame, bytes: &[u8], slots: Option<&[Slot]>) {
         let deferred = self.deferred.as_mut().expect("a thread writes");
-        let whole = [&frame.before, bytes, &frame.behind].concat();
+        let pieces = [&frame.before, bytes, &frame.behind];
         if let Some((numbering, ticket)) = self.file.numbering.as_ref().zip(frame.ticket.take()) {
-            numbering.release_at(self.length + whole.len() as u64, ticket);
+            numbering.release_at(self.length + length_of(pieces) as u64, ticket);
         }
-        deferred.push(&self.file, &whole, self.length, slots);
+        deferred.push(&self.file, pieces, self.length, slots);
         self.take_over(frame, bytes.len());
     }
 

@@ -19,6 +19,14 @@ use crate::base::sys::voluntary_waits;
 use crate::persistence::Status;
 use crate::persistence::background::Wake;
 
+/// The bytes of one append: the annotations before its commands, the commands, and the annotations behind them.
+type Pieces<'a> = [&'a [u8]; 3];
+
+/// The number of those bytes.
+pub(super) fn length_of(pieces: Pieces<'_>) -> usize {
+    pieces.iter().map(|piece| piece.len()).sum()
+}
+
 /// Whole commands to be written to a file.
 pub(super) struct Chunk {
     /// The file.
@@ -38,8 +46,11 @@ struct QueuedMemory {
 }
 
 impl Chunk {
-    fn extend(&mut self, bytes: &[u8]) {
-        self.bytes.extend_from_slice(bytes);
+    fn extend(&mut self, pieces: Pieces<'_>) {
+        self.bytes.reserve(length_of(pieces));
+        for piece in pieces {
+            self.bytes.extend_from_slice(piece);
+        }
         let grown = usable_bytes(self.bytes.capacity(), 1) - self.memory.bytes;
         self.memory.bytes += grown;
         self.memory
@@ -246,11 +257,11 @@ impl Writer {
         self.queue().limit = limit;
     }
 
-    fn push(&self, file: &Arc<LogFile>, bytes: &[u8], from: u64) {
+    fn push(&self, file: &Arc<LogFile>, pieces: Pieces<'_>, from: u64) {
         let mut queue = self.queue();
-        queue.bytes += bytes.len() as u64;
+        queue.bytes += length_of(pieces) as u64;
         match queue.chunks.back_mut() {
-            Some(last) if Arc::ptr_eq(&last.file, file) => last.extend(bytes),
+            Some(last) if Arc::ptr_eq(&last.file, file) => last.extend(pieces),
             _ => {
                 let mut chunk = Chunk {
                     file: file.clone(),
@@ -261,7 +272,7 @@ impl Writer {
                         bytes: 0,
                     },
                 };
-                chunk.extend(bytes);
+                chunk.extend(pieces);
                 queue.chunks.push_back(chunk);
             }
         }
@@ -342,8 +353,14 @@ impl Deferred {
     }
 
     /// Gives whole commands to the thread. They go into a file of `from` bytes and change `slots`, or any slot.
-    pub fn push(&mut self, file: &Arc<LogFile>, bytes: &[u8], from: u64, slots: Option<&[Slot]>) {
-        self.handed += bytes.len() as u64;
+    pub fn push(
+        &mut self,
+        file: &Arc<LogFile>,
+        pieces: Pieces<'_>,
+        from: u64,
+        slots: Option<&[Slot]>,
+    ) {
+        self.handed += length_of(pieces) as u64;
         match slots {
             Some(slots) => {
                 for &slot in slots {
@@ -352,7 +369,7 @@ impl Deferred {
             }
             None => self.anywhere = self.handed,
         }
-        self.writer.push(file, bytes, from);
+        self.writer.push(file, pieces, from);
     }
 
     /// Whether all changes of a slot are written.
