@@ -22,6 +22,16 @@ use crate::engine::request::parse::{Item, distinct};
 use crate::engine::request::pipeline::Flow;
 use crate::engine::request::window::{Window, need_of, observed_flags};
 
+/// Copying a request of this length into a fragment costs more than borrowing a parked shard for it alone.
+const BORROWING_BYTES_MIN: u32 = 8 * 1024;
+
+/// Whether the first request of an input should run on a borrowed shard even if it could share a fragment with other clients' requests.
+/// With the AOF it should not, because each return of a shard takes an append.
+#[inline]
+fn is_worth_not_copying(cx: &Context, first: &Item) -> bool {
+    first.end >= BORROWING_BYTES_MIN && !cx.config.appendonly
+}
+
 /// How consecutive requests of one connection run. The first field is their number.
 #[derive(Clone, Copy)]
 pub(crate) enum Plan {
@@ -31,7 +41,7 @@ pub(crate) enum Plan {
     Parallel(usize, ScriptSummary),
     /// Like `Parallel`. They have one key each or are PUBLISH, and have passed admission together.
     Admitted(usize),
-    /// One request would be alone in such a batch, and no other input waits. Running it on a borrowed shard saves the batch.
+    /// One request would be alone in such a batch, and it is long or no other input waits. Running it on a borrowed shard saves the batch.
     Borrowing(ScriptSummary),
     /// They join a sequential batch.
     Sequential {
@@ -147,7 +157,8 @@ impl Core {
         };
         let may_borrow = is_first
             && (plan.count(), plan.order()) == (1, Order::Split)
-            && self.completions.iter().all(|it| it.received.is_none());
+            && (is_worth_not_copying(&self.cx, &items[0])
+                || self.completions.iter().all(|it| it.received.is_none()));
         Ok(if may_borrow {
             Plan::Borrowing(plan.scripts())
         } else {

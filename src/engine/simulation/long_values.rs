@@ -10,11 +10,12 @@ use crate::resp::LENT_MIN;
 use super::workload::{Meaning, Op, Workload};
 use super::{check_seeds, one_in, pick, simulate_workload};
 
-/// The last two are the size of an output block, and a length at which the rest of any argument is received directly.
-const THRESHOLDS: [usize; 7] = [
+/// From 8 KB on, a request borrows a parked shard. The last two are the size of an output block, and a length at which the rest of any argument is received directly.
+const THRESHOLDS: [usize; 8] = [
     LENT_MIN,
     LENT_MIN,
     LENT_MIN,
+    8 << 10,
     LONG_MIN,
     LongStreak::REQUEST_BYTES_MIN,
     64 << 10,

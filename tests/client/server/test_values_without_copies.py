@@ -10,9 +10,9 @@ from support import encode, wait_until
 
 KIB = 1 << 10
 MIB = 1 << 20
-# On both sides of each threshold: sending from the key, a receive buffer, an allocation of its own, a streak of long requests,
+# On both sides of each threshold: sending from the key, borrowing a shard, a receive buffer, an allocation of its own, a streak of long requests,
 # an output block, joining receive buffers, a piece for TLS, and one offer to the socket.
-LENGTHS = [length + step for length in (3 * KIB, 16 * KIB, 32 * KIB, 40 * KIB, 64 * KIB, 128 * KIB, 256 * KIB, MIB) for step in (-1, 0)]
+LENGTHS = [length + step for length in (3 * KIB, 8 * KIB, 16 * KIB, 32 * KIB, 40 * KIB, 64 * KIB, 128 * KIB, 256 * KIB, MIB) for step in (-1, 0)]
 READS = {
     "GET": lambda key: ("GET", key),
     "GETEX": lambda key: ("GETEX", key, "EX", 1000),
