@@ -124,8 +124,7 @@ fn reply_or_lend(
 }
 
 /// Replies with the string of an entry without copying it. It writes nothing if the caller takes no lent strings, or the
-/// string has no memory of its own.
-/// The result belongs in `Shard::shared_strings`.
+/// string has no memory of its own. The result belongs in `Shard::shared_strings`.
 fn lend(entry: &KeyEntry, args: &Args<'_>, reply: &mut Reply<'_>) -> Option<Lent> {
     let text = args.caller.borrows.then(|| entry.text_reader())??;
     Some(reply.bulk_lent(text))

@@ -91,7 +91,7 @@ impl Exec {
         }
         let earlier = self.lent.len();
         for shard in &mut self.held {
-            self.lent.append(&mut shard.shared_strings);
+            self.lent.extend(std::mem::take(&mut shard.shared_strings));
         }
         if self.muted || self.is_over_budget {
             self.out.truncate(start);

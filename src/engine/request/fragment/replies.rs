@@ -83,8 +83,8 @@ impl Execution<'_> {
         let may_detach =
             lender.is_none() && !request.is_share() && self.fragment.caller_of(request).borrows;
         let detached = may_detach.then(|| Lent::detach(&mut self.out, start, before));
-        let strings = self.held[lender.unwrap_or(0)].shared_strings.drain(..);
-        for mut lent in strings.chain(detached.flatten()) {
+        let strings = std::mem::take(&mut self.held[lender.unwrap_or(0)].shared_strings);
+        for mut lent in strings.into_iter().chain(detached.flatten()) {
             lent.adopt();
             self.replies.count(&lent);
             self.growth.add(lent.owned_bytes());
