@@ -448,7 +448,8 @@ impl Connection {
         }
         let (header, unkept_start) = rest.split_at(at.saturating_sub(self.pending_input()));
         self.keep_unless_empty(header);
-        let (input, from) = (std::mem::take(&mut self.input), self.input_at + at);
+        let from = self.input_at + at;
+        let input = std::mem::take(&mut self.input);
         self.take_long(&input[from..]);
         self.take_long(unkept_start);
         self.input = input;

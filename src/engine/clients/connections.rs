@@ -643,7 +643,8 @@ fn begin_send(cx: &mut Context, connection: &mut Connection) {
 /// A `patient` send waits for room in the socket.
 #[inline]
 fn offer_to_socket(cx: &mut Context, connection: &Connection, buffer: Vec<u8>, patient: bool) {
-    let (fd, token) = (connection.fd, connection.place.token());
+    let fd = connection.fd;
+    let token = connection.place.token();
     match connection.output.gathered() {
         Some((blocks, range)) => cx.ring.send_slices(fd, token, blocks, range, patient),
         None => {

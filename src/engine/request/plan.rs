@@ -158,7 +158,10 @@ impl Core {
         let may_borrow = is_first
             && (plan.count(), plan.order()) == (1, Order::Split)
             && (is_worth_not_copying(&self.cx, &items[0])
-                || self.completions.iter().all(|it| it.received.is_none()));
+                || self
+                    .completions
+                    .iter()
+                    .all(|completion| completion.received.is_none()));
         Ok(if may_borrow {
             Plan::Borrowing(plan.scripts())
         } else {

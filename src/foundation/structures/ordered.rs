@@ -742,7 +742,8 @@ impl Inner {
     }
 
     fn insert(&mut self, member: Member, rim: Rim) -> Option<(Separator, Node)> {
-        let (score, edge) = (member.score(), Edge::Before(member.bytes()));
+        let score = member.score();
+        let edge = Edge::Before(member.bytes());
         let mut at = self.child_of(score, edge);
         let is_leaf = matches!(self.children[at], Node::Leaf(_));
         if is_leaf && self.counts[at] == LEAF_MAX && self.make_room(at) {
