@@ -399,8 +399,9 @@ impl Ring {
         self.epoll.as_raw_fd()
     }
 
-    /// Returns the memory for receiving to the kernel. False if some is in use.
+    /// Frees the table of sends, and returns the memory for receiving to the kernel. False if some of that is in use.
     pub fn release_buffers(&mut self) -> bool {
+        self.sending.release_memory();
         self.arena.release()
     }
 

@@ -162,4 +162,31 @@ impl Sending {
     pub fn take_buffer(&mut self, token: u64) -> Vec<u8> {
         std::mem::take(self.of(token)).into_buffer()
     }
+
+    /// Frees the table, unless a send is running. The next send allocates it again.
+    pub fn release_memory(&mut self) {
+        let is_vacant =
+            |entry: &Outgoing| matches!(entry, Outgoing::Buffer { bytes, .. } if bytes.is_empty());
+        if self.0.iter().all(is_vacant) {
+            self.0 = Vec::new();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_of_sends_is_freed_only_when_no_send_is_running() {
+        let mut sending = Sending::default();
+        *sending.of(7) = Outgoing::Buffer {
+            bytes: b"reply".to_vec(),
+            from: 0,
+        };
+        sending.release_memory();
+        assert_eq!(sending.take_buffer(7), b"reply");
+        sending.release_memory();
+        assert_eq!(sending.0.capacity(), 0);
+    }
 }

@@ -419,8 +419,9 @@ impl Ring {
         is_in_kernel || self.has_completions()
     }
 
-    /// Returns the pages of the receive buffers to the kernel. False if some are in use.
+    /// Frees the table of sends, and returns the pages of the receive buffers to the kernel. False if some of these are in use.
     pub fn release_buffers(&mut self) -> bool {
+        self.sending.release_memory();
         // SAFETY: with DEFER_TASKRUN the kernel fills buffers only within this thread's calls, and all completions are taken.
         !self.has_unreaped() && unsafe { self.buffers.release() }
     }

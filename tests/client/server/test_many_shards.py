@@ -43,8 +43,7 @@ def test_an_empty_server_is_small_after_traffic_between_all_cores_and_info_expla
     # Mapped files and their relocated pages are left out, because the size of the program depends on the build.
     of_files = re.findall(r"^\w+-\w+ .* /.*\n(?:.*\n)*?Anonymous: +(\d+)", Path(f"/proc/{server.pid}/smaps").read_text(), re.M)
     relocated = 1024 * sum(map(int, of_files))
-    # The traffic takes the server to about 75 MB. When the memory has been returned, it is just under 50 MB.
-    wait_until(lambda: resident_bytes(server.pid) - field("mem_mapped_files") - relocated < 54 * MEGABYTE, 10, "memory to be returned")
+    wait_until(lambda: resident_bytes(server.pid) - field("mem_mapped_files") - relocated < 50 * MEGABYTE, 10, "memory to be returned")
     clients[0].must("MEMORY", "PURGE")
     parts = ("used_memory", "used_memory_vm_total", "mem_startup", "mem_receive_buffers", "allocator_thread_caches")
     assert abs(field("allocator_allocated") - sum(map(field, parts))) < 2 * MEGABYTE
