@@ -286,7 +286,7 @@ impl LogFile {
 
     /// Returns the new length, which the caller publishes.
     fn write_pieces(&self, pieces: [&[u8]; 3], length: u64) -> io::Result<u64> {
-        let end = length + pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
+        let end = length + length_of(pieces) as u64;
         let pieces = pieces.into_iter().filter(|piece| !piece.is_empty());
         let mut pieces: SmallVec<[IoSlice<'_>; 3]> = pieces.map(IoSlice::new).collect();
         let mut rest = &mut pieces[..];
