@@ -225,7 +225,7 @@ def test_members_that_leave_stay_in_sync_until_the_new_ones_are(servers):
     record, names = Path(leaving[0].dir, "nodes.conf.raft"), [ask_sentinel(one, "MYID") for one in added]
     wait_until(lambda: all(name in record.read_bytes() for name in names), 20, "the new members to be keepers")
     kill(primary)
-    wait_until(lambda: any(ask(one, "ROLE")[0] == b"master" and ask(one, "GET", "kept") == b"2" for one in leaving), 20, "a successor")
+    wait_until(lambda: any(ask_again(one, "ROLE")[0] == b"master" and ask_again(one, "GET", "kept") == b"2" for one in leaving), 20, "a successor")
     set_list(primary, listed([primary, *added]))
     staying = [primary.start(), *added]
     wait_until(lambda: all(state(one)["members"] == "3" for one in staying), 30, "three members")

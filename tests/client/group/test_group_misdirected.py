@@ -4,7 +4,7 @@ import time
 
 import pytest
 from cluster_kit import ask, configure, kill
-from group_kit import NAME, ask_sentinel, formed, is_closed, start_group, state, wait_for_reason, wipe
+from group_kit import NAME, ask_again, ask_sentinel, formed, is_closed, start_group, state, wait_for_reason, wipe
 from support import wait_until
 
 pytestmark = pytest.mark.shards(1, 4)
@@ -77,7 +77,7 @@ def test_a_primary_that_is_cut_off_refuses_its_clients_and_does_not_name_itself(
     with replicas[0].suspended(), replicas[1].suspended(), primary.client() as client:
         client.send("SET", "key", 1)
         assert is_closed(client)
-        wait_until(lambda: (ask(primary, "GET", "key") or b"").startswith(b"MASTERDOWN"), 20, "the refusal")
+        wait_until(lambda: (ask_again(primary, "GET", "key") or b"").startswith(b"MASTERDOWN"), 20, "the refusal")
         reason = wait_for_reason(primary, "cannot reach most members")
         assert "TAKEOVER" not in reason
         assert ask_sentinel(primary, "GET-MASTER-ADDR-BY-NAME", NAME).startswith(b"IDONTKNOW")
