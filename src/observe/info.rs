@@ -66,7 +66,7 @@ const SECTIONS: &[(Section, &str, bool, bool)] = &[
     (Stats, "stats", true, true),
     (Replication, "replication", true, true),
     (Cpu, "cpu", true, true),
-    (Modules, "modules", true, false),
+    (Modules, "modules", true, true),
     (Commandstats, "commandstats", false, true),
     (Errorstats, "errorstats", true, true),
     (Latencystats, "latencystats", false, true),
@@ -885,7 +885,8 @@ mod tests {
         assert_eq!(default, names(&["default"]));
         assert!(default.contains(&Modules) && !default.contains(&Commandstats));
         let all = names(&["all"]);
-        assert!(!all.contains(&Modules) && all.contains(&Commandstats) && all.contains(&Shards));
+        assert!(default.iter().all(|section| all.contains(section)));
+        assert!(!all.contains(&Search) && all.contains(&Commandstats) && all.contains(&Shards));
         assert!(all.contains(&Execution) && !default.contains(&Execution));
         // All except those that have to be named.
         assert_eq!(names(&["everything"]).len(), SECTIONS.len() - 1);

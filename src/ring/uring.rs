@@ -13,7 +13,7 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 
-use io_uring::{IoUring, cqueue, opcode, squeue, types};
+use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue, types};
 
 use crate::base::clock::{TickScale, ticks};
 use crate::base::seldom::Seldom;
@@ -376,13 +376,31 @@ impl Ring {
                 }
                 self.time_wait(limit);
                 self.enters += 1;
-                if let Err(error) = self.uring.submit_and_wait(1) {
-                    Self::tolerate(&error);
-                }
+                self.submit_and_wait();
             }
         }
         self.note_taken();
         self.is_behind = self.uring.submission().taskrun();
+    }
+
+    /// Submits what is queued, and sleeps until there is a completion.
+    ///
+    /// The kernel counts such a sleep as I/O wait whenever an operation is pending, and a receive or the timer always is. Since
+    /// Linux 6.15 a flag prevents that. Older kernels refuse the flag.
+    #[inline]
+    fn submit_and_wait(&mut self) {
+        let mut flags = EnterFlags::GETEVENTS;
+        flags.set(
+            EnterFlags::NO_IOWAIT,
+            self.uring.params().is_feature_no_iowait(),
+        );
+        let pending = self.uring.submission().len() as u32;
+        let submitter = self.uring.submitter();
+        // SAFETY: no signal mask is passed.
+        let entered = unsafe { submitter.enter::<libc::sigset_t>(pending, 1, flags.bits(), None) };
+        if let Err(error) = entered {
+            Self::tolerate(&error);
+        }
     }
 
     /// Makes the probe watch these sockets, and those of later receives.

@@ -2,6 +2,7 @@
 //!
 //! Replicas and logs read when a field expires, in Unix milliseconds, and HDEL for one that goes at once.
 
+use hashbrown::HashSet;
 use smallvec::SmallVec;
 
 use crate::base::number::{format_i64, format_u64, parse_i64};
@@ -505,6 +506,7 @@ fn hgetex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     let (expiry, fields) = (options.expiry, options.fields(args));
     settle(shard, args, &key, fields.clone(), FieldAccess::Other)?;
     let now = shard.fields_now();
+    let is_past = matches!(expiry, Expiry::At(time) if shard.is_past(time));
     reply.set_budget(shard.reply_budget());
     let hash = shard.write_as::<Hash>(&args.caller.again(), &key)?;
     reply.array(fields.len());
@@ -512,16 +514,17 @@ fn hgetex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
         fields.for_each(|_| reply.null());
         return Ok(());
     };
+    // Redis removes each field as it reads it, so a repeated one is missing. Here nothing changes before the reply has fit its budget.
+    let mut removed = HashSet::new();
     for field in fields.clone() {
         match hash.get(field, now) {
-            Some(value) => reply.bulk_item(value),
-            None => reply.null(),
+            Some(value) if !is_past || removed.insert(field) => reply.bulk_item(value),
+            _ => reply.null(),
         }
     }
     reply.check()?;
     match expiry {
         Expiry::At(time) => {
-            let is_past = shard.is_past(time);
             let mut done = Timed::default();
             if let Some(hash) = shard.write_as::<Hash>(&args.caller.again(), &key)? {
                 for field in fields {

@@ -426,3 +426,18 @@ def test_sort_deletes_the_expired_field_that_it_reads(servers):
         client.pipeline([line.split() for line in ("DEBUG SET-ACTIVE-EXPIRE 0", "RPUSH ids 1", "HSET h1 a 1 b 2", "HPEXPIRE h1 1 FIELDS 1 a")])
         wait_until(lambda: client.must("SORT", "ids", "GET", "h*->a") == [None], 20, "the field to expire")
         assert client.must("HLEN", "h1") == 1
+
+
+@pytest.mark.parametrize("kind", ["slotwise", "redis8"])
+def test_a_field_that_is_named_twice_is_gone_the_second_time(servers, kind):
+    with getattr(servers, kind)() as server, server.client() as client:
+        for words, expected in [
+            ("HGETEX h PXAT 1", [b"1", b"2", None]),
+            ("HGETEX h EX 0", [b"1", b"2", None]),
+            ("HGETDEL h", [b"1", b"2", None]),
+            ("HPEXPIREAT h 1", [2, 2, -2]),
+            ("HGETEX h EX 100", [b"1", b"2", b"1"]),
+            ("HPERSIST h", [1, 1, -1]),
+        ]:
+            client.must("HSETEX", "h", "EX", 1000, "FIELDS", 3, "a", 1, "b", 2, "c", 3)
+            assert client.must(*words.split(), "FIELDS", 3, "a", "b", "a") == expected, words

@@ -202,3 +202,13 @@ def test_a_replica_counts_its_sync_attempts(servers):
         wait_until(lambda: info(replica, "keysizes") == {"db0_distrib_strings_sizes": "4=1"}, 5, "the sizes of the primary's keys")
         primary.must("CLIENT", "KILL", "TYPE", "replica")
         wait_until(lambda: is_up_after(("1", "2")), 10, "the reconnection")
+
+
+@pytest.mark.parametrize("kind", ["slotwise", "redis8"])
+def test_info_all_has_every_section_of_the_default(servers, kind):
+    with getattr(servers, kind)() as server, server.client() as client:
+        def sections(*words):
+            return {line for line in client.must("INFO", *words).splitlines() if line.startswith(b"# ")}
+
+        assert b"# Modules" in sections()
+        assert sections() <= sections("all")
