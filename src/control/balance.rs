@@ -1,7 +1,7 @@
 //! Samples the load, and moves clients to the cores that `balance/rule.rs` lets serve.
 //!
-//! Programs of lower priority yield to this one. So niced work does not count, and other programs cannot take the CPUs that the
-//! cgroup's weight reserves.
+//! Programs of lower priority yield to this one. So niced work in the same scheduling group does not count (`base/niced.rs`), and other
+//! programs cannot take the CPUs that the cgroup's weight reserves.
 //!
 //! While there is traffic, the control core compares the CPU time of all programs with that of this process, and asks cores to
 //! pass clients on (`engine/clients/migration.rs`).
@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::clock::steady_ms;
 use crate::base::pool::Pending;
-use crate::base::{control_group, sys};
+use crate::base::{control_group, niced, sys};
 use crate::mesh::message::CoreMessage;
 use crate::observe::{Observatory, Path, PathTotals};
 
@@ -28,6 +28,10 @@ const SAMPLE_STEADY_MS: i64 = 500;
 const COMMANDS_MIN: u64 = 400;
 /// A core keeps clients beyond its share up to this part of the share: a difference that small is not worth a move.
 const SURPLUS: usize = 4;
+/// The niced threads are counted at most this often, because that reads a file of every process.
+const NICED_COUNT_MS: i64 = 5000;
+/// A kernel has no IRQ time accounting if its time for hardware interrupts is at most this fraction of its time for softirqs.
+const IRQ_TIME_DIVISOR: u64 = 1000;
 
 /// Read once, because finding the cgroup parses the mount table.
 static RESERVED_CPUS: LazyLock<f64> = LazyLock::new(control_group::reserved_cpus);
@@ -40,6 +44,8 @@ struct Sample {
     own_ns: u64,
     /// CPU time of all programs, on the CPUs that this process may use.
     cpus: CpuTimes,
+    /// The last count of the niced threads that yield to this process.
+    yielding: Option<YieldingThreads>,
     /// The CPUs that this process gets however busy other programs are.
     reserved_cpus: f64,
     /// All requests, and those that have held several shards or waited for the journal.
@@ -51,11 +57,20 @@ struct Sample {
     reads: u64,
 }
 
+/// The number of niced threads that yield to this process, and when they were counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct YieldingThreads {
+    count: usize,
+    counted_ms: i64,
+}
+
 /// CPU time of some CPUs, in the unit in which the kernel counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct CpuTimes {
-    /// Work of any process, unless it has a lower priority. Steal time is not included: it hits every CPU, so moving clients does not avoid it.
+    /// The time that the CPU clocks of all processes count. Steal time is not included: it hits every CPU, so moving clients does not avoid it.
     busy: u64,
+    /// The part of that which niced threads have spent outside the kernel.
+    niced: u64,
     /// All time.
     total: u64,
 }
@@ -144,22 +159,40 @@ impl Balance {
 
 impl Sample {
     /// Reads files, so it does not run on a core.
-    fn read(cpus: &[usize], observatory: &Observatory) -> Self {
+    fn read(cpus: &[usize], observatory: &Observatory, last: Option<Sample>) -> Self {
         let paths = PathTotals::of(observatory).paths;
         let command_ticks =
             observatory.sum(|core| core.commands.used().map(|it| it.1.ticks.get()).sum());
-        Sample {
+        let mut sample = Sample {
             time_ms: steady_ms(),
             own_ns: sys::process_cpu_ns(),
             cpus: std::fs::read_to_string("/proc/stat")
-                .map(|text| cpu_times(&text, cpus, sys::is_niced()))
+                .map(|text| cpu_times(&text, cpus))
                 .unwrap_or_default(),
+            yielding: None,
             reserved_cpus: *RESERVED_CPUS,
             requests: paths.iter().sum(),
             contending: paths[Path::Exclusive as usize]
                 + observatory.sum(|core| core.journal_waits.get()),
             command_ns: observatory.scale.ns(command_ticks),
             reads: observatory.sum(|core| core.reads.get()),
+        };
+        if let Some(last) = last {
+            sample.update_yielding(&last, niced::yielding_threads);
+        }
+        sample
+    }
+
+    /// Takes over the last count of yielding threads while it is recent. Otherwise calls `count`, if there has been niced work.
+    fn update_yielding(&mut self, last: &Sample, count: impl FnOnce() -> usize) {
+        let is_recent =
+            |yielding: &YieldingThreads| self.time_ms - yielding.counted_ms < NICED_COUNT_MS;
+        self.yielding = last.yielding.filter(is_recent);
+        if self.yielding.is_none() && self.cpus.niced > last.cpus.niced {
+            self.yielding = Some(YieldingThreads {
+                count: count(),
+                counted_ms: self.time_ms,
+            });
         }
     }
 
@@ -168,7 +201,11 @@ impl Sample {
         let growth = |of: fn(&Sample) -> u64| of(self).saturating_sub(of(last)) as f64;
         let ratio = |part, whole| growth(part) / growth(whole).max(1.0);
         let used = ratio(|it| it.own_ns, |it| it.time_ms as u64) / 1e6;
-        let others = (ratio(|it| it.cpus.busy, |it| it.cpus.total) * cpus - used).max(0.0);
+        let busy = ratio(|sample| sample.cpus.busy, |sample| sample.cpus.total) * cpus;
+        let niced = ratio(|sample| sample.cpus.niced, |sample| sample.cpus.total) * cpus;
+        // Each thread that yields accounts for at most one CPU. The remaining niced work belongs to other scheduling groups.
+        let yielding_threads = self.yielding.map_or(0, |yielding| yielding.count);
+        let others = (busy - niced.min(yielding_threads as f64) - used).max(0.0);
         (self.cpus.total > last.cpus.total).then(|| Load {
             cpus,
             used,
@@ -211,8 +248,8 @@ fn moves(clients: &[usize], serving: usize) -> Vec<(usize, usize, usize)> {
     moves
 }
 
-/// The CPU time of these CPUs, from the text of `/proc/stat`. Niced work is busy time only if this process `is_niced` too.
-fn cpu_times(text: &str, cpus: &[usize], is_niced: bool) -> CpuTimes {
+/// The CPU time of these CPUs, from the text of `/proc/stat`.
+fn cpu_times(text: &str, cpus: &[usize]) -> CpuTimes {
     let mut times = CpuTimes::default();
     for line in text.lines() {
         let mut words = line.split_ascii_whitespace();
@@ -228,8 +265,12 @@ fn cpu_times(text: &str, cpus: &[usize], is_niced: bool) -> CpuTimes {
         for (field, word) in fields.iter_mut().zip(words) {
             *field = word.parse::<u64>().unwrap_or(0);
         }
-        let [user, nice, system, ..] = fields;
-        times.busy += user + system + if is_niced { nice } else { 0 };
+        let [user, nice, system, _idle, _iowait, irq, softirq, _steal] = fields;
+        // A kernel without IRQ time accounting charges softirqs to the CPU clock of the thread that they interrupt. This process's clock
+        // is subtracted from the busy time, so both have to include them. Such a kernel reports next to no time for hardware interrupts.
+        let clocks_include_softirq = irq <= softirq / IRQ_TIME_DIVISOR;
+        times.busy += user + nice + system + if clocks_include_softirq { softirq } else { 0 };
+        times.niced += nice;
         times.total += fields.iter().sum::<u64>();
     }
     times
@@ -250,9 +291,10 @@ impl Balance {
         let is_compared = sample.is_some_and(|sample| self.take(sample));
         if !self.cpus.is_empty() && self.is_due(now_ms, commands) {
             let (cpus, observatory) = (self.cpus.clone(), cx.observatory.clone());
+            let last = self.last;
             self.next = Some(
                 cx.sampler
-                    .compute(move || Sample::read(&cpus, &observatory)),
+                    .compute(move || Sample::read(&cpus, &observatory, last)),
             );
         }
         if !is_compared {
@@ -317,9 +359,35 @@ mod tests {
     #[test]
     fn only_the_cpus_of_the_server_count() {
         let text = "cpu  9 9 9 9 9 9 9 9 0 0\ncpu0 10 1 5 70 3 4 6 1 0 0\ncpu1 1 1 1 1 1 1 1 1 0 0\nintr 5\n";
-        let times = cpu_times(text, &[0], true);
+        let times = cpu_times(text, &[0]);
         assert_eq!((times.busy, times.total), (16, 100));
-        assert_eq!(cpu_times("", &[0], true), CpuTimes::default());
+        assert_eq!(cpu_times("", &[0]), CpuTimes::default());
+    }
+
+    #[test]
+    fn softirq_time_is_busy_time_where_the_clocks_of_processes_include_it() {
+        let busy = |irq: u64| cpu_times(&format!("cpu0 100 0 50 0 0 {irq} 2000 0\n"), &[0]).busy;
+        assert_eq!([0, 2, 3, 400].map(busy), [2150, 2150, 150, 150]);
+    }
+
+    #[test]
+    fn yielding_threads_are_counted_seldom_and_only_while_there_is_niced_work() {
+        let mut last = Sample::default();
+        let mut pass = |time_ms: i64, niced: u64, threads: usize| {
+            let mut sample = Sample {
+                time_ms,
+                ..Sample::default()
+            };
+            sample.cpus.niced = niced;
+            sample.update_yielding(&last, || threads);
+            last = sample;
+            sample.yielding.map(|yielding| yielding.count)
+        };
+        assert_eq!(pass(100, 0, 1), None);
+        assert_eq!(pass(200, 10, 2), Some(2));
+        assert_eq!(pass(199 + NICED_COUNT_MS, 20, 3), Some(2));
+        assert_eq!(pass(200 + NICED_COUNT_MS, 30, 4), Some(4));
+        assert_eq!(pass(200 + 2 * NICED_COUNT_MS, 30, 5), None);
     }
 
     #[test]
@@ -408,7 +476,7 @@ mod tests {
 
     /// The serving cores on 8 CPUs, when this process uses 2 for light requests and other programs use the rest.
     /// `nice` percent of all time is niced.
-    fn serving_on_a_full_host(nice: u64, is_niced: bool, reserved_cpus: f64) -> usize {
+    fn serving_on_a_full_host(nice: u64, yielding_threads: usize, reserved_cpus: f64) -> usize {
         let mut balance = Balance::new((0..8).collect(), 16, true);
         balance.rule.serving = 2;
         for second in 0..2 {
@@ -418,7 +486,11 @@ mod tests {
             balance.take(Sample {
                 time_ms: 1000 * second as i64,
                 own_ns: 2_000_000_000 * second,
-                cpus: cpu_times(&text, &balance.cpus, is_niced),
+                cpus: cpu_times(&text, &balance.cpus),
+                yielding: Some(YieldingThreads {
+                    count: yielding_threads,
+                    counted_ms: 0,
+                }),
                 reserved_cpus,
                 ..Sample::default()
             });
@@ -427,16 +499,17 @@ mod tests {
     }
 
     #[test]
-    fn niced_programs_compete_only_with_a_niced_server() {
-        assert_eq!(serving_on_a_full_host(0, false, 0.0), 2);
-        assert_eq!(serving_on_a_full_host(25, false, 0.0), 4);
-        assert_eq!(serving_on_a_full_host(75, false, 0.0), 8);
-        assert_eq!(serving_on_a_full_host(90, true, 0.0), 2);
+    fn niced_programs_compete_unless_they_yield_to_the_server() {
+        assert_eq!(serving_on_a_full_host(0, 8, 0.0), 2);
+        assert_eq!(serving_on_a_full_host(25, 8, 0.0), 4);
+        assert_eq!(serving_on_a_full_host(75, 8, 0.0), 8);
+        assert_eq!(serving_on_a_full_host(75, 2, 0.0), 4);
+        assert_eq!(serving_on_a_full_host(90, 0, 0.0), 2);
     }
 
     #[test]
     fn other_programs_cannot_take_the_cpus_that_the_cgroup_reserves() {
-        let serving = [1.0, 6.0, 100.0].map(|cpus| serving_on_a_full_host(0, false, cpus));
+        let serving = [1.0, 6.0, 100.0].map(|cpus| serving_on_a_full_host(0, 0, cpus));
         assert_eq!(serving, [2, 6, 8]);
     }
 }

@@ -35,6 +35,7 @@ use super::heartbeat::Heartbeat;
 use super::listen::Acceptor;
 use super::listen::Listener;
 use super::logging;
+use super::memory_limit::MemoryLimit;
 use super::oom::OomScore;
 use super::replication::Replication;
 use super::retention::Pruning;
@@ -93,6 +94,7 @@ pub struct Control {
     pub(super) bus: Option<Box<Bus>>,
     shutdown: Shutdown,
     heartbeat: Heartbeat,
+    memory_limit: MemoryLimit,
     pruning: Pruning,
     backup: Backup,
     pub(super) admin: Admin,
@@ -135,6 +137,7 @@ impl Control {
             bus,
             shutdown: Shutdown::new(parts.signals),
             heartbeat: Heartbeat::default(),
+            memory_limit: MemoryLimit::new(),
             pruning: Pruning::new(),
             backup: Backup::default(),
             admin: Admin::new(parts.config_file, parts.title),
@@ -257,6 +260,7 @@ impl Control {
                 });
             }
             self.balance.balance_clients(&self.cx, now);
+            self.memory_limit.follow(&mut self.cx, now);
             self.retry_accepts();
             self.acceptor.restore(&mut self.cx);
             file::keep_spares(super::descriptors::spares(

@@ -11,6 +11,7 @@
 //! - `linger.rs`: a stopping cluster primary redirects its clients after its handover
 //! - `listen.rs`: the sockets the server listens on: one for each address, never shared with another process
 //! - `logging.rs`: the log, in Redis's line format: `pid:role date time level message`
+//! - `memory_limit.rs`: follows the cgroup memory limit
 //! - `oom.rs`: the score by which the kernel picks a process to kill when the machine has no memory left
 //!   (`oom-score-adj`)
 //! - `retention.rs`: decides when retained AOF files are checked against their limits
@@ -39,6 +40,7 @@ mod heartbeat;
 mod linger;
 mod listen;
 pub mod logging;
+mod memory_limit;
 mod oom;
 mod replication;
 mod retention;
@@ -52,6 +54,7 @@ mod window;
 pub use self::core::{Control, ControlParts};
 pub use cluster::{ClusterBoot, withdraw_proof};
 pub use listen::{Listener, listen};
+pub use memory_limit::apply_memory_limit;
 pub use oom::OomScore;
 pub use sentinel::{SentinelFile, SentinelParts, SentinelProcess, sentinel_surroundings};
 pub use title::ProcessTitle;

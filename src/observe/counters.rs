@@ -473,6 +473,8 @@ pub struct Observatory {
     pub indexing_behind_until_ms: std::sync::atomic::AtomicI64,
     /// DEBUG MOVE-CLIENTS: clients move from core to core all the time.
     pub clients_wander: AtomicBool,
+    /// Bytes of memory that the process's control groups allow it; zero without a limit.
+    pub cgroup_memory_limit: AtomicU64,
     /// The settings and the role, as the control core publishes them for metrics and the dashboard.
     pub window: Window,
     memory_peak: AtomicU64,
@@ -491,8 +493,6 @@ pub struct About {
     pub config_file: String,
     /// The kernel interface for sockets and files: io_uring or epoll.
     pub io_backend: &'static str,
-    /// Bytes of memory that the process's control groups allow it; zero without a limit.
-    pub memory_limit: u64,
     /// Forty hexadecimal digits that name the history of the data.
     pub replid: String,
     /// This process is a Sentinel.
@@ -530,6 +530,7 @@ impl Observatory {
             cron_paused: AtomicBool::new(false),
             indexing_behind_until_ms: Default::default(),
             clients_wander: AtomicBool::new(false),
+            cgroup_memory_limit: AtomicU64::new(0),
             window: Window::default(),
             group: Default::default(),
             memory_peak: AtomicU64::new(0),

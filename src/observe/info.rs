@@ -379,7 +379,10 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
     lines.put("allocator_resident", allocator.resident);
     lines.put("allocator_muzzy", allocator.muzzy);
     lines.bytes("total_system_memory", memory.machine);
-    lines.put("cgroup_memory_limit", facts.observatory.about.memory_limit);
+    lines.put(
+        "cgroup_memory_limit",
+        facts.observatory.cgroup_memory_limit.load(Relaxed),
+    );
     scripting(lines, facts);
     lines.bytes("maxmemory", facts.config.maxmemory);
     lines.put("maxmemory_policy", facts.config.maxmemory_policy.name());

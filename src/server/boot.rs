@@ -14,8 +14,7 @@ use crate::acl::{UserLineError, Users};
 use crate::base::program::{self, errln, outln};
 use crate::base::sort::ColdSort;
 use crate::base::{
-    accounting, allocator, budget, clock, collate, control_group, fault, hash, huge_pages, sys,
-    system,
+    accounting, allocator, clock, collate, control_group, fault, hash, huge_pages, sys,
 };
 use crate::cli;
 use crate::cluster::address::IpText;
@@ -25,7 +24,8 @@ use crate::config::{
 };
 use crate::control::descriptors::{self, Budget};
 use crate::control::{
-    Control, ControlParts, OomScore, ProcessTitle, all_channels, listen, load_users,
+    Control, ControlParts, OomScore, ProcessTitle, all_channels, apply_memory_limit, listen,
+    load_users,
 };
 use crate::engine::{Core, CoreParts, SharedLinks};
 use crate::mesh::Links;
@@ -378,19 +378,6 @@ fn serve(line: &CommandLine) -> Result<(), String> {
     result
 }
 
-/// The kernel ends a server that outgrows its control group, with all its data in memory, before `maxmemory` evicts a key.
-fn warn_of_memory_limit(config: &Config, limit: u64) {
-    let advised = limit.saturating_sub(40 << 20) / 5 * 3; // the rule of docs/memory.md
-    if limit > 0 && config.maxmemory > advised {
-        log::warn!(
-            "maxmemory is {} bytes, but the cgroup memory limit of this process (set by a container or systemd's \
-             MemoryMax=) is {limit}. The kernel's OOM killer ends the server above that limit. To leave room for bursts \
-             and snapshots, subtract 40 MB from the limit and set maxmemory to 60 % of the rest ({advised}), or raise the limit.",
-            config.maxmemory
-        );
-    }
-}
-
 /// Certificates and whom to trust, if the configuration asks for TLS.
 pub(super) fn tls_context(config: &Config) -> Result<Option<crate::tls::Context>, String> {
     crate::tls::Context::of(&Arc::new(config.clone())).map_err(|error| {
@@ -450,13 +437,6 @@ fn run(
     let users = Arc::new(users);
     let links: Arc<SharedLinks> = Arc::new(Links::new(shards));
     let run_id = random_id();
-    let memory_limit = control_group::memory_bytes();
-    warn_of_memory_limit(&config, memory_limit);
-    budget::set_process_limits(&[
-        memory_limit,
-        system::machine_bytes(),
-        system::address_space_bytes(),
-    ]);
     let mut observatory = Observatory::new(
         shards,
         table::commands().all().len(),
@@ -473,10 +453,10 @@ fn run(
             .map(|path| path.display().to_string())
             .unwrap_or_default(),
         io_backend: backend.name(),
-        memory_limit,
         replid: random_id(),
         is_sentinel: false,
     };
+    apply_memory_limit(&config, &observatory, control_group::memory_bytes());
     observatory.scripts.tell_version(config.compat_version);
     observatory.tls.set(tls);
     let observatory = Arc::new(observatory);

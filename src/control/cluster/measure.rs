@@ -1,9 +1,11 @@
 //! Measures this node for its summary, and its slots for the rebalancer.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use super::Bus;
 use crate::base::clock::steady_ms;
 use crate::base::slot::{SLOTS, Slot};
-use crate::base::{control_group, system};
+use crate::base::system;
 use crate::cluster::rebalance::message::{Loads, Resources};
 use crate::config::RebalanceMode;
 use crate::control::context::Context;
@@ -57,7 +59,7 @@ struct Sweep {
 }
 
 pub(super) struct Meter {
-    /// The memory of the host or the cgroup.
+    /// The memory of the host.
     host_bytes: u64,
     utilization: (u8, u8),
     since_summary: BusyTimes,
@@ -68,7 +70,7 @@ pub(super) struct Meter {
 impl Meter {
     pub fn new(cx: &Context) -> Self {
         Meter {
-            host_bytes: lower_limit(system::machine_bytes(), control_group::memory_bytes()),
+            host_bytes: system::machine_bytes(),
             utilization: (0, 0),
             since_summary: BusyTimes::read(cx),
             since_sweep: BusyTimes::read(cx),
@@ -146,13 +148,15 @@ impl Bus {
         }
         let tiers = &cx.observatory.snapshots.tiers;
         let disk_bytes = tiers.disk.get().map_or(0, |disk| disk.usable_bytes());
+        let cgroup_bytes = cx.observatory.cgroup_memory_limit.load(Relaxed);
+        let available_bytes = lower_limit(meter.host_bytes, cgroup_bytes);
         let resources = Resources {
             cores: cx.links.shards() as u16,
             cpu_percent: meter.utilization.0,
             busiest_core_percent: meter.utilization.1,
             used_bytes: cx.observatory.used_memory()
                 + tiers.stats.sum(Tier::Disk, Stat::ValueBytes),
-            limit_bytes: lower_limit(meter.host_bytes, cx.config.maxmemory) + disk_bytes,
+            limit_bytes: lower_limit(available_bytes, cx.config.maxmemory) + disk_bytes,
             keys: super::asks::published_keys(cx) as u64,
         };
         let replicas = self

@@ -1,20 +1,20 @@
 //! The memory budget of a request. Code that can allocate far more than the size of its request charges that first, so that the
 //! request fails before it has changed or evicted anything. `config/budgets.rs` derives the amounts.
 
-use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-static PROCESS_BYTES_MAX: OnceLock<u64> = OnceLock::new();
+static PROCESS_BYTES_MAX: AtomicU64 = AtomicU64::new(u64::MAX);
 
-/// Records, at startup, the limits on this process's memory. Zero stands for no limit.
+/// Records the limits on this process's memory, at startup and when one changes. Zero stands for no limit.
 pub fn set_process_limits(limits: &[u64]) {
     let lowest = limits.iter().copied().filter(|bytes| *bytes > 0).min();
-    PROCESS_BYTES_MAX.get_or_init(|| lowest.unwrap_or(u64::MAX));
+    PROCESS_BYTES_MAX.store(lowest.unwrap_or(u64::MAX), Relaxed);
 }
 
 /// The lowest of these limits.
 #[inline]
 pub fn process_bytes_max() -> u64 {
-    PROCESS_BYTES_MAX.get().copied().unwrap_or(u64::MAX)
+    PROCESS_BYTES_MAX.load(Relaxed)
 }
 
 /// The bytes that may still be allocated.

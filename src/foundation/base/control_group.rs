@@ -3,8 +3,8 @@
 //! A limit holds for a group and everything below it, so the strictest one on the way up counts. Systemd's CPUQuota= stands
 //! in the unit's own group, a Kubernetes limit in the pod's or the container's, and of both a process may see only a part.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 /// How many CPUs' time this process may use, as a whole number, rounded up; `None` without a limit.
 pub fn cpus() -> Option<usize> {
@@ -38,15 +38,76 @@ fn weight(read: impl Fn(&str) -> Option<String>) -> Option<f64> {
     scaled("cpu.weight", 100.0).or_else(|| scaled("cpu.shares", 1024.0))
 }
 
-/// Bytes of memory that this process may use before the kernel ends it; zero without a limit.
+/// Bytes of memory that this process may use before the kernel throttles or ends it; zero without a limit.
 pub fn memory_bytes() -> u64 {
-    let read = |controller, name: &'static str| {
-        let groups = directories(controller).into_iter();
-        groups.filter_map(move |group| bytes(&fs::read_to_string(group.join(name)).ok()?))
+    try_memory_bytes().unwrap_or(0)
+}
+
+/// Like [`memory_bytes`], for a caller that has an earlier value to fall back on.
+///
+/// # Errors
+/// The process lacks the descriptors or the memory to read the files, so it may have a limit that it cannot see.
+pub fn try_memory_bytes() -> io::Result<u64> {
+    memory_bytes_of(Path::new("/proc/self"))
+}
+
+/// The memory limit of the process that has this directory in `/proc`.
+fn memory_bytes_of(process: &Path) -> io::Result<u64> {
+    let groups = read_if_present(&process.join("cgroup"))?;
+    let mounts = read_if_present(&process.join("mountinfo"))?;
+    let mut limits = Vec::new();
+    for group in find(&groups, &mounts, None) {
+        for name in ["memory.max", "memory.high"] {
+            limits.extend(bytes(&read_if_present(&group.join(name))?));
+        }
+    }
+    let older = find(&groups, &mounts, Some("memory"));
+    for group in &older {
+        limits.extend(bytes(&read_if_present(
+            &group.join("memory.limit_in_bytes"),
+        )?));
+    }
+    // With v1, the statistics reveal the limits of the groups above the mounted one, such as that of an ECS task.
+    if let Some(group) = older.first() {
+        let statistics = read_if_present(&group.join("memory.stat"))?;
+        let mut lines = statistics.lines();
+        let inherited = lines.find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
+        limits.extend(inherited.and_then(bytes));
+    }
+    Ok(limits
+        .into_iter()
+        .filter(|limit| *limit > 0)
+        .min()
+        .unwrap_or(0))
+}
+
+/// The text of a file, which is empty if the file is missing or forbidden. Only a temporary shortage is an error.
+pub(super) fn read_if_present(path: &Path) -> io::Result<String> {
+    match fs::read(path) {
+        // Any mount point may have a name that is not UTF-8.
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+        Err(error) => match error.raw_os_error() {
+            Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM) => Err(error),
+            _ => Ok(String::new()),
+        },
+    }
+}
+
+/// The control group within which the kernel schedules a process's threads: the lowest one that has a CPU weight. `None` stands for
+/// the root group. See [`find`] for the arguments.
+pub(super) fn cpu_group(groups: &str, mounts: &str) -> Option<PathBuf> {
+    let location = locate(groups, mounts, Some("cpu")).or_else(|| locate(groups, mounts, None))?;
+    let Some(below) = location.below_mount else {
+        return Some(location.group.into()); // its files are out of sight, but its name tells it from others
     };
-    let newer = read(None, "memory.max");
-    let older = read(Some("memory"), "memory.limit_in_bytes");
-    newer.chain(older).min().unwrap_or(0)
+    let mut directories = below
+        .ancestors()
+        .map(|part| location.mount_point.join(part));
+    directories.find(|directory| {
+        let has = |name| directory.join(name).exists();
+        // The root group of v1 has a weight too, but it alone has a release agent.
+        has("cpu.weight") || has("cpu.shares") && !has("release_agent")
+    })
 }
 
 /// A limit of memory. None is `max`, and in v1 the largest number of whole pages.
@@ -64,8 +125,7 @@ fn share(quota: &str, period: &str) -> Option<usize> {
 
 /// The directories of this process's group and of those above it, lowest first: of a controller of v1, or of v2.
 fn directories(controller: Option<&str>) -> Vec<PathBuf> {
-    // Any mount point may have a name that is not UTF-8.
-    let read = |path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
+    let read = |path| read_if_present(Path::new(path)).unwrap_or_default();
     let (groups, mounts) = (read("/proc/self/cgroup"), read("/proc/self/mountinfo"));
     find(&groups, &mounts, controller)
 }
@@ -73,6 +133,27 @@ fn directories(controller: Option<&str>) -> Vec<PathBuf> {
 /// `groups` is /proc/self/cgroup: lines such as `4:cpu,cpuacct:/a/b`, that of v2 being `0::/a/b`. `mounts` is
 /// /proc/self/mountinfo, whose lines name the group that is mounted, and where: a container sees its own part only.
 fn find(groups: &str, mounts: &str, controller: Option<&str>) -> Vec<PathBuf> {
+    let Some(location) = locate(groups, mounts, controller) else {
+        return Vec::new();
+    };
+    // Where the group lies outside of what is mounted, the mounted one is all there is to see.
+    let ancestors = location.below_mount.unwrap_or(Path::new("")).ancestors();
+    ancestors
+        .map(|part| location.mount_point.join(part))
+        .collect()
+}
+
+/// Where the files of a process's group are.
+struct Location<'a> {
+    /// The group's name.
+    group: &'a Path,
+    mount_point: &'a Path,
+    /// The group's directory relative to the mount point; `None` if the group lies outside of what is mounted.
+    below_mount: Option<&'a Path>,
+}
+
+/// Locates the group of a controller of v1, or that of v2. See [`find`] for the arguments.
+fn locate<'a>(groups: &'a str, mounts: &'a str, controller: Option<&str>) -> Option<Location<'a>> {
     let has = |list: &str| match controller {
         Some(controller) => list.split(',').any(|one| one == controller),
         None => list.is_empty(),
@@ -92,20 +173,41 @@ fn find(groups: &str, mounts: &str, controller: Option<&str>) -> Vec<PathBuf> {
         let mut place = place.split(' ').skip(3);
         is_it.then_some((place.next()?, place.next()?))
     });
-    let (Some(group), Some((root, point))) = (group, mount) else {
-        return Vec::new();
-    };
-    // Where the group lies outside of what is mounted, the mounted one is all there is to see.
-    let below = Path::new(group).strip_prefix(root).unwrap_or(Path::new(""));
-    let leads_out = below.components().any(|part| part.as_os_str() == "..");
-    let below = if leads_out { Path::new("") } else { below };
-    let ancestors = below.ancestors();
-    ancestors.map(|part| Path::new(point).join(part)).collect()
+    let group = Path::new(group?);
+    let (root, mount_point) = mount?;
+    let stays_inside = |below: &&Path| below.components().all(|part| part.as_os_str() != "..");
+    Some(Location {
+        group,
+        mount_point: Path::new(mount_point),
+        below_mount: group.strip_prefix(root).ok().filter(stays_inside),
+    })
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
+
+    /// A temporary directory that stands in for `/proc` and the cgroup mounts. In the text of a file, `ROOT` stands for its path.
+    pub(in crate::base) struct MockFiles(pub PathBuf);
+
+    impl MockFiles {
+        pub fn new(test: &str) -> Self {
+            let name = format!("slotwise-{test}-{}", std::process::id());
+            MockFiles(std::env::temp_dir().join(name))
+        }
+
+        pub fn write(&self, name: &str, text: &str) {
+            let path = self.0.join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text.replace("ROOT", self.0.to_str().unwrap())).unwrap();
+        }
+    }
+
+    impl Drop for MockFiles {
+        fn drop(&mut self) {
+            _ = fs::remove_dir_all(&self.0);
+        }
+    }
 
     const MOUNTS: &str = "\
 33 32 0:30 / /sys/fs/cgroup/cpu rw,relatime - cgroup cgroup rw,cpu,cpuacct
@@ -143,6 +245,50 @@ mod tests {
         assert_eq!(bytes("268435456\n"), Some(268_435_456));
         assert_eq!(bytes("max\n"), None);
         assert_eq!(bytes("9223372036854771712\n"), None);
+    }
+
+    #[test]
+    fn a_container_of_v1_has_the_memory_limit_of_a_parent_that_it_cannot_see() {
+        let files = MockFiles::new("memory-v1");
+        let limit = || memory_bytes_of(&files.0.join("self")).unwrap();
+        files.write("self/cgroup", "4:memory:/ecs/task/container\n");
+        files.write(
+            "self/mountinfo",
+            "36 32 0:33 /ecs/task/container ROOT/memory rw - cgroup cgroup rw,memory\n",
+        );
+        files.write("memory/memory.limit_in_bytes", "9223372036854771712\n");
+        files.write(
+            "memory/memory.stat",
+            "rss 4096\nhierarchical_memory_limit 9223372036854771712\n",
+        );
+        assert_eq!(limit(), 0);
+        files.write(
+            "memory/memory.stat",
+            "rss 4096\nhierarchical_memory_limit 5000\nhierarchical_memsw_limit 9000\n",
+        );
+        assert_eq!(limit(), 5000);
+    }
+
+    #[test]
+    fn the_lowest_hard_or_throttling_limit_of_v2_counts() {
+        let files = MockFiles::new("memory-v2");
+        let limit = || memory_bytes_of(&files.0.join("self")).unwrap();
+        assert_eq!(limit(), 0, "without /proc");
+        files.write("self/cgroup", "0::/slice/unit\n");
+        files.write(
+            "self/mountinfo",
+            "42 32 0:39 / ROOT/v2 rw - cgroup2 cgroup2 rw\n",
+        );
+        for (name, text, expected) in [
+            ("v2/slice/unit/memory.high", "max\n", 0),
+            ("v2/slice/unit/memory.max", "9000\n", 9000),
+            ("v2/slice/memory.high", "7000\n", 7000),
+            ("v2/slice/unit/memory.high", "8000\n", 7000),
+            ("v2/slice/memory.high", "max\n", 8000),
+        ] {
+            files.write(name, text);
+            assert_eq!(limit(), expected, "{name}");
+        }
     }
 
     #[test]

@@ -25,6 +25,7 @@
 //! - `maps.rs`: when to shrink a hash map
 //! - `module.rs`: the Redis modules that are built in
 //! - `murmur.rs`: MurmurHash2, the hash of HyperLogLogs and the probabilistic types
+//! - `niced.rs`: finds the niced threads that yield their CPUs to this process
 //! - `number.rs`: numbers as text, exactly as Redis 7.2 reads and writes them
 //! - `printf.rs`: doubles as C's `%g` prints them
 //! - `pool.rs`: threads for blocking work, started on demand
@@ -70,6 +71,7 @@ pub mod lzf;
 pub mod maps;
 pub mod module;
 pub mod murmur;
+pub mod niced;
 pub mod number;
 pub mod pool;
 pub mod printf;

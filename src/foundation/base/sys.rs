@@ -147,12 +147,6 @@ pub fn thread_cpu_ns() -> u64 {
     cpu_ns(libc::CLOCK_THREAD_CPUTIME_ID)
 }
 
-/// Whether the main thread has a positive nice value.
-pub fn is_niced() -> bool {
-    // SAFETY: the call takes no pointers.
-    unsafe { libc::getpriority(libc::PRIO_PROCESS, std::process::id()) > 0 }
-}
-
 /// Nanoseconds of CPU time that this process has used.
 pub fn process_cpu_ns() -> u64 {
     cpu_ns(libc::CLOCK_PROCESS_CPUTIME_ID)
