@@ -11,6 +11,7 @@ use crate::base::clock::steady_ms;
 use crate::base::sys;
 use crate::config::{ShutdownWay, Supervised};
 use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
+use crate::persistence::aof::health::Event;
 use crate::persistence::file;
 use crate::persistence::status::Purpose;
 use crate::resp::ErrorReply;
@@ -302,7 +303,8 @@ impl Shutdown {
         let status = &cx.observatory.snapshots;
         let loading = status.loading.blocks_data();
         let log = &status.log;
-        let is_beginning = !log.complete.load(Ordering::Relaxed) && !log.rewrites.has_failed();
+        let is_beginning =
+            !log.complete.load(Ordering::Relaxed) && !log.health.has_last_rewrite_failed();
         if cx.config.appendonly && !loading && is_beginning {
             // A start would read the append-only files, which do not hold the data yet. After a failure there are none, and as in
             // Redis nothing is waited for.
@@ -412,8 +414,22 @@ fn refuse_shutdown(cx: &Context, askers: Vec<(u16, u64)>) {
     }
 }
 
+/// Whether the server has changes that neither a snapshot nor the AOF has, because the first files of the AOF could not be written.
+fn has_changes_without_files(cx: &Context) -> bool {
+    let status = &cx.observatory.snapshots;
+    let changes = cx.observatory.sum(|core| core.changes.get());
+    cx.config.appendonly
+        && !status.log.complete.load(Ordering::Relaxed)
+        && status.log.health.has_last_rewrite_failed()
+        && status.unsaved(changes) > 0
+}
+
 pub(super) fn stop(cx: &mut Context, acceptor: &Acceptor, replication: &mut Replication) {
     cx.stopping = true;
+    if has_changes_without_files(cx) {
+        let health = &cx.observatory.snapshots.log.health;
+        health.report(Event::StoppedWithoutFiles);
+    }
     replication.replicas.cancel_full_sync(cx);
     let saves = &cx.observatory.snapshots.saves;
     if saves.cancel(Purpose::Rewrite) {

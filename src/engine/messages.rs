@@ -387,6 +387,7 @@ impl Core {
             .configure(&self.cx.config, self.cx.observatory.scale);
         self.cx.refresh_home();
         self.rewriting.switch_logs(&mut self.cx);
+        self.cx.update_disk_trouble();
         self.cx.role_configured();
         self.tiering.configure(&mut self.cx);
         self.memory

@@ -502,10 +502,17 @@ fn persistence(lines: &mut Lines, facts: &Facts<'_>) {
         "aof_current_rewrite_time_sec",
         rewrites.seconds(facts.steady_ms),
     );
-    let outcome = if rewrites.has_failed() { "err" } else { "ok" };
+    let outcome = if log.health.has_last_rewrite_failed() {
+        "err"
+    } else {
+        "ok"
+    };
     lines.put("aof_last_bgrewrite_status", outcome);
     lines.put("aof_rewrites", rewrites.begun.load(Relaxed));
-    lines.put("aof_rewrites_consecutive_failures", rewrites.failures());
+    lines.put(
+        "aof_rewrites_consecutive_failures",
+        log.health.rewrite_failures(),
+    );
     let well = log.trouble().is_none();
     lines.put("aof_last_write_status", if well { "ok" } else { "err" });
     lines.all(&[

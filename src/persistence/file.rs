@@ -31,9 +31,21 @@ pub trait RandomAccess: Send {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     /// Waits until all writes are on disk.
     fn sync(&self) -> io::Result<()>;
+    /// Shortens the file.
+    fn truncate(&self, length: u64) -> io::Result<()>;
+    /// The free space of its file system, if that is known.
+    fn free_bytes(&self) -> Option<u64>;
 }
 
 impl RandomAccess for fs::File {
+    fn truncate(&self, length: u64) -> io::Result<()> {
+        self.set_len(length)
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        crate::base::sys::free_bytes(self)
+    }
+
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.write_all_at(bytes, offset)
     }

@@ -410,11 +410,12 @@ impl Status {
             return Some(Trouble::Snapshot);
         }
         let behind = || (self.log.behind.load(Relaxed) > 0).then_some(Trouble::Behind);
-        let of_log = |errno| match self.log.lacks_room.load(Relaxed) {
+        let health = self.log.health.summary();
+        let of_log = |errno| match health.has_lacked_room_since_startup() {
             true => Trouble::Room(errno),
             false => Trouble::Log(errno),
         };
-        self.log.trouble().map(of_log).or_else(behind)
+        health.error().map(of_log).or_else(behind)
     }
 
     /// Changes since the last snapshot, of `changes` in all.

@@ -27,9 +27,8 @@ use crate::persistence::output_file::{OutputFile, copy_access};
 
 use super::choice::own_manifest;
 use super::foreign::log_corrupt_tail;
-use super::own::{
-    Logs, failed, has_lost_power, judge, judge_damaged, note_truncation, read_journal,
-};
+use super::judge::{Ending, judge, judge_damaged};
+use super::own::{Logs, failed, note_truncation, read_journal};
 use super::rebuild::lost_manifest;
 use super::source::{Found, Latest, Source, databases_used};
 use super::{Halt, Recovered, inspect};
@@ -172,6 +171,14 @@ impl Mend {
         sys::sync_directory(directory_of(&self.path))?;
         // The manifest comes first: if the repair is interrupted, later generations must not be loaded over truncated logs.
         if let Some(manifest) = &self.manifest {
+            for file in manifest
+                .generations
+                .last()
+                .iter()
+                .flat_map(|last| &last.files)
+            {
+                fs::File::open(self.path.with_file_name(&file.name))?.sync_all()?;
+            }
             let replace = |mut output: OutputFile| {
                 output.write(manifest.to_text().as_bytes())?;
                 output.finish()?;
@@ -383,6 +390,10 @@ fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, H
     let status = Status::default();
     let journal = read_journal(directory, manifest)?;
     findings.lines.clone_from(&journal.problems);
+    if journal.truncates() {
+        let line = "the logs are truncated after the journal's last complete write; what follows was not acknowledged";
+        findings.lines.push(line.to_owned());
+    }
     let last = manifest.generations.len();
     for (at, generation) in manifest.generations.iter().enumerate() {
         let set = Logs::new(directory, generation, at + 1 == last, &journal);
@@ -411,11 +422,14 @@ fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, H
         if findings.stops_start {
             return Ok(findings);
         }
-        let lost = set.is_last && has_lost_power(manifest);
+        let ending = match set.is_last {
+            true => Ending::of(manifest, &journal),
+            false => Ending::Synced,
+        };
         // A start handles what a power loss leaves by itself; only what it cannot handle is damage.
         let judged = match starts {
-            true => judge(&set, lost.then_some(manifest.durability), &status)?,
-            false => judge_damaged(&set, &status)?,
+            true => judge(&set, ending, &status)?,
+            false => judge_damaged(&set, ending, &status)?,
         };
         if starts && !set.is_last {
             if judged.verdict.steps_dropped > 0 {
@@ -426,8 +440,9 @@ fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, H
             }
             continue;
         }
-        let mut is_broken =
-            !judged.damaged.is_empty() || !set.is_last && judged.verdict.steps_dropped > 0;
+        let mut is_broken = !judged.damaged.is_empty()
+            || !starts && judged.may_lack_appends
+            || !set.is_last && judged.verdict.steps_dropped > 0;
         for (_, path, reason) in &judged.damaged {
             findings
                 .lines
@@ -464,8 +479,8 @@ fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, H
             findings.lines.push(format!("{why} epoch {epoch}"));
         }
         let mut cuts = set.cuts(&judged.verdict.keep);
-        if lost && findings.is_clean() && !cuts.is_empty() {
-            findings.lines.push("the machine crashed or lost power; the writes after the first missing one are dropped".to_owned());
+        if judged.may_lack_appends && findings.is_clean() && !cuts.is_empty() {
+            findings.lines.push("the machine crashed or lost power, or its disk failed; the writes after the first missing one are dropped".to_owned());
         }
         let is_damaged = |path: &Path| judged.damaged.iter().any(|(_, other, _)| other == path);
         if judged.verdict.cut_to_epoch.is_none()
@@ -485,15 +500,19 @@ fn explain(path: &Path, manifest: &Manifest, starts: bool) -> Result<Findings, H
         // Corrupt files come last, so that an interrupted repair still stops startup.
         cuts.cold_sort_by_key(|(path, _)| is_damaged(path));
         all_cuts.extend(cuts);
-        if !all_cuts.is_empty() || is_broken {
+        if !all_cuts.is_empty() || is_broken || set.is_last && journal.truncates() {
             let (kept, dropped) =
                 manifest
                     .generations
                     .split_at(if is_broken { at + 1 } else { last });
-            let manifest = (!dropped.is_empty() || manifest.has_journal).then(|| Manifest {
+            // After a plain crash, the next start would take the cuts for lost appends.
+            let was_plain_crash =
+                matches!(ending, Ending::Crash(_)) && !judged.may_lack_appends && !is_broken;
+            let is_changed = !dropped.is_empty() || manifest.has_journal || was_plain_crash;
+            let manifest = is_changed.then(|| Manifest {
                 has_journal: false,
                 generations: kept.to_vec(),
-                boot: String::new(), // they were synced before the next generation began, or with the journal
+                boot: String::new(), // the repair syncs the files first
                 ..manifest.clone()
             });
             let dropped = dropped

@@ -289,7 +289,8 @@ impl<'a> Feed<'a> {
 
     /// Replays the commands of a log, which begin at `offset` of its file.
     pub fn commands(&mut self, input: impl Read, path: &Path, offset: u64) -> Result<LogEnd, Halt> {
-        let mut reader = LogReader::new(Paced(input, self.runner), offset);
+        let mut reader = LogReader::new(Paced(input, self.runner), offset)
+            .sharing(self.runner.map(Runner::spare_buffer).unwrap_or_default());
         let (mut moment, mut offsets) = (0u64, FileOffsets::default());
         let peers = self.runner.zip(self.seat);
         let peers = peers.map(|(runner, seat)| Peers { runner, seat });

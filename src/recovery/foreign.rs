@@ -94,7 +94,7 @@ fn read_files(foreign: &Foreign, config: &Arc<Config>, status: &Status) -> Resul
     let (keyspace, mut functions) = feed.executor.into_keyspace();
     drop_repeated(&mut functions);
     Ok(Recovered {
-        pending_replay: None,
+        pending: Default::default(),
         position: position_after(Default::default(), &[feed.offsets]),
         manifest: Manifest {
             taken: foreign.taken.clone(),

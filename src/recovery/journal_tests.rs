@@ -1,6 +1,6 @@
 //! Cuts the power at any operation of the journal, with torn commits, recycled segments and a disk that is often full.
 //!
-//! The replay must leave a prefix of all appends, with every one below the watermark. Nothing is parsed or executed, which makes a
+//! The replay must leave a prefix of all appends, with every one below the watermark. Nothing is executed, which makes a
 //! failure cheap enough for thousands. `power_tests.rs` runs whole recoveries.
 
 use std::io::{self, Read};
@@ -14,9 +14,10 @@ use crate::persistence::Status;
 use crate::persistence::aof::journal::{Commands, Committer, Replay, Sizes, mask_of};
 use crate::persistence::aof::log::Log;
 use crate::persistence::aof::manifest::{Durability, Manifest};
-use crate::persistence::aof::seal::Unsealed;
+use crate::persistence::aof::reader::{Item, LogReader};
 use crate::persistence::aof::set::Set;
 use crate::persistence::file::RealDisk;
+use crate::resp::request::write_parts;
 
 const RUNS: u64 = 2500;
 /// The disks that are drawn from the end of each run, with different unsynced sectors.
@@ -25,8 +26,8 @@ const FAILURES_PER_RUN: usize = 4;
 struct Append {
     shard: usize,
     position: u64,
-    /// With their seal.
-    bytes: Vec<u8>,
+    /// The only argument of its command.
+    value: Vec<u8>,
 }
 
 /// Appends and commits until the power fails.
@@ -61,26 +62,41 @@ fn run(
                 random.below(logs.len() as u64) as usize,
                 16 << random.below(8),
             );
-            let mut bytes = vec![appends.len() as u8; 1 + random.below(longest) as usize];
+            let value = vec![appends.len() as u8; 1 + random.below(longest) as usize];
+            let mut bytes = Vec::new();
+            write_parts(&mut bytes, 1, [&value[..]].into_iter());
             let commands = if bytes.len() < 1000 {
                 Commands::Borrowed(&bytes)
             } else {
                 Commands::Owned(bytes.clone())
             };
             logs[shard].append_to_journal((journal, shard), commands, None, false);
-            let mut unsealed = Unsealed::default();
-            unsealed.update(&bytes);
-            unsealed.seal(&mut bytes);
             appends.push(Append {
                 shard,
                 position: journal.position_for(mask_of(shard)),
-                bytes,
+                value,
             });
         }
         check(committer.commit());
         check(committer.update_logs(random.below(4) == 0, random.below(8) == 0));
+        if random.below(8) == 0 {
+            check(committer.release_space().map(drop));
+        }
     }
     appends
+}
+
+/// The arguments of the commands in a log, which must be complete and sealed.
+fn values_in(log: impl Read) -> Vec<Vec<u8>> {
+    let mut reader = LogReader::new(log, 0);
+    let mut values = Vec::new();
+    while let Some(item) = reader.next_item().unwrap() {
+        if let Item::Command(args) = item {
+            values.push(args.get(0).to_vec());
+        }
+    }
+    assert_eq!(reader.sealed_to(), reader.offset());
+    values
 }
 
 /// Returns the number of appends that the failures have lost.
@@ -106,7 +122,10 @@ fn fail(seed: u64) -> usize {
     let appends = run(
         &disk,
         &status,
-        files.into_iter().map(|it| Log::new(it, 0)).collect(),
+        files
+            .into_iter()
+            .map(|file| Log::new(file, 0).numbered(&status.log.order))
+            .collect(),
         &mut random,
     );
     let promised = appends.partition_point(|it| it.position <= status.log.journal.watermark());
@@ -116,26 +135,23 @@ fn fail(seed: u64) -> usize {
             let _ = std::fs::remove_file(&path); // truncating it would make ext4 write it to disk
             std::fs::write(path, content).unwrap();
         }
-        let replay = Replay::read(&scratch.path, &manifest, true)
+        let replay = Replay::read(&scratch.path, &manifest)
             .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         assert!(replay.is_complete(), "seed {seed}: {:?}", replay.problems);
         let mut logs = Vec::new();
         for file in &manifest.generations[0].files {
-            let mut content = Vec::new();
-            replay
-                .open(&scratch.path.join(&file.name))
-                .unwrap()
-                .read_to_end(&mut content)
-                .unwrap();
-            logs.push(content);
+            let content = replay.open(&scratch.path.join(&file.name)).unwrap();
+            logs.push(values_in(content).into_iter());
         }
-        let mut rests: Vec<&[u8]> = logs.iter().map(Vec::as_slice).collect();
         let kept = appends
             .iter()
-            .map_while(|it| {
-                rests[it.shard]
-                    .strip_prefix(&it.bytes[..])
-                    .map(|rest| rests[it.shard] = rest)
+            .take_while(|append| {
+                let value = logs[append.shard].next();
+                assert!(
+                    value.iter().all(|value| *value == append.value),
+                    "seed {seed}"
+                );
+                value.is_some()
             })
             .count();
         assert!(
@@ -143,7 +159,7 @@ fn fail(seed: u64) -> usize {
             "seed {seed}: {kept} of {promised} appends are left"
         );
         assert!(
-            rests.iter().all(|it| it.is_empty()),
+            logs.iter().all(|rest| rest.len() == 0),
             "seed {seed}: the logs are no prefix of the appends"
         );
         lost += appends.len() - kept;
@@ -159,9 +175,9 @@ fn ten_thousand_power_failures_lose_nothing_below_the_watermark() {
     );
 }
 
-/// The first recovery drops an incomplete transaction, which makes a log shorter than the journal says. It fails to update the manifest.
-#[test]
-fn a_repeated_recovery_finds_the_same_data() {
+/// Leaves the files of a server whose only append has bypassed the journal, and ends with a part of an incomplete transaction.
+/// Returns their directory, their manifest and the data that recovery must find.
+fn crash_within_transaction(has_checkpoint: bool) -> (Scratch, Manifest, String) {
     let (scratch, status) = (Scratch::new(), Arc::new(Status::default()));
     let (disk, directory) = (Arc::new(RealDisk), scratch.path.clone());
     let mut set = Set::new(disk.clone(), directory, "a.aof", Manifest::default());
@@ -188,14 +204,42 @@ fn a_repeated_recovery_finds_the_same_data() {
     let commands = Commands::Borrowed(&world.logs[0]);
     logs[0].append_to_journal((journal, 0), commands, None, true);
     committer.commit().unwrap();
+    committer.update_logs(true, has_checkpoint).unwrap();
     let manifest = Manifest {
         has_journal: true,
         generations: set.manifest().generations.clone(),
         ..manifest_of("an-earlier-run", Durability::Always)
     };
+    (scratch, manifest, expected)
+}
+
+/// The first recovery drops an incomplete transaction, which makes a log shorter than the journal says. Then the old manifest returns.
+#[test]
+fn a_repeated_recovery_finds_the_same_data() {
+    let (scratch, manifest, expected) = crash_within_transaction(true);
     for _ in 0..2 {
         std::fs::write(scratch.path.join(MANIFEST), manifest.to_text()).unwrap();
         let recovered = start(&scratch.path, 1).unwrap();
         assert_eq!(World::with(recovered.keyspaces, 0).content(), expected);
     }
+}
+
+#[test]
+fn a_recovery_that_cannot_update_the_manifest_truncates_no_log() {
+    let (scratch, manifest, expected) = crash_within_transaction(false);
+    std::fs::write(scratch.path.join(MANIFEST), manifest.to_text()).unwrap();
+    let obstacle = scratch
+        .path
+        .join(format!("temp-{}.rdb", std::process::id()));
+    std::fs::create_dir(&obstacle).unwrap();
+    let pending_changes = || {
+        let recovered = start(&scratch.path, 1).unwrap();
+        assert_eq!(World::with(recovered.keyspaces, 0).content(), expected);
+        recovered.pending
+    };
+    assert_eq!(pending_changes().cuts.len(), 1);
+    let mut pending = pending_changes();
+    std::fs::remove_dir(&obstacle).unwrap();
+    pending.apply().unwrap();
+    assert!(pending_changes().is_empty());
 }

@@ -11,6 +11,7 @@
 //! server gives these shards to its cores and continues writing as [`Recovered::manifest`] says.
 //!
 //! - `check.rs`: checks files without a server, and repairs what can be repaired (`slotwise-dump check`)
+//! - `judge.rs`: decides how much of each log is valid
 //! - `rebuild.rs`: rebuilds a lost manifest
 //! - `pace.rs`: keeps the threads that replay the logs in step
 //! - `rendezvous.rs`: lets these threads meet for a command that needs several shards
@@ -35,6 +36,7 @@ mod foreign;
 pub mod functions;
 pub mod history;
 pub mod inspect;
+mod judge;
 pub mod markers;
 mod own;
 mod pace;
@@ -65,8 +67,8 @@ use crate::base::clock::unix_ms;
 use crate::config::Config;
 use crate::keyspace::Keyspace;
 use crate::persistence::Status;
-use crate::persistence::aof::journal::Replay;
 use crate::persistence::aof::manifest::Manifest;
+use crate::persistence::aof::pending::PendingChanges;
 use crate::persistence::position::Position;
 
 use own::Files;
@@ -97,7 +99,7 @@ pub struct Recovered {
     /// A Redis AOF that ends within a command or transaction, with the offset up to which it was loaded.
     pub truncated: Option<(PathBuf, u64)>,
     /// The changes to the logs for which the disk had no space.
-    pub pending_replay: Option<Replay>,
+    pub pending: PendingChanges,
     /// How new the data is.
     pub position: Position,
 }
@@ -169,7 +171,7 @@ pub fn recover(
             keys: 0,
             failed_commands: 0,
             truncated: None,
-            pending_replay: None,
+            pending: PendingChanges::default(),
             position: Position::default(),
         }),
         Choice::Own {

@@ -7,10 +7,11 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io::{self, Read};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 use crate::base::allocator::{self, Allocation};
 use crate::base::system::resident_bytes;
+use crate::persistence::aof::reader::SpareBuffer;
 
 /// The leads of all threads together may take this fraction of the resident memory, and so may freed pages.
 const ALLOWANCE_DIVISOR: u64 = 16;
@@ -27,6 +28,7 @@ pub(super) struct Pace {
     /// The highest resident memory after freed pages were returned.
     needed_bytes: AtomicU64,
     unmeasured_bytes: AtomicU64,
+    spare_buffer: Arc<SpareBuffer>,
 }
 
 #[derive(Clone, Default)]
@@ -46,6 +48,7 @@ impl Pace {
             wakers: (0..logs).map(|_| Condvar::new()).collect(),
             needed_bytes: AtomicU64::new(0),
             unmeasured_bytes: AtomicU64::new(0),
+            spare_buffer: Arc::default(),
         }
     }
 
@@ -175,6 +178,11 @@ impl Runner<'_> {
             self.lane.wait(self.moment.get(), self.moment.get());
             self.lane.pace.trim(bytes);
         }
+    }
+
+    /// The buffer for large commands that all threads share.
+    pub fn spare_buffer(&self) -> Arc<SpareBuffer> {
+        self.lane.pace.spare_buffer.clone()
     }
 
     fn share(&self) -> u64 {

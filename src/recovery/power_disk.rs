@@ -52,6 +52,9 @@ impl Inode {
                     .max(random.below(2) as usize * self.content.len()),
                 0,
             );
+            if self.content.len() < left.len() && random.below(2) == 0 {
+                left.truncate(self.content.len());
+            }
             let odds = 1 + random.below(6);
             for (old, new) in left.chunks_mut(SECTOR).zip(self.content.chunks(SECTOR)) {
                 // A sector is old, new, or torn in its middle.
@@ -130,6 +133,8 @@ struct State {
     lies: bool,
     /// Decides which writes and syncs find the disk full.
     full: Option<Random>,
+    /// Every write finds the disk full, but what was written can be synced.
+    has_no_room: bool,
     /// What its operations have allocated, modulo 2^64.
     memory: u64,
 }
@@ -144,6 +149,14 @@ impl State {
         match self.full.as_mut().is_some_and(|it| it.below(4) == 0) {
             true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
             false => Ok(()),
+        }
+    }
+
+    /// The same for a write that needs new blocks.
+    fn check_room(&mut self) -> io::Result<()> {
+        match self.has_no_room {
+            true => Err(io::Error::from_raw_os_error(libc::ENOSPC)),
+            false => self.check_space(),
         }
     }
 
@@ -194,6 +207,11 @@ impl PowerDisk {
     /// With a seed, some writes and syncs find the disk full.
     pub fn set_full(&self, seed: Option<u64>) {
         self.0.lock().unwrap().full = seed.map(Random::new);
+    }
+
+    /// While this is set, no file can grow.
+    pub fn set_no_room(&self, has_no_room: bool) {
+        self.0.lock().unwrap().has_no_room = has_no_room;
     }
 
     /// Makes it fail after this many operations.
@@ -289,7 +307,7 @@ struct PowerFile(PowerDisk, usize, PathBuf);
 impl PowerFile {
     fn append(&self, bytes: &[u8]) -> io::Result<()> {
         self.0.operation(false, |state| {
-            let space = state.check_space();
+            let space = state.check_room();
             let length = if space.is_ok() {
                 bytes.len()
             } else {
@@ -360,7 +378,10 @@ impl Growing for PowerFile {
 impl RandomAccess for PowerFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.0.operation(false, |state| {
-            state.check_space()?;
+            match offset as usize + bytes.len() > state.inodes[self.1].content.len() {
+                true => state.check_room()?,
+                false => state.check_space()?,
+            }
             let (inode, end) = (&mut state.inodes[self.1], offset as usize + bytes.len());
             inode.is_overwritten |= self.2.extension().is_some_and(|it| it == "journal");
             inode.content.resize(inode.content.len().max(end), 0);
@@ -371,6 +392,14 @@ impl RandomAccess for PowerFile {
 
     fn sync(&self) -> io::Result<()> {
         PowerFile::sync(self)
+    }
+
+    fn truncate(&self, length: u64) -> io::Result<()> {
+        Growing::truncate(self, length)
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        None
     }
 }
 

@@ -6,38 +6,40 @@
 //!
 //! The others run the code that marks epochs, commits the journal, and creates, renames and removes files on [`PowerDisk`]:
 //! whole lives of a server, each ended by a
-//! power loss or a kill at any operation, and begun by a recovery with another number of shards.
+//! power loss or a kill at any operation, and begun by a recovery with another number of shards. Half of the losses leave the boot ID
+//! unchanged, as the failure of a volume does. The disk fills and empties at random.
 //!
 //! With an odd seed every value counts as large, so the logs contain loans (`effect/loan.rs`). In the lives, each unit advances the
 //! replication offset by one, and the offset that a start finds must be that of its data. Only an append that is
 //! kept in part does not count.
 
+mod life;
+
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use memchr::memmem::rfind;
 
+use self::life::Life;
 use super::choice::{Places, choose_in};
 use super::power_disk::{Files as Content, PowerDisk, torn};
 use super::recover;
 use super::tests::{MANIFEST, Scratch, World, commands, lay_down, manifest_of, start};
 use crate::base::random::Random;
-use crate::base::sys::is_disk_full;
 use crate::command::derived::IS_ALWAYS_LARGE;
 use crate::config::Config;
 use crate::persistence::Status;
 use crate::persistence::aof::epoch::{DirtyShards, EpochWriter};
-use crate::persistence::aof::journal::{CloseReason, Commands, Committer, Sizes};
-use crate::persistence::aof::log::{Growing, Log, LogPosition, Need, STEPPED_CLOCK};
+use crate::persistence::aof::journal::{Committer, Sizes};
+use crate::persistence::aof::log::STEPPED_CLOCK;
 use crate::persistence::aof::manifest::{Durability, FileKind, Manifest};
-use crate::persistence::aof::set::{Rewrite, Set, boot_id};
+use crate::persistence::aof::set::{Set, boot_id};
 use crate::persistence::background::Consumer;
 use crate::persistence::file::{self, Disk, Output};
 use crate::persistence::parts::{self, Files};
 use crate::persistence::position::Position;
-use crate::persistence::rdb::{Dialect, Usage};
-use crate::persistence::snapshot::{self, About, Header};
 
 /// Mostly a few shards, but sometimes so many that most logs are idle during an epoch.
 fn shard_count(random: &mut Random) -> usize {
@@ -209,6 +211,10 @@ thread_local! {
     static JOURNAL_FAILURES: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
     /// The recoveries of logs with loans.
     static LOAN_RECOVERIES: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+    /// The recoveries that have found lost appends although the boot ID was unchanged.
+    static VOLUME_FAILURES: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+    /// The rewrites that have switched files while a log held data that the disk had refused.
+    static REWRITES_AFTER_FAILED_APPENDS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
 }
 
 /// How a life ends.
@@ -218,375 +224,6 @@ enum End {
     Kill,
     /// A clean stop, followed by a power loss.
     Stop,
-}
-
-/// A running rewrite.
-struct Rewriting {
-    rewrite: Rewrite,
-    /// The contents of the bases, and how many of them are on disk.
-    contents: Vec<Vec<u8>>,
-    written: usize,
-    /// Index of the moment at the cut.
-    cut: usize,
-}
-
-/// A server with its files, in one of its lives.
-struct Life {
-    disk: PowerDisk,
-    directory: PathBuf,
-    always: bool,
-    world: World,
-    /// It has the set and the journal.
-    status: Arc<Status>,
-    committer: Committer,
-    /// `None` while the server has no append-only files.
-    logs: Option<Vec<Log>>,
-    /// The content after each unit.
-    moments: Vec<String>,
-    /// Index of the oldest moment that a start may find.
-    safe: usize,
-    /// The same if the rewrite that was being finished has reached the disk.
-    safe_if_finished: usize,
-    /// The last complete snapshot, for a start without append-only files.
-    saved: usize,
-    dirty: DirtyShards,
-    writer: EpochWriter,
-    epoch: Vec<LogPosition>,
-    epoch_moment: usize,
-    rewriting: Option<Rewriting>,
-    /// The append-only files contain all data.
-    complete: bool,
-}
-
-fn about(status: &Status) -> About<'static> {
-    About {
-        header: Header {
-            position: status.position.known(),
-            ..Header::default()
-        },
-        dialect: Dialect::Redis,
-        compress: false,
-        check_sum: true,
-        incremental_sync: false,
-        key_delay_us: 0,
-        usage: &|_| Usage::None,
-    }
-}
-
-/// Logs as a server writes them.
-fn dated(files: Vec<Box<dyn Growing>>) -> Vec<Log> {
-    let (shards, order) = (files.len(), Arc::default());
-    files
-        .into_iter()
-        .map(|file| Log::new(file, 0).dated(shards).numbered(&order))
-        .collect()
-}
-
-/// Accepts everything.
-struct Memory(Vec<u8>);
-
-impl Output for Memory {
-    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.0.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    fn sync(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl Life {
-    fn shards(&self) -> usize {
-        self.world.harness.shards.len()
-    }
-
-    fn with_set<T>(&self, work: impl FnOnce(&mut Set) -> T) -> T {
-        work(self.status.log.lock_set().as_mut().unwrap())
-    }
-
-    fn record_offsets(&mut self) {
-        let start = self.status.position.begin_files();
-        for log in self.logs.iter_mut().flatten() {
-            log.record_offsets(&self.status.position, start);
-        }
-    }
-
-    /// Gives the current files a journal, if the policy asks for one.
-    fn open_journal(&mut self) {
-        if self.always {
-            self.status.log.journal.open(self.logs.iter_mut().flatten());
-        }
-    }
-
-    /// Commits the journal, which acknowledges all units.
-    fn commit(&mut self) -> io::Result<()> {
-        self.committer.commit()?;
-        if self.always && self.complete {
-            self.safe = self.moments.len() - 1;
-        }
-        Ok(())
-    }
-
-    fn update_logs(&mut self, random: &mut Random) -> io::Result<()> {
-        self.committer
-            .update_logs(random.below(2) == 0, random.below(2) == 0)
-    }
-
-    /// Continues to write while the disk is often full.
-    fn fill_disk(&mut self, random: &mut Random) -> io::Result<()> {
-        self.commit()?;
-        for _ in 0..random.below(6) {
-            self.unit(random, false)?;
-            self.disk.set_full(Some(random.next_u64()));
-            let results = [self.commit(), self.update_logs(random)];
-            self.disk.set_full(None);
-            results
-                .into_iter()
-                .filter(|it| !it.as_ref().is_err_and(is_disk_full))
-                .collect::<io::Result<()>>()?;
-        }
-        Ok(())
-    }
-
-    fn change_policy(&mut self) -> io::Result<()> {
-        let (journal, Some(logs)) = (&self.status.log.journal, &mut self.logs) else {
-            return Ok(());
-        };
-        self.epoch.clear();
-        if !std::mem::replace(&mut self.always, true) {
-            self.open_journal();
-            return self.commit();
-        }
-        self.world.number += 1;
-        assert!(
-            self.writer
-                .mark(self.world.number, &mut Vec::from_iter(logs.iter_mut()))
-        );
-        for (shard, log) in logs.iter_mut().enumerate() {
-            log.append_to_journal((journal, shard), Commands::Borrowed(b""), None, false);
-        }
-        journal.close(CloseReason::PolicyChange);
-        self.commit()?;
-        self.logs.iter_mut().flatten().for_each(Log::leave_journal);
-        self.always = false;
-        Ok(())
-    }
-
-    /// The data of each shard, as a snapshot.
-    fn bases(&self) -> Vec<Vec<u8>> {
-        let shards = self.world.harness.shards.iter();
-        shards
-            .map(|shard| {
-                let mut base = Memory(Vec::new());
-                snapshot::write(&mut base, &[&shard.keyspace], &about(&self.status)).unwrap();
-                base.0
-            })
-            .collect()
-    }
-
-    fn begin(&mut self, needs_base: bool) -> io::Result<()> {
-        let files = if needs_base {
-            let mut rewrite = self.with_set(|set| set.begin_anew(self.shards()))?;
-            for (path, content) in rewrite.bases.iter().zip(self.bases()) {
-                let mut output = self.disk.create(path)?;
-                output.append(&content)?;
-                output.sync()?;
-            }
-            let files = std::mem::take(&mut rewrite.logs);
-            self.with_set(|set| set.finish(rewrite))?;
-            files
-        } else {
-            self.with_set(|set| set.begin(self.shards()))?
-        };
-        self.logs = Some(dated(files));
-        self.record_offsets();
-        self.complete = true;
-        self.open_journal();
-        Ok(())
-    }
-
-    /// With `may_commit`, a commit may fall between the parts of the unit.
-    fn unit(&mut self, random: &mut Random, may_commit: bool) -> io::Result<()> {
-        let mut lines = unit_commands(random);
-        if random.below(8) == 0 {
-            let letter = if random.below(2) == 0 { "\0" } else { "v" };
-            let length = random.below(2000) as usize;
-            lines.push(format!("SET s:long {}", letter.repeat(length)));
-        }
-        let pieces = self.world.unit(&lines);
-        self.moments.push(self.world.content());
-        self.status.position.add(1);
-        let Some(logs) = &mut self.logs else {
-            return Ok(());
-        };
-        for (shard, (log, piece)) in logs.iter_mut().zip(&pieces).enumerate() {
-            if !piece.is_empty() {
-                self.dirty.insert(shard);
-                log.on_streamed(Some(0));
-                if !self.always {
-                    log.append(piece, None)?;
-                    continue;
-                }
-                let commands = match piece.len() < 1000 {
-                    true => Commands::Borrowed(piece),
-                    false => Commands::Owned(piece.clone()),
-                };
-                log.append_to_journal((&self.status.log.journal, shard), commands, None, false);
-                if may_commit && random.below(6) == 0 {
-                    self.committer.commit()?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Begins an epoch, or continues the one that was begun.
-    fn epoch(&mut self, random: &mut Random) -> io::Result<()> {
-        let Some(logs) = &mut self.logs else {
-            return Ok(());
-        };
-        if self.epoch.is_empty() {
-            let dirty = self.dirty.list(logs.len());
-            let logs = (0..).zip(logs).filter(|(shard, _)| dirty.contains(shard));
-            let mut logs: Vec<&mut Log> = logs.map(|(_, log)| log).collect();
-            self.world.number += 1;
-            if self.writer.mark(self.world.number, &mut logs) {
-                dirty
-                    .iter()
-                    .for_each(|it| self.dirty.remove(usize::from(*it)));
-                self.epoch_moment = self.moments.len() - 1;
-            }
-            self.epoch = logs
-                .iter()
-                .flat_map(|it| it.own_pending(Need::Synced))
-                .collect();
-            logs.iter_mut().try_for_each(|log| log.append(b"", None))?;
-        }
-        while !self.epoch.is_empty() && random.below(5) > 0 {
-            let position = self
-                .epoch
-                .swap_remove(random.below(self.epoch.len() as u64) as usize);
-            position.file.sync_now(position.to)?;
-        }
-        if self.epoch.is_empty() && self.complete {
-            self.safe = self.safe.max(self.epoch_moment);
-        }
-        Ok(())
-    }
-
-    /// Begins, continues, completes or aborts a rewrite.
-    fn rewrite(&mut self, random: &mut Random) -> io::Result<()> {
-        let Some(mut at) = self.rewriting.take() else {
-            let mut rewrite = match self.logs {
-                Some(_) => self.with_set(|set| set.prepare())?,
-                None => self.with_set(|set| set.begin_anew(self.shards()))?,
-            };
-            let files = std::mem::take(&mut rewrite.logs);
-            self.writer = EpochWriter::default();
-            match &mut self.logs {
-                Some(logs) => logs
-                    .iter_mut()
-                    .zip(files)
-                    .for_each(|(log, file)| log.switch_to(file)),
-                None => {
-                    self.logs = Some(dated(files));
-                }
-            }
-            self.record_offsets();
-            self.open_journal();
-            for shard in &mut self.world.harness.shards {
-                shard.effects.forget_db();
-            }
-            self.rewriting = Some(Rewriting {
-                rewrite,
-                contents: self.bases(),
-                written: 0,
-                cut: self.moments.len() - 1,
-            });
-            return Ok(());
-        };
-        if random.below(12) == 0 {
-            self.with_set(|set| set.abandon(&at.rewrite));
-        } else if let Some(content) = at.contents.get(at.written) {
-            let mut output = self.disk.create(&at.rewrite.bases[at.written])?;
-            let (one, other) = content.split_at(content.len() / 2);
-            output.append(one)?;
-            output.append(other)?;
-            output.sync()?;
-            at.written += 1;
-            self.rewriting = Some(at);
-        } else {
-            self.commit()?;
-            self.safe_if_finished = match self.always {
-                true => self.moments.len() - 1, // including replies from before the files were complete
-                false => self.safe.max(at.cut),
-            };
-            self.with_set(|set| set.finish(at.rewrite))?;
-            (self.complete, self.safe) = (true, self.safe_if_finished);
-        }
-        Ok(())
-    }
-
-    fn save(&mut self, random: &mut Random) -> io::Result<()> {
-        let path = self.directory.join("dump.rdb");
-        let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
-        let keyspaces: Vec<_> = (self.world.harness.shards.iter())
-            .map(|shard| &shard.keyspace)
-            .collect();
-        if random.below(2) == 0 {
-            snapshot::save(
-                &mut Files::alone(disk, path),
-                &[&keyspaces],
-                &about(&self.status),
-            )?;
-        } else {
-            let each: Vec<_> = keyspaces.chunks(1).collect();
-            let number = 1000 + self.moments.len() as i64;
-            let mut files = Files::set(disk, path, number, each.len());
-            snapshot::save(&mut files, &each, &about(&self.status))?;
-        }
-        self.saved = self.moments.len() - 1;
-        Ok(())
-    }
-
-    fn stop(&mut self) -> io::Result<()> {
-        if self.always {
-            if self.complete {
-                self.status.log.journal.close(CloseReason::Shutdown);
-            }
-            return self.commit();
-        }
-        for log in self.logs.iter_mut().flatten() {
-            for position in log.own_pending(Need::Synced) {
-                position.file.sync_now(position.to)?;
-            }
-        }
-        if self.complete {
-            self.safe = self.moments.len() - 1;
-            self.with_set(|set| set.end())?;
-        }
-        Ok(())
-    }
-
-    fn run(&mut self, needs_base: bool, late: bool, random: &mut Random) -> io::Result<()> {
-        if !late {
-            self.begin(needs_base)?;
-        }
-        for _ in 0..10 + random.below(60) {
-            match random.below(16) {
-                0 => self.save(random)?,
-                1 | 2 => (0..=self.shards() / 5).try_for_each(|_| self.rewrite(random))?,
-                3..7 if !self.always => self.epoch(random)?,
-                3..6 => self.commit()?,
-                6 => self.update_logs(random)?,
-                7 if random.below(4) == 0 => self.change_policy()?,
-                7 if self.always => self.fill_disk(random)?,
-                _ => self.unit(random, true)?,
-            }
-        }
-        Ok(())
-    }
 }
 
 /// Writes what is left of a disk into a real directory, which is emptied first.
@@ -623,7 +260,7 @@ fn ends_within_append(directory: &Path, manifest: &Manifest) -> bool {
     })
 }
 
-/// Whether a start would conclude that the machine went down since these files were written, or would replay a journal.
+/// Whether a start would replay a journal, or would conclude that the machine went down since these files were written.
 fn is_changed_before_manifest(files: &Content) -> bool {
     manifest_in(files).is_some_and(|manifest| {
         manifest.has_journal || !manifest.boot.is_empty() && manifest.boot != boot_id()
@@ -665,7 +302,10 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
         let failed = |text: &str| format!("seed {seed}, life {life}: {text}");
         let start = |shards| {
             let choice = choose_in(&places).map_err(|text| failed(&text))?;
-            let recovered = recover(choice, &config, shards, &Status::default());
+            let status = Status::default();
+            let recovered = recover(choice, &config, shards, &status);
+            let had_lost_appends = status.log.had_lost_appends.load(Relaxed);
+            VOLUME_FAILURES.set(VOLUME_FAILURES.get() + u64::from(had_lost_appends));
             let recovered = recovered.map_err(|text| failed(&text))?;
             let recovered = recovered.expect("nobody stops it");
             if recovered.failed_commands > 0 {
@@ -694,6 +334,7 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
         };
         let shards = shard_count(&mut random);
         let before = read_directory(&scratch.path);
+        let volume_failures = VOLUME_FAILURES.get();
         let mut started = start(shards)?;
         if random.below(4) == 0 {
             // The power goes during the recovery. If the manifest has been updated, the logs of a killed process are on disk,
@@ -701,11 +342,14 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
             // be missing. No client has got a reply yet, so the next start may find an earlier moment than this one, but none
             // that is too old.
             let noted = random.below(2) == 0;
-            let all_cut = noted && is_changed_before_manifest(&before);
+            let had_lost_appends = VOLUME_FAILURES.get() > volume_failures;
+            let all_cut = noted && (had_lost_appends || is_changed_before_manifest(&before));
+            // Without such a loss, the manifest is updated before the first cut.
+            let is_uncut = !noted && !had_lost_appends && !is_changed_before_manifest(&before);
             for (path, content) in &before {
                 let is_back = match path.ends_with(MANIFEST) {
                     true => !noted,
-                    false => !all_cut && random.below(2) == 0,
+                    false => is_uncut || !all_cut && random.below(2) == 0,
                 };
                 if is_back {
                     std::fs::write(path, content).unwrap();
@@ -794,6 +438,7 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
         {
             return Err(failed(&error.to_string()));
         }
+        disk.set_no_room(false);
         if end == End::Stop {
             this.stop().map_err(|error| failed(&error.to_string()))?;
         }
@@ -817,9 +462,9 @@ fn lives(seed: u64, lies: bool) -> Result<usize, String> {
                 false => this.saved,
             };
         }
-        let boot = match end {
-            // Some container runtimes invent a boot ID at each start.
-            End::Kill if random.below(2) == 0 => boot_id(),
+        // Some container runtimes invent a boot ID at each start, and a volume can fail while its machine stays up.
+        let boot = match random.below(2) {
+            0 => boot_id(),
             _ => "an-earlier-run".to_owned(),
         };
         lay_out(&scratch.path, &files, &directories, &boot);
@@ -940,6 +585,11 @@ fn whenever_the_power_goes_or_the_process_is_killed_a_start_finds_all_that_was_p
     assert!(JOURNAL_FAILURES.get() > 0);
     println!("{} recoveries of logs with loans", LOAN_RECOVERIES.get());
     assert!(LOAN_RECOVERIES.get() > 0);
+    println!("{} losses without a reboot", VOLUME_FAILURES.get());
+    assert!(VOLUME_FAILURES.get() > 0);
+    let rewrites = REWRITES_AFTER_FAILED_APPENDS.get();
+    println!("{rewrites} logs switched files after a failed append");
+    assert!(rewrites > 0);
     assert!(lost > 0, "the model loses something now and then");
 }
 
@@ -947,6 +597,12 @@ fn whenever_the_power_goes_or_the_process_is_killed_a_start_finds_all_that_was_p
 #[test]
 fn a_new_aof_takes_precedence_as_soon_as_its_manifest_is_on_disk() {
     lives(607, false).unwrap();
+}
+
+/// The first rewrite fails and its logs are removed. Then they get a journal, and their fsync fails.
+#[test]
+fn a_journal_outlives_the_logs_of_a_failed_first_rewrite() {
+    lives(2759, false).unwrap();
 }
 
 #[test]

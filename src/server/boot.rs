@@ -627,7 +627,7 @@ fn run(
     if outcome.is_ok() {
         logs::tell_way_back(&config);
     }
-    outcome
+    outcome.and_then(|()| logs::check_nothing_is_lost(&observatory))
 }
 
 /// How long the end waits for snapshots that were given up to be cleared away.

@@ -7,13 +7,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use crate::base::affinity::Helper;
-use crate::base::sys::is_disk_full;
+use crate::base::sys::{error_text, is_disk_full};
 use crate::config::Config;
 use crate::engine::SharedLinks;
 use crate::mesh::message::CoreMessage;
 use crate::observe::Observatory;
 use crate::persistence::Status;
 use crate::persistence::aof::dropped::set_aside_unlisted;
+use crate::persistence::aof::health::{Event, Loss};
 use crate::persistence::aof::hold::Held;
 use crate::persistence::aof::journal::{CloseReason, Committer};
 use crate::persistence::aof::log::Log;
@@ -127,13 +128,15 @@ pub(super) fn start(
         return Ok(()); // told to stop meanwhile
     };
     let was_repaired = repair_marker(&manifest_path).exists();
-    if was_repaired || may_lose_writes && observatory.snapshots.log.was_truncated.load(Relaxed) {
+    let had_lost_appends = observatory.snapshots.log.had_lost_appends.load(Relaxed);
+    let was_truncated = observatory.snapshots.log.was_truncated.load(Relaxed);
+    if was_repaired || had_lost_appends || may_lose_writes && was_truncated {
         skipped.preserve_superseded();
     }
     let (mut position, tracker) = (recovered.position, &observatory.snapshots.position);
     if config.has_bus() {
         // A crash of the process leaves whole appends, so something else has shortened the log.
-        if is_complete && observatory.snapshots.log.was_torn.load(Relaxed) {
+        if is_complete && (had_lost_appends || observatory.snapshots.log.was_torn.load(Relaxed)) {
             is_complete = false;
             markers::mark_incomplete(&manifest_path);
         }
@@ -154,7 +157,7 @@ pub(super) fn start(
         manifest,
         mut keyspaces,
         needs_base,
-        pending_replay,
+        pending,
         ..
     } = recovered;
     let status = &observatory.snapshots.log;
@@ -164,7 +167,7 @@ pub(super) fn start(
     let mut set = Set::new(disk.clone(), directory.clone(), prefix, manifest);
     set.keep(held);
     set.lies_in(others);
-    set.replay_later(pending_replay);
+    set.apply_later(pending);
     set.resume_cleanup(Limits::of(config).is_some());
     set.set_run(&boot_id(), durability(config), first + NUMBERS_OF_A_RUN);
     status.numbers_from(first);
@@ -208,13 +211,10 @@ pub(super) fn start(
         .store(set.manifest().generations.len().saturating_sub(1), Relaxed);
     let is_late = set.is_late();
     if is_full {
-        let error = if is_complete {
-            &status.write_error
-        } else {
-            &status.sync_error
-        };
-        error.store(libc::ENOSPC, Relaxed);
-        status.lacks_room.store(true, Relaxed);
+        status.health.report(match is_complete {
+            true => Event::StartedWithoutFiles,
+            false => Event::StartedWithoutBase,
+        });
     }
     let mut locked = status.lock_set();
     // CONFIG SET may have changed `appendfsync` during the load. A later change finds the AOF on, and records itself.
@@ -263,12 +263,15 @@ fn await_room(status: Arc<Status>) -> Result<(), String> {
             std::thread::sleep(ROOM_LOOK);
             let mut set = status.log.lock_set();
             if set.as_mut().is_none_or(|set| set.catch_up().is_ok()) {
-                break; // made, by this thread or by a rewrite, or not wanted any more
+                // This thread or a rewrite has made them, or the AOF was turned off.
+                status.log.health.report(Event::FilesCreated);
+                if set.is_some() {
+                    log::info!(
+                        "Disk space for append-only files is available again: accepting writes"
+                    );
+                }
+                break;
             }
-        }
-        if status.log.lacks_room.swap(false, Relaxed) {
-            status.log.write_error.store(0, Relaxed);
-            log::info!("Disk space for append-only files is available again: accepting writes");
         }
     });
     waits
@@ -288,21 +291,51 @@ pub(super) fn tell_way_back(config: &Config) {
 /// Returns whether the files are complete.
 pub(super) fn end(observatory: &Observatory) -> bool {
     let log = &observatory.snapshots.log;
-    if log.journal.flush().is_err() || !log.complete.load(Relaxed) || log.trouble().is_some() {
+    if log.journal.flush().is_err() || !log.complete.load(Relaxed) {
         return false;
     }
     if log.journal.is_open() {
-        return *log.journal.close(CloseReason::Shutdown).wait();
+        return log.trouble().is_none() && *log.journal.close(CloseReason::Shutdown).wait();
+    }
+    let mut set = log.lock_set();
+    let Some(set) = set.as_mut() else {
+        return false;
+    };
+    // Also after a failed append: the earlier writes are still worth keeping.
+    if let Err(error) = set.sync_logs() {
+        log::warn!("Fail to fsync the AOF file: {error}");
+        let errno = error.raw_os_error().unwrap_or(libc::EIO);
+        log.health.report(Event::SyncFailed(errno));
     }
     let warn = |error: &io::Error| {
         log::warn!("Can't record in the manifest that the files are complete: {error}")
     };
-    log.lock_set().as_mut().is_some_and(|set| {
-        set.sync_logs()
-            .and_then(|()| set.end())
-            .inspect_err(warn)
-            .is_ok()
-    })
+    log.trouble().is_none() && set.end().inspect_err(warn).is_ok()
+}
+
+/// After [`end`]: an error if acknowledged writes may be missing from the AOF. Its text is for the operator.
+pub(super) fn check_nothing_is_lost(observatory: &Observatory) -> Result<(), String> {
+    let status = &observatory.snapshots;
+    let problem = match status.log.health.loss() {
+        None => return Ok(()),
+        Some(Loss::Unwritten(errno)) => format!(
+            "The last acknowledged writes could not be written to the AOF ({})",
+            error_text(errno)
+        ),
+        Some(Loss::Unsynced(errno)) => format!(
+            "The last acknowledged writes may be missing from the AOF, because its fsync has failed ({})",
+            error_text(errno)
+        ),
+        Some(Loss::NoFiles) => {
+            "Acknowledged writes are not stored, because the AOF could not be created".to_owned()
+        }
+    };
+    let changes = observatory.sum(|core| core.changes.get());
+    let advice = match status.unsaved(changes) {
+        0 => "The snapshot has them. To start from it, move the AOF directory away",
+        _ => "Check the disk before you restart, and prefer the data of a replica if there is one",
+    };
+    Err(format!("{problem}. {advice}."))
 }
 
 /// Each core gets its log.

@@ -552,7 +552,7 @@ impl Problems {
                 "Check the disk and LATENCY HISTORY aof-write, or raise aof-buffer-limit. Writes resume automatically.",
             );
         }
-        if config.appendonly && log.rewrites.has_failed() {
+        if config.appendonly && log.health.has_last_rewrite_failed() {
             self.add(
                 Warning,
                 "The last AOF rewrite failed.",

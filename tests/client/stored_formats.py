@@ -91,8 +91,8 @@ def written_formats():
         wait_until(lambda: b"mem_aof_buffer:0" in client.must("INFO", "memory"), 20, "the journal's write-back")
         aof = Path(server.dir, "appendonlydir")
         logs = b"".join(path.read_bytes() for path in aof.glob("*.incr.aof"))
-        # Epochs are written by a timer.
-        annotations = {re.sub(r"[0-9a-f]+", "N", line.decode()) for line in re.findall(rb"^#(?!EPOCH)[A-Z]+:[^\r]*", logs, re.M)}
+        # Epochs are written by a timer, and unlisted appends depend on the timing of the cores.
+        annotations = {re.sub(r"[0-9a-f]+", "N", line.decode()) for line in re.findall(rb"^#(?!EPOCH|UNLISTED)[A-Z]+:[^\r]*", logs, re.M)}
         lines = [line.split() for line in (aof / "slotwise.manifest").read_text().splitlines()]
         return {
             **{f"value {key}": digest(client.must("DUMP", key)) for key in SAMPLES},

@@ -164,7 +164,7 @@ impl Bus {
         let log = &cx.observatory.snapshots.log;
         log.is_stalled
             .store(files == NodeHealth::DiskStalled, Relaxed);
-        let cannot_log = log.write_error.load(Relaxed) != 0;
+        let cannot_log = log.health.summary().appends_fail();
         // Without a handover, the only way to be replaced is to appear failed. A stall of nodes.conf has that effect by itself.
         let holds_replies = disk == NodeHealth::DiskStalled && held_ms == 0
             || cannot_log && cx.config.appendfsync == AppendFsync::Always;

@@ -117,7 +117,7 @@ impl Driver {
         }
         // Under `always`, a write that the disk has refused is not acknowledged.
         let has_gap = match config.appendfsync {
-            AppendFsync::Always => log.sync_error.load(Relaxed) != 0,
+            AppendFsync::Always => log.health.summary().needs_rewrite(),
             _ => log.trouble().is_some(),
         };
         let is_logged = config.appendonly && log.complete.load(Relaxed) && !has_gap;

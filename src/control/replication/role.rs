@@ -117,7 +117,7 @@ impl Upstream {
         status.set_timeout(cx.config.repl_timeout_s);
         self.cannot_link = false;
         // What a replica applies but cannot log would pile up in memory.
-        let suspends = cx.observatory.snapshots.log.write_error.load(Relaxed) != 0
+        let suspends = cx.observatory.snapshots.log.health.summary().appends_fail()
             && (status.is_lossless() || !cx.config.replica_ignore_disk_write_errors);
         if suspends && !self.is_suspended && self.is_replica() {
             log::warn!(

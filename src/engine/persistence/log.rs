@@ -30,6 +30,7 @@ use crate::effect::Step;
 use crate::keyspace::blocked::Blocked;
 use crate::mesh::fragment::Fragment;
 use crate::mesh::message::CoreMessage;
+use crate::persistence::aof::health::{AppendFailure, Appender, Event};
 use crate::persistence::aof::journal::{Commands, MOVED_MIN};
 use crate::persistence::aof::log::{
     Log, LogFile, LogPosition, Need, Watch, link_transaction, pending_positions,
@@ -108,7 +109,7 @@ impl Aof {
             cx.observatory
                 .latency
                 .record("aof-write", cx.clock.unix_ms(), ms, threshold);
-        } else if cx.index == 0 && status.write_error.load(Relaxed) != 0 {
+        } else if cx.index == 0 && status.health.summary().appends_fail() {
             self.retry_appends(cx);
         }
     }
@@ -217,8 +218,12 @@ impl Aof {
         if !log.may_try(cx.clock.steady_ms()) {
             return;
         }
-        if shard.effects.is_empty() && !log.has_left() {
+        if shard.effects.is_empty() && !log.has_unwritten() {
             return;
+        }
+        if !log.has_file() {
+            // Startup has found the disk full. Only the shard's own changes, such as expirations, wait for the file.
+            return log.retry_at(cx.clock.steady_ms() + RETRY_MS);
         }
         let second = shard
             .config
@@ -234,24 +239,22 @@ impl Aof {
         let length = bytes.len();
         let written = log.append(bytes, second);
         let is_well = written.is_ok();
+        shard.effects.clear();
+        let counters = cx.observatory.core(shard.index);
+        counters.log_buffer.set(log.unwritten_bytes());
+        counters.log_bytes.set(log.file_bytes());
+        let status = &cx.observatory.snapshots.log;
         match written {
-            Ok(()) => {
-                shard.effects.clear();
-                if log.is_stuck() {
-                    log.retry_at(0);
-                    cx.observatory.snapshots.log.write_error.store(0, Relaxed);
-                    log::warn!("AOF write error looks solved, Redis can write again.");
-                }
+            Ok(()) if log.is_stuck() => {
+                log.retry_at(0);
+                let event = Event::AppendSucceeded(Appender::Log(shard.index));
+                status.health.report(event);
             }
+            Ok(()) => {}
             Err(error) => {
                 self.append_failed(cx, shard, &error);
-                cx.observatory.snapshots.log.incomplete_marker.create();
+                status.incomplete_marker.create();
             }
-        }
-        let counters = cx.observatory.core(shard.index);
-        counters.log_buffer.set(shard.effects.len() as u64);
-        if let Some(log) = &shard.log {
-            counters.log_bytes.set(log.file_bytes());
         }
         let spent = ticks().saturating_sub(begun);
         let ns = cx.observatory.scale.ns(spent);
@@ -279,18 +282,15 @@ impl Aof {
         };
         let is_repeated = log.is_stuck();
         log.retry_at(cx.clock.steady_ms() + RETRY_MS);
-        if !log.has_file() {
-            return; // startup has logged it, and no acknowledged write belongs into the file
-        }
         if !is_repeated {
             log::warn!("Error writing to the AOF file: {error}");
         }
-        let errno = error.raw_os_error().unwrap_or(libc::EIO);
-        cx.observatory
-            .snapshots
-            .log
-            .write_error
-            .store(errno, Relaxed);
+        let failure = AppendFailure {
+            errno: error.raw_os_error().unwrap_or(libc::EIO),
+            has_acknowledged_writes: log.has_unwritten_commands() || !shard.effects.is_empty(),
+        };
+        let event = Event::AppendFailed(Appender::Log(shard.index), failure);
+        cx.observatory.snapshots.log.health.report(event);
     }
 
     /// Makes this turn's replies depend on what is in the shard's log.
@@ -367,11 +367,7 @@ impl Aof {
         status.completed_syncs.fetch_add(1, Relaxed);
         let errno = -completion.result;
         if errno > 0 {
-            log::warn!(
-                "Fail to fsync the AOF file: {}",
-                std::io::Error::from_raw_os_error(errno)
-            );
-            status.sync_error.store(errno, Relaxed);
+            sync_failed(cx, &std::io::Error::from_raw_os_error(errno));
         } else {
             sync.file.on_synced(sync.to);
         }
@@ -386,7 +382,12 @@ impl Aof {
             && log.is_deferred()
         {
             log.drain();
-            self.append(cx, shard); // appends what the thread could not write
+            self.append(cx, shard); // takes back what the thread could not write
+        }
+        // The disk may have got room since the last attempt.
+        if let Some(log) = shard.log.as_mut().filter(|log| log.is_stuck()) {
+            log.retry_now();
+            self.append(cx, shard);
         }
         // The journal is flushed when the core ends.
         for position in shard
@@ -396,10 +397,7 @@ impl Aof {
             .flat_map(|log| log.own_pending(Need::Synced))
         {
             if let Err(error) = position.file.sync_now(position.to) {
-                log::warn!("Fail to fsync the AOF file: {error}");
-                let errno = error.raw_os_error().unwrap_or(libc::EIO);
-                let status = &cx.observatory.snapshots.log;
-                status.sync_error.store(errno, Relaxed);
+                sync_failed(cx, &error);
             }
         }
     }
@@ -437,11 +435,20 @@ impl Aof {
         for position in self.gates.rests().flat_map(|rest| &rest.positions) {
             position.wait_until_written();
             if let Err(error) = position.file.sync_now(position.to) {
-                log::warn!("Fail to fsync the AOF file: {error}");
+                sync_failed(cx, &error);
             }
         }
         self.open_gates(cx, clients);
     }
+}
+
+/// Reports a failed fsync of a log.
+#[cold]
+fn sync_failed(cx: &Context, error: &std::io::Error) {
+    log::warn!("Fail to fsync the AOF file: {error}");
+    let errno = error.raw_os_error().unwrap_or(libc::EIO);
+    let health = &cx.observatory.snapshots.log.health;
+    health.report(Event::SyncFailed(errno));
 }
 
 /// What a gate holds beside the output of connections, released when the log positions are reached.
@@ -518,6 +525,7 @@ fn may_lose_data(shard: &mut Shard, followed: Option<u64>) -> bool {
         return false;
     };
     !(shard.effects.is_empty() || followed.is_some_and(|it| shard.effects.is_tied_to(it)))
+        || log.has_unwritten()
         || log.is_slow() && log.is_pending()
 }
 
@@ -547,7 +555,7 @@ fn append_to_journal(cx: &mut Context, shard: &mut Shard) {
     let Some(log) = shard
         .log
         .as_mut()
-        .filter(|log| !shard.effects.is_empty() || log.has_left())
+        .filter(|log| !shard.effects.is_empty() || log.has_unwritten())
     else {
         return;
     };

@@ -255,7 +255,7 @@ fn prepare_logs(cx: &mut Context, aof: &mut Aof, held: &mut Held) -> Result<Read
         .flush()
         .map_err(|error| format!("Cannot reload: {error}"))?;
     let set = status.log.lock_set();
-    if set.as_ref().is_some_and(|it| it.has_pending_replay()) {
+    if set.as_ref().is_some_and(|set| set.has_pending_changes()) {
         return Err("Cannot reload until there is disk space to complete the AOF".to_owned());
     }
     let manifest = set.as_ref().map(|set| set.manifest().clone());

@@ -11,9 +11,10 @@ use crate::base::clock::steady_ms;
 use crate::base::reserve_thread;
 use crate::mesh::message::CoreMessage;
 use crate::observe::Observatory;
+use crate::persistence::aof::health::Event;
 use crate::persistence::aof::journal::CloseReason;
-use crate::persistence::aof::log::Log;
-use crate::persistence::aof::rewrite::{self, Bases, WAIT_MAX_S};
+use crate::persistence::aof::log::{EarlierFiles, Log};
+use crate::persistence::aof::rewrite::{self, Bases};
 use crate::persistence::aof::set::Rewrite;
 use crate::persistence::background::{Ending, Layout};
 use crate::persistence::file::{Disk, RealDisk};
@@ -25,8 +26,6 @@ use crate::shard::{Shard, Shards};
 use crate::engine::context::{Context, Held, shard_refs};
 use crate::engine::persistence::log::Aof;
 
-/// Longest wait in seconds before the first files are tried again.
-const FIRST_WAIT_MAX_S: u64 = 10;
 /// Each restart adds a file per shard. After this many, a rewrite replaces them.
 const ADDED_GENERATIONS_MAX: usize = 10;
 
@@ -60,12 +59,8 @@ impl Rewriting {
         }
         if saves.under_way().is_none() {
             log.rewrites.snapshot_is_over();
-            // Without a complete set of files, writes may be refused, so try more often.
-            let longest_s = match log.complete.load(Relaxed) {
-                true => WAIT_MAX_S,
-                false => FIRST_WAIT_MAX_S,
-            };
-            if log.rewrites.may_try(cx.clock.steady_ms(), longest_s) && wants_rewrite(cx) {
+            let is_complete = log.complete.load(Relaxed);
+            if log.health.may_rewrite(cx.clock.steady_ms(), is_complete) && wants_rewrite(cx) {
                 log.rewrites.want(false);
             }
         }
@@ -90,12 +85,12 @@ impl Rewriting {
             }
             Err(error) => {
                 log::warn!("Can't create new append-only files: {error}");
-                prepares.log.rewrites.end(steady_ms(), false);
+                prepares.log.end_rewrite(steady_ms(), false);
             }
         };
         if let Err(error) = reserve_thread::spawn("rewrite", prepare) {
             log::warn!("Can't rewrite append only file in background: {error}");
-            status.log.rewrites.end(cx.clock.steady_ms(), false);
+            status.log.end_rewrite(cx.clock.steady_ms(), false);
         }
     }
 
@@ -126,13 +121,17 @@ impl Rewriting {
         let has_gap = self.continues_logs && !status.log.on.load(Relaxed);
         if has_gap || self.of_logs && !cx.config.appendonly {
             log::info!("Killing AOF child: appendonly was turned off");
-            status.log.rewrites.abort();
+            status.log.abort_rewrite();
             return;
         }
         aof.flush_all(cx, held);
         aof.on_new_files(cx);
         let mut files: Vec<_> = rewrite.logs.drain(..).map(Some).collect();
+        let mut earlier_files = EarlierFiles::default();
         for shard in held.iter_mut() {
+            if let Some(log) = &shard.log {
+                earlier_files.add(log);
+            }
             let file = files.get_mut(shard.index).and_then(Option::take);
             switch_log(cx, shard, file.expect("each shard has a file"));
         }
@@ -151,6 +150,9 @@ impl Rewriting {
             status.log.earlier_bytes.store(0, Relaxed);
             status.log.rewrites.unschedule(); // this one has begun the logs
         }
+        if status.log.on.load(Relaxed) {
+            status.log.health.report(Event::FilesSwitched);
+        }
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let bases = Bases::new(disk.clone(), status.clone(), *rewrite);
         let cut = SnapshotOptions {
@@ -167,6 +169,7 @@ impl Rewriting {
             saving::start_snapshot_scans(&mut shards, cut, Box::new(bases), move |ending| {
                 match ending {
                     Ending::Done { bytes, .. } => {
+                        earlier_files.mark_replaced();
                         publish_rewrite(&observatory, *bytes);
                         for core in links.shard_cores() {
                             core.mail(CoreMessage::CloseReplacedLogs);
@@ -179,10 +182,10 @@ impl Rewriting {
                     }
                     Ending::Cancelled => log::warn!("Background AOF rewrite was aborted"),
                 }
-                let rewrites = &observatory.snapshots.log.rewrites;
+                let log = &observatory.snapshots.log;
                 match ending {
-                    Ending::Cancelled => rewrites.abort(),
-                    _ => rewrites.end(steady_ms(), matches!(ending, Ending::Done { .. })),
+                    Ending::Cancelled => log.abort_rewrite(),
+                    _ => log.end_rewrite(steady_ms(), matches!(ending, Ending::Done { .. })),
                 }
             });
         match begun {
@@ -191,7 +194,7 @@ impl Rewriting {
             }
             Err(error) => {
                 log::warn!("Can't rewrite append only file in background: {error}");
-                status.log.rewrites.end(cx.clock.steady_ms(), false);
+                status.log.end_rewrite(cx.clock.steady_ms(), false);
             }
         }
     }
@@ -217,7 +220,7 @@ impl Rewriting {
                 log::info!("Killing AOF child: appendonly was turned off");
             }
             if self.cut_due.take().is_some() {
-                status.log.rewrites.abort();
+                status.log.abort_rewrite();
             }
             cx.begin_all_shards_task(|core, held| {
                 end_logs(&mut core.cx, &mut core.aof, held);
@@ -230,8 +233,6 @@ impl Rewriting {
 /// Records that base files of `base_bytes` bytes have replaced everything before the shards' current files.
 fn publish_rewrite(observatory: &Observatory, base_bytes: u64) {
     let log = &observatory.snapshots.log;
-    log.sync_error.store(0, Relaxed);
-    log.lacks_room.store(false, Relaxed);
     log.added_generations.store(0, Relaxed);
     log.complete.store(log.on.load(Relaxed), Relaxed);
     log.earlier_bytes.store(base_bytes, Relaxed);
@@ -245,7 +246,7 @@ fn wants_rewrite(cx: &Context) -> bool {
     if !(log.on.load(Relaxed) && log.complete.load(Relaxed)) {
         return cx.config.appendonly; // they could not be created when `appendonly` was switched on
     }
-    if log.sync_error.load(Relaxed) != 0 {
+    if log.health.summary().needs_rewrite() {
         log::info!("Rewriting the AOF because fsync failed");
         return true;
     }
@@ -274,20 +275,16 @@ fn switch_log(
     file: Box<dyn crate::persistence::aof::log::Growing>,
 ) {
     let status = &cx.observatory.snapshots.log;
+    // Changes that wait for a retry belong into the earlier file, which is still needed if the rewrite fails.
+    if let Some(log) = shard.log.as_mut().filter(|_| !shard.effects.is_empty()) {
+        log.keep_for_retry(shard.effects.recorded());
+        shard.effects.clear();
+    }
     shard.effects.forget_db();
     match &mut shard.log {
         Some(log) => {
-            if !shard.effects.is_empty() || log.has_left() {
-                // These changes could not be written. They are in the base file that follows, and the log is complete again
-                // only with it.
-                let error = status.write_error.swap(0, Relaxed).max(1);
-                status.sync_error.store(error, Relaxed);
-                shard.effects.clear();
-                log.drop_left();
-                log.retry_at(0);
-            }
             cx.observatory.core(shard.index).log_bytes.set(0);
-            status.earlier_bytes.fetch_add(log.file_bytes(), Relaxed);
+            status.earlier_bytes.fetch_add(log.position().to, Relaxed);
             log.switch_to(file);
         }
         None if cx.config.appendonly => {
@@ -302,12 +299,19 @@ fn switch_log(
 
 /// Ends the append-only files, and leaves them as they are.
 pub fn end_logs(cx: &mut Context, aof: &mut Aof, held: &mut Held) {
+    // The disk may have got room since the last attempt.
+    for log in held.iter_mut().filter_map(|shard| shard.log.as_deref_mut()) {
+        log.retry_now();
+    }
     aof.flush_all(cx, held);
     let log = &cx.observatory.snapshots.log;
+    if log.health.loss().is_some() {
+        log::warn!("The AOF ends without the last writes, which the disk has refused.");
+    }
     for shard in held.iter_mut() {
         shard.effects.set_logged(false);
         if let Some(mut ended) = shard.log.take() {
-            ended.drop_left();
+            ended.drop_unwritten();
         }
         log.dirty.remove(shard.index);
         let counters = cx.observatory.core(shard.index);
@@ -316,9 +320,7 @@ pub fn end_logs(cx: &mut Context, aof: &mut Aof, held: &mut Held) {
     }
     log.on.store(false, Relaxed);
     log.complete.store(false, Relaxed);
-    log.write_error.store(0, Relaxed);
-    log.sync_error.store(0, Relaxed);
-    log.lacks_room.store(false, Relaxed);
+    log.health.report(Event::TurnedOff);
     let set = log.lock_set().take();
     if log.journal.is_open() {
         log.journal.close(CloseReason::Disabled(set.map(Box::new)));

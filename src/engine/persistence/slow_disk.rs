@@ -77,17 +77,11 @@ impl Aof {
         cx.observatory
             .latency
             .record("aof-write", cx.clock.unix_ms(), longest_ms, threshold);
-        if let Some((error, lost)) = log.take_back() {
+        if let Some(error) = log.take_back() {
             counters
                 .log_buffer
                 .set(shard.effects.len() as u64 + log.unwritten_bytes());
             counters.log_bytes.set(log.file_bytes());
-            if lost {
-                // The lost data is in the base file that follows, and the log is complete again only with it.
-                let errno = error.raw_os_error().unwrap_or(libc::EIO);
-                let status = &cx.observatory.snapshots.log;
-                status.sync_error.store(errno, Relaxed);
-            }
             self.append_failed(cx, shard, &error);
             return false;
         }

@@ -361,7 +361,8 @@ impl Following {
             return;
         };
         let executed = feed.applied;
-        let has_failed = |cx: &Context| cx.observatory.snapshots.log.write_error.load(Relaxed) != 0;
+        let has_failed =
+            |cx: &Context| cx.observatory.snapshots.log.health.summary().appends_fail();
         if feed.queued != Some(executed)
             && !has_failed(cx)
             && let Some(connection) = connections.get(feed.place.index as usize)

@@ -30,7 +30,7 @@ impl Rewriting {
             status.saves.cancel(purpose);
         }
         if self.give_up_cut() {
-            status.log.rewrites.abort();
+            status.log.abort_rewrite();
         }
         if status.log.on.load(Relaxed) {
             end_logs(cx, aof, held);

@@ -10,6 +10,7 @@ use crate::command::table::Registered;
 use crate::command::{admit, transactions};
 use crate::mesh::locks::Lock;
 use crate::net::{Awaited, Connection};
+use crate::persistence::Trouble;
 use crate::resp::ErrorReply;
 use crate::resp::request::KeyHash;
 use crate::resp::request::{Args, OwnedArgs};
@@ -93,9 +94,8 @@ impl Clients {
     pub(crate) fn update_gates(&mut self, cx: &mut Context) {
         cx.gates.busy = cx.scripting.is_busy();
         cx.journal_gates.is_on = cx.uses_journal();
+        cx.update_disk_trouble();
         let config = &cx.config;
-        let stops_writes = || config.stop_writes_on_bgsave_error && !config.save.is_empty();
-        cx.gates.trouble = cx.observatory.snapshots.trouble(stops_writes);
         cx.gates.lacks_replicas =
             config.min_replicas_to_write > 0 && cx.observatory.replication.lacks(config);
         let is_memory_full = cx.observatory.snapshots.saves.is_memory_full();
@@ -105,6 +105,19 @@ impl Clients {
                 self.retry(cx, Awaited::Pause);
             }
         }
+    }
+}
+
+impl Context {
+    /// Updates the disk error for which writes are refused.
+    #[inline]
+    pub(crate) fn update_disk_trouble(&mut self) {
+        let config = &self.config;
+        let stops_writes = || config.stop_writes_on_bgsave_error && !config.save.is_empty();
+        // The logs end a moment after `CONFIG SET appendonly no` has replied. Their errors must refuse no write meanwhile.
+        let applies = |trouble: &Trouble| config.appendonly || *trouble == Trouble::Snapshot;
+        let trouble = self.observatory.snapshots.trouble(stops_writes);
+        self.gates.trouble = trouble.filter(applies);
     }
 }
 

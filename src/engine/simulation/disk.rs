@@ -18,7 +18,9 @@ use crate::base::sim_sockets::File;
 use crate::config::{AppendFsync, Config};
 use crate::keyspace::Value;
 use crate::persistence::Status;
+use crate::persistence::aof::census::lacks_written_appends;
 use crate::persistence::aof::journal::format::{self, Tail};
+use crate::persistence::aof::journal::uncommitted;
 use crate::persistence::aof::log::Growing;
 use crate::persistence::aof::prefix;
 use crate::persistence::aof::reader::{Item, LogReader};
@@ -161,7 +163,7 @@ impl Disk {
             .next_base
             .take()
             .ok_or("a snapshot has begun by itself")?;
-        if status.log.rewrites.has_failed() {
+        if status.log.health.has_last_rewrite_failed() {
             return Err("the rewrite has failed".to_owned());
         }
         self.base = (Vec::new(), first);
@@ -176,12 +178,30 @@ impl Disk {
     }
 
     /// The ends that the latest journal gives to files, by their indexes. `recovery/power_tests.rs` covers torn commits.
-    fn tails(&self, files: usize) -> Verdict<BTreeMap<usize, Tail>> {
+    fn tails(&self, files: &[File]) -> Verdict<BTreeMap<usize, Tail>> {
         let ((journals, _), shards) = (self.journal.seen(), self.config.shards as usize);
-        for first in (0..files).step_by(shards).rev() {
+        for first in (0..files.len()).step_by(shards).rev() {
             if let [Some(a), Some(b)] = format::paths(&path_of(first)).map(|it| journals.get(&it)) {
                 let found = format::read([a, b], shards)?.ok_or("the journal is empty")?;
-                return Ok((first..).zip(found.tails).collect());
+                let synced_from = |shard: usize, offset: u64| {
+                    let file: &File = &files[first + shard];
+                    Ok(file.bytes[..file.synced]
+                        .get(offset as usize..)
+                        .unwrap_or_default())
+                };
+                let lengths = uncommitted::proven_lengths(&found, synced_from);
+                let mut tails = found.tails;
+                for (shard, length) in lengths
+                    .map_err(|error| error.to_string())?
+                    .into_iter()
+                    .enumerate()
+                {
+                    let bypassed = tails[shard].end() as usize..length as usize;
+                    tails[shard]
+                        .bytes
+                        .extend(files[first + shard].bytes.get(bypassed).unwrap_or_default());
+                }
+                return Ok((first..).zip(tails).collect());
             }
         }
         Ok(BTreeMap::new())
@@ -191,7 +211,7 @@ impl Disk {
     pub fn recover(&self, loses_power: bool, random: &mut Random) -> Verdict<Vec<Command>> {
         let (state, shards) = (self.world.state(), self.config.shards as usize);
         let (mut logs, mut surveys) = (Vec::new(), Vec::new());
-        let tails = self.tails(state.sockets.files.len())?;
+        let tails = self.tails(&state.sockets.files)?;
         for shard in 0..shards {
             let (mut survey, mut survivors) = (Survey::new(Reading::default()), Vec::new());
             for (index, file) in state
@@ -221,6 +241,10 @@ impl Disk {
             }
             logs.push(survivors);
             surveys.push(survey);
+        }
+        let censuses = surveys.iter().map(|survey| &survey.census);
+        if !loses_power && tails.is_empty() && lacks_written_appends(censuses) {
+            return Err("a crash of the process looks like a loss on the disk".to_owned());
         }
         let cut = match self.config.appendfsync {
             _ if !loses_power => CutTo::Ends,

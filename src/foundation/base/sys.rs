@@ -561,17 +561,22 @@ pub fn set_direct_io(file: &impl AsRawFd, is_direct: bool) -> io::Result<()> {
     }
 }
 
-/// Reserves the disk space for the first `bytes` of a file, if its file system can do that.
-/// False if the file system cannot reserve space.
-pub fn preallocate(file: &impl AsRawFd, bytes: u64) -> io::Result<bool> {
+/// The free space of the file system that has a file, in bytes; `None` if it does not say.
+pub fn free_bytes(file: &impl AsRawFd) -> Option<u64> {
     let mut system = MaybeUninit::<libc::statvfs>::zeroed();
     // SAFETY: the pointer is valid for the call, and zeros are a valid `statvfs`.
     let system = unsafe {
         libc::fstatvfs(file.as_raw_fd(), system.as_mut_ptr());
         system.assume_init()
     };
+    (system.f_blocks > 0).then(|| system.f_bavail.saturating_mul(system.f_frsize))
+}
+
+/// Reserves the disk space for the first `bytes` of a file, if its file system can do that.
+/// False if the file system cannot reserve space.
+pub fn preallocate(file: &impl AsRawFd, bytes: u64) -> io::Result<bool> {
     // A failing call would fill the disk first, which could make other processes' writes fail.
-    if system.f_blocks > 0 && system.f_bavail.saturating_mul(system.f_frsize) < bytes {
+    if free_bytes(file).is_some_and(|free| free < bytes) {
         return Err(io::Error::from_raw_os_error(libc::ENOSPC));
     }
     // SAFETY: the call takes no pointer.

@@ -13,15 +13,18 @@
 //! Unix time for point-in-time restore. A single log needs moments only for that, so it has at most one per millisecond.
 //!
 //! On a slow disk a thread writes ([`super::writer`]), and replies wait until their position is *written*.
-//! With `appendfsync always`, appends go through the journal (`log/journaled.rs`).
+//! What the disk refuses is kept for a retry (`log/unwritten.rs`). With `appendfsync always`, appends go through the journal (`log/journaled.rs`).
 
 mod dependencies;
 mod journaled;
 mod offsets;
+mod unwritten;
 
 pub use dependencies::{last_of_each_file, link_transaction, pending_positions};
 pub(super) use journaled::Handover;
+pub use unwritten::EarlierFiles;
 
+use std::collections::VecDeque;
 use std::fs;
 use std::io::{self, IoSlice, Write};
 use std::os::fd::{AsRawFd, RawFd};
@@ -35,7 +38,7 @@ use smallvec::SmallVec;
 use super::offsets::{OffsetWriter, Recorded};
 use super::order::{AppendOrder, Numbering, SEALED_BYTES_MIN, Ticket};
 use super::seal::Unsealed;
-use super::writer::{Deferred, Failure, Writer, length_of};
+use super::writer::{Deferred, Writer, length_of};
 use crate::base::background_drop;
 use crate::base::clock::{origin_unix_us, uptime_us};
 use crate::base::number::{format_i64, format_u64};
@@ -217,6 +220,8 @@ pub struct LogFile {
     gave_up: AtomicBool,
     /// What was not written never will be.
     lost: AtomicBool,
+    /// The bases of a rewrite have all its data, so it need not be completed.
+    is_replaced: AtomicBool,
     /// Cores that wait for a thread to write, a bit for each (modulo 64).
     waiting: AtomicU64,
     numbering: Option<Numbering>,
@@ -231,6 +236,7 @@ impl LogFile {
             synced: AtomicU64::new(synced),
             gave_up: AtomicBool::new(false),
             lost: AtomicBool::new(false),
+            is_replaced: AtomicBool::new(false),
             waiting: AtomicU64::new(0),
             numbering: None,
         }
@@ -284,6 +290,13 @@ impl LogFile {
         }
     }
 
+    /// Keeps an append in flight until the file is written up to `end`.
+    fn release_at(&self, end: u64, ticket: Option<Ticket>) {
+        if let Some((numbering, ticket)) = self.numbering.as_ref().zip(ticket) {
+            numbering.release_at(end, ticket);
+        }
+    }
+
     /// Returns the new length, which the caller publishes.
     fn write_pieces(&self, pieces: [&[u8]; 3], length: u64) -> io::Result<u64> {
         let end = length + length_of(pieces) as u64;
@@ -312,7 +325,7 @@ impl LogFile {
         if has {
             self.numbering
                 .iter()
-                .for_each(|it| it.release_up_to(u64::MAX));
+                .for_each(Numbering::stop_listing_queued);
         }
         self.gave_up.store(has, Ordering::SeqCst);
     }
@@ -320,6 +333,9 @@ impl LogFile {
     /// Notes that the file will not grow: later data is in another file, or lost.
     pub(super) fn ends_here(&self) {
         self.lost.store(true, Ordering::SeqCst);
+        if let Some(numbering) = &self.numbering {
+            numbering.release_up_to(u64::MAX);
+        }
     }
 
     /// Takes the set of cores that wait, as bits.
@@ -400,7 +416,7 @@ impl LogPosition {
 /// A shard's log.
 pub struct Log {
     file: Arc<LogFile>,
-    /// Bytes of whole commands in the file.
+    /// The length of the file with all appends, including those that are not written yet.
     length: u64,
     /// The ends of earlier files that may not be on disk yet.
     earlier: Vec<LogPosition>,
@@ -416,8 +432,8 @@ pub struct Log {
     slow: bool,
     /// A thread writes the log.
     deferred: Option<Box<Deferred>>,
-    /// Framed data that is appended before all else: an epoch marker, or what a thread could not write.
-    left: Vec<u8>,
+    /// Data that is written before all else.
+    unwritten: VecDeque<unwritten::Unwritten>,
     /// How long the disk must be quick before the core writes this log itself again, in milliseconds.
     calm_ms: i64,
     /// When the core last began to do so, in Unix milliseconds.
@@ -466,7 +482,7 @@ impl Log {
             retry_at: 0,
             slow: false,
             deferred: None,
-            left: Vec::new(),
+            unwritten: VecDeque::new(),
             calm_ms: CALM_MIN_MS,
             recovered_at: 0,
             unsealed: Unsealed::default(),
@@ -506,37 +522,40 @@ impl Log {
     }
 
     /// Appends whole commands, preceded by `second` if that is a new one. After an error the file is truncated to its old
-    /// length, if the disk allows it.
+    /// length, if the disk allows it, and the log keeps the commands for its next append.
     pub fn append(&mut self, bytes: &[u8], second: Option<i64>) -> io::Result<()> {
-        if !self.left.is_empty() {
-            let appended = self.file.append(&self.left, self.length);
-            self.file.give_up(appended.is_err());
-            appended?;
-            self.length += self.left.len() as u64;
-            self.left = Vec::new();
-        }
+        let earlier = match self.has_unwritten() {
+            true => self.write_unwritten(),
+            false => Ok(()),
+        };
         let mut frame = self.frame(bytes, second);
-        let end = self
-            .file
-            .write_pieces([&frame.before, bytes, &frame.behind], self.length);
-        self.file.release(frame.ticket.take());
-        self.file.written.store(end?, Ordering::Release);
-        self.take_over(frame, bytes.len());
-        Ok(())
+        let pieces = [&frame.before, bytes, &frame.behind];
+        match earlier.and_then(|()| self.file.write_pieces(pieces, self.length)) {
+            Ok(end) => {
+                self.file.release(frame.ticket.take());
+                self.file.written.store(end, Ordering::Release);
+                self.take_over(frame, bytes.len());
+                Ok(())
+            }
+            Err(error) => {
+                if !bytes.is_empty() {
+                    self.keep_unwritten(frame, bytes, true);
+                }
+                self.give_up_unwritten();
+                Err(error)
+            }
+        }
     }
 
     /// Adds an annotation and its seal, which the writer thread or the next append writes. No write error can separate the two.
     pub(super) fn queue_sealed(&mut self, line: &[u8]) {
         self.seal_next();
         // It has no number, because a log that the epoch does not include may take a lower one meanwhile.
-        let (frame, length) = (self.frame_with(line, None, false), self.length);
-        if self.is_deferred() {
-            return self.queue_frame(frame, line, Some(&[]));
+        let frame = self.frame_with(line, None, false);
+        match self.is_deferred() {
+            true => self.queue_frame(frame, line, Some(&[])),
+            false => self.keep_unwritten(frame, line, false),
         }
-        self.left
-            .extend([&frame.before, line, &frame.behind].concat());
-        self.take_over(frame, line.len());
-        self.length = length;
     }
 
     /// Updates the state after commands were appended, or given to the thread.
@@ -606,7 +625,8 @@ impl Log {
         if let Some(numbering) = self.file.numbering.as_ref().filter(|_| is_numbered) {
             let length = (bytes.len() + behind.len()) as u64;
             let begun = numbering.begin(number, length, |it| before.extend_from_slice(it));
-            (number, ticket) = (Some(begun.0), begun.1);
+            number = Some(begun.0);
+            ticket = Some(begun.1);
             self.seals |= length >= SEALED_BYTES_MIN;
         }
         let mut unsealed = self.unsealed.clone();
@@ -672,9 +692,8 @@ impl Log {
     fn queue_frame(&mut self, mut frame: Frame, bytes: &[u8], slots: Option<&[Slot]>) {
         let deferred = self.deferred.as_mut().expect("a thread writes");
         let pieces = [&frame.before, bytes, &frame.behind];
-        if let Some((numbering, ticket)) = self.file.numbering.as_ref().zip(frame.ticket.take()) {
-            numbering.release_at(self.length + length_of(pieces) as u64, ticket);
-        }
+        let end = self.length + length_of(pieces) as u64;
+        self.file.release_at(end, frame.ticket.take());
         deferred.push(&self.file, pieces, self.length, slots);
         self.take_over(frame, bytes.len());
     }
@@ -694,52 +713,11 @@ impl Log {
         false
     }
 
-    /// Takes back what the thread could not write, to append it before all else, and ends the thread. Returns the error, and
-    /// whether data was lost that belonged to an earlier file.
-    pub fn take_back(&mut self) -> Option<(io::Error, bool)> {
-        let deferred = self.deferred.as_ref()?;
-        let Failure { error, chunks } = deferred.writer.take_failure()?;
-        let mut lost = false;
-        for chunk in chunks {
-            if Arc::ptr_eq(&chunk.file, &self.file) {
-                if self.left.is_empty() {
-                    self.length = chunk.from;
-                }
-                self.left.extend_from_slice(&chunk.bytes);
-            } else {
-                chunk.file.ends_here();
-                lost = true;
-            }
-        }
-        self.deferred = None;
-        self.drop_reached();
-        Some((error, lost))
-    }
-
-    /// Whether data is queued for the next append.
-    pub fn has_left(&self) -> bool {
-        !self.left.is_empty()
-    }
-
-    /// Drops that data, which is in another file now.
-    pub fn drop_left(&mut self) {
-        if self.has_left() {
-            self.left = Vec::new();
-            self.file.ends_here();
-        }
-    }
-
     /// Waits until the thread has written everything, or has failed.
     pub fn drain(&self) {
         if let Some(deferred) = &self.deferred {
             deferred.writer.drain();
         }
-    }
-
-    /// Bytes that were given to a thread, or left by one, and are not written.
-    pub fn unwritten_bytes(&self) -> u64 {
-        let queued = self.deferred.as_ref().map_or(0, |one| one.writer.bytes());
-        queued + self.left.len() as u64
     }
 
     /// The longest write of the thread since the last call, in nanoseconds.
@@ -766,6 +744,11 @@ impl Log {
     /// Sets when an append may be tried again after a failure; zero after a success.
     pub fn retry_at(&mut self, at_ms: i64) {
         self.retry_at = at_ms;
+    }
+
+    /// Lets a failed append be tried again at once.
+    pub fn retry_now(&mut self) {
+        self.retry_at = self.retry_at.min(1);
     }
 
     /// Whether there is a file to write to.
@@ -802,7 +785,7 @@ impl Log {
     pub fn position(&self) -> LogPosition {
         LogPosition {
             file: self.file.clone(),
-            to: self.length + self.left.len() as u64,
+            to: self.length,
             need: Need::Synced,
         }
     }
@@ -810,11 +793,6 @@ impl Log {
     /// Whether a file before the current one is not completely on disk.
     pub(super) fn has_unsynced_earlier_file(&self) -> bool {
         !self.earlier.iter().all(LogPosition::is_synced)
-    }
-
-    /// Size of the current file.
-    pub fn file_bytes(&self) -> u64 {
-        self.length
     }
 }
 
@@ -865,8 +843,32 @@ mod tests {
         assert!(log.append(b"twenty bytes of text", None).is_err());
         assert_eq!(file.0.lock().unwrap().0, b"twenty bytes of text");
         assert_eq!(log.file_bytes(), 20);
+        file.0.lock().unwrap().1 = 50;
         log.append(b"ten bytes.", None).unwrap();
-        assert_eq!(log.file_bytes(), 30);
+        assert_eq!(log.file_bytes(), 50, "the failed append is repeated first");
+    }
+
+    #[test]
+    fn a_failed_append_completes_its_own_file_unless_a_rewrite_has_replaced_that() {
+        for has_rewrite_succeeded in [false, true] {
+            let (old, mut log) = narrow(0);
+            assert!(log.append(b"old", None).is_err());
+            let mut earlier = EarlierFiles::default();
+            earlier.add(&log);
+            let (new, _) = narrow(100);
+            log.switch_to(Box::new(new.clone()));
+            assert!(log.append(b"new", None).is_err());
+            assert_eq!(new.0.lock().unwrap().0, b"", "the order is kept");
+            match has_rewrite_succeeded {
+                true => earlier.mark_replaced(),
+                false => old.0.lock().unwrap().1 = 100,
+            }
+            log.append(b"", None).unwrap();
+            let expected: &[u8] = if has_rewrite_succeeded { b"" } else { b"old" };
+            assert_eq!(old.0.lock().unwrap().0, expected);
+            assert_eq!(new.0.lock().unwrap().0, b"new");
+            assert!(!log.has_unwritten());
+        }
     }
 
     #[test]

@@ -20,8 +20,8 @@
 //! end 9d5c0b2f6a1e4477
 //! ```
 //!
-//! While the logs are incomplete without the [journal](super::journal), the third line is `fsync journal`. The version is then 4, which
-//! earlier releases refuse. So it is until a clean stop if there are several shards: their logs may contain loans (`effect/loan.rs`),
+//! While the logs are incomplete without the [journal](super::journal), the third line is `fsync journal`. The version is then 5, which
+//! releases that cannot read that journal refuse. It is 4 until a clean stop if there are several shards: their logs may contain loans (`effect/loan.rs`),
 //! and an earlier release would truncate the logs before it finds one.
 //!
 //! Earlier versions can be read too. Version 2 differs only in the annotations of its logs ([`super::annotation`]). Version 1 also
@@ -42,6 +42,7 @@ pub const NAME: &str = "slotwise.manifest";
 /// The default of `appendfilename`.
 const USUAL_PREFIX: &str = "appendonly.aof";
 const HEADER: &str = "slotwise-manifest 3";
+const HEADER_WITH_JOURNAL: &str = "slotwise-manifest 5";
 const HEADER_IN_USE: &str = "slotwise-manifest 4";
 const HEADER_OF_VERSION_2: &str = "slotwise-manifest 2";
 const HEADER_OF_VERSION_1: &str = "slotwise-manifest 1";
@@ -243,7 +244,9 @@ impl Manifest {
     /// The text of the file.
     pub fn to_text(&self) -> String {
         let is_sharded = self.generations.iter().any(|it| it.shards > 1);
-        let header = if self.has_journal || is_sharded && !self.boot.is_empty() {
+        let header = if self.has_journal {
+            HEADER_WITH_JOURNAL
+        } else if is_sharded && !self.boot.is_empty() {
             HEADER_IN_USE
         } else {
             HEADER
@@ -310,7 +313,7 @@ impl Manifest {
             return Err(wrong(body.len(), reason));
         }
         let is_version_1 = match body.first().map(|line| line.trim_end()) {
-            Some(HEADER_IN_USE | HEADER | HEADER_OF_VERSION_2) => false,
+            Some(HEADER_WITH_JOURNAL | HEADER_IN_USE | HEADER | HEADER_OF_VERSION_2) => false,
             Some(HEADER_OF_VERSION_1) => true,
             _ => return Err(wrong(0, "not a manifest, or an unsupported version")),
         };

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::io::{self, Read, Take};
 
-use super::order::{AppendHeader, IN_FLIGHT_MAX, SEALED_BYTES_MIN};
+use super::order::{AppendHeader, SEALED_BYTES_MIN};
 use super::reader::{Item, LogProblem, LogReader};
 use super::recovery::{CutTo, Position, Survey};
 use crate::effect::SEAL_MARK;
@@ -49,7 +49,9 @@ impl<'a> Appends<'a> {
         Ok(Appends {
             open,
             shard,
-            reader: LogReader::new(input.take(bytes), from.offset).strict(),
+            reader: LogReader::new(input.take(bytes), from.offset)
+                .strict()
+                .skipping_large_commands(),
             file: from.file,
             end,
             header: AppendHeader {
@@ -132,11 +134,10 @@ pub fn extend(surveys: &[Survey], cut: CutTo, open: Open<'_>) -> io::Result<CutT
             let gap = (reached..number)
                 .map(|it| it + 1)
                 .filter(|it| begins_file || *it < number);
-            missing.extend(gap.take(IN_FLIGHT_MAX + 1));
+            missing.extend(gap.take(log.header.in_flight.len() + 1));
         }
-        if missing.len() > IN_FLIGHT_MAX
-            || !missing.iter().all(|it| log.header.in_flight.contains(it))
-        {
+        let was_in_flight = |number: &u64| log.header.in_flight.contains(number);
+        if !missing.iter().all(was_in_flight) {
             break;
         }
         (reached, keep[shard]) = (reached.max(number), log.position());

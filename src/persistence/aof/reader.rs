@@ -1,6 +1,12 @@
 //! Reads a log: commands and annotations with their offsets, and at the end whether the log is complete.
 
+mod skip;
+mod spare;
+
+pub use spare::SpareBuffer;
+
 use std::io::{self, Read};
+use std::sync::Arc;
 
 use crate::effect::SEAL_MARK;
 use crate::resp::parser::{Limits, Parsed, Parser};
@@ -12,6 +18,8 @@ use super::seal::Unsealed;
 const CHUNK: usize = 128 * 1024;
 /// A larger buffer is released after its command, since the thread may then wait for other logs.
 const KEPT_BYTES_MAX: usize = 1 << 20;
+/// From this size on, a reader that needs no arguments skips a command.
+const SKIPPED_BYTES_MIN: usize = 2 * CHUNK;
 /// The longest annotation line that Redis's own reader takes.
 const ANNOTATION_MAX: usize = 1024;
 
@@ -32,6 +40,15 @@ pub enum LogProblem {
     },
     /// The disk reported an error.
     Disk(io::Error),
+}
+
+impl LogProblem {
+    fn without_line_end(offset: u64) -> Self {
+        LogProblem::Malformed {
+            offset,
+            reason: "an argument without a terminating CRLF".to_owned(),
+        }
+    }
 }
 
 impl std::fmt::Display for LogProblem {
@@ -66,8 +83,11 @@ pub struct LogReader<R> {
     parser: Parser,
     spans: Vec<Span>,
     ended: bool,
-    /// Check that every argument ends with a line end and that no annotation contains a zero, which Redis does not check.
+    /// Check that there is no zero in the line end of an argument or in an annotation, which Redis does not check.
     strict: bool,
+    skips_large_commands: bool,
+    /// Where a buffer for large commands comes from, and goes to.
+    spare: Option<Arc<SpareBuffer>>,
     /// The bytes since the last seal, and where that ended.
     unsealed: Unsealed,
     sealed_to: u64,
@@ -85,6 +105,8 @@ impl<R: Read> LogReader<R> {
             spans: Vec::new(),
             ended: false,
             strict: false,
+            skips_large_commands: false,
+            spare: None,
             unsealed: Unsealed::default(),
             sealed_to: offset,
         }
@@ -96,6 +118,25 @@ impl<R: Read> LogReader<R> {
     pub fn strict(self) -> Self {
         LogReader {
             strict: true,
+            ..self
+        }
+    }
+
+    /// The same for a caller that only follows the structure of the log. A large command takes no memory then, and is returned as one
+    /// with an empty name and no arguments.
+    #[must_use]
+    pub fn skipping_large_commands(self) -> Self {
+        LogReader {
+            skips_large_commands: true,
+            ..self
+        }
+    }
+
+    /// The same with a buffer for large commands that other readers use too.
+    #[must_use]
+    pub fn sharing(self, spare: Arc<SpareBuffer>) -> Self {
+        LogReader {
+            spare: Some(spare),
             ..self
         }
     }
@@ -125,7 +166,11 @@ impl<R: Read> LogReader<R> {
         let mut announced = KEPT_BYTES_MAX / 2;
         self.spans.clear();
         if self.at > KEPT_BYTES_MAX.max(self.buffer.len() / 2) {
-            self.buffer = self.buffer[self.at..].to_vec();
+            let rest = self.buffer[self.at..].to_vec();
+            let large = std::mem::replace(&mut self.buffer, rest);
+            if let Some(spare) = &self.spare {
+                spare.put(large);
+            }
             self.base += std::mem::take(&mut self.at) as u64;
         }
         // Keep offsets within the buffer, since the returned item may borrow from it only at the very end.
@@ -155,12 +200,9 @@ impl<R: Read> LogReader<R> {
                             });
                         }
                         Parsed::Request(_)
-                            if self.strict && !ends_lines(&self.buffer, &self.spans) =>
+                            if self.strict && has_zeroed_line_end(&self.buffer, &self.spans) =>
                         {
-                            return Err(LogProblem::Malformed {
-                                offset,
-                                reason: "an argument without a terminating CRLF".to_owned(),
-                            });
+                            return Err(LogProblem::without_line_end(offset));
                         }
                         Parsed::Request(length) => {
                             self.at += length;
@@ -179,9 +221,22 @@ impl<R: Read> LogReader<R> {
                         }
                         Parsed::Incomplete { missing } => {
                             let bytes = (self.buffer.len() - start).saturating_add(missing);
+                            if self.skips_large_commands && bytes >= SKIPPED_BYTES_MIN {
+                                self.parser = Parser::default();
+                                self.skip_command()?;
+                                const NO_NAME: &[Span] = &[Span {
+                                    start: 0,
+                                    length: 0,
+                                }];
+                                let args = Args::new(&[], NO_NAME, Caller::default());
+                                return Ok(Some(Item::Command(args)));
+                            }
                             if bytes / 2 > announced {
                                 announced = bytes;
                                 on_large(bytes as u64);
+                                if let Some(spare) = &self.spare {
+                                    spare.take_for(&mut self.buffer);
+                                }
                             }
                         }
                     }
@@ -265,22 +320,29 @@ impl<R: Read> LogReader<R> {
             }
         };
         self.buffer.truncate(held + got);
+        if let Some(spare) = &self.spare {
+            spare.on_read(got);
+        }
         self.ended = got == 0;
         Ok(got > 0)
     }
 }
 
-/// Whether each argument is followed by a line end.
-fn ends_lines(bytes: &[u8], spans: &[Span]) -> bool {
-    spans.iter().all(|span| {
+/// Whether the line end of an argument contains a zero, as a sector does that has never reached the disk.
+fn has_zeroed_line_end(bytes: &[u8], spans: &[Span]) -> bool {
+    spans.iter().any(|span| {
         let end = span.start as usize + span.length as usize;
-        bytes.get(end..end + 2) == Some(b"\r\n")
+        bytes
+            .get(end..end + 2)
+            .is_none_or(|line_end| line_end.contains(&0))
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::random::Random;
+    use crate::resp::request::write_parts;
 
     const TEXT: &[u8] = b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n#TS:17\r\n*1\r\n$5\r\nMULTI\r\n#TX:5 0,1\r\n*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2\r\n\r\n\r\n";
 
@@ -370,6 +432,64 @@ mod tests {
                 }
                 Some(other) => panic!("{length}: {other}"),
             }
+        }
+    }
+
+    /// A sealed log with a command of many arguments and one with a long value, both large, between small ones.
+    fn with_large_commands() -> Vec<u8> {
+        let mut log = TEXT.to_vec();
+        let value = vec![b'v'; 3 * KEPT_BYTES_MAX];
+        let many = std::iter::repeat_n(&b"element"[..], SKIPPED_BYTES_MIN / 4);
+        write_parts(&mut log, many.len(), many);
+        write_parts(&mut log, 3, [&b"SET"[..], b"k", &value].into_iter());
+        log.extend_from_slice(TEXT);
+        let mut unsealed = Unsealed::default();
+        unsealed.update(&log);
+        unsealed.seal(&mut log);
+        log
+    }
+
+    #[test]
+    fn skipping_large_commands_finds_the_same_offsets_and_the_same_damage() {
+        let outline = |reader: LogReader<&[u8]>| {
+            let (items, problem) = read_all(reader.strict());
+            let offsets: Vec<u64> = items.iter().map(|(offset, _)| *offset).collect();
+            let end = problem.map(|problem| match problem {
+                LogProblem::Truncated { offset } => ("truncated", offset),
+                LogProblem::Malformed { offset, .. } => ("malformed", offset),
+                LogProblem::Disk(error) => panic!("{error}"),
+            });
+            (offsets, end)
+        };
+        let whole = with_large_commands();
+        let skipped = read_all(LogReader::new(&whole[..], 0).skipping_large_commands());
+        assert_eq!(skipped.0.iter().filter(|item| item.1.is_empty()).count(), 2);
+        let mut random = Random::new(1);
+        for _ in 0..20 {
+            let mut log = whole.clone();
+            let at = random.below(2 * KEPT_BYTES_MAX as u64) as usize;
+            match random.below(3) {
+                0 => log.truncate(at),
+                1 => log[at..at + 512].fill(0),
+                _ => {}
+            }
+            let skipping = LogReader::new(&log[..], 0).skipping_large_commands();
+            assert_eq!(
+                outline(skipping),
+                outline(LogReader::new(&log[..], 0)),
+                "{at}"
+            );
+        }
+    }
+
+    #[test]
+    fn readers_that_share_a_buffer_read_the_same_commands() {
+        let log = with_large_commands();
+        let expected = read_all(LogReader::new(&log[..], 0)).0;
+        let spare = Arc::new(SpareBuffer::default());
+        for _ in 0..3 {
+            let (items, problem) = read_all(LogReader::new(&log[..], 0).sharing(spare.clone()));
+            assert!(problem.is_none() && items == expected);
         }
     }
 

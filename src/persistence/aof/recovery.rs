@@ -5,8 +5,8 @@
 //! that was acknowledged, because a reply waits for all parts of the transactions before it. Dropping something may leave
 //! another transaction incomplete, so this is repeated until nothing changes.
 //!
-//! After a power loss under a relaxed fsync policy the logs may also end at different times. Then all are cut to the last
-//! complete *epoch* ([`super::epoch`]): each log at its last marker that is not later than that epoch.
+//! If the disk has lost unsynced data, as in a power failure, the logs may also end at different times ([`super::census`] tells).
+//! Then all are cut to the last complete *epoch* ([`super::epoch`]): each log at its last marker that is not later than that epoch.
 //! [`super::prefix`] then adds the later appends that are provably consistent. Under
 //! `always` the journal leaves the logs as after a process crash. Without it, as in earlier versions, what follows the last seal is dropped.
 //!
@@ -14,12 +14,11 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io::Read;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::annotation::{EpochMarker, TransactionMark, number_after};
+use super::census::Census;
 use super::order::{AppendHeader, SEALED_BYTES_MIN};
 use super::reader::{Item, LogProblem, LogReader};
-use crate::base::allocator;
 use crate::effect::{MOMENT_MARK, SEAL_MARK};
 use crate::resp::request::Args;
 
@@ -62,7 +61,9 @@ struct Epoch {
 /// How a log is read.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Reading {
-    /// After a power loss: read with [`LogReader::strict`].
+    /// Show large commands to the examiner too. Otherwise they are skipped, and take no memory.
+    pub examines: bool,
+    /// After a crash: read with [`LogReader::strict`].
     pub strict: bool,
     /// Remember all epochs: the other logs may have later ones, if this log was damaged long ago.
     pub all_epochs: bool,
@@ -95,28 +96,8 @@ pub struct Survey {
     short_append: Position,
     /// The greatest number seen.
     pub number_max: u64,
-    /// Whether the appends have numbers, which those of earlier versions lack.
-    pub is_numbered: bool,
-}
-
-/// The right to hold a large command. The logs are surveyed in parallel, and their buffers must not add up.
-struct LargeCommand {
-    _lock: MutexGuard<'static, ()>,
-}
-
-impl LargeCommand {
-    fn begin() -> Self {
-        static LOCK: Mutex<()> = Mutex::new(());
-        let _lock = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        LargeCommand { _lock }
-    }
-}
-
-impl Drop for LargeCommand {
-    /// The allocator would keep the freed buffer for this thread.
-    fn drop(&mut self) {
-        allocator::purge();
-    }
+    /// The numbered appends, which logs of earlier versions lack.
+    pub census: Census,
 }
 
 /// A unit that is being read.
@@ -187,10 +168,12 @@ impl Survey {
         input: impl Read,
         examine: &mut dyn FnMut(&Args<'_>) -> Result<(), String>,
     ) -> Result<bool, LogProblem> {
-        let mut large = None; // dropped after the reader
         let mut reader = LogReader::new(input, 0);
         if self.reading.strict {
             reader = reader.strict();
+        }
+        if !self.reading.examines {
+            reader = reader.skipping_large_commands();
         }
         // The moments in a file count from the server's start.
         let (mut moment, mut append) = (0, 0);
@@ -206,12 +189,8 @@ impl Survey {
                 file,
                 offset: reader.offset(),
             };
-            let mut previous = large.take();
-            let item = reader.next_item_with(|_| {
-                large.get_or_insert_with(|| previous.take().unwrap_or_else(LargeCommand::begin));
-            });
-            drop(previous); // the reader has released its buffer
-            match item {
+            self.census.on_readable(at);
+            match reader.next_item() {
                 Ok(None) => return Ok(unit.from.is_none()),
                 Err(LogProblem::Truncated { .. }) => return Ok(false),
                 Err(LogProblem::Malformed { offset, reason }) => {
@@ -232,14 +211,17 @@ impl Survey {
                         self.moment = Some(moment);
                         self.unsealed_moment.get_or_insert(moment);
                     } else if let Some(header) = AppendHeader::parse(text, append) {
-                        (append, self.is_numbered) = (header.number, true);
+                        append = header.number;
                         short_append_end = (header.bytes < SEALED_BYTES_MIN)
                             .then(|| reader.offset() + header.bytes);
+                        let offset = reader.offset();
+                        self.census.on_header(header, Position { file, offset });
                     } else if let Some(marker) = EpochMarker::parse(text) {
                         self.number_max = self.number_max.max(marker.number);
                         marked = Some(marker);
                     } else if text.starts_with(SEAL_MARK) {
                         self.sealed.offset = reader.offset();
+                        self.census.on_seal(at, self.sealed);
                         self.unsealed_moment = None;
                         if let Some(marker) = marked.take() {
                             self.on_epoch(marker, append);
@@ -248,6 +230,8 @@ impl Survey {
                         unit.from.get_or_insert(at);
                         unit.part = Some(part);
                         continue;
+                    } else {
+                        self.census.on_annotation(text);
                     }
                 }
                 Ok(Some(Item::Command(args))) => {

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64};
+use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64};
 
 use super::manifest::{self, Durability, Manifest};
 use super::retention::Limits;
@@ -18,10 +18,6 @@ use crate::persistence::file::{Disk, Output, RealDisk, opened};
 
 /// Numbers that one run of the server may use for its transactions and epochs.
 pub const NUMBERS_OF_A_RUN: u64 = 1 << 40;
-/// After this many failures in a row, automatic rewrites are delayed (Redis: AOF_REWRITE_LIMITE_THRESHOLD).
-const FAILURES_AT_ONCE: u64 = 3;
-/// The longest delay, in seconds.
-pub const WAIT_MAX_S: u64 = 3600;
 
 const IDLE: u8 = 0;
 const SCHEDULED: u8 = 1;
@@ -38,9 +34,6 @@ pub struct Rewrites {
     began_at: AtomicI64,
     /// Seconds that the last one took, plus one: zero means there was none.
     took: AtomicI64,
-    /// The last one failed.
-    failed: AtomicBool,
-    failures: AtomicU64,
     /// Number of rewrites since the start.
     pub begun: AtomicU64,
 }
@@ -93,28 +86,16 @@ impl Rewrites {
         self.begun.fetch_add(1, Relaxed);
     }
 
-    /// Notes that the rewrite has ended. Its results must be published first, since clients act on this.
-    pub fn end(&self, now_ms: i64, is_well: bool) {
+    /// Notes that the rewrite has ended.
+    pub(super) fn end(&self, now_ms: i64) {
         let seconds = now_ms / 1000 - self.began_at.load(Relaxed);
         self.took.store(seconds + 1, Relaxed);
-        self.failed.store(!is_well, Relaxed);
-        if is_well {
-            self.failures.store(0, Relaxed);
-        } else {
-            self.failures.fetch_add(1, Relaxed);
-        }
         self.leave_running_state();
     }
 
-    fn leave_running_state(&self) {
+    pub(super) fn leave_running_state(&self) {
         let next = |state| Some(if state == REPEATING { SCHEDULED } else { IDLE });
         let _ = self.state.fetch_update(Release, Relaxed, next); // `next` accepts every state
-    }
-
-    /// Notes that the rewrite was aborted. As in Redis, that is not a failure.
-    pub fn abort(&self) {
-        self.failures.store(0, Relaxed);
-        self.leave_running_state();
     }
 
     /// Whether a rewrite is running, or begins at once.
@@ -133,31 +114,6 @@ impl Rewrites {
     /// Seconds that the last one took; -1 before the first.
     pub fn last_seconds(&self) -> i64 {
         self.took.load(Relaxed) - 1
-    }
-
-    /// Whether the last one failed.
-    pub fn has_failed(&self) -> bool {
-        self.failed.load(Relaxed)
-    }
-
-    /// Failures since the last success.
-    pub fn failures(&self) -> u64 {
-        self.failures.load(Relaxed)
-    }
-
-    /// Whether an automatic rewrite may begin: after some failures in a row the delay grows each time, up to `longest_s`.
-    pub fn may_try(&self, now_ms: i64, longest_s: u64) -> bool {
-        let failures = self.failures();
-        if failures == 0 {
-            return true;
-        }
-        let beyond = failures.saturating_sub(FAILURES_AT_ONCE).min(6);
-        let wait = if failures < FAILURES_AT_ONCE {
-            5
-        } else {
-            (60 << beyond).min(longest_s)
-        };
-        now_ms / 1000 - self.began_at.load(Relaxed) >= wait as i64
     }
 }
 
@@ -187,9 +143,12 @@ fn prepare_files(status: &Status, config: &Config, shards: usize) -> io::Result<
         if set.has_moved() {
             set.lies_beside(taken::beside(config));
         }
-        let rewrite = match status.log.on.load(Relaxed) {
+        // After a failed fsync, rewrites are repeated every few seconds. Their files must not pile up in the manifest.
+        let health = &status.log.health;
+        let is_repeated_repair = health.summary().needs_rewrite() && health.rewrite_failures() > 0;
+        let rewrite = match status.log.on.load(Relaxed) && !is_repeated_repair {
             true => set.prepare()?,
-            // New logs must not continue these files, which lack the writes since their bases.
+            // New logs must not continue these files, which lack writes.
             false => set.begin_anew(shards)?,
         };
         if set.is_beginning() {
@@ -271,7 +230,7 @@ impl Consumer for Bases {
     }
 
     fn abandon(&mut self) {
-        if let (Some(set), Some(rewrite)) = (&*self.status.log.lock_set(), &self.rewrite) {
+        if let (Some(set), Some(rewrite)) = (&mut *self.status.log.lock_set(), &self.rewrite) {
             set.abandon(rewrite);
         }
     }

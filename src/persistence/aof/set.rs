@@ -18,6 +18,7 @@ use super::hold::Held;
 use super::journal::{self, Replay};
 use super::log::Growing;
 use super::manifest::{self, Durability, FileEntry, FileKind, Generation, Manifest, Taken};
+use super::pending::PendingChanges;
 use crate::persistence::file::{self, Disk};
 use crate::persistence::parts;
 
@@ -43,7 +44,7 @@ pub struct Set {
     /// The first of the logs that have a journal.
     journaled_log: Option<PathBuf>,
     /// What recovery could not change on a full disk. Until it has, the manifest on disk has to stay.
-    pending_replay: RefCell<Option<Replay>>,
+    pending: RefCell<PendingChanges>,
 }
 
 /// Files that will replace all present ones.
@@ -76,7 +77,7 @@ impl Set {
             late: Vec::new(),
             others: Vec::new(),
             journaled_log: None,
-            pending_replay: RefCell::default(),
+            pending: RefCell::default(),
         }
     }
 
@@ -86,13 +87,13 @@ impl Set {
     }
 
     /// Takes over the changes that recovery could not make.
-    pub fn replay_later(&mut self, replay: Option<Replay>) {
-        self.pending_replay = replay.into();
+    pub fn apply_later(&mut self, changes: PendingChanges) {
+        self.pending = changes.into();
     }
 
     /// Whether the logs still lack these changes.
-    pub fn has_pending_replay(&self) -> bool {
-        self.pending_replay.borrow().is_some()
+    pub fn has_pending_changes(&self) -> bool {
+        !self.pending.borrow().is_empty()
     }
 
     /// Removes any journal of these files.
@@ -137,7 +138,8 @@ impl Set {
             .map(|shard| self.name(number, shard, 1, FileKind::Incremental))
             .collect();
         self.strays.extend(names.iter().cloned());
-        self.rewrite_into(number, names)
+        self.rewrite_into(number, names.clone())
+            .inspect_err(|_| self.remove_strays(names))
     }
 
     /// At the start of the server: creates the files that the shards write to, and removes those of earlier runs that wrote nothing.
@@ -165,7 +167,7 @@ impl Set {
 
     /// Unlists the generations whose files are all empty. The first stays, to show where the set begins if the manifest is lost.
     fn take_empty_generations(&mut self) -> Vec<Generation> {
-        if self.has_pending_replay()
+        if self.has_pending_changes()
             || !self.others.is_empty()
             || self.manifest.generations.is_empty()
         {
@@ -261,7 +263,8 @@ impl Set {
         self.beginning = None;
         if rewrite.retains
             && !(was_rewritten && has_journal)
-            && let Err(error) = Replay::read(&self.directory, &old, true).and_then(|it| it.apply())
+            && let Err(error) =
+                Replay::read(&self.directory, &old).and_then(|replay| replay.apply())
         {
             log::warn!("The retained AOF files lack the writes in their journal: {error}");
         }
@@ -274,10 +277,23 @@ impl Set {
         Ok(())
     }
 
-    /// A rewrite has failed: removes its bases. The files that shards have continued in stay part of the set.
-    pub fn abandon(&self, rewrite: &Rewrite) {
+    /// A rewrite has failed: removes its bases. The files that shards have continued in stay, if they are part of the set.
+    pub fn abandon(&mut self, rewrite: &Rewrite) {
         for base in &rewrite.bases {
             let _ = self.disk.remove(base); // it may never have been created
+        }
+        let logs = rewrite.generation.files.iter();
+        self.remove_strays(logs.map(|file| file.name.clone()).collect());
+    }
+
+    /// Removes those of these files that no manifest can list any more, since the next attempt creates others.
+    fn remove_strays(&mut self, names: Vec<String>) {
+        let removed: Vec<String> = self
+            .strays
+            .extract_if(.., |name| names.contains(name))
+            .collect();
+        for name in removed {
+            self.remove_old(&self.path(&name));
         }
     }
 
@@ -364,11 +380,7 @@ impl Set {
     }
 
     fn publish_in(&self, directory: &Path, manifest: &Manifest) -> io::Result<()> {
-        self.pending_replay
-            .borrow()
-            .iter()
-            .try_for_each(Replay::apply)?;
-        self.pending_replay.take();
+        self.pending.borrow_mut().apply()?;
         let text = manifest.to_text();
         let name = manifest::name_of(&self.prefix);
         // Servers that share the directory may have the same process number, if each runs in its own container.

@@ -2,12 +2,11 @@
 //!
 //! One value for the whole server, like the one for snapshots.
 
-use std::sync::atomic::{
-    AtomicBool, AtomicI32, AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed,
-};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::epoch::DirtyShards;
+use super::health::{Event, Health};
 use super::incomplete::IncompleteMarker;
 use super::journal::Journal;
 use super::order::AppendOrder;
@@ -25,6 +24,8 @@ pub struct LogStatus {
     pub was_truncated: AtomicBool,
     /// Startup has found a log that ends within a command or a transaction.
     pub was_torn: AtomicBool,
+    /// Startup has found that the disk has lost appends which the previous run had written.
+    pub had_lost_appends: AtomicBool,
     /// Tells the next start that an append has failed.
     pub incomplete_marker: IncompleteMarker,
     /// Replies wait for the disk, as configured now.
@@ -41,12 +42,8 @@ pub struct LogStatus {
     set: Mutex<Option<Set>>,
     /// The next number for a transaction over several shards, or for an epoch.
     next_number: AtomicU64,
-    /// The errno of the last write; zero if it succeeded.
-    pub write_error: AtomicI32,
-    /// The errno of a failed sync; zero if none has failed since the last complete set was written.
-    pub sync_error: AtomicI32,
-    /// The error is that the disk was full at the start. All acknowledged data is served and on disk.
-    pub lacks_room: AtomicBool,
+    /// What has failed, and what follows from that.
+    pub health: Health,
     /// In a cluster: the health check has found the disk stalled.
     pub is_stalled: AtomicBool,
     /// The state of rewriting.
@@ -109,8 +106,22 @@ impl LogStatus {
     /// Why write commands are refused, if they are: an errno.
     #[inline]
     pub fn trouble(&self) -> Option<i32> {
-        let error = |of: &AtomicI32| Some(of.load(Relaxed)).filter(|&error| error != 0);
-        error(&self.write_error).or_else(|| error(&self.sync_error))
+        self.health.summary().error()
+    }
+
+    /// Ends the running rewrite. Its results must be published first, since clients act on this.
+    pub fn end_rewrite(&self, now_ms: i64, has_succeeded: bool) {
+        self.health.report(match has_succeeded {
+            true => Event::RewriteSucceeded,
+            false => Event::RewriteFailed(now_ms),
+        });
+        self.rewrites.end(now_ms);
+    }
+
+    /// Notes that the running rewrite was cancelled.
+    pub fn abort_rewrite(&self) {
+        self.health.report(Event::RewriteAborted);
+        self.rewrites.leave_running_state();
     }
 }
 

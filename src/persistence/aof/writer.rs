@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed, Ordering::SeqCst, fence};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use super::health::{AppendFailure, Appender, Event};
 use super::log::{LogFile, is_slow};
 use crate::base::accounting::usable_bytes;
 use crate::base::affinity::Helper;
@@ -219,7 +220,12 @@ impl Writer {
         let errno = error.raw_os_error().unwrap_or(libc::EIO);
         let queue = self.queue();
         if !queue.ended {
-            self.status.log.write_error.store(errno, Relaxed);
+            let failure = AppendFailure {
+                errno,
+                has_acknowledged_writes: true,
+            };
+            let event = Event::AppendFailed(Appender::Log(self.shard), failure);
+            self.status.log.health.report(event);
         }
         drop(queue); // the disk is slow, and cores take this lock
         self.status.log.incomplete_marker.create();
@@ -523,18 +529,18 @@ mod tests {
         log.hand_on(b" no.", None, None);
         let waits = log.position();
         assert!(unwritten(&mut log).is_empty(), "nobody waits for it");
-        let (error, lost) = log.take_back().unwrap();
-        assert!(error.raw_os_error() == Some(28) && !lost && log.has_left());
+        let error = log.take_back().unwrap();
+        assert!(error.raw_os_error() == Some(28) && log.has_unwritten());
         assert!(!log.is_deferred() && log.file_bytes() == 0);
         assert!(log.append(b" Next.", None).is_err());
         assert_eq!(content(&file), b"");
-        log.append(b" Next.", None).unwrap();
+        log.append(b"", None).unwrap();
         assert_eq!(content(&file), b"lost? no. Next.");
         assert!(!waits.is_synced() && waits.file.written_of(waits.to) == waits.to);
     }
 
     #[test]
-    fn what_belonged_into_a_file_before_is_lost_and_said_to_be() {
+    fn what_a_thread_cannot_write_to_an_earlier_file_is_appended_to_that_file() {
         let status = status();
         let (file, mut log) = deferred(&status, 1000);
         file.failures.store(1, SeqCst);
@@ -546,9 +552,9 @@ mod tests {
         log.hand_on(b"new", None, None);
         drop(stopped);
         log.drain();
-        let (_, lost) = log.take_back().unwrap();
-        assert!(lost && log.has_left());
+        assert!(log.take_back().is_some() && log.has_unwritten());
         log.append(b"", None).unwrap();
+        assert_eq!(content(&file), b"old");
         assert_eq!(content(&next), b"new");
         old.file.sync_now(old.to).unwrap();
         assert!(old.is_synced(), "nobody waits for ever");
@@ -562,7 +568,7 @@ mod tests {
     }
 
     /// A log through slow and quick times, failures and changes of the file: no position is reached before the file is written
-    /// up to it, and in the end all files contain what was given to them, except for data reported as lost.
+    /// up to it, and in the end all files contain what was given to them.
     fn model(seed: u64) {
         let mut random = Random::new(seed);
         let status = status();
@@ -570,12 +576,11 @@ mod tests {
         let mut log = Log::new(Box::new(file.clone()), 0);
         let mut files = vec![(file.clone(), Vec::new())];
         let mut positions: Vec<(LogPosition, Arc<Slow>)> = Vec::new();
-        let mut fails = false;
         let mut now = 0;
         for step in 0..200u64 {
             now += 1000;
             match random.below(12) {
-                0 if !log.is_deferred() && !log.has_left() => {
+                0 if !log.is_deferred() && !log.has_unwritten() => {
                     log.defer(Writer::start(&status, 0, 1).unwrap(), now);
                 }
                 1 => {
@@ -583,9 +588,8 @@ mod tests {
                 }
                 2 if log.is_deferred() && random.below(4) == 0 => {
                     file.failures.store(1, SeqCst);
-                    fails = true;
                 }
-                3 if random.below(3) == 0 && !log.has_left() && !fails => {
+                3 if random.below(3) == 0 => {
                     file = Arc::new(Slow::default());
                     log.switch_to(Box::new(file.clone()));
                     files.push((file.clone(), Vec::new()));
@@ -594,16 +598,13 @@ mod tests {
                 5 => log.drain(),
                 _ => {}
             }
-            if log.take_back().is_some() {
-                fails = false;
-            }
+            drop(log.take_back());
             let bytes = format!("<{step}>").into_bytes();
             if log.is_deferred() {
                 let _stopped = (random.below(2) == 0).then(|| file.gate.lock().unwrap());
                 log.hand_on(&bytes, None, None);
-            } else if log.append(&bytes, None).is_err() {
-                fails = false;
-                continue; // the data stays with the shard
+            } else {
+                drop(log.append(&bytes, None)); // after a failure, the log keeps the data
             }
             files.last_mut().unwrap().1.extend_from_slice(&bytes);
             positions.push((
@@ -622,7 +623,9 @@ mod tests {
         }
         log.drain();
         drop(log.take_back());
-        file.failures.store(0, SeqCst);
+        for (file, _) in &files {
+            file.failures.store(0, SeqCst);
+        }
         if !log.is_deferred() {
             log.append(b"", None).unwrap();
         }

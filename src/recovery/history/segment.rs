@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use crate::base::clock::unix_ms;
 use crate::persistence::Status;
+use crate::persistence::aof::hold::is_held;
 use crate::persistence::aof::manifest::{self, FileKind, Manifest};
 use crate::persistence::aof::recovery::Position;
 use crate::persistence::aof::retention;
@@ -14,7 +15,8 @@ use crate::persistence::file::{RealDisk, directory_of};
 use crate::persistence::parts::Origin;
 use crate::recovery::Halt;
 use crate::recovery::choice::own_manifest;
-use crate::recovery::own::{Logs, has_lost_power, judge, read_journal};
+use crate::recovery::judge::{Ending, judge};
+use crate::recovery::own::{Logs, read_journal};
 use crate::recovery::source::{Found, Source, cannot_read};
 
 use super::cursor::{Cursor, Event};
@@ -70,15 +72,22 @@ impl Readable<'_> {
 }
 
 impl Segment {
-    /// Its generations, oldest first. After a power loss, the last one ends where startup would truncate it.
+    /// Its generations, oldest first. After a crash, the last one ends where startup would truncate it.
     pub fn generations(&self) -> Result<Vec<Readable<'_>>, Halt> {
         let all = &self.manifest.generations;
         let (mut readable, journal) = (Vec::new(), read_journal(&self.directory, &self.manifest)?);
+        let ending = Ending::of(&self.manifest, &journal);
+        let prefix = self.manifest.prefix();
+        let is_live = prefix.is_some_and(|prefix| is_held(&self.directory, prefix));
+        let has_crashed = ending != Ending::Synced && !is_live;
         for (at, generation) in all.iter().enumerate() {
             let logs = Logs::new(&self.directory, generation, at + 1 == all.len(), &journal);
-            let ends = if logs.is_last && has_lost_power(&self.manifest) {
-                let lost = Some(self.manifest.durability);
-                judge(&logs, lost, &Status::default())?.verdict.keep
+            let ends = if logs.is_last && has_crashed {
+                match judge(&logs, ending, &Status::default()) {
+                    // A restore may end before the corruption. Otherwise it meets the same error.
+                    Err(Halt::Malformed { .. }) if matches!(ending, Ending::Crash(_)) => logs.all(),
+                    judged => judged?.verdict.keep,
+                }
             } else {
                 logs.all()
             };

@@ -114,6 +114,18 @@ def in_threads(server, *jobs):
             future.result()
 
 
+@contextmanager
+def failing_fsync(server, scratch, *options):
+    # If strace ends during an injection, the server sees the result of the substituted call: 0 from getuid, instead of ENOSYS.
+    fail = ["-f", "-o", scratch / "trace", "-e", "trace=fdatasync", "-e", "inject=fdatasync:error=ENOSPC:syscall=getuid", "-p", str(server.pid)]
+    with subprocess.Popen([programs.require("strace"), *fail, *options], stderr=subprocess.PIPE) as tracer:
+        try:
+            assert b"attached" in tracer.stderr.readline()
+            yield
+        finally:
+            tracer.kill()
+
+
 def info(client, name):
     for line in client.must("INFO", "persistence").decode().splitlines():
         if line.startswith(name + ":"):

@@ -3,12 +3,10 @@
 import contextlib
 import re
 import resource
-import subprocess
 from pathlib import Path
 
-import programs
 import pytest
-from persistence_kit import AOF
+from persistence_kit import AOF, failing_fsync
 from support import readable, wait_until
 
 ALWAYS = (*AOF, "--appendfsync", "always", "--save", "")
@@ -32,18 +30,6 @@ def drop(path, value):
         for found in re.finditer(value, file.read()):
             file.seek(found.start())
             file.write(bytes(len(value)))
-
-
-@contextlib.contextmanager
-def failing_fsync(server, scratch, *options):
-    # If strace ends during an injection, the server sees the result of the substituted call: 0 from getuid, instead of ENOSYS.
-    fail = ["-f", "-o", scratch / "trace", "-e", "trace=fdatasync", "-e", "inject=fdatasync:error=ENOSPC:syscall=getuid", "-p", str(server.pid)]
-    with subprocess.Popen([programs.require("strace"), *fail, *options], stderr=subprocess.PIPE) as tracer:
-        try:
-            assert b"attached" in tracer.stderr.readline()
-            yield
-        finally:
-            tracer.kill()
 
 
 @pytest.mark.root

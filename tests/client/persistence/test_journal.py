@@ -26,7 +26,7 @@ def mset(value):
 
 
 def has_journal(server):
-    return manifest(server.dir).read_text().splitlines()[:3:2] == ["slotwise-manifest 4", "fsync journal"]
+    return manifest(server.dir).read_text().splitlines()[:3:2] == ["slotwise-manifest 5", "fsync journal"]
 
 
 def crash_before_write_back(server, value):
@@ -90,6 +90,39 @@ def test_a_write_to_all_shards_takes_one_fsync_and_none_on_a_core(servers, scrat
     threads = re.findall(r"(?m)^\d+<(.*?)> +f\w*sync\(", (scratch / "trace").read_text())
     assert set(threads) <= {"aof-journal", "aof-checkpoint", "aof-sync"}
     assert 100 <= threads.count("aof-journal") < 400, "a commit may begin between two parts of a write"
+
+
+@pytest.mark.root
+@pytest.mark.shards("4-epoll")
+def test_a_large_write_waits_only_for_the_fsync_of_its_log(servers, scratch):
+    with servers.slotwise(*ALWAYS) as server, server.client() as client, traced_syncs(server, scratch / "trace"):
+        for number in range(100):
+            client.must("SET", KEYS[number % 4], "x" * 140_000)
+    trace = (scratch / "trace").read_text()
+    assert trace.count(".incr.aof>") >= 100
+    assert trace.count(".journal>") < 50, "the lengths are committed only at checkpoints"
+
+
+@pytest.mark.shards(1, 4)
+@pytest.mark.parametrize("crash", [kill, lose_power])
+@pytest.mark.parametrize("first_policy", ["always", "no"])
+def test_large_writes_after_the_last_commit_are_kept_up_to_the_first_missing_one(servers, crash, first_policy):
+    server = servers.slotwise(*ALWAYS, "--appendfsync", first_policy).start()
+    client = server.client()
+    for _ in range(2):
+        client.must(*mset("small"))
+    client.must("CONFIG", "SET", "appendfsync", "always")
+    wait_until(lambda: has_journal(server), 10, "the journal")
+    journals = {path: Path(path).read_bytes() for path in files(server.dir, "*.journal")}
+    for number, key in enumerate(KEYS[:8]):
+        client.must("SET", key, b"value %d;" % number * 20_000)
+    crash(server)
+    for path, content in journals.items():
+        Path(path).write_bytes(content)  # undoes a checkpoint
+    log = next(path for path in map(Path, files(server.dir, "*.incr.aof")) if b"value 5;" in path.read_bytes())
+    log.write_bytes(log.read_bytes().replace(b"value 5;" * 64, bytes(512), 1))
+    expected = [b"value %d;" % number * 20_000 for number in range(5)] + [b"small"] * 3
+    assert server.start().client().must("MGET", *KEYS[:8]) == expected
 
 
 @pytest.mark.shards(1, 16)

@@ -63,6 +63,19 @@ def test_the_large_commands_of_all_logs_are_not_read_at_once(servers):
     assert peak_mb(server) < 1.25 * serving
 
 
+@pytest.mark.shards(1, 8)
+def test_loading_large_values_does_not_map_new_pages_for_each_of_them(servers):
+    server = servers.slotwise(*AOF, "--auto-aof-rewrite-percentage", "0").start()
+    client = server.client()
+    value = os.urandom(1_100_000)
+    for number in range(200):
+        client.must("SET", number % 30, value)
+    kill(server)
+    assert server.start().client().must("MGET", *range(30)) == [value] * 30
+    page_faults = int(Path(f"/proc/{server.pid}/stat").read_text().rpartition(")")[2].split()[7])
+    assert page_faults < 1.5 * 200 * len(value) / os.sysconf("SC_PAGE_SIZE")
+
+
 @pytest.mark.shards(16)
 @pytest.mark.parametrize("command", ["BGSAVE", "BGREWRITEAOF"])
 def test_the_buffers_of_a_snapshot_follow_maxmemory(servers, command):

@@ -9,13 +9,12 @@ from pathlib import Path
 
 import programs
 import pytest
-from cluster_kit import key_in
 from persistence_kit import AOF, DEBUG, files, in_threads, instant, kill, refusal, rewritten, stall_rewrite, succeeds, tool
 from power_kit import edit_manifest, lose_power, manifest
 from support import encode, wait_until
+from turn_kit import KEYS, kept_turns, write_turns
 
 pytestmark = pytest.mark.shards(1, 4)
-KEYS = [key_in(slot) for slot in range(4)]
 
 
 @pytest.fixture
@@ -34,18 +33,6 @@ def log_with(directory, text):
 
 def dropped(directory):
     return Path(directory, "appendonlydir", "appendonly.aof.dropped")
-
-
-def write_turns(client, count, padding=b""):
-    for turn in range(count):
-        client.must("RPUSH", KEYS[turn % 4], b"turn %d;" % turn + padding)
-
-
-def kept_turns(server):
-    """The number of writes of `write_turns` that the server has, which must be the first ones."""
-    turns = sorted(int(item[5:].partition(b";")[0]) for key in KEYS for item in server.client().must("LRANGE", key, 0, -1))
-    assert turns == list(range(len(turns)))
-    return len(turns)
 
 
 @pytest.mark.parametrize("event", ["nothing", "epoch", "rewrite", "unfinished rewrite", "slow disk", "policy change"])

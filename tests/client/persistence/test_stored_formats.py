@@ -2,11 +2,13 @@
 
 import json
 import tarfile
+from pathlib import Path
 
 import pytest
 import stored_formats
 from lossless_kit import LOSSLESS, wait_for_reply, wait_until_in_sync
 from persistence_kit import AOF, succeeds, unpack_release
+from power_kit import edit_manifest
 from support import ROOT, wait_until
 
 
@@ -56,3 +58,14 @@ def test_every_type_in_the_files_of_the_last_0_2_build_still_loads(servers, clie
         assert {key: loaded.must("DUMP", key) for key in keys} == {key: client.must("DUMP", key) for key in keys}
         assert loaded.must("FCALL", "one", 0) == 1
         wait_until(lambda: loaded.call("FT.SEARCH", "index", "run", "NOCONTENT") == [1, b"doc:1"], 10, "the index")
+
+
+@pytest.mark.parametrize(("name", "has_rebooted"), [("journal", False), ("journal", True), ("gap", False)])
+def test_the_files_of_a_crashed_0_5_0_still_load(servers, scratch, name, has_rebooted):
+    """A server with two shards set the keys 0 to 9 and was killed. In "journal", only the journal has them. In "gap", one append had
+    failed and was repeated under a new number."""
+    unpack_release(4, scratch)
+    boot = "an-earlier-boot" if has_rebooted else Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    edit_manifest(scratch / name, "boot", boot)
+    with servers.slotwise("--dir", str(scratch / name), *AOF, "--aof-load-truncated", "no") as server:
+        assert server.client().must("MGET", *range(10)) == [b"%d" % number * 3000 for number in range(10)]

@@ -203,10 +203,13 @@ impl Aof {
             return;
         };
         status.log.delayed_syncs.fetch_add(1, Relaxed);
-        log::warn!(
-            "Asynchronous AOF fsync is taking too long (disk is busy?). Writing the AOF buffer without waiting for \
-             fsync to complete, this may slow down Redis."
-        );
+        // An fsync that waits for a failed append says nothing about the speed of the disk.
+        if !status.log.health.summary().appends_fail() {
+            log::warn!(
+                "Asynchronous AOF fsync is taking too long (disk is busy?). Writing the AOF buffer without waiting for \
+                 fsync to complete, this may slow down Redis."
+            );
+        }
         let is_unwritten = |it: &LogPosition| it.file.written_of(it.to) < it.to;
         if syncing.unsynced.iter().any(is_unwritten) {
             self.retry_appends(cx);
@@ -349,7 +352,7 @@ fn note_unlogged(cx: &Context) {
 fn logs_are_usable(cx: &Context) -> bool {
     let status = &cx.observatory.snapshots;
     status.log.on.load(Relaxed)
-        && status.log.sync_error.load(Relaxed) == 0
+        && !status.log.health.summary().needs_rewrite()
         && !status.loading.blocks_data()
         && !status.stopping.load(Relaxed)
 }

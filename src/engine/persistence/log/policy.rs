@@ -41,12 +41,16 @@ impl Aof {
 
     fn change_policy(&mut self, cx: &mut Context, held: &mut Held) {
         self.flush_all(cx, held);
+        for log in logs_of(held, |_| true) {
+            log.seal_for_journal();
+        }
+        self.flush_all(cx, held);
         self.policy.retry_at_ms = cx.clock.steady_ms() + RETRY_MS;
         let (status, mut logs) = (&cx.observatory.snapshots, logs_of(held, |_| true));
         let are_usable = logs.len() == cx.shards
             && logs
                 .iter()
-                .all(|it| it.has_file() && !it.is_stuck() && !it.has_left());
+                .all(|log| log.has_file() && !log.is_stuck() && !log.has_unwritten());
         if !(is_change_due(cx) && are_usable) {
             return;
         }

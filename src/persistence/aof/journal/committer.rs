@@ -1,6 +1,7 @@
 //! The thread that carries out the journal's queue. While it waits for one fsync, the cores fill the next commit.
 //!
-//! On a full disk it refuses new writes, and retries until there is space. Other errors end the process, as in Redis.
+//! On a full disk it first frees the journal's own spare space. Then it refuses new writes, and retries until there is room.
+//! Other errors end the process, as in Redis.
 
 use std::collections::VecDeque;
 use std::io;
@@ -10,12 +11,14 @@ use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 
-use super::open::{OpenJournal, Sizes};
+use super::files::Sizes;
+use super::open::OpenJournal;
 use super::sync::sync_all;
 use super::{CloseReason, Item, Queue};
 use crate::base::affinity::Helper;
 use crate::base::sys::is_disk_full;
 use crate::persistence::Status;
+use crate::persistence::aof::health::{AppendFailure, Appender, Event};
 use crate::persistence::aof::log::Handover;
 use crate::persistence::file::{Disk, RealDisk};
 
@@ -24,6 +27,8 @@ const WRITE_BACK_AFTER: Duration = Duration::from_millis(20);
 const CHECKPOINT_AFTER: Duration = Duration::from_secs(1);
 /// A commit waits for more clients no longer than the last one has taken, and no longer than this.
 const GATHER_MAX: Duration = Duration::from_millis(2);
+/// The journal's files shrink when they have been oversized at this many checkpoints in a row. Growing again slows down commits.
+const OVERSIZED_CHECKPOINTS_MAX: u32 = 5;
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// See the module documentation.
@@ -36,6 +41,7 @@ pub struct Committer {
     open: Option<OpenJournal>,
     write_back_at: Option<Instant>,
     checkpoint_at: Option<Instant>,
+    oversized_checkpoints: u32,
     has_failed: bool,
     /// The clients of the last commit, and until when the next one waits for more.
     last_clients: usize,
@@ -65,6 +71,7 @@ impl Committer {
             open: None,
             write_back_at: None,
             checkpoint_at: None,
+            oversized_checkpoints: 0,
             has_failed: false,
             last_clients: 0,
             gather_until: None,
@@ -76,16 +83,33 @@ impl Committer {
         loop {
             self.await_work();
             status.log.pending_syncs.fetch_add(1, Relaxed);
-            let committed = self.commit().inspect_err(|error| self.on_error(error));
+            let committed = self.with_spare_space(Self::commit);
+            let committed = committed.inspect_err(|error| self.on_error(error));
             // Also after a failed commit: the journal's other file may have room for it.
-            let maintained = self.maintain().inspect_err(|error| self.on_error(error));
+            let maintained = self.with_spare_space(Self::maintain);
+            let maintained = maintained.inspect_err(|error| self.on_error(error));
             status.log.pending_syncs.fetch_sub(1, Relaxed);
             status.log.completed_syncs.fetch_add(1, Relaxed);
             if committed.and(maintained).is_ok() && std::mem::take(&mut self.has_failed) {
-                status.log.write_error.store(0, Relaxed);
-                log::warn!("AOF write error looks solved, Redis can write again.");
+                let event = Event::AppendSucceeded(Appender::Journal);
+                status.log.health.report(event);
             }
         }
+    }
+
+    /// Runs a step. If the disk is full, repeats it after the journal has freed the space that it does not need.
+    fn with_spare_space(&mut self, step: fn(&mut Self) -> io::Result<()>) -> io::Result<()> {
+        match step(self) {
+            Err(error) if is_disk_full(&error) && self.release_space()? => step(self),
+            result => result,
+        }
+    }
+
+    /// Frees the disk space that the journal does not need. Returns whether there was any.
+    pub fn release_space(&mut self) -> io::Result<bool> {
+        self.open
+            .as_mut()
+            .map_or(Ok(false), OpenJournal::release_space)
     }
 
     fn await_work(&self) {
@@ -275,8 +299,27 @@ impl Committer {
         self.update_logs(writes_all, syncs)?;
         self.write_back_at.take_if(|_| writes_all);
         if syncs {
-            let is_synced = self.open.as_ref().is_none_or(OpenJournal::is_synced);
-            self.checkpoint_at = (!is_synced).then(|| now + CHECKPOINT_AFTER);
+            self.shrink_if_oversized()?;
+            let is_settled = self.oversized_checkpoints == 0
+                && self.open.as_ref().is_none_or(OpenJournal::is_synced);
+            self.checkpoint_at = (!is_settled).then(|| now + CHECKPOINT_AFTER);
+        }
+        Ok(())
+    }
+
+    /// Called at each timed checkpoint: gives back the space that a burst has taken, once the burst is over.
+    fn shrink_if_oversized(&mut self) -> io::Result<()> {
+        let Some(open) = &mut self.open else {
+            self.oversized_checkpoints = 0;
+            return Ok(());
+        };
+        self.oversized_checkpoints = match open.take_is_oversized() {
+            true => self.oversized_checkpoints + 1,
+            false => 0,
+        };
+        if self.oversized_checkpoints >= OVERSIZED_CHECKPOINTS_MAX {
+            open.release_space()?;
+            self.oversized_checkpoints = 0;
         }
         Ok(())
     }
@@ -286,6 +329,7 @@ impl Committer {
         if let Some(open) = &mut self.open {
             open.write_back(if writes_all { 0 } else { self.sizes.block })?;
             if syncs && !open.is_checkpoint_running() {
+                open.commit_lengths()?;
                 open.begin_checkpoint()?;
             }
         }
@@ -305,7 +349,16 @@ impl Committer {
             );
             std::process::exit(1);
         }
-        self.status.log.write_error.store(errno, Relaxed);
+        let has_acknowledged_writes = self.items.iter().any(|(_, item)| match item {
+            Item::Open(logs) => logs.iter().any(Handover::has_failed),
+            _ => false,
+        });
+        let failure = AppendFailure {
+            errno,
+            has_acknowledged_writes,
+        };
+        let health = &self.status.log.health;
+        health.report(Event::AppendFailed(Appender::Journal, failure));
         if !std::mem::replace(&mut self.has_failed, true) {
             log::warn!("Error writing to the AOF file: {error}");
             if errno == libc::ENOENT {
@@ -325,7 +378,7 @@ impl Committer {
         }
         if let Some(at) = disabled {
             self.has_failed = false;
-            self.status.log.write_error.store(0, Relaxed);
+            health.report(Event::AppendSucceeded(Appender::Journal));
             return self.abandon(at + 1);
         }
         self.status

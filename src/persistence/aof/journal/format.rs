@@ -7,13 +7,17 @@ use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-const MAGIC: &[u8; 24] = b"slotwise-journal 1\n\0\0\0\0\0";
+const MAGIC: &[u8; 24] = b"slotwise-journal 2\n\0\0\0\0\0";
+/// The records of version 1 have no number, and all that follows its last commit in a log is unacknowledged.
+const MAGIC_OF_VERSION_1: &[u8; 24] = b"slotwise-journal 1\n\0\0\0\0\0";
 /// The magic, followed by the checksum, salt, segment, offset and length.
 pub(super) const HEADER_BYTES: usize = MAGIC.len() + 5 * 8;
 /// Commits begin at multiples of this, so that none shares a sector with an earlier one.
 pub(super) const SECTOR: usize = 512;
 /// Records with these shard numbers state the synced lengths of the journal's own files.
 pub(super) const OWN_FILES: [usize; 2] = [0xffff_fffe, 0xffff_ffff];
+/// A record with this shard number states that all appends up to its number, and no others, are committed.
+pub(super) const GAPLESS: usize = 0xffff_fffd;
 
 /// The files of the journal for the incremental files of which `first_log` is that of shard 0.
 pub fn paths(first_log: &Path) -> [PathBuf; 2] {
@@ -25,33 +29,72 @@ pub fn paths(first_log: &Path) -> [PathBuf; 2] {
 pub(super) struct Record<'a> {
     pub shard: usize,
     pub offset: u64,
+    /// The number of the append that it completes, or zero. Without bytes, the number of the log's last append.
+    pub number: u64,
     pub bytes: &'a [u8],
 }
 
-/// Encodes a record with the bytes of all `pieces`.
-pub(super) fn write_record(out: &mut Vec<u8>, shard: usize, offset: u64, pieces: &[&[u8]]) {
-    let length: usize = pieces.iter().map(|it| it.len()).sum();
-    out.reserve(size_of::<(u32, u32, u64)>() + length);
-    let length = u32::try_from(length).expect("large appends bypass the journal");
-    out.extend_from_slice(&(shard as u32).to_le_bytes());
-    out.extend_from_slice(&length.to_le_bytes());
-    out.extend_from_slice(&offset.to_le_bytes());
-    pieces.iter().for_each(|it| out.extend_from_slice(it));
+impl Record<'_> {
+    /// A record without bytes.
+    pub fn stating(shard: usize, offset: u64, number: u64) -> Self {
+        Record {
+            shard,
+            offset,
+            number,
+            bytes: &[],
+        }
+    }
+
+    /// Encodes the record, with the bytes of all `more` after its own.
+    pub fn write(&self, out: &mut Vec<u8>, more: &[&[u8]]) {
+        let length = self.bytes.len() + more.iter().map(|piece| piece.len()).sum::<usize>();
+        out.reserve(size_of::<(u32, u32, u64, u64)>() + length);
+        let length = u32::try_from(length).expect("large appends bypass the journal");
+        out.extend_from_slice(&(self.shard as u32).to_le_bytes());
+        out.extend_from_slice(&length.to_le_bytes());
+        out.extend_from_slice(&self.offset.to_le_bytes());
+        out.extend_from_slice(&self.number.to_le_bytes());
+        out.extend_from_slice(self.bytes);
+        more.iter().for_each(|piece| out.extend_from_slice(piece));
+    }
 }
 
-/// Decodes consecutive records.
-pub(super) fn records(mut rest: &[u8]) -> impl Iterator<Item = Record<'_>> {
-    std::iter::from_fn(move || {
-        let shard = u32::from_le_bytes(take(&mut rest)?) as usize;
-        let length = u32::from_le_bytes(take(&mut rest)?) as usize;
-        let offset = u64::from_le_bytes(take(&mut rest)?);
-        let bytes = rest.split_off(..length)?;
+/// Encoded records.
+#[derive(Clone, Copy)]
+pub(super) struct Records<'a> {
+    rest: &'a [u8],
+    have_numbers: bool,
+}
+
+impl<'a> Records<'a> {
+    /// Records of the current version.
+    pub fn new(bytes: &'a [u8]) -> Self {
+        Records {
+            rest: bytes,
+            have_numbers: true,
+        }
+    }
+}
+
+impl<'a> Iterator for Records<'a> {
+    type Item = Record<'a>;
+
+    fn next(&mut self) -> Option<Record<'a>> {
+        let rest = &mut self.rest;
+        let shard = u32::from_le_bytes(take(rest)?) as usize;
+        let length = u32::from_le_bytes(take(rest)?) as usize;
+        let offset = u64::from_le_bytes(take(rest)?);
+        let number = match self.have_numbers {
+            true => u64::from_le_bytes(take(rest)?),
+            false => 0,
+        };
         Some(Record {
             shard,
             offset,
-            bytes,
+            number,
+            bytes: rest.split_off(..length)?,
         })
-    })
+    }
 }
 
 fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
@@ -82,8 +125,12 @@ fn commit_at(
     file: &[u8],
     at: usize,
     is_wanted: impl Fn(Address) -> bool,
-) -> Option<(Address, &[u8])> {
-    let mut rest = file.get(at..)?.strip_prefix(MAGIC)?;
+) -> Option<(Address, Records<'_>)> {
+    let (magic, mut rest) = file.get(at..)?.split_first_chunk()?;
+    let have_numbers = magic == MAGIC;
+    if !have_numbers && magic != MAGIC_OF_VERSION_1 {
+        return None;
+    }
     let (checksum, checked) = (u64::from_le_bytes(take(&mut rest)?), rest);
     let mut field = || take(&mut rest).map(u64::from_le_bytes);
     let (salt, segment, offset, length) = (field()?, field()?, field()?, field()?);
@@ -96,8 +143,12 @@ fn commit_at(
         rest.get(..usize::try_from(length).ok()?)?,
     );
     let checked = &checked[..checked.len() - rest.len() + body.len()];
+    let records = Records {
+        rest: body,
+        have_numbers,
+    };
     (offset == at as u64 && is_wanted(address) && xxh3_64(checked) == checksum)
-        .then_some((address, body))
+        .then_some((address, records))
 }
 
 /// The end of a log. What precedes it was synced in the log itself.
@@ -107,6 +158,8 @@ pub struct Tail {
     pub from: u64,
     /// Its bytes.
     pub bytes: Vec<u8>,
+    /// The number of the last append in the log, or else the last one before its file.
+    pub number: u64,
 }
 
 impl Tail {
@@ -122,6 +175,9 @@ impl Tail {
         // Records overlap if a commit was repeated after a failed fsync.
         self.bytes.truncate((record.offset - self.from) as usize);
         self.bytes.extend_from_slice(record.bytes);
+        if record.number > 0 || record.bytes.is_empty() {
+            self.number = record.number;
+        }
     }
 }
 
@@ -130,8 +186,10 @@ impl Tail {
 pub struct Contents {
     /// The tail of each log.
     pub tails: Vec<Tail>,
-    /// The index of a file that is shorter than a commit states. No crash causes that, and later commits may be missing.
+    /// The index of a file that is shorter than the last commit states. No crash causes that, and later commits may be missing.
     pub truncated_file: Option<usize>,
+    /// The number of the last committed append, if all before it are committed too. The logs may then have acknowledged appends after it.
+    pub gapless_up_to: Option<u64>,
 }
 
 /// Reads the files of a journal of `shards` logs. `None` if there is no commit.
@@ -144,21 +202,27 @@ pub fn read(files: [&[u8]; 2], shards: usize) -> Result<Option<Contents>, &'stat
     }
     let (mut tails, mut end) = (vec![Tail::default(); shards], None);
     let mut truncated_file = None;
+    let mut gapless_up_to = None;
     for (mut next, file) in starts.into_iter().flatten() {
-        while let Some((_, body)) = commit_at(file, next.offset as usize, |it| it == next) {
-            for record in records(body) {
+        while let Some((_, records)) =
+            commit_at(file, next.offset as usize, |address| address == next)
+        {
+            truncated_file = None;
+            gapless_up_to = None;
+            for record in records {
                 match OWN_FILES.iter().position(|it| *it == record.shard) {
                     Some(index) if (files[index].len() as u64) < record.offset => {
                         truncated_file = Some(index);
                     }
                     Some(_) => {}
+                    None if record.shard == GAPLESS => gapless_up_to = Some(record.number),
                     None => tails
                         .get_mut(record.shard)
                         .ok_or("it has more shards than the manifest")?
                         .add(record),
                 }
             }
-            next.offset += (HEADER_BYTES + body.len()).next_multiple_of(SECTOR) as u64;
+            next.offset += (HEADER_BYTES + records.rest.len()).next_multiple_of(SECTOR) as u64;
         }
         end = Some(next);
     }
@@ -174,6 +238,7 @@ pub fn read(files: [&[u8]; 2], shards: usize) -> Result<Option<Contents>, &'stat
         false => Ok(end.map(|_| Contents {
             tails,
             truncated_file,
+            gapless_up_to,
         })),
     }
 }
@@ -188,7 +253,7 @@ mod tests {
         let mut new = Vec::new();
         for (offset, bytes) in records {
             let mut commit = vec![0; HEADER_BYTES];
-            write_record(&mut commit, 0, *offset, &[bytes]);
+            Record::stating(0, *offset, 0).write(&mut commit, &[bytes]);
             finish_commit(
                 &mut commit,
                 Address {
@@ -203,7 +268,7 @@ mod tests {
     }
 
     fn tail(a: &[u8], b: &[u8]) -> Result<(u64, String), &'static str> {
-        let Tail { from, bytes } = read([a, b], 1)?.ok_or("no commit")?.tails.remove(0);
+        let Tail { from, bytes, .. } = read([a, b], 1)?.ok_or("no commit")?.tails.remove(0);
         Ok((from, String::from_utf8_lossy(&bytes).into_owned()))
     }
 

@@ -5,19 +5,23 @@
 //! *position*, and replies wait until the *watermark* has passed it (docs/internals/design/persistence.md).
 //!
 //! - `committer.rs`: the thread, its schedule, and its handling of disk errors
+//! - `files.rs`: the journal's two files, and their disk space
 //! - `format.rs`: the names and bytes of the journal's files
 //! - `open.rs`: an open journal: commits, write-back to the logs, and checkpoints
 //! - `replay.rs`: the ends of the logs according to the journal, for recovery
 //! - `sync.rs`: syncs several logs concurrently
+//! - `uncommitted.rs`: the appends that have bypassed the journal after its last commit, for recovery
 
 mod committer;
+mod files;
 pub mod format;
 mod open;
 mod replay;
 mod sync;
+pub mod uncommitted;
 
 pub use committer::Committer;
-pub use open::Sizes;
+pub use files::Sizes;
 pub use replay::Replay;
 
 use std::collections::VecDeque;
@@ -30,7 +34,7 @@ use std::time::Duration;
 use super::log::{Handover, Log};
 use super::set::Set;
 use crate::base::in_flight::allocated;
-use format::Record;
+use format::{Record, Records};
 
 /// From this size on, commands are moved into the queue instead of being copied under its lock.
 pub const MOVED_MIN: usize = 64 * 1024;
@@ -63,6 +67,21 @@ impl Commands<'_> {
             Commands::Owned(bytes) => bytes,
         }
     }
+}
+
+/// One append to a shard's log.
+pub(super) struct Append<'a> {
+    pub shard: usize,
+    /// Its offset in that log.
+    pub offset: u64,
+    /// Its [number](super::order), or zero if it has only annotations.
+    pub number: u64,
+    /// The annotations before the commands, the commands, and the annotations behind them.
+    pub before: &'a [u8],
+    pub commands: Commands<'a>,
+    pub behind: &'a [u8],
+    /// The commands include a part of a cross-shard transaction.
+    pub is_shared: bool,
 }
 
 /// Why the journal is closed.
@@ -109,12 +128,13 @@ impl Item {
                 Some(Record {
                     shard,
                     offset,
+                    number: 0,
                     bytes,
                 }),
             ),
             _ => (&[][..], None),
         };
-        format::records(encoded).chain(large)
+        Records::new(encoded).chain(large)
     }
 }
 
@@ -145,7 +165,7 @@ impl Queue {
     }
 
     /// Returns the bytes that it has allocated.
-    fn push_record(&mut self, shard: usize, offset: u64, pieces: &[&[u8]]) -> usize {
+    fn push_record(&mut self, record: Record<'_>, pieces: &[&[u8]]) -> usize {
         if !matches!(self.items.back(), Some((_, Item::Records(it))) if it.len() < MOVED_MIN) {
             self.push(Item::Records(Vec::new()));
         }
@@ -154,7 +174,7 @@ impl Queue {
         };
         let before = allocated(buffer);
         buffer.reserve(BUFFER_BYTES.saturating_sub(buffer.len()));
-        format::write_record(buffer, shard, offset, pieces);
+        record.write(buffer, pieces);
         allocated(buffer) - before
     }
 }
@@ -240,23 +260,30 @@ impl Journal {
         result
     }
 
-    /// Queues commands and the lines around them for the log of `shard`. `is_shared` says that they include a part of a cross-shard
-    /// transaction.
-    pub(super) fn append(
-        &self,
-        (shard, offset): (usize, u64),
-        [before, behind]: [&[u8]; 2],
-        commands: Commands<'_>,
-        is_shared: bool,
-    ) {
-        let length = before.len() + commands.bytes().len();
+    /// Queues an append.
+    pub(super) fn append(&self, append: Append<'_>) {
+        let Append {
+            shard,
+            offset,
+            number,
+            before,
+            commands,
+            behind,
+            is_shared,
+        } = append;
         let mut queue = self.queue();
         let memory = match commands {
-            Commands::Borrowed(bytes) => queue.push_record(shard, offset, &[before, bytes, behind]),
+            Commands::Borrowed(bytes) => {
+                let whole = Record::stating(shard, offset, number);
+                queue.push_record(whole, &[before, bytes, behind])
+            }
             Commands::Owned(bytes) => {
-                let memory = allocated(&bytes) + queue.push_record(shard, offset, &[before]);
-                queue.push(Item::Large(shard, offset + before.len() as u64, bytes));
-                memory + queue.push_record(shard, offset + length as u64, &[behind])
+                let commands_offset = offset + before.len() as u64;
+                let head = Record::stating(shard, offset, 0);
+                let end = Record::stating(shard, commands_offset + bytes.len() as u64, number);
+                let memory = allocated(&bytes) + queue.push_record(head, &[before]);
+                queue.push(Item::Large(shard, commands_offset, bytes));
+                memory + queue.push_record(end, &[behind])
             }
         };
         self.queued_bytes.fetch_add(memory, Relaxed);

@@ -2,6 +2,9 @@
 //!
 //! Committed records are *written back* to the logs in blocks. A *checkpoint* syncs the logs on a second thread, while commits continue in
 //! the journal's other file. A file is recycled only after the checkpoint of its segment.
+//!
+//! Large records *bypass* the journal, and are synced in their logs. That needs no commit while recovery can find them by the numbers of
+//! their appends (`uncommitted.rs`).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,44 +13,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread::JoinHandle;
 
-use super::format::{self, Address, HEADER_BYTES, Record};
+use super::files::{JournalFiles, Sizes};
+use super::format::{self, HEADER_BYTES, Record};
 use super::replay::read_contents;
 use super::sync::sync_all;
 use crate::base::accounting::InFlight;
 use crate::base::affinity::Helper;
 use crate::base::in_flight::allocated;
-use crate::base::sys;
 use crate::persistence::aof::log::{Handover, LogFile};
-use crate::persistence::file::{Disk, RandomAccess, directory_of};
+use crate::persistence::file::{Disk, directory_of};
 
-/// Space is preallocated in writes of this size. Longer ones would get large pages in the cache, which each fsync has to scan.
-const ZEROS: [u8; 4096] = [0; 4096];
 /// The step of a log's incremental writeback. Without that, commits would queue behind a whole segment at each checkpoint.
 const WRITEBACK_BYTES: u64 = 128 << 10;
-
-/// The sizes that govern a journal, in bytes.
-#[derive(Clone, Copy)]
-pub struct Sizes {
-    /// A segment ends when it has this length.
-    pub segment: usize,
-    /// A file grows by this much. Overwriting needs no update of the file system's metadata, which makes an fsync faster.
-    pub growth: usize,
-    /// A log gets its records when they reach this size.
-    pub block: usize,
-    /// Records bypass the journal if they have this much per log. Writing them twice would cost more than an fsync of each.
-    pub bypass: usize,
-}
-
-impl Default for Sizes {
-    fn default() -> Self {
-        Sizes {
-            segment: 8 << 20,
-            growth: 256 << 10,
-            block: 64 << 10,
-            bypass: 128 << 10,
-        }
-    }
-}
 
 /// A shard's log.
 struct Target {
@@ -57,11 +34,36 @@ struct Target {
     block: Vec<u8>,
     /// The length up to which it is synced, or is being synced by the checkpoint.
     synced: u64,
+    /// The number of its last committed append.
+    number: u64,
 }
 
 impl Target {
     fn end(&self) -> u64 {
         self.written + self.block.len() as u64
+    }
+}
+
+/// The numbers of the committed appends. Cores may queue appends in another order than they have numbered them.
+#[derive(Clone, Copy)]
+struct Numbers {
+    highest: u64,
+    /// How many there are, counting from one. Those before the journal's time count too.
+    count: u64,
+}
+
+impl Numbers {
+    fn with(mut self, records: &[Record<'_>]) -> Self {
+        for record in records.iter().filter(|record| record.number > 0) {
+            self.highest = self.highest.max(record.number);
+            self.count += 1;
+        }
+        self
+    }
+
+    /// Whether there is an append with each number up to the highest.
+    fn are_gapless(self) -> bool {
+        self.count == self.highest
     }
 }
 
@@ -80,15 +82,14 @@ pub(super) struct OpenJournal {
     disk: Arc<dyn Disk>,
     sizes: Sizes,
     first_log: PathBuf,
-    /// Each with its length.
-    files: Vec<(Box<dyn RandomAccess>, u64)>,
-    /// The lengths that these have on disk.
-    synced_lengths: [u64; 2],
-    next: Address,
+    files: JournalFiles,
     logs: Vec<Target>,
     checkpoint: Checkpoint,
     /// Records have bypassed the journal, and no commit states that yet.
     has_new_lengths: bool,
+    numbers: Numbers,
+    /// The last commit tells recovery to look for later appends in the logs, and none of these leaves a gap in the numbers.
+    is_gapless_on_disk: bool,
     /// A failure may have left uncommitted bytes at the ends of logs.
     needs_rollback: bool,
 }
@@ -110,35 +111,29 @@ fn path_of(file: &LogFile) -> &Path {
 impl OpenJournal {
     /// Creates the journal for logs that are synced. It is on disk when this returns.
     pub fn create(disk: Arc<dyn Disk>, sizes: Sizes, logs: &[Handover]) -> io::Result<Self> {
-        let (first_log, mut files) = (path_of(&logs[0].file).to_owned(), Vec::new());
-        for path in format::paths(&first_log) {
-            drop(disk.grow(&path)?); // replaces the file of an earlier journal
-            // With a length that the first commit can state, even a file that is emptied counts as truncated.
-            let file = disk.overwrite(&path)?;
-            file.write_at(&ZEROS, 0)?;
-            file.sync()?;
-            files.push((file, ZEROS.len() as u64));
-        }
+        let first_log = path_of(&logs[0].file).to_owned();
+        let files = JournalFiles::create(&*disk, &first_log, sizes)?;
+        let highest = logs.iter().map(|log| log.number).max().unwrap_or(0);
         let target = |log: &Handover| Target {
             file: log.file.clone(),
             written: log.length,
             block: Vec::new(),
             synced: log.length,
+            number: log.number,
         };
         let mut journal = OpenJournal {
             disk,
             sizes,
             first_log,
             files,
-            synced_lengths: [ZEROS.len() as u64; 2],
-            next: Address {
-                salt: sys::entropy(),
-                segment: 0,
-                offset: 0,
-            },
             logs: logs.iter().map(target).collect(),
             checkpoint: Checkpoint::Done,
             has_new_lengths: false,
+            numbers: Numbers {
+                highest,
+                count: highest,
+            },
+            is_gapless_on_disk: false,
             needs_rollback: false,
         };
         journal.write_commit(&[])?;
@@ -159,7 +154,7 @@ impl OpenJournal {
         records: impl Iterator<Item = Record<'a>>,
         memory: &AtomicUsize,
     ) -> io::Result<()> {
-        if self.next.offset >= self.sizes.segment as u64 {
+        if self.files.used_bytes() >= self.files.segment_bytes() {
             self.begin_checkpoint()?;
         }
         // A failed attempt may have synced some of them in the logs.
@@ -169,8 +164,13 @@ impl OpenJournal {
         let bytes: usize = records.iter().map(|it| it.bytes.len()).sum();
         if bytes >= self.sizes.bypass {
             let shards: BTreeSet<usize> = records.iter().map(|it| it.shard).collect();
-            if bytes >= (shards.len() * self.sizes.bypass).min(self.sizes.segment) {
+            let segment_bytes = self.files.segment_bytes() as usize;
+            if bytes >= (shards.len() * self.sizes.bypass).min(segment_bytes) {
                 self.bypass(&std::mem::take(&mut records), &shards)?;
+                if self.is_gapless_on_disk {
+                    self.publish_lengths();
+                    return Ok(());
+                }
             }
         }
         if !records.is_empty() {
@@ -181,13 +181,14 @@ impl OpenJournal {
             let log = &mut self.logs[record.shard];
             assert_eq!(record.offset, log.end(), "a log has no gap");
             log.block.extend_from_slice(record.bytes);
+            log.number = log.number.max(record.number);
             log.file.on_synced(log.end());
         }
         Ok(())
     }
 
-    /// Writes records to the logs of their `shards`, and syncs these. Until the next commit states the new lengths, recovery from a
-    /// power failure truncates them.
+    /// Writes records to the logs of their `shards`, and syncs these. If their numbers leave a gap, recovery truncates them
+    /// until the next commit states the new lengths.
     fn bypass(&mut self, records: &[Record<'_>], shards: &BTreeSet<usize>) -> io::Result<()> {
         self.finish_checkpoint()?;
         self.write_back(0)?;
@@ -209,51 +210,93 @@ impl OpenJournal {
             let log = &mut self.logs[record.shard];
             log.written += record.bytes.len() as u64;
             log.synced = log.written;
+            log.number = log.number.max(record.number);
         }
+        self.numbers = self.numbers.with(records);
+        self.is_gapless_on_disk &= self.numbers.are_gapless();
         self.has_new_lengths = true;
         Ok(())
     }
 
-    fn write_commit(&mut self, records: &[Record<'_>]) -> io::Result<()> {
+    /// Lets all that waits for bypassed records continue.
+    fn publish_lengths(&self) {
+        for log in &self.logs {
+            log.file.on_synced(log.end());
+        }
+    }
+
+    /// A commit with these records, with room for its header.
+    fn encode_commit(&self, records: &[Record<'_>]) -> Vec<u8> {
         let bytes: usize = records
             .iter()
             .map(|it| size_of::<Record<'_>>() + it.bytes.len())
             .sum();
-        let mut commit = Vec::with_capacity(HEADER_BYTES + bytes + 2 * format::SECTOR);
+        let mut commit = Vec::with_capacity(HEADER_BYTES + bytes + 3 * format::SECTOR);
         commit.resize(HEADER_BYTES, 0);
-        for (file, length) in format::OWN_FILES.into_iter().zip(self.synced_lengths) {
-            format::write_record(&mut commit, file, length, &[]);
+        for (file, length) in format::OWN_FILES
+            .into_iter()
+            .zip(self.files.synced_lengths())
+        {
+            Record::stating(file, length, 0).write(&mut commit, &[]);
         }
-        if self.next.offset == 0 || self.has_new_lengths {
+        let numbers = self.numbers.with(records);
+        if numbers.are_gapless() {
+            Record::stating(format::GAPLESS, 0, numbers.highest).write(&mut commit, &[]);
+        }
+        if self.files.used_bytes() == 0 || self.has_new_lengths {
             for (shard, log) in self.logs.iter().enumerate() {
-                format::write_record(&mut commit, shard, log.end(), &[]);
+                Record::stating(shard, log.end(), log.number).write(&mut commit, &[]);
             }
         }
-        records
-            .iter()
-            .for_each(|it| format::write_record(&mut commit, it.shard, it.offset, &[it.bytes]));
-        format::finish_commit(&mut commit, self.next);
-        let index = self.next.segment as usize % 2;
-        let (file, length) = &mut self.files[index];
-        let end = self.next.offset + commit.len() as u64;
-        file.write_at(&commit, self.next.offset)?;
-        if end > *length {
-            *length = end;
-            // A disk without room for this may still have enough for the next commits.
-            while *length < end + self.sizes.growth as u64 && file.write_at(&ZEROS, *length).is_ok()
-            {
-                *length += ZEROS.len() as u64;
-            }
+        for record in records {
+            record.write(&mut commit, &[]);
         }
-        file.sync()?;
-        self.synced_lengths[index] = *length;
-        self.next.offset = end;
+        commit
+    }
+
+    fn write_commit(&mut self, records: &[Record<'_>]) -> io::Result<()> {
+        self.write_commit_with(records, JournalFiles::write)
+    }
+
+    fn write_commit_with(
+        &mut self,
+        records: &[Record<'_>],
+        write: fn(&mut JournalFiles, Vec<u8>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let commit = self.encode_commit(records);
+        self.is_gapless_on_disk = false; // after a failure, the commit may be on disk or not
+        write(&mut self.files, commit)?;
+        self.numbers = self.numbers.with(records);
+        self.is_gapless_on_disk = self.numbers.are_gapless();
         if std::mem::take(&mut self.has_new_lengths) {
-            self.logs
-                .iter()
-                .for_each(|log| log.file.on_synced(log.end()));
+            self.publish_lengths();
         }
         Ok(())
+    }
+
+    /// Commits the lengths of the logs, if records have bypassed the journal since the last commit. Recovery then reads less of
+    /// them twice, and notices if they are shortened.
+    pub fn commit_lengths(&mut self) -> io::Result<()> {
+        match self.has_new_lengths {
+            true => self.write_commit(&[]),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether the files are much longer than the commits since the last call have needed.
+    pub fn take_is_oversized(&mut self) -> bool {
+        self.files.take_is_oversized()
+    }
+
+    /// Truncates the files to the current segment. Returns false if that would free little.
+    pub fn release_space(&mut self) -> io::Result<bool> {
+        if !self.files.has_spare_space() {
+            return Ok(false);
+        }
+        self.finish_checkpoint()?;
+        self.files.prepare_to_shrink();
+        self.write_commit_with(&[], JournalFiles::shrink)?;
+        Ok(true)
     }
 
     /// Appends the blocks of more than `min_bytes` to their logs.
@@ -280,6 +323,7 @@ impl OpenJournal {
     /// Whether the logs have all commits on disk.
     pub fn is_synced(&self) -> bool {
         matches!(self.checkpoint, Checkpoint::Done)
+            && !self.has_new_lengths
             && self.logs.iter().all(|it| it.synced == it.end())
     }
 
@@ -292,10 +336,10 @@ impl OpenJournal {
     pub fn begin_checkpoint(&mut self) -> io::Result<()> {
         self.finish_checkpoint()?;
         self.write_back(0)?;
-        if self.next.offset == 0 {
+        if self.files.used_bytes() == 0 {
             return Ok(()); // the other file has the last commit
         }
-        (self.next.segment, self.next.offset) = (self.next.segment + 1, 0);
+        self.files.begin_segment();
         let mut files = Vec::new();
         for log in self.logs.iter_mut().filter(|it| it.synced < it.written) {
             log.synced = log.written;
@@ -331,9 +375,11 @@ impl OpenJournal {
             .zip(found.ok_or(io::ErrorKind::NotFound)?.tails)
         {
             let length = log.written.min(tail.end()).saturating_sub(tail.from) as usize;
-            self.disk
-                .overwrite(path_of(&log.file))?
-                .write_at(&tail.bytes[..length], tail.from)?;
+            match self.disk.overwrite(path_of(&log.file)) {
+                // It belonged to a failed attempt to create the AOF, and no manifest will list it.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                file => file?.write_at(&tail.bytes[..length], tail.from)?,
+            }
         }
         let files: Vec<_> = self.logs.iter().map(|it| it.file.clone()).collect();
         sync_all(&files)

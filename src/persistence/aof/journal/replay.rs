@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use bytes::{Buf, Bytes};
 
 use super::format::{self, Contents, Tail};
+use super::uncommitted;
 use crate::persistence::aof::dropped;
 use crate::persistence::aof::manifest::{FileKind, Manifest};
 use crate::persistence::file::{Disk, RealDisk, opened};
@@ -65,9 +66,19 @@ fn length_of(path: &Path) -> io::Result<u64> {
     path.metadata().map(|it| it.len())
 }
 
+/// Reads a log from an offset. A missing log is reported by its own reader.
+fn open_at(path: &Path, offset: u64) -> io::Result<Box<dyn Read>> {
+    let mut file = match opened(|| File::open(path)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Box::new(io::empty())),
+        file => file?,
+    };
+    file.seek(SeekFrom::Start(offset))?;
+    Ok(Box::new(file))
+}
+
 impl Replay {
-    /// Reads the journal, if the manifest says that there is one. After a power failure, what follows its last commit in a log is torn.
-    pub fn read(directory: &Path, manifest: &Manifest, has_lost_power: bool) -> io::Result<Self> {
+    /// Reads the journal, if the manifest says that there is one. It also decides how much counts of what follows its last commit in the logs.
+    pub fn read(directory: &Path, manifest: &Manifest) -> io::Result<Self> {
         let mut replay = Replay::default();
         let Some(generation) = manifest.generations.last().filter(|_| manifest.has_journal) else {
             return Ok(replay);
@@ -90,10 +101,12 @@ impl Replay {
                         format::paths(&paths[0])[index].display()
                     )),
                 }
-                // The logs may have commits that a truncated journal lacks.
-                let truncates = has_lost_power && replay.is_intact;
-                for (path, tail) in paths.into_iter().zip(found.tails) {
-                    replay.add(path, tail, truncates);
+                let lengths = uncommitted::proven_lengths(&found, |shard, offset| {
+                    open_at(&paths[shard], offset)
+                })?;
+                for ((path, tail), length) in paths.into_iter().zip(found.tails).zip(lengths) {
+                    // The logs may have commits that a truncated journal lacks.
+                    replay.add(path, tail, replay.is_intact.then_some(length));
                 }
                 return Ok(replay);
             }
@@ -111,7 +124,8 @@ impl Replay {
         Ok(replay)
     }
 
-    fn add(&mut self, path: PathBuf, tail: Tail, truncates: bool) {
+    /// Without a `proven_length`, the log keeps all that follows its tail.
+    fn add(&mut self, path: PathBuf, tail: Tail, proven_length: Option<u64>) {
         match length_of(&path) {
             Err(_) => {} // the reader of the log reports that
             Ok(length) if length < tail.from => self.problems.push(format!(
@@ -120,7 +134,7 @@ impl Replay {
                 tail.end()
             )),
             Ok(length) => {
-                let length = tail.end().max(if truncates { 0 } else { length });
+                let length = tail.end().max(proven_length.unwrap_or(length));
                 self.patches.insert(path, Patch { from: tail.from, bytes: tail.bytes.into(), length });
             }
         }
@@ -162,16 +176,6 @@ impl Replay {
                 .chain(rest)
                 .take(patch.length),
         ))
-    }
-
-    /// Makes it also truncate a file.
-    pub fn truncate(&mut self, path: PathBuf, length: u64) {
-        let patch = self.patches.entry(path).or_insert(Patch {
-            from: length,
-            bytes: Bytes::new(),
-            length,
-        });
-        patch.length = length;
     }
 
     /// Changes the files and syncs them. It can be repeated.

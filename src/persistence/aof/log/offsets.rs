@@ -24,7 +24,7 @@ impl Log {
 
     /// Queues the current position without a command. False if the log records none, or is failing.
     pub fn queue_position(&mut self) -> bool {
-        let is_healthy = self.has_file() && !self.is_stuck() && !self.has_left();
+        let is_healthy = self.has_file() && !self.is_stuck() && !self.has_unwritten();
         let Some(offsets) = self.offsets.as_mut().filter(|_| is_healthy) else {
             return false;
         };
