@@ -608,7 +608,9 @@ impl Client {
         let has_begun =
             self.multi.is_some() || self.watching.is_some() || self.tracking_wanted.is_some();
         let is_special = self.monitor | self.announcing | self.closing | self.primary;
-        !(has_begun | is_special | self.is_replica | self.is_known)
+        // Invalidations on their way to the target of a redirection carry the addresses of both clients.
+        let redirects = (self.tracking.as_ref()).is_some_and(|tracking| tracking.redirect != 0);
+        !(has_begun | is_special | self.is_replica | self.is_known | redirects)
     }
 
     /// A command of its has come to its turn, whether it will run or not: CLIENT REPLY SKIP was for this one.

@@ -10,6 +10,7 @@ use crate::acl::Users;
 use crate::base::seldom::Seldom;
 use crate::config::Config;
 use crate::mesh::message::{Accepted, CoreMessage};
+use crate::mesh::sync::lock;
 use crate::ring::Completion;
 
 use super::balance::Balance;
@@ -110,6 +111,8 @@ pub(super) fn on_accepted(
 
 /// Connections served now.
 fn connected(cx: &Context, replicas: &Replicas) -> u64 {
+    // Without the lock, a client that changes cores could be counted twice or not at all.
+    let _no_moves = lock(&cx.links.open_questions);
     cx.links
         .shard_cores()
         .iter()

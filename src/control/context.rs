@@ -15,6 +15,7 @@ use crate::config::Config;
 use crate::engine::SharedLinks;
 use crate::mesh::control_message::ControlMessage;
 use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
+use crate::mesh::sync::lock;
 use crate::observe::{CoreCounters, Observatory};
 use crate::replication::Replid;
 use crate::ring::Ring;
@@ -253,13 +254,15 @@ impl Context {
         self.ask_all_then(ask, asker, CoreAnswer::Done)
     }
 
-    /// Asks every core; `asker` is given `answer` when all have answered.
+    /// Asks every core; `asker` is given `answer` when all have answered. Until then no client changes cores, so whatever the cores
+    /// do to their clients reaches each of them once.
     pub(super) fn ask_all_then(
         &mut self,
         ask: CoreAsk,
         asker: Option<(u16, u64)>,
         answer: CoreAnswer,
     ) -> u64 {
+        *lock(&self.links.open_questions) += 1;
         self.next_round += 1;
         self.rounds.insert(
             self.next_round,
@@ -297,6 +300,7 @@ impl Context {
         if of.missing > 0 {
             return false;
         }
+        *lock(&self.links.open_questions) -= 1;
         if let Some(Round {
             asker: Some((core, ticket)),
             answer,

@@ -117,7 +117,7 @@ pub(super) fn ticks_slowly(cx: &Context) -> bool {
 fn interval_max_ms(cx: &Context, following: &Following) -> i64 {
     let counters = cx.counters();
     let polls = cx.index == 0
-        || cx.config.timeout_seconds > 0 && counters.connected.get() > 0
+        || cx.config.timeout_seconds > 0 && counters.clients() > 0
         || counters.defrag_effort.get() > 0
         || counters.eviction_exceeding_since_ms.get() > 0
         || cx.gates.trouble.is_some()

@@ -121,7 +121,6 @@ impl Core {
                     .transfers
                     .take(order, self.cx.index, self.cx.shards);
             }
-            CoreMessage::Notice(notice) => self.clients.deliver_notice(&mut self.cx, &notice),
             CoreMessage::DismissWriter { client_id } => {
                 self.clients.dismiss_writer_by_id(&mut self.cx, client_id)
             }
@@ -365,6 +364,7 @@ impl Core {
                 self.clients.take_member_map(&mut self.cx, map)
             }
             CoreAsk::TakeSlotMap(map) => self.clients.take_slot_map(&mut self.cx, map),
+            CoreAsk::Notify(notice) => self.clients.deliver_notice(&mut self.cx, &notice),
             CoreAsk::SetRole(role) => self.set_role(role),
             CoreAsk::Monitors(monitors) => self.cx.monitors = monitors,
             CoreAsk::ResetStats => {

@@ -277,8 +277,9 @@ pub struct Links<S, T> {
     pub probes: Probes,
     /// The messages that wait for their turn.
     pub pushes: PushQueue,
-    /// The number of unanswered questions to all cores, such as CLIENT LIST. Clients change cores only under this lock while it is
-    /// zero, so each question finds every client once.
+    /// The number of unanswered questions to all cores, from a client (CLIENT LIST) or from the control core (new users, a new role).
+    /// Clients change cores only under this lock while it is zero. A client in transit is therefore in its new core's inbox ahead of
+    /// any question, and each question finds every client once.
     pub open_questions: Mutex<usize>,
     /// The stamps for all effects that are forwarded for replicas, in any stream.
     pub stamps: Stamps,

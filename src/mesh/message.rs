@@ -212,8 +212,6 @@ pub enum CoreMessage {
     DropSharedCatalog,
     /// To the first core: a message from another node, for all subscribers here.
     BusDeliver(Box<BusMessage>),
-    /// A maintenance notification for the clients that have asked for them.
-    Notice(Arc<Notice>),
     /// The server ends: send the replies that are ready, and stop.
     Stop,
 }
@@ -438,6 +436,8 @@ pub enum CoreAsk {
     SetRole(Role),
     /// The owners of slots have changed.
     TakeSlotMap(Arc<SlotMap>),
+    /// A maintenance notification for the clients that have asked for them.
+    Notify(Arc<Notice>),
     /// Number of keys in one slot or in all, counted as soon as the core has its shard.
     CountKeys(Option<Slot>),
     /// The slots that hold keys, determined as soon as the core has its shard.

@@ -39,6 +39,12 @@ impl Counter {
         self.set(self.get().saturating_sub(n));
     }
 
+    /// Subtracts modulo 2^64, for a gauge that may have been raised on another core. Only its sum over all cores has a meaning
+    /// ([`clamped_sum`]). Only the owning core may call this.
+    pub fn subtract_wrapping(&self, n: u64) {
+        self.set(self.get().wrapping_sub(n));
+    }
+
     /// Sets; only the owning core may.
     #[inline]
     pub fn set(&self, value: u64) {
@@ -57,6 +63,12 @@ impl Counter {
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
+}
+
+/// A sum of counters that wrap. They are not read at the same moment, so a sum can include a subtraction without its addition. A
+/// negative one counts as zero.
+pub(super) fn clamped_sum(sum: u64) -> u64 {
+    sum.cast_signed().max(0).cast_unsigned()
 }
 
 macro_rules! core_counters {
@@ -142,9 +154,11 @@ core_counters! {
     accepted,
     /// Clients that another core served before.
     taken_over,
+    /// Clients that have come from other cores, minus those that have left for one (a gauge that wraps).
+    net_arrivals,
     /// Connections refused over `maxclients`.
     refused,
-    /// Connections open now (a gauge).
+    /// Connections opened here, minus those closed here (a gauge that wraps). See [`CoreCounters::clients`].
     connected,
     /// Clients blocked now (a gauge).
     blocked,
@@ -264,7 +278,7 @@ core_counters! {
     unexpected_errors,
     /// Watched keys (a gauge).
     watched,
-    /// Clients that track keys (a gauge).
+    /// Clients that have begun to track keys here, minus those that have stopped here (a gauge that wraps).
     tracking_clients,
     /// Keys remembered for them on this shard (a gauge).
     tracking_keys,
@@ -272,7 +286,7 @@ core_counters! {
     tracking_items,
     /// Prefixes that any client of the server tracks (a gauge).
     tracking_prefixes,
-    /// Clients with subscriptions (a gauge).
+    /// Clients that have become subscribers here, minus those that have ceased to be here (a gauge that wraps).
     pubsub_clients,
     /// Channels with subscribers on any core, as this core's shard knows them (a gauge).
     pubsub_channels,
@@ -372,9 +386,15 @@ impl CoreCounters {
         self.last_reading_turn.set(turn);
     }
 
+    /// The number of clients that this core serves.
+    pub fn clients(&self) -> u64 {
+        clamped_sum(self.connected.get().wrapping_add(self.net_arrivals.get()))
+    }
+
     fn is_gauge(&self, counter: &Counter) -> bool {
         [
             &self.connected,
+            &self.net_arrivals,
             &self.blocked,
             &self.timed,
             &self.garbage,
@@ -554,6 +574,11 @@ impl Observatory {
     /// A counter summed over all cores.
     pub fn sum(&self, of: impl Fn(&CoreCounters) -> u64) -> u64 {
         self.cores.iter().map(of).fold(0, u64::wrapping_add)
+    }
+
+    /// The number of clients of all cores, including those that are on their way from one core to another.
+    pub fn connected_clients(&self) -> u64 {
+        clamped_sum(self.sum(|core| core.connected.get()))
     }
 
     /// Size of all append-only files (`aof_current_size`).

@@ -16,7 +16,7 @@ use crate::replication::report::Report;
 
 use super::certificates;
 use super::commands::CommandTotals;
-use super::counters::{CoreCounters, Observatory, Totals};
+use super::counters::{CoreCounters, Observatory, Totals, clamped_sum};
 use super::keyspace::{keysizes, keyspace};
 use super::latencies::{self, Durations};
 pub(super) use super::lines::Lines;
@@ -304,7 +304,7 @@ fn clients(lines: &mut Lines, facts: &Facts<'_>) {
     let observatory = facts.observatory;
     let largest =
         |of: fn(&super::CoreCounters) -> u64| observatory.cores().iter().map(of).max().unwrap_or(0);
-    lines.put("connected_clients", facts.sums().connected);
+    lines.put("connected_clients", clamped_sum(facts.sums().connected));
     let links = &observatory.replication.cluster_links;
     lines.put("cluster_connections", links.load(Relaxed));
     lines.put("maxclients", facts.config.maxclients);
@@ -317,8 +317,11 @@ fn clients(lines: &mut Lines, facts: &Facts<'_>) {
         largest(|core| core.output_max.get()),
     );
     lines.put("blocked_clients", facts.sums().blocked);
-    lines.put("tracking_clients", facts.sums().tracking_clients);
-    lines.put("pubsub_clients", facts.sums().pubsub_clients);
+    lines.put(
+        "tracking_clients",
+        clamped_sum(facts.sums().tracking_clients),
+    );
+    lines.put("pubsub_clients", clamped_sum(facts.sums().pubsub_clients));
     lines.put(
         "watching_clients",
         observatory.sum(|core| Arc::strong_count(&core.watchers) as u64 - 1),
@@ -798,14 +801,7 @@ fn threads(lines: &mut Lines, facts: &Facts<'_>) {
     let rows = cores[..cores.len() - 1].iter().zip(0..);
     lines.table(
         ["io_thread_", ":clients=", ",reads=", ",writes="],
-        rows.map(|(core, index)| {
-            [
-                index,
-                core.connected.get(),
-                core.reads.get(),
-                core.writes.get(),
-            ]
-        }),
+        rows.map(|(core, index)| [index, core.clients(), core.reads.get(), core.writes.get()]),
     );
 }
 
@@ -848,7 +844,7 @@ fn shards(lines: &mut Lines, facts: &Facts<'_>) {
                     true => keys * core.key_bytes.get(),
                     false => (core.allocated.get() as i64).max(0) as u64,
                 },
-                core.connected.get(),
+                core.clients(),
                 core.processed.get(),
                 core.remote.get(),
                 core.borrowed.get(),

@@ -67,7 +67,7 @@ pub(super) fn find(
 ) -> Json {
     let mut problems = Problems::default();
     let config = &*shown.config;
-    let mut clients = observatory.sum(|core| core.connected.get());
+    let mut clients = observatory.connected_clients();
     let mut incident = None;
     if let (Some(info), Some(view)) = (&shown.cluster_info, &shown.cluster) {
         let lossless = LosslessInfo::parse(info);

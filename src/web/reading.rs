@@ -144,7 +144,7 @@ impl Reading {
             hit_rate: (hits + misses > 0).then(|| hits as f64 / (hits + misses) as f64),
             memory: observatory.used_memory(),
             in_flight: observatory.in_flight_memory(),
-            clients: observatory.sum(|core| core.connected.get()),
+            clients: observatory.connected_clients(),
             latency_us: [latency(50.0), latency(99.0), latency(99.9)],
             stages_us: std::array::from_fn(|it| {
                 percentile_us(&self.stages[it], &before.stages[it], 99.0)

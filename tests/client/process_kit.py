@@ -207,6 +207,15 @@ def threads_of(pid):
     return sorted({name for name in support.of_threads(pid, "comm") if re.fullmatch(r"shard-\d+|control", name)})
 
 
+def is_closed(client):
+    """Whether the server has ended this connection."""
+    try:
+        client.call("PING")
+    except ConnectionError:
+        return True
+    return False
+
+
 def terminate(server, number=signal.SIGTERM, seconds=WAIT_SECONDS_MIN):
     """Ends the server by a signal and returns its exit status."""
     server.process.send_signal(number)

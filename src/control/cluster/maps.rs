@@ -12,7 +12,7 @@ use crate::base::clock::steady_ms;
 use crate::cluster::SlotMap;
 use crate::cluster::notices::{Notice, replacements};
 use crate::control::context::Context;
-use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
+use crate::mesh::message::{CoreAnswer, CoreAsk};
 
 /// How long a reply or a promotion waits at most until all cores have the latest map.
 const LATE_MS_MAX: i64 = 1000;
@@ -53,7 +53,7 @@ impl Bus {
     }
 
     /// Has the cores tell their clients of each failed primary that was replaced between two maps.
-    fn announce_failovers(&self, cx: &Context, old: &SlotMap, new: &SlotMap) {
+    fn announce_failovers(&self, cx: &mut Context, old: &SlotMap, new: &SlotMap) {
         let nodes = self.cluster.nodes();
         for replacement in replacements(old, new) {
             // A former primary that still runs redirects its clients with MOVED.
@@ -62,7 +62,7 @@ impl Bus {
             {
                 let epoch = nodes[successor].config_epoch;
                 let notice = Arc::new(Notice::new(new, &replacement, epoch));
-                cx.tell_cores(|| CoreMessage::Notice(notice.clone()));
+                cx.ask_all(CoreAsk::Notify(notice), None);
             }
         }
     }

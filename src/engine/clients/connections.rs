@@ -654,8 +654,8 @@ fn offer_to_socket(cx: &mut Context, connection: &Connection, buffer: Vec<u8>, p
     }
 }
 
-pub(super) fn count_disconnection(cx: &Context) {
-    cx.counters().connected.subtract(1);
+fn count_disconnection(cx: &Context) {
+    cx.counters().connected.subtract_wrapping(1);
     cx.link()
         .connections
         .fetch_sub(1, std::sync::atomic::Ordering::Relaxed);

@@ -6,6 +6,9 @@
 //!
 //! Subscribers and tracking clients move together with all shards, so that no push arises before they have their new addresses.
 //!
+//! Whatever addresses a client has to find it once. No client is passed on while a question to all cores is open
+//! (`Links::open_questions`), and one that a question has tied to its core since it began to leave stays.
+//!
 //! Meanwhile no core reads the connection. Its old core remembers it until the new one has run what came before: then it has
 //! settled. Until then the old core cannot tell another one that all subscriptions sent to it have run (`publish_barrier.rs`).
 
@@ -21,7 +24,7 @@ use crate::pubsub::Topic;
 use crate::shard::{Holder, UnheldShard};
 
 use crate::engine::clients::Clients;
-use crate::engine::clients::connections::{count_disconnection, stop_reading};
+use crate::engine::clients::connections::stop_reading;
 use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::request::long_input::resume_reading;
@@ -139,7 +142,7 @@ impl Clients {
         });
     }
 
-    /// Serves a client here after all, since it has ended its side or does not read its replies.
+    /// Serves a client here after all, for example because it has ended its side or does not read its replies.
     pub fn stay(&mut self, cx: &mut Context, connection: &mut Connection) {
         connection.leaving = None;
         connection.state.end_wait(Awaited::Migration);
@@ -181,7 +184,8 @@ impl Clients {
     ) {
         for connection in &mut connections {
             cx.links.core(core.into()).connections.fetch_add(1, Relaxed);
-            count_disconnection(cx);
+            cx.link().connections.fetch_sub(1, Relaxed);
+            cx.counters().net_arrivals.subtract_wrapping(1);
             self.memory.discount_client(cx, connection);
             self.connections.free_place(connection.place);
         }
@@ -210,11 +214,8 @@ impl Clients {
             true => connection.output.hold_new(Hold::Disk),
             false => connection.output.end_hold(Hold::Disk),
         }
-        cx.counters().connected.add(1);
+        cx.counters().net_arrivals.add(1);
         cx.counters().taken_over.add(1);
-        if !connection.client.take_over(&cx.users) {
-            self.shut_down(cx, &mut connection);
-        }
         resume_reading(cx, &mut connection);
         self.make_ready(cx, &mut connection);
         self.put_back(cx, connection);
@@ -244,7 +245,7 @@ impl Core {
                 && cost < REGISTRATIONS_MAX
                 && *target.get_or_insert(to) == to
             {
-                if may_move && can_move_output(&connection) {
+                if may_move && connection.client.can_move() && can_move_output(&connection) {
                     (cost, connection.leaving) = (cost + registrations(cx, &connection), None);
                     clients.announce_now(cx, held, |it| it.note_move(cx, &mut connection, false));
                     moved.push(connection);

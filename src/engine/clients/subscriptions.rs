@@ -90,7 +90,7 @@ impl Subscribers {
             .add((!subscriptions.is_empty() && !client.subscribed).into());
         cx.counters()
             .pubsub_clients
-            .subtract((subscriptions.is_empty() && client.subscribed).into());
+            .subtract_wrapping((subscriptions.is_empty() && client.subscribed).into());
         client.subscribed = !subscriptions.is_empty();
         client.subscriptions = client.subscribed.then_some(subscriptions);
         client.refresh();
@@ -106,7 +106,7 @@ impl Subscribers {
 
     /// Registers a client that `arrives` from another core, or removes one that leaves. The shards keep the keys that it tracks.
     pub fn note_move(&mut self, cx: &Context, connection: &mut Connection, arrives: bool) {
-        let (client, counters) = (&mut connection.client, cx.counters());
+        let client = &mut connection.client;
         for topic in Topic::ALL {
             for name in client.subscriptions.iter().flat_map(|it| it.of(topic)) {
                 self.note(
@@ -116,14 +116,10 @@ impl Subscribers {
             }
         }
         if arrives {
-            counters.pubsub_clients.add(client.subscribed.into());
-            client.tracking_changed = std::mem::take(&mut connection.tracks);
+            client.tracking_changed = connection.tracks;
             self.note_tracking(cx, connection);
             connection.needs_confirmation = false;
             self.has_unserved |= !unserved_channels(cx, connection).is_empty();
-        } else {
-            counters.pubsub_clients.subtract(client.subscribed.into());
-            counters.tracking_clients.subtract(connection.tracks.into());
         }
     }
 
@@ -162,7 +158,7 @@ impl Subscribers {
         });
         match (connection.tracks, tracker.is_some()) {
             (false, true) => cx.counters().tracking_clients.add(1),
-            (true, false) => cx.counters().tracking_clients.subtract(1),
+            (true, false) => cx.counters().tracking_clients.subtract_wrapping(1),
             _ => {}
         }
         (connection.tracks, connection.needs_confirmation) = (tracker.is_some(), true);

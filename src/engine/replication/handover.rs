@@ -44,7 +44,7 @@ impl Clients {
         let has_ended = connection.state.is_half_closed() || connection.state.is_closed();
         // A client with a full socket may read only after it has sent its whole pipeline, and nobody reads a connection that moves.
         let is_socket_full = connection.pacing.is_congested && connection.output.is_sending();
-        if is_moving && (has_ended || is_socket_full) {
+        if is_moving && (has_ended || is_socket_full || !connection.client.can_move()) {
             self.stay(cx, &mut connection);
             return Some(connection);
         }

@@ -4,7 +4,7 @@ import os
 import time
 
 import pytest
-from process_kit import startup_error
+from process_kit import is_closed, startup_error
 from sentinel_kit import new_sentinel
 from support import ErrorReply, wait_until
 
@@ -19,15 +19,6 @@ def pairs(flat):
 
 def log_of(client, *args):
     return [pairs(entry) for entry in client.must("ACL", "LOG", *args)]
-
-
-def is_closed(client):
-    """Whether the server has ended this connection."""
-    try:
-        client.call("PING")
-    except ConnectionError:
-        return True
-    return False
 
 
 def connect_as(server, user, password="any"):

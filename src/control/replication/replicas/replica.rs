@@ -517,6 +517,9 @@ impl Replication {
         let unix = connection.unix;
         let mut client = Client::new(connection.client, peer, local, unix, fd, now, &cx.users);
         client.become_user(user);
+        if !client.take_over(&cx.users) {
+            return; // its user was deleted while it was on its way here, so the socket is closed
+        }
         (client.created_ms, client.name, client.db) = (created_ms, name, db);
         (client.resp3, client.is_replica) = (resp3, true);
         client.last_command = commands().find(match request {
