@@ -581,6 +581,7 @@ impl Client {
             has_write_only_keys: self.has_write_only_keys,
             borrows: false,
             waits: false,
+            may_overshoot: false,
         }
     }
 

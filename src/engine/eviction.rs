@@ -18,11 +18,12 @@ use crate::config::MaxmemoryPolicy;
 use crate::mesh::message::CoreMessage;
 use crate::net::Awaited;
 use crate::observe::CoreCounters;
+use crate::resp::request::Caller;
 use crate::shard::{Eviction, QUANTILES, Shard, threshold};
 
 use crate::engine::clients::Clients;
 use crate::engine::clients::memory::ClientMemory;
-use crate::engine::context::Context;
+use crate::engine::context::{Context, Held};
 use crate::engine::core::Core;
 use crate::engine::tiering::{can_demote, data_memory, shard_with_coldest_resident};
 
@@ -37,8 +38,8 @@ const RECHECK_BYTES: (u64, u64) = (256 << 10, 16 << 10);
 /// Eviction continues to this fraction below the limit, at most `HEADROOM_MAX` bytes, so that not every command has to evict.
 const HEADROOM_DIVISOR: u64 = 2048;
 const HEADROOM_MAX: u64 = 32 << 10;
-/// Without eviction, other clients may take this fraction of the limit, at most the tolerance, while a batch runs.
-const CONCURRENT_DIVISOR: u64 = 8;
+/// Without eviction, a running batch may exceed the limit by this fraction of it, at most by the tolerance.
+const OVERSHOOT_DIVISOR: u64 = 8;
 /// Attempts between two reads of the clock and of the other shards' scores and memory (Redis: 16 keys).
 const BATCH: u32 = 16;
 /// Attempts of a batch that may find only keys below the threshold before other cores take over.
@@ -215,7 +216,7 @@ impl Memory {
         self.is_limited && stored().wrapping_sub(self.recheck_at) as i64 > 0
     }
 
-    /// The bytes that a batch may add before a write could be refused, or could evict more than any eviction does in advance.
+    /// The bytes that a batch may add before it exceeds the limit, or evicts more than any eviction does in advance.
     #[inline]
     pub fn room_for_batch(&mut self, cx: &Context, clients: &Clients) -> u64 {
         let (limit, now_ms) = (cx.config.maxmemory, cx.clock.steady_ms());
@@ -226,7 +227,7 @@ impl Memory {
         match cx.config.maxmemory_policy == MaxmemoryPolicy::Noeviction
             || cx.counters().evictable.get() == 0
         {
-            true => free.saturating_sub((limit / CONCURRENT_DIVISOR).min(self.tolerance.bytes_min)),
+            true => free,
             false => free + headroom(limit),
         }
     }
@@ -577,6 +578,23 @@ impl Memory {
 }
 
 impl Core {
+    /// Makes room on the held shards for a write that cannot wait, and returns whether the write has to be refused.
+    ///
+    /// The fragments of a batch run in any order, and other clients may take its room meanwhile. At the exact limit, a write could
+    /// therefore fail before an earlier deletion has run, or after a later write has succeeded. So a batch that was admitted below
+    /// the limit may exceed it by a bounded amount.
+    #[cold]
+    pub(super) fn is_out_of_memory(&mut self, held: &mut Held, caller: &Caller) -> bool {
+        let memory = &mut self.memory;
+        if memory.make_room_on(&mut self.cx, &mut self.clients, held) {
+            return false;
+        }
+        let limit = self.cx.config.maxmemory;
+        let excess = memory.used.0.saturating_sub(limit);
+        let overshoot_max = (limit / OVERSHOOT_DIVISOR).min(memory.tolerance.bytes_min);
+        !caller.may_overshoot || excess > overshoot_max
+    }
+
     /// Evicts a small excess from the shard of a sleeping core. That saves waking it, and the invalidations leave in this iteration.
     pub(super) fn evict_borrowed(&mut self) {
         let Some(core) = self.memory.sleeping.take() else {

@@ -143,6 +143,7 @@ impl Idle {
         if self.activity.abs_diff(self.discarded_at) >= DISCARD_ACTIVITY {
             self.discarded_at = self.activity;
             allocator::discard_free_regions();
+            allocator::discard_unused_stack();
         }
         is_complete
     }

@@ -252,8 +252,11 @@ impl Batch {
     pub fn follow(&mut self, caller: Caller) {
         let state = |it: &Caller| (it.db, it.no_touch, it.remembers);
         if state(&caller) != state(&self.origin.caller) {
-            let borrows = self.origin.caller.borrows;
-            self.origin.caller = Caller { borrows, ..caller };
+            self.origin.caller = Caller {
+                borrows: self.origin.caller.borrows,
+                may_overshoot: self.origin.caller.may_overshoot,
+                ..caller
+            };
             self.stand_in = None;
             self.group().callers += 1;
         }

@@ -37,6 +37,8 @@ pub struct Pacing {
     pub is_stalled: bool,
     /// Its client may not read before its requests have run, so they get no backpressure.
     pub is_exempt: bool,
+    /// Memory was below `maxmemory` when its current batch was planned.
+    pub had_room: bool,
 }
 
 impl Pacing {

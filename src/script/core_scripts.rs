@@ -34,6 +34,8 @@ pub struct Known {
     pub is_wide: bool,
     /// How long its last run took.
     pub length: Length,
+    /// The memory that a run is expected to add. Runs are measured only while `maxmemory` applies.
+    pub stored_bytes: Option<u64>,
     /// It provably accesses only the hash slots of the request's declared keys, and does not publish.
     pub is_confined: bool,
     /// It builds its keys from the declared ones and these arguments. So it is confined if they all have hash tags of declared keys.
@@ -53,6 +55,7 @@ impl Known {
             flags,
             is_wide: reach.is_wide(),
             length: reach.length(),
+            stored_bytes: reach.stored_bytes(),
             is_confined: properties.scope == Scope::Declared,
             confined_by_tags: (properties.scope == Scope::Tagged)
                 .then_some(properties.tagged_arguments),

@@ -67,7 +67,7 @@ pub use flags::{Flags, Shebang};
 pub use host::{Host, Pulse};
 pub use interpreter::{Call, Interpreter, Kind};
 pub use libraries::{Function, Libraries, Library, Metadata};
-pub use reach::Length;
+pub use reach::{Length, STORED_BYTES_MIN};
 pub use store::{Running, Script, Scripts, Sha};
 
 #[cfg(all(test, not(asan), not(miri)))]

@@ -1,4 +1,4 @@
-//! Remembers whether a script or function uses only the shards of the keys that it declares, and whether it runs long.
+//! Remembers whether a script or function uses only the shards of the keys that it declares, how long it runs, and how much it stores.
 //!
 //! After one has used another shard, a number of its runs start with all shards. Then one starts with those of its keys again,
 //! because the keys that a script uses may depend on its arguments. The number grows with each failure, so that a script that
@@ -14,6 +14,9 @@ const FIRST: u32 = 32;
 const GROWTH: u32 = 8;
 const MOST: u32 = 1 << 20;
 
+/// The least memory that a run is expected to add, in bytes. Most scripts stay below it, so their estimate never changes.
+pub const STORED_BYTES_MIN: u64 = 128;
+
 /// See the head of the file. All cores share it; a run that is counted only once for two cores does no harm.
 #[derive(Debug, Default)]
 pub struct Reach {
@@ -23,6 +26,8 @@ pub struct Reach {
     last: AtomicU32,
     /// The [`Length`] of the last run, counted from the longest: that is assumed before the first.
     length: AtomicU8,
+    /// The binary logarithm of [`Reach::stored_bytes`], or zero if no run has been measured.
+    stored_log2: AtomicU8,
     /// The result of the static analysis, set by the first core that compiles it.
     pub(super) properties: OnceLock<Properties>,
 }
@@ -76,6 +81,23 @@ impl Reach {
             .store(Length::Long as u8 - length as u8, Relaxed);
     }
 
+    /// The memory that the next run is expected to add, unless no run has been measured.
+    pub fn stored_bytes(&self) -> Option<u64> {
+        let log2 = self.stored_log2.load(Relaxed);
+        (log2 > 0).then(|| 1 << log2)
+    }
+
+    /// Notes the memory that a run has added. The estimate rises at once, and halves with each smaller run.
+    /// It is a power of two, so that the cores rarely have to write it.
+    pub fn note_stored(&self, bytes: u64) {
+        let previous = self.stored_log2.load(Relaxed);
+        let measured = bytes.max(STORED_BYTES_MIN).next_power_of_two().ilog2() as u8;
+        let next = measured.max(previous.saturating_sub(1));
+        if next != previous {
+            self.stored_log2.store(next, Relaxed);
+        }
+    }
+
     /// Notes that a run has used another shard.
     pub fn leaves(&self) {
         let last = self.last.load(Relaxed);
@@ -110,5 +132,16 @@ mod tests {
         }
         assert!((5..20).contains(&attempts), "{attempts}");
         assert!(reach.is_wide());
+    }
+
+    #[test]
+    fn the_estimate_of_stored_memory_rises_at_once_and_falls_by_halves() {
+        let reach = Reach::default();
+        assert_eq!(reach.stored_bytes(), None);
+        let estimates = [0, 1000, 0, 300, 0, 0, 0].map(|bytes| {
+            reach.note_stored(bytes);
+            reach.stored_bytes()
+        });
+        assert_eq!(estimates, [128, 1024, 512, 512, 256, 128, 128].map(Some));
     }
 }

@@ -274,6 +274,7 @@ impl Exchange {
         let client = &connection.client;
         let mut caller = client.caller();
         caller.borrows = client.reply_mode == ReplyMode::On;
+        caller.may_overshoot = connection.pacing.had_room;
         let origin = Origin {
             place: connection.place,
             is_tracked: connection.tracks && client.resp3 && caller.borrows,

@@ -566,14 +566,6 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// Whether memory is used up and nothing can be evicted.
-    #[inline]
-    fn is_full(&mut self, core: &mut Core) -> bool {
-        !core
-            .memory
-            .make_room_on(&mut core.cx, &mut core.clients, self.held)
-    }
-
     /// Runs a request that is not part of an EXEC.
     #[inline(always)]
     fn run_alone(&mut self, core: &mut Core, request: &FragmentRequest) {
@@ -595,7 +587,7 @@ impl<'a> Execution<'a> {
         let is_full = core.memory.is_short()
             && flags.has(Flags::DENYOOM)
             && !is_resumed
-            && self.is_full(core);
+            && core.is_out_of_memory(self.held, &args.caller);
         let shard = &*self.held[self.at];
         let is_served = shard.slot_map.is_none()
             || command.has_one_key()
@@ -676,7 +668,9 @@ impl<'a> Execution<'a> {
                 .iter()
                 .any(|it| table.by_id(it.command).spec.flags.has(flag))
         };
-        let is_full = core.memory.is_short() && has(Flags::DENYOOM) && self.is_full(core);
+        let is_full = core.memory.is_short()
+            && has(Flags::DENYOOM)
+            && core.is_out_of_memory(self.held, &fragment.caller_of(&requests[0]));
         if unit.is_whole {
             let (watch, caller) = (unit.watch.as_deref(), fragment.caller_of(&requests[0]));
             let is_broken =

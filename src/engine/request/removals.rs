@@ -3,6 +3,8 @@
 //! The fragments of a split batch run in any order and cannot wait. Near `maxmemory`, such a write could therefore evict keys or be
 //! refused before the removal has run. The planner makes it sequential instead.
 
+use crate::base::number::parse_u64;
+use crate::command::scripting::Lookup;
 use crate::command::spec::{Flags, Run};
 use crate::command::table::Registered;
 use crate::command::transactions::is_exec;
@@ -19,7 +21,7 @@ use crate::engine::request::window::declared_need;
 const ARGUMENT_OVERHEAD: u64 = 32;
 /// An upper bound of the estimate for each byte of input.
 const GROWTH_PER_BYTE_MAX: u64 = 8;
-/// The writes of a batch whose size does not follow from their requests are assumed to take this fraction of `maxmemory` together.
+/// The writes of a batch whose size cannot be estimated are assumed to take this fraction of `maxmemory` together.
 const UNKNOWN_DIVISOR: u64 = 4;
 
 /// What the requests of the batch that is being filled do to memory.
@@ -42,20 +44,17 @@ impl Removals {
         args: &Args<'_>,
         room: u64,
     ) -> bool {
-        let (spec, owners) = (command.spec, || {
-            declared_need(cx, command, args, false).owners
-        });
-        if !spec.arity.accepts(args.len()) {
+        if !command.spec.arity.accepts(args.len()) {
             return false;
         }
-        let is_script = matches!(spec.run, Run::Script { .. }) && !spec.flags.has(Flags::READONLY);
-        if is_script || spec.flags.has(Flags::DENYOOM) {
-            let bytes = args.iter_from(1).map(|it| it.len() as u64);
-            self.growth += bytes.map(|it| it + it / 4 + ARGUMENT_OVERHEAD).sum::<u64>();
-            let may_copy = matches!(spec.run, Run::Plan(..)) && !command.removes;
-            self.has_unknown |= is_script || spec.flags.has(Flags::EXPANDS) || may_copy;
+        let owners = || declared_need(cx, command, args, false).owners;
+        if may_add_data(command) {
+            match expected_growth(cx, command, args) {
+                Some(bytes) => self.growth = self.growth.saturating_add(bytes),
+                None => self.has_unknown = true,
+            }
             let unknown = u64::from(self.has_unknown) * (cx.config.maxmemory / UNKNOWN_DIVISOR);
-            if self.growth + unknown > room
+            if self.growth.saturating_add(unknown) > room
                 && (self.shards.len() > 1 || self.shards.len() == 1 && self.shards != owners())
             {
                 return true;
@@ -68,12 +67,66 @@ impl Removals {
     }
 }
 
+fn may_add_data(command: &Registered) -> bool {
+    match command.spec.run {
+        Run::Script { .. } => !command.spec.flags.has(Flags::READONLY),
+        _ => command.spec.flags.has(Flags::DENYOOM),
+    }
+}
+
+/// The estimated bytes that a well-formed write adds, unless they follow neither from its arguments nor from its earlier runs.
+fn expected_growth(cx: &Context, command: &Registered, args: &Args<'_>) -> Option<u64> {
+    let spec = command.spec;
+    let arguments_from = |first: usize| -> u64 {
+        let lengths = args.iter_from(first).map(|argument| argument.len() as u64);
+        lengths
+            .map(|bytes| bytes + bytes / 4 + ARGUMENT_OVERHEAD)
+            .sum()
+    };
+    match spec.run {
+        Run::Script { source, .. } => {
+            let measured = cx.scripting.scripts().known(source, args)?.stored_bytes?;
+            // The script and the number of its keys are not stored.
+            Some(measured.max(arguments_from(3)))
+        }
+        // It may copy other values, as COPY and SUNIONSTORE do.
+        Run::Plan(..) if !command.removes => None,
+        _ if spec.flags.has(Flags::EXPANDS) => {
+            Some(padding_max(command, args)?.saturating_add(arguments_from(1)))
+        }
+        _ => Some(arguments_from(1)),
+    }
+}
+
+/// The most bytes with which a write at an offset can pad its string. `None` for other commands.
+fn padding_max(command: &Registered, args: &Args<'_>) -> Option<u64> {
+    // A request with a malformed offset fails, and adds nothing.
+    let number = |text: &[u8]| parse_u64(text).unwrap_or(0);
+    match command.spec.name {
+        "SETRANGE" => Some(number(args.get(2))),
+        "SETBIT" => Some(number(args.get(2)) / 8),
+        "BITFIELD" => {
+            // An offset follows a type such as `u8`. With `#`, it counts fields, which have at most 8 bytes.
+            let is_type =
+                |text: &[u8]| matches!(text, [b'i' | b'I' | b'u' | b'U', b'0'..=b'9', ..]);
+            let places = (3..args.len()).filter(|place| is_type(args.get(place - 1)));
+            let offsets = places.map(|place| match args.get(place) {
+                [b'#', fields @ ..] => number(fields).saturating_mul(8),
+                bits => number(bits) / 8,
+            });
+            Some(offsets.max().unwrap_or(0))
+        }
+        _ => None,
+    }
+}
+
 impl Core {
     /// The index of the first of these requests that must follow an earlier removal. If that one is queued, its EXEC must.
+    /// Before a new batch, it also notes whether there is any room, on which [`Core::is_out_of_memory`] depends.
     #[inline]
     pub(super) fn first_after_removal(
         &mut self,
-        connection: &Connection,
+        connection: &mut Connection,
         all: &Args<'_>,
         items: &[Item],
     ) -> Option<usize> {
@@ -92,11 +145,15 @@ impl Core {
                 if let ([only], None) = (items, &client.multi)
                     && !only.command.is_some_and(|it| it.removes)
                 {
+                    connection.pacing.had_room = false; // a single request needs no order
                     return None;
                 }
             }
         }
         let room = self.memory.room_for_batch(&self.cx, &self.clients);
+        if connection.batch.is_none() {
+            connection.pacing.had_room = room > 0;
+        }
         let input = all.parts().0.len() + client.multi.as_ref().map_or(0, |it| it.input_bytes);
         let most = GROWTH_PER_BYTE_MAX * input as u64 + self.cx.config.maxmemory / UNKNOWN_DIVISOR;
         match most > room && !client.primary {

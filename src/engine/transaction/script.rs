@@ -20,7 +20,7 @@ use crate::net::Connection;
 use crate::observe::ScriptCause;
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
-use crate::script::{Call, CoreScripts, Host, Kind, Length, Scripts};
+use crate::script::{Call, CoreScripts, Host, Kind, Length, STORED_BYTES_MIN, Scripts};
 
 use crate::command::charge::charge;
 use crate::engine::clients::monitor::{CommandLog, send_to_monitors};
@@ -264,6 +264,25 @@ impl Core {
         true
     }
 
+    /// This thread's memory without the buffer for a script's reply, modulo 2^64. It is needed only while `maxmemory` applies.
+    #[inline]
+    fn balance_without_reply(&self, out: &Vec<u8>) -> Option<u64> {
+        let balance = || self.cx.stored_balance().wrapping_sub(out.capacity() as u64);
+        self.memory.is_limited().then(balance)
+    }
+
+    /// Remembers what a script has added to the memory, so that the planner can tell whether a batch fits (`request/removals.rs`).
+    fn note_stored(&self, found: &Found, balance_before: u64, out: &Vec<u8>) {
+        let balance = self.balance_without_reply(out).unwrap_or(balance_before);
+        let bytes = (balance.wrapping_sub(balance_before) as i64).max(0) as u64;
+        let stays_small =
+            bytes <= STORED_BYTES_MIN && found.known.stored_bytes == Some(STORED_BYTES_MIN);
+        if !stays_small {
+            let scripts = &self.cx.scripting.scripts;
+            scripts.with_reach(found.kind(), found.name(), |reach| reach.note_stored(bytes));
+        }
+    }
+
     fn run_script_checked(
         &mut self,
         client: &Client,
@@ -286,10 +305,7 @@ impl Core {
         }
         let gates = self.cx.gates;
         let rights = Rights::of(flags, read_only, gates, client.primary, || {
-            self.memory.is_short()
-                && !self
-                    .memory
-                    .make_room_on(&mut self.cx, &mut self.clients, held)
+            self.memory.is_short() && self.is_out_of_memory(held, &args.caller)
         })?;
         let request = scripting::read(args)?;
         let call = Call {
@@ -322,6 +338,7 @@ impl Core {
         }
         let begun = ticks();
         let pushed_before = self.cx.allowance.pushed_bytes;
+        let balance_before = self.balance_without_reply(out);
         let mut host = ScriptHost {
             slow_at: Some(begun + per_ms * SLOW_SCRIPT_MS),
             now: self.cx.clock.unix_ms(),
@@ -360,6 +377,9 @@ impl Core {
         if length != found.known.length {
             let scripts = &self.cx.scripting.scripts;
             scripts.with_reach(kind, name, |reach| reach.set_length(length));
+        }
+        if let Some(before) = balance_before {
+            self.note_stored(found, before, out);
         }
         self.cx.scripting.running = outer;
         self.cx.scripting.was_slow = length == Length::Long;

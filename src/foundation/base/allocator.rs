@@ -241,6 +241,32 @@ pub unsafe fn discard_pages(start: NonNull<u8>, bytes: usize) {
     };
 }
 
+/// Returns the pages of the calling thread's stack that only deeper calls have used. Not for the main thread, whose stack grows on demand.
+#[inline(never)]
+pub fn discard_unused_stack() {
+    /// Room for the frames of the calls below, and for the red zone.
+    const KEPT_BYTES: usize = 4096;
+    let mut attributes = std::mem::MaybeUninit::<libc::pthread_attr_t>::uninit();
+    let mut lowest = std::ptr::null_mut();
+    let mut stack_bytes = 0;
+    // SAFETY: the attributes are read and destroyed only after they have been initialized.
+    unsafe {
+        if libc::pthread_getattr_np(libc::pthread_self(), attributes.as_mut_ptr()) != 0 {
+            return;
+        }
+        libc::pthread_attr_getstack(attributes.as_ptr(), &raw mut lowest, &raw mut stack_bytes);
+        libc::pthread_attr_destroy(attributes.as_mut_ptr());
+    }
+    // A sanitizer may keep local variables elsewhere, so the address is checked.
+    let bytes_below = attributes.as_ptr().addr().wrapping_sub(lowest.addr());
+    if let Some(lowest) = NonNull::new(lowest.cast::<u8>())
+        && (KEPT_BYTES..stack_bytes).contains(&bytes_below)
+    {
+        // SAFETY: the stack grows downward, so no live frame is in this part of it.
+        unsafe { discard_pages(lowest, bytes_below - KEPT_BYTES) };
+    }
+}
+
 /// Returns the free pages within the slabs that the calling thread's arena fills next. jemalloc returns only empty slabs, so one
 /// survivor of a burst can keep 64 KB resident in each size class.
 pub fn discard_free_regions() {

@@ -125,6 +125,8 @@ pub struct Caller {
     pub borrows: bool,
     /// The request can wait for a worker thread (`shard/job.rs`).
     pub waits: bool,
+    /// Its batch was admitted below `maxmemory`, so it may exceed that limit slightly (`engine/eviction.rs`).
+    pub may_overshoot: bool,
 }
 
 impl Caller {
