@@ -297,6 +297,20 @@ impl User {
             .any(|one| one.allows_key(key, need) && one.databases.allow(DatabaseNeed::All))
     }
 
+    /// Whether any of its selectors lets it read this key in this database, whatever the command.
+    pub fn may_read_key(&self, db: u32, key: &[u8]) -> bool {
+        self.selectors.iter().any(|selector| {
+            selector.databases.allow(DatabaseNeed::One(db)) && selector.allows_key(key, Need::READ)
+        })
+    }
+
+    /// Whether one of its selectors lets it read every key in every database.
+    pub fn may_read_all_keys(&self) -> bool {
+        self.selectors.iter().any(|selector| {
+            selector.databases.allow(DatabaseNeed::All) && selector.allows_all_keys(Need::READ)
+        })
+    }
+
     /// Whether a command that names no keys may use this key, or all keys with this prefix.
     pub fn may_find(
         &self,

@@ -489,6 +489,12 @@ impl Client {
 
     /// It has proved to be `user`.
     pub fn become_user(&mut self, user: Arc<User>) {
+        // The shards have to know whose permissions filter the keys that are broadcast to it.
+        let gets_broadcasts = self
+            .tracking
+            .as_ref()
+            .is_some_and(|tracking| tracking.bcast);
+        self.tracking_changed |= gets_broadcasts && !user.is_same(&self.user);
         self.user = user;
         (self.proved, self.authenticated) = (true, true);
         self.trusted = self.user.is_unrestricted() && !self.redirects;

@@ -6,12 +6,14 @@
 //! `tracking.rs` knows which clients must be told that a key has changed. `pushes.rs` collects what handlers have for
 //! clients until the engine delivers it.
 //!
+//! - `broadcast.rs`: which changed keys each client that tracks a prefix is told of
 //! - `listeners.rs`: the subscriptions that can receive keyspace notifications
 //! - `message.rs`: messages as clients read them
 //! - `notifications.rs`: keyspace and subkey notifications
 //! - `patterns.rs`: finds the patterns that match a channel
 
 mod audience;
+mod broadcast;
 mod listeners;
 mod message;
 mod notifications;
@@ -22,6 +24,7 @@ mod subscriptions;
 mod tracking;
 
 pub use audience::Subscription;
+pub use broadcast::ChangedKeys;
 pub use listeners::EventListeners;
 pub use message::{Publication, confirmation};
 pub use pushes::{Change, Outgoing, PendingPushes};

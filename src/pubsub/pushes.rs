@@ -29,6 +29,8 @@ pub enum Outgoing {
     Changed {
         /// The clients that are told, at the end of the turn.
         group: Arc<Group>,
+        /// The key's database, which decides who may learn its name.
+        db: u32,
         /// The key.
         key: Box<[u8]>,
         /// The key expired or was evicted: no client has changed it.
@@ -124,14 +126,19 @@ impl PendingPushes {
     }
 
     /// A key has changed: clients that have read it, or track its prefix, are told. `aside` when it expired or was evicted.
-    pub fn changed(&mut self, key: &[u8], aside: bool) {
+    pub fn changed(&mut self, db: usize, key: &[u8], aside: bool) {
         if self.attention & TRACKED == 0 {
             return;
         }
         let groups: Vec<Arc<Group>> = self.tracking.groups_of(key).cloned().collect();
         for group in groups {
             let key = key.into();
-            self.say(Outgoing::Changed { group, key, aside });
+            self.say(Outgoing::Changed {
+                group,
+                db: db as u32,
+                key,
+                aside,
+            });
         }
         let readers = self.tracking.forget(key);
         self.invalidate(key, readers);

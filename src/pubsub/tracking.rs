@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use hashbrown::{HashMap, HashTable};
 use smallvec::SmallVec;
 
+use crate::acl::User;
 use crate::base::hash::hash;
 use crate::base::in_flight::{Buffered, size_class};
 use crate::base::maps::is_sparse;
@@ -45,23 +46,31 @@ pub struct Tracker {
     pub noloop: bool,
     /// Its prefixes in broadcast mode.
     pub prefixes: Vec<Box<[u8]>>,
+    /// Its user in broadcast mode. This only identifies the user, whose permissions may have changed since.
+    pub user: Option<Arc<User>>,
 }
 
 impl Tracker {
+    /// The name of its user in broadcast mode.
+    fn user_name(&self) -> Option<&[u8]> {
+        self.user.as_deref().map(User::name)
+    }
+
     /// A copy that addresses one invalidation. Cloning the `Arc` instead would write a reference count that all shards share.
     pub(super) fn without_prefixes(&self) -> Self {
         Tracker {
             prefixes: Vec::new(),
+            user: None,
             ..*self
         }
     }
 }
 
 /// Clients that track all keys with one prefix.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Group {
     prefix: Box<[u8]>,
-    /// The clients that track this prefix.
+    /// The clients that track this prefix, sorted by the names of their users, so that the keys are filtered once for each user.
     pub trackers: Vec<Arc<Tracker>>,
 }
 
@@ -75,6 +84,7 @@ struct Entry {
 #[derive(Debug, Default)]
 pub struct Tracking {
     trackers: HashMap<u64, Arc<Tracker>>,
+    /// In the order of their prefixes.
     groups: Vec<Arc<Group>>,
     table: HashTable<Entry>,
     items: usize,
@@ -97,19 +107,11 @@ impl Tracking {
 
     /// A client begins to track keys, tracks them in another way, or ends.
     pub fn set(&mut self, client: u64, tracker: Option<Arc<Tracker>>) {
-        if let Some(old) = self.trackers.remove(&client)
-            && old.bcast
-        {
-            for group in &mut self.groups {
-                if group.trackers.iter().any(|one| one.client == client) {
-                    let others = group.trackers.iter().filter(|one| one.client != client);
-                    *group = Arc::new(Group {
-                        prefix: group.prefix.clone(),
-                        trackers: others.cloned().collect(),
-                    });
-                }
+        if let Some(old) = self.trackers.remove(&client) {
+            // The prefixes are sorted. Removing the last group first moves the fewest others.
+            for prefix in old.prefixes.iter().rev() {
+                self.leave(prefix, &old);
             }
-            self.groups.retain(|group| !group.trackers.is_empty());
         }
         if let Some(tracker) = tracker {
             for prefix in &tracker.prefixes {
@@ -122,15 +124,29 @@ impl Tracking {
         }
     }
 
+    fn leave(&mut self, prefix: &[u8], tracker: &Arc<Tracker>) {
+        let place = self
+            .groups
+            .binary_search_by(|group| (*group.prefix).cmp(prefix));
+        let place = place.expect("a tracker is in the groups of its prefixes");
+        // A group is only copied while a pending invalidation refers to it.
+        let trackers = &mut Arc::make_mut(&mut self.groups[place]).trackers;
+        trackers.retain(|other| !Arc::ptr_eq(other, tracker));
+        if trackers.is_empty() {
+            self.groups.remove(place);
+        }
+    }
+
     fn join(&mut self, prefix: &[u8], tracker: &Arc<Tracker>) {
         let place = self
             .groups
             .binary_search_by(|group| (*group.prefix).cmp(prefix));
         let mut trackers = match place {
-            Ok(at) => self.groups[at].trackers.clone(),
+            Ok(at) => std::mem::take(&mut Arc::make_mut(&mut self.groups[at]).trackers),
             Err(_) => Vec::new(),
         };
-        trackers.push(tracker.clone());
+        let position = trackers.partition_point(|other| other.user_name() <= tracker.user_name());
+        trackers.insert(position, tracker.clone());
         let group = Arc::new(Group {
             prefix: prefix.into(),
             trackers,
@@ -253,11 +269,26 @@ impl Tracking {
         Some(readers.map(|it| it.without_prefixes()).collect())
     }
 
-    /// The groups whose prefix a key has.
+    /// The groups whose prefix a key has, the shortest first.
     pub fn groups_of(&self, key: &[u8]) -> impl Iterator<Item = &Arc<Group>> {
-        self.groups
-            .iter()
-            .filter(move |group| key.starts_with(&group.prefix))
+        let mut found: SmallVec<[&Arc<Group>; 4]> = SmallVec::new();
+        let mut candidates = &self.groups[..];
+        let mut stem = key;
+        // A prefix of the stem that sorts before some other prefix, which is not above the stem, is shared by both. So each round
+        // takes the last candidate that is not above the stem, and shortens the stem to what the two have in common.
+        loop {
+            let end = candidates.partition_point(|group| *group.prefix <= *stem);
+            let Some((last, earlier)) = candidates[..end].split_last() else {
+                return found.into_iter().rev();
+            };
+            let pairs = last.prefix.iter().zip(stem);
+            let shared = pairs.take_while(|(one, other)| one == other).count();
+            if shared == last.prefix.len() {
+                found.push(last);
+            }
+            candidates = earlier;
+            stem = &stem[..shared];
+        }
     }
 
     /// A random key that is remembered; `None` when there is none.
@@ -373,6 +404,7 @@ mod tests {
             bcast: !prefixes.is_empty(),
             noloop: false,
             prefixes: prefixes.iter().map(|one| one.as_bytes().into()).collect(),
+            user: None,
         }))
     }
 

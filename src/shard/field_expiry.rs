@@ -109,7 +109,7 @@ impl Shard {
         let is_empty = hash.and_then(Hash::of).is_some_and(Hash::is_empty);
         let (_, mut hooks) = self.split();
         hooks.signal_key(db, key);
-        hooks.invalidate_tracked(key);
+        hooks.invalidate_tracked(db, key);
         if !(is_empty && access == FieldAccess::Read && fields.len() == 1) {
             hooks.notify(db, key, Class::Hash, "hexpired");
             self.notify_subkeys(db, key, "hexpired", || {

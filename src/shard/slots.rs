@@ -156,7 +156,7 @@ impl Shard {
         self.effects.count(1);
         let (_, mut hooks) = self.split();
         hooks.signal_key(db, key);
-        hooks.invalidate_tracked(key);
+        hooks.invalidate_tracked(db, key);
     }
 }
 

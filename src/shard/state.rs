@@ -259,7 +259,7 @@ impl KeyHooks<'_> {
         if !self.blocked.is_empty() {
             self.blocked.signal(db, key.bytes);
         }
-        self.pushes.changed(key.bytes, true);
+        self.pushes.changed(db, key.bytes, true);
         self.notify(db, key, Class::Expired, "expired");
     }
 
@@ -271,8 +271,8 @@ impl KeyHooks<'_> {
     }
 
     /// Invalidates the key for client-side caching, after a change that no command made.
-    pub(super) fn invalidate_tracked(&mut self, key: &Key<'_>) {
-        self.pushes.changed(key.bytes, true);
+    pub(super) fn invalidate_tracked(&mut self, db: usize, key: &Key<'_>) {
+        self.pushes.changed(db, key.bytes, true);
     }
 
     /// Handles an evicted entry. Its deletion is propagated apart from any command.
@@ -283,7 +283,7 @@ impl KeyHooks<'_> {
         let command = delete_command(self.config.lazyfree_lazy_eviction);
         self.effects.record_aside(db, &[command, key.bytes]);
         self.signal_key(db, key);
-        self.pushes.changed(key.bytes, true);
+        self.pushes.changed(db, key.bytes, true);
         self.notify(db, key, Class::Evicted, "evicted");
     }
 
@@ -587,7 +587,7 @@ impl Shard {
         if (self.watched.len() | self.blocked.len() != 0) | self.pushes.is_attentive() {
             let (_, mut hooks) = self.split();
             hooks.signal_key(db, key);
-            hooks.pushes.changed(key.bytes, false);
+            hooks.pushes.changed(db, key.bytes, false);
             if let Some((class, event)) = event {
                 hooks.notify(db, key, class, event);
             }

@@ -186,6 +186,12 @@ fn check(present: Option<&ClientTracking>, wanted: &ClientTracking) -> Result<()
         return Err(ErrorReply::TRACKING_SWITCH_OPT);
     }
     let known = present.map_or(&[][..], |present| &present.prefixes);
+    // If any prefixes overlap, two that are adjacent in sorted order do. Only the error needs the search through all pairs.
+    let mut sorted: Vec<_> = known.iter().chain(&wanted.prefixes).collect();
+    sorted.cold_sort();
+    if !sorted.windows(2).any(|pair| overlap(pair[0], pair[1])) {
+        return Ok(());
+    }
     for (at, prefix) in wanted.prefixes.iter().enumerate() {
         if let Some(other) = known.iter().find(|other| overlap(prefix, other)) {
             return Err(ErrorReply::prefix_overlaps(prefix, "an existing", other));

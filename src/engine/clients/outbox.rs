@@ -11,7 +11,9 @@ use crate::mesh::Place;
 use crate::mesh::message::{BusMessage, Durability, Push};
 use crate::mesh::push_queue::{AFTER, Addressed, PushOrder};
 use crate::net::Connection;
-use crate::pubsub::{Change, EventListeners, Form, Group, Invalidation, Outgoing, Topic, Tracker};
+use crate::pubsub::{
+    Change, ChangedKeys, EventListeners, Form, Group, Invalidation, Outgoing, Topic, Tracker,
+};
 use crate::replication::commit::Dependency;
 use crate::shard::{Shard, ShardGuard, Shards};
 use crate::transaction::Announcement;
@@ -26,8 +28,8 @@ const UNSTAMPED: PushOrder = (u64::MAX, AFTER);
 /// Most bytes on their way to one core. Above that, this core executes no requests until that core has caught up.
 const BACKLOG_MAX: usize = 64 << 20;
 
-/// For each tracked prefix: the keys that have changed, each with the client that did it.
-type Broadcast = Vec<(Arc<Group>, BTreeMap<Box<[u8]>, u64>)>;
+/// For each tracked prefix: the keys that have changed.
+type Broadcast = Vec<(Arc<Group>, ChangedKeys)>;
 
 /// Outgoing messages of a core.
 #[derive(Default)]
@@ -299,20 +301,21 @@ impl Outbox {
                 let core = if is_gated { 0 } else { cx.shards };
                 self.push_to(cx, core, Push::Bus(Box::new(message)));
             }
-            Outgoing::Changed { group, key, aside } => {
+            Outgoing::Changed {
+                group,
+                db,
+                key,
+                aside,
+            } => {
                 self.acks.note_group(client, &group);
 
-                let known = self
-                    .broadcast
-                    .iter_mut()
-                    .find(|(known, _)| Arc::ptr_eq(known, &group));
-                let by = if aside { 0 } else { client };
-                match known {
-                    Some((_, keys)) => {
-                        keys.insert(key, by);
-                    }
-                    None => self.broadcast.push((group, BTreeMap::from([(key, by)]))),
-                }
+                let is_known = |(known, _): &(Arc<Group>, _)| Arc::ptr_eq(known, &group);
+                let position = self.broadcast.iter().position(is_known).unwrap_or_else(|| {
+                    self.broadcast.push((group, ChangedKeys::default()));
+                    self.broadcast.len() - 1
+                });
+                let writer = if aside { 0 } else { client };
+                self.broadcast[position].1.insert(db, key, writer);
             }
         }
     }
@@ -358,29 +361,12 @@ impl Outbox {
     /// Sends the turn's changed keys to clients that track prefixes: one message for each prefix.
     fn broadcast(&mut self, cx: &Context) {
         for (group, keys) in std::mem::take(&mut self.broadcast) {
-            let list = |without: Option<u64>| -> Vec<Box<[u8]>> {
-                let wanted = keys.iter().filter(|(_, by)| Some(**by) != without);
-                wanted.map(|(key, _)| key.clone()).collect()
-            };
-            let all = Arc::new(Invalidation::new(Some(list(None))));
             let one_writer =
                 |one: u64, other: u64| if one == other { one } else { SEVERAL_WRITERS };
-            let writer = keys.values().copied().reduce(one_writer).unwrap_or(0);
-            for tracker in &group.trackers {
-                if !tracker.noloop {
-                    self.invalidate(cx, tracker, all.clone(), writer);
-                    continue;
-                }
-                let others = list(Some(tracker.client));
-                if !others.is_empty() {
-                    self.invalidate(
-                        cx,
-                        tracker,
-                        Arc::new(Invalidation::new(Some(others))),
-                        writer,
-                    );
-                }
-            }
+            let writer = keys.writers().reduce(one_writer).unwrap_or(0);
+            keys.address(&group, &cx.users, |tracker, invalidation| {
+                self.invalidate(cx, tracker, invalidation, writer);
+            });
         }
     }
 

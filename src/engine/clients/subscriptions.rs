@@ -154,6 +154,7 @@ impl Subscribers {
                 bcast: tracking.bcast,
                 noloop: tracking.noloop,
                 prefixes: tracking.prefixes.clone(),
+                user: tracking.bcast.then(|| client.user.clone()),
             })
         });
         match (connection.tracks, tracker.is_some()) {

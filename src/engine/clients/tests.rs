@@ -118,6 +118,7 @@ fn invalidation_for_other_core() -> Outgoing {
         bcast: false,
         noloop: false,
         prefixes: Default::default(),
+        user: None,
     };
     Outgoing::Invalid(tracker, Some(b"key"[..].into()))
 }
