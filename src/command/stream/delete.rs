@@ -2,6 +2,8 @@
 //!
 //! Replicas and logs read XDEL, XTRIM and XACK, which every server knows, and not the words of Redis 8.2.
 
+use std::collections::BTreeMap;
+
 use smallvec::SmallVec;
 
 use crate::base::number::{format_i64, parse_i64};
@@ -81,8 +83,8 @@ pub(super) struct Position {
 pub(super) struct Removal {
     references: References,
     entries: Vec<StreamId>,
-    /// The pending entries of each group, in the order of the groups' names.
-    forgotten: Vec<(Box<[u8]>, Vec<StreamId>)>,
+    /// The pending entries of each group, by its name.
+    forgotten: BTreeMap<Box<[u8]>, Vec<StreamId>>,
     /// An entry stayed that others may stand behind.
     has_spared: bool,
 }
@@ -92,7 +94,7 @@ impl Removal {
         Removal {
             references,
             entries: Vec::new(),
-            forgotten: Vec::new(),
+            forgotten: BTreeMap::new(),
             has_spared: false,
         }
     }
@@ -108,11 +110,9 @@ impl Removal {
             References::Keep => {}
             References::Drop => {
                 let forgotten = &mut self.forgotten;
-                stream.forget(id, |group| {
-                    match forgotten.binary_search_by(|it| (*it.0).cmp(group)) {
-                        Ok(at) => forgotten[at].1.push(id),
-                        Err(at) => forgotten.insert(at, (group.into(), vec![id])),
-                    }
+                stream.forget(id, |group| match forgotten.get_mut(group) {
+                    Some(ids) => ids.push(id),
+                    None => _ = forgotten.insert(group.into(), vec![id]),
                 });
             }
             References::Await if stream.is_awaited(id) => {
@@ -140,7 +140,7 @@ impl Removal {
     /// The number of changes: removed entries, or else references that groups have dropped.
     fn changes(&self) -> u64 {
         match self.entries.len() {
-            0 => self.forgotten.iter().map(|it| it.1.len() as u64).sum(),
+            0 => self.forgotten.values().map(|ids| ids.len() as u64).sum(),
             deleted => deleted as u64,
         }
     }

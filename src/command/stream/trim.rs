@@ -43,14 +43,11 @@ pub(super) struct Trimmed {
 }
 
 /// An ID after which a trim can remove no entry: with ACKED, the last one that all groups have read.
-fn last_candidate(stream: &Stream, references: Option<References>) -> StreamId {
-    let groups = stream
-        .groups()
-        .filter(|_| references == Some(References::Await));
-    groups
-        .map(|group| group.last_id)
-        .min()
-        .unwrap_or(StreamId::MAX)
+fn last_candidate(stream: &mut Stream, references: Option<References>) -> StreamId {
+    match references {
+        Some(References::Await) => stream.last_id_read_by_all(),
+        _ => StreamId::MAX,
+    }
 }
 
 /// The options that XADD and XTRIM share, and XADD's own.

@@ -43,6 +43,7 @@ use crate::base::relocate::{Cursor, Relocate, Relocator};
 use crate::structures::thin::Packed;
 use id_map::{IdMap, Iter, IterBack};
 use node::{Entries, EntriesBack};
+use references::ReferenceIndex;
 
 /// Why bytes or numbers make no stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -117,13 +118,14 @@ struct Aside {
     /// The producers that may repeat themselves; none before the first one.
     producers: Option<Box<Producers>>,
     walk: Option<Box<walk::Walk>>,
+    references: Option<Box<ReferenceIndex>>,
 }
 
 /// More would be the allocator's next size.
 const _: () = assert!(size_of::<Stream>() <= 160);
 
 impl Clone for Stream {
-    /// The stream; a walk stays with the original.
+    /// The stream; a walk and the index of references stay with the original.
     fn clone(&self) -> Self {
         Stream {
             nodes: self.nodes.clone(),
@@ -136,7 +138,7 @@ impl Clone for Stream {
             aside: self.producers().map(|producers| {
                 Box::new(Aside {
                     producers: Some(Box::new(producers.clone())),
-                    walk: None,
+                    ..Aside::default()
                 })
             }),
         }
@@ -417,20 +419,24 @@ impl Stream {
     /// A group, to change.
     pub fn group_mut(&mut self, name: &[u8]) -> Option<&mut Group> {
         let at = self.search(name).ok()?;
+        self.begin_group_change(at);
         Some(&mut self.groups[at])
     }
 
-    /// Lets `work` change a group beside the entries that it reads.
+    /// Lets `work` change a group beside the entries that it reads. It must not look at the stream's other groups.
     pub fn with_group<R>(
         &mut self,
         name: &[u8],
         work: impl FnOnce(&Stream, &mut Group) -> R,
     ) -> Option<R> {
         let at = self.search(name).ok()?;
-        // Out of the row while it is lent: the row is short, and a box is a word.
-        let mut group = self.groups.remove(at);
+        self.begin_group_change(at);
+        // The last group fills the gap meanwhile, so that no others have to move.
+        let last = self.groups.len() - 1;
+        let mut group = self.groups.swap_remove(at);
         let result = work(self, &mut group);
-        self.groups.insert(at, group);
+        self.groups.push(group);
+        self.groups.swap(at, last);
         Some(result)
     }
 
@@ -439,6 +445,7 @@ impl Stream {
         match self.search(group.name()) {
             Ok(_) => Err(group),
             Err(at) => {
+                self.drop_reference_index();
                 self.groups.insert(at, group);
                 Ok(())
             }
@@ -448,6 +455,7 @@ impl Stream {
     /// Takes a group out for good, as the only content of a stream of its own: something to be freed in steps.
     pub fn take_group(&mut self, name: &[u8]) -> Option<Stream> {
         let at = self.search(name).ok()?;
+        self.drop_reference_index();
         let group = self.groups.remove(at);
         let mut taken = Stream::default();
         match self.aside.as_mut().and_then(|aside| aside.walk.as_mut()) {
@@ -481,7 +489,9 @@ impl Stream {
     }
 
     fn drop_empty_aside(&mut self) {
-        let is_empty = |aside: &mut Box<Aside>| aside.producers.is_none() && aside.walk.is_none();
+        let is_empty = |aside: &mut Box<Aside>| {
+            aside.producers.is_none() && aside.walk.is_none() && aside.references.is_none()
+        };
         self.aside.take_if(is_empty);
     }
 
@@ -514,6 +524,7 @@ impl Stream {
             self.nodes.pop_last();
             left -= 1;
         }
+        self.drop_reference_index();
         while let Some(group) = self.groups.last_mut() {
             if left == 0 || !group.drain_some(&mut left) {
                 return false;
@@ -545,6 +556,7 @@ impl Stream {
             + self.nodes.allocated()
             + self.groups.capacity() * size_of::<Box<Group>>()
             + of_groups
+            + self.reference_index().map_or(0, ReferenceIndex::allocated)
             + self.producers().map_or(0, Producers::allocated)
     }
 

@@ -328,6 +328,11 @@ impl Group {
         self.pending.iter_from(start)
     }
 
+    /// The highest pending ID that is not above `id`.
+    pub(super) fn pending_until(&self, id: StreamId) -> Option<StreamId> {
+        self.pending.floor(id).map(|(found, _)| found)
+    }
+
     /// The highest pending id.
     pub fn last_pending(&self) -> Option<StreamId> {
         self.pending.last().map(|(id, _)| id)

@@ -256,6 +256,7 @@ impl Stream {
         let Some(mut walk) = self.take_walk() else {
             return;
         };
+        self.drop_reference_index();
         self.nodes.rollback();
         let numbers = walk.numbers;
         self.length = numbers.length;
