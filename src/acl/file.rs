@@ -1,6 +1,8 @@
 //! ACL files: a `user` line each. Comment lines are skipped, as in Redis 8.8, and ACL SAVE drops them.
 //! All of a file is taken or none of it.
 
+use std::collections::HashSet;
+
 use super::catalog::Catalog;
 use super::error::{RuleError, is_safe_to_log};
 use super::user::User;
@@ -47,6 +49,7 @@ impl Users {
     ) -> Result<Users, String> {
         let mut errors = String::new();
         let mut loaded: Vec<User> = Vec::new();
+        let mut loaded_names = HashSet::new();
         for (index, line) in text.split(|byte| *byte == b'\n').enumerate() {
             let number = index + 1;
             let line = trim(line, b" \t\r\n");
@@ -71,7 +74,7 @@ impl Users {
                     &format!("'{path}:{number}: username '{shown}' contains invalid characters. ");
                 continue;
             }
-            if loaded.iter().any(|user| user.name() == *name) {
+            if loaded_names.contains(name) {
                 errors += &format!("WARNING: Duplicate user '{shown}' found on line {number}. ");
                 continue;
             }
@@ -111,6 +114,7 @@ impl Users {
                 errors += &format!("{path}:{number}: {reason}. ");
             }
             loaded.push(user);
+            loaded_names.insert(*name);
         }
         if errors.is_empty() {
             return Ok(self.replaced(loaded, catalog));

@@ -5,7 +5,7 @@
 //! what ACL LIST shows and ACL SAVE writes: a rule replaces the earlier ones about the same command (and about its
 //! subcommands) or category, so the list stays short and gives the same bits when it is read again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use crate::base::{glob, words};
 
@@ -171,16 +171,10 @@ impl Selector {
         if super::has_blanks(pattern) {
             return Err(RuleError::Syntax);
         }
-        match self.keys.iter_mut().find(|known| known.pattern == pattern) {
-            Some(known) => {
-                known.granted.read |= granted.read;
-                known.granted.write |= granted.write;
-            }
-            None => self.keys.push(KeyPattern {
-                pattern: pattern.to_vec(),
-                granted,
-            }),
-        }
+        self.keys.push(KeyPattern {
+            pattern: pattern.to_vec(),
+            granted,
+        });
         Ok(())
     }
 
@@ -191,10 +185,28 @@ impl Selector {
         if super::has_blanks(pattern) {
             return Err(RuleError::Syntax);
         }
-        if !self.channels.iter().any(|known| known == pattern) {
-            self.channels.push(pattern.to_vec());
-        }
+        self.channels.push(pattern.to_vec());
         Ok(())
+    }
+
+    /// Keeps each pattern only where it came first, with all permissions that it was given.
+    pub(super) fn merge_duplicates(&mut self) {
+        let mut permissions: HashMap<&[u8], Need> = HashMap::with_capacity(self.keys.len());
+        for key in &self.keys {
+            let merged = permissions.entry(&key.pattern).or_default();
+            merged.read |= key.granted.read;
+            merged.write |= key.granted.write;
+        }
+        if permissions.len() < self.keys.len() {
+            let merged = self.keys.iter().filter_map(|key| {
+                let granted = permissions.remove(&key.pattern[..])?;
+                let pattern = key.pattern.clone();
+                Some(KeyPattern { pattern, granted })
+            });
+            self.keys = merged.collect();
+        }
+        let mut seen = HashSet::with_capacity(self.channels.len());
+        self.channels.retain(|channel| seen.insert(channel.clone()));
     }
 
     fn apply_category(

@@ -1,7 +1,7 @@
 //! A user: how clients prove to be it, and what it may do.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use ring::digest::{SHA256, digest};
@@ -241,17 +241,26 @@ impl User {
     }
 
     fn add_password(&mut self, hash: Hash) {
-        if !self.passwords.contains(&hash) {
-            self.passwords.push(hash);
-        }
+        self.passwords.push(hash);
         self.needs_no_password = false;
     }
 
     fn remove_password(&mut self, hash: &Hash) -> Result<(), RuleError> {
-        let known = self.passwords.iter().position(|known| known == hash);
-        let place = known.ok_or(RuleError::NoSuchPassword)?;
-        self.passwords.remove(place);
+        if !self.passwords.contains(hash) {
+            return Err(RuleError::NoSuchPassword);
+        }
+        self.passwords.retain(|known| known != hash);
         Ok(())
+    }
+
+    /// Merges the passwords and patterns that rules have added more than once. It runs once after all rules, because a search for
+    /// each rule would take time in proportion to the square of their number.
+    pub(super) fn merge_duplicates(&mut self) {
+        let mut seen = HashSet::new();
+        self.passwords.retain(|hash| seen.insert(*hash));
+        self.selectors
+            .iter_mut()
+            .for_each(Selector::merge_duplicates);
     }
 
     /// Whether a client that gives this password becomes this user.

@@ -1,7 +1,9 @@
 //! All users as of one moment.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
+
+use rpds::RedBlackTreeMapSync;
 
 use super::catalog::Catalog;
 use super::error::{SetUserError, UserLineError};
@@ -11,12 +13,40 @@ use super::user::User;
 /// The user that every client is before it says otherwise.
 const DEFAULT: &[u8] = b"default";
 
-/// All users by name, in the order of ACL LIST.
+/// All users by name, in the order of ACL LIST. The map is persistent, so a changed copy shares all but a few nodes with the original.
 #[derive(Clone, Debug)]
 pub struct Users {
-    by_name: BTreeMap<Box<[u8]>, Arc<User>>,
+    by_name: RedBlackTreeMapSync<Box<[u8]>, Arc<User>>,
     /// The next user's id.
     next_id: u64,
+    /// Counts the changes that have led to this set.
+    revision: u64,
+    /// The clients that the last of them concerns.
+    last_affected: Affected,
+}
+
+/// The clients that a change of the users concerns.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Affected {
+    /// Those of the users with these IDs. There are none if a user was only added.
+    Users(BTreeSet<u64>),
+    /// All of them. The default user also decides whether the others have to authenticate.
+    All,
+}
+
+impl Affected {
+    /// Whether no client is concerned.
+    pub fn is_nobody(&self) -> bool {
+        matches!(self, Affected::Users(ids) if ids.is_empty())
+    }
+
+    /// Whether the clients of this user are concerned.
+    pub fn includes(&self, user: &User) -> bool {
+        match self {
+            Affected::Users(ids) => ids.contains(&user.id()),
+            Affected::All => true,
+        }
+    }
 }
 
 /// Whether a name or pattern holds what may not be in it: blanks, or zero bytes.
@@ -29,8 +59,10 @@ impl Users {
     /// The default user alone, which may do everything; `password` empty means none.
     pub fn new(password: &[u8], catalog: &Catalog) -> Self {
         let users = Users {
-            by_name: BTreeMap::new(),
+            by_name: RedBlackTreeMapSync::new_sync(),
             next_id: 1,
+            revision: 0,
+            last_affected: Affected::All,
         };
         users
             .with(Self::open_default(catalog))
@@ -46,9 +78,24 @@ impl Users {
         user
     }
 
-    fn with(mut self, user: User) -> Self {
-        self.by_name.insert(user.name().into(), Arc::new(user));
+    fn with(mut self, mut user: User) -> Self {
+        user.merge_duplicates();
+        self.revision += 1;
+        self.last_affected = match user.name() {
+            DEFAULT => Affected::All,
+            name => Affected::Users(self.get(name).map(|known| known.id()).into_iter().collect()),
+        };
+        self.by_name.insert_mut(user.name().into(), Arc::new(user));
         self
+    }
+
+    /// The clients that may be concerned when this set replaces `older`, from which it was derived.
+    pub fn affected_since(&self, older: &Users) -> Affected {
+        if self.revision == older.revision + 1 {
+            self.last_affected.clone()
+        } else {
+            Affected::All
+        }
     }
 
     /// A user by its name.
@@ -115,11 +162,14 @@ impl Users {
     #[must_use]
     pub fn without<T: AsRef<[u8]>>(&self, names: &[T]) -> (Self, usize) {
         let mut users = self.clone();
-        let removed = names
-            .iter()
-            .filter(|name| name.as_ref() != DEFAULT)
-            .filter(|name| users.by_name.remove(name.as_ref()).is_some())
-            .count();
+        let mut ids = BTreeSet::new();
+        for name in names.iter().map(T::as_ref).filter(|name| *name != DEFAULT) {
+            ids.extend(users.get(name).map(|user| user.id()));
+            users.by_name.remove_mut(name);
+        }
+        let removed = ids.len();
+        users.revision += 1;
+        users.last_affected = Affected::Users(ids);
         (users, removed)
     }
 
@@ -132,14 +182,12 @@ impl Users {
         catalog: &Catalog,
     ) -> Result<Self, UserLineError> {
         let mut users = self.clone();
-        for (index, line) in lines.iter().enumerate() {
+        let mut names = HashSet::new();
+        for line in lines {
             let Some((name, rules)) = line.split_first() else {
                 continue;
             };
-            if lines[..index]
-                .iter()
-                .any(|other| other.first() == Some(name))
-            {
+            if !names.insert(name) {
                 return Err(UserLineError::Duplicate(name.clone()));
             }
             let invalid = |error| UserLineError::Set(name.clone(), error);
@@ -158,8 +206,10 @@ impl Users {
     /// Replaces all users with those of an ACL file. A default user that the file does not name may do everything.
     pub(super) fn replaced(&self, loaded: Vec<User>, catalog: &Catalog) -> Self {
         let mut users = Users {
-            by_name: BTreeMap::new(),
+            by_name: RedBlackTreeMapSync::new_sync(),
             next_id: self.next_id + loaded.len() as u64,
+            revision: self.revision,
+            last_affected: Affected::All,
         };
         users = users.with(Self::open_default(catalog));
         for user in loaded {

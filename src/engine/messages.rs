@@ -316,7 +316,8 @@ impl Core {
                 answer = CoreAnswer::Lines(self.clients.list_clients(&mut self.cx, &filter))
             }
             CoreAsk::Clients(ClientsAsk::Kill(filter)) => {
-                let places = self.clients.connections.find(|it| it.client.fits(&filter));
+                let fits = |connection: &Connection| connection.client.fits(&filter);
+                let places = self.clients.connections.find_among(&filter.ids, fits);
                 answer = CoreAnswer::Count(places.len());
                 for place in places {
                     if !self.following.cut_link(place)
@@ -335,12 +336,11 @@ impl Core {
                 )
             }
             CoreAsk::FindClient(id) => {
-                let mut open = self
-                    .clients
-                    .connections
-                    .iter_mut()
-                    .filter(|it| !it.state.is_closed());
-                if let Some(found) = open.find(|it| it.client.id == id) {
+                let connections = &mut self.clients.connections;
+                let place = connections.find_among(&[id], |_| true).pop();
+                if let Some(found) =
+                    place.and_then(|place| connections.get_mut(place.index as usize))
+                {
                     found.client.is_known = true;
                     answer = CoreAnswer::Found((self.cx.index as u16, found.place.token()));
                 }
@@ -501,7 +501,11 @@ impl Clients {
     fn list_clients(&mut self, cx: &mut Context, filter: &ClientFilter) -> Vec<(u64, Vec<u8>)> {
         self.limit_clients(cx);
         let (mut lines, now) = (Vec::new(), cx.clock.steady_ms());
-        for connection in self.connections.iter().filter(|it| !it.state.is_closed()) {
+        let places = self.connections.find_among(&filter.ids, |_| true);
+        for connection in places
+            .into_iter()
+            .filter_map(|place| self.connections.at(place))
+        {
             let mut facts = connection.facts(cx.index);
             // The request that asks has left its input buffer; Redis counts it while it runs.
             let pending = self.suspended.begun.get(&connection.place.index);

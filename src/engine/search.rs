@@ -58,8 +58,7 @@ impl Context {
         let local = shard
             .local_index(definition)
             .map_or(0, |it| it.0.index.len() as u64);
-        local.max(self.observatory.search_documents(&definition.schema.name))
-            > self.config.atomic_drop_max
+        local.max(self.observatory.search_documents(definition.id)) > self.config.atomic_drop_max
     }
 
     /// Throttles the writers of all cores if this shard needs that.

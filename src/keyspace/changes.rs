@@ -78,13 +78,22 @@ impl Tracking {
 impl Keyspace {
     /// From now on, records changes to the keys of `db` that start with one of `prefixes`. No prefixes end the tracking.
     /// The caller bounds the set by taking from it.
-    pub fn track_changes(&mut self, db: usize, mut prefixes: Vec<Box<[u8]>>) {
+    pub fn track_changes(&mut self, db: usize, prefixes: Vec<Box<[u8]>>) {
+        self.track_changes_under(db, b"", prefixes);
+    }
+
+    /// The same, but replaces only the tracked prefixes that start with `stem`, as all of `prefixes` must. No shorter prefix of
+    /// `stem` may be tracked.
+    pub fn track_changes_under(&mut self, db: usize, stem: &[u8], mut prefixes: Vec<Box<[u8]>>) {
         prefixes.cold_sort();
         prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
         let tracking = &mut self.dbs[db].counts.changes.0;
-        match prefixes.is_empty() {
-            true => *tracking = None,
-            false => tracking.get_or_insert_default().prefixes = prefixes,
+        let tracked = &mut tracking.get_or_insert_default().prefixes;
+        let start = tracked.partition_point(|prefix| **prefix < *stem);
+        let replaced = tracked[start..].partition_point(|prefix| prefix.starts_with(stem));
+        tracked.splice(start..start + replaced, prefixes);
+        if tracked.is_empty() {
+            *tracking = None;
         }
     }
 

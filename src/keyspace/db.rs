@@ -19,6 +19,7 @@ use crate::structures::table::{self, Found, Table};
 use crate::structures::times::NEVER;
 
 use super::changes::Changes;
+use super::databases::Databases;
 use super::deadlines::{DeadlineIndex, KeyPosition};
 use super::expiry::earliest_field;
 use super::labels::{LabelIndex, series_in};
@@ -452,7 +453,7 @@ pub enum KeyLookup<'a> {
 
 /// All databases of one shard.
 pub struct Keyspace {
-    pub(super) dbs: Vec<Db>,
+    pub(super) dbs: Databases,
     /// No database from this number on has had a key.
     databases_used: usize,
     index: usize,
@@ -484,7 +485,7 @@ impl Keyspace {
             "a shard owns a slot at least"
         );
         Keyspace {
-            dbs: (0..databases).map(|_| Db::default()).collect(),
+            dbs: Databases::new(databases),
             databases_used: 0,
             index,
             shards,
@@ -507,6 +508,12 @@ impl Keyspace {
     /// The databases from this number on are empty.
     pub fn databases_used(&self) -> usize {
         self.databases_used
+    }
+
+    /// The number of a database from [`super::SCANNED_DATABASES`] on that may have changed since it was last returned.
+    #[inline]
+    pub fn take_changed_database(&self) -> Option<usize> {
+        self.dbs.take_changed()
     }
 
     /// Prepares a database for its first key. Database 0, which most servers use alone, gets the fastest lookup at once.
@@ -536,7 +543,7 @@ impl Keyspace {
     }
 
     fn forget_stream_extras(&mut self, mut budget: usize) {
-        for Db { tables, counts } in &mut self.dbs {
+        for Db { tables, counts } in self.dbs.iter_mut() {
             if counts.streams == Extras::default() {
                 continue;
             }
@@ -863,7 +870,7 @@ impl Keyspace {
 
     /// Compares everything with the counters. For tests.
     pub fn check(&self) {
-        for db in &self.dbs {
+        for db in self.dbs.iter() {
             let (mut keys, mut expires, mut deadline_sum) = (0, 0, 0);
             // Tests call this after every command, and nearly all tables are empty: those cost one comparison each.
             let allocated = db.tables.iter().filter(|table| table.is_allocated());

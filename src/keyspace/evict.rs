@@ -39,7 +39,7 @@ pub enum EvictionScope {
 }
 
 impl Db {
-    fn population(&self, scope: EvictionScope) -> usize {
+    pub(super) fn population(&self, scope: EvictionScope) -> usize {
         match scope {
             EvictionScope::All => self.keys(),
             EvictionScope::Volatile => self.expires(),
@@ -50,12 +50,11 @@ impl Db {
 impl Keyspace {
     /// Number of keys in all databases that may be evicted.
     pub fn population(&self, scope: EvictionScope) -> usize {
-        let all = self.dbs.iter().map(|db| db.population(scope));
         // Only a cluster hides slots, and it has one database.
         let hidden = self
             .hidden_tables(0)
             .map(|table_index| self.count_evictable(0, table_index, scope));
-        all.sum::<usize>() - hidden.sum::<u64>() as usize
+        self.dbs.population(scope) - hidden.sum::<u64>() as usize
     }
 
     /// Number of keys in one slot's table that may be evicted.
@@ -254,7 +253,7 @@ impl SmallDatabases {
         random: &mut Random,
         mut visit: impl FnMut(usize, &KeyEntry),
     ) {
-        let total: usize = keyspace.dbs.iter().map(|db| db.population(scope)).sum();
+        let total = keyspace.dbs.population(scope);
         let is_small =
             |db: &usize| (1..total.div_ceil(2)).contains(&keyspace.dbs[*db].population(scope));
         let mut rotation = (self.next..keyspace.databases()).chain(0..self.next);

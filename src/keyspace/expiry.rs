@@ -41,13 +41,7 @@ impl Db {
 impl Keyspace {
     /// A time before which no key or hash field expires, apart from those in hidden slots.
     pub fn earliest_deadline(&self) -> i64 {
-        let earliest = |db: &Db| db.earliest_expiry().min(db.earliest_field_expiry());
-        self.dbs
-            .iter()
-            .filter(|db| db.keys() > 0)
-            .map(earliest)
-            .min()
-            .unwrap_or(NEVER)
+        self.dbs.earliest_deadline()
     }
 
     /// Whether any field of a hash may expire.
@@ -114,7 +108,7 @@ impl Keyspace {
     /// Removes the bounds of deleted fields from the index, until a field with a TTL is found or about `budget` keys have been
     /// visited.
     pub(super) fn forget_field_times(&mut self, mut budget: usize) {
-        for Db { tables, counts } in &mut self.dbs {
+        for Db { tables, counts } in self.dbs.iter_mut() {
             let (index, mut from) = (&mut counts.field_deadlines, 0);
             while let Some(next) = index.next_table(from) {
                 let table = tables.get(next);

@@ -19,7 +19,7 @@ impl Keyspace {
                 self.hidden[table_index / 64] |= 1 << (table_index % 64);
             }
         }
-        for db in &mut self.dbs {
+        for db in self.dbs.iter_mut() {
             db.counts.key_deadlines.refresh(&self.hidden);
             db.counts.field_deadlines.refresh(&self.hidden);
         }

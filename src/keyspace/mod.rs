@@ -3,6 +3,7 @@
 //! - `blocked.rs`: blocked keys
 //! - `changes.rs`: the names of changed keys, for derived data
 //! - `cold.rs`: values that are compressed or on disk
+//! - `databases.rs`: the array of databases, and their totals
 //! - `db.rs`: one shard's databases
 //! - `deadlines.rs`: the index by which due keys are found
 //! - `defrag.rs`: one pass of active defragmentation over all keys
@@ -23,6 +24,7 @@
 pub mod blocked;
 mod changes;
 pub mod cold;
+mod databases;
 mod db;
 mod deadlines;
 mod defrag;
@@ -40,6 +42,7 @@ mod value;
 mod value_type;
 pub mod watch;
 
+pub use databases::SCANNED_DATABASES;
 pub use db::{Db, FoundKey, Hint, KeyEntry, KeyLookup, Keyspace};
 pub use defrag::DefragPass;
 pub use digest::Digest;

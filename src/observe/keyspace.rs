@@ -4,8 +4,8 @@ use std::array::from_fn;
 use std::sync::OnceLock;
 
 use crate::base::bits::ones;
-use crate::keyspace::Keyspace;
 use crate::keyspace::sizes::{BUCKETS, GROUPS, Group};
+use crate::keyspace::{Db, Keyspace, SCANNED_DATABASES};
 
 use super::counters::{CoreCounters, Counter};
 use super::info::{Facts, Lines};
@@ -46,35 +46,56 @@ impl CoreCounters {
     pub fn publish_keyspace(&self, keyspace: &Keyspace) {
         let mut databases_used = 0;
         let published = self.databases_used.get() as usize;
-        for index in 0..keyspace.databases_used().max(published) {
+        let scanned = keyspace
+            .databases_used()
+            .max(published)
+            .min(SCANNED_DATABASES);
+        for index in 0..scanned {
             let db = keyspace.db(index);
+            self.publish_database(index, db);
             if db.keys() > 0 {
-                databases_used = index as u64 + 1;
-                db.report_sizes(|group, buckets| {
-                    let published = self.sizes[index].get_or_init(Box::default);
-                    let used = &published.used[group];
-                    for (bucket, (counter, keys)) in
-                        published.keys[group].iter().zip(buckets).enumerate()
-                    {
-                        if counter.get() != keys.get() {
-                            counter.set(keys.get());
-                            used.set(used.get() | 1 << bucket);
-                        }
-                    }
-                });
+                databases_used = index + 1;
             }
-            self.keys[index].set(db.keys() as u64);
-            self.expires[index].set(db.expires() as u64);
         }
-        self.databases_used.set(databases_used);
+        while let Some(index) = keyspace.take_changed_database() {
+            self.publish_database(index, keyspace.db(index));
+            self.publish_mean_expiry_of(index, keyspace.db(index));
+        }
+        if keyspace.databases_used() > SCANNED_DATABASES {
+            databases_used = keyspace.databases_used(); // readers skip the empty ones below this bound
+        }
+        self.databases_used.set(databases_used as u64);
     }
 
-    /// The same for the mean deadlines, which take a division each.
-    pub fn publish_mean_expiry(&self, keyspace: &Keyspace) {
-        let used = &self.mean_expiry_ms[..self.databases_used.get() as usize];
-        for (index, mean) in used.iter().enumerate() {
-            mean.set(keyspace.db(index).mean_expiry().unwrap_or(0).max(0) as u64);
+    #[inline]
+    fn publish_database(&self, index: usize, db: &Db) {
+        if db.keys() > 0 {
+            db.report_sizes(|group, buckets| {
+                let published = self.sizes[index].get_or_init(Box::default);
+                let used = &published.used[group];
+                for (bucket, (counter, keys)) in
+                    published.keys[group].iter().zip(buckets).enumerate()
+                {
+                    if counter.get() != keys.get() {
+                        counter.set(keys.get());
+                        used.set(used.get() | 1 << bucket);
+                    }
+                }
+            });
         }
+        self.keys[index].set(db.keys() as u64);
+        self.expires[index].set(db.expires() as u64);
+    }
+
+    /// Publishes the mean deadlines of the scanned databases, which take a division each. The others are published with their counts.
+    pub fn publish_mean_expiry(&self, keyspace: &Keyspace) {
+        for index in 0..SCANNED_DATABASES.min(self.databases_used.get() as usize) {
+            self.publish_mean_expiry_of(index, keyspace.db(index));
+        }
+    }
+
+    fn publish_mean_expiry_of(&self, index: usize, db: &Db) {
+        self.mean_expiry_ms[index].set(db.mean_expiry().unwrap_or(0).max(0) as u64);
     }
 }
 

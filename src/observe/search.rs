@@ -15,6 +15,8 @@ use crate::shard::search::SearchStats;
 /// One index on one shard.
 #[derive(Debug)]
 struct Published {
+    /// The ID of its definition.
+    id: u64,
     schema: Arc<Schema>,
     stats: SearchStats,
     usage: Arc<Usage>,
@@ -22,6 +24,7 @@ struct Published {
     failures: Vec<(&'static str, u64)>,
 }
 
+/// In the order of their IDs.
 type Indexes = Vec<Published>;
 
 /// The indexes of one shard.
@@ -34,6 +37,7 @@ impl PublishedIndexes {
         let indexes = shard.local_indexes().map(|local| {
             let (schema, failures) = (&local.definition.schema, local.failures.iter());
             Published {
+                id: local.definition.id,
                 schema: schema.clone(),
                 stats: shard.index_stats(local),
                 usage: local.definition.usage.clone(),
@@ -65,15 +69,13 @@ impl Observatory {
         all
     }
 
-    /// The number of documents in one index.
-    pub fn search_documents(&self, name: &[u8]) -> u64 {
+    /// The number of documents in the index with this ID.
+    pub fn search_documents(&self, id: u64) -> u64 {
         let mut sum = 0;
         for core in self.cores() {
             let indexes = core.indexes.get();
-            sum += indexes
-                .iter()
-                .find(|it| it.schema.name == name)
-                .map_or(0, |it| it.stats.documents);
+            let position = indexes.binary_search_by_key(&id, |index| index.id);
+            sum += position.map_or(0, |position| indexes[position].stats.documents);
         }
         sum
     }

@@ -89,10 +89,8 @@ impl Properties {
     };
 
     /// Rules out PUBLISH if the source does not mention it.
-    pub fn with_source(mut self, source: &[u8]) -> Properties {
-        self.may_publish &= source
-            .windows(7)
-            .any(|it| it.eq_ignore_ascii_case(b"publish"));
+    pub fn with_source(mut self, mentions_publish: bool) -> Properties {
+        self.may_publish &= mentions_publish;
         self
     }
 
@@ -101,6 +99,12 @@ impl Properties {
         let second = (self.scope == Scope::Any).then(second).flatten();
         second.filter(|it| it.scope < Scope::Any).unwrap_or(self)
     }
+}
+
+/// Whether a source has the word `publish`, in any case.
+pub(super) fn mentions_publish(source: &[u8]) -> bool {
+    let mut windows = source.windows(b"publish".len());
+    windows.any(|window| window.eq_ignore_ascii_case(b"publish"))
 }
 
 /// Analyzes the bytecode of an EVAL script.

@@ -10,7 +10,7 @@ use crate::resp::ErrorReply;
 use super::analysis::{self, ArgumentSet, Properties, Scope};
 use super::flags::{Flags, Shebang};
 use super::interpreter::{Interpreter, Kind, MEMORY_MAX};
-use super::libraries::{Library, Metadata};
+use super::libraries::{Libraries, Library, Metadata};
 use super::reach::{Length, Reach};
 use super::stateful::discard;
 use super::store::{Origin, Script, Scripts, Sha};
@@ -97,6 +97,8 @@ pub struct CoreScripts {
     functions: RefCell<Option<Box<Interpreter>>>,
     /// Its functions as of `library_generation`, by name as registered and in lower case.
     callable: RefCell<HashMap<Box<[u8]>, Callable, ahash::RandomState>>,
+    /// The libraries of those functions.
+    libraries: Cell<Option<Arc<Libraries>>>,
     library_generation: Cell<u64>,
 }
 
@@ -112,6 +114,7 @@ impl CoreScripts {
             evictions: Cell::new(0),
             functions: RefCell::new(None),
             callable: RefCell::default(),
+            libraries: Cell::new(None),
             library_generation: Cell::new(0),
         }
     }
@@ -136,13 +139,15 @@ impl CoreScripts {
         let Some(interpreter) = eval.as_mut() else {
             return; // nothing is compiled, or a script is running and `put_back` will get here
         };
-        self.evictions.set(self.scripts.evictions());
-        for (sha, _) in self
-            .compiled
-            .borrow_mut()
-            .extract_if(|_, script| script.is_evicted())
-        {
-            interpreter.forget(sha.as_str());
+        let known = self.evictions.replace(self.scripts.evictions());
+        let mut compiled = self.compiled.borrow_mut();
+        let candidates = self.scripts.evicted_after(known);
+        for sha in candidates.unwrap_or_else(|| compiled.keys().copied().collect()) {
+            // The same script may have been added again since.
+            if compiled.get(&sha).is_some_and(|script| script.is_evicted()) {
+                compiled.remove(&sha);
+                interpreter.forget(sha.as_str());
+            }
         }
         // Must not name a script that is no longer compiled, though more may be evicted meanwhile.
         for recent in self.recent.borrow_mut().iter_mut() {
@@ -232,8 +237,10 @@ impl CoreScripts {
         *self.eval.borrow_mut() = Some(interpreter);
         let function = outcome.map_err(|text| ErrorReply::script_does_not_compile(&text))?;
         if let Some(check) = self.scripts.call_check() {
-            let analyze =
-                || analysis::of_script(&function.dump(true), check).with_source(&script.body);
+            let analyze = || {
+                let properties = analysis::of_script(&function.dump(true), check);
+                properties.with_source(analysis::mentions_publish(&script.body))
+            };
             script.reach.properties.get_or_init(analyze);
         }
         self.compiled.borrow_mut().insert(sha, script.clone());
@@ -293,21 +300,39 @@ impl CoreScripts {
     fn load_libraries(&self, generation: u64) -> Result<(), ErrorReply> {
         let wanted = self.scripts.libraries();
         if wanted.is_empty() {
-            discard(self.functions.take(), self.callable.take());
+            let tables = (self.callable.take(), self.libraries.take());
+            discard(self.functions.take(), tables);
         }
         let mut interpreter = self.take(Kind::Functions)?;
-        for library in wanted.iter() {
+        let known = self
+            .libraries
+            .replace(Some(wanted.clone()))
+            .unwrap_or_default();
+        let difference = wanted.difference_from(&known);
+        for library in &difference.added {
             self.analyze(&mut interpreter, library);
         }
         interpreter.set_libraries(&wanted);
         self.put_back(Kind::Functions, interpreter);
         self.scripts.stateful.drop_if(|shared| {
             let current = self.scripts.libraries(); // `wanted` may be older than what it has loaded
-            !shared.libraries.iter().any(|it| current.contains(it))
+            !shared.has_any_of(&current)
         });
         let mut callable = self.callable.borrow_mut();
-        callable.clear();
-        for function in wanted.iter().flat_map(|library| &library.functions) {
+        for function in difference
+            .removed
+            .iter()
+            .flat_map(|library| &library.functions)
+        {
+            let name = function.name.as_bytes();
+            callable.remove(&name.to_ascii_lowercase()[..]);
+            callable.remove(name);
+        }
+        for function in difference
+            .added
+            .iter()
+            .flat_map(|library| &library.functions)
+        {
             let entry = Callable {
                 name: function.name.as_str().into(),
                 flags: function.flags,
@@ -332,11 +357,12 @@ impl CoreScripts {
         }
         let names: Vec<&str> = functions.iter().map(|it| it.name.as_str()).collect();
         let results = interpreter.analyze(library.body(), &names, self.scripts.call_check());
+        let mentions_publish = analysis::mentions_publish(library.body());
         for (function, properties) in functions.iter().zip(results) {
             function
                 .reach
                 .properties
-                .get_or_init(|| properties.with_source(library.body()));
+                .get_or_init(|| properties.with_source(mentions_publish));
         }
     }
 
@@ -473,6 +499,25 @@ mod tests {
             .change_libraries(|all| all.remove("lib").then_some(()).ok_or(()))
             .unwrap();
         assert_eq!(find("read"), None);
+    }
+
+    #[test]
+    fn a_core_drops_evicted_scripts_however_many_evictions_it_has_missed() {
+        for missed in [1, 100, 2000] {
+            let scripts = Arc::new(Scripts::default());
+            let [busy, idle] = [(); 2].map(|()| CoreScripts::new(scripts.clone()));
+            let oldest = Sha::of(b"return 'oldest'");
+            idle.learn(oldest, b"return 'oldest'").unwrap();
+            let loaded = idle.load(b"return 'loaded'").unwrap();
+            let mut texts = (0..).map(|number| format!("return {number}").into_bytes());
+            while scripts.evicted() < missed {
+                let text = texts.next().unwrap();
+                busy.learn(Sha::of(&text), &text).unwrap();
+            }
+            assert_eq!(scripts.evicted_after(0).is_some(), missed < 2000);
+            idle.follow_flush();
+            assert_eq!(idle.compiled.borrow().keys().collect::<Vec<_>>(), [&loaded]);
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! from crossing our functions.
 
 use std::cell::RefCell;
+use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -76,7 +77,9 @@ pub struct Interpreter {
     /// The globals, unprotected.
     globals: Table,
     /// The libraries that it has loaded.
-    pub(super) libraries: Arc<Libraries>,
+    libraries: Arc<Libraries>,
+    /// Those of them whose names sort before this one are known to have been removed since.
+    first_unremoved: String,
     /// The settings of `cjson`.
     pub(super) json_settings: Arc<json::SharedSettings>,
     memory_max: usize,
@@ -154,6 +157,7 @@ impl Interpreter {
             next,
             globals: values.globals,
             libraries: Arc::default(),
+            first_unremoved: String::new(),
             json_settings: Arc::default(),
             memory_max,
             live_bytes: lua.used_memory(),
@@ -196,13 +200,14 @@ impl Interpreter {
             return;
         }
         let loaded = std::mem::replace(&mut self.libraries, wanted.clone());
-        for library in loaded.iter().filter(|it| !wanted.contains(it)) {
-            library
-                .functions
-                .iter()
-                .for_each(|it| self.forget(&it.name));
+        self.first_unremoved.clear();
+        let difference = wanted.difference_from(&loaded);
+        for library in difference.removed {
+            for function in &library.functions {
+                self.forget(&function.name);
+            }
         }
-        for library in wanted.iter().filter(|it| !loaded.contains(it)) {
+        for library in difference.added {
             // Its code has run once, on the core that got the FUNCTION LOAD, and does the same here.
             if let Err(text) = self.load(library.body(), true) {
                 log::warn!(
@@ -212,6 +217,17 @@ impl Interpreter {
                 );
             }
         }
+    }
+
+    /// Whether any of its libraries is among the `current` ones. A removed library never returns, so each is ruled out only once.
+    pub(super) fn has_any_of(&mut self, current: &Libraries) -> bool {
+        let shared = self
+            .libraries
+            .first_shared_with(current, &self.first_unremoved);
+        if let Some(name) = shared {
+            name.clone_into(&mut self.first_unremoved);
+        }
+        shared.is_some()
     }
 
     /// Analyzes the named functions of a library, on a copy of it that is then discarded.
@@ -257,6 +273,7 @@ impl Interpreter {
         let table = self.lua.create_table()?;
         self.shared.borrow_mut().loading = Some(Loading {
             functions: Vec::new(),
+            lowercase_names: HashSet::new(),
             table: table.clone(),
             pulses_left: LOAD_PULSES_MAX,
         });

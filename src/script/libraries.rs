@@ -1,13 +1,21 @@
 //! Function libraries: one immutable snapshot that all cores share and persistence saves.
 //!
-//! A change copies the snapshot if it is in use. A core sees by its number that there is a new one, and loads the libraries that differ.
+//! A change makes a new snapshot, which shares all but a few nodes of its persistent maps with the old one. A core sees by its
+//! number that there is a new one, and loads the libraries that differ. It finds those in the snapshot's history of changes.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeSet;
+use std::ops::Bound;
 use std::sync::Arc;
+
+use rpds::{ListSync, RedBlackTreeMapSync};
 
 use super::flags::Flags;
 use super::reach::Reach;
 use crate::base::words::split;
+
+/// The history starts anew when it exceeds the number of libraries by this much. A core then compares all libraries once, which
+/// costs no more than the changes that have led there.
+const HISTORY_EXCESS_MAX: usize = 64;
 
 /// What names of libraries and functions are made of, as the error says it.
 pub(super) const NAME_RULE: &str = "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long";
@@ -95,14 +103,33 @@ impl Library {
     pub(super) fn body(&self) -> &[u8] {
         &self.code[Metadata::of_library(&self.code).map_or(0, |found| found.skip)..]
     }
+
+    /// An estimate of the memory that it takes.
+    fn bytes(&self) -> usize {
+        let functions = self.functions.iter();
+        let functions: usize = functions
+            .map(|function| 2 * function.name.len() + 160)
+            .sum();
+        self.code.len() + self.name.len() + functions + size_of::<Library>()
+    }
 }
 
-/// All libraries.
+/// All libraries. Cloning takes constant time.
 #[derive(Clone, Debug, Default)]
 pub struct Libraries {
-    by_name: BTreeMap<String, Arc<Library>>,
+    by_name: RedBlackTreeMapSync<String, Arc<Library>>,
     /// The library of each function, by the function's name in lower case: FCALL ignores the case.
-    owners: HashMap<String, Arc<Library>>,
+    owners: RedBlackTreeMapSync<String, Arc<Library>>,
+    /// The names of the libraries that were last added or removed, newest first. Snapshots share the items of their common past.
+    history: ListSync<String>,
+    bytes: usize,
+}
+
+/// How one snapshot differs from an older one, in the order of names. A replaced library is in both lists.
+#[derive(Default)]
+pub(super) struct Difference<'a> {
+    pub removed: Vec<&'a Library>,
+    pub added: Vec<&'a Library>,
 }
 
 impl Libraries {
@@ -113,7 +140,7 @@ impl Libraries {
 
     /// How many.
     pub fn len(&self) -> usize {
-        self.by_name.len()
+        self.by_name.size()
     }
 
     /// Whether there is none.
@@ -123,17 +150,12 @@ impl Libraries {
 
     /// How many functions they have.
     pub fn functions(&self) -> usize {
-        self.owners.len()
+        self.owners.size()
     }
 
     /// Bytes of memory that they take, about.
     pub fn bytes(&self) -> usize {
-        let of = |library: &Arc<Library>| {
-            let functions = library.functions.iter();
-            let functions: usize = functions.map(|one| 2 * one.name.len() + 160).sum();
-            library.code.len() + library.name.len() + functions + size_of::<Library>()
-        };
-        self.by_name.values().map(of).sum()
+        self.bytes
     }
 
     /// The library of that name.
@@ -141,10 +163,46 @@ impl Libraries {
         self.by_name.get(name)
     }
 
-    /// Whether this very library is among them, and not merely one with its name.
-    pub(super) fn contains(&self, library: &Arc<Library>) -> bool {
-        self.find(&library.name)
-            .is_some_and(|it| Arc::ptr_eq(it, library))
+    /// The name of the first library from `start` on that `other` has too: the very library, and not merely one with its name.
+    pub(super) fn first_shared_with(&self, other: &Libraries, start: &str) -> Option<&str> {
+        let bounds = (Bound::Included(start), Bound::Unbounded);
+        let mut candidates = self.by_name.range::<str, _>(bounds);
+        let (name, _) = candidates.find(|(name, library)| {
+            other
+                .find(name)
+                .is_some_and(|found| Arc::ptr_eq(found, library))
+        })?;
+        Some(name)
+    }
+
+    /// What has changed since `older`.
+    pub(super) fn difference_from<'a>(&'a self, older: &'a Libraries) -> Difference<'a> {
+        let all_names = || self.by_name.keys().chain(older.by_name.keys()).collect();
+        let mut difference = Difference::default();
+        for name in self.names_changed_since(older).unwrap_or_else(all_names) {
+            let old = older.find(name);
+            let new = self.find(name);
+            if old.map(Arc::as_ptr) != new.map(Arc::as_ptr) {
+                difference.removed.extend(old.map(Arc::as_ref));
+                difference.added.extend(new.map(Arc::as_ref));
+            }
+        }
+        difference
+    }
+
+    /// `None` if the history does not lead back to `older`.
+    fn names_changed_since(&self, older: &Libraries) -> Option<BTreeSet<&String>> {
+        let last_known = older.history.first()?;
+        let mut history = self.history.iter();
+        let newer = history.position(|change| std::ptr::eq(change, last_known))?;
+        Some(self.history.iter().take(newer).collect())
+    }
+
+    fn record_change(&mut self, name: &str) {
+        if self.history.len() >= self.len() + HISTORY_EXCESS_MAX {
+            self.history = ListSync::default();
+        }
+        self.history.push_front_mut(name.to_owned());
     }
 
     /// The texts of all libraries, for snapshots, for FUNCTION DUMP and for the beginning of an append-only file.
@@ -172,19 +230,24 @@ impl Libraries {
         self.remove(&library.name);
         for function in &library.functions {
             self.owners
-                .insert(function.name.to_ascii_lowercase(), library.clone());
+                .insert_mut(function.name.to_ascii_lowercase(), library.clone());
         }
-        self.by_name.insert(library.name.clone(), library);
+        self.bytes += library.bytes();
+        self.record_change(&library.name);
+        self.by_name.insert_mut(library.name.clone(), library);
         Ok(())
     }
 
     /// Removes a library; false when there is none of that name.
     pub fn remove(&mut self, name: &str) -> bool {
-        let Some(library) = self.by_name.remove(name) else {
+        let Some(library) = self.find(name).cloned() else {
             return false;
         };
+        self.by_name.remove_mut(name);
+        self.bytes -= library.bytes();
+        self.record_change(name);
         for function in &library.functions {
-            self.owners.remove(&function.name.to_ascii_lowercase());
+            self.owners.remove_mut(&function.name.to_ascii_lowercase());
         }
         true
     }
@@ -237,6 +300,46 @@ mod tests {
         scripts.add_library(library("b", &["g"]), false).unwrap();
         assert!(scripts.add_library(library("b", &["f"]), true).is_err());
         assert_eq!((in_use.len(), scripts.libraries().len()), (1, 2));
+    }
+
+    #[test]
+    fn a_difference_turns_any_older_snapshot_into_the_newer_one() {
+        let mut random = crate::base::random::Random::new(1);
+        let mut all = Libraries::default();
+        let mut snapshots = vec![all.clone()];
+        let mut uses_of_history = 0;
+        let steps = 20 * HISTORY_EXCESS_MAX;
+        for _ in 0..steps {
+            let name = random.below(20).to_string();
+            match random.below(300) {
+                0 => all = Libraries::default(),
+                1..100 => _ = all.remove(&name),
+                _ => all.add(library(&name, &[&name]), true).unwrap(),
+            }
+            let older = snapshots.iter().nth_back(random.below(40) as usize);
+            let older = older.unwrap_or(&snapshots[0]);
+            let addresses = |libraries: &Libraries| -> BTreeSet<*const Library> {
+                libraries.iter().map(Arc::as_ptr).collect()
+            };
+            let mut followed = addresses(older);
+            let difference = all.difference_from(older);
+            for removed in difference.removed {
+                assert!(followed.remove(&std::ptr::from_ref(removed)));
+                assert!(!addresses(&all).contains(&std::ptr::from_ref(removed)));
+            }
+            for added in difference.added {
+                assert!(followed.insert(added));
+            }
+            assert_eq!(followed, addresses(&all));
+            assert_eq!(
+                all.bytes(),
+                all.iter().map(|one| one.bytes()).sum::<usize>()
+            );
+            assert!(all.history.len() <= 20 + HISTORY_EXCESS_MAX);
+            uses_of_history += usize::from(all.names_changed_since(older).is_some());
+            snapshots.push(all.clone());
+        }
+        assert!((steps / 2..steps).contains(&uses_of_history));
     }
 
     #[test]

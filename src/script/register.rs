@@ -1,5 +1,6 @@
 //! redis.register_function: how the code of a library registers its functions.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use mlua::{Function as LuaFunction, Lua, MultiValue, Table, Value};
@@ -13,6 +14,8 @@ use super::raised::raise;
 pub(super) struct Loading {
     /// What it has registered so far.
     pub functions: Vec<Function>,
+    /// Their names, which must differ in more than their case.
+    pub lowercase_names: HashSet<String>,
     /// The same functions as values of Lua, by name.
     pub table: Table,
     /// Checks of the time that are left.
@@ -55,11 +58,7 @@ pub(super) fn register(lua: &Lua, shared: &Shared, values: &MultiValue) -> mlua:
     let Some(loading) = &mut exchange.loading else {
         return Ok(());
     };
-    if loading
-        .functions
-        .iter()
-        .any(|other| other.name.eq_ignore_ascii_case(&name))
-    {
+    if !loading.lowercase_names.insert(name.to_ascii_lowercase()) {
         return Err(raise(b"Function already exists in the library"));
     }
     loading.table.raw_set(name.as_str(), callback)?;

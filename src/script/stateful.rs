@@ -52,8 +52,8 @@ impl StatefulFunctions {
     }
 
     /// Frees the interpreter if it is idle and `is_obsolete`.
-    pub fn drop_if(&self, is_obsolete: impl FnOnce(&Interpreter) -> bool) {
-        let obsolete = self.lock().take_if(|idle| is_obsolete(&idle.0));
+    pub fn drop_if(&self, is_obsolete: impl FnOnce(&mut Interpreter) -> bool) {
+        let obsolete = self.lock().take_if(|idle| is_obsolete(&mut idle.0));
         if obsolete.is_some() {
             drop_sized(self.bytes.swap(0, Relaxed) as usize, obsolete);
         }

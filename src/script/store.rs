@@ -7,7 +7,7 @@
 //! Of the scripts that only EVAL has added, the 500 most recently used are kept (Redis 7.4). An evicted script is marked, and
 //! each core drops its compiled copy when it sees that the count of evictions has changed.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
@@ -100,6 +100,8 @@ struct Cache {
     by_sha: HashMap<Sha, Arc<Script>>,
     /// Those that may be evicted, oldest first.
     evictable: Vec<(Sha, Arc<Script>)>,
+    /// The latest evictions, newest first, and at most as many as there are cached scripts.
+    evicted: VecDeque<Sha>,
 }
 
 /// A script or function that has run for longer than its time limit.
@@ -216,7 +218,7 @@ impl Scripts {
         self.library_generation.load(Ordering::Acquire)
     }
 
-    /// [`Libraries::add`], without copying the other libraries unless they are in use.
+    /// [`Libraries::add`] on the current libraries.
     pub fn add_library(&self, library: Arc<Library>, replace: bool) -> Result<(), String> {
         let mut current = self
             .libraries
@@ -305,6 +307,8 @@ impl Scripts {
         let oldest = (0..cache.evictable.len()).min_by_key(used);
         let (sha, script) = cache.evictable.remove(oldest.expect("the cache is full"));
         cache.by_sha.remove(&sha);
+        cache.evicted.push_front(sha);
+        cache.evicted.truncate(cache.by_sha.len());
         script.is_evicted.store(true, Ordering::Relaxed);
         self.count.fetch_sub(1, Ordering::Relaxed);
         self.bytes.fetch_sub(script.bytes(), Ordering::Relaxed);
@@ -324,6 +328,13 @@ impl Scripts {
     #[inline]
     pub(super) fn evictions(&self) -> u64 {
         self.evictions.load(Ordering::Acquire)
+    }
+
+    /// The scripts that were evicted after the first `known` evictions. `None` if they are not all remembered.
+    pub(super) fn evicted_after(&self, known: u64) -> Option<Vec<Sha>> {
+        let cache = self.scripts();
+        let count = (self.evictions() - known) as usize;
+        (count <= cache.evicted.len()).then(|| cache.evicted.range(..count).copied().collect())
     }
 
     /// INFO's `evicted_scripts`.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
 
+use super::aliases::Aliases;
 use super::cursors::Cursors;
 use super::expression::Expression;
 use super::schema::{Field, FieldKind, KeyType, Schema};
@@ -25,7 +26,7 @@ pub struct Catalog {
     /// The indexes by name.
     pub indexes: BTreeMap<Box<[u8]>, Arc<Definition>>,
     /// The name of each alias's index.
-    pub aliases: BTreeMap<Box<[u8]>, Box<[u8]>>,
+    pub aliases: Aliases,
     /// The spelling dictionaries.
     pub dictionaries: Dictionaries,
     /// In a cluster: the versions of all these, and of deleted ones.
@@ -54,8 +55,7 @@ impl Catalog {
 
     /// The aliases of an index.
     pub fn aliases_of(&self, name: &[u8]) -> Vec<&[u8]> {
-        let aliases = self.aliases.iter().filter(|(_, index)| ***index == *name);
-        aliases.map(|(alias, _)| &**alias).collect()
+        self.aliases.of_index(name)
     }
 
     /// Adds an index, or replaces the one of the same name.
@@ -67,14 +67,11 @@ impl Catalog {
     /// Removes an index with its aliases.
     pub fn remove(&mut self, name: &[u8]) {
         self.indexes.remove(name);
-        self.aliases.retain(|alias, index| {
-            if **index == *name
-                && let Some(stamp) = self.stamps.get_mut(&(Kind::Alias, alias.clone()))
-            {
+        for alias in self.aliases.remove_index(name) {
+            if let Some(stamp) = self.stamps.get_mut(&(Kind::Alias, alias)) {
                 *stamp = stamp.deleted();
             }
-            **index != *name
-        });
+        }
     }
 
     /// Adds the entries of `other`, which replace those of the same names.

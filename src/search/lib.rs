@@ -6,6 +6,7 @@
 //!
 //! - `schema.rs`: the definition of an index
 //! - `catalog.rs`: all definitions, aliases and spelling dictionaries
+//! - `aliases.rs`: the aliases, by their own names and by their indexes
 //! - `stamps.rs`: the versions of the catalog's entries in a cluster
 //! - `selector.rs`: where a value is in a hash or a JSON document
 //! - `cursors.rs`: the open cursors of an index
@@ -24,6 +25,7 @@
 //! - `expression/`: the language of APPLY and FILTER
 
 pub mod aggregate;
+pub mod aliases;
 pub mod arguments;
 pub mod catalog;
 pub mod cursors;

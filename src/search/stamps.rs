@@ -104,7 +104,7 @@ impl Catalog {
     pub fn contains(&self, (kind, name): &Name) -> bool {
         match kind {
             Kind::Index => self.indexes.contains_key(name),
-            Kind::Alias => self.aliases.contains_key(name),
+            Kind::Alias => self.aliases.contains(name),
             Kind::Dictionary => self.dictionaries.contains_key(name),
         }
     }
@@ -113,7 +113,7 @@ impl Catalog {
     pub fn unstamped(&self) -> impl Iterator<Item = Name> {
         let indexes = self.indexes.keys().map(|it| (Kind::Index, it.clone()));
         indexes
-            .chain(self.aliases.keys().map(|it| (Kind::Alias, it.clone())))
+            .chain(self.aliases.names().map(|name| (Kind::Alias, name.clone())))
             .chain(
                 self.dictionaries
                     .keys()

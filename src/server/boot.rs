@@ -181,9 +181,12 @@ impl Surroundings for System<'_> {
         table::is_known(name)
     }
 
-    fn check_user(&self, lines: &[Vec<Vec<u8>>]) -> Result<(), String> {
+    fn check_user(&self, words: &[Vec<u8>], is_duplicate: bool) -> Result<(), String> {
+        if is_duplicate {
+            return Err(UserLineError::Duplicate(words[0].clone()).to_string());
+        }
         let users = Users::new(b"", table::catalog());
-        let checked = users.with_lines(lines, false, table::catalog());
+        let checked = users.with_lines(&[words.to_vec()], false, table::catalog());
         checked.map(drop).map_err(|error| error.to_string())
     }
 

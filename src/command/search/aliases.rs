@@ -73,7 +73,7 @@ pub(super) const DELETE_IF_FOUND: Command = propagated(
 );
 
 fn exists(shards: &mut Shards<'_>, args: &Args<'_>) -> bool {
-    args.db() == DB && shards.any().catalog().aliases.contains_key(args.get(1))
+    args.db() == DB && shards.any().catalog().aliases.contains(args.get(1))
 }
 
 fn add(shards: &mut Shards<'_>, args: &Args<'_>, is_idempotent: bool) -> Result<(), ErrorReply> {

@@ -62,7 +62,7 @@ fn restore(
         );
         record_as(shards, RESTORE_IF_NEW.name, args);
         stamp(shards, Kind::Index, name, true);
-        for alias in restored.aliases.keys() {
+        for alias in restored.aliases.names() {
             if shards.any().catalog().find(alias).is_none() {
                 edit_catalog(shards, |catalog| {
                     catalog.aliases.insert(alias.clone(), name.clone())

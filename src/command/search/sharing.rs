@@ -73,7 +73,7 @@ impl Entry {
         let content = match name.0 {
             _ if !stamp.is_live => Vec::new(),
             Kind::Index => vec![write_definition(catalog.indexes.get(&name.1)?)],
-            Kind::Alias => vec![catalog.aliases.get(&name.1)?.clone()],
+            Kind::Alias => vec![catalog.aliases.get(&name.1)?.into()],
             Kind::Dictionary => catalog.dictionaries.get(&name.1)?.iter().cloned().collect(),
         };
         Some(Entry {
@@ -271,7 +271,7 @@ fn apply(shards: &mut Shards<'_>, entry: &Entry, old: Stamp) -> Result<(), Error
             (Kind::Alias, Some([index])) if catalog.indexes.contains_key(index) => {
                 catalog.aliases.insert(name.clone(), index.clone());
             }
-            (Kind::Alias, Some(_)) => _ = catalog.aliases.remove(name),
+            (Kind::Alias, Some(_)) => catalog.aliases.remove(name),
             (Kind::Dictionary, Some(terms)) => merge_terms(catalog, name, terms, entry.delta),
         }
         // For example, an alias whose index has been dropped meanwhile.

@@ -195,7 +195,7 @@ impl Clients {
     pub fn unblock_client(&mut self, cx: &mut Context, client: u64, error: bool) -> bool {
         let places = self
             .connections
-            .find(|it| it.client.id == client && it.can_be_unblocked());
+            .find_among(&[client], Connection::can_be_unblocked);
         let Some(mut connection) = places.first().and_then(|it| self.connections.take(*it)) else {
             return false;
         };

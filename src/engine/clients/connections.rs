@@ -3,7 +3,7 @@
 //! While a connection is served it is taken out of its place and passed to the function that does the work, which puts it back
 //! afterwards: no other code can change it in between.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::base::clock::ticks;
@@ -16,6 +16,7 @@ use crate::ring::Completion;
 use crate::structures::table::prefetch_all;
 
 use crate::engine::clients::Clients;
+use crate::engine::clients::by_id::PlacesById;
 use crate::engine::clients::in_flight::measure;
 use crate::engine::clients::monitor::monitor_ended;
 use crate::engine::clients::tls::send_close_notify;
@@ -36,6 +37,7 @@ pub(crate) struct Connections {
     /// The next generation of each place.
     generations: Vec<u32>,
     free: Vec<u32>,
+    by_id: Option<Box<PlacesById>>,
     /// Connections with output that can be sent.
     dirty: Vec<Place>,
     /// Connections with kept input to execute.
@@ -124,10 +126,13 @@ impl Connections {
                 self.places.len() as u32 - 1
             }
         };
-        Place {
+        let place = Place {
             index,
             generation: self.generations[index as usize],
-        }
+        };
+        self.by_id
+            .take_if(|by_id| !by_id.add(place, self.places.len()));
+        place
     }
 
     /// Frees a place for another connection.
@@ -192,6 +197,38 @@ impl Connections {
     pub fn find(&self, test: impl Fn(&Connection) -> bool) -> Vec<Place> {
         let found = self.iter().filter(|it| !it.state.is_closed() && test(it));
         found.map(|it| it.place).collect()
+    }
+
+    /// The same among the clients with these IDs, or among all if there are no IDs.
+    pub fn find_among(&mut self, ids: &[u64], test: impl Fn(&Connection) -> bool) -> Vec<Place> {
+        if ids.is_empty() {
+            return self.find(test);
+        }
+        let mut by_id = self.by_id.take().unwrap_or_else(|| {
+            let free: BTreeSet<u32> = self.free.iter().copied().collect();
+            let places = (0..)
+                .zip(&self.generations)
+                .map(|(index, &generation)| Place { index, generation });
+            Box::new(PlacesById::of(
+                places.filter(|place| !free.contains(&place.index)),
+            ))
+        });
+        let distinct_ids: BTreeSet<u64> = ids.iter().copied().collect();
+        let places = distinct_ids
+            .into_iter()
+            .filter_map(|id| by_id.find(self, id));
+        let connections = places.filter_map(|place| self.at(place));
+        let found =
+            connections.filter(|connection| !connection.state.is_closed() && test(connection));
+        let found = found.map(|connection| connection.place).collect();
+        self.by_id = Some(by_id);
+        found
+    }
+
+    /// The connection that has this place, unless it has ended or is being served.
+    pub fn at(&self, place: Place) -> Option<&Connection> {
+        self.get(place.index as usize)
+            .filter(|connection| connection.place == place)
     }
 
     /// Prefetches a connection that is served soon. With many clients, each leaves the cache between two of its requests.

@@ -4,6 +4,7 @@
 //! may close it or move it to another core. Nothing here runs a command.
 //!
 //! - `connections.rs`: the connection table, socket I/O and closing; `tls.rs` decrypts and encrypts
+//! - `by_id.rs`: finds connections by their client IDs
 //! - `blocked.rs`: blocked clients; `wait.rs` has WAIT and WAITAOF
 //! - `limits.rs`: `timeout` and `client-output-buffer-limit`; `memory.rs` has `maxmemory-clients`
 //! - `in_flight.rs`: counts the buffers of connections, and finds the clients that have stalled
@@ -17,6 +18,7 @@
 //! - `steps.rs`: what the handler of a client command leaves to its core
 
 pub(crate) mod blocked;
+mod by_id;
 pub(crate) mod connections;
 mod delivery;
 pub(crate) mod in_flight;

@@ -17,10 +17,16 @@ impl Clients {
     /// Applies a change of the users. Closes clients whose user was deleted, or may no longer use a channel that they are
     /// subscribed to; `asker` only after its reply.
     pub fn set_users(&mut self, cx: &mut Context, users: Arc<Users>, asker: u64) {
+        let affected = users.affected_since(&cx.users);
         cx.users = users;
         User::drop_local_copies();
         cx.admission_version += 1;
-        let places = self.connections.find(|_| true);
+        if affected.is_nobody() {
+            return;
+        }
+        let places = self
+            .connections
+            .find(|connection| affected.includes(&connection.client.user));
         for place in places {
             let Some(mut connection) = self.connections.take(place) else {
                 continue;

@@ -5,6 +5,7 @@
 //! input and the command line are further sources after the file, see `command_line.rs`. This file opens nothing: the
 //! caller reads the sources and provides [`Surroundings`] for what only it can know.
 
+use std::collections::HashSet;
 use std::fmt;
 
 use crate::base::module::Module;
@@ -37,11 +38,11 @@ pub trait Surroundings {
     /// Whether there is a command of that name (lower case), for `rename-command`.
     fn is_command(&self, name: &str) -> bool;
 
-    /// Checks the last of the `user` lines read so far, words behind `user` each.
+    /// Checks a `user` line, given as the words behind `user`. It `is_duplicate` if an earlier line has named the same user.
     ///
     /// # Errors
     /// What is wrong with it.
-    fn check_user(&self, lines: &[Vec<Vec<u8>>]) -> Result<(), String>;
+    fn check_user(&self, words: &[Vec<u8>], is_duplicate: bool) -> Result<(), String>;
 
     /// The directory in which the process was started, absolute.
     fn working_directory(&self) -> Vec<u8>;
@@ -152,6 +153,7 @@ pub fn load(
         save_was_read: false,
         warnings: Vec::new(),
         users: Vec::new(),
+        user_names: HashSet::new(),
         surroundings,
     };
     for source in sources {
@@ -196,6 +198,7 @@ struct Loader<'a> {
     save_was_read: bool,
     warnings: Vec<String>,
     users: Vec<Vec<Vec<u8>>>,
+    user_names: HashSet<Vec<u8>>,
     surroundings: &'a mut dyn Surroundings,
 }
 
@@ -329,9 +332,10 @@ impl Loader<'_> {
         match (name, rest) {
             ("include", [pattern]) => return Ok(Next::Include(pattern.clone())),
             ("rename-command", [command, new_name]) => self.rename_command(command, new_name)?,
-            ("user", [_, ..]) => {
+            ("user", [user_name, ..]) => {
+                let is_duplicate = !self.user_names.insert(user_name.clone());
+                self.surroundings.check_user(rest, is_duplicate)?;
                 self.users.push(rest.to_vec());
-                self.surroundings.check_user(&self.users)?;
             }
             ("loadmodule", [path, arguments @ ..]) => self.load_module(path, arguments)?,
             (name, _) if name.starts_with("redisgears_2.") => {} // its `loadmodule` line has the warning

@@ -41,10 +41,11 @@ impl Surroundings for Around {
         ["get", "set", "config"].contains(&name)
     }
 
-    fn check_user(&self, lines: &[Vec<Vec<u8>>]) -> Result<(), String> {
-        let last = lines.last().expect("a line was read");
-        match last.contains(&b"bad".to_vec()) {
-            true => Err(format!("line {} is bad", lines.len())),
+    fn check_user(&self, words: &[Vec<u8>], is_duplicate: bool) -> Result<(), String> {
+        let name = words[0].escape_ascii();
+        match words.contains(&b"bad".to_vec()) {
+            _ if is_duplicate => Err(format!("{name} is a duplicate")),
+            true => Err(format!("{name} is bad")),
             false => Ok(()),
         }
     }
@@ -908,7 +909,8 @@ fn user_lines_are_read_apart_and_rewritten_in_their_places() {
         loaded.users[1],
         [b"b".to_vec(), b"~two".to_vec(), b"off".to_vec()]
     );
-    assert_eq!(reason("user a\nuser b bad"), "line 2 is bad");
+    assert_eq!(reason("user a\nuser b bad"), "b is bad");
+    assert_eq!(reason("user a\nuser b\nuser a on"), "a is a duplicate");
     assert_eq!(reason("user"), "Bad directive or wrong number of arguments");
     let lines = [b"user x on".to_vec(), b"user y off".to_vec()];
     let new = rewrite(text.as_bytes(), &loaded.config, &lines, false);

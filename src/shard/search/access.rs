@@ -168,7 +168,7 @@ impl Shard {
             local.definition = definition.clone();
         } else {
             indexes.insert(LocalIndex::new(definition.clone(), &self.config));
-            self.keyspace.track_changes(DB, indexes.prefixes());
+            indexes.update_tracking(&mut self.keyspace, &definition.schema.prefixes);
         }
         if backfills && self.keyspace.db(DB).keys() > 0 {
             indexes.begin_backfill(&[definition.id]);
@@ -190,7 +190,7 @@ impl Shard {
         if let Some(local) = indexes.remove(definition.id) {
             self.discard_index(local);
         }
-        self.keyspace.track_changes(DB, indexes.prefixes());
+        indexes.update_tracking(&mut self.keyspace, &definition.schema.prefixes);
         self.indexes = Some(indexes).filter(|indexes| !indexes.by_id.is_empty());
     }
 

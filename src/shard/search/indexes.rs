@@ -2,7 +2,8 @@
 //!
 //! The cost of a changed key depends on the indexes that cover it, not on how many exist.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use smallvec::SmallVec;
 
@@ -18,7 +19,8 @@ const GRAPH_STEP_NS: usize = 100_000;
 /// A scan of the keyspace that adds the existing keys to one or more indexes.
 #[derive(Default)]
 struct Backfill {
-    number: u64,
+    /// The IDs of the indexes that wait for it.
+    ids: BTreeSet<u64>,
     table: usize,
     cursor: u64,
     /// The keys of the last bucket that have yet to be indexed.
@@ -46,6 +48,27 @@ impl Prefixes {
         ids.dedup();
         ids
     }
+
+    /// Whether one of them is a proper prefix of `stem`.
+    fn has_shorter(&self, stem: &[u8]) -> bool {
+        let mut lengths = self.lengths.range(..stem.len());
+        lengths.any(|length| self.ids.contains_key(&stem[..*length]))
+    }
+
+    /// Enough of those that start with `stem` to cover the same keys as all of them.
+    fn under(&self, stem: &[u8]) -> Vec<Box<[u8]>> {
+        if self.ids.contains_key(stem) {
+            return vec![stem.into()];
+        }
+        let later = self
+            .ids
+            .range::<[u8], _>((Bound::Included(stem), Bound::Unbounded));
+        let later = later.map(|(prefix, _)| prefix);
+        later
+            .take_while(|prefix| prefix.starts_with(stem))
+            .cloned()
+            .collect()
+    }
 }
 
 /// See the module documentation.
@@ -54,8 +77,11 @@ pub(in crate::shard) struct Indexes {
     /// By the IDs of their definitions.
     pub(super) by_id: BTreeMap<u64, LocalIndex>,
     prefixes: Prefixes,
-    backfills: VecDeque<Backfill>,
+    /// The running backfills by their numbers.
+    backfills: BTreeMap<u64, Backfill>,
     last_backfill: u64,
+    /// Backfills take turns in the order of their numbers. The next turn goes to the first from this number on.
+    next_turn: u64,
     /// The indexes whose vector graphs may have work, and the one whose turn is next.
     unmaintained: BTreeSet<u64>,
     next_maintained: u64,
@@ -85,11 +111,17 @@ impl Indexes {
 
     pub(super) fn remove(&mut self, id: u64) -> Option<LocalIndex> {
         let local = self.by_id.remove(&id)?;
-        self.prefixes
-            .ids
-            .retain(|_, ids| !ids.remove(&id) || !ids.is_empty());
+        for prefix in &local.definition.schema.prefixes {
+            // A schema may list a prefix twice.
+            if let Some(ids) = self.prefixes.ids.get_mut(&prefix[..]) {
+                ids.remove(&id);
+                if ids.is_empty() {
+                    self.prefixes.ids.remove(&prefix[..]);
+                }
+            }
+        }
         self.unmaintained.remove(&id);
-        self.cancel_if_unused(local.backfill);
+        self.leave_backfill(id, local.backfill);
         Some(local)
     }
 
@@ -100,6 +132,17 @@ impl Indexes {
 
     pub(super) fn prefixes(&self) -> Vec<Box<[u8]>> {
         self.prefixes.ids.keys().cloned().collect()
+    }
+
+    /// Makes the keyspace record the changes of all covered keys, after an index with these prefixes was inserted or removed.
+    pub(super) fn update_tracking(&self, keyspace: &mut Keyspace, changed: &[Vec<u8>]) {
+        // Shorter prefixes come first, because a removed one must not be tracked any more when a longer one is updated.
+        let stems: BTreeSet<&Vec<u8>> = changed.iter().collect();
+        for stem in stems {
+            if !self.prefixes.has_shorter(stem) {
+                keyspace.track_changes_under(DB, stem, self.prefixes.under(stem));
+            }
+        }
     }
 
     /// Brings all indexes that cover a key up to date with it.
@@ -127,38 +170,46 @@ impl Indexes {
     pub(super) fn begin_backfill(&mut self, ids: &[u64]) {
         self.last_backfill += 1;
         let number = self.last_backfill;
-        self.backfills.push_back(Backfill {
-            number,
+        let backfill = Backfill {
+            ids: ids.iter().copied().collect(),
             ..Backfill::default()
-        });
+        };
+        self.backfills.insert(number, backfill);
         for id in ids {
             let earlier = self
                 .by_id
                 .get_mut(id)
                 .and_then(|local| local.backfill.replace(number));
-            self.cancel_if_unused(earlier);
+            self.leave_backfill(*id, earlier);
         }
     }
 
-    fn cancel_if_unused(&mut self, number: Option<u64>) {
-        if number.is_some() && self.by_id.values().all(|local| local.backfill != number) {
-            self.backfills
-                .retain(|backfill| Some(backfill.number) != number);
+    /// Takes an index out of its backfill, if it has one. A backfill ends when no index waits for it.
+    fn leave_backfill(&mut self, id: u64, number: Option<u64>) {
+        if let Some(number) = number
+            && let Some(backfill) = self.backfills.get_mut(&number)
+        {
+            backfill.ids.remove(&id);
+            if backfill.ids.is_empty() {
+                self.backfills.remove(&number);
+            }
         }
     }
 
     /// The keys that a backfill has visited.
     pub(super) fn scanned(&self, number: u64) -> usize {
-        self.backfills
-            .iter()
-            .find(|it| it.number == number)
-            .map_or(0, |it| it.scanned)
+        let backfill = self.backfills.get(&number);
+        backfill.map_or(0, |backfill| backfill.scanned)
     }
 
     /// The backfill whose turn it is.
     pub(super) fn next_backfill(&mut self) -> Option<u64> {
-        let number = self.backfills.front().filter(|_| !self.is_paused)?.number;
-        self.backfills.rotate_left(1);
+        if self.is_paused {
+            return None;
+        }
+        let later = self.backfills.range(self.next_turn..).next();
+        let (&number, _) = later.or(self.backfills.first_key_value())?;
+        self.next_turn = number + 1;
         Some(number)
     }
 
@@ -170,28 +221,28 @@ impl Indexes {
         now: i64,
         is_over: &dyn Fn() -> bool,
     ) -> bool {
-        let at = self
+        let mut backfill = self
             .backfills
-            .iter()
-            .position(|it| it.number == number)
+            .remove(&number)
             .expect("the backfill is running");
         loop {
-            if let Some(key) = self.backfills[at].found.pop() {
+            if let Some(key) = backfill.found.pop() {
                 self.refresh_for(Some(number), keyspace, &key, now);
-            } else if !self.backfills[at].scan_bucket(keyspace, &self.prefixes) {
+            } else if !backfill.scan_bucket(keyspace, &self.prefixes) {
                 break;
             }
             if is_over() {
+                self.backfills.insert(number, backfill);
                 return false;
             }
         }
-        self.backfills.remove(at);
-        for local in self
-            .by_id
-            .values_mut()
-            .filter(|local| local.backfill == Some(number))
-        {
-            (local.backfill, local.is_rebuilding) = (None, false);
+        for id in backfill.ids {
+            let local = self
+                .by_id
+                .get_mut(&id)
+                .expect("a dropped index has left its backfill");
+            local.backfill = None;
+            local.is_rebuilding = false;
         }
         true
     }

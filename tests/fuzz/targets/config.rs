@@ -19,7 +19,7 @@ impl Surroundings for Nowhere {
         name.len() < 4
     }
 
-    fn check_user(&self, _lines: &[Vec<Vec<u8>>]) -> Result<(), String> {
+    fn check_user(&self, _words: &[Vec<u8>], _is_duplicate: bool) -> Result<(), String> {
         Ok(())
     }
 
