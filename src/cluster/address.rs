@@ -13,7 +13,7 @@ pub const IP_BYTES: usize = 46;
 /// Longest host name, without its end: RFC 1035 as Redis counts it.
 pub const HOSTNAME_BYTES_MAX: usize = 255;
 
-/// Longest human name of a node that is kept, bytes.
+/// The longest human name that is kept from another node's packet. A node's own name and those in nodes.conf have no limit.
 pub const NODE_NAME_BYTES_MAX: usize = 255;
 
 /// An address as text, `127.0.0.1` or `::1`; empty when it is not known. `cluster-announce-ip` may be any word.
@@ -223,8 +223,7 @@ pub fn is_hostname(name: &[u8]) -> bool {
 
 /// Whether `name` may stand as a node's human name in nodes.conf: Redis's own rule, and nothing that ends a word there.
 pub fn is_node_name(name: &[u8]) -> bool {
-    name.len() <= NODE_NAME_BYTES_MAX
-        && std::str::from_utf8(name).is_ok()
+    std::str::from_utf8(name).is_ok()
         && name.iter().all(|byte| {
             *byte > b' ' && *byte != 0x7f && !b"!#$%&()*+:;<>?@[]^{|}~,=\"'\\".contains(byte)
         })

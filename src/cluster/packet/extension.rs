@@ -5,7 +5,7 @@
 
 use core::net::{Ipv4Addr, Ipv6Addr};
 
-use super::super::address::{IpText, is_hostname, is_node_name, literal_of};
+use super::super::address::{IpText, NODE_NAME_BYTES_MAX, is_hostname, is_node_name, literal_of};
 use super::super::migration::Secret;
 use super::super::node_id::NodeId;
 use super::layout::*;
@@ -66,7 +66,9 @@ impl<'a> Extension<'a> {
         let utf8 = |text| std::str::from_utf8(text).expect("a checked name is UTF-8");
         match kind {
             HOSTNAME if is_hostname(text()) => Extension::Hostname(utf8(text())),
-            NODE_NAME if is_node_name(text()) => Extension::NodeName(utf8(text())),
+            NODE_NAME if text().len() <= NODE_NAME_BYTES_MAX && is_node_name(text()) => {
+                Extension::NodeName(utf8(text()))
+            }
             FORGOTTEN if data.len() + EXTENSION_HEADER == EXTENSION_FORGOTTEN => {
                 Extension::Forgotten {
                     id: NodeId(array_at(data, 0)),

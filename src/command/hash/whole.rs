@@ -260,7 +260,6 @@ fn hrandfield(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Hand
             if count < 0 {
                 return draw::repeated(wanted, limits, reply, |reply| {
                     let drawn = hash.random_living(now, &mut || random.next_u64());
-                    let drawn = drawn.or_else(|| hash.living(now).next());
                     show(
                         reply,
                         drawn.expect("fields that are there have been counted"),

@@ -315,6 +315,10 @@ fn synupdate(
         Arguments::new(args, 3),
     );
     let (mut schema, backfills) = (Schema::clone(&old.schema), !words.accept("SKIPINITIALSCAN"));
+    // Each term has its own copy of the group's ID, in memory as in the RDB format.
+    let terms = args.len() - words.at;
+    let copied_bytes = terms.saturating_mul(args.get(2).len());
+    shards.any().check_value_size(copied_bytes)?;
     args.iter_from(words.at)
         .for_each(|term| schema.add_synonym(args.get(2), term));
     install(shards, old.altered(schema)?, backfills);

@@ -33,9 +33,8 @@ use crate::base::hash::hash;
 
 /// Bytes that a time takes in a listpack, at most.
 const TIME_ROOM: usize = 10;
-/// Draws from a table in which the time of some fields has come, and fields that are looked at when they find none.
+/// After this many draws from a table have found only expired fields, the table is searched in order.
 const LIVING_TRIES: usize = 64;
-const LIVING_LOOK: usize = 1000;
 
 /// Where a small hash stops being one: `hash-max-listpack-entries` and `hash-max-listpack-value`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -383,8 +382,8 @@ impl Hash {
         }
     }
 
-    /// A field that is there at `now`, with its value, as [`Hash::random`] draws them. Where the time of most has come it may
-    /// find none.
+    /// A field that has not expired at `now`, with its value, as [`Hash::random`] draws them. If nearly all fields have expired,
+    /// it is usually the first one that has not. `None` means that all have expired.
     pub fn random_living(
         &self,
         now: i64,
@@ -395,10 +394,7 @@ impl Hash {
             Hash::Table(table) => (0..LIVING_TRIES)
                 .filter_map(|_| table.random(supply))
                 .find(|blob| is_there(blob.time(), now))
-                .or_else(|| {
-                    let mut some = table.iter().take(LIVING_LOOK);
-                    some.find(|blob| is_there(blob.time(), now))
-                })
+                .or_else(|| table.iter().find(|blob| is_there(blob.time(), now)))
                 .map(pair),
             _ => {
                 let living: Vec<_> = self.living(now).collect();
