@@ -257,4 +257,18 @@ mod tests {
         let graph = events.series(b"command").unwrap().graph("command", 75);
         assert!(graph.ends_with(" #\n |\n |\n_|\n  \n15\nms\n"), "{graph}");
     }
+
+    #[test]
+    fn a_graph_continues_below_after_80_samples() {
+        let events = LatencyEvents::default();
+        for hour in 0..85 {
+            events.record("command", hour * 3_600_000, 20, 10);
+        }
+        let series = events.series(b"command").unwrap();
+        let graph = series.graph("command", 85 * 3600);
+        let bottom_rows = graph.lines().filter(|line| line.starts_with('_'));
+        assert_eq!(Vec::from_iter(bottom_rows.map(str::len)), [80, 5]);
+        assert!(graph.ends_with("54321\nhhhhh\n"), "{graph}");
+        assert!(graph.contains("\nddd"), "{graph}");
+    }
 }

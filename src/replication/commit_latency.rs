@@ -69,3 +69,23 @@ impl CommitLatency {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_beyond_the_limit_are_not_measured() {
+        let mut latency = CommitLatency::default();
+        let measured = PENDING_MAX as u64;
+        for offset in 1..=measured + 100 {
+            latency.on_merged(offset, 0);
+        }
+        latency.on_committed(measured + 100, 7);
+        assert_eq!(latency.stats().count, measured);
+
+        latency.on_merged(measured + 101, 10);
+        latency.on_committed(measured + 101, 13);
+        assert_eq!(latency.stats().total_us, 7 * measured + 3);
+    }
+}

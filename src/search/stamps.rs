@@ -143,3 +143,37 @@ impl Catalog {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn name(version: usize) -> Name {
+        (Kind::Alias, version.to_string().as_bytes().into())
+    }
+
+    #[test]
+    fn only_the_oldest_tombstones_are_forgotten() {
+        let mut catalog = Catalog::default();
+        let live = Stamp {
+            version: 1,
+            is_live: true,
+            ..Stamp::default()
+        };
+        catalog.aliases.insert(name(1).1, b"index"[..].into());
+        catalog.set_stamp(name(1), live);
+
+        let newest = 2 * TOMBSTONES_MIN;
+        for version in 2..=newest {
+            let tombstone = Stamp {
+                version: version as i64,
+                ..Stamp::default()
+            };
+            catalog.set_stamp(name(version), tombstone);
+            let oldest_kept = (version + 1).saturating_sub(TOMBSTONES_MIN).max(2);
+            assert!(catalog.stamps.contains_key(&name(oldest_kept)));
+        }
+        assert_eq!(catalog.stamp(&name(1)), live);
+        assert!(catalog.stamps.len() <= 1 + TOMBSTONES_MIN + TOMBSTONES_MIN / 8);
+    }
+}

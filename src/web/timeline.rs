@@ -288,3 +288,19 @@ fn compare_primaries(before: &sentinel::Status, now: &sentinel::Status, changes:
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_newest_events_are_kept() {
+        let mut timeline = Timeline::default();
+        let newest = EVENTS_MAX as i64 + 10;
+        for second in 1..=newest {
+            timeline.add(Change::new("full sync", "text"), None, second);
+        }
+        let times = Vec::from_iter(timeline.events.iter().map(|event| event.first_s));
+        assert_eq!(times, Vec::from_iter((11..=newest).rev()));
+    }
+}

@@ -8,6 +8,7 @@ use super::keeper::RaftLog;
 use super::message::{Envelope, Grant, Message};
 use super::placement::{Candidate, Location, choose};
 use super::policy::{ReplicaProgress, ReplicaState, ReplicationStatus};
+use super::proposals::{Proposals, Ticket};
 use super::record::{Generation, Handoff, Identity, Incarnation, Member, Record, encode};
 use super::report::{NodeHealth, Report, Reports};
 use super::tenure::{Inputs, Tenure};
@@ -96,6 +97,46 @@ fn only_an_in_sync_replica_is_promoted() {
     record.apply(&node(2), &promote).unwrap();
     assert_eq!(record.groups[0].replicas, [node(0).member]);
     assert_eq!(record.apply(&node(0), &promote), Err(Rejection::Outdated));
+}
+
+#[test]
+fn a_long_queue_is_proposed_in_batches_and_each_change_gets_its_own_outcome() {
+    let mut record = record();
+    let mut proposals = Proposals::default();
+    let mut model = record.clone();
+    let mut expected = Vec::new();
+    for number in 0..2500 {
+        // Slots from 10 on belong to another node, so those changes are rejected.
+        let slot_change = SlotChange::Migrating(id(1));
+        let change = Change::SetSlot(number % 13, slot_change);
+        let ticket = Ticket(number.into());
+        expected.push((ticket, model.apply(&node(0), &change)));
+        proposals.push(node(0), change, Some(ticket), 0);
+    }
+    assert!(expected.iter().any(|(_, outcome)| outcome.is_ok()));
+    assert!(expected.iter().any(|(_, outcome)| outcome.is_err()));
+
+    let mut random = Random::new(1);
+    let mut batch_lengths = Vec::new();
+    let mut outcomes = Vec::new();
+    while let Some((proposal, _)) = proposals.next(&record, 0, TIMING, &mut random) {
+        batch_lengths.push(proposal.changes.len());
+        record.execute(&Command::Propose(proposal));
+        outcomes.extend(proposals.settle(&record));
+    }
+    assert_eq!(batch_lengths, [1024, 1024, 452]);
+    assert_eq!(outcomes, expected);
+    assert_eq!(record.groups, model.groups);
+}
+
+#[test]
+fn the_disks_of_the_last_16_forgotten_keepers_are_remembered() {
+    let mut record = record();
+    for disk in 100..120 {
+        record.keepers[2].disk = disk;
+        record.apply(&node(0), &Change::Forget(id(2))).unwrap();
+    }
+    assert_eq!(record.retired, Vec::from_iter((104..120).rev()));
 }
 
 #[test]

@@ -735,3 +735,18 @@ fn environments_are_told_and_set_as_in_redis() {
     );
     assert_eq!(run("return getfenv() == getfenv(0)"), ":1\r\n");
 }
+
+#[test]
+fn a_heap_that_is_over_half_full_is_collected_before_it_has_doubled() {
+    const HEAP_MAX: usize = 8 << 20;
+    let mut lua = Interpreter::new(Kind::Eval, HEAP_MAX).unwrap();
+    let live_text = lua.lua.create_string(vec![b'x'; 3 << 20]).unwrap();
+    assert_eq!(run_on(&mut lua, &mut Echo::default(), "return 1"), ":1\r\n");
+    let live_bytes = lua.lua.used_memory();
+
+    // The table has 2 MB, so the heap ends at more than half of its limit and less than twice its live size.
+    let code = "local t = {} for i = 1, 2^17 do t[i] = i end return #t";
+    assert_eq!(run_on(&mut lua, &mut Echo::default(), code), ":131072\r\n");
+    assert!(lua.lua.used_memory() < live_bytes + GARBAGE_ALLOWANCE);
+    assert_eq!(live_text.as_bytes().len(), 3 << 20);
+}

@@ -249,3 +249,17 @@ def test_a_group_forms_and_fails_over_when_each_name_has_several_addresses(dns, 
     assert group_kit.ask_again(group_kit.formed(replicas)[0], "INCR", "counter") == 2
     primary.command += ["--bind", f"127.0.0.{dns.hosts[primary.name][2]}"]  # the others know it at one of its first two addresses
     group_kit.formed([primary.start(), *replicas])
+
+
+def test_a_sentinel_with_more_than_64_lookups_at_once_answers_every_client(dns, port):
+    with dns.used_by(new_sentinel("s", RESOLVES)) as sentinel, contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(sentinel.client()) for _ in range(70)]
+        for number, client in enumerate(clients):
+            dns.hosts[f"host{number}"] = number + 1
+            client.send("SENTINEL", "MONITOR", f"primary{number}", f"host{number}.test", port, 1)
+        wait_until(lambda: len(set(re.findall(rb"host\d+", b" ".join(dns.queries)))) == 64, 30, "64 lookups")
+        assert ask(sentinel, "MASTERS") == []
+        dns.answers.set()
+        for number, client in enumerate(clients):
+            assert client.read()[0].value() == b"OK"
+            assert client.must("SENTINEL", "GET-MASTER-ADDR-BY-NAME", f"primary{number}")[0] == b"127.0.0.%d" % (number + 1)
