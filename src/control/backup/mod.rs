@@ -72,7 +72,9 @@ impl Backup {
                         .map_err(ErrorReply::backup_failed),
                     BackupOrder::Seal => {
                         replication.drain_stream(cx);
-                        self.ending.seal_at(replication.stream.history.offset);
+                        let merged = replication.stream.history.offset;
+                        let applied = replication.upstream.applied_offset().unwrap_or(0);
+                        self.ending.seal_at(merged.max(applied));
                         self.reply_at_end(cx, &worker, asker, true);
                         Ok(())
                     }

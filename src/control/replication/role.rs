@@ -185,6 +185,13 @@ impl Upstream {
         primary.as_ref()
     }
 
+    /// The offset up to which the primary's stream is applied, while it is being applied. It covers all that the primary has
+    /// been told. The own stream can lag behind it until the first core ends its turn.
+    pub fn applied_offset(&self) -> Option<u64> {
+        let link = self.link.as_ref().filter(|_| self.feed)?;
+        Some(link.applied.load(Relaxed))
+    }
+
     /// Whether the link with this number has not been replaced.
     pub fn is_current_link(&self, generation: u64) -> bool {
         self.link

@@ -125,7 +125,8 @@ impl Feed {
     /// Passes the bytes up to `executed` to the control core.
     fn report_applied(&mut self, cx: &Context, executed: u64) {
         if executed > self.applied {
-            self.link.applied.store(self.start + executed, Release);
+            // The answer to a GETACK may have published a later offset.
+            self.link.applied.fetch_max(self.start + executed, Release);
             cx.links
                 .control()
                 .mail_or_extend(|last| self.take_applied(executed, last));
@@ -273,6 +274,7 @@ impl Following {
                     .is_some_and(|word| word.eq_ignore_ascii_case(b"getack"))
                 {
                     let offset = feed.start + from;
+                    feed.link.applied.fetch_max(offset, Release);
                     feed.link.acknowledge(offset, &cx.observatory.replication);
                 }
                 return true;

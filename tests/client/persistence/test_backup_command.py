@@ -2,13 +2,16 @@
 
 import os
 import subprocess
+from contextlib import ExitStack
 from pathlib import Path
 
 import programs
 import pytest
+from cluster_kit import key_in
 from persistence_kit import AOF, DEBUG, fails, refusal, succeeds
 from search_kit import entries, error, run
 from support import default_slotwise, wait_until
+from threshold_kit import clients_on_core
 
 
 def status(client):
@@ -65,6 +68,21 @@ def test_a_replica_is_backed_up_in_the_database_that_its_stream_has_selected(ser
         run(copy, "REPLICAOF NO ONE")
         wait_for(copy, b"failed")
         assert not list(directory.iterdir())
+
+
+@pytest.mark.shards(2)
+def test_a_backup_of_a_replica_has_every_write_that_the_replica_has_acknowledged(servers, scratch):
+    primary = servers.slotwise(*DEBUG, "--repl-diskless-sync-delay", "0").start()
+    replica = servers.slotwise(*DEBUG, *AOF, "--move-clients", "no", "--replicaof", f"127.0.0.1 {primary.port}").start()
+    with primary.client() as client, ExitStack() as stack:
+        [copy] = clients_on_core(stack, replica, core=1, count=1)
+        assert run(client, "SET first 1", "WAIT 1 30000") == 1
+        directory = start(copy)
+        # The first core applies the stream. It acknowledges the write, and then stalls before the end of its turn.
+        run(copy, "DEBUG AOF-FLUSH-SLEEP 500000")
+        assert client.pipeline([("SET", key_in(0), 1), ("WAIT", 1, 30000)]) == [b"OK", 1]
+        run(copy, "BACKUP SEAL")
+        assert restored_digest(servers, directory, scratch) == run(client, "DEBUG DIGEST")
 
 
 def test_a_backup_is_aborted_or_expires_and_leaves_other_files_alone(client):
