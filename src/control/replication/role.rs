@@ -395,8 +395,9 @@ impl Upstream {
         };
         let of = |value: fn(&PrimaryLink) -> i64| link.map_or(0, value);
         let offset = stream.history.offset;
+        // The link's thread clears its flag only after the link is up.
         let transfer = link
-            .filter(|link| link.is_syncing.load(Relaxed))
+            .filter(|link| !is_up && link.is_syncing.load(Relaxed))
             .map(|link| TransferReport {
                 total_bytes: link.copy_total.load(Relaxed),
                 read_bytes: link.copy_read.load(Relaxed),
