@@ -1,4 +1,4 @@
-//! What can be wrong with a rule or a user's definition, and the client error it becomes.
+//! What can be wrong with a rule or with the definition of a user or role, and the client error it becomes.
 
 use std::fmt;
 
@@ -23,6 +23,8 @@ pub enum RuleError {
     WordOfSubcommand,
     /// `db=` with a number that cannot be a database index.
     DatabaseRange,
+    /// `role=` with a role that is not defined.
+    NoSuchRole,
 }
 
 impl fmt::Display for RuleError {
@@ -30,6 +32,7 @@ impl fmt::Display for RuleError {
         f.write_str(match self {
             RuleError::Unknown => "Unknown command or category name in ACL",
             RuleError::DatabaseRange => "The provided database ID is out of range",
+            RuleError::NoSuchRole => "The specified ACL role does not exist",
             RuleError::Syntax => "Syntax error",
             RuleError::KeysAlreadyAll => {
                 "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any \
@@ -54,9 +57,9 @@ impl fmt::Display for RuleError {
 
 /// The rules that are words, except the shortest.
 const KEYWORDS: &str = "nopass resetpass reset clearselectors sanitize-payload skip-sanitize-payload allkeys resetkeys \
-    allchannels resetchannels allcommands nocommands alldbs resetdbs";
+    allchannels resetchannels allcommands nocommands alldbs resetdbs resetroles";
 
-/// Whether an invalid rule may appear in the log: a command rule, or a keyword with one typo. Anything else may be a password without
+/// Whether an invalid rule may appear in the log: a command rule, a list of roles, or a keyword with one typo. Anything else may be a password without
 /// its `>`, or a part of one.
 pub(super) fn is_safe_to_log(rule: &[u8]) -> bool {
     let is_name = |name: &[u8]| {
@@ -65,6 +68,7 @@ pub(super) fn is_safe_to_log(rule: &[u8]) -> bool {
     };
     match rule {
         [b'+' | b'-', name @ ..] => is_name(name),
+        _ if rule.starts_with(b"role=") => rule.iter().all(u8::is_ascii_graphic),
         _ => {
             let word = String::from_utf8_lossy(rule).to_ascii_lowercase();
             KEYWORDS
@@ -104,6 +108,16 @@ pub enum UserLineError {
     Set(Vec<u8>, SetUserError),
 }
 
+impl UserLineError {
+    /// Whether the line names a role that is not defined.
+    pub fn is_missing_role(&self) -> bool {
+        matches!(
+            self,
+            UserLineError::Set(_, SetUserError::Rule(_, RuleError::NoSuchRole))
+        )
+    }
+}
+
 impl fmt::Display for UserLineError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shown = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -131,6 +145,95 @@ impl fmt::Display for UserLineError {
             UserLineError::Set(_, SetUserError::Rule(rule, error)) => {
                 write!(f, "Error in user declaration '{}': {error}", shown(rule))
             }
+        }
+    }
+}
+
+/// Why a name cannot be that of a role.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RoleNameError {
+    /// The name is empty.
+    Empty,
+    /// The name has a space, a control character or a character outside ASCII.
+    NotPrintable,
+    /// The name has a comma, which separates the roles of a user.
+    Comma,
+    /// The name has a quote or a backslash, which a configuration file would interpret.
+    Quote,
+}
+
+impl fmt::Display for RoleNameError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            RoleNameError::Empty => "Role names can't be empty",
+            RoleNameError::NotPrintable => {
+                "Role names can only contain printable ASCII characters, and no spaces"
+            }
+            RoleNameError::Comma => "Role names can't contain commas",
+            RoleNameError::Quote => "Role names can't contain quotes or backslashes",
+        })
+    }
+}
+
+/// Why ACL SETROLE changed nothing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SetRoleError {
+    /// The name is not valid.
+    Name(RoleNameError),
+    /// This argument opens a selector that is never closed.
+    Unmatched(Vec<u8>),
+    /// This rule cannot be applied.
+    Rule(Vec<u8>, RuleError),
+}
+
+impl From<SetRoleError> for ErrorReply {
+    fn from(error: SetRoleError) -> Self {
+        match error {
+            SetRoleError::Name(error) => ErrorReply::role_name(&error.to_string()),
+            SetRoleError::Unmatched(opening) => ErrorReply::acl_unmatched(&opening),
+            SetRoleError::Rule(rule, error) => ErrorReply::role_modifier(&rule, &error.to_string()),
+        }
+    }
+}
+
+/// ACL DELROLE changed nothing, because a user holds the role with this name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RoleInUse(pub Vec<u8>);
+
+impl From<RoleInUse> for ErrorReply {
+    fn from(RoleInUse(name): RoleInUse) -> Self {
+        ErrorReply::role_in_use(&name)
+    }
+}
+
+/// Why a `role` line of a configuration file is refused. Each variant has the name of the role.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RoleLineError {
+    /// An earlier line defines the same role.
+    Duplicate(Vec<u8>),
+    /// The name or a rule is not valid.
+    Set(Vec<u8>, SetRoleError),
+}
+
+impl fmt::Display for RoleLineError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (RoleLineError::Duplicate(name) | RoleLineError::Set(name, _)) = self;
+        write!(f, "Error in role declaration '{}': ", name.escape_ascii())?;
+        let RoleLineError::Set(_, error) = self else {
+            return f.write_str(
+                "Duplicate role found. A role can only be defined once in config files",
+            );
+        };
+        match error {
+            SetRoleError::Name(error) => write!(f, "{error}"),
+            SetRoleError::Unmatched(_) => f.write_str("Unmatched parenthesis in acl selector"),
+            SetRoleError::Rule(rule, error) if is_safe_to_log(rule) => {
+                write!(f, "{error}: '{}'", rule.escape_ascii())
+            }
+            SetRoleError::Rule(_, error) => write!(
+                f,
+                "{error}. A role takes rules for commands, keys, channels and databases, but no passwords"
+            ),
         }
     }
 }

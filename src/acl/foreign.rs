@@ -1,10 +1,21 @@
-//! Commands of Redis 8.8, Valkey 9.1 and their bundled modules that this server may lack.
+//! Commands and categories of Redis 8.8, Valkey 9.2 and their bundled modules that this server may lack.
 //!
 //! A rule that names one is accepted and kept, so that their ACL files load and can be moved back. It allows and forbids
 //! nothing here. The names are listed, not matched by prefix, so that a misspelled rule is still an error.
 
 /// Commands of the servers themselves: a prefix, and the names that follow it.
-const SERVER_COMMANDS: &[(&str, &str)] = &[("client|", "import-source")];
+const SERVER_COMMANDS: &[(&str, &str)] = &[
+    ("acl|", "digest"),
+    ("client|", "import-source"),
+    ("config|", "info"),
+    PATH_HASH_COMMANDS,
+];
+
+/// The commands of Valkey's type Path Hash. The first argument of each is the key.
+const PATH_HASH_COMMANDS: (&str, &str) = (
+    "ph",
+    "del get getall mget mset pathcount pathdel pathexists pathscan prefixes scan set",
+);
 
 /// Commands of modules, in the same form. A container precedes its subcommands.
 const MODULE_COMMANDS: &[(&str, &str)] = &[
@@ -59,6 +70,16 @@ pub(super) fn commands() -> impl Iterator<Item = String> {
 /// Whether `name` (lower case) is one of these commands that `rename-command` accepts in Redis or Valkey.
 pub fn is_foreign_command(name: &str) -> bool {
     !name.contains('|') && expand(SERVER_COMMANDS).any(|known| known == name)
+}
+
+/// Whether `name`, in any case, is a command of Valkey's type Path Hash.
+pub fn is_path_hash_command(name: &[u8]) -> bool {
+    expand(&[PATH_HASH_COMMANDS]).any(|known| known.as_bytes().eq_ignore_ascii_case(name))
+}
+
+/// Whether `name`, in any case, is a category of which this server has no command.
+pub(super) fn is_foreign_category(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b"pathhash")
 }
 
 fn expand(groups: &'static [(&str, &str)]) -> impl Iterator<Item = String> {

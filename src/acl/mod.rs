@@ -7,12 +7,14 @@
 //! - `catalog.rs`: what users' rules need to know of the commands: their names, categories and subcommands
 //! - `category.rs`: the categories that commands fall into, with the words of ACL CAT in its order
 //! - `databases.rs`: the databases that a selector may access
-//! - `error.rs`: what can be wrong with a rule or a user's definition, and the client error it becomes
-//! - `file.rs`: ACL files: a `user` line each
+//! - `error.rs`: what can be wrong with a rule or with the definition of a user or role, and the client error it becomes
+//! - `file.rs`: ACL files: one line for each user and each role
 //! - `foreign.rs`: commands and categories of Redis and Valkey that this server lacks
 //! - `log.rs`: the log of denials: who was refused what, and how often of late
+//! - `permissions.rs`: the selectors of one user or one role
+//! - `role.rs`: named permissions that several users can share
 //! - `selector.rs`: a selector: commands, keys and channels that go together
-//! - `users.rs`: all users as of one moment
+//! - `users.rs`: all users and roles as of one moment
 
 mod catalog;
 mod category;
@@ -21,6 +23,8 @@ mod error;
 mod file;
 mod foreign;
 mod log;
+mod permissions;
+mod role;
 mod selector;
 #[cfg(test)]
 mod tests;
@@ -32,8 +36,8 @@ pub use category::Category;
 pub use databases::DatabaseNeed;
 #[cfg(test)]
 pub use error::SetUserError;
-pub use error::UserLineError;
-pub use foreign::is_foreign_command;
+pub use error::{RoleLineError, UserLineError};
+pub use foreign::{is_foreign_command, is_path_hash_command};
 pub use log::{Context, DenialLog, LogEntry};
 pub use selector::{Need, Selector};
 pub use user::{Asked, ChannelNeed, Denial, Reason, User};

@@ -13,6 +13,7 @@ use super::catalog::Catalog;
 use super::category::Category;
 use super::databases::Databases;
 use super::error::RuleError;
+use super::foreign::is_foreign_category;
 
 /// What a command does with a key, as far as permissions ask.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -215,7 +216,11 @@ impl Selector {
         name: &[u8],
         catalog: &Catalog,
     ) -> Result<(), RuleError> {
-        let category = Category::named(name).ok_or(RuleError::Unknown)?;
+        let category = match Category::named(name) {
+            Some(category) => category,
+            None if is_foreign_category(name) => Category::NONE,
+            None => return Err(RuleError::Unknown),
+        };
         self.note(&format!("@{}", String::from_utf8_lossy(name)), allow);
         for (place, entry) in catalog.top() {
             if entry.categories.any(category) {

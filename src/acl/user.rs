@@ -11,10 +11,15 @@ use crate::resp::request::Args;
 use super::catalog::Catalog;
 use super::databases::DatabaseNeed;
 use super::error::RuleError;
+use super::permissions::Permissions;
+use super::role::{self, Role, Roles};
 use super::selector::{Need, Selector};
 
 /// Hexadecimal digits of a password's SHA-256.
 const HASH_DIGITS: usize = 64;
+
+/// The start of the rule that lists a user's roles.
+const ROLE_RULE: &[u8] = b"role=";
 
 type Hash = [u8; HASH_DIGITS];
 
@@ -28,8 +33,9 @@ pub struct User {
     needs_no_password: bool,
     sanitizes_payload: bool,
     passwords: Vec<Hash>,
-    /// The user's own, then those in parentheses.
-    selectors: Vec<Selector>,
+    permissions: Permissions,
+    /// The current versions of the roles that the user holds, sorted by name.
+    roles: Vec<Arc<Role>>,
 }
 
 thread_local! {
@@ -118,8 +124,19 @@ impl User {
             needs_no_password: false,
             sanitizes_payload: true,
             passwords: Vec::new(),
-            selectors: vec![Selector::new(all_channels)],
+            permissions: Permissions::new(all_channels),
+            roles: Vec::new(),
         }
+    }
+
+    /// A user that the server itself defines with valid `rules`. It holds no roles.
+    pub fn built_in(name: &[u8], id: u64, rules: &[&str], catalog: &Catalog) -> Self {
+        let mut user = User::new(name, id, false);
+        for rule in rules {
+            user.apply(rule.as_bytes(), false, catalog, &Roles::new_sync())
+                .expect("the rules of a built-in user are valid");
+        }
+        user
     }
 
     /// Its name.
@@ -153,7 +170,7 @@ impl User {
 
     /// Whether nothing is kept from it, so that there is nothing to check.
     pub fn is_unrestricted(&self) -> bool {
-        self.selectors.iter().any(|one| {
+        self.effective_selectors().any(|one| {
             one.all_commands
                 && one.all_keys
                 && one.all_channels
@@ -163,18 +180,46 @@ impl User {
 
     /// Whether it may write some keys that it may not read.
     pub fn has_write_only_keys(&self) -> bool {
-        self.selectors.iter().any(Selector::has_write_only_keys)
+        self.effective_selectors()
+            .any(Selector::has_write_only_keys)
     }
 
     /// Whether any of its selectors is limited to certain databases.
     pub fn has_database_limits(&self) -> bool {
-        let mut selectors = self.selectors.iter();
+        let mut selectors = self.effective_selectors();
         selectors.any(|one| !one.databases.allow(DatabaseNeed::All))
     }
 
-    /// The selectors: its own first.
+    /// The selectors that the user's own rules define. The first is the root selector.
     pub fn selectors(&self) -> &[Selector] {
-        &self.selectors
+        self.permissions.selectors()
+    }
+
+    /// The user's own selectors and those of its roles. Every permission check looks at all of them.
+    fn effective_selectors(&self) -> impl Iterator<Item = &Selector> {
+        let inherited = self.roles.iter().flat_map(|role| role.selectors());
+        self.selectors().iter().chain(inherited)
+    }
+
+    /// The names of the roles that the user holds, in sorted order.
+    pub fn role_names(&self) -> impl ExactSizeIterator<Item = &[u8]> {
+        self.roles.iter().map(|role| role.name())
+    }
+
+    /// Whether the user holds the role with this name.
+    pub(super) fn holds_role(&self, name: &[u8]) -> bool {
+        self.role_position(name).is_some()
+    }
+
+    /// Replaces a role that the user holds with its new version.
+    pub(super) fn update_role(&mut self, role: &Arc<Role>) {
+        let position = self.role_position(role.name());
+        self.roles[position.expect("the user holds the role")] = role.clone();
+    }
+
+    fn role_position(&self, name: &[u8]) -> Option<usize> {
+        let position = self.roles.binary_search_by(|role| role.name().cmp(name));
+        position.ok()
     }
 
     /// Hashes of its passwords, in hexadecimal digits.
@@ -198,15 +243,15 @@ impl User {
     }
 
     /// Applies one rule of ACL SETUSER. A selector comes as one rule, see [`super::merge_selectors`].
-    pub fn apply(
+    pub(super) fn apply(
         &mut self,
         rule: &[u8],
         all_channels: bool,
         catalog: &Catalog,
+        roles: &Roles,
     ) -> Result<(), RuleError> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word.as_bytes());
         match rule {
-            [] => {}
             _ if is("on") => self.enabled = true,
             _ if is("off") => self.enabled = false,
             _ if is("skip-sanitize-payload") => self.sanitizes_payload = false,
@@ -223,21 +268,16 @@ impl User {
             [b'#', digits @ ..] => self.add_password(checked_hash(digits)?),
             [b'<', password @ ..] => self.remove_password(&hash(password))?,
             [b'!', digits @ ..] => self.remove_password(&checked_hash(digits)?)?,
-            [b'(', rules @ .., b')'] => {
-                let selector = Selector::parse(rules, all_channels, catalog)?;
-                self.selectors.push(selector);
-            }
-            _ if is("clearselectors") => self.selectors.truncate(1),
+            _ if is("resetroles") => self.roles.clear(),
             _ if is("reset") => *self = User::new(&self.name, self.id, all_channels),
-            _ => self.own().apply(rule, catalog)?,
+            _ => match rule.split_at_checked(ROLE_RULE.len()) {
+                Some((start, list)) if start.eq_ignore_ascii_case(ROLE_RULE) => {
+                    self.roles = role::find_listed(list, roles)?;
+                }
+                _ => self.permissions.apply(rule, all_channels, catalog)?,
+            },
         }
         Ok(())
-    }
-
-    fn own(&mut self) -> &mut Selector {
-        self.selectors
-            .first_mut()
-            .expect("a user has a selector of its own")
     }
 
     fn add_password(&mut self, hash: Hash) {
@@ -258,9 +298,7 @@ impl User {
     pub(super) fn merge_duplicates(&mut self) {
         let mut seen = HashSet::new();
         self.passwords.retain(|hash| seen.insert(*hash));
-        self.selectors
-            .iter_mut()
-            .for_each(Selector::merge_duplicates);
+        self.permissions.merge_duplicates();
     }
 
     /// Whether a client that gives this password becomes this user.
@@ -282,7 +320,7 @@ impl User {
             reason: Reason::Command,
             at: 0,
         };
-        for selector in &self.selectors {
+        for selector in self.effective_selectors() {
             match check_selector(selector, asked) {
                 Ok(()) => return Ok(()),
                 Err(denial) => worst = worst.max(denial),
@@ -294,28 +332,27 @@ impl User {
     /// Whether it may run this and use every key for `need` besides: SORT with BY or GET, whose patterns name keys that
     /// are not known before it runs.
     pub fn check_with_all_keys(&self, asked: &Asked<'_>, need: Need) -> bool {
-        self.selectors.iter().any(|selector| {
+        self.effective_selectors().any(|selector| {
             selector.allows_all_keys(need) && check_selector(selector, asked).is_ok()
         })
     }
 
     /// Whether it may use a key for this in every database, by any of its selectors.
     pub fn may_use_key(&self, key: &[u8], need: Need) -> bool {
-        self.selectors
-            .iter()
+        self.effective_selectors()
             .any(|one| one.allows_key(key, need) && one.databases.allow(DatabaseNeed::All))
     }
 
     /// Whether any of its selectors lets it read this key in this database, whatever the command.
     pub fn may_read_key(&self, db: u32, key: &[u8]) -> bool {
-        self.selectors.iter().any(|selector| {
+        self.effective_selectors().any(|selector| {
             selector.databases.allow(DatabaseNeed::One(db)) && selector.allows_key(key, Need::READ)
         })
     }
 
     /// Whether one of its selectors lets it read every key in every database.
     pub fn may_read_all_keys(&self) -> bool {
-        self.selectors.iter().any(|selector| {
+        self.effective_selectors().any(|selector| {
             selector.databases.allow(DatabaseNeed::All) && selector.allows_all_keys(Need::READ)
         })
     }
@@ -329,7 +366,7 @@ impl User {
         is_prefix: bool,
         need: Need,
     ) -> bool {
-        self.selectors.iter().any(|one| {
+        self.effective_selectors().any(|one| {
             let has_keys = match is_prefix {
                 true => one.allows_prefix(name, need),
                 false => one.allows_key(name, need),
@@ -342,8 +379,7 @@ impl User {
 
     /// Whether it may use a channel, or a pattern of channels, by any of its selectors.
     pub fn may_use_channel(&self, channel: &[u8], need: ChannelNeed) -> bool {
-        self.selectors
-            .iter()
+        self.effective_selectors()
             .any(|one| one.allows_channel(channel, need == ChannelNeed::Pattern))
     }
 
@@ -359,14 +395,12 @@ impl User {
             text.extend_from_slice(hash);
             text.push(b' ');
         }
-        for (index, selector) in self.selectors.iter().enumerate() {
-            if index == 0 {
-                selector.describe(&mut text);
-            } else {
-                text.extend_from_slice(b" (");
-                selector.describe(&mut text);
-                text.push(b')');
-            }
+        self.permissions.describe(&mut text);
+        if !self.roles.is_empty() {
+            let names: Vec<&[u8]> = self.role_names().collect();
+            text.push(b' ');
+            text.extend_from_slice(ROLE_RULE);
+            text.extend_from_slice(&names.join(&b','));
         }
         text
     }

@@ -1,4 +1,4 @@
-//! All users as of one moment.
+//! All users and roles as of one moment.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -6,8 +6,9 @@ use std::sync::Arc;
 use rpds::RedBlackTreeMapSync;
 
 use super::catalog::Catalog;
-use super::error::{SetUserError, UserLineError};
+use super::error::{RoleInUse, RoleLineError, SetRoleError, SetUserError, UserLineError};
 use super::file::merge_selectors;
+use super::role::{Role, Roles};
 use super::user::User;
 
 /// The user that every client is before it says otherwise.
@@ -17,6 +18,8 @@ const DEFAULT: &[u8] = b"default";
 #[derive(Clone, Debug)]
 pub struct Users {
     by_name: RedBlackTreeMapSync<Box<[u8]>, Arc<User>>,
+    /// Every user that holds a role holds the version that is stored here.
+    roles: Roles,
     /// The next user's id.
     next_id: u64,
     /// Counts the changes that have led to this set.
@@ -60,6 +63,7 @@ impl Users {
     pub fn new(password: &[u8], catalog: &Catalog) -> Self {
         let users = Users {
             by_name: RedBlackTreeMapSync::new_sync(),
+            roles: Roles::new_sync(),
             next_id: 1,
             revision: 0,
             last_affected: Affected::All,
@@ -70,12 +74,7 @@ impl Users {
     }
 
     fn open_default(catalog: &Catalog) -> User {
-        let mut user = User::new(DEFAULT, 0, false);
-        for rule in ["+@all", "~*", "&*", "on", "nopass"] {
-            user.apply(rule.as_bytes(), false, catalog)
-                .expect("these rules fit any user");
-        }
-        user
+        User::built_in(DEFAULT, 0, &["+@all", "~*", "&*", "on", "nopass"], catalog)
     }
 
     fn with(mut self, mut user: User) -> Self {
@@ -124,7 +123,7 @@ impl Users {
             password => [b">", password].concat(),
         };
         for rule in [&b"resetpass"[..], &rule] {
-            user.apply(rule, false, catalog)
+            user.apply(rule, false, catalog, &self.roles)
                 .expect("these rules fit any user");
         }
         self.with(user)
@@ -151,7 +150,7 @@ impl Users {
             }
         };
         for rule in rules {
-            if let Err(error) = user.apply(&rule, all_channels, catalog) {
+            if let Err(error) = user.apply(&rule, all_channels, catalog, &self.roles) {
                 return Err(SetUserError::Rule(rule, error));
             }
         }
@@ -171,6 +170,90 @@ impl Users {
         users.revision += 1;
         users.last_affected = Affected::Users(ids);
         (users, removed)
+    }
+
+    /// A role by its name.
+    pub fn role(&self, name: &[u8]) -> Option<&Arc<Role>> {
+        self.roles.get(name)
+    }
+
+    /// All roles, sorted by name.
+    pub fn roles(&self) -> impl ExactSizeIterator<Item = &Arc<Role>> {
+        self.roles.values()
+    }
+
+    /// The users that hold the role with this name.
+    pub fn holders_of(&self, role_name: &[u8]) -> impl Iterator<Item = &Arc<User>> {
+        self.iter().filter(|user| user.holds_role(role_name))
+    }
+
+    /// ACL SETROLE: creates or changes a role, with all rules or none. The users that hold the role get its new version, so the
+    /// time that this takes is proportional to the number of users.
+    pub fn with_role_rules<T: AsRef<[u8]>>(
+        &self,
+        name: &[u8],
+        rules: &[T],
+        all_channels: bool,
+        catalog: &Catalog,
+    ) -> Result<Self, SetRoleError> {
+        let mut role = match self.role(name) {
+            Some(known) => Role::clone(known),
+            None => Role::new(name, all_channels).map_err(SetRoleError::Name)?,
+        };
+        for rule in merge_selectors(rules).map_err(SetRoleError::Unmatched)? {
+            if let Err(error) = role.apply(&rule, all_channels, catalog) {
+                return Err(SetRoleError::Rule(rule, error));
+            }
+        }
+        let role = role.finish();
+        let mut users = self.clone();
+        let mut holder_ids = BTreeSet::new();
+        for holder in self.holders_of(name) {
+            let mut holder = User::clone(holder);
+            holder.update_role(&role);
+            holder_ids.insert(holder.id());
+            let holder_name = holder.name().into();
+            users.by_name.insert_mut(holder_name, Arc::new(holder));
+        }
+        users.roles.insert_mut(name.into(), role);
+        users.revision += 1;
+        users.last_affected = Affected::Users(holder_ids);
+        Ok(users)
+    }
+
+    /// ACL DELROLE: removes the roles and counts those that existed. Nothing is removed if a user holds one of them.
+    pub fn without_roles<T: AsRef<[u8]>>(&self, names: &[T]) -> Result<(Self, usize), RoleInUse> {
+        let held: HashSet<&[u8]> = self.iter().flat_map(|user| user.role_names()).collect();
+        let mut users = self.clone();
+        let mut removed = 0;
+        for name in names.iter().map(T::as_ref) {
+            if held.contains(name) {
+                return Err(RoleInUse(name.to_vec()));
+            }
+            removed += usize::from(users.roles.remove_mut(name));
+        }
+        users.revision += 1;
+        users.last_affected = Affected::Users(BTreeSet::new());
+        Ok((users, removed))
+    }
+
+    /// Adds the roles that the `role` lines of a configuration file define. They come before all `user` lines, wherever they stand.
+    pub fn with_role_lines(
+        &self,
+        lines: &[Vec<Vec<u8>>],
+        all_channels: bool,
+        catalog: &Catalog,
+    ) -> Result<Self, RoleLineError> {
+        let mut users = self.clone();
+        for (name, rules) in lines.iter().filter_map(|line| line.split_first()) {
+            if users.role(name).is_some() {
+                return Err(RoleLineError::Duplicate(name.clone()));
+            }
+            users = users
+                .with_role_rules(name, rules, all_channels, catalog)
+                .map_err(|error| RoleLineError::Set(name.clone(), error))?;
+        }
+        Ok(users)
     }
 
     /// The `user` lines of a configuration file, on top of this set. A user may have one line; a line about the default
@@ -203,10 +286,11 @@ impl Users {
         Ok(users)
     }
 
-    /// Replaces all users with those of an ACL file. A default user that the file does not name may do everything.
-    pub(super) fn replaced(&self, loaded: Vec<User>, catalog: &Catalog) -> Self {
+    /// Replaces all users and roles with those of an ACL file. A default user that the file does not name may do everything.
+    pub(super) fn replaced(&self, loaded: Vec<User>, roles: Roles, catalog: &Catalog) -> Self {
         let mut users = Users {
             by_name: RedBlackTreeMapSync::new_sync(),
+            roles,
             next_id: self.next_id + loaded.len() as u64,
             revision: self.revision,
             last_affected: Affected::All,
@@ -224,11 +308,17 @@ impl Users {
             .map_or(self.next_id + nth as u64, |known| known.id())
     }
 
-    /// What ACL SAVE writes: a line for each user.
+    /// The lines of ACL LIST: one for each role, then one for each user.
+    pub fn lines(&self) -> impl Iterator<Item = Vec<u8>> {
+        let role_lines = self.roles().map(|role| role.line());
+        role_lines.chain(self.iter().map(|user| user.line()))
+    }
+
+    /// What ACL SAVE writes: the lines of ACL LIST.
     pub fn text(&self) -> Vec<u8> {
         let mut text = Vec::new();
-        for user in self.iter() {
-            text.extend_from_slice(&user.line());
+        for line in self.lines() {
+            text.extend_from_slice(&line);
             text.push(b'\n');
         }
         text
@@ -238,9 +328,11 @@ impl Users {
     /// (`requirepass`) alone makes of it.
     pub fn config_lines(&self, password: &[u8], catalog: &Catalog) -> Vec<Vec<u8>> {
         let plain = Users::new(password, catalog);
-        self.iter()
+        let role_lines = self.roles().map(|role| role.line());
+        let user_lines = self
+            .iter()
             .filter(|user| user != &plain.default_user())
-            .map(|user| user.line())
-            .collect()
+            .map(|user| user.line());
+        role_lines.chain(user_lines).collect()
     }
 }

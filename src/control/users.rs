@@ -34,39 +34,61 @@ pub fn load_users(users: &Users, config: &Config) -> Result<Users, String> {
     users.loaded(&text, &shown, all_channels(config), catalog())
 }
 
+/// Carries out a change. Returns the users that are in force afterwards, and the answer for the client.
+pub(super) fn changed_users(
+    users: &Users,
+    config: &Config,
+    change: AclChange,
+) -> Result<(Users, CoreAnswer), ErrorReply> {
+    let all_channels = all_channels(config);
+    let changed = match change {
+        AclChange::SetUser { name, rules } => {
+            users.with_rules(&name, &rules, all_channels, catalog())?
+        }
+        AclChange::SetRole { name, rules } => {
+            users.with_role_rules(&name, &rules, all_channels, catalog())?
+        }
+        AclChange::DelUser(names) => {
+            let (users, removed) = users.without(&names);
+            return Ok((users, CoreAnswer::Count(removed)));
+        }
+        AclChange::DelRole(names) => {
+            let (users, removed) = users.without_roles(&names)?;
+            return Ok((users, CoreAnswer::Count(removed)));
+        }
+        AclChange::Load => {
+            load_users(users, config).map_err(|errors| ErrorReply::acl_file(&errors))?
+        }
+        AclChange::Save => {
+            save_users(users, config)?;
+            users.clone()
+        }
+    };
+    Ok((changed, CoreAnswer::Done))
+}
+
 impl Control {
     /// Changes the users as a client asks. `from` is the client's core and ticket, `asker` its id.
     pub(super) fn change_users(&mut self, from: (u16, u64), change: AclChange, asker: u64) {
-        let outcome = match change {
-            AclChange::SetUser { name, rules } => self
-                .cx
-                .users
-                .with_rules(&name, &rules, all_channels(&self.cx.config), catalog())
-                .map(|users| (users, CoreAnswer::Done))
-                .map_err(ErrorReply::from),
-            AclChange::DelUser(names) => {
-                let (users, removed) = self.cx.users.without(&names);
-                Ok((users, CoreAnswer::Count(removed)))
+        let users = self.cx.users.clone();
+        let config = self.cx.config.clone();
+        match change {
+            AclChange::SetUser { .. } | AclChange::DelUser(_) => {
+                self.commit_users(from, asker, changed_users(&users, &config, change));
             }
-            AclChange::Load => {
-                let (users, config) = (self.cx.users.clone(), self.cx.config.clone());
-                let load = move || {
-                    load_users(&users, &config)
-                        .map(|users| (users, CoreAnswer::Done))
-                        .map_err(|errors| ErrorReply::acl_file(&errors))
-                };
-                return self.admin.offload(&self.cx, load, move |control, outcome| {
+            // These changes read a file or visit every user, which must not delay the control core.
+            AclChange::SetRole { .. } | AclChange::DelRole(_) | AclChange::Load => {
+                let job = move || changed_users(&users, &config, change);
+                self.admin.offload(&self.cx, job, move |control, outcome| {
                     control.commit_users(from, asker, outcome)
                 });
             }
             AclChange::Save => {
-                let (users, config) = (self.cx.users.clone(), self.cx.config.clone());
                 let save =
                     move || save_users(&users, &config).map_err(|error| error.as_bytes().to_vec());
-                return self.admin.save(&self.cx, from, save);
+                self.admin.save(&self.cx, from, save);
             }
-        };
-        self.commit_users(from, asker, outcome);
+        }
     }
 
     fn commit_users(
@@ -114,7 +136,7 @@ fn save_users(users: &Users, config: &Config) -> Result<(), ErrorReply> {
     })
 }
 
-/// The `user` lines of the configuration file: none when users have a file of their own.
+/// The `role` and `user` lines of the configuration file: none when users have a file of their own.
 pub(super) fn user_lines(cx: &Context) -> Vec<Vec<u8>> {
     match cx.config.aclfile {
         Some(_) => Vec::new(),

@@ -372,8 +372,17 @@ pub enum AclChange {
     },
     /// Delete these users; the answer is how many existed.
     DelUser(Vec<Vec<u8>>),
-    /// Replace all users by those in the ACL file.
+    /// Create or change a role.
+    SetRole {
+        /// The name of the role.
+        name: Vec<u8>,
+        /// The rules, as the client gave them.
+        rules: Vec<Vec<u8>>,
+    },
+    /// Delete these roles; the answer is how many existed.
+    DelRole(Vec<Vec<u8>>),
+    /// Replace all users and roles by those in the ACL file.
     Load,
-    /// Write all users to the ACL file.
+    /// Write all users and roles to the ACL file.
     Save,
 }

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::acl::{UserLineError, Users};
+use crate::acl::{RoleLineError, UserLineError, Users};
 use crate::base::program::{self, errln, outln};
 use crate::base::sort::ColdSort;
 use crate::base::{
@@ -20,7 +20,8 @@ use crate::cli;
 use crate::cluster::address::IpText;
 use crate::command::table;
 use crate::config::{
-    CommandLine, CompatVersion, Config, Invocation, Loaded, Origin, Pin, Supervised, Surroundings,
+    AclLines, CommandLine, CompatVersion, Config, Invocation, Loaded, Origin, Pin, Supervised,
+    Surroundings,
 };
 use crate::control::descriptors::{self, Budget};
 use crate::control::{
@@ -186,7 +187,19 @@ impl Surroundings for System<'_> {
             return Err(UserLineError::Duplicate(words[0].clone()).to_string());
         }
         let users = Users::new(b"", table::catalog());
-        let checked = users.with_lines(&[words.to_vec()], false, table::catalog());
+        match users.with_lines(&[words.to_vec()], false, table::catalog()) {
+            // Any line may define a role, so `initial_users` checks the roles once all lines are known.
+            Err(error) if !error.is_missing_role() => Err(error.to_string()),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_role(&self, words: &[Vec<u8>], is_duplicate: bool) -> Result<(), String> {
+        if is_duplicate {
+            return Err(RoleLineError::Duplicate(words[0].clone()).to_string());
+        }
+        let users = Users::new(b"", table::catalog());
+        let checked = users.with_role_lines(&[words.to_vec()], false, table::catalog());
         checked.map(drop).map_err(|error| error.to_string())
     }
 
@@ -303,7 +316,7 @@ fn serve(line: &CommandLine) -> Result<(), String> {
     let title = ProcessTitle::begin(&config, program.into_vec(), config_file.as_deref());
     crash_reports(&config);
     report_faults(&config);
-    let users = initial_users(&config, &loaded.users)?;
+    let users = initial_users(&config, &loaded.acl)?;
     for warning in &loaded.warnings {
         log::warn!("{warning}");
     }
@@ -389,9 +402,15 @@ pub(super) fn tls_context(config: &Config) -> Result<Option<crate::tls::Context>
     })
 }
 
-/// The users at start: from the ACL file, or from the `user` lines of the configuration.
-pub(super) fn initial_users(config: &Config, lines: &[Vec<Vec<u8>>]) -> Result<Users, String> {
-    if config.aclfile.is_some() && !lines.is_empty() {
+/// The users at start: from the ACL file, or from the `user` and `role` lines of the configuration.
+pub(super) fn initial_users(config: &Config, lines: &AclLines) -> Result<Users, String> {
+    if config.aclfile.is_some() && !lines.roles.is_empty() {
+        return Err(
+            "Roles are defined in the configuration, but users come from an ACL file ('aclfile'). Move the 'role' lines to the ACL file."
+                .to_owned(),
+        );
+    }
+    if config.aclfile.is_some() && !lines.users.is_empty() {
         return Err(
             "Users are defined both in the configuration and in an ACL file ('aclfile'). Keep either the 'user' lines or the ACL file."
                 .to_owned(),
@@ -399,9 +418,11 @@ pub(super) fn initial_users(config: &Config, lines: &[Vec<Vec<u8>>]) -> Result<U
     }
     let users = Users::new(&config.requirepass, table::catalog());
     let users = users
-        .with_lines(lines, all_channels(config), table::catalog())
+        .with_role_lines(&lines.roles, all_channels(config), table::catalog())
+        .map_err(|error: RoleLineError| error.to_string())?
+        .with_lines(&lines.users, all_channels(config), table::catalog())
         .map_err(|error: UserLineError| error.to_string())?;
-    for line in lines {
+    for line in &lines.users {
         if let Some(user) = line.first().and_then(|name| users.get(name))
             && !user.is_enabled()
         {

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use crate::command::table;
-use crate::config::{CommandLine, Config};
+use crate::config::{AclLines, CommandLine, Config};
 use crate::tier::Disk;
 use crate::tls;
 
@@ -26,7 +26,7 @@ pub(super) fn server(line: &CommandLine) -> Result<Vec<String>, String> {
     loaded
         .warnings
         .extend(writable::check_data_directory(config)?);
-    named_files(config, &loaded.users)?;
+    named_files(config, &loaded.acl)?;
     cpu_list::parse(&config.server_cpulist)?;
     let shards = Placement::new(config, &Host::detect())?.shards;
     loaded.warnings.extend(Disk::check(config, shards)?);
@@ -41,16 +41,16 @@ pub(super) fn server(line: &CommandLine) -> Result<Vec<String>, String> {
 /// Checks a Sentinel's configuration and returns the warnings that startup would log.
 pub(super) fn sentinel(line: &CommandLine) -> Result<Vec<String>, String> {
     let (read, _) = sentinel::prepare(line)?;
-    named_files(&read.config, &read.users)?;
+    named_files(&read.config, &read.acl)?;
     Ok(read.warnings)
 }
 
 /// The log file, the ACL file and the certificates.
-fn named_files(config: &Config, users: &[Vec<Vec<u8>>]) -> Result<(), String> {
+fn named_files(config: &Config, acl: &AclLines) -> Result<(), String> {
     if let Some(path) = &config.logfile {
         writable::check_log_file(path)?;
     }
-    initial_users(config, users)?;
+    initial_users(config, acl)?;
     let context = tls::Context::of(&Arc::new(config.clone()));
     context
         .map(drop)

@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicBool;
 
 use crate::base::{clock, huge_pages, sys, words};
 use crate::command::table;
-use crate::config::{CommandLine, Config, LoadError, Origin, Source, Supervised, load};
+use crate::config::{AclLines, CommandLine, Config, LoadError, Origin, Source, Supervised, load};
 use crate::control::descriptors::Budget;
 use crate::control::{ProcessTitle, SentinelFile, SentinelParts, SentinelProcess, listen};
 use crate::control::{logging, sentinel_surroundings};
@@ -83,7 +83,7 @@ impl Collector {
 /// What was read of the file and the options.
 pub(super) struct Read {
     pub config: Config,
-    pub users: Vec<Vec<Vec<u8>>>,
+    pub acl: AclLines,
     pub warnings: Vec<String>,
     lines: Vec<SentinelLine>,
     path: PathBuf,
@@ -127,7 +127,7 @@ fn read(line: &CommandLine) -> Result<Read, String> {
     }
     Ok(Read {
         config: loaded.config,
-        users: loaded.users,
+        acl: loaded.acl,
         warnings: loaded.warnings,
         lines: collector.lines(Origin::File(&shown)),
         path: std::fs::canonicalize(&path).unwrap_or(path),
@@ -186,7 +186,7 @@ pub(super) fn serve(line: &CommandLine) -> Result<(), String> {
     for warning in &read.warnings {
         log::warn!("{warning}");
     }
-    let users = initial_users(&config, &read.users)?;
+    let users = initial_users(&config, &read.acl)?;
     huge_pages::configure(config.disable_thp);
     Budget::of_sentinel(&config).apply(&mut config)?;
     let tls = tls_context(&config)?;

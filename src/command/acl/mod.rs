@@ -1,6 +1,8 @@
 //! ACL: users and what they may do. What a rule means is in `crate::acl`. The control core changes users, and has every
 //! core take over the change before it answers.
 
+mod roles;
+
 use crate::acl::{self, Category, Selector, User};
 use crate::base::number::parse_i64;
 use crate::base::sys;
@@ -59,6 +61,7 @@ const SUBCOMMANDS: &[Command] = &[
         run: Run::Client(acl_cat),
         ..Command::PLAIN
     },
+    roles::DELROLE,
     Command {
         name: "DELUSER",
         arity: Arity::AtLeast(3),
@@ -115,6 +118,7 @@ const SUBCOMMANDS: &[Command] = &[
         run: Run::Client(acl_genpass),
         ..Command::PLAIN
     },
+    roles::GETROLE,
     Command {
         name: "GETUSER",
         arity: Arity::Exactly(3),
@@ -150,7 +154,7 @@ const SUBCOMMANDS: &[Command] = &[
             group: Group::Server,
             since: "6.0.0",
             complexity: "O(N) in the number of users",
-            summary: "Lists all users in ACL file format.",
+            summary: "Lists all roles and users in ACL file format.",
             arguments: &[],
             ..Docs::PLAIN
         },
@@ -199,6 +203,7 @@ const SUBCOMMANDS: &[Command] = &[
         run: Run::Client(acl_log),
         ..Command::PLAIN
     },
+    roles::ROLES,
     Command {
         name: "SAVE",
         arity: Arity::Exactly(2),
@@ -217,6 +222,7 @@ const SUBCOMMANDS: &[Command] = &[
         run: Run::Client(acl_save),
         ..Command::PLAIN
     },
+    roles::SETROLE,
     Command {
         name: "SETUSER",
         arity: Arity::AtLeast(3),
@@ -298,10 +304,10 @@ fn acl_users(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> 
 }
 
 fn acl_list(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let users = context.core.users.iter();
-    reply.array(users.len());
-    for user in users {
-        reply.bulk(&user.line());
+    let users = context.core.users;
+    reply.array(users.roles().len() + users.iter().len());
+    for line in users.lines() {
+        reply.bulk(&line);
     }
     Ok(Step::Done)
 }
@@ -311,11 +317,9 @@ fn acl_getuser(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>
         reply.null();
         return Ok(Step::Done);
     };
-    let (own, others) = user
-        .selectors()
-        .split_first()
-        .expect("a user has a selector of its own");
-    reply.map(3 + selector_field_count(own));
+    // The reply has the fields of Redis's until the server has a role, because some clients read them by position.
+    let shows_roles = context.core.users.roles().len() > 0;
+    reply.map(2 + permission_field_count(user.selectors()) + usize::from(shows_roles));
     reply.bulk(b"flags");
     reply.set(user.flags().count());
     for flag in user.flags() {
@@ -326,14 +330,34 @@ fn acl_getuser(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>
     for hash in user.passwords() {
         reply.bulk(hash);
     }
-    selector_fields(own, reply);
+    permission_fields(user.selectors(), reply);
+    if shows_roles {
+        reply.bulk(b"roles");
+        reply.array(user.role_names().len());
+        for name in user.role_names() {
+            reply.bulk(name);
+        }
+    }
+    Ok(Step::Done)
+}
+
+/// The number of fields that [`permission_fields`] writes.
+fn permission_field_count(selectors: &[Selector]) -> usize {
+    selector_field_count(&selectors[0]) + 1
+}
+
+/// Writes the fields of the root selector, and then the field that lists the other selectors.
+fn permission_fields(selectors: &[Selector], reply: &mut Reply<'_>) {
+    let (root, others) = selectors
+        .split_first()
+        .expect("every user and role has a root selector");
+    selector_fields(root, reply);
     reply.bulk(b"selectors");
     reply.array(others.len());
     for selector in others {
         reply.map(selector_field_count(selector));
         selector_fields(selector, reply);
     }
-    Ok(Step::Done)
 }
 
 fn selector_field_count(selector: &Selector) -> usize {
@@ -552,12 +576,20 @@ fn acl_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome
                 &["Shows which ACL categories exist, or which commands one contains."],
             ),
             (
+                "DELROLE <rolename> [<rolename> ...]",
+                &["Removes roles that no user holds."],
+            ),
+            (
                 "DELUSER <username> [<username> ...]",
                 &["Removes users and closes their connections."],
             ),
             (
                 "DRYRUN <username> <command> [<arg> ...]",
                 &["Checks whether the user may run the command, without running it."],
+            ),
+            (
+                "GETROLE <rolename>",
+                &["Shows a role's rules and the users that hold it."],
             ),
             (
                 "GETUSER <username>",
@@ -567,13 +599,18 @@ fn acl_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome
                 "GENPASS [<bits>]",
                 &["Generates a random password (default: 256 bits)."],
             ),
-            ("LIST", &["Lists all users in ACL file format."]),
+            ("LIST", &["Lists all roles and users in ACL file format."]),
             ("LOAD", &["Reloads the ACL file."]),
             (
                 "LOG [<count> | RESET]",
                 &["Shows recent ACL denials. RESET clears the log."],
             ),
-            ("SAVE", &["Saves all users to the ACL file."]),
+            ("ROLES", &["Lists all role names."]),
+            ("SAVE", &["Saves all roles and users to the ACL file."]),
+            (
+                "SETROLE <rolename> <rule> [<rule> ...]",
+                &["Creates or modifies a role. The rule role=<rolename> gives it to a user."],
+            ),
             (
                 "SETUSER <username> <rule> [<rule> ...]",
                 &["Creates or modifies a user."],

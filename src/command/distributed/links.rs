@@ -56,12 +56,8 @@ pub(crate) fn has_older_nodes(map: &SlotMap) -> bool {
 
 /// The permissions of other nodes.
 pub(crate) fn node_user() -> Arc<User> {
-    let mut user = User::new(NODE_USER, u64::MAX, false);
-    for rule in ["on", "~*", "+@search"] {
-        user.apply(rule.as_bytes(), false, catalog())
-            .expect("the rule is valid");
-    }
-    Arc::new(user)
+    let rules = ["on", "~*", "+@search"];
+    Arc::new(User::built_in(NODE_USER, u64::MAX, &rules, catalog()))
 }
 
 /// A request for FT._NODE.

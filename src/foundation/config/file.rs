@@ -44,6 +44,12 @@ pub trait Surroundings {
     /// What is wrong with it.
     fn check_user(&self, words: &[Vec<u8>], is_duplicate: bool) -> Result<(), String>;
 
+    /// Checks a `role` line, given as the words behind `role`. It `is_duplicate` if an earlier line has named the same role.
+    ///
+    /// # Errors
+    /// What is wrong with the line.
+    fn check_role(&self, words: &[Vec<u8>], is_duplicate: bool) -> Result<(), String>;
+
     /// The directory in which the process was started, absolute.
     fn working_directory(&self) -> Vec<u8>;
 
@@ -91,9 +97,23 @@ pub struct Loaded {
     pub config: Config,
     /// What the operator should read in the log.
     pub warnings: Vec<String>,
-    /// The `user` lines, words behind `user` each. They are no part of the configuration, because ACL SETUSER changes
-    /// users and CONFIG SET does not.
+    /// The lines that define users and roles.
+    pub acl: AclLines,
+}
+
+/// The `user` and `role` lines, each as the words behind its keyword. They are no part of the [`Config`], because ACL SETUSER and
+/// ACL SETROLE change what they define, and CONFIG SET does not.
+#[derive(Clone, Debug, Default)]
+pub struct AclLines {
+    /// The `user` lines.
     pub users: Vec<Vec<Vec<u8>>>,
+    /// The `role` lines.
+    pub roles: Vec<Vec<Vec<u8>>>,
+}
+
+/// Whether `name`, in any case, is the keyword of a line that defines a user or a role.
+pub(super) fn is_acl_keyword(name: &[u8]) -> bool {
+    name.eq_ignore_ascii_case(b"user") || name.eq_ignore_ascii_case(b"role")
 }
 
 /// The line that stopped the reading. Shown as the block that is written to standard error before the process ends
@@ -128,7 +148,7 @@ impl std::error::Error for LoadError {}
 /// A line for an error message, without its arguments if they may contain a password.
 fn without_secrets(line: &[u8]) -> String {
     let name = line.split(u8::is_ascii_whitespace).next().unwrap_or(line);
-    let has_secrets = name.eq_ignore_ascii_case(b"user")
+    let has_secrets = is_acl_keyword(name)
         || directive::is_sensitive(name)
         || memchr::memmem::find(&line.to_ascii_uppercase(), b"OSS_GLOBAL_PASSWORD").is_some();
     match has_secrets && name.len() < line.len() {
@@ -152,8 +172,9 @@ pub fn load(
         explicit: Vec::new(),
         save_was_read: false,
         warnings: Vec::new(),
-        users: Vec::new(),
+        acl: AclLines::default(),
         user_names: HashSet::new(),
+        role_names: HashSet::new(),
         surroundings,
     };
     for source in sources {
@@ -197,8 +218,9 @@ struct Loader<'a> {
     /// The first `save` replaces the default save points, each further one adds to them.
     save_was_read: bool,
     warnings: Vec<String>,
-    users: Vec<Vec<Vec<u8>>>,
+    acl: AclLines,
     user_names: HashSet<Vec<u8>>,
+    role_names: HashSet<Vec<u8>>,
     surroundings: &'a mut dyn Surroundings,
 }
 
@@ -335,7 +357,12 @@ impl Loader<'_> {
             ("user", [user_name, ..]) => {
                 let is_duplicate = !self.user_names.insert(user_name.clone());
                 self.surroundings.check_user(rest, is_duplicate)?;
-                self.users.push(rest.to_vec());
+                self.acl.users.push(rest.to_vec());
+            }
+            ("role", [role_name, ..]) => {
+                let is_duplicate = !self.role_names.insert(role_name.clone());
+                self.surroundings.check_role(rest, is_duplicate)?;
+                self.acl.roles.push(rest.to_vec());
             }
             ("loadmodule", [path, arguments @ ..]) => self.load_module(path, arguments)?,
             (name, _) if name.starts_with("redisgears_2.") => {} // its `loadmodule` line has the warning
@@ -445,7 +472,7 @@ impl Loader<'_> {
         Loaded {
             config: Config::from_values(self.values, self.renamed),
             warnings: self.warnings,
-            users: self.users,
+            acl: self.acl,
         }
     }
 }

@@ -45,7 +45,7 @@ pub use directive::{
     Change, Directive, FileDirective, Role, accepted, all, find, honoured, is_sensitive, refused,
 };
 pub use fields::{ClientMemory, Config, RenamedCommand, ShutdownWay, SlotMetrics};
-pub use file::{LoadError, Loaded, Origin, Source, Surroundings, check_directive, load};
+pub use file::{AclLines, LoadError, Loaded, Origin, Source, Surroundings, check_directive, load};
 pub use group::{BUS_PORT_OFFSET, MemberAddress};
 pub use listing::listing;
 pub use modules::{is_retired_library, module_directives};

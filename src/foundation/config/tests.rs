@@ -50,6 +50,10 @@ impl Surroundings for Around {
         }
     }
 
+    fn check_role(&self, words: &[Vec<u8>], is_duplicate: bool) -> Result<(), String> {
+        self.check_user(words, is_duplicate)
+    }
+
     fn working_directory(&self) -> Vec<u8> {
         b"/srv".to_vec()
     }
@@ -904,9 +908,9 @@ fn rewriting_keeps_comments_order_and_acts() {
 fn user_lines_are_read_apart_and_rewritten_in_their_places() {
     let text = "user a on\nport 7\nUSER b \"~two\" off\nuser c\n";
     let loaded = load_with(text.as_bytes(), Around::default()).unwrap();
-    assert_eq!(loaded.users.len(), 3);
+    assert_eq!(loaded.acl.users.len(), 3);
     assert_eq!(
-        loaded.users[1],
+        loaded.acl.users[1],
         [b"b".to_vec(), b"~two".to_vec(), b"off".to_vec()]
     );
     assert_eq!(reason("user a\nuser b bad"), "b is bad");

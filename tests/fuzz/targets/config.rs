@@ -23,6 +23,10 @@ impl Surroundings for Nowhere {
         Ok(())
     }
 
+    fn check_role(&self, _words: &[Vec<u8>], _is_duplicate: bool) -> Result<(), String> {
+        Ok(())
+    }
+
     fn working_directory(&self) -> Vec<u8> {
         b"/".to_vec()
     }
