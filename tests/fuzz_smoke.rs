@@ -388,6 +388,20 @@ fn compressed_backups() {
 }
 
 #[test]
+fn compressed_snapshots() {
+    use std::io::Write;
+
+    let snapshot = b"VALKEY081\xfe\0\0\x01k\x18aaaaaaaaaaaaaaaaaaaaaaaa\xff\0\0\0\0\0\0\0\0";
+    // The frames have no checksums, so that changed bytes reach the reader of the snapshot.
+    let mut lz4 = lz4_flex::frame::FrameEncoder::new(b"VCS\x01\x01\0\x01".to_vec());
+    lz4.write_all(snapshot).unwrap();
+    let mut zstd = zstd::Encoder::new(b"VCS\x01\x02\0\x01".to_vec(), 1).unwrap();
+    zstd.write_all(snapshot).unwrap();
+    let seeds: [&[u8]; 3] = [&lz4.finish().unwrap(), &zstd.finish().unwrap(), snapshot];
+    smoke(targets::persistence::compressed_snapshot, 5000, &seeds);
+}
+
+#[test]
 fn vector_filters() {
     smoke(
         targets::search::vector_filter,

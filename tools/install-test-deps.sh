@@ -79,7 +79,7 @@ if [ "${1:-}" = --python ]; then
     exit
 fi
 
-install_missing redis-server:redis-server redis-cli:redis-tools shellcheck:shellcheck openssl:openssl crun:crun ip:iproute2 strace:strace groff:groff-base zstd:zstd curl:curl
+install_missing redis-server:redis-server redis-cli:redis-tools shellcheck:shellcheck openssl:openssl crun:crun ip:iproute2 strace:strace groff:groff-base zstd:zstd lz4:lz4 curl:curl
 install_missing systemd-analyze:systemd
 install_missing chromium:chromium # separately: not every distribution has this package
 [ -n "${REDIS8:-}" ] || conda_program redis-server 8.8.0

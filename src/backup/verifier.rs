@@ -5,6 +5,7 @@ use std::path::Path;
 
 use crate::persistence::output_file::OutputFile;
 use crate::persistence::rdb::{Outline, Problem};
+use crate::persistence::snapshot_input::SnapshotInput;
 use crate::persistence::streams::{MARK_BYTES, is_mark, open_input};
 
 /// Bytes read at a time.
@@ -94,7 +95,8 @@ impl<'a> Verifier<'a> {
 pub(super) fn verify(source: &Path, output: Option<&mut OutputFile>) -> Result<Summary, String> {
     let name = format!("'{}'", source.display());
     let unreadable = |error| format!("Can't read {name}: {error}");
-    let mut input = BufReader::with_capacity(CHUNK, open_input(source).map_err(unreadable)?);
+    let input = open_input(source).and_then(SnapshotInput::open);
+    let mut input = BufReader::with_capacity(CHUNK, input.map_err(unreadable)?);
     let mut verifier = Verifier::new(output, name.clone());
     let mut pending = Vec::new();
     while let bytes @ [_, ..] = input.fill_buf().map_err(unreadable)? {
@@ -108,5 +110,8 @@ pub(super) fn verify(source: &Path, output: Option<&mut OutputFile>) -> Result<S
     if !(is_mark(&pending) && verifier.outline.end().is_ok()) {
         verifier.append(&pending)?;
     }
-    verifier.finish()
+    // Reading to the end has verified the frame of a compressed snapshot.
+    let mut summary = verifier.finish()?;
+    summary.was_unchecked &= !input.get_ref().has_frame_checksum();
+    Ok(summary)
 }

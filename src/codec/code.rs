@@ -19,6 +19,8 @@ pub const VERSION_ARRAYS: u16 = 14;
 pub const VERSION_MAX: u16 = 15;
 /// The version of Valkey 9.0 and 9.1, which no longer uses Redis's numbers.
 pub const VERSION_VALKEY: u16 = 80;
+/// The newest version of Valkey that can be read: that of 9.2. It is never written, because it only adds what this server lacks.
+pub const VERSION_VALKEY_MAX: u16 = 81;
 /// The latest expiry of a hash field that Redis accepts in a command, in Unix milliseconds. Files may hold later ones.
 pub const FIELD_TIME_MAX: i64 = (1 << 46) - 1;
 /// What a file begins with, before the four digits of its version.
@@ -26,9 +28,12 @@ pub const MAGIC: &[u8; 5] = b"REDIS";
 /// The same of Valkey since 9.0, before three digits.
 pub const MAGIC_VALKEY: &[u8; 6] = b"VALKEY";
 
+/// What errors call the type that Valkey 9.2 adds.
+pub const PATH_HASH_NAME: &str = "Path Hash";
+
 /// Whether files and payloads of this version can be read.
 pub fn is_read(version: u16) -> bool {
-    (1..=VERSION_MAX).contains(&version) || version == VERSION_VALKEY
+    (1..=VERSION_MAX).contains(&version) || (VERSION_VALKEY..=VERSION_VALKEY_MAX).contains(&version)
 }
 
 /// The value type that a byte means in this version: Redis and Valkey use the numbers from 22 on for different types. Valkey's
@@ -51,6 +56,7 @@ pub fn byte_of(kind: u8) -> u8 {
 pub fn foreign_name(kind: u8) -> Option<&'static str> {
     match kind {
         value_type::MODULE => Some("pre-release module"),
+        value_type::PATH_HASH => Some(PATH_HASH_NAME),
         _ => None,
     }
 }
@@ -127,12 +133,16 @@ pub mod value_type {
     pub const UNKNOWN: u8 = 127;
     /// A hash with fields that expire, Valkey 9.0 (22 there).
     pub const HASH_VALKEY: u8 = 0x80 | 22;
+    /// A Path Hash, Valkey 9.2 (23 there).
+    pub const PATH_HASH: u8 = 0x80 | 23;
 }
 
 /// Opcodes, which can appear in the place of a value type.
 pub mod opcode {
     /// Redis 8.10: the fields of a hash template.
     pub const TEMPLATE: u8 = 242;
+    /// Valkey 9.2 uses that number for a command that ran during a forkless full sync.
+    pub const INLINE_UPDATE: u8 = 242;
     /// What modules have noted about the next key, Redis 8.6; in Valkey 9 an unfinished import of slots.
     pub const KEY_META: u8 = 243;
     /// Valkey 9.0 uses that number for a running slot import: its name, and pairs of first and last slot.

@@ -16,6 +16,38 @@ pub struct Problem {
     pub what: What,
 }
 
+/// A key whose type this server does not have.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ForeignKey {
+    type_name: &'static str,
+    /// The key as errors show it.
+    shown_key: String,
+}
+
+impl ForeignKey {
+    /// Errors show this many bytes of a key at most.
+    const SHOWN_BYTES_MAX: usize = 256;
+
+    /// Describes `key`, which holds a value of the type with this name.
+    pub fn new(type_name: &'static str, key: &[u8]) -> Box<Self> {
+        let shown = &key[..key.len().min(Self::SHOWN_BYTES_MAX)];
+        Box::new(ForeignKey {
+            type_name,
+            shown_key: shown.escape_ascii().to_string(),
+        })
+    }
+}
+
+impl fmt::Display for ForeignKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "the key '{}' of the unsupported type '{}'",
+            self.shown_key, self.type_name
+        )
+    }
+}
+
 /// What is wrong.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)] // the texts below say it
@@ -38,6 +70,10 @@ pub enum What {
     Opcode(u8),
     /// A value of a type that this server does not have.
     Foreign(&'static str),
+    /// The same in a file, where the key is known.
+    ForeignKey(Box<ForeignKey>),
+    /// A command between the keys, which Valkey sends in a forkless full sync to replicas that ask for it.
+    InlineUpdate,
     /// A list of fields, values and times with a duplicate field, a missing element or an invalid time.
     Row,
     /// A hash names an undefined template, or has another number of values than that has fields.
@@ -84,6 +120,10 @@ impl fmt::Display for What {
             What::Type(byte) => write!(f, "unknown value type {byte}"),
             What::Opcode(byte) => write!(f, "unexpected opcode {byte}"),
             What::Foreign(name) => write!(f, "a value of the unsupported type '{name}'"),
+            What::ForeignKey(key) => write!(f, "{key}"),
+            What::InlineUpdate => f.write_str(
+                "an inline update of Valkey's forkless full sync, which is not supported (SAVE on Valkey writes a file without them),",
+            ),
             What::Row => {
                 f.write_str("a hash with field TTLs has a duplicate field or a missing expiry time")
             }

@@ -1,5 +1,8 @@
 //! Whether a command may run: the gates in their fixed order. They read flags and state, never a command's name.
 
+use crate::acl::is_path_hash_command;
+use crate::codec::code::PATH_HASH_NAME;
+use crate::codec::problem::ForeignKey;
 use crate::config::CompatVersion;
 use crate::config::Config;
 use crate::persistence::Trouble;
@@ -41,14 +44,28 @@ pub struct Gates {
     pub stream_backpressure: bool,
 }
 
+/// The key of a request whose command belongs to a type that only another server has.
+pub fn foreign_key(args: &Args<'_>) -> Option<Box<ForeignKey>> {
+    let key = args.opt(1)?;
+    is_path_hash_command(args.get(0)).then(|| ForeignKey::new(PATH_HASH_NAME, key))
+}
+
+#[cold]
+fn unknown_command(table: &CommandTable, args: &Args<'_>) -> ErrorReply {
+    if let Some(key) = foreign_key(args) {
+        ErrorReply::command_for_foreign_key(args.get(0), &key)
+    } else if args.len() == 1 && table.version.is_at_least(CompatVersion::Redis8_8) {
+        ErrorReply::unknown_bare_command(args.get(0))
+    } else {
+        ErrorReply::unknown_command(args.get(0), args.iter_from(1))
+    }
+}
+
 /// The command that `args` name, checked for existence and arity: what is wrong with the request itself.
 #[inline]
 pub fn find(table: &CommandTable, args: &Args<'_>) -> Result<&'static Registered, ErrorReply> {
     let Some(command) = table.for_caller(&args.caller).find(args.get(0)) else {
-        if args.len() == 1 && table.version.is_at_least(CompatVersion::Redis8_8) {
-            return Err(ErrorReply::unknown_bare_command(args.get(0)));
-        }
-        return Err(ErrorReply::unknown_command(args.get(0), args.iter_from(1)));
+        return Err(unknown_command(table, args));
     };
     if command.subcommands.is_empty() {
         if command.spec.arity.accepts(args.len()) {

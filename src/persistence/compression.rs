@@ -107,12 +107,15 @@ struct Decoder<R>(&'static str, R);
 
 impl<R: Read> Read for Decoder<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        self.1
-            .read(into)
-            .map_err(|error| match error.raw_os_error() {
-                Some(_) => error,
-                None => io::Error::other(format!("truncated or corrupt {} data ({error})", self.0)),
-            })
+        self.1.read(into).map_err(|error| corrupt(self.0, error))
+    }
+}
+
+/// Explains the error of a decoder for `format`. An error of the operating system comes from the file, and stays as it is.
+pub(super) fn corrupt(format: &str, error: io::Error) -> io::Error {
+    match error.raw_os_error() {
+        Some(_) => error,
+        None => io::Error::other(format!("truncated or corrupt {format} data ({error})")),
     }
 }
 

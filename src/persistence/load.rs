@@ -10,6 +10,7 @@ use super::file::Disk;
 use super::position::{AUX_POSITION, Position};
 use super::rdb::code::{AUX_MIGRATE_INTENT, AUX_SLOT_MIGRATION};
 use super::rdb::{Content, Event, Limits, Loaded, Problem, Reader};
+use super::snapshot_input::SnapshotInput;
 use super::status::Status;
 use crate::search::catalog::Catalog;
 
@@ -207,6 +208,8 @@ pub fn load_from(
     let path = name;
     let failed = |error| LoadError::Io(path.to_owned(), error);
     status.load_begins(plan.now, size);
+    let mut source = SnapshotInput::open(source).map_err(failed)?;
+    let mut counted_bytes = 0;
     let check_sum = plan.check_sum && !status.skip_checksums.load(Relaxed);
     let mut reader = Reader::new(plan.limits, check_sum);
     if plan.leave_raw {
@@ -225,13 +228,16 @@ pub fn load_from(
                     return Err(LoadError::Stopped);
                 }
                 status.await_tier();
-                let read = read_some(source, &mut chunk).map_err(failed)?;
+                let read = read_some(&mut source, &mut chunk).map_err(failed)?;
                 if read == 0 {
                     reader.end();
                 } else {
                     reader.feed(&chunk[..read]);
                 }
-                let done = status.load_done.fetch_add(read as u64, Relaxed) + read as u64;
+                // Progress is measured in bytes of the file, which may be compressed.
+                let new_bytes = source.file_offset() - counted_bytes;
+                counted_bytes += new_bytes;
+                let done = status.load_done.fetch_add(new_bytes, Relaxed) + new_bytes;
                 if done >= next_line {
                     next_line += PROGRESS_EVERY;
                     log::info!(
@@ -277,6 +283,7 @@ pub fn load_from(
             Event::End => break,
         }
     }
+    source.finish(reader.offset()).map_err(failed)?;
     status.keys_loaded.store(report.keys, Relaxed);
     status.keys_expired.store(report.expired, Relaxed);
     Ok((report, reader.rest().to_vec()))

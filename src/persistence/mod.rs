@@ -5,7 +5,8 @@
 //! own them; `aof/` is the append-only files; `file.rs` is the only place where a server creates files; `status.rs` publishes the state
 //! of all that, and `loading.rs` which load is in progress; `guard.rs` preserves snapshots that were never loaded. `streams.rs`,
 //! `compression.rs` and `output_file.rs` are the inputs and outputs of `slotwise-dump`. `backup.rs` has the state of BACKUP, and
-//! `position.rs` the replication position that the files of a cluster node store.
+//! `position.rs` the replication position that the files of a cluster node store. `snapshot_input.rs` decompresses the snapshot files
+//! of Valkey.
 
 pub mod aof;
 pub mod background;
@@ -23,6 +24,7 @@ pub mod parts;
 pub mod position;
 pub mod rdb;
 pub mod snapshot;
+pub mod snapshot_input;
 mod spill;
 pub mod status;
 pub mod streams;

@@ -25,6 +25,7 @@ use super::file::{
 };
 use super::guard;
 use super::rdb::{Event, Limits, Reader};
+use super::snapshot_input::SnapshotInput;
 use crate::base::number::{parse_i64, parse_u64};
 use crate::base::slot::SLOTS;
 use crate::base::sort::ColdSort;
@@ -362,7 +363,8 @@ impl Origin {
         let mut origin = Origin::default();
         let read = disk
             .open(path)
-            .and_then(|(file, _)| file.take(HEAD_BYTES).read_to_end(&mut head));
+            .and_then(|(file, _)| SnapshotInput::open(file))
+            .and_then(|snapshot| snapshot.take(HEAD_BYTES).read_to_end(&mut head));
         if read.is_err() {
             return origin;
         }

@@ -66,6 +66,7 @@ impl Examiner {
 fn reason(fault: Fault) -> String {
     match fault {
         Fault::Unknown(name) => format!("unknown command '{name}'"),
+        Fault::ForeignKey(key) => key.to_string(),
         Fault::Request(error) => error,
         Fault::Foreign(key, _) => format!(
             "the key '{}' belongs in the log of another shard",

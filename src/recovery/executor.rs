@@ -9,6 +9,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::base::slot::Slot;
+use crate::codec::problem::ForeignKey;
+use crate::command::admit::foreign_key;
 use crate::command::keys::key_places;
 use crate::command::query::{Query, Reader};
 use crate::command::spec::{Flags, Run};
@@ -39,6 +41,8 @@ const KEY_BYTES_MAX: usize = 128 << 10;
 pub enum Fault {
     /// There is no such command.
     Unknown(String),
+    /// The command is for a key of a type that only another server has.
+    ForeignKey(Box<ForeignKey>),
     /// The arguments do not fit the command; the error text.
     Request(String),
     /// A script or function in a log of our own, which never contains any.
@@ -394,7 +398,10 @@ impl Executor {
             self.original.get(name.as_str()).copied()
         });
         let Some(command) = found else {
-            return Err(Fault::Unknown(String::from_utf8_lossy(name).into_owned()));
+            return Err(match foreign_key(args) {
+                Some(key) => Fault::ForeignKey(key),
+                None => Fault::Unknown(String::from_utf8_lossy(name).into_owned()),
+            });
         };
         let command = match args.opt(1) {
             Some(word) if !command.subcommands.is_empty() => {

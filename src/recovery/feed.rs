@@ -16,6 +16,7 @@ use crate::persistence::aof::reader::{Item, LogProblem, LogReader};
 use crate::persistence::compression::{Input, is_compressed};
 use crate::persistence::load::StreamFacts;
 use crate::persistence::rdb::{Content, Event, Limits, Reader};
+use crate::persistence::snapshot_input::{ENVELOPE_MAGIC, SnapshotInput};
 use crate::persistence::streams::{MARK_BYTES, is_mark, is_stream, open_input};
 
 use super::Halt;
@@ -31,7 +32,7 @@ pub(super) const MAGIC_BYTES: u64 = 6;
 
 /// Whether a file with these first bytes begins with a snapshot, in the format of Redis or of Valkey 9.
 pub(super) fn is_snapshot(first: &[u8]) -> bool {
-    first.starts_with(b"REDIS") || first.starts_with(b"VALKEY")
+    first.starts_with(b"REDIS") || first.starts_with(b"VALKEY") || first.starts_with(ENVELOPE_MAGIC)
 }
 
 /// A file that counts the bytes read from it, and stops when the server does.
@@ -167,10 +168,11 @@ impl<'a> Feed<'a> {
     /// The same from an open file; returns what follows the snapshot, with its offset.
     fn snapshot_of(
         &mut self,
-        mut file: Counted<'a>,
+        file: Counted<'a>,
         path: &Path,
         drop_before: Option<i64>,
-    ) -> Result<(Counted<'a>, Vec<u8>, u64), Halt> {
+    ) -> Result<(SnapshotInput<Counted<'a>>, Vec<u8>, u64), Halt> {
+        let mut file = SnapshotInput::open(file).map_err(|error| self.disk(path, &error))?;
         let check_sum = self.config.rdbchecksum && !self.status.skip_checksums.load(Relaxed);
         let mut reader = Reader::new(self.limits, check_sum);
         let (mut chunk, mut stream) = (vec![0; CHUNK], StreamFacts::default());
@@ -262,8 +264,9 @@ impl<'a> Feed<'a> {
         }
         self.offsets
             .push(FileOffsets::of_snapshot(stream.position()));
-        let (rest, offset) = (reader.rest().to_vec(), reader.offset());
-        Ok((file, rest, offset))
+        let end_offset = file.finish(reader.offset());
+        let end_offset = end_offset.map_err(|error| self.disk(path, &error))?;
+        Ok((file, reader.rest().to_vec(), end_offset))
     }
 
     /// Replays a log up to `limit` bytes. It may begin with a snapshot. An incomplete end is no error here.
@@ -359,6 +362,10 @@ impl Fault {
         match self {
             Fault::Unknown(name) => format!(
                 "Unknown command '{name}' reading the append only file {file}, at offset {offset}"
+            ),
+            Fault::ForeignKey(key) => format!(
+                "The append only file {file} has {key} at offset {offset}. Delete such keys on the server that wrote it, and run \
+                 BGREWRITEAOF there"
             ),
             Fault::Request(error) => format!(
                 "Bad file format reading the append only file {file}: invalid command at offset {offset}: {error}"

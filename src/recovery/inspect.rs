@@ -16,6 +16,7 @@ use crate::persistence::aof::reader::{Item, LogReader};
 use crate::persistence::file::directory_of;
 use crate::persistence::parts;
 use crate::persistence::rdb::{Event, Limits, Reader};
+use crate::persistence::snapshot_input::SnapshotInput;
 use crate::persistence::streams::{MARK_BYTES, is_mark, is_stream, open_input};
 
 use super::feed::{MAGIC_BYTES, is_snapshot};
@@ -133,7 +134,7 @@ pub(crate) fn readable(path: &Path) -> Result<(), String> {
 
 /// The content of a file, and the error that keeps it from being read to its end, if any.
 fn look(path: &Path) -> io::Result<(Vec<String>, Option<String>)> {
-    let mut file = open_input(path)?;
+    let mut file = SnapshotInput::open(open_input(path)?)?;
     let mut first = Vec::new();
     (&mut file).take(MAGIC_BYTES).read_to_end(&mut first)?;
     let mut lines = Vec::new();
@@ -145,6 +146,7 @@ fn look(path: &Path) -> io::Result<(Vec<String>, Option<String>)> {
         Ok(ended) => ended,
         Err(problem) => return Ok((lines, Some(problem))),
     };
+    let end = file.finish(end)?;
     let (mut rest, mut next) = (rest.chain(file), Vec::new());
     (&mut rest)
         .take(MARK_BYTES as u64 + 1)

@@ -164,7 +164,7 @@ impl Host for Replay<'_> {
         });
         let command = match self.executor.find(&args) {
             Ok(command) => command,
-            Err(Fault::Unknown(_)) => {
+            Err(Fault::Unknown(_) | Fault::ForeignKey(_)) => {
                 return Err(b"Unknown Redis command called from script".to_vec());
             }
             Err(_) => {

@@ -356,7 +356,10 @@ pub(super) fn of_file(path: &Path) -> Result<Source, String> {
         return Ok(Source::Snapshot(files));
     }
     // Under another name, a file must begin like an AOF. An empty one is what a failed backup leaves.
-    let may_be_aof = matches!(&magic_of(path)[..], [b'*' | b'#', ..] | b"REDI" | b"VALK");
+    let may_be_aof = matches!(
+        &magic_of(path)[..],
+        [b'*' | b'#', ..] | b"REDI" | b"VALK" | b"VCS\x01"
+    );
     if !has_extension(path, "aof") && !may_be_aof {
         return Ok(Source::Snapshot(vec![path.to_owned()]));
     }

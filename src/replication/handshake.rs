@@ -92,8 +92,9 @@ pub const IDENTIFY: &[u8] = b"identify";
 pub const IDENTITY: &str = "OK slotwise";
 
 /// What this replica tells of itself to a Valkey primary, which chooses by it which files it sends: without it such a primary
-/// does not send hashes with fields that expire. Other servers do not know the option.
-pub const VALKEY_VERSION: &[u8] = b"9.1.0";
+/// does not send hashes with fields that expire. The version only selects the RDB format: compression and the inline updates of a
+/// forkless sync have capabilities of their own, which this replica never announces. Other servers do not know the option.
+pub const VALKEY_VERSION: &[u8] = b"9.2.0";
 
 /// What the primary will send next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

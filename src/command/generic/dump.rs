@@ -5,7 +5,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::base::number::{format_i64, parse_i64};
 use crate::base::seldom::Seldom;
 use crate::cluster::node_id::NodeId;
+use crate::codec::code::PATH_HASH_NAME;
 use crate::codec::problem::What;
+use crate::codec::problem::{ForeignKey, Problem};
 use crate::command::timeseries::check_rule_access;
 use crate::persistence::rdb::{self, Dialect, Dumping, Limits, PayloadError};
 use crate::resp::request::Args;
@@ -233,6 +235,10 @@ fn restore(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
         PayloadError::Content(problem) if problem.what == What::OverBudget => {
             ErrorReply::VALUE_OVER_BUDGET
         }
+        PayloadError::Content(Problem {
+            what: What::Foreign(PATH_HASH_NAME),
+            ..
+        }) => ErrorReply::restore_foreign_key(&ForeignKey::new(PATH_HASH_NAME, args.get(1))),
         PayloadError::Content(problem) => {
             if let Some(more) = BAD_PAYLOAD.due() {
                 log::warn!("RESTORE: integrity check failed: {problem}{more}");

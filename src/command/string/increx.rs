@@ -90,10 +90,15 @@ enum Sum {
     Float(LongDouble, LongDouble),
 }
 
-fn options<'a>(args: &Args<'a>) -> Result<Options<'a>, ErrorReply> {
+fn options<'a>(args: &Args<'a>, is_replayed: bool) -> Result<Options<'a>, ErrorReply> {
     let mut options = Options::default();
     let mut at = 2;
     while at < args.len() {
+        // Valkey 9.2 has conditions on the key. It only propagates a command whose condition was met.
+        if is_replayed && (args.is(at, "NX") || args.is(at, "XX")) {
+            at += 1;
+            continue;
+        }
         let value = (at + 1 < args.len()).then(|| args.get(at + 1));
         let is_new = match value {
             Some(text) if options.by.is_none() && args.is(at, "BYINT") => {
@@ -228,7 +233,7 @@ impl Step {
 
 fn increx(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let (db, key, now) = (args.db(), args.key(1), shard.now);
-    let options = options(args)?;
+    let options = options(args, shard.replaying)?;
     let step = Step::of(&options)?;
     if options.if_lasting && options.expiry == Expiry::Unsaid {
         return Err(ErrorReply::ENX_NEEDS_EXPIRY);

@@ -147,10 +147,6 @@ texts! {
     HASH_NOT_FLOAT = "ERR hash value is not a float";
     /// NOVALUES of a scan over anything but a hash.
     SCAN_NOVALUES = "ERR NOVALUES option can only be used in HSCAN";
-    /// CLIENT KILL MAXAGE with what is no number ...
-    MAXAGE_NOT_INTEGER = "ERR maxage is not an integer or out of range";
-    /// ... or none that an age can be.
-    MAXAGE_NOT_POSITIVE = "ERR maxage should be greater than 0";
     /// IFDEQ and IFDNE with what is no digest.
     DIGEST_DIGITS = "ERR must be exactly 16 hexadecimal characters";
     /// DELEX with a condition, of a list for example.
@@ -418,7 +414,18 @@ impl ErrorReply {
         Self::text(text)
     }
 
-    /// The same for a request without arguments, since Redis 8.8.
+    /// A command for a key of a type that only another server has. `key` names the key and its type.
+    pub fn command_for_foreign_key(name: &[u8], key: &impl std::fmt::Display) -> Self {
+        let end = format!("', for {key}");
+        Self::text([b"ERR unknown command '", printed(name, 128), end.as_bytes()].concat())
+    }
+
+    /// RESTORE of such a key.
+    pub fn restore_foreign_key(key: &impl std::fmt::Display) -> Self {
+        Self::text(format!("ERR Bad data format: can't restore {key}"))
+    }
+
+    /// An unknown command in a request without arguments, since Redis 8.8.
     pub fn unknown_bare_command(name: &[u8]) -> Self {
         Self::text([b"ERR unknown command '", printed(name, 128), b"'"].concat())
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use super::code::{self, CHECKSUM_SINCE, VERSION_VALKEY, module_tag, opcode, value_type};
 use super::input::Input;
-use super::problem::{Halt, Problem, What};
+use super::problem::{ForeignKey, Halt, Problem, What};
 use super::read::version_of;
 use super::value::{is_built_in, outline_of};
 use crate::base::crc64;
@@ -228,21 +228,23 @@ impl Outline {
                 }
                 return Ok(());
             }
-            opcode::TEMPLATE | opcode::KEY_META | opcode::FUNCTION_PRE_RELEASE => {
+            opcode::INLINE_UPDATE => return Err(input.bad_at(0, What::InlineUpdate)),
+            opcode::KEY_META | opcode::FUNCTION_PRE_RELEASE => {
                 return Err(input.bad_at(0, What::Opcode(kind)));
             }
             byte => {
-                self.keys += 1;
                 let kind = code::type_of(byte, self.version);
+                if let Some(type_name) = code::foreign_name(kind) {
+                    let key = ForeignKey::new(type_name, &input.string()?.into_vec());
+                    return Err(input.bad_at(0, What::ForeignKey(key)));
+                }
+                self.keys += 1;
                 let value: Option<&[Part]> = match kind {
                     value_type::TEMPLATE_LISTPACK_REF => Some(&[Text]),
                     value_type::TEMPLATE_ARRAY_REF => Some(&[TemplateValues]),
                     _ => outline_of(kind),
                 };
-                let value = value.ok_or_else(|| {
-                    let what = code::foreign_name(kind).map_or(What::Type(byte), What::Foreign);
-                    input.bad_at(0, what)
-                })?;
+                let value = value.ok_or_else(|| input.bad_at(0, What::Type(byte)))?;
                 self.frames.push(Frame {
                     parts: value,
                     at: 0,

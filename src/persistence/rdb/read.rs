@@ -6,7 +6,7 @@
 use super::Limits;
 use super::code::{self, CHECKSUM_SINCE, MAGIC, MAGIC_VALKEY, VERSION_VALKEY, module_tag, opcode};
 use super::input::Input;
-use super::problem::{Halt, Problem, What};
+use super::problem::{ForeignKey, Halt, Problem, What};
 use super::value::{Building, Content, Raw};
 use crate::base::crc64;
 use crate::codec::module::{ModuleId, skip_field};
@@ -483,12 +483,17 @@ fn between(
         opcode::TEMPLATE if version < VERSION_VALKEY => {
             return Ok(Step::Template(input.length()?, read_names(input)?));
         }
-        opcode::TEMPLATE | opcode::KEY_META | opcode::FUNCTION_PRE_RELEASE => {
+        opcode::INLINE_UPDATE => return Err(input.bad_at(at, What::InlineUpdate)),
+        opcode::KEY_META | opcode::FUNCTION_PRE_RELEASE => {
             return Err(input.bad_at(at, What::Opcode(kind)));
         }
         byte => {
             let kind = code::type_of(byte, version);
             let key = input.string()?.into_vec();
+            if let Some(type_name) = code::foreign_name(kind) {
+                let key = ForeignKey::new(type_name, &key);
+                return Err(input.bad_at(at, What::ForeignKey(key)));
+            }
             if raw && let Some(value) = Raw::cut(kind, input, RAW_MAX)? {
                 let facts = std::mem::take(facts);
                 let content = Content::Raw(value);

@@ -3,6 +3,8 @@
 In the names of clusters `s` is one of ours and `v` one of Valkey's. Keys are written by a client that knows what it wrote.
 """
 
+import socket
+import struct
 from pathlib import Path
 
 import programs
@@ -222,3 +224,33 @@ def test_a_replica_moves_from_ours_to_theirs_that_has_none(clusters):
 
 def test_a_replica_moves_from_theirs_to_ours_that_has_none(clusters):
     moved_to_orphan(clusters, "v")
+
+
+@pytest.mark.shards(2)
+def test_the_bus_messages_of_valkey_9_2_do_no_harm(clusters):
+    """Sends a refused vote and a PING with a replica priority, in the name of a Valkey node. No 9.2 is among the peers."""
+    header_bytes, flags_offset, ping, pong, vote_refusal, reads_refusals, primary = 2256, 2250, 0, 1, 11, 1 << 14, 1
+    nodes = clusters.cluster("svs")
+    ours, theirs = nodes[:2]
+
+    def packet(kind, body, extensions=0):
+        header = bytearray(header_bytes)
+        struct.pack_into(">4sIHHH", header, 0, b"RCmb", header_bytes + len(body), 1, theirs.port, kind)
+        struct.pack_into("40s", header, 40, node_id(theirs).encode())
+        struct.pack_into(">H", header, 2214, extensions)
+        struct.pack_into(">HHBB", header, flags_offset - 2, bus_port(theirs), primary | reads_refusals, 0, 4)
+        return bytes(header) + body
+
+    with socket.create_connection(("127.0.0.1", bus_port(ours)), timeout=30) as link:
+        link.sendall(packet(vote_refusal, struct.pack(">QB7x", 1, 3)))
+        link.sendall(packet(ping, struct.pack(">IHxxI4x", 16, 9, 100), extensions=1))
+        answer = link.makefile("rb").read(header_bytes)
+    assert struct.unpack_from(">H", answer, 12) == (pong,), "the link stays open"
+    assert not struct.unpack_from(">H", answer, flags_offset)[0] & reads_refusals, "a node must not ask for messages that it ignores"
+    wait_until(lambda: agree(nodes) and all(map(is_ok, nodes)), 15, "a cluster that works")
+    filled(nodes).check()
+
+
+def bus_port(node):
+    own = next(line for line in lines(node) if "myself" in line[2])
+    return int(own[1].split("@")[1].split(",")[0])

@@ -12,6 +12,7 @@ use slotwise::persistence::aof::recovery::Survey;
 use slotwise::persistence::aof::redis_set::RedisManifest;
 use slotwise::persistence::compression::decompress;
 use slotwise::persistence::rdb::{self, Content, Event, Problem, Reader};
+use slotwise::persistence::snapshot_input::SnapshotInput;
 use slotwise::recovery::executor::Executor;
 use slotwise::recovery::history::parse_time;
 use slotwise::resp::request::OwnedArgs;
@@ -167,5 +168,34 @@ pub fn time(data: &[u8]) {
 pub fn compressed(data: &[u8]) {
     if let Ok(input) = decompress(Box::new(io::Cursor::new(data.to_vec()))) {
         let _ = io::copy(&mut io::Read::take(input, 1 << 20), &mut io::sink());
+    }
+}
+
+/// A snapshot that Valkey has compressed is decoded or refused. A frame that is accepted ends within the file.
+pub fn compressed_snapshot(data: &[u8]) {
+    let Ok(mut input) = SnapshotInput::open(data) else {
+        return;
+    };
+    let mut reader = Reader::new(rdb::Limits::of(&Config::default()), true);
+    let mut chunk = [0; 4096];
+    // A few bytes can expand to gigabytes, so only the beginning is read.
+    let mut chunks_left = 256;
+    loop {
+        match reader.next_event() {
+            Ok(Event::More) => match io::Read::read(&mut input, &mut chunk) {
+                Ok(0) => reader.end(),
+                Ok(count) if chunks_left > 0 => {
+                    chunks_left -= 1;
+                    reader.feed(&chunk[..count]);
+                }
+                _ => return,
+            },
+            Ok(Event::End) => break,
+            Ok(_) => {}
+            Err(_) => return,
+        }
+    }
+    if let Ok(end_offset) = input.finish(reader.offset()) {
+        assert!(end_offset <= data.len() as u64);
     }
 }

@@ -18,7 +18,7 @@ use crate::persistence::file::{Disk, RealDisk};
 use crate::persistence::flow::Sender;
 use crate::persistence::load::{self, LoadError, Plan, Report};
 use crate::persistence::parts::Files;
-use crate::persistence::rdb::code::{VERSION_MAX, VERSION_VALKEY};
+use crate::persistence::rdb::code::{VERSION_MAX, VERSION_VALKEY_MAX};
 use crate::persistence::rdb::{Limits, Outline, Problem, What};
 use crate::persistence::status::Purpose;
 use crate::recovery::functions;
@@ -545,10 +545,10 @@ fn unreadable(thread: &Thread, problem: &Problem) -> Failure {
     let advice = match &problem.what {
         What::Version(version) if *version > VERSION_MAX.into() => format!(
             "The primary's RDB version is too new: this server reads versions up to {VERSION_MAX} (Redis 8.10) and \
-             {VERSION_VALKEY} (Valkey 9.0 and 9.1). Use a primary of a supported version, or stop replication with \
+             {VERSION_VALKEY_MAX} (Valkey 9.2). Use a primary of a supported version, or stop replication with \
              REPLICAOF NO ONE"
         ),
-        What::Type(_) | What::Foreign(_) | What::Module(..) => {
+        What::Type(_) | What::ForeignKey(_) | What::Module(..) => {
             "The primary has a key of an unsupported type. Delete such keys there, use another primary, or stop \
              replication with REPLICAOF NO ONE"
                 .to_owned()
