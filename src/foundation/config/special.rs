@@ -238,6 +238,8 @@ fn parse_oom_values(words: &[Vec<u8>]) -> Result<Value, String> {
 fn parse_events(letters: &[u8]) -> Result<Value, String> {
     let bits = |letter: &u8| match letter {
         b'A' => Some(EVENTS_ALL),
+        // This is Valkey's class for Path Hash keys, of which there are none here.
+        b'p' => Some(0),
         letter => EVENT_LETTERS
             .iter()
             .find(|(other, _)| other == letter)

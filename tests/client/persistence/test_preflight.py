@@ -74,3 +74,34 @@ def test_cluster_queries_and_the_categories_of_module_commands_are_reported():
     found = [line.split(": ")[1] for line in done.stdout.splitlines() if line.startswith("Different")]
     assert found == ["command TS.MGET (calls", "index idx", "user app"]
     assert done.returncode == 1 and "queries fail while both" in done.stdout and "secret" not in done.stdout
+
+
+def test_the_missing_features_of_valkey_9_2_are_reported():
+    info = ["redis_version:7.2.4", "valkey_version:9.2.0", "cluster_enabled:1", "cmdstat_phget:calls=2,usec=1", "cmdstat_exec:calls=7,usec=1",
+            "cmdstat_acl|setrole:calls=1,usec=1", "db0:keys=5,expires=0", "db3:keys=5,expires=0"]
+    directives = {"repl-compression": "lz4", "rdbcompression": "zstd", "cluster-databases": "4", "forkless-policy": "require-fork"}
+    pages = iter([["17", []], ["0", []], ["5", []], ["9", ["routes"]]])
+
+    def serve(link):
+        while True:
+            match link.request():
+                case [b"INFO", _]:
+                    reply = "\r\n".join(info)
+                case [b"CONFIG", b"GET", pattern]:
+                    reply = [word for pair in directives.items() if pattern in (b"*", pair[0].encode()) for word in pair]
+                case [b"SCAN", _, b"TYPE", b"pathhash", *_]:
+                    reply = next(pages)
+                case [b"SELECT", b"3"]:
+                    reply = "OK"
+                case _:
+                    reply = []
+            link.raw(resp(reply))
+
+    with closing(FakePrimary(serve)) as peer:
+        done = tool("preflight", "-p", str(peer.port))
+    expected = [
+        "Refused: command PHGET (calls: 2): the type Path Hash", "Refused: db3 has the key 'routes' of the unsupported type 'Path Hash'",
+        "Refused: directive cluster-databases", "Refused: directive repl-compression", "Refused: keys in db3", "Note: command EXEC: the conditions",
+        "Note: directive rdbcompression", "Note: this is one node", "Problems found: 5",
+    ]
+    assert [line[: len(start)] for line, start in zip(done.stdout.splitlines()[1:], expected, strict=True)] == expected

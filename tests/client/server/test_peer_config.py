@@ -93,6 +93,12 @@ def test_newer_values_survive_a_rewrite(servers):
     ("cluster-slot-stats-enabled cpu nett", "must be one of"),
     ("cluster-databases 4\ncluster-enabled yes", "'cluster-databases' in cluster mode"),
     ("user app -json.sett", "Unknown command"),
+    ("repl-compression lz4", "does not support compression of the replication stream"),
+    ("maxclients-reserved 10", "does not support connections that are reserved"),
+    ("hotkeys-top-k 10", "does not support hot key detection"),
+    ("tls-alt-cert-file second.crt", "does not support a second server certificate"),
+    ("cluster-enabled yes\ncluster-replica-priority 3", "does not support priorities"),
+    ("cluster-enabled yes\ncluster-replica-no-failover if-empty", "does not support a failover that only empty replicas decline"),
 ])
 def test_typos_and_missing_features_stop_the_startup(servers, config, message):
     assert message in startup_error(ours(servers, config))
@@ -189,3 +195,14 @@ def test_database_rules_cover_indirect_access(servers):
         assert client.call("EXEC") == [NO_DATABASE], "after the rule has changed"
         assert pairs(admin.must("ACL", "LOG", 1)[0])[b"reason"] == b"database", "ACL LOG"
         assert b"acl_access_denied_db:49\r\n" in admin.must("INFO", "stats")
+
+
+def test_the_directives_of_valkey_9_2_are_accepted_and_survive_a_rewrite(servers):
+    lines = [
+        "rdbcompression zstd", "forkless-infrastructure-enabled yes", "forkless-policy prefer-forkless", "bgsave-default-method forkless",
+        "repl-compression no", "priority-preemptive-poll-interval-us 500", 'priority-subnets "10.0.0.0/8 ::1/128"', "maxclients-reserved 0",
+        "maxmemory-scripts 10%", "hotkeys-top-k 0", "hotkeys-sampling-percentage 10", "hotkeys-window-seconds 5", "cluster-replica-priority 3",
+        "cluster-replica-no-failover if-empty", "commandlog-reply-larger-than 2mb",
+    ]
+    with ours(servers, ADMIN + "notify-keyspace-events Kpg\n" + "\n".join(lines)) as server:
+        assert set(lines) - set(full_config(server).splitlines()) == set(), "lost lines"

@@ -1,11 +1,11 @@
 //! The cluster, standalone groups, and TLS.
 
-use super::{COUNT, PORT};
+use super::{COUNT, PORT, only};
 use crate::config::choice::{EndpointType, RebalanceMode, TlsAuthClients};
 use crate::config::directive::Change::{AtRunTime, AtStart, Settled};
 use crate::config::directive::Directive;
 use crate::config::directive::Role::{Accepted, Honoured};
-use crate::config::value::Kind;
+use crate::config::value::{Kind, Value};
 
 /// Longest host name, with its end: RFC 1035 as Redis counts it.
 const HOSTNAME_BYTES: usize = 256;
@@ -45,6 +45,9 @@ const GROUP_NAME: Kind = Kind::Text {
     },
 };
 const TEXT: Kind = Kind::OPTIONAL_TEXT;
+
+/// The code of `cluster-replica-no-failover if-empty`, which Valkey 9.2 adds.
+const FAILOVER_UNLESS_EMPTY: u8 = 2;
 
 pub(super) const DIRECTIVES: &[Directive] = &[
     // Standalone groups.
@@ -176,11 +179,16 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     Directive::new(
         "cluster-replica-no-failover",
         Some("cluster-slave-no-failover"),
-        Kind::YesNo,
+        Kind::Choice(&[("yes", 1), ("no", 0), ("if-empty", FAILOVER_UNLESS_EMPTY)]),
         "no",
         AtRunTime,
-        Honoured,
-    ),
+        only(
+            |value| *value == Value::Choice(FAILOVER_UNLESS_EMPTY),
+            "a failover that only empty replicas decline",
+            "no",
+        ),
+    )
+    .refused_in_cluster_only(),
     Directive::new(
         "cluster-lossless",
         None,

@@ -93,7 +93,8 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     Directive::new(
         "rdbcompression",
         None,
-        Kind::YesNo,
+        // Valkey 9.2 names a method. Strings are compressed with LZF for all of them, so that every server can read the files.
+        Kind::Choice(&[("yes", 1), ("no", 0), ("lzf", 2), ("lz4", 3), ("zstd", 4)]),
         "yes",
         AtRunTime,
         Honoured,

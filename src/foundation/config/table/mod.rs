@@ -24,12 +24,13 @@ mod search;
 mod serving;
 pub(super) mod timeseries;
 mod valkey;
+mod valkey92;
 
 use super::directive::{Directive, FileDirective, Role};
 use super::value::{Kind, Value};
 
 /// The directives by topic.
-pub(super) const TOPICS: [&[Directive]; 10] = [
+pub(super) const TOPICS: [&[Directive]; 11] = [
     serving::DIRECTIVES,
     keyspace::DIRECTIVES,
     process::DIRECTIVES,
@@ -40,6 +41,7 @@ pub(super) const TOPICS: [&[Directive]; 10] = [
     probabilistic::DIRECTIVES,
     search::DIRECTIVES,
     valkey::DIRECTIVES,
+    valkey92::DIRECTIVES,
 ];
 
 /// The directives that stand in files only.
@@ -54,6 +56,10 @@ pub(super) const FILE_ONLY: &[FileDirective] = &[
     },
     FileDirective {
         name: "user",
+        lacks: None,
+    },
+    FileDirective {
+        name: "role",
         lacks: None,
     },
     FileDirective {

@@ -1,4 +1,4 @@
-//! What a valkey.conf has beside the directives of Redis 7.2. A pattern of CONFIG GET matches only those that Redis 8.8 has too.
+//! What a valkey.conf of 9.1 has beside the directives of Redis 7.2. A pattern of CONFIG GET matches only those that Redis 8.8 has too.
 
 use core::net::{Ipv4Addr, Ipv6Addr};
 
@@ -161,7 +161,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     Directive::new(
         "commandlog-request-larger-than",
         None,
-        Kind::Number(-1, i64::MAX),
+        Kind::MemoryOrUnlimited,
         "1048576",
         AtRunTime,
         Honoured,
@@ -179,7 +179,7 @@ pub(super) const DIRECTIVES: &[Directive] = &[
     Directive::new(
         "commandlog-reply-larger-than",
         None,
-        Kind::Number(-1, i64::MAX),
+        Kind::MemoryOrUnlimited,
         "1048576",
         AtRunTime,
         Honoured,

@@ -3,10 +3,14 @@
 //! It only sends reads. Directives, commands and schemas are judged by the server's own tables and parsers. A check that cannot run
 //! counts as a problem. Values of directives are never printed, because they may be secret.
 
+mod valkey;
+
 use std::fmt;
 
 use super::connection::{Access, Address, Connection};
+use crate::acl::is_path_hash_command;
 use crate::base::module::Module;
+use crate::codec::code::PATH_HASH_NAME;
 use crate::command::search::check_definition;
 use crate::command::table::commands;
 use crate::config::{check_directive, module_directives};
@@ -15,7 +19,7 @@ use crate::resp::value::Value;
 
 /// The newest releases whose files and replication streams are supported, with the INFO field that identifies each product.
 const NEWEST: [(&str, &str, [u32; 2]); 2] = [
-    ("valkey_version", "Valkey", [9, 1]),
+    ("valkey_version", "Valkey", [9, 2]),
     ("redis_version", "Redis", [8, 10]),
 ];
 /// Prefixes of the commands that Redis's modules send to themselves, and the commands that this check sends to missing modules.
@@ -116,6 +120,8 @@ pub fn preflight(address: &Address, access: &Access) -> Result<Preflight, String
     if check.is_redis && uses_module_commands(&info) {
         check.users()?;
     }
+    // This comes last, because it selects other databases.
+    check.valkey(&info)?;
     check.report.findings.sort();
     Ok(check.report)
 }
@@ -161,11 +167,7 @@ impl Check {
             return self.add(Verdict::Unchecked, "the server reports no version");
         };
         self.report.server += &format!(": {product} {}", version.escape_debug());
-        let numbers = version
-            .split('.')
-            .take(2)
-            .map(|it| it.parse().unwrap_or(u32::MAX));
-        if numbers.gt(*newest) {
+        if release_of(version) > *newest {
             self.add(
                 Verdict::Refused,
                 &format!("version {version}: the newest supported {product} is {major}.{minor}"),
@@ -238,6 +240,9 @@ impl Check {
             }
             if let Some((_, reason)) = PARTIAL_COMMANDS.iter().find(|it| it.0 == name) {
                 self.add(Verdict::Different, &format!("{subject}: {reason}"));
+            } else if is_path_hash_command(name.as_bytes()) {
+                let text = format!("{subject}: the type {PATH_HASH_NAME} is missing");
+                self.add(Verdict::Refused, &text);
             } else if !is_served(&name) {
                 self.add(Verdict::Refused, &format!("{subject}: not implemented"));
             }
@@ -431,6 +436,12 @@ fn create_request(definition: &Value, attributes: &[Value]) -> OwnedArgs {
         }
     }
     words.iter().map(Vec::as_slice).collect()
+}
+
+/// The major and minor number of a version. A part that is no number counts as newer than all others.
+fn release_of(version: &str) -> [u32; 2] {
+    let mut parts = version.split('.');
+    [parts.next(), parts.next()].map(|part| part.unwrap_or("0").parse().unwrap_or(u32::MAX))
 }
 
 fn info_field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
