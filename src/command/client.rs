@@ -7,7 +7,7 @@ use crate::acl::{ChannelNeed, User, Users};
 use crate::base::number::parse_i64;
 use crate::config::Config;
 use crate::keyspace::watch::WatchToken;
-use crate::mesh::message::{Ask, ClientFilter, ClientKind, CoreAnswer};
+use crate::mesh::message::{Ask, ClientKind, CoreAnswer};
 use crate::mesh::sync::lock;
 use crate::observe::Observatory;
 use crate::pubsub::{Subscriptions, Topic, Whereabouts};
@@ -709,27 +709,5 @@ impl Client {
     pub fn subscriptions(&self, topic: Topic) -> usize {
         let subscriptions = self.subscriptions.as_ref();
         subscriptions.map_or(0, |subscriptions| subscriptions.count(topic))
-    }
-
-    /// Whether a filter of CLIENT LIST or CLIENT KILL takes it.
-    pub fn fits(&self, filter: &ClientFilter) -> bool {
-        (filter.ids.is_empty() || filter.ids.contains(&self.id))
-            && filter
-                .peer
-                .as_ref()
-                .is_none_or(|peer| peer == self.peer.as_bytes())
-            && filter
-                .local
-                .as_ref()
-                .is_none_or(|local| local == self.local.as_bytes())
-            && filter.kind.is_none_or(|kind| kind == self.kind())
-            && filter
-                .user
-                .as_ref()
-                .is_none_or(|user| user == self.user.name())
-            && filter
-                .until_ms
-                .is_none_or(|until_ms| self.created_ms <= until_ms)
-            && filter.not != Some(self.id)
     }
 }

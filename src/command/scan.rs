@@ -1,4 +1,4 @@
-//! What HSCAN and SSCAN have in common: the cursor, the options and when a call has shown enough.
+//! What HSCAN, SSCAN and ZSCAN have in common: the cursor, the options and when a call has shown enough.
 
 use crate::base::glob;
 use crate::base::number::{format_u64, parse_u64_loose};
@@ -37,33 +37,36 @@ pub(super) struct ScanOptions<'a> {
     /// COUNT: elements after which it may stop.
     pub count: u64,
     pattern: Option<&'a [u8]>,
-    /// NOVALUES: of a hash only the names.
+    /// NOVALUES or NOSCORES: the reply has only the names of the elements.
     pub names_only: bool,
 }
 
+/// The type of the key that is scanned, which decides the options that the scan takes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scanned {
+    /// A hash, which also takes NOVALUES.
+    Hash,
+    /// A set.
+    Set,
+    /// A sorted set, which also takes Valkey's NOSCORES.
+    SortedSet,
+}
+
 impl<'a> ScanOptions<'a> {
-    /// The same for a hash, which also takes NOVALUES.
-    pub fn parse_of_hash(args: &Args<'a>, from: usize) -> Result<Self, ErrorReply> {
-        Self::parse_all(args, from, true)
-    }
-
-    /// Reads COUNT and MATCH from argument `from` on.
-    pub fn parse(args: &Args<'a>, from: usize) -> Result<Self, ErrorReply> {
-        Self::parse_all(args, from, false)
-    }
-
-    fn parse_all(args: &Args<'a>, from: usize, of_hash: bool) -> Result<Self, ErrorReply> {
+    /// Reads the options, which follow the key and the cursor.
+    pub fn parse(args: &Args<'a>, scanned: Scanned) -> Result<Self, ErrorReply> {
         let mut options = ScanOptions {
             count: SCAN_COUNT as u64,
             pattern: None,
             names_only: false,
         };
-        let mut at = from;
+        let mut at = 3;
         while at < args.len() {
-            if args.is(at, "NOVALUES") {
-                if !of_hash {
-                    return Err(ErrorReply::SCAN_NOVALUES);
-                }
+            let is_novalues = args.is(at, "NOVALUES");
+            if is_novalues && scanned != Scanned::Hash {
+                return Err(ErrorReply::SCAN_NOVALUES);
+            }
+            if is_novalues || (scanned == Scanned::SortedSet && args.is(at, "NOSCORES")) {
                 options.names_only = true;
                 at += 1;
                 continue;

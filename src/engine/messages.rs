@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use crate::base::slot::key_slot;
 use crate::command::client::Client;
-use crate::command::connection::list_lines;
+use crate::command::connection::{is_selected, list_lines};
 use crate::mesh::control_message::ControlMessage;
 use crate::mesh::message::{Accepted, ClientFilter, ClientsAsk, CoreAnswer, CoreAsk, CoreMessage};
 use crate::net::{Connection, Hold};
@@ -316,7 +316,13 @@ impl Core {
                 answer = CoreAnswer::Lines(self.clients.list_clients(&mut self.cx, &filter))
             }
             CoreAsk::Clients(ClientsAsk::Kill(filter)) => {
-                let fits = |connection: &Connection| connection.client.fits(&filter);
+                let fits = |connection: &Connection| {
+                    is_selected(
+                        &connection.client,
+                        &connection.facts(self.cx.index),
+                        &filter,
+                    )
+                };
                 let places = self.clients.connections.find_among(&filter.ids, fits);
                 answer = CoreAnswer::Count(places.len());
                 for place in places {

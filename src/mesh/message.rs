@@ -462,23 +462,15 @@ pub struct Role {
 pub struct ClientFilter {
     /// One of these ids, when not empty.
     pub ids: Vec<u64>,
-    /// `ip:port` of the peer.
-    pub peer: Option<Vec<u8>>,
-    /// `ip:port` of our end.
-    pub local: Option<Vec<u8>>,
-    /// `normal`, `pubsub`, `master`, `replica`.
-    pub kind: Option<ClientKind>,
-    /// Authenticated as this user.
-    pub user: Option<Vec<u8>>,
     /// Connected at this moment of the steady clock, in milliseconds, or before.
     pub until_ms: Option<i64>,
     /// Not this client.
     pub not: Option<u64>,
-    /// For CLIENT LIST: properties that a client must have (true) or lack (false).
+    /// Properties that a client must have (true) or lack (false).
     pub properties: Vec<(ClientProperty, bool)>,
 }
 
-/// What a filter of CLIENT LIST tests.
+/// What a filter of CLIENT LIST or CLIENT KILL tests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientProperty {
     /// The IDs are sorted.

@@ -4,16 +4,20 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::acl::Users;
 use crate::base::number::parse_i64;
 use crate::base::sort::ColdSort;
 use crate::command::client::{Client, Context, FinishFn, ReplyMode, Step};
 use crate::command::parse;
 use crate::command::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
 use crate::mesh::control_message::ControlAsk;
-use crate::mesh::message::{Ask, ClientFilter, ClientKind, ClientsAsk, CoreAnswer, CoreAsk};
+use crate::mesh::message::{
+    Ask, ClientFilter, ClientKind, ClientProperty, ClientsAsk, CoreAnswer, CoreAsk,
+};
 use crate::resp::request::Args;
 use crate::resp::{ErrorReply, Reply};
+
+use super::filter::{self, Purpose, is_selected};
+use super::line::ConnectionFacts;
 
 pub(super) const SUBCOMMANDS: &[Command] = &[
     super::tracking::CACHING,
@@ -161,6 +165,14 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
                                 .token("MAXAGE")
                                 .optional()
                                 .since("7.4.0"),
+                            Argument::string("name").token("NAME").optional(),
+                            Argument::integer("idle").token("IDLE").optional(),
+                            Argument::string("flags").token("FLAGS").optional(),
+                            Argument::string("lib-name").token("LIB-NAME").optional(),
+                            Argument::string("lib-ver").token("LIB-VER").optional(),
+                            Argument::integer("db").token("DB").optional(),
+                            Argument::string("capa").token("CAPA").optional(),
+                            Argument::string("ip").token("IP").optional(),
                         ],
                     )
                     .multiple(),
@@ -537,7 +549,7 @@ fn client_info(context: &mut Context<'_>, _: &Args<'_>, _: &mut Reply<'_>) -> Ou
 }
 
 fn client_list(context: &mut Context<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
-    let filter = super::list_filter::parse(context, args)?;
+    let filter = filter::parse(context, args, Purpose::List)?;
     Ok(list(context, filter))
 }
 
@@ -586,67 +598,23 @@ pub(super) fn kind_named(word: &[u8]) -> Result<ClientKind, ErrorReply> {
 }
 
 fn client_kill(context: &mut Context<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
-    let own = context.client.id;
-    let (mut filter, skip_me, then): (_, _, FinishFn) = if args.len() == 3 {
+    let (mut filter, then): (_, FinishFn) = if args.len() == 3 {
         let filter = ClientFilter {
-            peer: Some(args.get(2).to_vec()),
+            properties: vec![(ClientProperty::Peer(args.get(2).to_vec()), true)],
             ..ClientFilter::default()
         };
-        (filter, false, killed_one)
+        (filter, killed_one)
     } else {
-        let (filter, skip_me) = kill_filter(args, context.core.users, context.core.steady_ms)?;
-        (filter, skip_me, killed_many)
+        (filter::parse(context, args, Purpose::Kill)?, killed_many)
     };
     // One's own connection closes after the reply, so it is no matter for the cores.
-    context.client.closing |= !skip_me && context.client.fits(&filter);
-    filter.not = Some(own);
+    let own_facts = ConnectionFacts::default();
+    context.client.closing |= is_selected(context.client, &own_facts, &filter);
+    filter.not = Some(context.client.id);
     Ok(Step::Ask {
         ask: Ask::Clients(ClientsAsk::Kill(filter)),
         then,
     })
-}
-
-/// The filter that pairs of options and values make up, and whether the caller is spared.
-fn kill_filter(
-    args: &Args<'_>,
-    users: &Users,
-    steady_ms: i64,
-) -> Result<(ClientFilter, bool), ErrorReply> {
-    let mut filter = ClientFilter::default();
-    let mut skip_me = true;
-    let mut at = 2;
-    while at < args.len() {
-        let value = args.opt(at + 1).ok_or(ErrorReply::SYNTAX)?;
-        if args.is(at, "ID") {
-            let id = parse_i64(value).filter(|id| *id > 0);
-            filter.ids = vec![id.ok_or(ErrorReply::CLIENT_ID_NOT_POSITIVE)? as u64];
-        } else if args.is(at, "TYPE") {
-            filter.kind = Some(kind_named(value)?);
-        } else if args.is(at, "ADDR") {
-            filter.peer = Some(value.to_vec());
-        } else if args.is(at, "LADDR") {
-            filter.local = Some(value.to_vec());
-        } else if args.is(at, "USER") {
-            if users.get(value).is_none() {
-                return Err(ErrorReply::no_such_user(value));
-            }
-            filter.user = Some(value.to_vec());
-        } else if args.is(at, "MAXAGE") {
-            let seconds = parse_i64(value).ok_or(ErrorReply::MAXAGE_NOT_INTEGER)?;
-            if seconds <= 0 {
-                return Err(ErrorReply::MAXAGE_NOT_POSITIVE);
-            }
-            filter.until_ms = Some(steady_ms.saturating_sub(seconds.saturating_mul(1000)));
-        } else if args.is(at, "SKIPME") && args.is(at + 1, "YES") {
-            skip_me = true;
-        } else if args.is(at, "SKIPME") && args.is(at + 1, "NO") {
-            skip_me = false;
-        } else {
-            return Err(ErrorReply::SYNTAX);
-        }
-        at += 2;
-    }
-    Ok((filter, skip_me))
 }
 
 fn killed(client: &Client, answers: &[CoreAnswer]) -> usize {
@@ -746,11 +714,7 @@ fn client_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outc
                 "KILL <option> <value> [<option> <value> [...]]",
                 &[
                     "Closes the connections that match all filters:",
-                    "* ADDR (<ip:port>|<unixsocket>:0), LADDR: the client's address, the local address",
-                    "* ID <client-id>",
-                    "* TYPE (NORMAL|MASTER|REPLICA|PUBSUB)",
-                    "* USER <username>",
-                    "* MAXAGE <seconds>: connected for at least this long",
+                    "* the filters of LIST",
                     "* SKIPME (YES|NO): skips this connection (default: yes)",
                 ],
             ),

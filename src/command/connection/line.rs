@@ -2,7 +2,7 @@
 
 use smallvec::SmallVec;
 
-use super::list_filter::has_property;
+use super::filter::is_selected;
 use crate::command::client::Client;
 use crate::mesh::message::ClientFilter;
 use crate::pubsub::Topic;
@@ -168,9 +168,7 @@ pub fn list_lines(
     now_ms: i64,
     lines: &mut Vec<(u64, Vec<u8>)>,
 ) {
-    let passes =
-        |(property, is_wanted): &(_, bool)| has_property(client, facts, property) == *is_wanted;
-    if !client.fits(filter) || !filter.properties.iter().all(passes) {
+    if !is_selected(client, facts, filter) {
         return;
     }
     let line = client_line(client, facts, now_ms);

@@ -1,16 +1,17 @@
 //! Connection commands: who the client is, which protocol and database it uses. CLIENT is in `client.rs`, its lines in
 //! `line.rs`.
 //!
-//! - `list_filter.rs`: the filters of CLIENT LIST
+//! - `filter.rs`: the filters of CLIENT LIST and CLIENT KILL
 //! - `maintenance.rs`: CLIENT MAINT_NOTIFICATIONS
 //! - `tracking.rs`: CLIENT TRACKING and what belongs to it: caches of clients, told when keys change
 
 mod client;
+mod filter;
 mod line;
-mod list_filter;
 mod maintenance;
 mod tracking;
 
+pub use filter::is_selected;
 pub use line::{ConnectionFacts, client_line, list_lines};
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -371,7 +372,8 @@ fn hello(
 
 /// A Sentinel has no `role`.
 fn hello_reply(client: &Client, config: &Config, role: Option<&str>, reply: &mut Reply<'_>) {
-    reply.map(if role.is_some() { 7 } else { 6 });
+    let zone = &config.availability_zone;
+    reply.map(6 + usize::from(role.is_some()) + usize::from(!zone.is_empty()));
     let version = config.compat_version.in_full();
     for (name, value) in [("server", "redis"), ("version", version)] {
         reply.bulk(name.as_bytes());
@@ -396,6 +398,11 @@ fn hello_reply(client: &Client, config: &Config, role: Option<&str>, reply: &mut
     match role {
         Some(_) => super::server::module::write_list(config.compat_version, reply),
         None => reply.array(0),
+    }
+    // Valkey's clients read this field to prefer the replicas in their own zone.
+    if !zone.is_empty() {
+        reply.bulk(b"availability_zone");
+        reply.bulk(zone.as_bytes());
     }
 }
 

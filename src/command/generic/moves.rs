@@ -45,7 +45,7 @@ pub(super) const COPY: Command = Command {
 
 pub(super) const MOVE: Command = Command {
     name: "MOVE",
-    arity: Arity::Exactly(3),
+    arity: Arity::AtLeast(3),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::QUICK),
     acl: Acl::KEYSPACE,
     keys: &[KeySpec::one(
@@ -57,7 +57,11 @@ pub(super) const MOVE: Command = Command {
         since: "1.0.0",
         complexity: "O(1)",
         summary: "Transfers a key to another database.",
-        arguments: &[Argument::key("key"), Argument::integer("db")],
+        arguments: &[
+            Argument::key("key"),
+            Argument::integer("db"),
+            Argument::word("replace", "REPLACE").optional(),
+        ],
         ..Docs::PLAIN
     },
     run: Run::Shard(move_key),
@@ -204,6 +208,11 @@ fn move_key(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
     if shard.config.cluster_enabled {
         return Err(ErrorReply::CLUSTER_MOVE);
     }
+    let replace = match args.len() {
+        3 => false,
+        4 if args.is(3, "REPLACE") => true,
+        _ => return Err(ErrorReply::SYNTAX),
+    };
     let (from, key) = (args.db(), args.key(1));
     let to = database(shard, args.get(2))?;
     if from == to {
@@ -213,16 +222,33 @@ fn move_key(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
         db: to as u32,
         ..args.caller
     };
-    let free = shard.write_bytes(&args.caller, &key, 0..0).is_some()
-        && shard.write_bytes(&there, &key, 0..0).is_none();
-    if free && let Some((entry, _)) = shard.remove_to_move(from, &key, true) {
-        settle(shard, to, &key, entry);
-        shard.changed(from, &key, Class::Generic, "move_from");
-        shard.changed_by(to, &key, Class::Generic, "move_to", 0);
-        reply.integer(1);
-    } else {
+    if shard.write_bytes(&args.caller, &key, 0..0).is_none() {
         reply.integer(0);
+        return Ok(());
     }
+    if replace {
+        shard.peek(to, &key); // an expired destination is deleted first, also on replicas
+    } else if shard.write_bytes(&there, &key, 0..0).is_some() {
+        reply.integer(0);
+        return Ok(());
+    }
+    let (entry, _) = shard
+        .remove_to_move(from, &key, true)
+        .expect("the source has just been found");
+    let replaced = replace.then(|| shard.delete_replaced(to, &key)).flatten();
+    settle(shard, to, &key, entry);
+    shard.changed(from, &key, Class::Generic, "move_from");
+    shard.changed_by(to, &key, Class::Generic, "move_to", 0);
+    shard.notify_replaced(to, &key, replaced);
+    if replace {
+        // Only Valkey 9.2 knows the option, so replicas get two commands that every server can apply.
+        if replaced.is_some() {
+            shard.effects.record(to, &[b"DEL", key.bytes]);
+        }
+        let effect = [b"MOVE", key.bytes, args.get(2)];
+        shard.effects.record(from, &effect);
+    }
+    reply.integer(1);
     Ok(())
 }
 

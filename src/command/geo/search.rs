@@ -53,6 +53,17 @@ const SHAPE: Argument = Argument::one_of(
                 UNIT,
             ],
         ),
+        Argument::block(
+            "polygon",
+            &[
+                Argument::integer("num-vertices").token("BYPOLYGON"),
+                Argument::block(
+                    "vertex",
+                    &[Argument::double("longitude"), Argument::double("latitude")],
+                )
+                .multiple(),
+            ],
+        ),
     ],
 );
 
@@ -66,7 +77,7 @@ pub(super) const GEOSEARCH: Command = Command {
         group: Group::Geo,
         since: "6.2.0",
         complexity: "O(N+log(M)) where N is the number of elements in the grid-aligned bounding box area around the shape provided as the filter and M is the number of items inside the shape",
-        summary: "Finds the members of a geo index within a circle or a box.",
+        summary: "Finds the members of a geo index within a circle, a box or a polygon.",
         arguments: &[
             Argument::key("key"),
             CENTER,
@@ -98,7 +109,7 @@ pub(super) const GEOSEARCHSTORE: Command = Command {
         group: Group::Geo,
         since: "6.2.0",
         complexity: "O(N+log(M)) where N is the number of elements in the grid-aligned bounding box area around the shape provided as the filter and M is the number of items inside the shape",
-        summary: "Stores the members of a geo index that are within a circle or a box.",
+        summary: "Stores the members of a geo index that are within a circle, a box or a polygon.",
         arguments: &[
             Argument::key("destination"),
             Argument::key_of("source", 1),
@@ -193,6 +204,10 @@ struct Request {
 /// How many members ahead of the one being written are prefetched: they lie scattered in memory.
 const PREFETCH_AHEAD: usize = 8;
 
+/// Testing a member against this many edges of a polygon counts as the work on one element, so that a search in a detailed polygon
+/// leaves the core as early as other long work does.
+const VERTICES_PER_ELEMENT: usize = 16;
+
 /// A member inside the area.
 struct Hit<'a> {
     member: Found<'a>,
@@ -231,9 +246,10 @@ fn rectangle(args: &Args<'_>, at: usize) -> Result<(Extent<'static>, f64), Error
 
 /// A vertex count and the vertices, from argument `at` on.
 fn polygon(args: &Args<'_>, at: usize) -> Result<Vec<Point>, ErrorReply> {
-    let count = usize::try_from(parse::integer(args, at)?).ok();
+    let count = parse::integer(args, at).map_err(|_| ErrorReply::GEO_VERTEX_COUNT)?;
+    let count = usize::try_from(count).ok();
     let count = count.filter(|count| (3..=(args.len() - at - 1) / 2).contains(count));
-    (0..count.ok_or(ErrorReply::SYNTAX)?)
+    (0..count.ok_or(ErrorReply::GEO_TOO_FEW_VERTICES)?)
         .map(|index| point(args, at + 1 + 2 * index))
         .collect()
 }
@@ -315,10 +331,13 @@ fn read_request(args: &Args<'_>, form: Form, zset: Option<&Zset>) -> Result<Requ
                 by_box = true;
                 at += 3;
             }
-            // Valkey propagates GEOSEARCHSTORE with this option verbatim. It is only accepted from a primary or an AOF.
-            () if search && left >= 1 && args.caller.client == 0 && args.is(at, "BYPOLYGON") => {
+            // A polygon has no center, so this option of Valkey excludes the four above.
+            () if search
+                && left >= 2
+                && !(from_member || from_point || by_circle || by_box)
+                && args.is(at, "BYPOLYGON") =>
+            {
                 request.polygon = polygon(args, at + 1)?;
-                (from_point, by_box) = (true, true);
                 at += 1 + 2 * request.polygon.len();
             }
             () => return Err(ErrorReply::SYNTAX),
@@ -332,10 +351,16 @@ fn read_request(args: &Args<'_>, form: Form, zset: Option<&Zset>) -> Result<Requ
             _ => ErrorReply::GEORADIUS_STORE_WITH,
         });
     }
-    if form.is_search() && !(from_member || from_point) {
+    let has_center = from_member || from_point;
+    let has_extent = by_circle || by_box;
+    let by_polygon = !request.polygon.is_empty();
+    if by_polygon && (has_center || has_extent) {
+        return Err(ErrorReply::SYNTAX);
+    }
+    if form.is_search() && !has_center && !by_polygon {
         return Err(ErrorReply::geo_from(args.get(0)));
     }
-    if form.is_search() && !(by_circle || by_box) {
+    if form.is_search() && !has_extent && !by_polygon {
         return Err(ErrorReply::geo_by(args.get(0)));
     }
     if request.any && request.count.is_none() {
@@ -368,10 +393,11 @@ impl Request {
         };
         let probe = shape.probe();
         let enough = self.count.filter(|_| self.any).unwrap_or(usize::MAX);
+        let cost_per_member = 1 + self.polygon.len() / VERTICES_PER_ELEMENT;
         let (mut hits, mut examined) = (Vec::new(), 0);
         for (min, max) in shape.score_ranges() {
             let looked = zset.each_between(min, max, |score, member| {
-                examined += 1;
+                examined += cost_per_member;
                 if !limit.allows(examined) {
                     return ControlFlow::Break(());
                 }
@@ -521,6 +547,7 @@ pub(super) fn search_and_store(
         return reply_hits(there, args, reply, request, version);
     };
     let (limits, count) = (pack_limits(shard), request.count);
+    let by_polygon = !request.polygon.is_empty();
     job::write(
         shards,
         args,
@@ -538,7 +565,9 @@ pub(super) fn search_and_store(
             let destination = args.key(destination);
             // At the limit of COUNT, other servers may choose other members among equally distant ones.
             let is_limited = count == Some(result.len());
-            let is_portable = !is_limited && decimal::all_portable(args, form.source() + 1);
+            // Redis has no BYPOLYGON.
+            let is_portable =
+                !is_limited && !by_polygon && decimal::all_portable(args, form.source() + 1);
             let replayable = Replayable::portable_if(is_portable);
             let result = Some(result).filter(|zset| !zset.is_empty());
             reply.count(result.as_ref().map_or(0, Zset::len));

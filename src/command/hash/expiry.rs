@@ -225,6 +225,11 @@ pub(super) const HSETEX: Command = Command {
         arguments: &[
             Argument::key("key"),
             Argument::one_of(
+                "key-condition",
+                &[Argument::word("nx", "NX"), Argument::word("xx", "XX")],
+            )
+            .optional(),
+            Argument::one_of(
                 "condition",
                 &[Argument::word("fnx", "FNX"), Argument::word("fxx", "FXX")],
             )
@@ -554,11 +559,15 @@ fn hsetex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     let (db, key, limits) = (args.db(), args.key(1), limits(shard));
     let options = Options::parse(shard, args, Syntax::SetEx)?;
     let names = options.fields(args).step_by(2);
-    let access = match options.wanted {
-        Some(true) => FieldAccess::Other,
+    let access = match (options.wanted, options.key_must_exist) {
+        (Some(true), _) | (_, Some(_)) => FieldAccess::Other,
         _ => FieldAccess::Overwrite,
     };
-    settle(shard, args, &key, names.clone(), access)?;
+    let key_exists = settle(shard, args, &key, names.clone(), access)?;
+    if options.key_must_exist == Some(!key_exists) {
+        reply.integer(NOT_MET);
+        return Ok(());
+    }
     if let Some(wanted) = options.wanted {
         let hash = shard.write_as::<Hash>(&args.caller.again(), &key)?;
         let is_there = |field: &[u8]| hash.as_ref().is_some_and(|hash| hash.time(field).is_some());

@@ -38,6 +38,8 @@ pub(super) struct Options {
     pub condition: Condition,
     /// FXX (true): all fields must exist. FNX (false): none may.
     pub wanted: Option<bool>,
+    /// The XX (true) or NX (false) of Valkey's HSETEX: whether the key must exist.
+    pub key_must_exist: Option<bool>,
     pub expiry: Expiry,
     /// Indexes of the fields, and for HSETEX of their values.
     fields: Range<usize>,
@@ -67,6 +69,13 @@ impl Options {
                 Syntax::SetEx if args.is(at, "FXX") || args.is(at, "FNX") => {
                     if options.wanted.replace(args.is(at, "FXX")).is_some() && !shard.replaying {
                         return Err(ErrorReply::FIELD_CONDITIONS);
+                    }
+                    at + 1
+                }
+                Syntax::SetEx if args.is(at, "XX") || args.is(at, "NX") => {
+                    let must_exist = args.is(at, "XX");
+                    if options.key_must_exist.replace(must_exist) == Some(!must_exist) {
+                        return Err(ErrorReply::SYNTAX);
                     }
                     at + 1
                 }

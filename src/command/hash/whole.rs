@@ -8,7 +8,7 @@ use crate::shard::job::{self, Handled, long};
 use crate::structures::hash::{Hash, is_there};
 use crate::structures::listpack::Item;
 
-use super::super::scan::{self, ScanOptions};
+use super::super::scan::{self, ScanOptions, Scanned};
 use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::super::{draw, parse};
 
@@ -134,14 +134,14 @@ fn hscan(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
         scan::reply_found(reply, 0, 0, b"");
         return Ok(None);
     };
-    let options = ScanOptions::parse_of_hash(args, 3)?;
+    let options = ScanOptions::parse(args, Scanned::Hash)?;
     job::read(
         hash,
         args,
         reply,
         hash.len().min(options.count as usize),
         move |hash, args, reply| {
-            let options = ScanOptions::parse_of_hash(args, 3)?;
+            let options = ScanOptions::parse(args, Scanned::Hash)?;
             let (mut elements, mut shown) = (Vec::new(), 0);
             let mut found = Reply::new(&mut elements, reply.is_resp3());
             let cursor = options.walk(cursor, |cursor| {

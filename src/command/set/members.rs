@@ -6,7 +6,7 @@ use crate::shard::job::{self, Handled, long};
 use crate::shard::{Class, Shard, Shards};
 use crate::structures::set::Set;
 
-use super::super::scan::{self, ScanOptions};
+use super::super::scan::{self, ScanOptions, Scanned};
 use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::limits;
 
@@ -117,7 +117,7 @@ fn scard(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
 
 pub(super) const SISMEMBER: Command = Command {
     name: "SISMEMBER",
-    arity: Arity::Exactly(3),
+    arity: Arity::AtLeast(3),
     flags: Flags::READONLY
         .and(Flags::FAST)
         .and(Flags::QUICK)
@@ -128,8 +128,12 @@ pub(super) const SISMEMBER: Command = Command {
         group: Group::Set,
         since: "1.0.0",
         complexity: "O(1)",
-        summary: "Checks whether a value is a member of a set.",
-        arguments: &[Argument::key("key"), Argument::string("member")],
+        summary: "Checks whether a value is a member of a set. With XX, a missing key gives -1.",
+        arguments: &[
+            Argument::key("key"),
+            Argument::string("member"),
+            Argument::word("xx", "XX").optional(),
+        ],
         ..Docs::PLAIN
     },
     run: Run::Shard(sismember),
@@ -137,8 +141,15 @@ pub(super) const SISMEMBER: Command = Command {
 };
 
 fn sismember(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let set = shard.read_as::<Set>(&args.caller, &args.key(1))?;
-    reply.integer(set.is_some_and(|set| set.contains(args.get(2))).into());
+    let reply_for_missing_key = match args.len() {
+        3 => 0,
+        4 if args.is(3, "XX") => -1,
+        _ => return Err(ErrorReply::SYNTAX),
+    };
+    match shard.read_as::<Set>(&args.caller, &args.key(1))? {
+        Some(set) => reply.integer(set.contains(args.get(2)).into()),
+        None => reply.integer(reply_for_missing_key),
+    }
     Ok(())
 }
 
@@ -244,14 +255,14 @@ fn sscan(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
         scan::reply_found(reply, 0, 0, b"");
         return Ok(None);
     };
-    let options = ScanOptions::parse(args, 3)?;
+    let options = ScanOptions::parse(args, Scanned::Set)?;
     job::read(
         set,
         args,
         reply,
         set.len().min(options.count as usize),
         move |set, args, reply| {
-            let options = ScanOptions::parse(args, 3)?;
+            let options = ScanOptions::parse(args, Scanned::Set)?;
             let (mut elements, mut shown) = (Vec::new(), 0);
             let mut found = Reply::new(&mut elements, reply.is_resp3());
             let cursor = options.walk(cursor, |cursor| {

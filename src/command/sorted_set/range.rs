@@ -20,6 +20,9 @@ use super::bounds::{
 };
 use super::store::store;
 
+/// The option of Valkey 9.2 with which a missing key gives null instead of an empty array.
+const XX: Argument = Argument::word("xx", "XX").optional();
+
 pub(super) const ZRANGE: Command = Command {
     name: "ZRANGE",
     arity: Arity::AtLeast(4),
@@ -53,6 +56,7 @@ pub(super) const ZRANGE: Command = Command {
             .optional()
             .since("6.2.0"),
             Argument::word("withscores", "WITHSCORES").optional(),
+            XX,
         ],
         history: &[(
             "6.2.0",
@@ -80,6 +84,7 @@ pub(super) const ZREVRANGE: Command = Command {
             Argument::integer("start"),
             Argument::integer("stop"),
             Argument::word("withscores", "WITHSCORES").optional(),
+            XX,
         ],
         deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` argument")),
         ..Docs::PLAIN
@@ -107,6 +112,7 @@ pub(super) const ZRANGEBYSCORE: Command = Command {
                 .optional()
                 .since("2.0.0"),
             Argument::LIMIT,
+            XX,
         ],
         history: &[("2.0.0", "Added the option `WITHSCORES`.")],
         deprecated: Some(("6.2.0", "`ZRANGE` with the `BYSCORE` argument")),
@@ -127,6 +133,7 @@ pub(super) const ZREVRANGEBYSCORE: Command = Command {
             Argument::double("min"),
             Argument::word("withscores", "WITHSCORES").optional(),
             Argument::LIMIT,
+            XX,
         ],
         history: &[("2.1.6", "Accepts exclusive bounds.")],
         deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments")),
@@ -152,6 +159,7 @@ pub(super) const ZRANGEBYLEX: Command = Command {
             Argument::string("min"),
             Argument::string("max"),
             Argument::LIMIT,
+            XX,
         ],
         deprecated: Some(("6.2.0", "`ZRANGE` with the `BYLEX` argument")),
         ..Docs::PLAIN
@@ -169,6 +177,7 @@ pub(super) const ZREVRANGEBYLEX: Command = Command {
             Argument::string("max"),
             Argument::string("min"),
             Argument::LIMIT,
+            XX,
         ],
         deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments")),
         ..ZRANGEBYLEX.docs
@@ -230,8 +239,8 @@ struct Form {
     bounds_at: usize,
     by: Option<By>,
     reverse: Option<bool>,
-    /// Scores may be asked for.
-    may_score: bool,
+    /// The members are sent to the client instead of being stored, so WITHSCORES and XX are allowed.
+    replies_with_members: bool,
 }
 
 /// A range that was asked for.
@@ -242,6 +251,8 @@ struct Query<'a> {
     /// Negative for no limit.
     limit: i64,
     with_scores: bool,
+    /// XX: a missing key gives null.
+    key_must_exist: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -257,9 +268,10 @@ impl<'a> Query<'a> {
         let (mut by, mut reverse) = (form.by, form.reverse);
         let (mut offset, mut limit) = (0, -1);
         let mut with_scores = false;
+        let mut key_must_exist = false;
         let mut at = form.bounds_at + 2;
         while at < args.len() {
-            if form.may_score && args.is(at, "WITHSCORES") {
+            if form.replies_with_members && args.is(at, "WITHSCORES") {
                 with_scores = true;
             } else if args.is(at, "LIMIT") && at + 2 < args.len() {
                 offset = parse::integer(args, at + 1)?;
@@ -271,6 +283,8 @@ impl<'a> Query<'a> {
                 by = Some(By::Lex);
             } else if by.is_none() && args.is(at, "BYSCORE") {
                 by = Some(By::Score);
+            } else if form.replies_with_members && args.is(at, "XX") {
+                key_must_exist = true;
             } else {
                 return Err(ErrorReply::SYNTAX);
             }
@@ -307,6 +321,7 @@ impl<'a> Query<'a> {
             offset,
             limit,
             with_scores,
+            key_must_exist,
         })
     }
 
@@ -387,11 +402,14 @@ fn range(
         bounds_at: 2,
         by,
         reverse,
-        may_score: true,
+        replies_with_members: true,
     };
     let query = Query::of(args, form)?;
     let Some(zset) = shard.read_as::<Zset>(&args.caller, &args.key(1))? else {
-        reply.array(0);
+        match query.key_must_exist {
+            true => reply.null_array(),
+            false => reply.array(0),
+        }
         return Ok(None);
     };
     let (
@@ -424,7 +442,7 @@ fn zrangestore(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) 
         bounds_at: 3,
         by: None,
         reverse: None,
-        may_score: false,
+        replies_with_members: false,
     };
     let query = Query::of(args, form)?;
     let (destination, source) = (args.key(1), args.key(2));

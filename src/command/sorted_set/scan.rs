@@ -4,7 +4,7 @@ use crate::base::number::format_f64;
 use crate::base::random::Random;
 use crate::command::draw;
 use crate::command::parse;
-use crate::command::scan::{self, ScanOptions};
+use crate::command::scan::{self, ScanOptions, Scanned};
 use crate::command::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
@@ -34,6 +34,7 @@ pub(super) const ZSCAN: Command = Command {
             Argument::integer("cursor"),
             Argument::MATCH,
             Argument::integer("count").token("COUNT").optional(),
+            Argument::word("noscores", "NOSCORES").optional(),
         ],
         tips: &["nondeterministic_output"],
         ..Docs::PLAIN
@@ -78,14 +79,14 @@ fn zscan(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
         scan::reply_found(reply, 0, 0, b"");
         return Ok(None);
     };
-    let options = ScanOptions::parse(args, 3)?;
+    let options = ScanOptions::parse(args, Scanned::SortedSet)?;
     job::read(
         zset,
         args,
         reply,
         zset.len().min(options.count as usize),
         move |zset, args, reply| {
-            let options = ScanOptions::parse(args, 3)?;
+            let options = ScanOptions::parse(args, Scanned::SortedSet)?;
             let (mut members, mut shown) = (Vec::new(), 0);
             let mut found = Reply::new(&mut members, reply.is_resp3());
             let cursor = options.walk(cursor, |cursor| {
@@ -94,10 +95,13 @@ fn zscan(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
                     seen += 1;
                     if options.matches(name) {
                         found.bulk_item(name);
-                        // Text in RESP3 as well. Redis 7.2 shows 17 digits here when the set is a skiplist; a score looks the
-                        // same everywhere in Slotwise.
-                        found.bulk(&format_f64(score));
-                        shown += 2;
+                        shown += 1;
+                        if !options.names_only {
+                            // Text in RESP3 as well. Redis 7.2 shows 17 digits here when the set is a skiplist; a score looks the
+                            // same everywhere in Slotwise.
+                            found.bulk(&format_f64(score));
+                            shown += 1;
+                        }
                     }
                 });
                 (next, seen)

@@ -5,15 +5,13 @@
 
 use std::sync::Arc;
 
-use crate::acl::Users;
-use crate::base::sys;
 use crate::command::admit::{self, Gates};
 use crate::command::client::{Client, Context, CoreView, ReplyMode, Step};
-use crate::command::connection::list_lines;
+use crate::command::connection::{is_selected, list_lines};
 use crate::command::permit::Refusal;
 use crate::command::spec::Run;
-use crate::command::table::{Registered, catalog};
-use crate::control::{all_channels, load_users};
+use crate::command::table::Registered;
+use crate::control::users::changed_users;
 use crate::mesh::control_message::{AclChange, ControlAsk};
 use crate::mesh::message::{Ask, ClientFilter, ClientsAsk, CoreAnswer, CoreAsk};
 use crate::observe::info::{Facts, Section, render, sections};
@@ -274,7 +272,7 @@ impl Port {
     fn kill(&mut self, filter: &ClientFilter, asker: u64) -> usize {
         let mut killed = 0;
         for served in self.clients.open.values_mut() {
-            if !served.closes && served.client.fits(filter) {
+            if !served.closes && is_selected(&served.client, &served.facts(), filter) {
                 killed += 1;
                 served.closes = true;
                 if served.client.id != asker {
@@ -286,35 +284,9 @@ impl Port {
     }
 
     fn change_users(&mut self, change: AclChange, asker: u64) -> CoreAnswer {
-        let failed = |error: ErrorReply| CoreAnswer::Failed(error.as_bytes().to_vec());
-        let (users, answer): (Users, _) = match change {
-            AclChange::SetUser { name, rules } => {
-                let all = all_channels(&self.config);
-                match self.users.with_rules(&name, &rules, all, catalog()) {
-                    Ok(users) => (users, CoreAnswer::Done),
-                    Err(error) => return failed(error.into()),
-                }
-            }
-            AclChange::DelUser(names) => {
-                let (users, removed) = self.users.without(&names);
-                (users, CoreAnswer::Count(removed))
-            }
-            AclChange::Load => match load_users(&self.users, &self.config) {
-                Ok(users) => (users, CoreAnswer::Done),
-                Err(errors) => return failed(ErrorReply::acl_file(&errors)),
-            },
-            AclChange::Save => {
-                let Some(path) = &self.config.aclfile else {
-                    return failed(ErrorReply::NO_ACL_FILE);
-                };
-                return match sys::replace_file(path, &self.users.text()) {
-                    Ok(()) => CoreAnswer::Done,
-                    Err(error) => {
-                        log::warn!("Writing the ACL file '{}': {error}", path.display());
-                        failed(ErrorReply::ACL_SAVE_FAILED)
-                    }
-                };
-            }
+        let (users, answer) = match changed_users(&self.users, &self.config, change) {
+            Ok(outcome) => outcome,
+            Err(error) => return CoreAnswer::Failed(error.as_bytes().to_vec()),
         };
         self.users = Arc::new(users);
         self.clients.take_over(&self.users, asker);

@@ -14,6 +14,11 @@ INTENDED = [
     # added in Valkey
     ("command", "cluster|slot-stats client|capa clusterscan commandlog commandlog|get commandlog|help commandlog|len commandlog|reset delifeq "
                 "script|show"),
+    # added in Valkey 9.2
+    ("command", "acl|delrole acl|getrole acl|roles acl|setrole"),
+    # options added in Valkey
+    ("arguments", "geosearch geosearchstore zrange zrangebylex zrangebyscore zrevrange zrevrangebylex zrevrangebyscore zscan"),
+    ("arity arguments", "move sismember"),
     # of Redis Enterprise
     ("command", "client|maint_notifications"),
     # added after Redis 7.2

@@ -54,6 +54,7 @@ EXTRA = [
     ("HPEXPIRE", lambda d: [d.key("h"), d.random.choice([10**8, 10**9, 10**14, 10**17]), *hash_options(d, ["NX", "XX", "GT", "LT"])], 5),
     ("RENAME", lambda d: d.keys(d.random.choice("hr"), 2, 2), 3),
     ("COPY", lambda d: [*d.keys(d.random.choice("hr"), 2, 2), "DB", d.random.randrange(2), "REPLACE"], 3),
+    ("MOVE", lambda d: [d.key(d.random.choice("hrs")), d.random.randrange(2), "REPLACE"], 3),
     ("XADD", lambda d: [d.key("r"), "IDMP", "p", d.small(), "*", "f", "v"], 1),
     ("ZUNIONSTORE", lambda d: [d.key("z"), *grammar.numkeys(d, "z"), "AGGREGATE", "COUNT"], 1),
     ("ZINTERSTORE", lambda d: [d.key("z"), *grammar.numkeys(d, "z"), "AGGREGATE", "COUNT"], 1),

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::clock::steady_ms;
-use crate::command::connection::list_lines;
+use crate::command::connection::{is_selected, list_lines};
 use crate::control::context::Context;
 use crate::control::replication::Replicas;
 use crate::control::replication::Replication;
@@ -141,7 +141,7 @@ impl Replication {
         let fitting: Vec<u32> = self
             .replicas
             .iter()
-            .filter(|replica| replica.client.fits(filter))
+            .filter(|replica| is_selected(&replica.client, &replica.facts_for_list(), filter))
             .map(|replica| replica.place)
             .collect();
         for &place in &fitting {

@@ -15,6 +15,10 @@ texts! {
     GEO_HEIGHT = "ERR need numeric height";
     /// BYBOX with a side below zero.
     GEO_BOX_NEGATIVE = "ERR height or width cannot be negative";
+    /// BYPOLYGON with a count that is no integer.
+    GEO_VERTEX_COUNT = "ERR invalid number of vertices";
+    /// BYPOLYGON with fewer than three vertices, or fewer than its count.
+    GEO_TOO_FEW_VERTICES = "ERR GEOSEARCH BYPOLYGON must have at least 3 vertices";
     /// A search around a member that the index does not have.
     GEO_NO_MEMBER = "ERR could not decode requested zset member";
     /// A search for no results.

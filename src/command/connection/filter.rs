@@ -1,4 +1,4 @@
-//! The filters of CLIENT LIST: Redis's TYPE and ID, and those that Valkey 9 adds. A client must pass all of them.
+//! The filters of CLIENT LIST and CLIENT KILL: those of Redis, and those that Valkey 9 adds. A client must pass all of them.
 
 use super::client::kind_named;
 use super::line::{ConnectionFacts, flags};
@@ -11,8 +11,25 @@ use crate::resp::request::Args;
 /// The flags of Valkey. No client has some of them here.
 const FLAGS: &[u8] = b"OSMPxbtRBdcuAUreTIiEN";
 
-pub(super) fn parse(context: &Context<'_>, args: &Args<'_>) -> Result<ClientFilter, ErrorReply> {
-    let (mut filter, mut rest) = (ClientFilter::default(), args.iter_from(2).peekable());
+/// The command whose filters are read. The two differ in the default of SKIPME and in how they read IDs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// CLIENT LIST.
+    List,
+    /// CLIENT KILL.
+    Kill,
+}
+
+pub(super) fn parse(
+    context: &Context<'_>,
+    args: &Args<'_>,
+    purpose: Purpose,
+) -> Result<ClientFilter, ErrorReply> {
+    let mut filter = ClientFilter {
+        not: (purpose == Purpose::Kill).then_some(context.client.id),
+        ..ClientFilter::default()
+    };
+    let mut rest = args.iter_from(2).peekable();
     let mut excluded_ids = Vec::new();
     while let Some(option) = rest.next() {
         let (option, value) = (
@@ -38,12 +55,11 @@ pub(super) fn parse(context: &Context<'_>, args: &Args<'_>) -> Result<ClientFilt
                 } else {
                     &mut excluded_ids
                 };
-                ids.push(parse_i64(value).ok_or(ErrorReply::INVALID_CLIENT_ID)? as u64);
-                while let Some(id) = rest.peek().and_then(|it| parse_i64(it)) {
-                    ids.push(id as u64);
-                    rest.next();
+                ids.push(parse_id(value, purpose)?);
+                while let Some(id) = rest.next_if(|word| parse_i64(word).is_some()) {
+                    ids.push(parse_id(id, purpose)?);
                 }
-                if rest.len() == 1 {
+                if purpose == Purpose::List && rest.len() == 1 {
                     return Err(ErrorReply::INVALID_CLIENT_ID);
                 }
             }
@@ -65,6 +81,14 @@ pub(super) fn parse(context: &Context<'_>, args: &Args<'_>) -> Result<ClientFilt
     excluded_ids.sort_unstable();
     require(&mut filter, ClientProperty::IdAmong(excluded_ids), false);
     Ok(filter)
+}
+
+fn parse_id(word: &[u8], purpose: Purpose) -> Result<u64, ErrorReply> {
+    match (purpose, parse_i64(word)) {
+        (Purpose::List, Some(id)) | (Purpose::Kill, Some(id @ 1..)) => Ok(id as u64),
+        (Purpose::List, None) => Err(ErrorReply::INVALID_CLIENT_ID),
+        (Purpose::Kill, _) => Err(ErrorReply::CLIENT_ID_NOT_POSITIVE),
+    }
 }
 
 /// A repeated option replaces the earlier one.
@@ -125,11 +149,18 @@ fn parse_property(
     })
 }
 
-pub(super) fn has_property(
-    client: &Client,
-    facts: &ConnectionFacts,
-    property: &ClientProperty,
-) -> bool {
+/// Whether a client passes all parts of the filter.
+pub fn is_selected(client: &Client, facts: &ConnectionFacts, filter: &ClientFilter) -> bool {
+    let is_old_enough = |until_ms| client.created_ms <= until_ms;
+    let passes =
+        |(property, is_wanted): &(_, bool)| has_property(client, facts, property) == *is_wanted;
+    (filter.ids.is_empty() || filter.ids.contains(&client.id))
+        && filter.not != Some(client.id)
+        && filter.until_ms.is_none_or(is_old_enough)
+        && filter.properties.iter().all(passes)
+}
+
+fn has_property(client: &Client, facts: &ConnectionFacts, property: &ClientProperty) -> bool {
     match property {
         ClientProperty::IdAmong(ids) => ids.binary_search(&client.id).is_ok(),
         ClientProperty::Kind(kind) => client.kind() == *kind,
