@@ -66,11 +66,11 @@ pub(super) fn parse(
             b"SKIPME" if value.eq_ignore_ascii_case(b"YES") => filter.not = Some(context.client.id),
             b"SKIPME" if value.eq_ignore_ascii_case(b"NO") => filter.not = None,
             b"MAXAGE" => filter.until_ms = Some(time_ago("maxage")?),
-            b"IDLE" => require(
-                &mut filter,
-                ClientProperty::IdleSince(time_ago("idle")?),
-                true,
-            ),
+            b"IDLE" => {
+                // Like the field `idle` of CLIENT LIST, this compares whole seconds of the clock.
+                let end_of_second = time_ago("idle")? / 1000 * 1000 + 999;
+                require(&mut filter, ClientProperty::IdleSince(end_of_second), true);
+            }
             option => {
                 let negated = option.strip_prefix(b"NOT-");
                 let property = parse_property(context, negated.unwrap_or(option), value)?;

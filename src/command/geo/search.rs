@@ -282,7 +282,8 @@ fn read_request(args: &Args<'_>, form: Form, zset: Option<&Zset>) -> Result<Requ
     let mut at = form.options();
     while at < args.len() {
         let left = args.len() - at - 1;
-        let search = form.is_search();
+        // A polygon is a whole shape, so no center or other shape may follow it.
+        let search = form.is_search() && request.polygon.is_empty();
         match () {
             () if args.is(at, "WITHDIST") => request.with_distance = true,
             () if args.is(at, "WITHHASH") => request.with_hash = true,
@@ -331,7 +332,7 @@ fn read_request(args: &Args<'_>, form: Form, zset: Option<&Zset>) -> Result<Requ
                 by_box = true;
                 at += 3;
             }
-            // A polygon has no center, so this option of Valkey excludes the four above.
+            // This option of Valkey excludes the four above.
             () if search
                 && left >= 2
                 && !(from_member || from_point || by_circle || by_box)
@@ -351,16 +352,11 @@ fn read_request(args: &Args<'_>, form: Form, zset: Option<&Zset>) -> Result<Requ
             _ => ErrorReply::GEORADIUS_STORE_WITH,
         });
     }
-    let has_center = from_member || from_point;
-    let has_extent = by_circle || by_box;
-    let by_polygon = !request.polygon.is_empty();
-    if by_polygon && (has_center || has_extent) {
-        return Err(ErrorReply::SYNTAX);
-    }
-    if form.is_search() && !has_center && !by_polygon {
+    let needs_center_and_extent = form.is_search() && request.polygon.is_empty();
+    if needs_center_and_extent && !(from_member || from_point) {
         return Err(ErrorReply::geo_from(args.get(0)));
     }
-    if form.is_search() && !has_extent && !by_polygon {
+    if needs_center_and_extent && !(by_circle || by_box) {
         return Err(ErrorReply::geo_by(args.get(0)));
     }
     if request.any && request.count.is_none() {

@@ -71,7 +71,7 @@ def test_a_polygon_finds_the_same_members_as_in_valkey(both, seed, vertices):
 
 @pytest.mark.parametrize("options", [
     "BYPOLYGON 2 1 1 2 2", "BYPOLYGON 4 1 1 2 2 3 1", "BYPOLYGON x 1 1 2 2 3 1", "BYPOLYGON 3 1 1 2 2 3 99",
-    "FROMLONLAT 1 1 BYPOLYGON 3 1 1 2 2 3 1", "BYPOLYGON 3 1 1 2 2 3 1 FROMMEMBER a", "BYPOLYGON 3 1 1 2 2 3 1 BYRADIUS 1 km",
+    "FROMLONLAT 1 1 BYPOLYGON 3 1 1 2 2 3 1", "BYPOLYGON 3 1 1 2 2 3 1 FROMMEMBER none", "BYPOLYGON 3 1 1 2 2 3 1 BYRADIUS 1 km",
 ])
 def test_an_invalid_polygon_is_refused_as_in_valkey(both, options):
     both("GEOADD", "places", 1, 1, "a")
