@@ -94,7 +94,7 @@ def directives() -> list[str]:
             refused.append([names, row["reason"]])
     return [
         "# Directives",
-        "Slotwise recognizes the directives of Redis 7.0 to 8.10 and Valkey 7.2 to 9.1: in files, on the command line and in CONFIG GET, SET and\n"
+        "Slotwise recognizes the directives of Redis 7.0 to 8.10 and Valkey 7.2 to 9.2: in files, on the command line and in CONFIG GET, SET and\n"
         "REWRITE. An existing `redis.conf` or `valkey.conf` works unless it has a [refused](#refused) setting. See also the\n"
         "[differences in parsing](differences.md#configuration).",
         "## Supported",
