@@ -8,7 +8,7 @@
 //! - `destination.rs`: the data directory that a restore writes to
 //! - `index.rs`: the file that lists the nodes of a cluster backup
 //! - `memory.rs`: reports that memory has run out, or is about to
-//! - `preflight.rs`: checks a running Redis before a migration
+//! - `preflight/`: checks a running Redis or Valkey before a migration
 //! - `preload.rs`: restores a backup when a server starts
 //! - `progress.rs`: the progress bar
 //! - `restore.rs`: restores a backup, or an earlier state of an AOF

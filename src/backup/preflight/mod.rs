@@ -2,6 +2,8 @@
 //!
 //! It only sends reads. Directives, commands and schemas are judged by the server's own tables and parsers. A check that cannot run
 //! counts as a problem. Values of directives are never printed, because they may be secret.
+//!
+//! - `valkey.rs`: the checks that only Valkey 9.2 needs
 
 mod valkey;
 

@@ -1,5 +1,7 @@
 //! ACL: users and what they may do. What a rule means is in `crate::acl`. The control core changes users, and has every
 //! core take over the change before it answers.
+//!
+//! - `roles.rs`: the subcommands for roles
 
 mod roles;
 

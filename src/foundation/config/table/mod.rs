@@ -12,7 +12,8 @@
 //! - `search.rs`: the defaults and limits of search
 //! - `serving.rs`: where clients connect, how the shards are laid out, and how much one client may take
 //! - `timeseries.rs`: the defaults of new time series
-//! - `valkey.rs`: what a valkey.conf has beside the directives of Redis 7.2
+//! - `valkey.rs`: what a valkey.conf of 9.1 has beside the directives of Redis 7.2
+//! - `valkey92.rs`: the directives that Valkey 9.2 adds
 
 mod cluster;
 mod durability;
