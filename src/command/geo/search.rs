@@ -188,6 +188,8 @@ struct Request {
     extent: Option<(Extent<'static>, f64)>,
     /// The vertices of BYPOLYGON, which replaces `center` and `extent`.
     polygon: Vec<Point>,
+    /// The request comes from a primary or an AOF. With a polygon it is Valkey's, and must miss the members that Valkey has missed.
+    is_replayed: bool,
     with_distance: bool,
     with_hash: bool,
     with_point: bool,
@@ -260,6 +262,7 @@ fn read_request(args: &Args<'_>, form: Form, zset: Option<&Zset>) -> Result<Requ
         center: None,
         extent: None,
         polygon: Vec::new(),
+        is_replayed: false,
         with_distance: false,
         with_hash: false,
         with_point: false,
@@ -391,7 +394,11 @@ impl Request {
         let enough = self.count.filter(|_| self.any).unwrap_or(usize::MAX);
         let cost_per_member = 1 + self.polygon.len() / VERTICES_PER_ELEMENT;
         let (mut hits, mut examined) = (Vec::new(), 0);
-        for (min, max) in shape.score_ranges() {
+        let ranges = match self.is_replayed {
+            true => shape.score_ranges(),
+            false => shape.complete_score_ranges(),
+        };
+        for (min, max) in ranges {
             let looked = zset.each_between(min, max, |score, member| {
                 examined += cost_per_member;
                 if !limit.allows(examined) {
@@ -537,8 +544,12 @@ pub(super) fn search_and_store(
     let source = args.key(form.source());
     let shard = shards.of(&source);
     let version = shard.config.compat_version;
+    let is_replayed = shard.replaying;
     let there = shard.read_as::<Zset>(&args.caller, &source)?;
-    let request = read_request(args, form, there)?;
+    let request = Request {
+        is_replayed,
+        ..read_request(args, form, there)?
+    };
     let Some(destination) = request.store else {
         return reply_hits(there, args, reply, request, version);
     };
@@ -561,10 +572,12 @@ pub(super) fn search_and_store(
             let destination = args.key(destination);
             // At the limit of COUNT, other servers may choose other members among equally distant ones.
             let is_limited = count == Some(result.len());
-            // Redis has no BYPOLYGON.
-            let is_portable =
-                !is_limited && !by_polygon && decimal::all_portable(args, form.source() + 1);
-            let replayable = Replayable::portable_if(is_portable);
+            let is_portable = !is_limited && decimal::all_portable(args, form.source() + 1);
+            let replayable = match by_polygon {
+                // Redis has no BYPOLYGON, and a replay would miss members as Valkey does.
+                true => Replayable::Never,
+                false => Replayable::portable_if(is_portable),
+            };
             let result = Some(result).filter(|zset| !zset.is_empty());
             reply.count(result.as_ref().map_or(0, Zset::len));
             store(shards, args, &destination, result, event, replayable);

@@ -213,6 +213,34 @@ impl Area {
             north: latitudes().fold(-LATITUDE_MAX, f64::max),
         }
     }
+
+    /// The scores of the cells of this size that overlap the area. `None` if there are more than three cells in either direction.
+    fn covering_ranges(&self, steps: u32) -> Option<ScoreRanges> {
+        let corner = |longitude, latitude| {
+            let point = Point {
+                longitude,
+                latitude,
+            };
+            Cell::around(point, WEB, steps)
+        };
+        let first = corner(self.west, self.south);
+        let last = corner(self.east, self.north);
+        if last.longitude - first.longitude > 2 || last.latitude - first.latitude > 2 {
+            return None;
+        }
+        let mut ranges = ScoreRanges::new();
+        for longitude in first.longitude..=last.longitude {
+            for latitude in first.latitude..=last.latitude {
+                let cell = Cell {
+                    longitude,
+                    latitude,
+                    steps,
+                };
+                ranges.push(cell.scores());
+            }
+        }
+        Some(ranges)
+    }
 }
 
 impl Cell {
@@ -500,6 +528,23 @@ impl<'a> Shape<'a> {
             }
         }
         ranges
+    }
+
+    /// Like [`Shape::score_ranges`], but complete for every polygon. The cells around the center, which Valkey searches, miss
+    /// parts of a polygon that spans a large part of the globe. They are kept if they suffice, so that results have Valkey's order.
+    pub fn complete_score_ranges(&self) -> ScoreRanges {
+        let around_center = self.score_ranges();
+        let Extent::Polygon(vertices) = self.extent else {
+            return around_center;
+        };
+        let bounds = Area::around(vertices);
+        let covers = || (1..=STEPS_MAX).filter_map(|steps| bounds.covering_ranges(steps));
+        if covers().any(|cover| cover.iter().all(|range| around_center.contains(range))) {
+            return around_center;
+        }
+        covers()
+            .next_back()
+            .expect("the largest cells cover every area")
     }
 
     /// How many times both coordinates are halved so that nine cells cover the area.
