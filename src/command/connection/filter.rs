@@ -170,10 +170,11 @@ fn has_property(client: &Client, facts: &ConnectionFacts, property: &ClientPrope
             .peer
             .rsplit_once(':')
             .is_some_and(|(host, _)| host.trim_matches(['[', ']']).as_bytes() == ip),
-        ClientProperty::User(name) => client.user.name() == &name[..],
-        ClientProperty::Name(name) => client.name[..] == name[..],
-        ClientProperty::LibraryName(name) => client.lib_name[..] == name[..],
-        ClientProperty::LibraryVersion(version) => client.lib_version[..] == version[..],
+        // As in Redis, the link to the primary belongs to no user.
+        ClientProperty::User(name) => !client.primary && client.user.name() == &name[..],
+        ClientProperty::Name(name) => is_set_to(&client.name, name),
+        ClientProperty::LibraryName(name) => is_set_to(&client.lib_name, name),
+        ClientProperty::LibraryVersion(version) => is_set_to(&client.lib_version, version),
         ClientProperty::Db(db) => client.db == *db,
         ClientProperty::Flags(letters) => {
             let flags = flags(client, facts);
@@ -182,4 +183,9 @@ fn has_property(client: &Client, facts: &ConnectionFacts, property: &ClientPrope
         ClientProperty::Capabilities(letters) => letters.is_empty() || client.redirects,
         ClientProperty::IdleSince(time_ms) => client.active_ms <= *time_ms,
     }
+}
+
+/// Whether a client's attribute has the wanted value. An empty attribute is not set, so an empty filter must not select the client.
+fn is_set_to(attribute: &[u8], wanted: &[u8]) -> bool {
+    !attribute.is_empty() && attribute == wanted
 }

@@ -69,6 +69,24 @@ def test_a_polygon_finds_the_same_members_as_in_valkey(both, seed, vertices):
     assert len(both("ZRANGE", "inside", 0, -1, "WITHSCORES")) == 2 * len(found)
 
 
+def test_a_polygon_of_any_size_finds_all_of_its_members_also_after_a_restart(servers, seed):
+    """Valkey misses members of very wide polygons, so a model decides. The corners lie between the rows and columns of the members."""
+    draw = random.Random(seed)
+    places = [(longitude + 0.5, latitude + 0.5) for longitude in range(-180, 180, 4) for latitude in range(-84, 84, 4)]
+    rectangles = [(-180, 180, -85, 85), *((*sorted(draw.sample(range(-180, 181), 2)), *sorted(draw.sample(range(-85, 86), 2))) for _ in range(60))]
+    with servers.slotwise("--appendonly", "yes", "--enable-debug-command", "yes") as server, server.client() as client:
+        client.must("GEOADD", "places", *(word for number, place in enumerate(places) for word in (*place, number)))
+        counts = []
+        for west, east, south, north in rectangles:
+            polygon = ["BYPOLYGON", 4, west, south, east, south, east, north, west, north]
+            expected = [number for number, (longitude, latitude) in enumerate(places) if west < longitude < east and south < latitude < north]
+            assert sorted(map(int, client.must("GEOSEARCH", "places", *polygon))) == expected, polygon
+            client.must("GEOSEARCHSTORE", f"inside{len(counts)}", "places", *polygon)
+            counts.append(len(expected))
+        client.must("DEBUG", "LOADAOF")
+        assert [client.must("ZCARD", f"inside{number}") for number in range(len(counts))] == counts
+
+
 @pytest.mark.parametrize("options", [
     "BYPOLYGON 2 1 1 2 2", "BYPOLYGON 4 1 1 2 2 3 1", "BYPOLYGON x 1 1 2 2 3 1", "BYPOLYGON 3 1 1 2 2 3 99",
     "FROMLONLAT 1 1 BYPOLYGON 3 1 1 2 2 3 1", "BYPOLYGON 3 1 1 2 2 3 1 FROMMEMBER none", "BYPOLYGON 3 1 1 2 2 3 1 BYRADIUS 1 km",
@@ -102,6 +120,19 @@ def test_client_kill_closes_the_caller_only_if_it_passes_every_filter(run, clien
     assert run("CLIENT KILL NAME other SKIPME no") == 0
     assert run("CLIENT KILL NAME caller SKIPME no") == 1
     wait_until(lambda: is_closed(client), 10, "the connection to close")
+
+
+def test_client_kill_with_an_empty_value_closes_no_unnamed_client(server, client):
+    with server.client() as unnamed:
+        unnamed.must("PING")
+        assert [client.must("CLIENT", "KILL", option, "") for option in ("NAME", "LIB-NAME", "LIB-VER")] == [0, 0, 0]
+
+
+def test_client_kill_by_user_spares_the_link_to_the_primary(servers, client):
+    with servers.slotwise("--repl-diskless-sync-delay", "0") as primary:
+        client.must("REPLICAOF", "127.0.0.1", primary.port)
+        wait_until(lambda: client.must("CLIENT", "LIST", "TYPE", "master"), 30, "the link to the primary")
+        assert client.must("CLIENT", "KILL", "USER", "default") == 0
 
 
 def test_hello_has_the_availability_zone_if_one_is_set(run):
