@@ -453,7 +453,7 @@ mod tests {
             String::from_utf8(next.send).unwrap(),
             "*3\r\n$8\r\nREPLCONF\r\n$14\r\nlistening-port\r\n$5\r\n22010\r\n\
              *9\r\n$8\r\nREPLCONF\r\n$4\r\ncapa\r\n$3\r\neof\r\n$4\r\ncapa\r\n$6\r\npsync2\r\n$4\r\ncapa\r\n$7\r\nflows:0\r\n$4\r\ncapa\r\n$8\r\nidentify\r\n\
-             *3\r\n$8\r\nREPLCONF\r\n$7\r\nversion\r\n$5\r\n9.1.0\r\n"
+             *3\r\n$8\r\nREPLCONF\r\n$7\r\nversion\r\n$5\r\n9.2.0\r\n"
         );
         assert_eq!(handshake.on_line(b"+OK").unwrap(), Next::WAIT);
         assert_eq!(handshake.on_line(b"+OK").unwrap(), Next::WAIT);

@@ -205,14 +205,15 @@ fn rename_key(
 }
 
 fn move_key(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    if shard.config.cluster_enabled {
-        return Err(ErrorReply::CLUSTER_MOVE);
-    }
     let replace = match args.len() {
         3 => false,
         4 if args.is(3, "REPLACE") => true,
-        _ => return Err(ErrorReply::SYNTAX),
+        // This is the error of Redis, which has no option here.
+        _ => return Err(ErrorReply::wrong_arity("move")),
     };
+    if shard.config.cluster_enabled {
+        return Err(ErrorReply::CLUSTER_MOVE);
+    }
     let (from, key) = (args.db(), args.key(1));
     let to = database(shard, args.get(2))?;
     if from == to {

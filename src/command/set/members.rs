@@ -144,7 +144,8 @@ fn sismember(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Resul
     let reply_for_missing_key = match args.len() {
         3 => 0,
         4 if args.is(3, "XX") => -1,
-        _ => return Err(ErrorReply::SYNTAX),
+        // This is the error of Redis, which has no option here.
+        _ => return Err(ErrorReply::wrong_arity("sismember")),
     };
     match shard.read_as::<Set>(&args.caller, &args.key(1))? {
         Some(set) => reply.integer(set.contains(args.get(2)).into()),

@@ -356,9 +356,10 @@ fn types_that_only_other_servers_have_are_refused_by_name() {
         "unknown encoding 4 within a value at offset 5"
     );
     assert!(refused("06 00 0161", 15).contains("'pre-release module'"));
+    assert!(refused("17 01 0161", 81).contains("'Path Hash'"));
     assert_eq!(
-        refused("17 01 0161", 80),
-        "unknown value type 23 at offset 1"
+        refused("18 01 0161", 81),
+        "unknown value type 24 at offset 1"
     );
     assert!(refused("16 01 8180000000000000 00 0161 0162", 12).contains("invalid expiry time"));
     let row = refused("17 0d 0d0000000300 0101 0201 8161 02ff", 12);
@@ -371,7 +372,8 @@ fn types_that_only_other_servers_have_are_refused_by_name() {
         ("REDIS0016", false),
         ("REDIS0080", false),
         ("VALKEY080", true),
-        ("VALKEY081", false),
+        ("VALKEY081", true),
+        ("VALKEY082", false),
         ("VALKEY011", false),
     ] {
         let file = [head.as_bytes(), b"\xff\0\0\0\0\0\0\0\0"].concat();

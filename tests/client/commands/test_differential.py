@@ -89,6 +89,8 @@ HINTED_TWINS = {(b"listpack", b"skiplist"), (b"listpack", b"hashtable"), (b"ints
                 (b"hashtable", b"intset"), (b"skiplist", b"listpack")}
 # Commands that 7.2 or Valkey takes with a number of words for which 7.0 has another error: not sent so.
 NEWER_WORDS = {("ZRANK", 3), ("ZREVRANK", 3), ("BITCOUNT", 2)}
+# These have the same error, but since Valkey's options it comes at EXEC instead of when the command is queued.
+NEWER_WORDS |= {("MOVE", 3), ("SISMEMBER", 3)}
 # An extra argument would become the timeout of these, and 0 means for ever.
 TIMEOUT_LAST = {"BLPOP", "BRPOP", "BZPOPMIN", "BZPOPMAX"}
 BLOCKING = TIMEOUT_LAST | {"BLMPOP", "BZMPOP", "BLMOVE", "BRPOPLPUSH"}

@@ -509,6 +509,10 @@ ACL LOG
 ACL SAVE
 ACL LOAD
 ACL DELUSER someone
+ACL SETROLE reader +get ~*
+ACL GETROLE reader
+ACL ROLES
+ACL DELROLE reader
 EVAL "return redis.call('GET', KEYS[1])" 1 d
 EVAL_RO "return redis.call('GET', KEYS[1])" 1 d
 SCRIPT HELP

@@ -145,7 +145,7 @@ def test_move_can_replace_the_destination_also_in_the_aof(servers):
     with servers.slotwise("--appendonly", "yes", "--enable-debug-command", "yes") as server, server.client() as client:
         script = [
             ("SELECT 1", b"OK"), ("RPUSH key old", 1), ("SET kept 1", b"OK"), ("SELECT 0", b"OK"), ("SET key new EX 1000", b"OK"),
-            ("SET free 1", b"OK"), ("MOVE key 1", 0), ("MOVE key 1 OVER", SYNTAX_ERROR), ("MOVE key 1 REPLACE", 1), ("MOVE free 1 replace", 1),
+            ("SET free 1", b"OK"), ("MOVE key 1", 0), ("MOVE key 1 REPLACE", 1), ("MOVE free 1 replace", 1),
             ("MOVE kept 1 REPLACE", 0), ("DEBUG LOADAOF", b"OK"), ("DBSIZE", 0), ("SELECT 1", b"OK"),
             ("MGET key free kept", [b"new", b"1", b"1"]), ("PERSIST key", 1),
         ]
@@ -155,8 +155,13 @@ def test_move_can_replace_the_destination_also_in_the_aof(servers):
 
 def test_sismember_with_xx_tells_a_missing_key_from_a_missing_member(run):
     run("SADD set member")
-    lines = ["set member XX", "set other xx", "none member XX", "none member", "set member YY", "set member XX XX"]
-    assert [run(f"SISMEMBER {line}") for line in lines] == [1, 0, -1, 0, SYNTAX_ERROR, SYNTAX_ERROR]
+    lines = ["set member XX", "set other xx", "none member XX", "none member"]
+    assert [run(f"SISMEMBER {line}") for line in lines] == [1, 0, -1, 0]
+
+
+@pytest.mark.parametrize("line", ["move key 1 OVER", "move key 1 REPLACE REPLACE", "sismember set a b", "sismember set a XX XX"])
+def test_an_argument_that_is_no_option_gets_the_error_of_redis(run, line):
+    assert run(line) == b"ERR wrong number of arguments for '%s' command" % line.split()[0].encode()
 
 
 @pytest.mark.parametrize(("resp", "null"), [(2, b"*-1\r\n"), (3, b"_\r\n")])
