@@ -27,7 +27,7 @@ static THREAD: LazyLock<Pool> =
 pub(super) fn purge_if_due(maxmemory: u64, now_ms: i64) {
     let claim = |due_ms| (due_ms <= now_ms).then_some(i64::MAX);
     // Resident memory is not simulated.
-    if cfg!(test) || maxmemory == 0 || DUE_MS.fetch_update(Relaxed, Relaxed, claim).is_err() {
+    if cfg!(test) || maxmemory == 0 || DUE_MS.try_update(Relaxed, Relaxed, claim).is_err() {
         return;
     }
     THREAD.submit(move || {

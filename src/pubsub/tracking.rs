@@ -248,7 +248,7 @@ impl Tracking {
             // Claims a batch of the excess atomically, so that shards evicting concurrently stop exactly at the limit.
             let most = self.published.min(self.slack + 1);
             let claim = |total: u64| (total > limit).then(|| total - most.min(total - limit));
-            let total = self.total.fetch_update(Relaxed, Relaxed, claim).ok()?;
+            let total = self.total.try_update(Relaxed, Relaxed, claim).ok()?;
             self.published -= most.min(total - limit);
         }
         let readers = self.remove(&key).expect("the key was drawn from the table");

@@ -57,7 +57,7 @@ thread_local! {
 /// Reserves the next block for a run.
 fn reserve(previous: Option<Draws>) -> Draws {
     let (Ok(state) | Err(state)) =
-        SHARED.fetch_update(Relaxed, Relaxed, |state| Some(ONE_BLOCK.apply(state)));
+        SHARED.try_update(Relaxed, Relaxed, |state| Some(ONE_BLOCK.apply(state)));
     let adjacent = previous.filter(|previous| previous.end == state);
     Draws {
         state,

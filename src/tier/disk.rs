@@ -277,7 +277,7 @@ impl Disk {
         let added = |promised| {
             (promised == 0 || promised + bytes <= room as i64).then_some(promised + bytes)
         };
-        self.promised.fetch_update(Relaxed, Relaxed, added).is_ok()
+        self.promised.try_update(Relaxed, Relaxed, added).is_ok()
     }
 
     /// The index of a free segment, and a number that distinguishes this use of it.

@@ -94,13 +94,13 @@ impl Tiers {
             .store(self.stats.sum(Tier::Disk, Stat::StoredBytes), Relaxed);
         let changed =
             |word: u64| ((word >> 32) as u32 == shortage).then(|| word.wrapping_add_signed(change));
-        _ = self.exhausted.fetch_update(Relaxed, Relaxed, changed);
+        _ = self.exhausted.try_update(Relaxed, Relaxed, changed);
     }
 
     /// There is enough memory, so in the next shortage all shards try again.
     pub fn end_shortage(&self) {
         let next = |word: u64| (word as u32 > 0).then(|| ((word >> 32) + 1) << 32);
-        _ = self.exhausted.fetch_update(Relaxed, Relaxed, next);
+        _ = self.exhausted.try_update(Relaxed, Relaxed, next);
     }
 }
 

@@ -372,7 +372,7 @@ impl Transaction {
         let all = self.participants.len();
         let given_up = |arrived: usize| (arrived != all).then_some(arrived | GIVEN_UP);
         self.arrived
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, given_up)
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, given_up)
             .is_ok()
     }
 

@@ -333,7 +333,7 @@ impl Transfer {
         {
             let bytes = key_bytes() as u64;
             if budget
-                .fetch_update(Relaxed, Relaxed, |left| {
+                .try_update(Relaxed, Relaxed, |left| {
                     (COPIES * bytes <= left).then(|| left - bytes)
                 })
                 .is_err()

@@ -95,7 +95,7 @@ impl Rewrites {
 
     pub(super) fn leave_running_state(&self) {
         let next = |state| Some(if state == REPEATING { SCHEDULED } else { IDLE });
-        let _ = self.state.fetch_update(Release, Relaxed, next); // `next` accepts every state
+        let _ = self.state.try_update(Release, Relaxed, next); // `next` accepts every state
     }
 
     /// Whether a rewrite is running, or begins at once.

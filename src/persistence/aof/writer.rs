@@ -421,7 +421,7 @@ mod tests {
                 .unwrap()
                 .extend_from_slice(&bytes[..portion]);
             let fails = |left: usize| left.checked_sub(1);
-            match self.failures.fetch_update(SeqCst, SeqCst, fails) {
+            match self.failures.try_update(SeqCst, SeqCst, fails) {
                 Ok(_) => Err(io::Error::from_raw_os_error(28)),
                 Err(_) => Ok(portion),
             }
