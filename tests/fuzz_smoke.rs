@@ -209,11 +209,11 @@ fn time_series_values() {
 
 #[test]
 fn probabilistic_values_and_headers() {
-    use slotwise::base::budget::Budget;
-    use slotwise::keyspace::Downcast;
-    use slotwise::persistence::rdb::dump;
-    use slotwise::structures::entry::Payload;
-    use slotwise::structures::sketch::{Bloom, CountMin, Cuckoo, TDigest, TopK};
+    use slotwise_foundation::base::budget::Budget;
+    use slotwise_foundation::structures::entry::Payload;
+    use slotwise_probabilistic::{Bloom, CountMin, Cuckoo, TDigest, TopK};
+    use slotwise_store::keyspace::Downcast;
+    use slotwise_store::persistence::rdb::dump;
 
     let mut bloom = Bloom::new(4, 0.1, 2, true).unwrap();
     let mut cuckoo = Cuckoo::new(4, 2, 5, 2).unwrap();
@@ -267,15 +267,16 @@ fn aggregation_pipelines_and_expressions() {
 
 #[test]
 fn suggestion_dictionaries() {
-    use slotwise::keyspace::Downcast;
-    use slotwise::structures::entry::Payload;
-    use slotwise::structures::suggestions::{Suggestion, Suggestions};
+    use slotwise_foundation::structures::entry::Payload;
+    use slotwise_search::suggestions::{Suggestion, Suggestions};
+    use slotwise_store::keyspace::Downcast;
 
     let mut dictionary = Suggestions::default();
     for text in ["tea", "Team", "t\u{e9}"] {
         dictionary.insert(Suggestion::new(text.as_bytes(), 2.0, b"p"));
     }
-    let payload = slotwise::persistence::rdb::dump(&Payload::Boxed(&dictionary.into_value()), true);
+    let payload =
+        slotwise_store::persistence::rdb::dump(&Payload::Boxed(&dictionary.into_value()), true);
     smoke(
         targets::structures::sketch,
         2000,
@@ -337,7 +338,7 @@ fn lossless_messages_and_files() {
         b"a:1 b:1 c:1",
         &[b'a'; 40],
     ];
-    let greeting = slotwise::resp::encode_command(&words);
+    let greeting = slotwise_foundation::resp::encode_command(&words);
     let seeds = [
         &file[..file.len() - 8],
         &greeting,
@@ -415,10 +416,10 @@ fn vector_filters() {
 
 #[test]
 fn vector_set_payloads() {
-    use slotwise::keyspace::Downcast;
-    use slotwise::persistence::rdb::dump;
-    use slotwise::structures::entry::Payload;
-    use slotwise::structures::vector::set::{Projection, Quantization, Shape, VectorSet};
+    use slotwise_foundation::structures::entry::Payload;
+    use slotwise_store::keyspace::Downcast;
+    use slotwise_store::persistence::rdb::dump;
+    use slotwise_vector::set::{Projection, Quantization, Shape, VectorSet};
 
     let seeds = [Quantization::F32, Quantization::Int8, Quantization::Bits].map(|quantization| {
         let projection = Some(Projection::new(3, 2));

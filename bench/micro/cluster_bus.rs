@@ -11,15 +11,16 @@
 use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
-use slotwise::base::slot::{SLOTS, Slot};
-use slotwise::base::sys::thread_cpu_ns;
-use slotwise::cluster::address::{Address, IpText};
-use slotwise::cluster::node_id::NodeId;
-use slotwise::cluster::nodes_conf::{NodeLine, NodesConf};
-use slotwise::cluster::{Action, Cluster, LinkId, NodeFlags, Observed, Settings, SlotSet};
+use slotwise_cluster::address::{Address, IpText};
+use slotwise_cluster::node_id::NodeId;
+use slotwise_cluster::nodes_conf::{NodeLine, NodesConf};
+use slotwise_cluster::{Action, Cluster, LinkId, NodeFlags, Observed, Settings, SlotSet};
+use slotwise_foundation::base::slot::{SLOTS, Slot};
+use slotwise_foundation::base::sys::thread_cpu_ns;
 
 #[global_allocator]
-static ALLOCATOR: slotwise::base::allocator::Jemalloc = slotwise::base::allocator::Jemalloc;
+static ALLOCATOR: slotwise_foundation::base::allocator::Jemalloc =
+    slotwise_foundation::base::allocator::Jemalloc;
 
 const START_MS: i64 = 1_700_000_000_000;
 const BUS_PORT: u16 = 16379;

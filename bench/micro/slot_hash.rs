@@ -5,8 +5,8 @@
 
 use std::hint::black_box;
 
-use slotwise::base::slot::{SLOTS, Slot, hash_tag, key_slot};
-use slotwise::base::sys::thread_cpu_ns;
+use slotwise_foundation::base::slot::{SLOTS, Slot, hash_tag, key_slot};
+use slotwise_foundation::base::sys::thread_cpu_ns;
 
 const KEYS: usize = 1000;
 const PASSES: usize = 1000;

@@ -9,11 +9,12 @@ use std::hint::black_box;
 use std::time::Instant;
 
 use hashbrown::HashTable;
-use slotwise::structures::table::{Element, Table};
+use slotwise_foundation::structures::table::{Element, Table};
 use tikv_jemalloc_ctl::{epoch, stats};
 
 #[global_allocator]
-static ALLOCATOR: slotwise::base::allocator::Jemalloc = slotwise::base::allocator::Jemalloc;
+static ALLOCATOR: slotwise_foundation::base::allocator::Jemalloc =
+    slotwise_foundation::base::allocator::Jemalloc;
 
 const SLOTS: usize = 16384;
 const BATCH: usize = 16;

@@ -11,16 +11,17 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
-use slotwise::backup::{self, Access, Address, Progress, RestoreOptions, Settings};
-use slotwise::base::program::{self, errln, outln};
-use slotwise::config::Config;
-use slotwise::persistence::compression::Compression;
-use slotwise::persistence::streams::is_stream;
-use slotwise::recovery::export::{self, Names, Written};
-use slotwise::recovery::history::{self, Filter, Point};
-use slotwise::recovery::{check, inspect};
-use slotwise::resp::uri::Uri;
-use slotwise::{server, tls};
+use slotwise::startup as server;
+use slotwise_foundation::base::program::{self, errln, outln};
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::uri::Uri;
+use slotwise_io::tls;
+use slotwise_recovery::backup::{self, Access, Address, Progress, RestoreOptions, Settings};
+use slotwise_recovery::export::{self, Names, Written};
+use slotwise_recovery::history::{self, Filter, Point};
+use slotwise_recovery::{check, inspect};
+use slotwise_store::persistence::compression::Compression;
+use slotwise_store::persistence::streams::is_stream;
 
 #[global_allocator]
 static ALLOCATOR: backup::ReportingAllocator = backup::ReportingAllocator;
@@ -297,7 +298,7 @@ fn run() -> ExitCode {
     backup::warn_near_memory_limit();
     if let Some(Err(text)) = matches
         .get_one::<PathBuf>("tier-dir")
-        .map(|it| slotwise::recovery::tool::use_tier_dir(it))
+        .map(|it| slotwise_recovery::tool::use_tier_dir(it))
     {
         errln!("{text}");
         return ExitCode::FAILURE;

@@ -3,11 +3,11 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use crate::base::sys;
-use crate::remote::{Address, Client};
-use crate::resp::encode_command;
-use crate::resp::value::Value;
-use crate::tls::{self, Stream};
+use slotwise_foundation::base::sys;
+use slotwise_foundation::resp::encode_command;
+use slotwise_foundation::resp::value::Value;
+use slotwise_io::remote::{Address, Client};
+use slotwise_io::tls::{self, Stream};
 
 use super::options::Options;
 

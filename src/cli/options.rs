@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
-use crate::config::Config;
-use crate::resp::uri::Uri;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::uri::Uri;
 
 /// Commands after which the server sends something other than one RESP2 reply.
 const STREAMING: &[&str] = &[

@@ -2,8 +2,8 @@
 
 use std::fmt::Write;
 
-use crate::base::words::quote;
-use crate::resp::value::Value;
+use slotwise_foundation::base::words::quote;
+use slotwise_foundation::resp::value::Value;
 
 /// Appends a reply without quoting, one array element per line.
 pub(super) fn raw(value: &Value, out: &mut Vec<u8>) {

@@ -4,8 +4,8 @@ use std::ffi::OsString;
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
-use crate::base::program::errln;
-use crate::resp::value::Value;
+use slotwise_foundation::base::program::errln;
+use slotwise_foundation::resp::value::Value;
 
 use super::connection::{Connection, reason};
 use super::options::{self, Invocation, Options};

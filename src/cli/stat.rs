@@ -3,8 +3,8 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use crate::observe::info::human;
-use crate::resp::value::Value;
+use slotwise_foundation::resp::value::Value;
+use slotwise_shard::observe::info::human;
 
 const HEADING: &str = "  requests/s    hits  clients       keys      memory       in/s      out/s  expired  evicted   errors";
 

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use crate::resp::request::Caller;
+use slotwise_foundation::resp::request::Caller;
 
 /// Bytes that the wire has for an address as text, its end included.
 pub const IP_BYTES: usize = 46;

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use crate::base::random::Random;
+use slotwise_foundation::base::random::Random;
 
 /// Length of a node's name, of a shard id too.
 pub const NODE_ID_BYTES: usize = 40;

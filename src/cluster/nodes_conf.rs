@@ -23,8 +23,8 @@ use super::migration::wire::{parse_ranges_text, ranges_text};
 use super::node_id::NodeId;
 use super::rebalance::message::WEIGHT_MAX;
 use super::slots::SlotSet;
-use crate::base::slot::{SLOTS, Slot};
-use crate::base::words;
+use slotwise_foundation::base::slot::{SLOTS, Slot};
+use slotwise_foundation::base::words;
 
 /// The bus port is the client port plus this when the file does not have it.
 const BUS_PORT_OFFSET: u16 = 10000;

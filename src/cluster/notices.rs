@@ -9,8 +9,8 @@ use std::collections::HashSet;
 use super::address::Transport;
 use super::slot_map::{MapNode, SlotMap};
 use super::{NodeId, SlotSet};
-use crate::base::slot::Slot;
-use crate::resp::Reply;
+use slotwise_foundation::base::slot::Slot;
+use slotwise_foundation::resp::Reply;
 
 /// A notice names at most this many ranges, about 12 KB. Clients learn of further ones from MOVED or CLUSTER SLOTS.
 const RANGES_MAX: usize = 1024;

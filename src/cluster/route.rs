@@ -6,8 +6,8 @@
 
 use super::address::Transport;
 use super::slot_map::{MapNode, SlotMap};
-use crate::base::slot::{Slot, key_slot};
-use crate::resp::ErrorReply;
+use slotwise_foundation::base::slot::{Slot, key_slot};
+use slotwise_foundation::resp::ErrorReply;
 
 /// What routing depends on, from the command's declaration and the connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use super::address::{ClientAddress, IpText};
 use super::slot_map::Endpoint;
 use super::standalone::GroupSettings;
-use crate::config::RebalanceMode;
+use slotwise_foundation::config::RebalanceMode;
 
 /// Upper bound of all times in directives, in milliseconds: 34 years. Sums and small multiples of it stay within 64 bits.
 const TIME_MAX_MS: i64 = 1 << 40;

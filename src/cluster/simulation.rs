@@ -22,4 +22,4 @@ mod scenarios;
 mod world;
 
 #[cfg(test)]
-pub(super) use crate::base::seeds::{Seed, seeds};
+pub(super) use slotwise_foundation::base::seeds::{Seed, seeds};

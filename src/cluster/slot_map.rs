@@ -8,8 +8,8 @@ use super::address::{Address, ClientAddress, Transport};
 use super::members::{Access, Member};
 use super::node_id::NodeId;
 use super::slots::SlotSet;
-use crate::base::slot::{SLOTS, Slot};
-use crate::resp::ErrorReply;
+use slotwise_foundation::base::slot::{SLOTS, Slot};
+use slotwise_foundation::resp::ErrorReply;
 
 /// The entry of a slot without an owner.
 const NOBODY: u16 = u16::MAX;

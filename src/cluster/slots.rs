@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use crate::base::slot::{SLOTS, Slot};
+use slotwise_foundation::base::slot::{SLOTS, Slot};
 
 /// Bytes of a set on the wire.
 pub const SLOT_SET_BYTES: usize = SLOTS / 8;

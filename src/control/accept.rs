@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 
 use socket2::{SockAddr, Socket};
 
-use crate::acl::Users;
-use crate::base::seldom::Seldom;
-use crate::config::Config;
-use crate::mesh::message::{Accepted, CoreMessage};
-use crate::mesh::sync::lock;
-use crate::ring::Completion;
+use slotwise_foundation::base::seldom::Seldom;
+use slotwise_foundation::config::Config;
+use slotwise_io::ring::Completion;
+use slotwise_shard::acl::Users;
+use slotwise_shard::mesh::message::{Accepted, CoreMessage};
+use slotwise_shard::mesh::sync::lock;
 
 use super::balance::Balance;
 use super::context::Context;

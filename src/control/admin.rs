@@ -3,9 +3,9 @@
 use std::collections::VecDeque;
 use std::path::PathBuf;
 
-use crate::base::pool::{Pending, Pool};
-use crate::config::Config;
-use crate::mesh::message::{CoreAnswer, CoreMessage};
+use slotwise_foundation::base::pool::{Pending, Pool};
+use slotwise_foundation::config::Config;
+use slotwise_shard::mesh::message::{CoreAnswer, CoreMessage};
 
 use super::context::Context;
 use super::core::Control;

@@ -11,11 +11,11 @@ mod rule;
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::clock::steady_ms;
-use crate::base::pool::Pending;
-use crate::base::{control_group, niced, sys};
-use crate::mesh::message::CoreMessage;
-use crate::observe::{Observatory, Path, PathTotals};
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_foundation::base::pool::Pending;
+use slotwise_foundation::base::{control_group, niced, sys};
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::observe::{Observatory, Path, PathTotals};
 
 use super::context::Context;
 use rule::{Load, Rule};

@@ -4,15 +4,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::base::{allocator, sys};
-use crate::cluster::address::IpText;
-use crate::config::{Changed, Config, SetContext, SetError};
-use crate::mesh::message::{CoreAnswer, CoreAsk};
-use crate::observe::Observatory;
-use crate::persistence::aof::manifest::Durability;
-use crate::persistence::aof::rewrite::durability;
-use crate::persistence::aof::set;
-use crate::resp::ErrorReply;
+use slotwise_cluster::address::IpText;
+use slotwise_foundation::base::{allocator, sys};
+use slotwise_foundation::config::{Changed, Config, SetContext, SetError};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_shard::mesh::message::{CoreAnswer, CoreAsk};
+use slotwise_shard::observe::Observatory;
+use slotwise_store::persistence::aof::manifest::Durability;
+use slotwise_store::persistence::aof::rewrite::durability;
+use slotwise_store::persistence::aof::set;
 
 use super::admin::Admin;
 use super::context::Context;
@@ -260,7 +260,7 @@ pub(super) fn rewrite_config(cx: &Context, admin: &Admin, asker: Asker, all: boo
         };
         // Before the file names the new `dir`: the next start reads only what it finds there.
         let has_moved = relocate_aof(&observatory, &config).map_err(|error| failed(&error))?;
-        let text = crate::config::rewrite(&old, &config, &users, all);
+        let text = slotwise_foundation::config::rewrite(&old, &config, &users, all);
         sys::replace_file(&path, &text).map_err(|error| failed(&error))?;
         if has_moved {
             let status = &observatory.snapshots;

@@ -6,20 +6,20 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 
-use crate::acl::Users;
-use crate::base::clock::steady_ms;
-use crate::base::pool::Pool;
-use crate::base::random::Random;
-use crate::base::sys;
-use crate::config::Config;
-use crate::engine::SharedLinks;
-use crate::mesh::control_message::ControlMessage;
-use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
-use crate::mesh::sync::lock;
-use crate::observe::{CoreCounters, Observatory};
-use crate::replication::Replid;
-use crate::ring::Ring;
-use crate::tls::Handshakes;
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_foundation::base::pool::Pool;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::sys;
+use slotwise_foundation::config::Config;
+use slotwise_io::ring::Ring;
+use slotwise_io::tls::Handshakes;
+use slotwise_shard::acl::Users;
+use slotwise_shard::mesh::control_message::ControlMessage;
+use slotwise_shard::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
+use slotwise_shard::mesh::sync::lock;
+use slotwise_shard::observe::{CoreCounters, Observatory};
+use slotwise_shard::replication::Replid;
+use slotwise_shard::transaction::SharedLinks;
 
 use super::listen::Hosts;
 use super::oom::OomScore;
@@ -336,7 +336,7 @@ impl Context {
         }
         let current = self.observatory.snapshots.position.current().id;
         let date = current.and_then(|id| Replid::parse(&id)?.date());
-        let now_ms = crate::base::clock::unix_ms().max(1) as u64;
+        let now_ms = slotwise_foundation::base::clock::unix_ms().max(1) as u64;
         Replid::dated(&mut self.random, now_ms.max(date.unwrap_or(0) + 1))
     }
 

@@ -6,12 +6,12 @@
 
 use std::sync::LazyLock;
 
-use crate::base::sys;
-use crate::config::{AppendFsync, Config, SetContext, SnapshotFiles};
-use crate::mesh::Probes;
-use crate::ring::{Backend, Ring};
-use crate::tls::Handshakes;
 use crate::web;
+use slotwise_foundation::base::sys;
+use slotwise_foundation::config::{AppendFsync, Config, SetContext, SnapshotFiles};
+use slotwise_io::ring::{Backend, Ring};
+use slotwise_io::tls::Handshakes;
+use slotwise_shard::mesh::Probes;
 
 /// Required for brief uses and the first links: reading /proc, rewriting a configuration file, resolving a name, refusing a client,
 /// the link to a primary, a metrics scrape.

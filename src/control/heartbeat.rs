@@ -9,7 +9,7 @@
 //! behind a broken cable. The other nodes fail it over. Before that its other shards, which still run, stop serving,
 //! since the node is without contact to the majority. When the core turns again the node returns to the cluster.
 
-use crate::base::clock::steady_ms;
+use slotwise_foundation::base::clock::steady_ms;
 
 use super::context::Context;
 use super::core::CRON;

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use socket2::{Domain, SockAddr, Socket, Type};
 
-use crate::base::sys;
-use crate::config::Config;
+use slotwise_foundation::base::sys;
+use slotwise_foundation::config::Config;
 
 use super::context::Context;
 
@@ -323,7 +323,7 @@ impl Acceptor {
         for &place in places {
             if let Some(listener) = self.listeners[place].take() {
                 // The accept in the ring holds the socket for a while. The shutdown frees its address at once.
-                crate::base::sys::shutdown_socket(listener.fd.as_raw_fd());
+                slotwise_foundation::base::sys::shutdown_socket(listener.fd.as_raw_fd());
                 let fd = listener.fd.as_raw_fd();
                 cx.ring.cancel_accept(fd, place as u64);
                 addresses.extend(listener.address);
@@ -418,7 +418,7 @@ fn unix(path: &Path, config: &Config) -> io::Result<Listener> {
     socket.bind(&SockAddr::unix(path)?)?;
     socket.listen(config.tcp_backlog)?;
     if !config.unixsocketgroup.is_empty() {
-        let group = crate::base::sys::group_id(&config.unixsocketgroup)?;
+        let group = slotwise_foundation::base::sys::group_id(&config.unixsocketgroup)?;
         std::os::unix::fs::chown(path, None, Some(group))?;
     }
     if config.unixsocketperm != 0 {

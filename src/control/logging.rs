@@ -13,10 +13,12 @@ use log::{Level, LevelFilter, Log, Metadata, Record};
 
 use syslog::{Facility, Formatter3164, LoggerBackend};
 
-use crate::base::fault;
-use crate::base::pool::Pool;
-use crate::config::{Config, LogFormat, LogLevel, LogTimestampFormat, SyslogFacility};
-use crate::observe::local_time;
+use slotwise_foundation::base::fault;
+use slotwise_foundation::base::pool::Pool;
+use slotwise_foundation::config::{
+    Config, LogFormat, LogLevel, LogTimestampFormat, SyslogFacility,
+};
+use slotwise_shard::observe::local_time;
 
 /// How often the file's name is looked up again: a rotated log is followed within this time.
 const REOPEN: Duration = Duration::from_secs(1);

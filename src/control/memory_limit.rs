@@ -7,12 +7,12 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::clock::steady_ms;
-use crate::base::pool::Pending;
-use crate::base::{budget, control_group, system};
-use crate::config::Config;
-use crate::mesh::message::CoreAsk;
-use crate::observe::Observatory;
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_foundation::base::pool::Pending;
+use slotwise_foundation::base::{budget, control_group, system};
+use slotwise_foundation::config::Config;
+use slotwise_shard::mesh::message::CoreAsk;
+use slotwise_shard::observe::Observatory;
 
 use super::context::Context;
 

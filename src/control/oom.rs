@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::config::{Config, OomScoreAdj};
+use slotwise_foundation::config::{Config, OomScoreAdj};
 
 const FILE: &str = "/proc/self/oom_score_adj";
 /// The highest score that the kernel accepts; the lowest is its negative.

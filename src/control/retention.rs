@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use crate::base::clock::unix_ms;
-use crate::base::pool::Pool;
-use crate::persistence::aof::retention::{self, Limits};
-use crate::recovery::history::recoverable_since;
+use slotwise_foundation::base::clock::unix_ms;
+use slotwise_foundation::base::pool::Pool;
+use slotwise_recovery::history::recoverable_since;
+use slotwise_store::persistence::aof::retention::{self, Limits};
 
 use super::context::Context;
 

@@ -7,14 +7,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::base::clock::steady_ms;
-use crate::base::sys;
-use crate::config::{ShutdownWay, Supervised};
-use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
-use crate::persistence::aof::health::Event;
-use crate::persistence::file;
-use crate::persistence::status::Purpose;
-use crate::resp::ErrorReply;
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_foundation::base::sys;
+use slotwise_foundation::config::{ShutdownWay, Supervised};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_shard::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
+use slotwise_store::persistence::aof::health::Event;
+use slotwise_store::persistence::file;
+use slotwise_store::persistence::status::Purpose;
 
 use super::cluster::{Bus, Departure};
 use super::context::Context;

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use crate::base::title::Title;
-use crate::config::Config;
+use slotwise_foundation::base::title::Title;
+use slotwise_foundation::config::Config;
 
 /// The memory of the title, and the parts of it that do not come from the configuration.
 pub struct ProcessTitle {

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use crate::base::seldom::Seldom;
-use crate::base::sys;
-use crate::config::{Config, SetError};
-use crate::engine::SharedLinks;
-use crate::mesh::message::{Accepted, CoreMessage};
-use crate::tls::{self, Failure, Handshakes, Secured};
+use slotwise_foundation::base::seldom::Seldom;
+use slotwise_foundation::base::sys;
+use slotwise_foundation::config::{Config, SetError};
+use slotwise_io::tls::{self, Failure, Handshakes, Secured};
+use slotwise_shard::mesh::message::{Accepted, CoreMessage};
+use slotwise_shard::transaction::SharedLinks;
 
 use super::context::Context;
 

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use crate::acl::Users;
-use crate::base::{sys, words};
-use crate::command::table::catalog;
-use crate::config::{ChannelDefault, Config};
-use crate::mesh::control_message::AclChange;
-use crate::mesh::message::{CoreAnswer, CoreAsk};
-use crate::resp::ErrorReply;
+use slotwise_dispatch::table::catalog;
+use slotwise_foundation::base::{sys, words};
+use slotwise_foundation::config::{ChannelDefault, Config};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_shard::acl::Users;
+use slotwise_shard::mesh::control_message::AclChange;
+use slotwise_shard::mesh::message::{CoreAnswer, CoreAsk};
 
 use super::context::Context;
 use super::core::Control;

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use crate::base::clock::steady_ms;
-use crate::observe::{LosslessInfo, Shown};
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_shard::observe::{LosslessInfo, Shown};
 
 use super::accept::on_accepted;
 use super::core::Control;

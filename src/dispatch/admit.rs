@@ -1,19 +1,19 @@
 //! Whether a command may run: the gates in their fixed order. They read flags and state, never a command's name.
 
-use crate::acl::is_path_hash_command;
-use crate::codec::code::PATH_HASH_NAME;
-use crate::codec::problem::ForeignKey;
-use crate::config::CompatVersion;
-use crate::config::Config;
-use crate::persistence::Trouble;
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
+use slotwise_foundation::codec::code::PATH_HASH_NAME;
+use slotwise_foundation::codec::problem::ForeignKey;
+use slotwise_foundation::config::CompatVersion;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::acl::is_path_hash_command;
+use slotwise_store::persistence::Trouble;
 
 use super::client::Client;
 use super::permit::{self, Refusal};
 use super::spec::{Flags, Run};
 use super::table::{CommandTable, Registered};
-use super::transactions::is_exec;
+use crate::table::is_exec;
 
 /// State of the server that gates read.
 #[derive(Clone, Copy, Debug, Default)]
@@ -109,7 +109,7 @@ pub fn misconfigured(trouble: Trouble) -> ErrorReply {
     match trouble {
         Trouble::Snapshot => ErrorReply::MISCONF_SNAPSHOT,
         Trouble::Log(errno) | Trouble::Room(errno) => {
-            let error = crate::base::sys::error_text(errno);
+            let error = slotwise_foundation::base::sys::error_text(errno);
             ErrorReply::text(format!("MISCONF Errors writing to the AOF file: {error}"))
         }
         Trouble::Behind => ErrorReply::MISCONF_SLOW_DISK,

@@ -1,7 +1,7 @@
 //! The special treatment that a command needs from the engine, beyond what its flags say.
 
 use super::table::Registered;
-use crate::resp::request::Args;
+use slotwise_foundation::resp::request::Args;
 
 /// See the module documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,9 +4,9 @@
 //! its handler lifts it, and a read of one key only if its handler sets it. A write that has changed data must deliver its reply. If
 //! that can be much larger than the data, the handler sets the budget and checks it before the first change.
 
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, Shards};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::{Shard, Shards};
 
 use super::client::ShardFn;
 use super::spec::Flags;

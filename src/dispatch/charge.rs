@@ -6,10 +6,10 @@
 
 use smallvec::SmallVec;
 
-use crate::command::spec::Flags;
-use crate::command::table::Registered;
-use crate::resp::request::{Args, Key};
-use crate::shard::{Cost, Shard};
+use crate::spec::Flags;
+use crate::table::Registered;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_shard::{Cost, Shard};
 
 use super::routing::{Keys, keys_of};
 

@@ -3,19 +3,19 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
-use crate::acl::{ChannelNeed, User, Users};
-use crate::base::number::parse_i64;
-use crate::config::Config;
-use crate::keyspace::watch::WatchToken;
-use crate::mesh::message::{Ask, ClientKind, CoreAnswer};
-use crate::mesh::sync::lock;
-use crate::observe::Observatory;
-use crate::pubsub::{Subscriptions, Topic, Whereabouts};
-use crate::replication::{PeerFacts, SyncRequest};
-use crate::resp::request::{Args, Caller, KeyHash, OwnedArgs};
-use crate::resp::{ErrorReply, Reply};
-use crate::script::CoreScripts;
-use crate::shard::{Shard, Shards};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::request::{Args, Caller, KeyHash, OwnedArgs};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_script::CoreScripts;
+use slotwise_shard::acl::{ChannelNeed, User, Users};
+use slotwise_shard::mesh::message::{Ask, ClientKind, CoreAnswer};
+use slotwise_shard::mesh::sync::lock;
+use slotwise_shard::observe::Observatory;
+use slotwise_shard::pubsub::{Subscriptions, Topic, Whereabouts};
+use slotwise_shard::replication::{PeerFacts, SyncRequest};
+use slotwise_shard::{Shard, Shards};
+use slotwise_store::keyspace::watch::WatchToken;
 
 use super::table::Registered;
 
@@ -265,7 +265,7 @@ pub struct Client {
     /// one nevertheless and would not expect its writes to stay.
     pub wants_debugger: bool,
     /// What it has defined with HIMPORT PREPARE.
-    pub(super) fieldsets: Option<Box<super::hash::Fieldsets>>,
+    pub(super) fieldsets: Option<Box<slotwise_commands::data::hash::Fieldsets>>,
     /// It stands for a running script: what TIME tells it, in Unix microseconds.
     pub script_us: Option<i64>,
     /// READONLY: it reads from replicas in cluster mode, or although it takes redirections.

@@ -2,10 +2,10 @@
 
 use super::keys::key_places;
 use super::table::Registered;
-use crate::command::spec::Behavior;
-use crate::resp::ErrorReply;
-use crate::resp::request::{Args, Key};
-use crate::shard::{Shard, Shards};
+use crate::spec::Behavior;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_shard::{Shard, Shards};
 
 impl Registered {
     /// Whether a request needs the values of its keys.

@@ -2,8 +2,8 @@
 
 use smallvec::SmallVec;
 
-use crate::base::number::parse_i64;
-use crate::resp::request::Args;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::Args;
 
 use super::spec::{Access, Begin, Command, Find, KeySpec};
 

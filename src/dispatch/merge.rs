@@ -1,10 +1,10 @@
 //! Replies of parts made into the reply of the whole.
 
-use crate::base::bytes::append;
-use crate::base::number::parse_i64;
-use crate::command::spec::{Merge, MergeFn};
-use crate::resp::request::Args;
-use crate::resp::{Lent, Reply};
+use crate::spec::{Merge, MergeFn};
+use slotwise_foundation::base::bytes::append;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{Lent, Reply};
 
 /// Merges the parts' replies, in the order of the shards. The first error is the reply.
 pub fn merge(how: Merge, args: &Args<'_>, parts: &[Vec<u8>], reply: &mut Reply<'_>) {
@@ -131,7 +131,7 @@ fn header(part: &[u8]) -> Option<(i64, usize)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::request::Caller;
+    use slotwise_foundation::resp::request::Caller;
 
     fn no_args() -> Args<'static> {
         Args::new(b"", &[], Caller::default())

@@ -6,18 +6,18 @@
 
 use smallvec::SmallVec;
 
-use crate::acl::{Asked, Category, ChannelNeed, DatabaseNeed, Denial, Need, Reason, User};
-use crate::base::number::parse_i64;
-use crate::config::Config;
-use crate::resp::ErrorReply;
-use crate::resp::request::{Args, Caller, OwnedArgs};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::{Args, Caller, OwnedArgs};
+use slotwise_shard::acl::{Asked, Category, ChannelNeed, DatabaseNeed, Denial, Need, Reason, User};
 
 use super::client::Multi;
 use super::keys::key_places;
-use super::server::access_of;
 use super::spec::{Access, Flags};
 use super::table::Registered;
-use super::timeseries::policy_destinations;
+use crate::keys::access_of;
+use crate::keys::policy_destinations;
 
 /// Why a user may not run a command.
 #[derive(Clone, Debug, PartialEq, Eq)]

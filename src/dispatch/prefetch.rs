@@ -4,18 +4,18 @@
 
 use smallvec::SmallVec;
 
-use crate::base::hash::hash;
-use crate::keyspace::{Downcast, KeyEntry, Keyspace};
-use crate::resp::request::Args;
-use crate::structures::blob::Blob;
-use crate::structures::hash::{Hash, Small};
-use crate::structures::listpack::Listpack;
-use crate::structures::member::Member;
-use crate::structures::series::Series;
-use crate::structures::set::Set;
-use crate::structures::sketch::Bloom;
-use crate::structures::table::{Element, Table, prefetch_all};
-use crate::structures::zset::Zset;
+use slotwise_foundation::base::hash::hash;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::structures::blob::Blob;
+use slotwise_foundation::structures::hash::{Hash, Small};
+use slotwise_foundation::structures::listpack::Listpack;
+use slotwise_foundation::structures::member::Member;
+use slotwise_foundation::structures::set::Set;
+use slotwise_foundation::structures::table::{Element, Table, prefetch_all};
+use slotwise_foundation::structures::zset::Zset;
+use slotwise_probabilistic::Bloom;
+use slotwise_store::keyspace::{Downcast, KeyEntry, Keyspace};
+use slotwise_timeseries::Series;
 
 use super::spec::Flags;
 
@@ -114,7 +114,7 @@ pub fn prefetch_elements<'a>(
 #[cfg(test)]
 mod tests {
     use super::Reads;
-    use crate::command::table::commands;
+    use crate::table::commands;
 
     #[test]
     fn the_named_element_follows_from_the_declaration() {

@@ -9,20 +9,20 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crate::acl::{Need, User};
-use crate::base::allocator::Allocation;
-use crate::base::budget::Budget;
-use crate::base::clock::{TickScale, ticks};
-use crate::base::slot::Slot;
-use crate::base::wire::{Wire, decode, encode};
-use crate::resp::request::{Args, Caller, OwnedArgs};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
+use slotwise_foundation::base::allocator::Allocation;
+use slotwise_foundation::base::budget::Budget;
+use slotwise_foundation::base::clock::{TickScale, ticks};
+use slotwise_foundation::base::slot::Slot;
+use slotwise_foundation::base::wire::{Wire, decode, encode};
+use slotwise_foundation::resp::request::{Args, Caller, OwnedArgs};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::Shard;
+use slotwise_shard::acl::{Need, User};
 
 use super::client::Client;
 use super::distributed::{IndexIdentity, NODE_USER, Signal, distribute, has_older_nodes};
 use super::table::Registered;
-use crate::cluster::members::{Member, REVISION_3};
+use slotwise_cluster::members::{Member, REVISION_3};
 
 /// How long a query runs before it yields.
 const SLICE_NS: u64 = 250_000;

@@ -1,8 +1,8 @@
 //! Predicts the size of a reply from the request's own arguments and key, without running it.
 
-use crate::base::number::parse_i64;
-use crate::resp::request::Args;
-use crate::shard::{Shard, stored_bytes};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::{Shard, stored_bytes};
 
 use super::table::Registered;
 
@@ -56,7 +56,7 @@ fn selected(name: &str, args: &Args<'_>, length: usize) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::request::OwnedArgs;
+    use slotwise_foundation::resp::request::OwnedArgs;
 
     #[test]
     fn a_request_selects_its_own_range_and_not_the_whole_value() {

@@ -2,13 +2,13 @@
 
 use smallvec::SmallVec;
 
-use crate::base::slot::Slot;
-use crate::cluster::route::{self, Presence, Request};
-use crate::command::scripting::Lookup;
-use crate::resp::ErrorReply;
-use crate::resp::request::{Args, Caller};
-use crate::script::CoreScripts;
-use crate::shard::Shard;
+use crate::script_lookup::Lookup;
+use slotwise_cluster::route::{self, Presence, Request};
+use slotwise_foundation::base::slot::Slot;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::{Args, Caller};
+use slotwise_script::CoreScripts;
+use slotwise_shard::Shard;
 
 use super::keys::routed_places;
 use super::spec::{Flags, Run};

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use crate::base::slot::key_slot;
-use crate::command::spec::{Run, Source};
-use crate::command::table::Registered;
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
-use crate::script::{CoreScripts, Flags, Kind, Known, Sha, Shebang};
+use crate::spec::{Run, Source};
+use crate::table::Registered;
+use slotwise_foundation::base::slot::key_slot;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_script::{CoreScripts, Flags, Kind, Known, Sha, Shebang};
 
-use super::split;
+use crate::script_lookup::split;
 
 /// The name of a script.
 enum Name {
@@ -189,10 +189,10 @@ fn has_hash_tag(key: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::scripting::is_confined_call;
-    use crate::command::table::commands;
-    use crate::resp::request::{Caller, OwnedArgs};
-    use crate::script::Scripts;
+    use crate::table::commands;
+    use slotwise_commands::server::scripting::is_confined_call;
+    use slotwise_foundation::resp::request::{Caller, OwnedArgs};
+    use slotwise_script::Scripts;
 
     #[test]
     fn a_script_whose_key_prefix_is_an_argument_is_confined_if_that_has_a_declared_tag() {

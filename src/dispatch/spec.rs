@@ -4,15 +4,15 @@
 //! supplies a default for every field that a declaration omits.
 
 pub use super::behavior::Behavior;
-pub use crate::acl::Category as Acl;
-use crate::base::bits::bits;
-use crate::base::module::Module;
-use crate::base::slot::Slot;
-use crate::command::client::{ClientFn, PlanFn, ShardFn};
-use crate::command::query::BeginFn;
-use crate::resp::ErrorReply;
-use crate::resp::Reply;
-use crate::resp::request::Args;
+use crate::client::{ClientFn, PlanFn, ShardFn};
+use crate::query::BeginFn;
+use slotwise_foundation::base::bits::bits;
+use slotwise_foundation::base::module::Module;
+use slotwise_foundation::base::slot::Slot;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::Reply;
+use slotwise_foundation::resp::request::Args;
+pub use slotwise_shard::acl::Category as Acl;
 
 /// A command or, within a container, a subcommand.
 #[derive(Debug)]

@@ -3,12 +3,12 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::acl::{Catalog, Entry, is_foreign_command};
-use crate::base::bytes::first_word;
-use crate::command::query::BeginFn;
-use crate::command::spec::{Behavior, Extent, Scope};
-use crate::config::{CompatVersion, Config};
-use crate::resp::request::{Args, Caller};
+use crate::query::BeginFn;
+use crate::spec::{Behavior, Extent, Scope};
+use slotwise_foundation::base::bytes::first_word;
+use slotwise_foundation::config::{CompatVersion, Config};
+use slotwise_foundation::resp::request::{Args, Caller};
+use slotwise_shard::acl::{Catalog, Entry, is_foreign_command};
 
 use super::client::PlanFn;
 use super::prefetch::Reads;
@@ -95,42 +95,42 @@ pub fn be_sentinel() {
 fn declared() -> impl Iterator<Item = &'static Command> {
     let is_sentinel = IS_SENTINEL.load(Ordering::Relaxed);
     let all = groups().iter().flat_map(|group| group.iter());
-    all.filter(move |command| super::sentinel::is_served(command, is_sentinel))
+    all.filter(move |command| slotwise_commands::server::sentinel::is_served(command, is_sentinel))
 }
 
 /// The groups, in the order of COMMAND.
 fn groups() -> &'static [&'static [Command]] {
     &[
-        super::acl::COMMANDS,
-        super::array::COMMANDS,
-        super::bitmap::COMMANDS,
-        super::bloom::COMMANDS,
-        super::cluster::COMMANDS,
-        super::cms::COMMANDS,
-        super::connection::COMMANDS,
-        super::cuckoo::COMMANDS,
-        super::flush::COMMANDS,
-        super::generic::COMMANDS,
-        super::geo::COMMANDS,
-        super::hash::COMMANDS,
-        super::hyperloglog::COMMANDS,
-        super::json::COMMANDS,
-        super::list::COMMANDS,
-        super::pubsub::COMMANDS,
-        super::replication::COMMANDS,
-        super::scripting::COMMANDS,
-        super::search::COMMANDS,
-        super::sentinel::COMMANDS,
-        super::server::COMMANDS,
-        super::set::COMMANDS,
-        super::sorted_set::COMMANDS,
-        super::stream::COMMANDS,
-        super::string::COMMANDS,
-        super::tdigest::COMMANDS,
-        super::timeseries::COMMANDS,
-        super::topk::COMMANDS,
-        super::vector_set::COMMANDS,
-        super::transactions::COMMANDS,
+        slotwise_commands::server::acl::COMMANDS,
+        slotwise_array_commands::COMMANDS,
+        slotwise_commands::data::bitmap::COMMANDS,
+        slotwise_probabilistic_commands::bloom::COMMANDS,
+        slotwise_commands::server::cluster::COMMANDS,
+        slotwise_probabilistic_commands::cms::COMMANDS,
+        slotwise_commands::server::connection::COMMANDS,
+        slotwise_probabilistic_commands::cuckoo::COMMANDS,
+        slotwise_commands::data::flush::COMMANDS,
+        slotwise_commands::data::generic::COMMANDS,
+        slotwise_commands::data::geo::COMMANDS,
+        slotwise_commands::data::hash::COMMANDS,
+        slotwise_commands::data::hyperloglog::COMMANDS,
+        slotwise_json_commands::COMMANDS,
+        slotwise_commands::data::list::COMMANDS,
+        slotwise_commands::server::pubsub::COMMANDS,
+        slotwise_commands::server::replication::COMMANDS,
+        slotwise_commands::server::scripting::COMMANDS,
+        slotwise_search_commands::COMMANDS,
+        slotwise_commands::server::sentinel::COMMANDS,
+        slotwise_commands::server::admin::COMMANDS,
+        slotwise_commands::data::set::COMMANDS,
+        slotwise_commands::data::sorted_set::COMMANDS,
+        slotwise_commands::data::stream::COMMANDS,
+        slotwise_commands::data::string::COMMANDS,
+        slotwise_probabilistic_commands::tdigest::COMMANDS,
+        slotwise_timeseries_commands::COMMANDS,
+        slotwise_probabilistic_commands::topk::COMMANDS,
+        slotwise_vector_commands::COMMANDS,
+        slotwise_commands::server::transactions::COMMANDS,
     ]
 }
 
@@ -197,7 +197,7 @@ impl CommandTable {
         for spec in declared() {
             let registered = table.register(super::versions::in_version(spec, version), None);
             table.top.push(registered);
-            if super::transactions::is_exec(registered) {
+            if crate::table::is_exec(registered) {
                 table.exec = registered.id;
             }
             let new_name = renamed
@@ -278,7 +278,9 @@ impl CommandTable {
         let subcommands: Vec<&'static Registered> = spec
             .subcommands
             .iter()
-            .filter(|sub| !is_sentinel || super::sentinel::is_subcommand_served(sub))
+            .filter(|sub| {
+                !is_sentinel || slotwise_commands::server::sentinel::is_subcommand_served(sub)
+            })
             .map(|sub| self.register(sub, Some(spec)))
             .collect();
         let id = self.by_id.len();
@@ -300,7 +302,7 @@ impl CommandTable {
                 false => 1,
             },
             follows_links: spec.flags.has(Flags::LINKED) || matches!(spec.run, Run::Script { .. }),
-            across_shards: super::timeseries::handler_across_shards(spec.name),
+            across_shards: slotwise_timeseries_commands::handler_across_shards(spec.name),
             // The key specifications of modules do not always say so.
             removes: spec.keys.iter().any(|it| it.access.has(Access::DELETE))
                 || spec.name.ends_with(".DEL"),
@@ -502,7 +504,7 @@ mod tests {
     #[test]
     fn every_stream_write_has_its_undo_cost_checked() {
         let specs = commands().all().iter().map(|command| command.spec);
-        for spec in specs.filter(|spec| spec.acl.has(crate::acl::Category::STREAM)) {
+        for spec in specs.filter(|spec| spec.acl.has(slotwise_shard::acl::Category::STREAM)) {
             let has = |flag| spec.flags.has(flag);
             assert_eq!(has(Flags::WRITE), has(Flags::COSTLY_UNDO), "{}", spec.name);
         }

@@ -5,11 +5,11 @@ use std::io::Write;
 
 use smallvec::SmallVec;
 
-use crate::config::{self, Config};
-use crate::mesh::fragment::Cause;
-use crate::observe::Observatory;
-use crate::observe::slowlog::{REDACTED, shortened};
-use crate::resp::request::Args;
+use slotwise_foundation::config::{self, Config};
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::mesh::fragment::Cause;
+use slotwise_shard::observe::Observatory;
+use slotwise_shard::observe::slowlog::{REDACTED, shortened};
 
 use super::client::Client;
 use super::spec::Flags;
@@ -206,9 +206,9 @@ fn quoted(line: &mut Vec<u8>, bytes: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::desk::Desk;
-    use crate::command::table::commands;
-    use crate::resp::request::OwnedArgs;
+    use crate::table::commands;
+    use slotwise_commands::testing::desk::Desk;
+    use slotwise_foundation::resp::request::OwnedArgs;
 
     fn shown(line: &str) -> String {
         let desk = Desk::new();

@@ -1,6 +1,6 @@
 //! The flags of commands that depend on `compat-version`. Declarations have those of Redis 7.2.
 
-use crate::config::CompatVersion;
+use slotwise_foundation::config::CompatVersion;
 
 use super::spec::{Access, Command, Flags, KeySpec};
 

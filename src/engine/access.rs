@@ -1,11 +1,11 @@
 //! Acquires and releases shards, as their owner, as a borrower or for an exclusive transaction (`shard/guard.rs`).
 
-use crate::base::slot::Slot;
-use crate::shard::{Holder, Shard, ShardGuard, UnheldShard};
-use crate::transaction::Outcome;
+use slotwise_foundation::base::slot::Slot;
+use slotwise_shard::transaction::Outcome;
+use slotwise_shard::{Holder, Shard, ShardGuard, UnheldShard};
 
-use crate::engine::context::{Context, Held};
-use crate::engine::core::Core;
+use crate::context::{Context, Held};
+use crate::core::Core;
 
 impl Holder for Core {
     fn on_acquire(&mut self, held: &mut [ShardGuard]) {

@@ -3,14 +3,14 @@
 //! It takes one step in each turn. When turns are long or the shard is lent, it takes as many as fit into a share of the time since
 //! it last had the shard.
 
-use crate::base::clock::ticks;
-use crate::command::query::Slice;
 use crate::net::Awaited;
-use crate::shard::TRACKING_EVICTION_BATCH;
+use slotwise_dispatch::query::Slice;
+use slotwise_foundation::base::clock::ticks;
+use slotwise_shard::TRACKING_EVICTION_BATCH;
 
-use crate::engine::cluster::transfer;
-use crate::engine::context::Context;
-use crate::engine::core::{Core, TICK_MS};
+use crate::cluster::transfer;
+use crate::context::Context;
+use crate::core::{Core, TICK_MS};
 
 /// How long a tick waits for the shard.
 const TICK_DELAY_MS: i64 = 20;

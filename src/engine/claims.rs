@@ -5,10 +5,10 @@
 
 use std::ops::RangeInclusive;
 
-use crate::engine::context::Context;
-use crate::mesh::locks::{Guard, Lock};
-use crate::mesh::message::CoreMessage;
-use crate::resp::request::KeyHash;
+use crate::context::Context;
+use slotwise_foundation::resp::request::KeyHash;
+use slotwise_shard::mesh::locks::{Guard, Lock};
+use slotwise_shard::mesh::message::CoreMessage;
 
 const TURN_MS: RangeInclusive<i64> = 10..=100;
 

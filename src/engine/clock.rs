@@ -1,7 +1,7 @@
 //! The time as a core knows it. The clocks are read once a turn, and every millisecond of a long one; ticks measure shorter times.
 
-use crate::base::clock::{Moment, TickScale, ticks};
-use crate::observe::Timing;
+use slotwise_foundation::base::clock::{Moment, TickScale, ticks};
+use slotwise_shard::observe::Timing;
 
 /// The time of the turn, and when its last command ended.
 pub(super) struct Clock {

@@ -12,34 +12,35 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::acl::Users;
-use crate::base::allocator::Allocation;
-use crate::command::admit::Gates;
-use crate::command::client::CoreView;
-use crate::command::table::{CommandTable, commands};
-use crate::config::Config;
-use crate::mesh::CoreLink;
-use crate::mesh::message::{CoreMessage, Role};
-use crate::observe::Observatory;
-use crate::replication::commit::Dependency;
-use crate::ring::Ring;
-use crate::shard::{Shard, ShardGuard, UnheldShard};
-use crate::tier::Tiers;
-use crate::transaction::Transaction;
+use slotwise_dispatch::admit::Gates;
+use slotwise_dispatch::client::CoreView;
+use slotwise_dispatch::table::{CommandTable, commands};
+use slotwise_foundation::base::allocator::Allocation;
+use slotwise_foundation::config::Config;
+use slotwise_io::ring::Ring;
+use slotwise_shard::acl::Users;
+use slotwise_shard::mesh::CoreLink;
+use slotwise_shard::mesh::message::{CoreMessage, Role};
+use slotwise_shard::observe::Observatory;
+use slotwise_shard::replication::commit::Dependency;
+use slotwise_shard::transaction::Transaction;
+use slotwise_shard::{Shard, ShardGuard, UnheldShard};
+use slotwise_store::tier::Tiers;
 
-use crate::engine::background::Cron;
-use crate::engine::clients::monitor::MonitorQueue;
-use crate::engine::clock::Clock;
-use crate::engine::cluster::slots::Slots;
-use crate::engine::core::{Core, SharedLinks};
-use crate::engine::messages::{Mail, deregister};
-use crate::engine::persistence::journal_gates::JournalGates;
-use crate::engine::replication::commit_gates::CommitGates;
-use crate::engine::request::pause::Pause;
-use crate::engine::transaction::pending::AllShardsTask;
-use crate::engine::transaction::script::Scripting;
+use crate::background::Cron;
+use crate::clients::monitor::MonitorQueue;
+use crate::clock::Clock;
+use crate::cluster::slots::Slots;
+use crate::core::Core;
+use crate::messages::{Mail, deregister};
+use crate::persistence::journal_gates::JournalGates;
+use crate::replication::commit_gates::CommitGates;
+use crate::request::pause::Pause;
+use crate::transaction::pending::AllShardsTask;
+use crate::transaction::script::Scripting;
+use slotwise_shard::transaction::SharedLinks;
 
-pub(super) use crate::shard::held::{Held, begin_unit_on, find_shard, shard_for, shard_refs};
+pub(super) use slotwise_shard::held::{Held, begin_unit_on, find_shard, shard_for, shard_refs};
 
 /// See the module documentation.
 pub(crate) struct Context {
@@ -69,7 +70,7 @@ pub(crate) struct Context {
     pub pause: Pause,
     pub slots: Slots,
     /// The state of this server's standalone group.
-    pub member: crate::engine::replication::member::Member,
+    pub member: crate::replication::member::Member,
     pub scripting: Scripting,
     /// The home shard, unless it is parked, lent, reserved or in use.
     pub shard: Option<ShardGuard>,
@@ -151,7 +152,7 @@ impl Context {
             contact_turn: 0,
             stopping: false,
             allowance: Default::default(),
-            address_space: crate::base::system::address_space_bytes(),
+            address_space: slotwise_foundation::base::system::address_space_bytes(),
             allocation: Allocation::of_this_thread(),
             allocated_at_start: 0,
             links,

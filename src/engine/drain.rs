@@ -2,16 +2,16 @@
 //!
 //! The owner and a borrower use the same loop. They differ only in how much they take on.
 
-use crate::base::clock::ticks;
-use crate::mesh::Fragment;
-use crate::shard::{Holder, Shard};
-use crate::transaction::{Outcome, Transaction, Work};
+use slotwise_foundation::base::clock::ticks;
+use slotwise_shard::mesh::Fragment;
+use slotwise_shard::transaction::{Outcome, Transaction, Work};
+use slotwise_shard::{Holder, Shard};
 
-use crate::engine::context::Held;
-use crate::engine::core::Core;
-use crate::engine::persistence::log::Outcomes;
-use crate::engine::request::forward::{BORROW_MAX, is_quick_on};
-use crate::engine::request::fragment::Progress;
+use crate::context::Held;
+use crate::core::Core;
+use crate::persistence::log::Outcomes;
+use crate::request::forward::{BORROW_MAX, is_quick_on};
+use crate::request::fragment::Progress;
 
 impl Core {
     /// Runs what is queued for the home shard. If it `may_lend`, an exclusive transaction that is next then gets the shard.

@@ -11,21 +11,21 @@
 use std::ops::DerefMut;
 use std::sync::atomic::Ordering::SeqCst;
 
-use crate::base::allocator::Allocation;
-use crate::base::clock::ticks;
-use crate::base::in_flight::Buffered;
-use crate::config::MaxmemoryPolicy;
-use crate::mesh::message::CoreMessage;
 use crate::net::Awaited;
-use crate::observe::CoreCounters;
-use crate::resp::request::Caller;
-use crate::shard::{Eviction, QUANTILES, Shard, threshold};
+use slotwise_foundation::base::allocator::Allocation;
+use slotwise_foundation::base::clock::ticks;
+use slotwise_foundation::base::in_flight::Buffered;
+use slotwise_foundation::config::MaxmemoryPolicy;
+use slotwise_foundation::resp::request::Caller;
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::observe::CoreCounters;
+use slotwise_shard::{Eviction, QUANTILES, Shard, threshold};
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::memory::ClientMemory;
-use crate::engine::context::{Context, Held};
-use crate::engine::core::Core;
-use crate::engine::tiering::{can_demote, data_memory, shard_with_coldest_resident};
+use crate::clients::Clients;
+use crate::clients::memory::ClientMemory;
+use crate::context::{Context, Held};
+use crate::core::Core;
+use crate::tiering::{can_demote, data_memory, shard_with_coldest_resident};
 
 /// The tolerated excess, for each shard.
 const TOLERANCE_PER_SHARD: u64 = 1 << 20;

@@ -2,15 +2,15 @@
 //!
 //! An idle core still wakes for the next deadline on its shard. A core that borrows the shard and sets an earlier one wakes it.
 
-use crate::base::allocator;
 use crate::net::Awaited;
+use slotwise_foundation::base::allocator;
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::limits::IDLE_CRON_CONNECTIONS;
-use crate::engine::context::Context;
-use crate::engine::core::{Core, TICK_MS};
-use crate::engine::replication::apply::Following;
-use crate::engine::request::exchange::Exchange;
+use crate::clients::Clients;
+use crate::clients::limits::IDLE_CRON_CONNECTIONS;
+use crate::context::Context;
+use crate::core::{Core, TICK_MS};
+use crate::replication::apply::Following;
+use crate::request::exchange::Exchange;
 
 /// The shortest and the longest interval between idle ticks. In between it is half the time since the last activity, so
 /// whatever is due some time after an activity is late by at most half of that time.

@@ -2,27 +2,29 @@
 
 use std::collections::VecDeque;
 
-use crate::base::slot::key_slot;
-use crate::command::client::Client;
-use crate::command::connection::{is_selected, list_lines};
-use crate::mesh::control_message::ControlMessage;
-use crate::mesh::message::{Accepted, ClientFilter, ClientsAsk, CoreAnswer, CoreAsk, CoreMessage};
 use crate::net::{Connection, Hold};
-use crate::persistence::loading::Load;
-use crate::pubsub::Topic;
-use crate::shard::Shard;
+use slotwise_commands::server::connection::{is_selected, list_lines};
+use slotwise_dispatch::client::Client;
+use slotwise_foundation::base::slot::key_slot;
+use slotwise_shard::Shard;
+use slotwise_shard::mesh::control_message::ControlMessage;
+use slotwise_shard::mesh::message::{
+    Accepted, ClientFilter, ClientsAsk, CoreAnswer, CoreAsk, CoreMessage,
+};
+use slotwise_shard::pubsub::Topic;
+use slotwise_store::persistence::loading::Load;
 
-use crate::engine::clients::Clients;
-use crate::engine::cluster::slots::{on_drop_all_keys, on_drop_shared_catalog};
-use crate::engine::context::Context;
-use crate::engine::core::Core;
-use crate::engine::persistence::load::load_keys;
-use crate::engine::persistence::snapshot::save_between;
-use crate::engine::replication::full_sync::end_full_sync;
-use crate::engine::request::long_input::resume_reading;
-use crate::engine::request::pause::Pause;
-use crate::engine::request::suspend::Continuation;
-use crate::engine::transaction::busy::register_late_watches;
+use crate::clients::Clients;
+use crate::cluster::slots::{on_drop_all_keys, on_drop_shared_catalog};
+use crate::context::Context;
+use crate::core::Core;
+use crate::persistence::load::load_keys;
+use crate::persistence::snapshot::save_between;
+use crate::replication::full_sync::end_full_sync;
+use crate::request::long_input::resume_reading;
+use crate::request::pause::Pause;
+use crate::request::suspend::Continuation;
+use crate::transaction::busy::register_late_watches;
 
 /// The core that has asked a question, and its ticket.
 pub type Asker = (u16, u64);

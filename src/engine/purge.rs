@@ -7,9 +7,9 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
-use crate::base::clock::steady_ms;
-use crate::base::pool::{Fallback, Pool};
-use crate::base::{allocator, system};
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_foundation::base::pool::{Fallback, Pool};
+use slotwise_foundation::base::{allocator, system};
 
 /// The time between two checks. Each purge causes page faults.
 const INTERVAL_MS: i64 = 15;

@@ -3,25 +3,25 @@
 
 use std::collections::HashMap;
 
-use crate::base::clock::ticks;
-use crate::command::client::{Context as Invocation, FinishFn};
-use crate::command::table::Registered;
-use crate::mesh::Place;
-use crate::mesh::control_message::{ControlAsk, ControlMessage, FailoverOrder};
-use crate::mesh::message::{Ask, ClientsAsk, CoreAnswer, CoreAsk, CoreMessage};
-use crate::mesh::sync::lock;
 use crate::net::{Awaited, Connection};
-use crate::resp::Reply;
-use crate::resp::request::{Args, OwnedArgs};
+use slotwise_dispatch::client::{Context as Invocation, FinishFn};
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::clock::ticks;
+use slotwise_foundation::resp::Reply;
+use slotwise_foundation::resp::request::{Args, OwnedArgs};
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::control_message::{ControlAsk, ControlMessage, FailoverOrder};
+use slotwise_shard::mesh::message::{Ask, ClientsAsk, CoreAnswer, CoreAsk, CoreMessage};
+use slotwise_shard::mesh::sync::lock;
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::monitor::CommandLog;
-use crate::engine::context::Context;
-use crate::engine::core::Core;
-use crate::engine::persistence::log::Aof;
-use crate::engine::persistence::slow_disk::{is_about_topology, is_unaffected};
-use crate::engine::request::suspend::Continuation;
-use crate::engine::transaction::multi::Exec;
+use crate::clients::Clients;
+use crate::clients::monitor::CommandLog;
+use crate::context::Context;
+use crate::core::Core;
+use crate::persistence::log::Aof;
+use crate::persistence::slow_disk::{is_about_topology, is_unaffected};
+use crate::request::suspend::Continuation;
+use crate::transaction::multi::Exec;
 
 /// A request that waits for answers, and the function that makes its reply from them.
 pub(crate) struct Asked {

@@ -4,25 +4,26 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::clock::ticks;
-use crate::command::client::PlanFn;
-use crate::command::distributed::{self, Network, is_shared_change};
-use crate::command::query::Reader;
-use crate::command::search::{
+use crate::net::{Awaited, Connection};
+use slotwise_dispatch::client::PlanFn;
+use slotwise_dispatch::distributed::{self, Network};
+use slotwise_dispatch::query::Reader;
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::clock::ticks;
+use slotwise_foundation::resp::request::{Args, Caller, OwnedArgs};
+use slotwise_search::catalog::Definition;
+use slotwise_search_commands::distributed::is_shared_change;
+use slotwise_search_commands::{
     MERGE_WORDS, drop_index, is_drop, is_permitted, purge_batch, purged_by_merge,
     will_delete_documents,
 };
-use crate::command::table::Registered;
-use crate::mesh::Place;
-use crate::net::{Awaited, Connection};
-use crate::resp::request::{Args, Caller, OwnedArgs};
-use crate::search::catalog::Definition;
-use crate::shard::Shard;
-use crate::shard::search::DB;
+use slotwise_shard::Shard;
+use slotwise_shard::mesh::Place;
+use slotwise_shard::search::DB;
 
-use crate::engine::context::{Context, Held, shard_refs};
-use crate::engine::core::{COMMANDS_MAX, Core};
-use crate::engine::request::pipeline::Flow;
+use crate::context::{Context, Held, shard_refs};
+use crate::core::{COMMANDS_MAX, Core};
+use crate::request::pipeline::Flow;
 
 /// The work is proportional to the number of indexes, so its interval grows by a millisecond for this many.
 const INDEXES_PER_MS: usize = 2;

@@ -45,11 +45,11 @@ mod server;
 #[cfg(test)]
 mod workload;
 
-use crate::base::random::Random;
-use crate::base::seeds::seeds;
-use crate::base::sim_scheduler::{self, World};
-use crate::config::{AppendFsync, Config, MaxmemoryPolicy};
-use crate::shard::job::IS_FORCED;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::seeds::seeds;
+use slotwise_foundation::base::sim_scheduler::{self, World};
+use slotwise_foundation::config::{AppendFsync, Config, MaxmemoryPolicy};
+use slotwise_shard::job::IS_FORCED;
 
 use client::Client;
 use history::History;

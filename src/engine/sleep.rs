@@ -7,15 +7,15 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use crate::base::clock::ticks;
-use crate::mesh::Waiting;
 use crate::net::Awaited;
-use crate::shard::Holder;
+use slotwise_foundation::base::clock::ticks;
+use slotwise_shard::Holder;
+use slotwise_shard::mesh::Waiting;
 
-use crate::engine::core::{Core, TICK_MS};
-use crate::engine::idle::ticks_slowly;
-use crate::engine::persistence::snapshot::can_scan;
-use crate::engine::request::backpressure::can_run_deferred;
+use crate::core::{Core, TICK_MS};
+use crate::idle::ticks_slowly;
+use crate::persistence::snapshot::can_scan;
+use crate::request::backpressure::can_run_deferred;
 
 /// How long a core sleeps while its clients wait for another core to free memory or read its messages, or have corked output.
 const NAP: Duration = Duration::from_millis(1);

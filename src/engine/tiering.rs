@@ -13,23 +13,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use crate::command::query::Slice;
-use crate::command::table::Registered;
-use crate::config::MaxmemoryPolicy;
-use crate::keyspace::EvictionScope;
-use crate::mesh::locks::Lock;
-use crate::mesh::message::CoreMessage;
 use crate::net::Awaited;
-use crate::resp::request::Args;
-use crate::resp::request::KeyHash;
-use crate::shard::demotion::{Findings, Goals, Sweep, watermark};
-use crate::shard::{Shard, Shards};
-use crate::tier::{Disk, Stat, Tier, Tiers, unreadable};
+use slotwise_dispatch::query::Slice;
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::config::MaxmemoryPolicy;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::request::KeyHash;
+use slotwise_shard::demotion::{Findings, Goals, Sweep, watermark};
+use slotwise_shard::mesh::locks::Lock;
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::{Shard, Shards};
+use slotwise_store::keyspace::EvictionScope;
+use slotwise_store::tier::{Disk, Stat, Tier, Tiers, unreadable};
 
-use crate::engine::clients::Clients;
-use crate::engine::context::Context;
-use crate::engine::core::TICK_MS;
-use crate::engine::eviction::used_memory;
+use crate::clients::Clients;
+use crate::context::Context;
+use crate::core::TICK_MS;
+use crate::eviction::used_memory;
 
 /// Cached copies may take this fraction of the uncompressed size of all compressed values, and at least the second size.
 const CACHE_DIVISOR: u64 = 10;

@@ -13,17 +13,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::clock::unix_ms;
-use crate::base::sort::ColdSort;
-use crate::base::sys;
-use crate::config::Config;
-use crate::persistence::Status;
-use crate::persistence::aof::dropped;
-use crate::persistence::aof::hold::{Held, hold_for_repair};
-use crate::persistence::aof::journal::Replay;
-use crate::persistence::aof::manifest::Manifest;
-use crate::persistence::file::directory_of;
-use crate::persistence::output_file::{OutputFile, copy_access};
+use slotwise_foundation::base::clock::unix_ms;
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::base::sys;
+use slotwise_foundation::config::Config;
+use slotwise_store::persistence::Status;
+use slotwise_store::persistence::aof::dropped;
+use slotwise_store::persistence::aof::hold::{Held, hold_for_repair};
+use slotwise_store::persistence::aof::journal::Replay;
+use slotwise_store::persistence::aof::manifest::Manifest;
+use slotwise_store::persistence::file::directory_of;
+use slotwise_store::persistence::output_file::{OutputFile, copy_access};
 
 use super::choice::own_manifest;
 use super::foreign::log_corrupt_tail;

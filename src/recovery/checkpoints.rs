@@ -9,10 +9,10 @@ use std::fs;
 use std::path::PathBuf;
 
 use super::watermark::Extent;
-use crate::base::crc64::crc64;
-use crate::cluster::lossless::policy::DataPosition;
-use crate::config::Config;
-use crate::persistence::position::Position;
+use slotwise_cluster::lossless::policy::DataPosition;
+use slotwise_foundation::base::crc64::crc64;
+use slotwise_foundation::config::Config;
+use slotwise_store::persistence::position::Position;
 
 const HEADER: &[u8] = b"slotwise-checkpoints 1\n";
 const CHECKPOINTS_MAX: usize = 16;

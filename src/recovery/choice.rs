@@ -9,14 +9,14 @@ use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::base::sys::error_text;
-use crate::config::Config;
-use crate::persistence::aof::hold::is_held;
-use crate::persistence::aof::manifest::{self, Manifest, Taken};
-use crate::persistence::aof::redis_set::RedisManifest;
-use crate::persistence::aof::taken::{self, is_accounted_for, modified_ns};
-use crate::persistence::file::RealDisk;
-use crate::persistence::parts::{self, Origin};
+use slotwise_foundation::base::sys::error_text;
+use slotwise_foundation::config::Config;
+use slotwise_store::persistence::aof::hold::is_held;
+use slotwise_store::persistence::aof::manifest::{self, Manifest, Taken};
+use slotwise_store::persistence::aof::redis_set::RedisManifest;
+use slotwise_store::persistence::aof::taken::{self, is_accounted_for, modified_ns};
+use slotwise_store::persistence::file::RealDisk;
+use slotwise_store::persistence::parts::{self, Origin};
 
 /// Where the data set is.
 #[derive(Debug)]

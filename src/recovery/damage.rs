@@ -11,8 +11,8 @@ use std::path::Path;
 
 use memchr::memmem;
 
-use crate::effect::EPOCH_MARK;
-use crate::persistence::aof::annotation::EpochMarker;
+use slotwise_store::effect::EPOCH_MARK;
+use slotwise_store::persistence::aof::annotation::EpochMarker;
 
 /// The unit in which a disk writes.
 const SECTOR: u64 = 512;
@@ -114,7 +114,7 @@ pub(super) fn epochs_after(path: &Path, from: u64) -> io::Result<BTreeSet<u64>> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recovery::tests::Scratch;
+    use crate::tests::Scratch;
 
     #[test]
     fn a_sector_of_zeros_is_a_hole_and_fewer_zeros_are_none() {

@@ -6,13 +6,13 @@
 
 use std::sync::Arc;
 
-use crate::base::number::parse_i64;
-use crate::command::keys::key_places;
-use crate::command::spec::Run;
-use crate::config::Config;
-use crate::effect::Loan;
-use crate::keyspace::Keyspace;
-use crate::resp::request::Args;
+use slotwise_dispatch::keys::key_places;
+use slotwise_dispatch::spec::Run;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::request::Args;
+use slotwise_store::effect::Loan;
+use slotwise_store::keyspace::Keyspace;
 
 use super::executor::{Executor, Fault};
 

@@ -8,19 +8,19 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::base::slot::Slot;
-use crate::codec::problem::ForeignKey;
-use crate::command::admit::foreign_key;
-use crate::command::keys::key_places;
-use crate::command::query::{Query, Reader};
-use crate::command::spec::{Flags, Run};
-use crate::command::table::{Registered, commands};
-use crate::config::{Config, PropagationErrors};
-use crate::effect::Loan;
-use crate::keyspace::Keyspace;
-use crate::resp::request::{Args, Caller, Key, OwnedArgs};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, Shards, key_bytes};
+use slotwise_dispatch::admit::foreign_key;
+use slotwise_dispatch::keys::key_places;
+use slotwise_dispatch::query::{Query, Reader};
+use slotwise_dispatch::spec::{Flags, Run};
+use slotwise_dispatch::table::{Registered, commands};
+use slotwise_foundation::base::slot::Slot;
+use slotwise_foundation::codec::problem::ForeignKey;
+use slotwise_foundation::config::{Config, PropagationErrors};
+use slotwise_foundation::resp::request::{Args, Caller, Key, OwnedArgs};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::{Shard, Shards, key_bytes};
+use slotwise_store::effect::Loan;
+use slotwise_store::keyspace::Keyspace;
 
 use super::functions::FunctionChange;
 use super::pace::Runner;
@@ -425,7 +425,7 @@ impl Executor {
     #[cold]
     fn run_other(&mut self, command: &'static Registered, args: &Args<'_>) -> Result<(), Fault> {
         if command.name == "select" {
-            let number = crate::base::number::parse_i64(args.get(1));
+            let number = slotwise_foundation::base::number::parse_i64(args.get(1));
             let databases = self.shard.keyspace.databases();
             match number.and_then(|number| usize::try_from(number).ok()) {
                 Some(db) if db < databases => self.caller.db = db as u32,

@@ -9,23 +9,23 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::base::clock::unix_ms;
-use crate::base::module::Module;
-use crate::base::sys::is_open_elsewhere;
-use crate::config::{Config, SnapshotFiles};
-use crate::keyspace::Keyspace;
-use crate::keyspace::cold::ColdEntry;
-use crate::persistence::aof::hold::{Held, hold_directory};
-use crate::persistence::aof::redis_set;
-use crate::persistence::aof::taken::files_of_redis;
-use crate::persistence::compression::Compression;
-use crate::persistence::file::{Output, RealDisk, directory_of};
-use crate::persistence::output_file::{OutputFile, cannot_write, copy_access};
-use crate::persistence::parts::{self, Origin};
-use crate::persistence::rdb::{Dialect, Usage};
-use crate::persistence::snapshot::{self, About, Header};
-use crate::persistence::streams::{follow_links, is_stream};
-use crate::script::Scripts;
+use slotwise_foundation::base::clock::unix_ms;
+use slotwise_foundation::base::module::Module;
+use slotwise_foundation::base::sys::is_open_elsewhere;
+use slotwise_foundation::config::{Config, SnapshotFiles};
+use slotwise_script::Scripts;
+use slotwise_store::keyspace::Keyspace;
+use slotwise_store::keyspace::cold::ColdEntry;
+use slotwise_store::persistence::aof::hold::{Held, hold_directory};
+use slotwise_store::persistence::aof::redis_set;
+use slotwise_store::persistence::aof::taken::files_of_redis;
+use slotwise_store::persistence::compression::Compression;
+use slotwise_store::persistence::file::{Output, RealDisk, directory_of};
+use slotwise_store::persistence::output_file::{OutputFile, cannot_write, copy_access};
+use slotwise_store::persistence::parts::{self, Origin};
+use slotwise_store::persistence::rdb::{Dialect, Usage};
+use slotwise_store::persistence::snapshot::{self, About, Header};
+use slotwise_store::persistence::streams::{follow_links, is_stream};
 
 use super::source::{self, Found, Source};
 
@@ -341,8 +341,8 @@ pub fn warning(config: &Config) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::persistence::aof::redis_set::RedisManifest;
-    use crate::recovery::tests::Scratch;
+    use crate::tests::Scratch;
+    use slotwise_store::persistence::aof::redis_set::RedisManifest;
 
     #[test]
     fn an_export_into_a_directory_of_redis_takes_the_place_of_its_files_and_of_none_by_name() {

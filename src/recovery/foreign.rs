@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use crate::base::clock::unix_ms;
-use crate::config::Config;
-use crate::keyspace::Keyspace;
-use crate::persistence::Status;
-use crate::persistence::aof::manifest::Manifest;
-use crate::persistence::aof::offsets::position_after;
+use slotwise_foundation::base::clock::unix_ms;
+use slotwise_foundation::config::Config;
+use slotwise_store::keyspace::Keyspace;
+use slotwise_store::persistence::Status;
+use slotwise_store::persistence::aof::manifest::Manifest;
+use slotwise_store::persistence::aof::offsets::position_after;
 
 use super::choice::Foreign;
 use super::executor::Executor;

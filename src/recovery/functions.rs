@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::command::change_functions;
-use crate::resp::request::{Caller, OwnedArgs};
-use crate::script::{CoreScripts, Libraries, Library, Scripts};
+use slotwise_commands::change_functions;
+use slotwise_foundation::resp::request::{Caller, OwnedArgs};
+use slotwise_script::{CoreScripts, Libraries, Library, Scripts};
 
 /// A change to the function libraries.
 #[derive(Clone, Debug)]

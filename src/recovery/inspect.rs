@@ -8,16 +8,16 @@ use std::fs;
 use std::io::{self, Read};
 use std::path::Path;
 
-use crate::codec::code::AUX_MIGRATE_INTENT;
-use crate::config::Config;
-use crate::persistence::aof::annotation::{EpochMarker, TransactionMark};
-use crate::persistence::aof::manifest::{Durability, FileKind, Manifest};
-use crate::persistence::aof::reader::{Item, LogReader};
-use crate::persistence::file::directory_of;
-use crate::persistence::parts;
-use crate::persistence::rdb::{Event, Limits, Reader};
-use crate::persistence::snapshot_input::SnapshotInput;
-use crate::persistence::streams::{MARK_BYTES, is_mark, is_stream, open_input};
+use slotwise_foundation::codec::code::AUX_MIGRATE_INTENT;
+use slotwise_foundation::config::Config;
+use slotwise_store::persistence::aof::annotation::{EpochMarker, TransactionMark};
+use slotwise_store::persistence::aof::manifest::{Durability, FileKind, Manifest};
+use slotwise_store::persistence::aof::reader::{Item, LogReader};
+use slotwise_store::persistence::file::directory_of;
+use slotwise_store::persistence::parts;
+use slotwise_store::persistence::rdb::{Event, Limits, Reader};
+use slotwise_store::persistence::snapshot_input::SnapshotInput;
+use slotwise_store::persistence::streams::{MARK_BYTES, is_mark, is_stream, open_input};
 
 use super::feed::{MAGIC_BYTES, is_snapshot};
 use super::history;
@@ -231,7 +231,7 @@ fn look_at_log(input: impl Read, offset: u64, lines: &mut Vec<String>) -> Option
             Ok(Some(Item::Annotation(text))) => {
                 steps += u64::from(TransactionMark::parse(text).is_some());
                 epochs += u64::from(EpochMarker::parse(text).is_some());
-                if let Some(second) = text.strip_prefix(crate::effect::TIME_MARK) {
+                if let Some(second) = text.strip_prefix(slotwise_store::effect::TIME_MARK) {
                     let second = String::from_utf8_lossy(second).into_owned();
                     first_second.get_or_insert(second.clone());
                     last_second = Some(second);

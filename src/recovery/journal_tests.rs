@@ -8,16 +8,16 @@ use std::sync::Arc;
 
 use super::power_disk::{Files, PowerDisk};
 use super::tests::{MANIFEST, Scratch, World, manifest_of, start};
-use crate::base::random::Random;
-use crate::base::sys::is_disk_full;
-use crate::persistence::Status;
-use crate::persistence::aof::journal::{Commands, Committer, Replay, Sizes, mask_of};
-use crate::persistence::aof::log::Log;
-use crate::persistence::aof::manifest::{Durability, Manifest};
-use crate::persistence::aof::reader::{Item, LogReader};
-use crate::persistence::aof::set::Set;
-use crate::persistence::file::RealDisk;
-use crate::resp::request::write_parts;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::sys::is_disk_full;
+use slotwise_foundation::resp::request::write_parts;
+use slotwise_store::persistence::Status;
+use slotwise_store::persistence::aof::journal::{Commands, Committer, Replay, Sizes, mask_of};
+use slotwise_store::persistence::aof::log::Log;
+use slotwise_store::persistence::aof::manifest::{Durability, Manifest};
+use slotwise_store::persistence::aof::reader::{Item, LogReader};
+use slotwise_store::persistence::aof::set::Set;
+use slotwise_store::persistence::file::RealDisk;
 
 const RUNS: u64 = 2500;
 /// The disks that are drawn from the end of each run, with different unsynced sectors.

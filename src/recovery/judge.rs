@@ -7,16 +7,16 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::persistence::Status;
-use crate::persistence::aof::census::lacks_written_appends;
-use crate::persistence::aof::journal::Replay;
-use crate::persistence::aof::manifest::{Durability, Manifest};
-use crate::persistence::aof::reader::LogProblem;
-use crate::persistence::aof::recovery::{
+use slotwise_foundation::resp::request::Args;
+use slotwise_store::persistence::Status;
+use slotwise_store::persistence::aof::census::lacks_written_appends;
+use slotwise_store::persistence::aof::journal::Replay;
+use slotwise_store::persistence::aof::manifest::{Durability, Manifest};
+use slotwise_store::persistence::aof::reader::LogProblem;
+use slotwise_store::persistence::aof::recovery::{
     CutTo, Position, Reading, Survey, Verdict, cut_to_last_epoch, decide,
 };
-use crate::persistence::aof::set::boot_id;
-use crate::resp::request::Args;
+use slotwise_store::persistence::aof::set::boot_id;
 
 use super::examiner::Examiner;
 use super::feed::Counted;

@@ -62,14 +62,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use crate::base::affinity::Helper;
-use crate::base::clock::unix_ms;
-use crate::config::Config;
-use crate::keyspace::Keyspace;
-use crate::persistence::Status;
-use crate::persistence::aof::manifest::Manifest;
-use crate::persistence::aof::pending::PendingChanges;
-use crate::persistence::position::Position;
+use slotwise_foundation::base::affinity::Helper;
+use slotwise_foundation::base::clock::unix_ms;
+use slotwise_foundation::config::Config;
+use slotwise_store::keyspace::Keyspace;
+use slotwise_store::persistence::Status;
+use slotwise_store::persistence::aof::manifest::Manifest;
+use slotwise_store::persistence::aof::pending::PendingChanges;
+use slotwise_store::persistence::position::Position;
 
 use own::Files;
 

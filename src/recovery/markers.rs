@@ -6,8 +6,8 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use super::check::repair_marker;
-use crate::base::sys::sync_directory;
-use crate::persistence::file::directory_of;
+use slotwise_foundation::base::sys::sync_directory;
+use slotwise_store::persistence::file::directory_of;
 
 /// The path of the marker for an AOF that may lack writes.
 pub fn incomplete_marker(manifest: &Path) -> PathBuf {

@@ -11,17 +11,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::clock::unix_ms;
-use crate::base::sys::is_disk_full;
-use crate::config::Config;
-use crate::keyspace::Keyspace;
-use crate::persistence::Status;
-use crate::persistence::aof::journal::Replay;
-use crate::persistence::aof::manifest::{FileKind, Generation, Manifest};
-use crate::persistence::aof::offsets::{FileOffsets, position_after};
-use crate::persistence::aof::pending::PendingChanges;
-use crate::persistence::aof::recovery::{CutTo, Position, Survey};
-use crate::persistence::aof::{dropped, prefix};
+use slotwise_foundation::base::clock::unix_ms;
+use slotwise_foundation::base::sys::is_disk_full;
+use slotwise_foundation::config::Config;
+use slotwise_store::keyspace::Keyspace;
+use slotwise_store::persistence::Status;
+use slotwise_store::persistence::aof::journal::Replay;
+use slotwise_store::persistence::aof::manifest::{FileKind, Generation, Manifest};
+use slotwise_store::persistence::aof::offsets::{FileOffsets, position_after};
+use slotwise_store::persistence::aof::pending::PendingChanges;
+use slotwise_store::persistence::aof::recovery::{CutTo, Position, Survey};
+use slotwise_store::persistence::aof::{dropped, prefix};
 
 use super::choice::Places;
 use super::executor::Executor;
@@ -380,7 +380,7 @@ impl<'a> Logs<'a> {
             let synced = File::open(&path).and_then(|file| file.sync_all());
             synced.map_err(|error| failed("sync", &path, &error))?;
         }
-        let synced = crate::base::sys::sync_directory(self.directory);
+        let synced = slotwise_foundation::base::sys::sync_directory(self.directory);
         synced.map_err(|error| failed("sync", self.directory, &error))
     }
 

@@ -9,9 +9,9 @@ use std::io::{self, Read};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
-use crate::base::allocator::{self, Allocation};
-use crate::base::system::resident_bytes;
-use crate::persistence::aof::reader::SpareBuffer;
+use slotwise_foundation::base::allocator::{self, Allocation};
+use slotwise_foundation::base::system::resident_bytes;
+use slotwise_store::persistence::aof::reader::SpareBuffer;
 
 /// The leads of all threads together may take this fraction of the resident memory, and so may freed pages.
 const ALLOWANCE_DIVISOR: u64 = 16;

@@ -27,19 +27,19 @@ use super::choice::{Places, choose_in};
 use super::power_disk::{Files as Content, PowerDisk, torn};
 use super::recover;
 use super::tests::{MANIFEST, Scratch, World, commands, lay_down, manifest_of, start};
-use crate::base::random::Random;
-use crate::command::derived::IS_ALWAYS_LARGE;
-use crate::config::Config;
-use crate::persistence::Status;
-use crate::persistence::aof::epoch::{DirtyShards, EpochWriter};
-use crate::persistence::aof::journal::{Committer, Sizes};
-use crate::persistence::aof::log::STEPPED_CLOCK;
-use crate::persistence::aof::manifest::{Durability, FileKind, Manifest};
-use crate::persistence::aof::set::{Set, boot_id};
-use crate::persistence::background::Consumer;
-use crate::persistence::file::{self, Disk, Output};
-use crate::persistence::parts::{self, Files};
-use crate::persistence::position::Position;
+use slotwise_dispatch::handlers::derived::IS_ALWAYS_LARGE;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::config::Config;
+use slotwise_store::persistence::Status;
+use slotwise_store::persistence::aof::epoch::{DirtyShards, EpochWriter};
+use slotwise_store::persistence::aof::journal::{Committer, Sizes};
+use slotwise_store::persistence::aof::log::STEPPED_CLOCK;
+use slotwise_store::persistence::aof::manifest::{Durability, FileKind, Manifest};
+use slotwise_store::persistence::aof::set::{Set, boot_id};
+use slotwise_store::persistence::background::Consumer;
+use slotwise_store::persistence::file::{self, Disk, Output};
+use slotwise_store::persistence::parts::{self, Files};
+use slotwise_store::persistence::position::Position;
 
 /// Mostly a few shards, but sometimes so many that most logs are idle during an epoch.
 fn shard_count(random: &mut Random) -> usize {

@@ -8,12 +8,12 @@ use std::fs;
 use std::io::ErrorKind::NotFound;
 use std::path::{Path, PathBuf};
 
-use crate::config::Config;
-use crate::persistence::aof::journal;
-use crate::persistence::aof::manifest::{
+use slotwise_foundation::config::Config;
+use slotwise_store::persistence::aof::journal;
+use slotwise_store::persistence::aof::manifest::{
     self, Durability, FileEntry, FileKind, FileName, Generation, Manifest,
 };
-use crate::persistence::file::{Disk, RealDisk, directory_of};
+use slotwise_store::persistence::file::{Disk, RealDisk, directory_of};
 
 /// The files of all shards, by generation and sequence.
 type Groups = BTreeMap<(u64, u64), BTreeMap<usize, FileEntry>>;

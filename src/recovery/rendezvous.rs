@@ -8,7 +8,7 @@
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
-use crate::shard::Shard;
+use slotwise_shard::Shard;
 
 use super::pace::Pace;
 
@@ -221,8 +221,8 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
     use super::*;
-    use crate::base::random::Random;
-    use crate::config::Config;
+    use slotwise_foundation::base::random::Random;
+    use slotwise_foundation::config::Config;
 
     const LOGS: usize = 4;
 

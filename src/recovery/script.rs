@@ -7,16 +7,16 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::acl::Users;
-use crate::command::client::{Client, Context, CoreView, Step};
-use crate::command::scripting;
-use crate::command::spec::{Flags, Run, Source};
-use crate::command::table::{Registered, catalog, commands};
-use crate::config::Config;
-use crate::observe::Observatory;
-use crate::resp::request::{Args, Caller, OwnedArgs};
-use crate::resp::{ErrorReply, Reply};
-use crate::script::{Call, CoreScripts, Host, Kind, Pulse, Sha};
+use slotwise_commands::server::scripting;
+use slotwise_dispatch::client::{Client, Context, CoreView, Step};
+use slotwise_dispatch::spec::{Flags, Run, Source};
+use slotwise_dispatch::table::{Registered, catalog, commands};
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::request::{Args, Caller, OwnedArgs};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_script::{Call, CoreScripts, Host, Kind, Pulse, Sha};
+use slotwise_shard::acl::Users;
+use slotwise_shard::observe::Observatory;
 
 use super::executor::{Executor, Fault};
 

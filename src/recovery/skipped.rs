@@ -5,10 +5,10 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::config::Config;
-use crate::persistence::aof::manifest::Taken;
-use crate::persistence::aof::taken;
-use crate::persistence::{guard, parts};
+use slotwise_foundation::config::Config;
+use slotwise_store::persistence::aof::manifest::Taken;
+use slotwise_store::persistence::aof::taken;
+use slotwise_store::persistence::{guard, parts};
 
 use super::choice::{Choice, Places, own_manifest};
 

@@ -6,16 +6,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::own::Files;
 use super::{Choice, Halt, Recovered, check, choice, export, inspect, own, recover};
-use crate::base::random::Random;
-use crate::command::harness::Harness;
-use crate::config::Config;
-use crate::effect::Step;
-use crate::keyspace::Keyspace;
-use crate::persistence::Status;
-use crate::persistence::aof::annotation::EpochMarker;
-use crate::persistence::aof::manifest::{Durability, FileEntry, FileKind, Generation, Manifest};
-use crate::persistence::aof::seal::Unsealed;
-use crate::persistence::aof::set::boot_id;
+use slotwise_commands::testing::harness::Harness;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::config::Config;
+use slotwise_store::effect::Step;
+use slotwise_store::keyspace::Keyspace;
+use slotwise_store::persistence::Status;
+use slotwise_store::persistence::aof::annotation::EpochMarker;
+use slotwise_store::persistence::aof::manifest::{
+    Durability, FileEntry, FileKind, Generation, Manifest,
+};
+use slotwise_store::persistence::aof::seal::Unsealed;
+use slotwise_store::persistence::aof::set::boot_id;
 
 /// The manifest of the sets that these tests write.
 pub const MANIFEST: &str = "a.aof.slotwise.manifest";
@@ -62,7 +64,7 @@ pub struct World {
 impl World {
     pub fn new(shards: usize, number: u64) -> Self {
         let mut harness = Harness::new(shards);
-        harness.set_now(crate::base::clock::unix_ms());
+        harness.set_now(slotwise_foundation::base::clock::unix_ms());
         World {
             harness,
             logs: vec![Vec::new(); shards],
@@ -716,7 +718,7 @@ fn what_redis_would_refuse_in_a_log_is_refused_with_file_and_offset() {
 #[test]
 fn scripts_in_a_log_are_run_again() {
     let script = |words: &[&str]| {
-        let owned: crate::resp::request::OwnedArgs =
+        let owned: slotwise_foundation::resp::request::OwnedArgs =
             words.iter().map(|word| word.as_bytes()).collect();
         let mut log = format!("*{}\r\n", words.len()).into_bytes();
         for word in owned.args(Default::default()).iter_from(0) {
@@ -725,7 +727,7 @@ fn scripts_in_a_log_are_run_again() {
         }
         log
     };
-    let sha = crate::script::Sha::of(b"return redis.call('INCR', KEYS[1])");
+    let sha = slotwise_script::Sha::of(b"return redis.call('INCR', KEYS[1])");
     let logs = [[
         script(&["SET", "n", "40"]),
         script(&[
@@ -777,7 +779,7 @@ fn a_snapshot_of_all_that_lies_there_is_made_without_touching_it() {
     export::merge(
         &scratch.path,
         &out,
-        crate::persistence::compression::Compression::None,
+        slotwise_store::persistence::compression::Compression::None,
         false,
     )
     .unwrap();

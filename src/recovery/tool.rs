@@ -4,10 +4,10 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
 use super::source::DATABASES;
-use crate::base::accounting;
-use crate::config::Config;
-use crate::persistence::Status;
-use crate::tier::{Disk, Tiers};
+use slotwise_foundation::base::accounting;
+use slotwise_foundation::config::Config;
+use slotwise_store::persistence::Status;
+use slotwise_store::tier::{Disk, Tiers};
 
 /// With a scratch file, values move there from this memory use on.
 const MAXMEMORY: u64 = 64 << 20;

@@ -15,11 +15,11 @@ use std::sync::LazyLock;
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::choice::{Places, own_manifest};
-use crate::base::crc64::crc64;
-use crate::base::sys::{entropy, sync_directory};
-use crate::cluster::lossless::policy::DataPosition;
-use crate::config::Config;
-use crate::persistence::file::{directory_of, opened};
+use slotwise_cluster::lossless::policy::DataPosition;
+use slotwise_foundation::base::crc64::crc64;
+use slotwise_foundation::base::sys::{entropy, sync_directory};
+use slotwise_foundation::config::Config;
+use slotwise_store::persistence::file::{directory_of, opened};
 
 const HEADER: &[u8] = b"slotwise-watermark 2\n";
 /// Version 1 has a boot checksum of 64 bits instead of `boot` and `run`. Both versions have one size, so each can overwrite the other.

@@ -6,11 +6,11 @@ use std::rc::Rc;
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use crate::base::allocator::Uncounted;
-use crate::base::number;
-use crate::base::sha1::sha1_hex;
-use crate::config::CompatVersion;
-use crate::resp::request::OwnedArgs;
+use slotwise_foundation::base::allocator::Uncounted;
+use slotwise_foundation::base::number;
+use slotwise_foundation::base::sha1::sha1_hex;
+use slotwise_foundation::config::CompatVersion;
+use slotwise_foundation::resp::request::OwnedArgs;
 
 use super::budget::ScriptBudget;
 use super::environments::environment_function;

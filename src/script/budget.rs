@@ -6,8 +6,8 @@
 use mlua::{Lua, WeakLua};
 
 use super::frame;
-use crate::base::budget::{Budget, process_bytes_max};
-use crate::resp::Reply;
+use slotwise_foundation::base::budget::{Budget, process_bytes_max};
+use slotwise_foundation::resp::Reply;
 
 /// Shorter replies do not raise the budget.
 const LARGE_REPLY_BYTES: usize = 16 << 10;

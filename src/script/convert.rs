@@ -2,7 +2,7 @@
 
 use mlua::{Table, Value};
 
-use crate::resp::Reply;
+use slotwise_foundation::resp::Reply;
 
 /// Tables within tables of a returned value at most. Each is held by up to three of the 8000 references that Lua's own
 /// stack allows; Redis stops a little below 8000.
@@ -89,7 +89,7 @@ pub(super) fn to_reply(
 
 fn too_deep(reply: &mut Reply<'_>, errors: &mut Vec<Vec<u8>>) {
     let text = b"ERR reached lua stack limit".to_vec();
-    reply.error(&crate::resp::ErrorReply::text(text.clone()));
+    reply.error(&slotwise_foundation::resp::ErrorReply::text(text.clone()));
     errors.push(text);
 }
 
@@ -136,7 +136,7 @@ fn write_table(
 ) -> mlua::Result<Option<Frame>> {
     if let Value::String(text) = table.raw_get("err")? {
         let (text, counted) = (until_zero(&text.as_bytes()), is_counted(&table)?);
-        reply.error(&crate::resp::ErrorReply::text(text.clone()));
+        reply.error(&slotwise_foundation::resp::ErrorReply::text(text.clone()));
         if !counted {
             errors.push(text);
         }
@@ -242,9 +242,9 @@ pub(super) fn one_line(text: &[u8]) -> Vec<u8> {
 pub(super) mod reader {
     use mlua::{Lua, Table, Value};
 
-    use crate::base::number::parse_i64;
     use crate::raised::error_table;
     use crate::stack::{REPLY_DEPTH_MAX, double};
+    use slotwise_foundation::base::number::parse_i64;
 
     /// A reply of this server's own commands as a Lua value. Such replies are well formed and never deep.
     pub(crate) fn to_lua(lua: &Lua, reply: &[u8]) -> mlua::Result<Value> {

@@ -4,8 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::base::hash::hash;
-use crate::resp::ErrorReply;
+use slotwise_foundation::base::hash::hash;
+use slotwise_foundation::resp::ErrorReply;
 
 use super::analysis::{self, ArgumentSet, Properties, Scope};
 use super::flags::{Flags, Shebang};

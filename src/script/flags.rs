@@ -1,6 +1,6 @@
 //! The first line of a script (`#!lua flags=no-writes`) and the flags of scripts and functions.
 
-use crate::base::words::split;
+use slotwise_foundation::base::words::split;
 
 /// What a script declares about itself.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]

@@ -20,7 +20,7 @@ use mlua::ffi::{self, lua_State};
 use mlua::{Lua, Table};
 
 use super::api::KEPT_MAX;
-use crate::base::budget::Budget;
+use slotwise_foundation::base::budget::Budget;
 
 /// A library function. It gets the state of its library and an empty buffer, and returns the number of its results.
 pub(super) type Native<S> = fn(Frame<'_>, &mut S, &mut Vec<u8>) -> c_int;

@@ -1,7 +1,7 @@
 //! What a running script needs of the server.
 
-use crate::base::budget::Budget;
-use crate::resp::request::OwnedArgs;
+use slotwise_foundation::base::budget::Budget;
+use slotwise_foundation::resp::request::OwnedArgs;
 
 /// The answer to a script that has run for a while.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,10 +12,10 @@ use std::sync::Arc;
 use mlua::chunk::ChunkMode;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Value, VmState};
 
-use crate::base::budget::Budget;
-use crate::base::sort::ColdSort;
-use crate::config::CompatVersion;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_foundation::base::budget::Budget;
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::config::CompatVersion;
+use slotwise_foundation::resp::{ErrorReply, Reply};
 
 use super::analysis::{CallCheck, Properties};
 use super::api::{self, Answer, Exchange, Question, Shared, ask};

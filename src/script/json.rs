@@ -5,7 +5,7 @@ use std::ffi::c_int;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{PoisonError, RwLock};
 
-use crate::base::printf::append_general;
+use slotwise_foundation::base::printf::append_general;
 
 use super::frame::{Frame, Native, Slot};
 use super::json_read::Parser;

@@ -1,6 +1,6 @@
 //! JSON text as Lua values, with the words of cjson's errors.
 
-use crate::base::number::parse_f64;
+use slotwise_foundation::base::number::parse_f64;
 
 use super::frame::{Frame, Slot};
 use super::json::{ARRAY_METATABLE, DEPTH_LIMIT, Settings};

@@ -11,7 +11,7 @@ use rpds::{ListSync, RedBlackTreeMapSync};
 
 use super::flags::Flags;
 use super::reach::Reach;
-use crate::base::words::split;
+use slotwise_foundation::base::words::split;
 
 /// The history starts anew when it exceeds the number of libraries by this much. A core then compares all libraries once, which
 /// costs no more than the changes that have led there.
@@ -304,7 +304,7 @@ mod tests {
 
     #[test]
     fn a_difference_turns_any_older_snapshot_into_the_newer_one() {
-        let mut random = crate::base::random::Random::new(1);
+        let mut random = slotwise_foundation::base::random::Random::new(1);
         let mut all = Libraries::default();
         let mut snapshots = vec![all.clone()];
         let mut uses_of_history = 0;

@@ -20,8 +20,8 @@ use std::rc::Rc;
 use mlua::ffi::{self, lua_State};
 use mlua::{Function, Lua, Table, Value};
 
-use crate::base::number::parse_i64;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::{ErrorReply, Reply};
 
 use super::api::{self, Exchange, Failure, Shared};
 use super::convert::{one_line, truncated, until_zero};

@@ -3,8 +3,8 @@
 //! A stateful function holds all shards while it runs. So only one runs at a time, and no core ever waits for the interpreter.
 #![allow(unsafe_code)]
 
-use crate::base::accounting::count_at_end;
-use crate::base::background_drop::drop_sized;
+use slotwise_foundation::base::accounting::count_at_end;
+use slotwise_foundation::base::background_drop::drop_sized;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

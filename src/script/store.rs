@@ -13,9 +13,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use super::json::SharedSettings;
 use super::stateful::StatefulFunctions;
-use crate::base::background_drop::drop_sized;
-use crate::base::sha1::sha1_hex;
-use crate::config::CompatVersion;
+use slotwise_foundation::base::background_drop::drop_sized;
+use slotwise_foundation::base::sha1::sha1_hex;
+use slotwise_foundation::config::CompatVersion;
 
 use super::analysis::CallCheck;
 use super::flags::Flags;

@@ -1,9 +1,9 @@
 //! SENTINEL SET, CONFIG and DEBUG: settings that change while the Sentinel runs.
 
-use crate::base::glob;
-use crate::base::number::parse_i64;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_foundation::base::glob;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
 
 use super::commands::{Outcome, reject_control_characters};
 use super::own::{Level, Own, Periods};

@@ -2,10 +2,10 @@
 
 use std::fmt::Write;
 
-use crate::base::glob;
-use crate::base::number::parse_i64;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_foundation::base::glob;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
 
 use super::own::Level;
 use super::show;

@@ -10,7 +10,7 @@ use super::own::Level;
 use super::primary::{Primary, Step};
 use super::state::Sentinel;
 use super::watch::{ask_info, is_waiting};
-use crate::resp::value::Value;
+use slotwise_foundation::resp::value::Value;
 
 impl Sentinel {
     /// Continues a failover as far as possible.

@@ -12,7 +12,7 @@ use super::primary::Step;
 use super::report::Info;
 use super::state::Sentinel;
 use super::watch::{connect_commands, is_waiting};
-use crate::resp::value::Value;
+use slotwise_foundation::resp::value::Value;
 
 /// How long the primary may take to respond before the failover continues without it.
 const RESPONSE_MS: i64 = 1000;

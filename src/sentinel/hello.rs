@@ -6,7 +6,7 @@
 use super::address::Address;
 use super::own::Level;
 use super::state::Sentinel;
-use crate::base::sort::ColdSort;
+use slotwise_foundation::base::sort::ColdSort;
 
 /// The content of a hello.
 struct Hello<'a> {

@@ -1,8 +1,8 @@
 //! Sentinel's discovery commands and events, as a member of a standalone group answers them from its view of the group.
 
-use crate::cluster::standalone::{GroupView, MemberView};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_cluster::standalone::{GroupView, MemberView};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
 
 use super::show::Fields;
 

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use crate::base::random::Random;
-use crate::resp::request::encode_command;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::resp::request::encode_command;
 
 use super::instance::{Instance, Kind};
 use super::link::{Asked, Links, Who};

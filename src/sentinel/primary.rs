@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::resp::ErrorReply;
+use slotwise_foundation::resp::ErrorReply;
 
 use super::address::Address;
 use super::handover::Handover;

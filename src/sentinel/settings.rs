@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
-use crate::base::words;
+use slotwise_foundation::base::words;
 
 use super::address::{Address, is_name};
 use super::instance::Kind;
@@ -471,7 +471,7 @@ mod tests {
     use std::net::IpAddr;
 
     use super::*;
-    use crate::sentinel::own::Surroundings;
+    use crate::own::Surroundings;
 
     struct Nowhere;
 

@@ -1,6 +1,6 @@
 //! Watched servers as SENTINEL MASTERS, REPLICAS and SENTINELS show them, with Redis's fields in Redis's order.
 
-use crate::resp::Reply;
+use slotwise_foundation::resp::Reply;
 
 use super::instance::{Instance, Kind, Peer, Reconfigured, Replica};
 use super::own::Own;

@@ -11,7 +11,7 @@ use super::link::{Asked, Place, Who};
 use super::own::{Action, Level, Own, Surroundings, Turn};
 use super::primary::{Primary, Step};
 use super::scripts::Ending;
-use crate::resp::value::Value;
+use slotwise_foundation::resp::value::Value;
 
 /// A Sentinel.
 pub struct Sentinel {

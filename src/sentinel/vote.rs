@@ -9,7 +9,7 @@ use super::link::{Asked, Place, Who};
 use super::own::Level;
 use super::primary::Step;
 use super::state::Sentinel;
-use crate::resp::value::Value;
+use slotwise_foundation::resp::value::Value;
 
 /// Upper bound of the random delay between the attempts of several Sentinels, in milliseconds.
 const APART_MS: u64 = 1000;

@@ -7,7 +7,7 @@ use super::names;
 use super::own::{Action, Level, Own, Surroundings, request_of};
 use super::primary::{Primary, Step};
 use super::state::Sentinel;
-use crate::resp::value::Value;
+use slotwise_foundation::resp::value::Value;
 
 /// The channel on which Sentinels find each other.
 pub const HELLO_CHANNEL: &str = "__sentinel__:hello";

@@ -3,13 +3,13 @@
 use std::collections::HashSet;
 use std::ops::Range;
 
-use crate::config::Config;
-use crate::keyspace::cold::ColdEntry;
-use crate::keyspace::{Downcast, FoundKey, KeyEntry, KeyLookup, Value};
-use crate::persistence::rdb::Usage;
-use crate::resp::ErrorReply;
-use crate::resp::request::{Caller, Key};
-use crate::structures::entry::{Entry, NewValue, Payload};
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::{Caller, Key};
+use slotwise_foundation::structures::entry::{Entry, NewValue, Payload};
+use slotwise_store::keyspace::cold::ColdEntry;
+use slotwise_store::keyspace::{Downcast, FoundKey, KeyEntry, KeyLookup, Value};
+use slotwise_store::persistence::rdb::Usage;
 
 use super::state::{Class, KeyHooks, Shard};
 

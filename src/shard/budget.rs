@@ -1,7 +1,7 @@
 //! The memory budgets of the request that runs on a shard. A replayed write has been accepted before, so it has no limits.
 
-use crate::base::budget::Budget;
-use crate::resp::ErrorReply;
+use slotwise_foundation::base::budget::Budget;
+use slotwise_foundation::resp::ErrorReply;
 
 use super::state::Shard;
 

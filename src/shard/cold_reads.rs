@@ -4,13 +4,13 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 
 use super::state::Shard;
-use crate::base::sort::ColdSort;
-use crate::keyspace::KeyEntry;
-use crate::keyspace::cold::{ColdEntry, READ_BATCH_BYTES, READ_OVERHEAD, decode};
-use crate::resp::ErrorReply;
-use crate::resp::request::Key;
-use crate::structures::entry::Age;
-use crate::tier::{Disk, Header, Record, Tier, WeakRecord, read_all};
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Key;
+use slotwise_foundation::structures::entry::Age;
+use slotwise_store::keyspace::KeyEntry;
+use slotwise_store::keyspace::cold::{ColdEntry, READ_BATCH_BYTES, READ_OVERHEAD, decode};
+use slotwise_store::tier::{Disk, Header, Record, Tier, WeakRecord, read_all};
 
 /// The most uses that a cached copy is credited with.
 const USES_MAX: u8 = 4;

@@ -6,8 +6,8 @@
 
 use std::ops::Range;
 
-use crate::config::Config;
-use crate::keyspace::KeyEntry;
+use slotwise_foundation::config::Config;
+use slotwise_store::keyspace::KeyEntry;
 
 use super::snapshot_scan::SnapshotScan;
 use super::undo::Undo;

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use crate::keyspace::{Hint, KeyEntry, Keyspace};
+use slotwise_store::keyspace::{Hint, KeyEntry, Keyspace};
 
 /// Copies on probation are dropped first while they are more than this fraction of all.
 const PROBATION_DIVISOR: usize = 8;

@@ -13,14 +13,14 @@ use super::residents::{LARGE_BYTES, Residents};
 use super::search::{self, Indexes};
 use super::snapshot_scan::SnapshotScan;
 use super::state::Shard;
-use crate::base::allocator;
-use crate::config::Config;
-use crate::keyspace::cold::{ColdEntry, Format, format_of};
-use crate::keyspace::{Hint, KeyEntry, Keyspace};
-use crate::resp::request::{Key, KeyHash};
-use crate::structures::entry::Age;
-use crate::structures::table::Element;
-use crate::tier::{
+use slotwise_foundation::base::allocator;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::request::{Key, KeyHash};
+use slotwise_foundation::structures::entry::Age;
+use slotwise_foundation::structures::table::Element;
+use slotwise_store::keyspace::cold::{ColdEntry, Format, format_of};
+use slotwise_store::keyspace::{Hint, KeyEntry, Keyspace};
+use slotwise_store::tier::{
     Appender, COMPRESSED_MAX, Compressor, Disk, Header, Record, Stat, Stats, Tier, Tiers,
 };
 

@@ -11,9 +11,9 @@ use std::cmp::Reverse;
 
 use smallvec::SmallVec;
 
-use crate::config::{Config, MaxmemoryPolicy};
-use crate::keyspace::{EvictionScope, KeyEntry, Keyspace, Pool, SmallDatabases, Weights};
-use crate::resp::request::Key;
+use slotwise_foundation::config::{Config, MaxmemoryPolicy};
+use slotwise_foundation::resp::request::Key;
+use slotwise_store::keyspace::{EvictionScope, KeyEntry, Keyspace, Pool, SmallDatabases, Weights};
 
 use super::access::{CLOCK_BACK_S, idle_seconds, is_due, lfu_counter};
 use super::state::Shard;
@@ -310,11 +310,11 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::keyspace::Value;
-    use crate::keyspace::watch::WatchToken;
-    use crate::resp::request::Caller;
-    use crate::structures::entry::NewValue;
-    use crate::structures::set::{Set, SetLimits};
+    use slotwise_foundation::resp::request::Caller;
+    use slotwise_foundation::structures::entry::NewValue;
+    use slotwise_foundation::structures::set::{Set, SetLimits};
+    use slotwise_store::keyspace::Value;
+    use slotwise_store::keyspace::watch::WatchToken;
 
     const START_MS: i64 = 1_700_000_000_000;
 

@@ -19,15 +19,15 @@ use std::sync::{Arc, OnceLock};
 use super::cold_reads::ReadBatch;
 use super::key_size::stored_bytes;
 use super::state::Shard;
-use crate::base::number::format_i64;
-use crate::base::slot::Slot;
-use crate::cluster::migration::transfer::{Cargo, Transfer, Way};
-use crate::keyspace::cold::{ColdEntry, decode, unreadable};
-use crate::keyspace::watch::WatchToken;
-use crate::keyspace::{KeyEntry, Keyspace, Peer, built_in_modules};
-use crate::persistence::rdb::{self, Dialect, Dumping};
-use crate::resp::request::{Key, write_command};
-use crate::structures::entry::Payload;
+use slotwise_cluster::migration::transfer::{Cargo, Transfer, Way};
+use slotwise_foundation::base::number::format_i64;
+use slotwise_foundation::base::slot::Slot;
+use slotwise_foundation::resp::request::{Key, write_command};
+use slotwise_foundation::structures::entry::Payload;
+use slotwise_store::keyspace::cold::{ColdEntry, decode, unreadable};
+use slotwise_store::keyspace::watch::WatchToken;
+use slotwise_store::keyspace::{KeyEntry, Keyspace, Peer, built_in_modules};
+use slotwise_store::persistence::rdb::{self, Dialect, Dumping};
 
 /// The one database of a server in cluster mode.
 const DB: usize = 0;

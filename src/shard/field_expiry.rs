@@ -3,9 +3,9 @@
 //! Reads skip an expired field. It is deleted by the first command that asks for its value or would change it, or by active expiry
 //! (`maintenance/fields.rs`). Replicas and the AOF get HDEL, and expire no field themselves.
 
-use crate::keyspace::{Downcast, KeyEntry};
-use crate::resp::request::Key;
-use crate::structures::hash::Hash;
+use slotwise_foundation::resp::request::Key;
+use slotwise_foundation::structures::hash::Hash;
+use slotwise_store::keyspace::{Downcast, KeyEntry};
 
 use super::state::{Class, Shard};
 

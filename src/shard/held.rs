@@ -2,7 +2,7 @@
 
 use std::ops::DerefMut;
 
-use crate::base::slot::{key_slot, shard_of};
+use slotwise_foundation::base::slot::{key_slot, shard_of};
 
 use super::{Shard, ShardGuard};
 

@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 
 use super::state::Shard;
-use crate::base::number::format_i64;
-use crate::effect::{Audience, Effects};
-use crate::keyspace::{Downcast, KeyLookup};
-use crate::persistence::load::LoadError;
-use crate::persistence::rdb::{self, Dialect, Loaded, code::FIELD_TIME_MAX};
-use crate::resp::request::Key;
-use crate::structures::entry::{Entry, Payload};
-use crate::structures::hash::Hash;
-use crate::structures::listpack::{Item, TextBuffer};
-use crate::structures::stream::Extras;
+use slotwise_foundation::base::number::format_i64;
+use slotwise_foundation::resp::request::Key;
+use slotwise_foundation::structures::entry::{Entry, Payload};
+use slotwise_foundation::structures::hash::Hash;
+use slotwise_foundation::structures::listpack::{Item, TextBuffer};
+use slotwise_foundation::structures::stream::Extras;
+use slotwise_store::effect::{Audience, Effects};
+use slotwise_store::keyspace::{Downcast, KeyLookup};
+use slotwise_store::persistence::load::LoadError;
+use slotwise_store::persistence::rdb::code::FIELD_TIME_MAX;
+use slotwise_store::persistence::rdb::{self, Dialect, Loaded};
 
 /// Fields in one recorded HPEXPIREAT.
 const FIELDS_MAX: usize = 1024;

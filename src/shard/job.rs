@@ -8,11 +8,11 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use super::{Shard, Shards};
-use crate::base::budget::Budget;
-use crate::keyspace::{Downcast, KeyEntry};
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::structures::entry::Reader;
+use slotwise_foundation::base::budget::Budget;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::entry::Reader;
+use slotwise_store::keyspace::{Downcast, KeyEntry};
 
 /// Work on this many elements is long. It takes one to a few milliseconds, and passing it on about 0.1.
 pub const LONG_ELEMENTS: usize = 8192;

@@ -4,8 +4,8 @@
 //! allocated. Exact accounting would slow down every write. So a few keys are periodically sampled, uniformly, into a moving
 //! average.
 
-use crate::keyspace::{EvictionScope, KeyEntry};
-use crate::tier::{Header, Tier};
+use slotwise_store::keyspace::{EvictionScope, KeyEntry};
+use slotwise_store::tier::{Header, Tier};
 
 use super::state::Shard;
 
@@ -80,9 +80,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::config::Config;
-    use crate::resp::request::{Caller, Key};
-    use crate::structures::entry::NewValue;
+    use slotwise_foundation::config::Config;
+    use slotwise_foundation::resp::request::{Caller, Key};
+    use slotwise_foundation::structures::entry::NewValue;
 
     #[test]
     fn the_mean_is_that_of_all_keys_and_goes_with_them() {

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::search::LocalIndex;
 use super::state::LAZY_FREE_ELEMENTS;
-use crate::base::allocator::Allocation;
-use crate::keyspace::{Db, LazyFree};
+use slotwise_foundation::base::allocator::Allocation;
+use slotwise_store::keyspace::{Db, LazyFree};
 
 /// A value with up to this many elements is measured when it is queued.
 const MEASURED_MAX: usize = 1024;

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::slot::{Slot, key_slot};
-use crate::cluster::SlotSet;
-use crate::resp::request::Key;
+use slotwise_cluster::SlotSet;
+use slotwise_foundation::base::slot::{Slot, key_slot};
+use slotwise_foundation::resp::request::Key;
 
 use super::slots::DB;
 use super::state::Shard;
@@ -69,7 +69,7 @@ impl Shard {
                 .is_some_and(|map| map.is_migrating(key_slot(name)) || map.is_split(key_slot(name)))
     }
 
-    /// See [`SlotMap::is_split`](crate::cluster::SlotMap::is_split).
+    /// See [`SlotMap::is_split`](slotwise_cluster::SlotMap::is_split).
     pub fn is_split(&self, slot: Slot) -> bool {
         self.slot_map.as_ref().is_some_and(|map| map.is_split(slot))
     }

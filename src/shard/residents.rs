@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 
 use super::evict::score;
 use super::state::Shard;
-use crate::config::Config;
-use crate::keyspace::KeyEntry;
-use crate::resp::request::Key;
-use crate::structures::table::Element;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::request::Key;
+use slotwise_foundation::structures::table::Element;
+use slotwise_store::keyspace::KeyEntry;
 
 /// A key that takes this much memory counts as large.
 pub(super) const LARGE_BYTES: usize = 1024;

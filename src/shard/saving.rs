@@ -12,17 +12,19 @@ use std::time::Duration;
 use super::access::usage;
 use super::shards::Shards;
 use super::state::Shard;
-use crate::base::budget::process_bytes_max;
-use crate::base::sort::ColdSort;
-use crate::base::system::resident_bytes;
-use crate::config::{Config, RdbVersion};
-use crate::persistence::aof::{redis_set, taken};
-use crate::persistence::background::{self, Bound, Consumer, Ending, Feed, Layout, Plan, Wake};
-use crate::persistence::file::{Disk, Output, RealDisk};
-use crate::persistence::parts::Files;
-use crate::persistence::rdb::{Dialect, Newer};
-use crate::persistence::snapshot::{self, About, Header, StreamPlace};
-use crate::persistence::status::Purpose;
+use slotwise_foundation::base::budget::process_bytes_max;
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::base::system::resident_bytes;
+use slotwise_foundation::config::{Config, RdbVersion};
+use slotwise_store::persistence::aof::{redis_set, taken};
+use slotwise_store::persistence::background::{
+    self, Bound, Consumer, Ending, Feed, Layout, Plan, Wake,
+};
+use slotwise_store::persistence::file::{Disk, Output, RealDisk};
+use slotwise_store::persistence::parts::Files;
+use slotwise_store::persistence::rdb::{Dialect, Newer};
+use slotwise_store::persistence::snapshot::{self, About, Header, StreamPlace};
+use slotwise_store::persistence::status::Purpose;
 
 /// The purpose and the format of a background snapshot.
 pub struct SnapshotOptions {
@@ -202,7 +204,7 @@ impl Consumer for WithOffset {
 
 fn header(
     now: i64,
-    status: &crate::persistence::Status,
+    status: &slotwise_store::persistence::Status,
     aof_base: bool,
     is_replica: bool,
 ) -> Header {
@@ -240,10 +242,10 @@ pub fn begin_snapshot(shards: &mut Shards<'_>) -> bool {
     let path = config.dir.join(&config.dbfilename);
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let (layout, files) = match config.snapshot_files {
-        crate::config::SnapshotFiles::One => {
+        slotwise_foundation::config::SnapshotFiles::One => {
             (Layout::Joined, Files::one(disk.clone(), path.clone()))
         }
-        crate::config::SnapshotFiles::PerShard => {
+        slotwise_foundation::config::SnapshotFiles::PerShard => {
             let files = Files::set(disk.clone(), path.clone(), now, shards.total());
             (Layout::Apart, files)
         }
@@ -293,8 +295,8 @@ pub fn begin_snapshot(shards: &mut Shards<'_>) -> bool {
 }
 
 /// If this server took over an AOF of Redis, updates it so that a Redis started in this directory loads the new snapshot.
-fn update_redis_aof(config: &Config, status: &crate::persistence::Status) {
-    if config.snapshot_files != crate::config::SnapshotFiles::One {
+fn update_redis_aof(config: &Config, status: &slotwise_store::persistence::Status) {
+    if config.snapshot_files != slotwise_foundation::config::SnapshotFiles::One {
         return;
     }
     let set = status.log.lock_set();
@@ -332,11 +334,11 @@ pub fn save_now(shards: &mut Shards<'_>) -> bool {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let mut keyspaces: Vec<_> = shards.iter().map(|shard| &shard.keyspace).collect();
     let written = match config.snapshot_files {
-        crate::config::SnapshotFiles::One => {
+        slotwise_foundation::config::SnapshotFiles::One => {
             let mut files = Files::alone(disk, path.clone());
             snapshot::save(&mut files, &[&keyspaces[..]], &about)
         }
-        crate::config::SnapshotFiles::PerShard => {
+        slotwise_foundation::config::SnapshotFiles::PerShard => {
             keyspaces.cold_sort_by_key(|keyspace| keyspace.slot_at(0));
             let mut files = Files::set(disk, path.clone(), now, keyspaces.len());
             let each: Vec<_> = keyspaces.chunks(1).collect();

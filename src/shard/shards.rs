@@ -4,10 +4,10 @@
 //! same.
 
 use super::state::Shard;
-use crate::base::slot::key_slot;
-use crate::effect::Audience;
-use crate::keyspace::blocked::{Wait, Waiter};
-use crate::resp::request::{Args, Key};
+use slotwise_foundation::base::slot::key_slot;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_store::effect::Audience;
+use slotwise_store::keyspace::blocked::{Wait, Waiter};
 
 /// Exclusive access to the shards that own a command's keys.
 pub struct Shards<'a> {

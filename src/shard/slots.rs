@@ -1,11 +1,11 @@
 //! The keys of one hash slot, for a cluster: counts, lists and deletes them.
 
-use crate::base::slot::Slot;
-use crate::cluster::SlotSet;
-use crate::cluster::migration::transfer::Transfer;
-use crate::effect::Effects;
-use crate::keyspace::{KeyEntry, Keyspace};
-use crate::resp::request::Key;
+use slotwise_cluster::SlotSet;
+use slotwise_cluster::migration::transfer::Transfer;
+use slotwise_foundation::base::slot::Slot;
+use slotwise_foundation::resp::request::Key;
+use slotwise_store::effect::Effects;
+use slotwise_store::keyspace::{KeyEntry, Keyspace};
 
 use super::state::{Class, Shard, delete_command};
 
@@ -165,9 +165,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::base::slot::key_slot;
-    use crate::config::Config;
-    use crate::structures::entry::NewValue;
+    use slotwise_foundation::base::slot::key_slot;
+    use slotwise_foundation::config::Config;
+    use slotwise_foundation::structures::entry::NewValue;
 
     #[test]
     fn keys_of_one_slot_are_listed_and_dropped_and_others_stay() {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use super::search;
 use super::snapshot_scan::{Progress, SnapshotScan, Unwritten};
 use super::state::Shard;
-use crate::keyspace::KeyEntry;
-use crate::persistence::background::Feed;
-use crate::resp::request::Key;
+use slotwise_foundation::resp::request::Key;
+use slotwise_store::keyspace::KeyEntry;
+use slotwise_store::persistence::background::Feed;
 
 impl Shard {
     /// Begins a scan, with the current state as the snapshot point. A running scan is aborted.

@@ -24,13 +24,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::config::Config;
-use crate::keyspace::{Db, KeyEntry, Keyspace, Value};
-use crate::persistence::background::{Chunk, Feed, Part};
-use crate::persistence::cold_keys::ColdKeys;
-use crate::persistence::rdb::{Limits, Writer};
-use crate::resp::request::{Key, KeyHash};
-use crate::structures::entry::{Payload, STAMPS};
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::request::{Key, KeyHash};
+use slotwise_foundation::structures::entry::{Payload, STAMPS};
+use slotwise_store::keyspace::{Db, KeyEntry, Keyspace, Value};
+use slotwise_store::persistence::background::{Chunk, Feed, Part};
+use slotwise_store::persistence::cold_keys::ColdKeys;
+use slotwise_store::persistence::rdb::{Limits, Writer};
 
 use super::access::usage;
 

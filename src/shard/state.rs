@@ -4,24 +4,24 @@ use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::base::budget::Budget;
-use crate::base::clock::Moment;
-use crate::base::random::Random;
-use crate::cluster::SlotMap;
-use crate::config::Config;
-use crate::effect::Effects;
-use crate::keyspace::blocked::Blocked;
-use crate::keyspace::watch::{WatchToken, Watched};
-use crate::keyspace::{Db, KeyEntry, Keyspace, LAZY_FREE_STRING_BYTES, LazyFree, Value};
 use crate::mesh::flow::Flow;
-use crate::persistence::Status;
-use crate::persistence::aof::log::Log;
-use crate::persistence::rdb::Restoring;
 use crate::pubsub::{PendingPushes, Topic};
-use crate::resp::Lent;
-use crate::resp::request::Key;
-use crate::script::Scripts;
-use crate::structures::quicklist;
+use slotwise_cluster::SlotMap;
+use slotwise_foundation::base::budget::Budget;
+use slotwise_foundation::base::clock::Moment;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::Lent;
+use slotwise_foundation::resp::request::Key;
+use slotwise_foundation::structures::quicklist;
+use slotwise_script::Scripts;
+use slotwise_store::effect::Effects;
+use slotwise_store::keyspace::blocked::Blocked;
+use slotwise_store::keyspace::watch::{WatchToken, Watched};
+use slotwise_store::keyspace::{Db, KeyEntry, Keyspace, LAZY_FREE_STRING_BYTES, LazyFree, Value};
+use slotwise_store::persistence::Status;
+use slotwise_store::persistence::aof::log::Log;
+use slotwise_store::persistence::rdb::Restoring;
 
 use super::copy_on_write::CopyOnWrite;
 use super::demotion::Demoter;
@@ -34,7 +34,7 @@ use super::migrating::MigrationFence;
 use super::search::{Indexes, LocalIndex};
 use super::transfers::Transfers;
 use super::upkeep::Upkeep;
-use crate::structures::deferred::Removal;
+use slotwise_foundation::structures::deferred::Removal;
 
 /// Values with more elements are freed lazily, between requests.
 pub const LAZY_FREE_ELEMENTS: usize = 64;
@@ -167,7 +167,7 @@ pub struct Shard {
     /// Only writes delete expired keys: the server is paused or loading. A write can arrive from a core that has already resumed.
     pub expiry_paused: bool,
     /// A key that eviction or expiry has skipped, because a worker uses its value.
-    pub skipped: Option<crate::resp::request::KeyHash>,
+    pub skipped: Option<slotwise_foundation::resp::request::KeyHash>,
     /// The AOF or a replication stream is being replayed. No key counts as expired, because the deletions are replayed too.
     pub replaying: bool,
     /// What is replayed is an AOF of Slotwise, whose records are outcomes. Redis also logs some requests that had no effect.
@@ -795,19 +795,24 @@ impl Shard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::request::Caller;
-    use crate::structures::entry::NewValue;
-    use crate::structures::set::{Set, SetLimits};
+    use slotwise_foundation::resp::request::Caller;
+    use slotwise_foundation::structures::entry::NewValue;
+    use slotwise_foundation::structures::set::{Set, SetLimits};
 
     #[test]
     fn long_strings_are_freed_in_steps_whether_they_are_deleted_or_flushed() {
         let mut shard = Shard::new(0, 1, Arc::new(Config::default()), 7);
         let caller = Caller::default();
         for name in ["one", "two"] {
-            let text = NewValue::Long(crate::structures::entry::Text::new(vec![b'x'; 10 << 20]));
+            let text = NewValue::Long(slotwise_foundation::structures::entry::Text::new(
+                vec![b'x'; 10 << 20],
+            ));
             shard.put(&caller, &Key::new(name.as_bytes()), text, false);
         }
-        let short = NewValue::Long(crate::structures::entry::Text::new(vec![b'x'; 1000]));
+        let short = NewValue::Long(slotwise_foundation::structures::entry::Text::new(vec![
+            b'x';
+            1000
+        ]));
         shard.put(&caller, &Key::new(b"short"), short, false);
         assert!(shard.delete(0, &Key::new(b"short")) && !shard.has_garbage());
         assert!(shard.delete(0, &Key::new(b"one")));

@@ -1,6 +1,6 @@
 //! Reports changes of hash fields, with their subkey notifications. While those are off, the fields are never read.
 
-use crate::resp::request::Key;
+use slotwise_foundation::resp::request::Key;
 
 use super::state::{Class, Shard};
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::export::Export;
 use super::state::Shard;
-use crate::base::slot::key_slot;
-use crate::cluster::migration::transfer::Transfer;
+use slotwise_cluster::migration::transfer::Transfer;
+use slotwise_foundation::base::slot::key_slot;
 
 /// A shard's running exports and imports.
 #[derive(Default)]

@@ -20,10 +20,10 @@
 
 use std::ops::{DerefMut, Range};
 
-use crate::keyspace::{KeyEntry, Value};
-use crate::persistence::rdb::Limits;
-use crate::resp::request::Key;
-use crate::structures::entry::Payload;
+use slotwise_foundation::resp::request::Key;
+use slotwise_foundation::structures::entry::Payload;
+use slotwise_store::keyspace::{KeyEntry, Value};
+use slotwise_store::persistence::rdb::Limits;
 
 use super::state::{Shard, ShardStats};
 

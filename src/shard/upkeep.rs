@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use hashbrown::HashSet;
 
 use super::state::Shard;
-use crate::resp::request::Key;
+use slotwise_foundation::resp::request::Key;
 
 /// Does a small unit of work on a key, which may be gone. True if more is left.
 pub type UpkeepFn = fn(&mut Shard, usize, &Key<'_>) -> bool;

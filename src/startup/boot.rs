@@ -10,41 +10,42 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::acl::{RoleLineError, UserLineError, Users};
-use crate::base::program::{self, errln, outln};
-use crate::base::sort::ColdSort;
-use crate::base::{
-    accounting, allocator, clock, collate, control_group, fault, hash, huge_pages, sys,
-};
 use crate::cli;
-use crate::cluster::address::IpText;
-use crate::command::table;
-use crate::config::{
-    AclLines, CommandLine, CompatVersion, Config, Invocation, Loaded, Origin, Pin, Supervised,
-    Surroundings,
-};
-use crate::control::descriptors::{self, Budget};
-use crate::control::{
+use slotwise_cluster::address::IpText;
+use slotwise_control::descriptors::{self, Budget};
+use slotwise_control::web;
+use slotwise_control::{
     Control, ControlParts, OomScore, ProcessTitle, all_channels, apply_memory_limit, listen,
     load_users,
 };
-use crate::engine::{Core, CoreParts, SharedLinks};
-use crate::mesh::Links;
-use crate::observe::{About, Observatory};
-use crate::persistence::aof::journal::Committer;
-use crate::persistence::aof::manifest::Durability;
-use crate::persistence::aof::rewrite::durability;
-use crate::persistence::file;
-use crate::pubsub::Tracking;
-use crate::ring::Backend;
-use crate::shard::Shard;
-use crate::tier::Disk;
-use crate::web;
+use slotwise_dispatch::table;
+use slotwise_engine::{Core, CoreParts};
+use slotwise_foundation::base::program::{self, errln, outln};
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::base::{
+    accounting, allocator, clock, collate, control_group, fault, hash, huge_pages, sys,
+};
+use slotwise_foundation::config::{
+    AclLines, CommandLine, CompatVersion, Config, Invocation, Loaded, Origin, Pin, Supervised,
+    Surroundings,
+};
+use slotwise_io::ring::Backend;
+use slotwise_shard::Shard;
+use slotwise_shard::acl::{RoleLineError, UserLineError, Users};
+use slotwise_shard::mesh::Links;
+use slotwise_shard::observe::{About, Observatory};
+use slotwise_shard::pubsub::Tracking;
+use slotwise_shard::transaction::SharedLinks;
+use slotwise_store::persistence::aof::journal::Committer;
+use slotwise_store::persistence::aof::manifest::Durability;
+use slotwise_store::persistence::aof::rewrite::durability;
+use slotwise_store::persistence::file;
+use slotwise_store::tier::Disk;
 
 use super::names::{self, Mode};
 use super::placement::{Host, Placement};
 use super::{check, image, logs, sentinel, start, threads, writable};
-use crate::control::logging;
+use slotwise_control::logging;
 
 /// The configuration file that explains every directive, for those who have the program alone.
 const DOCUMENTED_CONFIG: &str = include_str!("../../config/slotwise.conf");
@@ -103,7 +104,7 @@ pub fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Invocation::PrintDirectives => {
-            outln!("{}", crate::config::listing());
+            outln!("{}", slotwise_foundation::config::listing());
             ExitCode::SUCCESS
         }
         Invocation::Run(line) => match run_as(mode, &line, !checks.is_empty()) {
@@ -159,7 +160,7 @@ impl Surroundings for System<'_> {
             .file_name()
             .map(|name| name.as_bytes().to_vec())
             .unwrap_or_default();
-        if !crate::base::glob::is_pattern(&name) {
+        if !slotwise_foundation::base::glob::is_pattern(&name) {
             return Ok(vec![read(&path)?]);
         }
         let directory = match path.parent() {
@@ -171,7 +172,9 @@ impl Surroundings for System<'_> {
         };
         let mut found: Vec<PathBuf> = entries
             .flatten()
-            .filter(|entry| crate::base::glob::matches(&name, entry.file_name().as_bytes(), false))
+            .filter(|entry| {
+                slotwise_foundation::base::glob::matches(&name, entry.file_name().as_bytes(), false)
+            })
             .map(|entry| entry.path())
             .collect();
         found.cold_sort();
@@ -279,7 +282,7 @@ pub(super) fn enter_directory(config: &Config) -> Result<(), String> {
 }
 
 fn serve(line: &CommandLine) -> Result<(), String> {
-    crate::base::address_space::configure_allocators();
+    slotwise_foundation::base::address_space::configure_allocators();
     let (mut loaded, config_file) = read_config(line)?;
     let mut config = loaded.config;
     table::start(&config)?;
@@ -337,11 +340,11 @@ fn serve(line: &CommandLine) -> Result<(), String> {
                 .to_owned(),
         );
     }
-    crate::backup::preload(&config)?;
-    crate::backup::refuse_interrupted_restore(&config)?;
+    slotwise_recovery::backup::preload(&config)?;
+    slotwise_recovery::backup::refuse_interrupted_restore(&config)?;
     let cluster = match config.has_bus() {
-        true => Some(crate::control::ClusterBoot::new(&mut config)?),
-        false => crate::control::withdraw_proof(&config).map(|()| None)?,
+        true => Some(slotwise_control::ClusterBoot::new(&mut config)?),
+        false => slotwise_control::withdraw_proof(&config).map(|()| None)?,
     };
     log::info!(
         "Slotwise {} starts: {} shards{}, PID: {}",
@@ -395,8 +398,8 @@ fn serve(line: &CommandLine) -> Result<(), String> {
 }
 
 /// Certificates and whom to trust, if the configuration asks for TLS.
-pub(super) fn tls_context(config: &Config) -> Result<Option<crate::tls::Context>, String> {
-    crate::tls::Context::of(&Arc::new(config.clone())).map_err(|error| {
+pub(super) fn tls_context(config: &Config) -> Result<Option<slotwise_io::tls::Context>, String> {
+    slotwise_io::tls::Context::of(&Arc::new(config.clone())).map_err(|error| {
         log::warn!("{error}");
         "Failed to configure TLS. Check logs for more info.".to_owned()
     })
@@ -444,13 +447,13 @@ fn run(
     users: Users,
     place: &Placement,
     backends: &[Backend],
-    listeners: Vec<crate::control::Listener>,
+    listeners: Vec<slotwise_control::Listener>,
     config_file: Option<PathBuf>,
     supervised: Supervised,
     oom_score: OomScore,
     title: Option<ProcessTitle>,
-    cluster: Option<crate::control::ClusterBoot>,
-    tls: Option<crate::tls::Context>,
+    cluster: Option<slotwise_control::ClusterBoot>,
+    tls: Option<slotwise_io::tls::Context>,
 ) -> Result<(), String> {
     let shards = place.shards;
     let (mut cores, backend) = threads::start(place, backends)?;
@@ -606,7 +609,7 @@ fn run(
         let _ = hand_over.send(control.run());
     })?;
     let _ = started.recv();
-    crate::base::allocator::size_classes(); // otherwise the first INFO would add them to `used_memory`
+    slotwise_foundation::base::allocator::size_classes(); // otherwise the first INFO would add them to `used_memory`
     accounting::begin(shards);
     let mut outcome = Ok(());
     log::info!("Server initialized");

@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use crate::command::table;
-use crate::config::{AclLines, CommandLine, Config};
-use crate::tier::Disk;
-use crate::tls;
+use slotwise_dispatch::table;
+use slotwise_foundation::config::{AclLines, CommandLine, Config};
+use slotwise_io::tls;
+use slotwise_store::tier::Disk;
 
 use super::boot::{enter_directory, initial_users, read_config};
 use super::placement::{Host, Placement};

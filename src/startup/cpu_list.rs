@@ -1,6 +1,6 @@
 //! CPU lists as text.
 
-use crate::base::sort::ColdSort;
+use slotwise_foundation::base::sort::ColdSort;
 
 /// A list such as `0-3,6` or `0-11:2`, as taskset and Redis write it.
 pub(super) fn parse(text: &str) -> Result<Vec<usize>, String> {

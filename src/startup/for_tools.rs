@@ -1,8 +1,8 @@
 //! Reads a server's configuration for `slotwise-dump`, with the parser, includes and defaults of startup.
 
-use crate::backup::ServerConfig;
-use crate::base::words;
-use crate::config::Invocation;
+use slotwise_foundation::base::words;
+use slotwise_foundation::config::Invocation;
+use slotwise_recovery::backup::ServerConfig;
 
 use super::boot::{System, read_config_in};
 

@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use crate::config::{Config, LoadError, Loaded, Origin, Source, Surroundings, load};
+use slotwise_foundation::config::{Config, LoadError, Loaded, Origin, Source, Surroundings, load};
 
 const MARKER: &str = "/usr/local/share/slotwise/container-image";
 

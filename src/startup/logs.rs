@@ -6,28 +6,30 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use crate::base::affinity::Helper;
-use crate::base::sys::{error_text, is_disk_full};
-use crate::config::Config;
-use crate::engine::SharedLinks;
-use crate::mesh::message::CoreMessage;
-use crate::observe::Observatory;
-use crate::persistence::Status;
-use crate::persistence::aof::dropped::set_aside_unlisted;
-use crate::persistence::aof::health::{Event, Loss};
-use crate::persistence::aof::hold::Held;
-use crate::persistence::aof::journal::{CloseReason, Committer};
-use crate::persistence::aof::log::Log;
-use crate::persistence::aof::manifest::{Durability, FileKind, Manifest};
-use crate::persistence::aof::retention::Limits;
-use crate::persistence::aof::rewrite::{NUMBERS_OF_A_RUN, durability};
-use crate::persistence::aof::set::{Set, boot_id, latest, settle_name};
-use crate::persistence::file::{Disk, RealDisk};
-use crate::persistence::loading::StartupData;
-use crate::persistence::position::Position;
-use crate::recovery::check::repair_marker;
-use crate::recovery::choice::Places;
-use crate::recovery::{self, Choice, Recovered, Skipped, checkpoints, export, markers};
+use slotwise_foundation::base::affinity::Helper;
+use slotwise_foundation::base::sys::{error_text, is_disk_full};
+use slotwise_foundation::config::Config;
+use slotwise_recovery::check::repair_marker;
+use slotwise_recovery::choice::Places;
+use slotwise_recovery::{
+    self as recovery, Choice, Recovered, Skipped, checkpoints, export, markers,
+};
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::observe::Observatory;
+use slotwise_shard::transaction::SharedLinks;
+use slotwise_store::persistence::Status;
+use slotwise_store::persistence::aof::dropped::set_aside_unlisted;
+use slotwise_store::persistence::aof::health::{Event, Loss};
+use slotwise_store::persistence::aof::hold::Held;
+use slotwise_store::persistence::aof::journal::{CloseReason, Committer};
+use slotwise_store::persistence::aof::log::Log;
+use slotwise_store::persistence::aof::manifest::{Durability, FileKind, Manifest};
+use slotwise_store::persistence::aof::retention::Limits;
+use slotwise_store::persistence::aof::rewrite::{NUMBERS_OF_A_RUN, durability};
+use slotwise_store::persistence::aof::set::{Set, boot_id, latest, settle_name};
+use slotwise_store::persistence::file::{Disk, RealDisk};
+use slotwise_store::persistence::loading::StartupData;
+use slotwise_store::persistence::position::Position;
 
 use super::recover;
 

@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::path::Path;
 
-use crate::base::sys;
+use slotwise_foundation::base::sys;
 
 /// What the binary runs as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

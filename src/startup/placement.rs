@@ -9,10 +9,10 @@ use std::collections::HashMap;
 
 use glommio::{CpuLocation, CpuSet};
 
-use crate::base::affinity::HelperCpus;
-use crate::base::sort::ColdSort;
-use crate::base::{control_group, sys, system};
-use crate::config::{Config, Pin};
+use slotwise_foundation::base::affinity::HelperCpus;
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::base::{control_group, sys, system};
+use slotwise_foundation::config::{Config, Pin};
 
 use super::cpu_list;
 

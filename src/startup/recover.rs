@@ -7,18 +7,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::{Mutex, PoisonError};
 
-use crate::base::affinity::Helper;
-use crate::base::clock::unix_ms;
-use crate::config::Config;
-use crate::engine::SharedLinks;
-use crate::keyspace::Keyspace;
-use crate::mesh::message::CoreMessage;
-use crate::observe::Observatory;
-use crate::persistence::file::Disk;
-use crate::persistence::rdb::Dialect;
-use crate::persistence::snapshot::{self, About, Header};
-use crate::recovery::{self, Choice, Recovered};
-use crate::shard::usage;
+use slotwise_foundation::base::affinity::Helper;
+use slotwise_foundation::base::clock::unix_ms;
+use slotwise_foundation::config::Config;
+use slotwise_recovery::{self as recovery, Choice, Recovered};
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::observe::Observatory;
+use slotwise_shard::transaction::SharedLinks;
+use slotwise_shard::usage;
+use slotwise_store::keyspace::Keyspace;
+use slotwise_store::persistence::file::Disk;
+use slotwise_store::persistence::rdb::Dialect;
+use slotwise_store::persistence::snapshot::{self, About, Header};
 
 /// Reads what was chosen, and adds its function libraries. Nothing comes back when the server is told to stop
 /// meanwhile. The text of an error is for whoever started the server.

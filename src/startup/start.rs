@@ -9,24 +9,24 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use crate::base::clock::unix_ms;
-use crate::base::slot::key_slot;
-use crate::config::Config;
-use crate::engine::SharedLinks;
-use crate::mesh::control_message::ControlMessage;
-use crate::mesh::message::CoreMessage;
-use crate::observe::Observatory;
-use crate::persistence::Status;
-use crate::persistence::file::RealDisk;
-use crate::persistence::flow::Sender;
-use crate::persistence::load::{self, LoadError, Plan, Report, StreamFacts};
-use crate::persistence::loading::{Load, StartupData};
-use crate::persistence::parts;
-use crate::persistence::rdb::Limits;
-use crate::recovery::Skipped;
-use crate::replication::{Backlog, Replid};
-use crate::resp::request::write_command;
-use crate::script::{CoreScripts, Scripts};
+use slotwise_foundation::base::clock::unix_ms;
+use slotwise_foundation::base::slot::key_slot;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::request::write_command;
+use slotwise_recovery::Skipped;
+use slotwise_script::{CoreScripts, Scripts};
+use slotwise_shard::mesh::control_message::ControlMessage;
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::observe::Observatory;
+use slotwise_shard::replication::{Backlog, Replid};
+use slotwise_shard::transaction::SharedLinks;
+use slotwise_store::persistence::Status;
+use slotwise_store::persistence::file::RealDisk;
+use slotwise_store::persistence::flow::Sender;
+use slotwise_store::persistence::load::{self, LoadError, Plan, Report, StreamFacts};
+use slotwise_store::persistence::loading::{Load, StartupData};
+use slotwise_store::persistence::parts;
+use slotwise_store::persistence::rdb::Limits;
 
 /// The files to load: one for all shards, one for each of a server like this, or none.
 pub(super) fn snapshot_files(config: &Config) -> Result<Vec<PathBuf>, String> {

@@ -9,9 +9,9 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::base::{accounting, affinity, reserve_thread};
-use crate::config::IoBackend;
-use crate::ring::{self, Backend, Ring};
+use slotwise_foundation::base::{accounting, affinity, reserve_thread};
+use slotwise_foundation::config::IoBackend;
+use slotwise_io::ring::{self, Backend, Ring};
 
 use super::placement::Placement;
 

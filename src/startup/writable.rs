@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use crate::config::Config;
+use slotwise_foundation::config::Config;
 
 /// Checks the directories that persistence writes to.
 ///

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::record::{Group, Handoff, Identity, Member, Phase, Receipt, Record, Voter};
-use crate::base::slot::{SLOTS, Slot};
-use crate::cluster::{NodeId, SlotSet};
-use crate::resp::ErrorReply;
+use crate::{NodeId, SlotSet};
+use slotwise_foundation::base::slot::{SLOTS, Slot};
+use slotwise_foundation::resp::ErrorReply;
 
 /// The number of forgotten keepers that the record lists.
 const RETIRED_MAX: usize = 16;

@@ -6,7 +6,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::keeper::RaftLog;
 use super::record::{Member, Phase, Record, encode};
-use crate::base::crc64::crc64;
+use slotwise_foundation::base::crc64::crc64;
 
 const HEADER: &[u8] = b"slotwise-raft 1\n";
 
@@ -35,12 +35,12 @@ pub enum Proof {
 /// The content of the file.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct DurableState {
-    pub(in crate::cluster) member: Member,
+    pub(crate) member: Member,
     /// The condition under which the node keeps its incarnation.
     pub proof: Proof,
-    pub(in crate::cluster) disk: u64,
-    pub(in crate::cluster) record: Option<Arc<Record>>,
-    pub(in crate::cluster) raft: Option<RaftLog>,
+    pub(crate) disk: u64,
+    pub(crate) record: Option<Arc<Record>>,
+    pub(crate) raft: Option<RaftLog>,
 }
 
 impl DurableState {

@@ -9,8 +9,8 @@ use raft::{RawNode, SnapshotStatus, StateRole};
 use super::change::{Command, Proposal};
 pub use super::raft_log::{RaftLog, RaftMessage};
 use super::record::{Phase, Record, encode};
-use crate::base::random::Random;
-use crate::cluster::NodeId;
+use crate::NodeId;
+use slotwise_foundation::base::random::Random;
 
 const HEARTBEAT_TICKS: usize = 2;
 /// A follower refuses votes for this long after it has heard its leader.

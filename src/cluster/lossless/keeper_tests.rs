@@ -7,8 +7,8 @@ use super::change::{Change, Command, Proposal};
 use super::keeper::{Keeper, RaftLog, RaftMessage};
 use super::record::{Generation, Record};
 use super::tests::{id, node};
-use crate::base::random::Random;
-use crate::base::seeds::{Seed, seeds};
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::seeds::{Seed, seeds};
 
 const NODES: u64 = 6;
 

@@ -9,8 +9,8 @@ use super::keeper::RaftMessage;
 use super::policy::DataPosition;
 use super::record::{Identity, Incarnation, Member, Record, Version, encode};
 use super::report::Report;
-use crate::cluster::NodeId;
-use crate::cluster::packet::{self, ModuleMessage};
+use crate::NodeId;
+use crate::packet::{self, ModuleMessage};
 
 /// The module ID in the packet.
 const MODULE: [u8; 8] = *b"slotwise";
@@ -22,10 +22,10 @@ const BYTES_MAX: usize = 8 << 20;
 /// A message with its sender.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Envelope {
-    pub(in crate::cluster) sender: NodeId,
+    pub(crate) sender: NodeId,
     /// The `cluster` number and the version of the sender's record. A receiver with a newer record sends it back.
-    pub(in crate::cluster) record: (u64, Version),
-    pub(in crate::cluster) message: Message,
+    pub(crate) record: (u64, Version),
+    pub(crate) message: Message,
 }
 
 impl Envelope {
@@ -53,7 +53,7 @@ impl Envelope {
 
 /// How far a node agrees to lossless mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(in crate::cluster) enum Consent {
+pub(crate) enum Consent {
     /// It has `cluster-lossless no`.
     #[default]
     Disabled,
@@ -67,7 +67,7 @@ pub(in crate::cluster) enum Consent {
 
 /// What a node reports about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(in crate::cluster) struct Status {
+pub(crate) struct Status {
     pub identity: Identity,
     pub disk: u64,
     pub consent: Consent,
@@ -77,7 +77,7 @@ pub(in crate::cluster) struct Status {
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize,
 )]
-pub(in crate::cluster) struct DataCopy {
+pub(crate) struct DataCopy {
     /// It has all acknowledged writes.
     pub is_in_sync: bool,
     /// This may be an estimate. A snapshot has an offset, but no epoch.
@@ -88,7 +88,7 @@ pub(in crate::cluster) struct DataCopy {
 
 /// A primary asks a replica for a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(in crate::cluster) struct Heartbeat {
+pub(crate) struct Heartbeat {
     pub epoch: u64,
     /// The primary's lease clock.
     pub sent_ms: i64,
@@ -98,7 +98,7 @@ pub(in crate::cluster) struct Heartbeat {
 
 /// The answer to a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(in crate::cluster) struct Grant {
+pub(crate) struct Grant {
     pub epoch: u64,
     /// From the heartbeat.
     pub sent_ms: i64,
@@ -111,7 +111,7 @@ pub(in crate::cluster) struct Grant {
 
 /// What decides whether a member of a standalone group becomes its first primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(in crate::cluster) struct LocalData {
+pub(crate) struct LocalData {
     /// It has keys or functions.
     pub has_data: bool,
     pub is_loading: bool,
@@ -124,7 +124,7 @@ pub(in crate::cluster) struct LocalData {
 
 /// What a member of a standalone group reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(in crate::cluster) struct Presence {
+pub(crate) struct Presence {
     pub data: LocalData,
     pub sentinel_port: u16,
     /// The address for clients, where it differs from the listed one.
@@ -140,7 +140,7 @@ pub(in crate::cluster) struct Presence {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(in crate::cluster) enum Message {
+pub(crate) enum Message {
     Status(Status),
     Record(Arc<Record>),
     Raft(RaftMessage),

@@ -2,9 +2,9 @@
 
 use core::net::IpAddr;
 
-use crate::base::crc64::crc64;
-use crate::cluster::NodeId;
-use crate::cluster::address::IpText;
+use crate::NodeId;
+use crate::address::IpText;
+use slotwise_foundation::base::crc64::crc64;
 
 const KEEPERS_MAX: usize = 5;
 

@@ -3,7 +3,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use crate::cluster::NodeId;
+use crate::NodeId;
 
 /// How far a copy has got in the history of its group. The default means unknown, and precedes all others.
 #[derive(

@@ -6,14 +6,14 @@ use std::collections::VecDeque;
 use super::change::{Change, Outcome, Proposal, Rejection};
 use super::record::{Identity, Record};
 use super::timing::Timing;
-use crate::base::random::Random;
+use slotwise_foundation::base::random::Random;
 
 /// The most changes in one proposal.
 const BATCH_MAX: usize = 1024;
 
 /// Identifies a command whose reply waits for the record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ticket(pub(in crate::cluster) u64);
+pub struct Ticket(pub(crate) u64);
 
 struct Queued {
     by: Identity,

@@ -9,9 +9,9 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::change::Rejection;
 use super::policy::ReplicaId;
-use crate::base::slot::{SLOTS, Slot};
-use crate::base::sort::ColdSort;
-use crate::cluster::{NodeId, SlotSet};
+use crate::{NodeId, SlotSet};
+use slotwise_foundation::base::slot::{SLOTS, Slot};
+use slotwise_foundation::base::sort::ColdSort;
 
 /// Identifies a node's copy of the data. It changes whenever the node may lose a write that it has acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -145,9 +145,9 @@ pub struct Version {
 /// The inputs from which a node tells who is in sync. While they stay equal, so does the in-sync set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InSyncBasis {
-    pub(in crate::cluster) record_version: Version,
+    pub(crate) record_version: Version,
     /// A node that discards its data leaves the set at once, before the record says so.
-    pub(in crate::cluster) own_copy: Member,
+    pub(crate) own_copy: Member,
 }
 
 /// One committed state of the record. It doubles as Raft's snapshot.

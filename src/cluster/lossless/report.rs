@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use crate::cluster::NodeId;
+use crate::NodeId;
 
 /// Whether a node can do its job. If several states apply, the last one counts.
 #[derive(
@@ -46,12 +46,12 @@ impl NodeHealth {
     }
 
     /// Whether a primary in this state hands over to a healthy replica.
-    pub(in crate::cluster) fn gives_way(self) -> bool {
+    pub(crate) fn gives_way(self) -> bool {
         !matches!(self, NodeHealth::Ok | NodeHealth::DiskSlow)
     }
 
     /// Whether the node could take up a role as a primary or keeper, if there is no better one.
-    pub(in crate::cluster) fn can_take_role(self) -> bool {
+    pub(crate) fn can_take_role(self) -> bool {
         !matches!(
             self,
             NodeHealth::Stopping | NodeHealth::DiskStalled | NodeHealth::CommitsStalled
@@ -61,7 +61,7 @@ impl NodeHealth {
 
 /// One node's report. A release that sends none counts as the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(in crate::cluster) struct Report {
+pub(crate) struct Report {
     /// See `Identity::run`.
     pub run: u64,
     pub health: NodeHealth,
@@ -75,7 +75,7 @@ pub(in crate::cluster) struct Report {
 
 /// The last report of each node, including this one.
 #[derive(Default)]
-pub(in crate::cluster) struct Reports(BTreeMap<NodeId, Report>);
+pub(crate) struct Reports(BTreeMap<NodeId, Report>);
 
 impl Reports {
     pub fn of(&self, node: NodeId) -> Report {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::record::Record;
 use super::timing::Timing;
-use crate::cluster::NodeId;
+use crate::NodeId;
 
 /// A replica's view of the primary of one epoch.
 #[derive(Default)]

@@ -11,8 +11,8 @@ use super::policy::{CommitRule, ReplicaProgress, ReplicaState, ReplicationStatus
 use super::record::{Group, Member};
 use super::report::{NodeHealth, Reports};
 use super::timing::Timing;
-use crate::cluster::NodeId;
-use crate::resp::ErrorReply;
+use crate::NodeId;
+use slotwise_foundation::resp::ErrorReply;
 
 /// The primary shortens each lease by this fraction (5 %), for clocks that run at different rates.
 const DRIFT_DIVISOR: i64 = 20;

@@ -13,11 +13,11 @@ use super::record::{Generation, Handoff, Identity, Incarnation, Member, Record, 
 use super::report::{NodeHealth, Report, Reports};
 use super::tenure::{Inputs, Tenure};
 use super::timing::Timing;
-use crate::base::random::Random;
-use crate::base::seeds::{Seed, seeds};
-use crate::cluster::address::IpText;
-use crate::cluster::{NodeId, SlotSet};
-use crate::resp::ErrorReply;
+use crate::address::IpText;
+use crate::{NodeId, SlotSet};
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::seeds::{Seed, seeds};
+use slotwise_foundation::resp::ErrorReply;
 
 pub(super) const TIMING: Timing = Timing {
     lease_ms: 400,

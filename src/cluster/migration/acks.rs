@@ -12,7 +12,7 @@ const ACKS_MAX: usize = 1024;
 
 /// The offsets and send times of the ACKs that may have begun the pause, in ascending order.
 #[derive(Clone, Debug, Default)]
-pub(in crate::cluster) struct Acks(VecDeque<(u64, i64)>);
+pub(crate) struct Acks(VecDeque<(u64, i64)>);
 
 impl Acks {
     /// Records an ACK that is about to be sent.

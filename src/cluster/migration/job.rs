@@ -3,8 +3,8 @@
 use super::acks::Acks;
 use super::step::{ChannelId, Progress, Ticket};
 use super::wire::SourceSettings;
-use crate::base::random::Random;
-use crate::cluster::{NodeId, SlotSet};
+use crate::{NodeId, SlotSet};
+use slotwise_foundation::base::random::Random;
 
 /// Names a job on both nodes. It has the form of a node ID.
 pub type JobId = NodeId;
@@ -139,12 +139,12 @@ pub struct Job {
     pub heard_ms: i64,
     /// How long the handoff paused writes.
     pub pause_ms: i64,
-    pub(in crate::cluster) attempt: Attempt,
+    pub(crate) attempt: Attempt,
 }
 
 /// The state that a retry resets.
 #[derive(Clone, Debug, Default)]
-pub(in crate::cluster) struct Attempt {
+pub(crate) struct Attempt {
     pub ticket: Option<Ticket>,
     /// In an automatic export: the most memory that its keys may take on the target.
     pub budget_bytes: Option<u64>,

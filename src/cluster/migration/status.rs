@@ -3,8 +3,8 @@
 
 use super::job::{Direction, Job, Outcome, Stage};
 use super::wire::ranges_text;
-use crate::cluster::state::Jobs;
-use crate::resp::Reply;
+use crate::state::Jobs;
+use slotwise_foundation::resp::Reply;
 
 /// The names of a job's state in Redis and in Valkey.
 fn state_names(job: &Job) -> (&'static str, &'static str) {

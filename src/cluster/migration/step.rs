@@ -2,8 +2,8 @@
 //! data, and reports how far it has come.
 
 use super::wire::Message;
-use crate::cluster::address::IpText;
-use crate::cluster::{NodeId, SlotSet};
+use crate::address::IpText;
+use crate::{NodeId, SlotSet};
 
 /// Unsent writes, in bytes, above which writers of the migrating slots wait.
 pub const BACKLOG_HIGH: u64 = 4 << 20;

@@ -9,11 +9,11 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use crate::cluster::migration::{BACKLOG_HIGH, ChannelId, Event, Message, Progress, Ticket};
-use crate::cluster::{NodeId, SlotSet};
-use crate::keyspace::Peer;
-use crate::persistence::aof::log::LogPosition;
-use crate::persistence::rdb::Restoring;
+use crate::migration::{BACKLOG_HIGH, ChannelId, Event, Message, Progress, Ticket};
+use crate::{NodeId, SlotSet};
+use slotwise_store::keyspace::Peer;
+use slotwise_store::persistence::aof::log::LogPosition;
+use slotwise_store::persistence::rdb::Restoring;
 
 /// Unsent bytes of copied keys above which the copy waits.
 const COPY_AHEAD: u64 = 1 << 20;

@@ -21,11 +21,11 @@
 //! A primary tells its replicas with `CONF ASM-TASK` (Redis), or ESTABLISH and FINISH (Valkey). Each ignores the other's.
 
 use super::job::{Direction, JobId, Outcome};
-use crate::base::number::parse_i64;
-use crate::base::slot::{SLOTS, Slot};
-use crate::cluster::{NodeId, SlotSet};
-use crate::resp::ErrorReply;
-use crate::resp::request::encode_command;
+use crate::{NodeId, SlotSet};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::slot::{SLOTS, Slot};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::encode_command;
 
 /// The reply to SYNC.
 pub const SYNC_ACCEPTED: &str = "RDBCHANNELSYNCSLOTS";

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use super::message::{Forecast, Loads, Move, Usage};
 use super::planner::{Member, Model, Plan, headroom};
 use super::units::Load;
-use crate::base::slot::{SLOTS, Slot};
-use crate::cluster::{NodeId, SlotSet};
+use crate::{NodeId, SlotSet};
+use slotwise_foundation::base::slot::{SLOTS, Slot};
 
 /// CPU time is smoothed over about this many rounds, and no run starts before.
 pub const SMOOTHING_ROUNDS: u64 = 5;

@@ -2,11 +2,11 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use crate::base::slot::{SLOTS, Slot};
-use crate::cluster::lossless::record::encode;
-use crate::cluster::migration::JobId;
-use crate::cluster::packet::{self, ModuleMessage};
-use crate::cluster::{NodeId, SlotSet};
+use crate::lossless::record::encode;
+use crate::migration::JobId;
+use crate::packet::{self, ModuleMessage};
+use crate::{NodeId, SlotSet};
+use slotwise_foundation::base::slot::{SLOTS, Slot};
 
 /// The module ID in the packet.
 const MODULE: [u8; 8] = *b"slotload";
@@ -202,12 +202,12 @@ pub struct Loads {
 /// A job that the coordinator wants. The target checks it and passes it on, and the source checks and starts it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Order {
-    pub(in crate::cluster) id: JobId,
-    pub(in crate::cluster) transfer: Move,
-    pub(in crate::cluster) source_epoch: u64,
-    pub(in crate::cluster) target_epoch: u64,
+    pub(crate) id: JobId,
+    pub(crate) transfer: Move,
+    pub(crate) source_epoch: u64,
+    pub(crate) target_epoch: u64,
     /// Set by the target: the most memory that the keys may take.
-    pub(in crate::cluster) budget_bytes: u64,
+    pub(crate) budget_bytes: u64,
 }
 
 /// A message. Any of them may be lost.

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use super::message::{Forecast, Move, Usage};
 use super::units::{Granularity, Load, Unit};
-use crate::base::slot::Slot;
-use crate::base::sort::ColdSort;
-use crate::cluster::{NodeId, SlotSet};
+use crate::{NodeId, SlotSet};
+use slotwise_foundation::base::slot::Slot;
+use slotwise_foundation::base::sort::ColdSort;
 
 /// Halfway through a move, the target's usage must be lower than the source's by this fraction.
 const MARGIN: f64 = 0.03;

@@ -3,10 +3,10 @@
 use super::history::{History, Review, Verdict};
 use super::message::{Loads, Message, SlotLoad};
 use super::planner::Member;
-use crate::base::random::Random;
-use crate::base::slot::{SLOTS, Slot};
-use crate::cluster::lossless::record::encode;
-use crate::cluster::{NodeId, SlotSet};
+use crate::lossless::record::encode;
+use crate::{NodeId, SlotSet};
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::slot::{SLOTS, Slot};
 
 const MB: u64 = 1 << 20;
 const ROUNDS: usize = 60;

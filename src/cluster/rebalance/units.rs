@@ -4,8 +4,8 @@
 
 use std::ops::AddAssign;
 
-use crate::base::slot::{SLOTS, Slot};
-use crate::cluster::SlotSet;
+use crate::SlotSet;
+use slotwise_foundation::base::slot::{SLOTS, Slot};
 
 /// A primary of average size has at least this many units, which bounds the remaining imbalance.
 const UNITS_PER_NODE: usize = 32;

@@ -2,7 +2,7 @@
 
 use super::super::action::LinkId;
 use super::super::state::Cluster;
-use crate::resp::Reply;
+use slotwise_foundation::resp::Reply;
 
 /// The memory of a link's queue, which the driver knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -5,9 +5,9 @@ use super::super::node_id::NodeId;
 use super::super::slot_map::Endpoint;
 use super::super::slots::SlotSet;
 use super::super::state::{Cluster, Node, NodeKey};
-use crate::base::slot::{SLOTS, Slot};
-use crate::base::sort::ColdSort;
-use crate::resp::Reply;
+use slotwise_foundation::base::slot::{SLOTS, Slot};
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::resp::Reply;
 
 /// CLUSTER SLOTS.
 pub fn slots(cluster: &Cluster, reply: &mut Reply<'_>, client: Transport) {

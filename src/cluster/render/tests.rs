@@ -8,7 +8,7 @@ use super::super::settings::Settings;
 use super::super::slot_map::Endpoint;
 use super::super::state::{Cluster, Observed};
 use super::*;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_foundation::resp::{ErrorReply, Reply};
 
 const PLAIN: Transport = Transport {
     tls: false,

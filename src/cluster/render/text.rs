@@ -7,7 +7,7 @@ use super::super::flags::NodeFlags;
 use super::super::nodes_conf::Reader;
 use super::super::packet::{KINDS, Kind};
 use super::super::state::{Cluster, NodeKey};
-use crate::resp::ErrorReply;
+use slotwise_foundation::resp::ErrorReply;
 
 /// CLUSTER NODES.
 pub fn nodes(cluster: &Cluster, client: Transport) -> String {
@@ -91,7 +91,7 @@ pub fn info(cluster: &Cluster) -> String {
         "total_cluster_links_buffer_limit_exceeded",
         &cluster.env.counters.links_over_limit,
     );
-    for (name, value) in crate::cluster::migration::status::info_fields(cluster.jobs()) {
+    for (name, value) in crate::migration::status::info_fields(cluster.jobs()) {
         put(name, &value);
     }
     cluster

@@ -2,7 +2,7 @@
 
 use super::super::state::Failover;
 use super::world::{Faults, World};
-use crate::persistence::loading::StartupData;
+use slotwise_store::persistence::loading::StartupData;
 
 impl World {
     /// Causes faults for `ms`, then repairs everything.

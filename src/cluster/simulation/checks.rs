@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::super::node_id::NodeId;
 use super::super::packet::{Body, Packet, decode};
 use super::world::World;
-use crate::base::slot::{SLOTS, Slot};
+use slotwise_foundation::base::slot::{SLOTS, Slot};
 
 /// How long two nodes on one side may both serve a slot: until the first packet tells the old owner. The protocol has
 /// no leases, so it allows that; what it never allows is that they do so under one epoch.

@@ -3,7 +3,7 @@
 use super::scenarios::{cluster_after, server, settings_with_validity, settled};
 use super::world::World;
 use super::{Seed, seeds};
-use crate::persistence::loading::StartupData;
+use slotwise_store::persistence::loading::StartupData;
 
 const TIMEOUT_MS: i64 = 6000;
 

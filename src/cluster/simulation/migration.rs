@@ -14,7 +14,7 @@ use super::super::{NodeId, SlotSet};
 use super::scenarios::{cluster_after, settings};
 use super::world::World;
 use super::{Seed, seeds};
-use crate::base::slot::Slot;
+use slotwise_foundation::base::slot::Slot;
 
 const SLOT: Slot = 100;
 const SOURCE: usize = 0;

@@ -4,9 +4,9 @@ use super::migration::{FAULTS, Fault, NODE_TIMEOUT_MS, Run};
 use super::scenarios::{cluster_after, settings};
 use super::world::World;
 use super::{Seed, seeds};
-use crate::cluster::rebalance::message::{Loads, Resources, SlotLoad, State};
-use crate::cluster::{Cluster, Settings};
-use crate::config::RebalanceMode;
+use crate::rebalance::message::{Loads, Resources, SlotLoad, State};
+use crate::{Cluster, Settings};
+use slotwise_foundation::config::RebalanceMode;
 
 const RESOURCES: Resources = Resources {
     cores: 4,

@@ -5,7 +5,7 @@ use super::super::settings::Settings;
 use super::super::state::{Cluster, Failover, SetSlot};
 use super::world::{Faults, World};
 use super::{Seed, seeds};
-use crate::base::slot::Slot;
+use slotwise_foundation::base::slot::Slot;
 
 /// Long enough for a handshake, some gossip and collisions of epochs.
 const FORMING_MS: i64 = 15_000;

@@ -20,9 +20,9 @@ use super::super::settings::Settings;
 use super::super::slot_map::SlotMap;
 use super::super::state::{Cluster, Observed};
 use super::checks::{Checks, SAMPLES};
-use crate::base::random::Random;
-use crate::base::slot::Slot;
-use crate::persistence::loading::StartupData;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::slot::Slot;
+use slotwise_store::persistence::loading::StartupData;
 
 /// When the world begins, Unix milliseconds.
 pub(super) const START_MS: i64 = 1_700_000_000_000;

@@ -5,9 +5,9 @@
 //! slotwise-group-1 <user> <password> <group name> <member list> <node ID>      (an array of RESP)
 //! ```
 
-use crate::cluster::NodeId;
-use crate::resp::encode_command;
-use crate::resp::value::Value;
+use crate::NodeId;
+use slotwise_foundation::resp::encode_command;
+use slotwise_foundation::resp::value::Value;
 
 const PROTOCOL: &[u8] = b"slotwise-group-1";
 /// The longest greeting or answer, which bounds the memory of a link that is not authenticated.

@@ -10,7 +10,7 @@ mod view;
 pub use greeting::{Greeting, Parsed, answer, parse_answer};
 pub use view::{GroupView, HostPort, MemberView};
 
-use crate::config::MemberAddress;
+use slotwise_foundation::config::MemberAddress;
 
 /// The settings of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]

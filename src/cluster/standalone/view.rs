@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::cluster::NodeId;
+use crate::NodeId;
 
 /// An address for clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

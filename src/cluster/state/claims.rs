@@ -9,7 +9,7 @@ use super::super::packet::{self, Header, Kind};
 use super::super::slots::SlotSet;
 use super::Cluster;
 use super::table::NodeKey;
-use crate::base::slot::{SLOTS, Slot};
+use slotwise_foundation::base::slot::{SLOTS, Slot};
 
 /// The longest that one transaction defers claims.
 const DEFERRAL_MS_MAX: i64 = 5000;

@@ -10,8 +10,8 @@ use super::super::node_id::NodeId;
 use super::super::slots::SlotSet;
 use super::Cluster;
 use super::table::NodeKey;
-use crate::base::slot::Slot;
-use crate::resp::ErrorReply;
+use slotwise_foundation::base::slot::Slot;
+use slotwise_foundation::resp::ErrorReply;
 
 /// How long CLUSTER FORGET keeps gossip from bringing a node back, milliseconds.
 pub(super) const FORGET_MS: i64 = 60_000;

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use super::env::Todo;
 use super::membership::Membership;
 use super::{Cluster, Counters, Jobs, Node, NodeKey, Nodes, Observed, Rebalancer};
-use crate::base::random::Random;
-use crate::base::slot::Slot;
-use crate::cluster::lossless::change::Change;
-use crate::cluster::lossless::record::Record;
-use crate::cluster::migration::JobId;
-use crate::cluster::packet::Kind;
-use crate::cluster::rebalance::message::Status;
-use crate::cluster::{Action, LinkId, NodeId, Settings, SlotSet};
+use crate::lossless::change::Change;
+use crate::lossless::record::Record;
+use crate::migration::JobId;
+use crate::packet::Kind;
+use crate::rebalance::message::Status;
+use crate::{Action, LinkId, NodeId, Settings, SlotSet};
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::slot::Slot;
 
 /// A change outside the state of the part that asks for it.
 pub(super) enum Request {

@@ -4,7 +4,7 @@
 //! The evidence is the offset in a replica's packets. Its replication link cannot always be matched with its node, as behind NAT.
 
 use super::{Cluster, Node};
-use crate::cluster::NodeFlags;
+use crate::NodeFlags;
 
 impl Cluster {
     /// This node's replicas that could win an election. In lossless mode the in-sync set takes their place, so there are none.

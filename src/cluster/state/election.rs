@@ -10,7 +10,7 @@ use super::super::flags::NodeFlags;
 use super::super::packet::{self, Header, Kind, MessageFlags};
 use super::Cluster;
 use super::table::NodeKey;
-use crate::base::slot::Slot;
+use slotwise_foundation::base::slot::Slot;
 
 /// The base delay is the node timeout divided by this, as in Valkey.
 const TIMEOUT_PER_DELAY: i64 = 30;

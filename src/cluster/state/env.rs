@@ -1,10 +1,10 @@
 //! What all parts of the cluster state share: the inputs of a turn, and the outputs that it has collected.
 
 use super::{Counters, Observed};
-use crate::base::random::Random;
-use crate::base::seldom::Seldom;
-use crate::cluster::{Action, Settings};
-use crate::persistence::loading::StartupData;
+use crate::{Action, Settings};
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::seldom::Seldom;
+use slotwise_store::persistence::loading::StartupData;
 
 /// What is left to do at the end of a turn.
 #[derive(Clone, Copy, Debug, Default)]

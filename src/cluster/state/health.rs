@@ -13,11 +13,11 @@ const INDIRECT_TIMEOUTS: i64 = 2;
 
 /// What is known of the cluster as a whole.
 #[derive(Debug)]
-pub(in crate::cluster) struct Health {
+pub(crate) struct Health {
     /// Clients get CLUSTERDOWN.
-    pub(in crate::cluster) is_down: bool,
+    pub(crate) is_down: bool,
     /// How many nodes vote.
-    pub(in crate::cluster) size: usize,
+    pub(crate) size: usize,
     /// How many of them were overdue at the last tick.
     pub(super) overdue: usize,
     /// When the health was first checked.
@@ -52,7 +52,7 @@ impl Health {
     }
 
     /// Votes that are a majority.
-    pub(in crate::cluster) fn quorum(&self) -> usize {
+    pub(crate) fn quorum(&self) -> usize {
         self.size / 2 + 1
     }
 }

@@ -7,7 +7,7 @@ use super::super::packet::Kind;
 use super::Cluster;
 use super::membership::{Binding, Link};
 use super::table::NodeKey;
-use crate::resp::ErrorReply;
+use slotwise_foundation::resp::ErrorReply;
 
 impl Cluster {
     /// A connection was accepted on the bus's port.

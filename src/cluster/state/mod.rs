@@ -72,10 +72,10 @@ use super::node_id::NodeId;
 use super::packet::KINDS;
 use super::settings::Settings;
 use super::slot_map::SlotMap;
-use crate::base::slot::Slot;
-use crate::persistence::loading::StartupData;
 use env::{Env, Todo};
 use membership::Membership;
+use slotwise_foundation::base::slot::Slot;
+use slotwise_store::persistence::loading::StartupData;
 
 pub use commands::{Failover, SetSlot};
 pub use context::Context;
@@ -128,12 +128,12 @@ pub struct Counters {
 
 /// One node's part in the cluster.
 pub struct Cluster {
-    pub(in crate::cluster) env: Env,
+    pub(crate) env: Env,
     members: Membership,
     /// Claims are ignored until this time, because a client's transaction is reassigning slots.
     claims_deferred_until_ms: i64,
-    pub(in crate::cluster) last_vote_epoch: u64,
-    pub(in crate::cluster) health: health::Health,
+    pub(crate) last_vote_epoch: u64,
+    pub(crate) health: health::Health,
     election: election::Election,
     manual: manual::Manual,
     restart: Option<restart::Restart>,

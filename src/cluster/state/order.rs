@@ -6,8 +6,8 @@
 //! A node that takes over becomes a primary before the map sends clients to it; its actions arise in that order anyway.
 //! Deleting keys and the steps of a slot migration rely on the map too: it pauses, hides and redirects their slots.
 
-use crate::base::sort::ColdSort;
-use crate::cluster::action::Action;
+use crate::action::Action;
+use slotwise_foundation::base::sort::ColdSort;
 
 /// Orders the actions of a turn.
 pub(super) fn in_order(mut actions: Vec<Action>) -> Vec<Action> {
@@ -43,9 +43,9 @@ pub(super) fn in_order(mut actions: Vec<Action>) -> Vec<Action> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::LinkId;
-    use crate::cluster::address::Address;
-    use crate::cluster::node_id::NodeId;
+    use crate::LinkId;
+    use crate::address::Address;
+    use crate::node_id::NodeId;
 
     fn letters(actions: Vec<Action>) -> String {
         let letter = |action: Action| match action {

@@ -12,7 +12,7 @@ use super::super::packet::{self, Extension, Extensions, Header, Kind, MessageFla
 use super::Cluster;
 use super::health::WRITABLE_MS;
 use super::table::NodeKey;
-use crate::persistence::loading::StartupData;
+use slotwise_store::persistence::loading::StartupData;
 
 /// The interval at which FAIL is repeated, because other nodes clear the flag of a node that answers.
 const REPEAT_MS: i64 = 1000;

@@ -11,9 +11,9 @@ use super::lossless::Lossless;
 use super::membership::Membership;
 use super::node::Node;
 use super::restart::Restart;
-use crate::base::random::Random;
-use crate::cluster::members::Access;
-use crate::cluster::migration::Secret;
+use crate::members::Access;
+use crate::migration::Secret;
+use slotwise_foundation::base::random::Random;
 
 impl Cluster {
     /// Makes this node take part.

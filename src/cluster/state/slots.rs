@@ -7,8 +7,8 @@ use super::super::slots::SlotSet;
 use super::Cluster;
 use super::node::Node;
 use super::table::NodeKey;
-use crate::base::slot::{SLOTS, Slot};
-use crate::base::sort::ColdSort;
+use slotwise_foundation::base::slot::{SLOTS, Slot};
+use slotwise_foundation::base::sort::ColdSort;
 
 impl Cluster {
     /// The map for the shards. They get a new one by [`Action::PublishMap`](super::super::Action::PublishMap).

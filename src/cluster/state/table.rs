@@ -6,7 +6,7 @@ use std::ops::{Index, IndexMut};
 
 use super::super::node_id::NodeId;
 use super::node::Node;
-use crate::base::random::Random;
+use slotwise_foundation::base::random::Random;
 
 /// Names a node: its place, and how often the place has been reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

@@ -16,7 +16,7 @@ use super::super::packet::{
 use super::super::settings::Settings;
 use super::super::slots::SlotSet;
 use super::*;
-use crate::resp::ErrorReply;
+use slotwise_foundation::resp::ErrorReply;
 
 const A: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 const B: &str = "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb";

@@ -1,10 +1,10 @@
 //! When a key or a field of a hash expires, as clients write it: a number, what it counts, and the conditions NX, XX, GT and LT.
 
-use crate::base::number::parse_i64;
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Args;
 
-use super::spec::Argument;
+use slotwise_dispatch::spec::Argument;
 
 /// The unit of a deadline and its origin, named after the option of SET.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -2,9 +2,9 @@
 //!
 //! Like Redis, we accept hexadecimal numbers, and leading whitespace in score ranges. Valkey 9.1 accepts neither.
 
-use crate::base::number::{format_f64_shortest, parse_f64_bound};
-use crate::resp::request::Args;
-use crate::shard::Shard;
+use slotwise_foundation::base::number::{format_f64_shortest, parse_f64_bound};
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::Shard;
 
 /// Whether the arguments from index `from` on are free of such spellings.
 pub(super) fn all_portable(args: &Args<'_>, from: usize) -> bool {

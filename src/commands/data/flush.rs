@@ -1,13 +1,13 @@
 //! Whole databases: counting, emptying and exchanging them. COMMAND DOCS files these under `server`.
 
-use super::search::note_flush;
-use crate::base::number::parse_i64;
-use crate::persistence::status::Purpose;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, Shards, saving};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_search_commands::note_flush;
+use slotwise_shard::{Shard, Shards, saving};
+use slotwise_store::persistence::status::Purpose;
 
-use super::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Merge, Run};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Merge, Run};
 
 pub(super) const COMMANDS: &[Command] = &[DBSIZE, FLUSHALL, FLUSHDB, SWAPDB];
 
@@ -212,9 +212,9 @@ fn swapdb(
 mod tests {
     use std::sync::Arc;
 
-    use crate::command::harness::Harness;
-    use crate::keyspace::watch::WatchToken;
-    use crate::resp::request::Key;
+    use crate::testing::harness::Harness;
+    use slotwise_foundation::resp::request::Key;
+    use slotwise_store::keyspace::watch::WatchToken;
 
     fn watch(h: &mut Harness, db: usize, key: &str) -> Arc<WatchToken> {
         let token = Arc::new(WatchToken::default());

@@ -1,13 +1,13 @@
 //! What HSCAN, SSCAN and ZSCAN have in common: the cursor, the options and when a call has shown enough.
 
-use crate::base::glob;
-use crate::base::number::{format_u64, parse_u64_loose};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::structures::listpack::{Item, TextBuffer};
-use crate::structures::table::position_of;
+use slotwise_foundation::base::glob;
+use slotwise_foundation::base::number::{format_u64, parse_u64_loose};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::listpack::{Item, TextBuffer};
+use slotwise_foundation::structures::table::position_of;
 
-use super::parse;
+use slotwise_dispatch::handlers::parse;
 
 /// How many elements a scan shows when COUNT does not say.
 const SCAN_COUNT: i64 = 10;

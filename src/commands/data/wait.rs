@@ -2,13 +2,13 @@
 
 use std::ops::Range;
 
-use crate::keyspace::Downcast;
-use crate::keyspace::blocked::{Awaits, Wait};
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, Shards};
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::{Shard, Shards};
+use slotwise_store::keyspace::Downcast;
+use slotwise_store::keyspace::blocked::{Awaits, Wait};
 
-use super::spec::Access;
+use slotwise_dispatch::spec::Access;
 
 /// What these commands do with a key.
 pub(super) const TAKES: Access = Access::RW.and(Access::ACCESS).and(Access::DELETE);

@@ -2,14 +2,14 @@
 //!
 //! The gates (`admit.rs`) check the permissions for channels: they see the arguments of SUBSCRIBE and PUBLISH as they see keys.
 
-use crate::base::glob;
-use crate::pubsub::Topic;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
+use slotwise_foundation::base::glob;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::Shard;
+use slotwise_shard::pubsub::Topic;
 
-use super::client::{Context, Step};
-use super::spec::{
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
 
@@ -436,8 +436,8 @@ fn pubsub_help(_: &mut Shard, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use crate::command::harness::Harness;
-    use crate::pubsub::{Subscription, Topic};
+    use crate::testing::harness::Harness;
+    use slotwise_shard::pubsub::{Subscription, Topic};
 
     fn listening(topic: Topic, names: &[&str]) -> Harness {
         let mut harness = Harness::new(2);

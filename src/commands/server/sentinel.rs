@@ -2,11 +2,11 @@
 //!
 //! `sentinel/commands.rs` answers them; here they are declared, so that COMMAND, ACL and the checks before a command know them.
 
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
 
-use super::client::{Context, Step};
-use super::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 
 /// The commands that a Sentinel serves. All others are unknown to it, as to redis-sentinel.
 const SERVED: &[&str] = &[
@@ -260,7 +260,10 @@ const SUBCOMMANDS: &[Command] = &[
         Arity::Exactly(3),
         ("2.8.4", "O(N) in the number of primaries"),
         "Resets the state of the primaries whose names match a pattern.",
-        &[Argument::new("pattern", super::spec::ArgumentKind::Pattern)],
+        &[Argument::new(
+            "pattern",
+            slotwise_dispatch::spec::ArgumentKind::Pattern,
+        )],
     ),
     subcommand(
         "SENTINELS",

@@ -1,14 +1,14 @@
 //! Transaction commands. They only change the state of the client, or return what is to be done. The engine watches
 //! keys and runs the queue, since only it knows the shards.
 
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
 
-use super::client::{Context, Multi, Step};
-use super::spec::{
+use slotwise_dispatch::client::{Context, Multi, Step};
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use super::table::Registered;
+use slotwise_dispatch::table::Registered;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command {
@@ -190,7 +190,7 @@ fn unwatch(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Result<S
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::desk::Desk;
+    use crate::testing::desk::Desk;
 
     #[test]
     fn a_transaction_begins_once_and_ends_by_exec_or_discard() {

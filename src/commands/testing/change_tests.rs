@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::{Eviction, Shard, rollback};
-use crate::base::slot::key_slot;
-use crate::command::harness::Harness;
-use crate::config::MaxmemoryPolicy;
-use crate::keyspace::{KeyEntry, Keyspace};
-use crate::persistence::rdb::{self, Content, Loaded};
-use crate::resp::request::Key;
+use crate::testing::harness::Harness;
+use slotwise_foundation::base::slot::key_slot;
+use slotwise_foundation::config::MaxmemoryPolicy;
+use slotwise_foundation::resp::request::Key;
+use slotwise_shard::{Eviction, Shard, rollback};
+use slotwise_store::keyspace::{KeyEntry, Keyspace};
+use slotwise_store::persistence::rdb::{self, Content, Loaded};
 
 /// The serialized value and the expiry of each key of database 0 whose name starts with `k`.
 type Index = BTreeMap<Box<[u8]>, (Vec<u8>, Option<i64>)>;
@@ -163,7 +163,7 @@ fn expiry_and_loading_report_their_keys() {
 #[test]
 fn eviction_and_slot_deletion_report_their_keys() {
     let mut follower = Follower::new(&["SET k1 a", "SET k2 a EX 100"]);
-    let evict = |config: &mut crate::config::Config| {
+    let evict = |config: &mut slotwise_foundation::config::Config| {
         config.maxmemory_policy = MaxmemoryPolicy::VolatileRandom
     };
     follower.harness.configure(evict);

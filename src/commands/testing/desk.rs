@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use crate::acl::Users;
-use crate::config::Config;
-use crate::mesh::message::{Ask, CoreAnswer};
-use crate::observe::Observatory;
-use crate::resp::request::OwnedArgs;
-use crate::resp::{ErrorReply, Reply};
-use crate::script::CoreScripts;
-use crate::shard::{Shard, Shards};
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::request::OwnedArgs;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_script::CoreScripts;
+use slotwise_shard::acl::Users;
+use slotwise_shard::mesh::message::{Ask, CoreAnswer};
+use slotwise_shard::observe::Observatory;
+use slotwise_shard::{Shard, Shards};
 
-use crate::command::admit;
-use crate::command::client::{Client, Context, CoreView, Step};
-use crate::command::spec::Run;
-use crate::command::table::{catalog, commands};
+use slotwise_dispatch::admit;
+use slotwise_dispatch::client::{Client, Context, CoreView, Step};
+use slotwise_dispatch::spec::Run;
+use slotwise_dispatch::table::{catalog, commands};
 
 /// One client and one core, and the questions that the core would ask others.
 pub struct Desk {
@@ -72,7 +72,7 @@ impl Desk {
 
     /// Changes one directive.
     pub fn set(&mut self, name: &str, value: &str) {
-        let context = crate::config::SetContext {
+        let context = slotwise_foundation::config::SetContext {
             client_is_local: true,
             loading: false,
         };

@@ -2,17 +2,17 @@
 
 use std::sync::Arc;
 
-use crate::config::Config;
-use crate::resp::parser::{Limits, Parsed, Parser};
-use crate::resp::request::{Args, Caller, Key, OwnedArgs};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, Shards};
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::parser::{Limits, Parsed, Parser};
+use slotwise_foundation::resp::request::{Args, Caller, Key, OwnedArgs};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::{Shard, Shards};
 
-use crate::command::admit;
-use crate::command::client::ShardFn;
-use crate::command::query::{Query, Reader};
-use crate::command::spec::{Merge, Run};
-use crate::command::table::commands;
+use slotwise_dispatch::admit;
+use slotwise_dispatch::client::ShardFn;
+use slotwise_dispatch::query::{Query, Reader};
+use slotwise_dispatch::spec::{Merge, Run};
+use slotwise_dispatch::table::commands;
 
 /// Runs a part on every shard and puts the replies together.
 fn every(
@@ -26,7 +26,7 @@ fn every(
     for (shard, out) in shards.iter_mut().zip(&mut parts) {
         part(shard, args, &mut Reply::new(out, args.caller.resp3))?;
     }
-    crate::command::merge::merge(merge, args, &parts, reply);
+    slotwise_dispatch::merge::merge(merge, args, &parts, reply);
     Ok(())
 }
 
@@ -137,7 +137,7 @@ impl Harness {
         let mut held: Vec<&mut Shard> = self.shards.iter_mut().collect();
         let owned: OwnedArgs = [&b"DEBUG"[..], b"DIGEST"].into_iter().collect();
         let mut out = Vec::new();
-        let outcome = crate::command::server::digest::digest(
+        let outcome = crate::server::admin::digest::digest(
             &mut Shards::new(&mut held, total),
             &owned.args(self.caller),
             &mut Reply::new(&mut out, false),

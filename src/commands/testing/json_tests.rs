@@ -1,6 +1,6 @@
 //! The replies and effects of the JSON commands.
 
-use crate::command::harness::Harness;
+use crate::testing::harness::Harness;
 
 fn harness() -> Harness {
     let mut h = Harness::new(1);

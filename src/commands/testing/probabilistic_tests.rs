@@ -1,20 +1,20 @@
 //! Properties of all probabilistic types under seeded random commands. `tests/client/commands/test_probabilistic.py` has their replies.
 
-use crate::base::allocator::{Allocation, is_jemalloc};
-use crate::base::random::Random;
-use crate::base::relocate::{Cursor, Relocate, Relocator};
-use crate::base::seeds::{Seed, seeds};
-use crate::codec::Limits;
-use crate::command::harness::Harness;
-use crate::config::Config;
-use crate::keyspace::Value;
-use crate::persistence::rdb::{self, Content, Restoring};
-use crate::resp::parser::{self, Parsed, Parser};
-use crate::resp::request::{Args, Caller};
-use crate::structures::entry::Payload;
+use crate::testing::harness::Harness;
+use slotwise_foundation::base::allocator::{Allocation, is_jemalloc};
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
+use slotwise_foundation::base::seeds::{Seed, seeds};
+use slotwise_foundation::codec::Limits;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::parser::{self, Parsed, Parser};
+use slotwise_foundation::resp::request::{Args, Caller};
+use slotwise_foundation::structures::entry::Payload;
+use slotwise_store::keyspace::Value;
+use slotwise_store::persistence::rdb::{self, Content, Restoring};
 
 /// Runs a random command on one of a few keys of each type. Some values are large enough to be written incrementally.
-pub(in crate::command) fn run_random(harness: &mut Harness, random: &mut Random) {
+pub(crate) fn run_random(harness: &mut Harness, random: &mut Random) {
     let mut pick = |choices: &[&'static str]| choices[random.below(choices.len() as u64) as usize];
     let kind = pick(&["bf", "cf", "cms", "topk", "td"]);
     let [key, other] = [(); 2].map(|()| format!("{kind}:{}", pick(&["0", "1", "2", "3"])));

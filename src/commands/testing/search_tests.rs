@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::base::random::Random;
-use crate::codec::search::write_catalog;
-use crate::command::harness::Harness;
-use crate::config::Config;
-use crate::persistence::rdb::{Event, Limits, Newer, Reader, Writer};
-use crate::search::catalog::Catalog;
+use crate::testing::harness::Harness;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::config::Config;
+use slotwise_search::catalog::Catalog;
+use slotwise_search::codec::write_catalog;
+use slotwise_store::persistence::rdb::{Event, Limits, Newer, Reader, Writer};
 
 const REQUESTS: [&str; 7] = [
     "FT.CREATE a PREFIX 1 d FILTER @n>0 LANGUAGE german SCORE 0.5 SCORE_FIELD n PAYLOAD_FIELD g STOPWORDS 1 und TEMPORARY 9 SCHEMA t TEXT \

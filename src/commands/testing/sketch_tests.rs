@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::walk_tests::{World, assert_same, state};
-use crate::base::random::Random;
-use crate::base::seeds::{Seed, seeds};
-use crate::command::sketch::tests::run_random;
-use crate::persistence::background::Layout;
-use crate::shard::{Progress, Shard, rollback};
+use crate::testing::probabilistic_tests::run_random;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::seeds::{Seed, seeds};
+use slotwise_shard::{Progress, Shard, rollback};
+use slotwise_store::persistence::background::Layout;
 
 fn filled(seed: u64, random: &mut Random) -> World {
     let mut world = World::new(1 + seed as usize % 3, seed, &[]);

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use super::walk_tests::{World, assert_same, state};
-use crate::keyspace::Value;
-use crate::persistence::background::Layout;
-use crate::shard::{Progress, Shard, rollback};
+use slotwise_shard::{Progress, Shard, rollback};
+use slotwise_store::keyspace::Value;
+use slotwise_store::persistence::background::Layout;
 
 fn begin(world: &mut World) {
     for shard in &mut world.h.shards {
@@ -107,7 +107,7 @@ fn a_snapshot_holds_its_cut_though_changes_are_taken_back_meanwhile() {
 
 #[test]
 fn a_watch_is_broken_only_by_what_stays() {
-    use crate::keyspace::watch::WatchToken;
+    use slotwise_store::keyspace::watch::WatchToken;
     use std::sync::Arc;
 
     let mut world = World::new(1, 1, &[]);

@@ -8,22 +8,22 @@ use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::base::random::Random;
-use crate::command::harness::Harness;
-use crate::config::{Config, SetContext};
-use crate::keyspace::Value;
-use crate::persistence::Status;
-use crate::persistence::background::{Consumer, Ending, Feed, Layout};
-use crate::persistence::file::tests::FaultyDisk;
-use crate::persistence::file::{Disk, Output};
-use crate::persistence::load::{self, Plan};
-use crate::persistence::rdb::{self, Content, Dialect, Limits};
-use crate::persistence::status::Purpose;
-use crate::resp::request::Key;
-use crate::shard::saving::{SnapshotOptions, start_snapshot_scans};
-use crate::shard::{Progress, Shard, Shards};
-use crate::structures::entry::Payload;
-use crate::structures::listpack::TextBuffer;
+use crate::testing::harness::Harness;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::config::{Config, SetContext};
+use slotwise_foundation::resp::request::Key;
+use slotwise_foundation::structures::entry::Payload;
+use slotwise_foundation::structures::listpack::TextBuffer;
+use slotwise_shard::saving::{SnapshotOptions, start_snapshot_scans};
+use slotwise_shard::{Progress, Shard, Shards};
+use slotwise_store::keyspace::Value;
+use slotwise_store::persistence::Status;
+use slotwise_store::persistence::background::{Consumer, Ending, Feed, Layout};
+use slotwise_store::persistence::file::tests::FaultyDisk;
+use slotwise_store::persistence::file::{Disk, Output};
+use slotwise_store::persistence::load::{self, Plan};
+use slotwise_store::persistence::rdb::{self, Content, Dialect, Limits};
+use slotwise_store::persistence::status::Purpose;
 
 /// Database and key; expiry and value in a form that can be compared.
 pub(super) type State = BTreeMap<(usize, Vec<u8>), (Option<i64>, Vec<u8>)>;
@@ -44,7 +44,7 @@ fn canonical(payload: &Payload<'_, Value>) -> Vec<u8> {
             .map(|(name, score)| [name.text(&mut TextBuffer::new()), &score.to_le_bytes()].concat())
             .collect(),
         Payload::Boxed(Value::List(list)) => {
-            let items = list.texts_from(0, crate::structures::quicklist::End::Tail);
+            let items = list.texts_from(0, slotwise_foundation::structures::quicklist::End::Tail);
             return [b"list".to_vec(), items.join(&b"\x00,\x00"[..])].concat();
         }
         _ => return rdb::dump(payload, false),

@@ -4,16 +4,16 @@
 use std::sync::{Arc, mpsc};
 
 use super::walk_tests::{World, assert_same, state};
-use crate::base::seeds::seeds;
-use crate::command::admit;
-use crate::command::table::commands;
-use crate::mesh::long_commands::Version;
-use crate::persistence::background::Layout;
-use crate::resp::request::OwnedArgs;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{Computed, IS_FORCED, Values};
-use crate::shard::{Progress, Shard, Shards};
-use crate::structures::entry::Reader;
+use slotwise_dispatch::admit;
+use slotwise_dispatch::table::commands;
+use slotwise_foundation::base::seeds::seeds;
+use slotwise_foundation::resp::request::OwnedArgs;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::entry::Reader;
+use slotwise_shard::job::{Computed, IS_FORCED, Values};
+use slotwise_shard::mesh::long_commands::Version;
+use slotwise_shard::{Progress, Shard, Shards};
+use slotwise_store::persistence::background::Layout;
 
 /// Each `#` becomes the number of a key, and each `%` a count.
 const REQUESTS: &str = "SMEMBERS s#; SINTER s# s#; SUNION s# s#; SDIFF s# s#; SINTERCARD 2 s# s# LIMIT %; SDIFFCARD 2 s# s# LIMIT %;

@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use super::context::Context;
 use super::replication::Replication;
-use crate::base::clock::{steady_ms, unix_ms};
-use crate::base::pool::{Fallback, Pool};
-use crate::mesh::control_message::{BackupOrder, Candidate};
-use crate::mesh::message::{Accepted, CoreAnswer, CoreMessage};
-use crate::persistence::backup::{BackupFiles, BackupState, BackupStatus};
-use crate::replication::{PeerFacts, SyncRequest};
-use crate::resp::ErrorReply;
+use slotwise_foundation::base::clock::{steady_ms, unix_ms};
+use slotwise_foundation::base::pool::{Fallback, Pool};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_shard::mesh::control_message::{BackupOrder, Candidate};
+use slotwise_shard::mesh::message::{Accepted, CoreAnswer, CoreMessage};
+use slotwise_shard::replication::{PeerFacts, SyncRequest};
+use slotwise_store::persistence::backup::{BackupFiles, BackupState, BackupStatus};
 
 use recorder::{Ending, Recorder};
 

@@ -8,14 +8,14 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crate::base::clock::unix_ms;
-use crate::observe::Observatory;
-use crate::persistence::backup::{BackupFiles, BackupState, BackupStatus};
-use crate::persistence::file::{self, Disk, RealDisk, opened};
-use crate::persistence::parts::Origin;
-use crate::resp::ErrorReply;
-use crate::resp::parser::{Limits, Parsed, Parser};
-use crate::resp::request::Args;
+use slotwise_foundation::base::clock::unix_ms;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::parser::{Limits, Parsed, Parser};
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::observe::Observatory;
+use slotwise_store::persistence::backup::{BackupFiles, BackupState, BackupStatus};
+use slotwise_store::persistence::file::{self, Disk, RealDisk, opened};
+use slotwise_store::persistence::parts::Origin;
 
 /// How soon a recorder without input notices SEAL or ABORT.
 const POLL: Duration = Duration::from_millis(20);

@@ -8,20 +8,20 @@
 //! new map, all cores hold writes back. Otherwise a client could write a key after the count, and the key would stay on this node
 //! when its slot has gone to another one.
 
-use crate::base::clock::steady_ms;
-use crate::base::number::parse_i64;
-use crate::base::slot::{SLOTS, Slot};
-use crate::cluster::render;
-use crate::cluster::state::Failover;
-use crate::cluster::{Cluster, SlotSet};
-use crate::control::cluster::setslot::can_replicate_setslot;
-use crate::control::cluster::setslot::propagate_setslot;
-use crate::control::cluster::setslot::replicates_first;
-use crate::control::context::Context;
-use crate::control::replication::Replication;
-use crate::mesh::control_message::{ClusterAsk, Replicated};
-use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
-use crate::resp::{ErrorReply, Reply};
+use crate::cluster::setslot::can_replicate_setslot;
+use crate::cluster::setslot::propagate_setslot;
+use crate::cluster::setslot::replicates_first;
+use crate::context::Context;
+use crate::replication::Replication;
+use slotwise_cluster::render;
+use slotwise_cluster::state::Failover;
+use slotwise_cluster::{Cluster, SlotSet};
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::slot::{SLOTS, Slot};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::mesh::control_message::{ClusterAsk, Replicated};
+use slotwise_shard::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
 
 use super::setslot::{self, Changes};
 use super::{BUS_PORT_OFFSET, Bus, migration, rebalance};

@@ -5,12 +5,12 @@
 //! the reply to SLOTS survives packets, which arrive all the time in a large cluster. What it shows beside the map is
 //! compared before it is sent again, which takes a glance at each node.
 
-use crate::cluster::address::Transport;
-use crate::cluster::{Cluster, render};
-use crate::control::context::Context;
-use crate::control::replication::Replication;
-use crate::mesh::control_message::ClusterAsk;
-use crate::resp::Reply;
+use crate::context::Context;
+use crate::replication::Replication;
+use slotwise_cluster::address::Transport;
+use slotwise_cluster::{Cluster, render};
+use slotwise_foundation::resp::Reply;
+use slotwise_shard::mesh::control_message::ClusterAsk;
 
 use super::Bus;
 
@@ -107,7 +107,7 @@ impl Bus {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::{Observed, Settings};
+    use slotwise_cluster::{Observed, Settings};
 
     #[test]
     fn slots_are_written_anew_when_a_node_gets_data() {

@@ -5,20 +5,20 @@
 
 use super::Bus;
 use super::asks::is_word;
-use crate::base::clock::steady_ms;
-use crate::cluster::lossless::report::NodeHealth;
-use crate::cluster::state::Failover;
-use crate::cluster::{Cluster, NodeFlags, NodeId};
-use crate::control::context::Context;
-use crate::control::replication::Replication;
-use crate::mesh::control_message::ClusterAsk;
-use crate::resp::encode_command;
+use crate::context::Context;
+use crate::replication::Replication;
+use slotwise_cluster::lossless::report::NodeHealth;
+use slotwise_cluster::state::Failover;
+use slotwise_cluster::{Cluster, NodeFlags, NodeId};
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_foundation::resp::encode_command;
+use slotwise_shard::mesh::control_message::ClusterAsk;
 
 /// A replica has this fraction of `cluster-manual-failover-timeout` to answer, before the next one is asked.
 const ANSWER_TIME_DIVISOR: i64 = 5;
 
 /// The progress of that stage.
-pub(in crate::control) struct Departure {
+pub(crate) struct Departure {
     until_ms: i64,
     /// The shutdown has the option `failover`.
     wants_failover: bool,

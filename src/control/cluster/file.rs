@@ -11,8 +11,8 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
-use crate::base::affinity::Helper;
-use crate::base::sys::{is_disk_full, sync_directory};
+use slotwise_foundation::base::affinity::Helper;
+use slotwise_foundation::base::sys::{is_disk_full, sync_directory};
 
 /// The spare has room for twice the content, in multiples of this.
 const SPARE_UNIT: usize = 16 * 1024;

@@ -7,10 +7,10 @@ use std::fs;
 use std::path::PathBuf;
 
 use super::raft_file::snapshot_proof;
-use crate::base::sys::sync_directory;
-use crate::cluster::lossless::file::Proof;
-use crate::config::Config;
-use crate::persistence::file::{RealDisk, directory_of, replace};
+use slotwise_cluster::lossless::file::Proof;
+use slotwise_foundation::base::sys::sync_directory;
+use slotwise_foundation::config::Config;
+use slotwise_store::persistence::file::{RealDisk, directory_of, replace};
 
 fn path(config: &Config) -> PathBuf {
     format!("{}.final", config.cluster_config_file).into()

@@ -5,13 +5,13 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Bus;
-use crate::base::clock::steady_ms;
-use crate::cluster::lossless::report::NodeHealth;
-use crate::config::{AppendFsync, Config};
-use crate::control::context::Context;
-use crate::control::core::CRON;
-use crate::control::replication::Replication;
-use crate::tier::{Stat, Tier};
+use crate::context::Context;
+use crate::core::CRON;
+use crate::replication::Replication;
+use slotwise_cluster::lossless::report::NodeHealth;
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_foundation::config::{AppendFsync, Config};
+use slotwise_store::tier::{Stat, Tier};
 
 /// A disk is slow after this many times `cluster-lossless-timeout` without progress.
 const SLOW_LEASES: i64 = 4;

@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use crate::cluster::{Action, Save, SlotMap};
-use crate::control::context::Context;
-use crate::control::replication::Replication;
-use crate::mesh::message::CoreAsk;
+use crate::context::Context;
+use crate::replication::Replication;
+use slotwise_cluster::{Action, Save, SlotMap};
+use slotwise_shard::mesh::message::CoreAsk;
 
 use super::Bus;
 use super::health::Stall;

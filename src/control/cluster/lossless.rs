@@ -10,16 +10,16 @@ use super::asks::{Asker, is_word};
 use super::file::LockedFile;
 use super::raft_file::{self, FinalState};
 use super::writer::FileWriter;
-use crate::base::clock::{boot_ms, steady_ms};
-use crate::cluster::lossless::Ticket;
-use crate::cluster::lossless::file::Proof;
-use crate::cluster::lossless::policy::Policy;
-use crate::config::AppendFsync;
-use crate::control::context::Context;
-use crate::control::replication::Replication;
-use crate::mesh::control_message::{ControlAsk, ControlMessage};
-use crate::mesh::message::{CoreAnswer, CoreAsk};
-use crate::replication::link::LinkEvent;
+use crate::context::Context;
+use crate::replication::Replication;
+use slotwise_cluster::lossless::Ticket;
+use slotwise_cluster::lossless::file::Proof;
+use slotwise_cluster::lossless::policy::Policy;
+use slotwise_foundation::base::clock::{boot_ms, steady_ms};
+use slotwise_foundation::config::AppendFsync;
+use slotwise_shard::mesh::control_message::{ControlAsk, ControlMessage};
+use slotwise_shard::mesh::message::{CoreAnswer, CoreAsk};
+use slotwise_shard::replication::link::LinkEvent;
 
 /// The directives on which the proof of this node's data depends.
 const PERSISTENCE_DIRECTIVES: [&str; 4] = [

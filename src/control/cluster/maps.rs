@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use super::Bus;
 use super::asks::Asker;
-use crate::base::clock::steady_ms;
-use crate::cluster::SlotMap;
-use crate::cluster::notices::{Notice, replacements};
-use crate::control::context::Context;
-use crate::mesh::message::{CoreAnswer, CoreAsk};
+use crate::context::Context;
+use slotwise_cluster::SlotMap;
+use slotwise_cluster::notices::{Notice, replacements};
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_shard::mesh::message::{CoreAnswer, CoreAsk};
 
 /// How long a reply or a promotion waits at most until all cores have the latest map.
 const LATE_MS_MAX: i64 = 1000;

@@ -3,15 +3,15 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Bus;
-use crate::base::clock::steady_ms;
-use crate::base::slot::{SLOTS, Slot};
-use crate::base::system;
-use crate::cluster::rebalance::message::{Loads, Resources};
-use crate::config::RebalanceMode;
-use crate::control::context::Context;
-use crate::control::replication::Replication;
-use crate::mesh::message::{CoreAsk, CoreMessage};
-use crate::tier::{Stat, Tier};
+use crate::context::Context;
+use crate::replication::Replication;
+use slotwise_cluster::rebalance::message::{Loads, Resources};
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_foundation::base::slot::{SLOTS, Slot};
+use slotwise_foundation::base::system;
+use slotwise_foundation::config::RebalanceMode;
+use slotwise_shard::mesh::message::{CoreAsk, CoreMessage};
+use slotwise_store::tier::{Stat, Tier};
 
 /// Marks the requests to the cores.
 const TICKET: u64 = 1 << 58;

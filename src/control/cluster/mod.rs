@@ -49,26 +49,26 @@ use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::clock::steady_ms;
-use crate::base::slot::SLOTS;
-use crate::base::sys;
-use crate::cluster::address::{ClientAddress, IpText};
-use crate::cluster::lossless::file::DurableState;
-use crate::cluster::nodes_conf::NodesConf;
-use crate::cluster::slot_map::Endpoint;
-use crate::cluster::{Action, Cluster, LinkId, NodeFlags, Observed, Settings, SlotSet};
-use crate::command::distributed;
-use crate::config::{BUS_PORT_OFFSET, Config, EndpointType, RebalanceMode};
-use crate::control::cluster::migration::trim_slots;
-use crate::control::context::Context;
-use crate::control::discovery::DiscoveryBoot;
-use crate::control::replication::Replication;
-use crate::mesh::message::{BusMessage, CoreAsk, CoreMessage};
-use crate::observe::ClusterView;
-use crate::persistence::aof::set::boot_id;
-use crate::persistence::loading::StartupData;
-use crate::replication::Replid;
-use crate::replication::handshake::ExpectedNode;
+use crate::cluster::migration::trim_slots;
+use crate::context::Context;
+use crate::discovery::DiscoveryBoot;
+use crate::replication::Replication;
+use slotwise_cluster::address::{ClientAddress, IpText};
+use slotwise_cluster::lossless::file::DurableState;
+use slotwise_cluster::nodes_conf::NodesConf;
+use slotwise_cluster::slot_map::Endpoint;
+use slotwise_cluster::{Action, Cluster, LinkId, NodeFlags, Observed, Settings, SlotSet};
+use slotwise_dispatch::distributed;
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_foundation::base::slot::SLOTS;
+use slotwise_foundation::base::sys;
+use slotwise_foundation::config::{BUS_PORT_OFFSET, Config, EndpointType, RebalanceMode};
+use slotwise_shard::mesh::message::{BusMessage, CoreAsk, CoreMessage};
+use slotwise_shard::observe::ClusterView;
+use slotwise_shard::replication::Replid;
+use slotwise_shard::replication::handshake::ExpectedNode;
+use slotwise_store::persistence::aof::set::boot_id;
+use slotwise_store::persistence::loading::StartupData;
 
 use super::listen::{Listener, listen_bus};
 use asks::{Counting, Holding};
@@ -232,7 +232,7 @@ fn settings(config: &Config, bus_port: u16, sentinel_port: u16) -> Settings {
 }
 
 /// This node's part in its cluster, with its links.
-pub(in crate::control) struct Bus {
+pub(crate) struct Bus {
     cluster: Cluster,
     saves: Saves,
     wires: HashMap<LinkId, Wire>,
@@ -288,7 +288,7 @@ impl Bus {
 
     /// The text of CLUSTER INFO.
     pub fn info(&self, replication: &Replication) -> String {
-        let mut text = crate::cluster::render::info(&self.cluster);
+        let mut text = slotwise_cluster::render::info(&self.cluster);
         if self.cluster.is_lossless() {
             lossless::write_commit_stats(&mut text, replication);
         }

@@ -1,15 +1,15 @@
-//! Tells the files the [position](crate::persistence::position) of this node's data, and continues from theirs after a restart.
+//! Tells the files the [position](slotwise_store::persistence::position) of this node's data, and continues from theirs after a restart.
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::pool::Pool;
-use crate::cluster::Cluster;
-use crate::control::context::Context;
-use crate::control::replication::Replication;
-use crate::persistence::loading::StartupData;
-use crate::persistence::position::Position;
-use crate::recovery::choice::Places;
-use crate::recovery::markers;
+use crate::context::Context;
+use crate::replication::Replication;
+use slotwise_cluster::Cluster;
+use slotwise_foundation::base::pool::Pool;
+use slotwise_recovery::choice::Places;
+use slotwise_recovery::markers;
+use slotwise_store::persistence::loading::StartupData;
+use slotwise_store::persistence::position::Position;
 
 /// See the module documentation.
 #[derive(Default)]

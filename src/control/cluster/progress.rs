@@ -4,16 +4,16 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use crate::base::pool::Pool;
-use crate::cluster::Cluster;
-use crate::cluster::lossless::file::Proof;
-use crate::cluster::lossless::policy::DataPosition;
-use crate::config::Config;
-use crate::control::context::Context;
-use crate::control::replication::Replication;
-use crate::persistence::loading::StartupData;
-use crate::persistence::position::Position;
-use crate::recovery::watermark::Watermark;
+use crate::context::Context;
+use crate::replication::Replication;
+use slotwise_cluster::Cluster;
+use slotwise_cluster::lossless::file::Proof;
+use slotwise_cluster::lossless::policy::DataPosition;
+use slotwise_foundation::base::pool::Pool;
+use slotwise_foundation::config::Config;
+use slotwise_recovery::watermark::Watermark;
+use slotwise_store::persistence::loading::StartupData;
+use slotwise_store::persistence::position::Position;
 
 /// The interval at which the watermark is updated without new writes, and synced under `appendfsync always`.
 const REFRESH_MS: i64 = 500;

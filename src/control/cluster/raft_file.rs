@@ -9,15 +9,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::file::LockedFile;
-use crate::cluster::lossless::file::{DurableState, Proof};
-use crate::cluster::lossless::policy::DataPosition;
-use crate::config::Config;
-use crate::persistence::aof::set::boot_id;
-use crate::persistence::file::RealDisk;
-use crate::persistence::parts;
-use crate::recovery::check::repair_marker;
-use crate::recovery::choice::Places;
-use crate::recovery::watermark::Watermark;
+use slotwise_cluster::lossless::file::{DurableState, Proof};
+use slotwise_cluster::lossless::policy::DataPosition;
+use slotwise_foundation::config::Config;
+use slotwise_recovery::check::repair_marker;
+use slotwise_recovery::choice::Places;
+use slotwise_recovery::watermark::Watermark;
+use slotwise_store::persistence::aof::set::boot_id;
+use slotwise_store::persistence::file::RealDisk;
+use slotwise_store::persistence::parts;
 
 /// The file lies beside nodes.conf.
 pub(super) fn path(config: &Config) -> PathBuf {

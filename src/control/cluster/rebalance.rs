@@ -1,12 +1,12 @@
 //! CLUSTER REBALANCE. Any node that takes part answers from the coordinator's last status.
 
-use crate::base::number::parse_i64;
-use crate::base::slot::Slot;
-use crate::cluster::Cluster;
-use crate::cluster::migration::wire::{is, ranges_text};
-use crate::cluster::rebalance::message::{State, WEIGHT_MAX};
-use crate::mesh::control_message::ClusterAsk;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_cluster::Cluster;
+use slotwise_cluster::migration::wire::{is, ranges_text};
+use slotwise_cluster::rebalance::message::{State, WEIGHT_MAX};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::slot::Slot;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::mesh::control_message::ClusterAsk;
 
 use super::asks::is_word;
 

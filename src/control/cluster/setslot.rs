@@ -6,18 +6,18 @@
 //! A request that cannot wait (in a transaction), or that only an earlier one of its pipeline makes valid, is replicated after
 //! it has run.
 
-use crate::base::clock::steady_ms;
-use crate::base::number::parse_i64;
-use crate::base::slot::Slot;
-use crate::cluster::SlotSet;
-use crate::cluster::state::SetSlot;
-use crate::control::cluster::Bus;
-use crate::control::context::Context;
-use crate::control::replication::Replication;
-use crate::mesh::control_message::{ClusterAsk, Replicated};
-use crate::mesh::message::CoreAsk;
-use crate::resp::ErrorReply;
-use crate::resp::encode_command;
+use crate::cluster::Bus;
+use crate::context::Context;
+use crate::replication::Replication;
+use slotwise_cluster::SlotSet;
+use slotwise_cluster::state::SetSlot;
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::slot::Slot;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::encode_command;
+use slotwise_shard::mesh::control_message::{ClusterAsk, Replicated};
+use slotwise_shard::mesh::message::CoreAsk;
 
 use super::asks::{Asker, Wanted, is_word, slot, slot_given};
 
@@ -33,7 +33,7 @@ pub(super) struct Request<'a> {
 }
 
 /// Whether the subcommand is SETSLOT.
-pub(in crate::control) fn is_setslot(ask: &ClusterAsk) -> bool {
+pub(crate) fn is_setslot(ask: &ClusterAsk) -> bool {
     is_word(ask, 1, "SETSLOT")
 }
 

@@ -11,7 +11,7 @@
 
 use std::os::fd::OwnedFd;
 
-use crate::control::cluster::Bus;
+use crate::cluster::Bus;
 
 /// Connections kept during the silence; later ones are closed at once.
 const UNHEARD_MAX: usize = 1024;

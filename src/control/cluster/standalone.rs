@@ -7,18 +7,18 @@ use std::sync::Arc;
 use socket2::Socket;
 
 use super::Bus;
-use crate::base::clock::{boot_ms, steady_ms};
-use crate::base::pool::{Pending, Pool};
-use crate::base::seldom::Seldom;
-use crate::cluster::address::IpText;
-use crate::cluster::lossless::{InSyncBasis, Ticket};
-use crate::cluster::standalone::{Greeting, GroupSettings, HostPort};
-use crate::command::permit;
-use crate::config::Config;
-use crate::control::accept::refusal;
-use crate::control::context::Context;
-use crate::control::discovery::{Discovery, FailoverRequest};
-use crate::resp::ErrorReply;
+use crate::accept::refusal;
+use crate::context::Context;
+use crate::discovery::{Discovery, FailoverRequest};
+use slotwise_cluster::address::IpText;
+use slotwise_cluster::lossless::{InSyncBasis, Ticket};
+use slotwise_cluster::standalone::{Greeting, GroupSettings, HostPort};
+use slotwise_dispatch::permit;
+use slotwise_foundation::base::clock::{boot_ms, steady_ms};
+use slotwise_foundation::base::pool::{Pending, Pool};
+use slotwise_foundation::base::seldom::Seldom;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::ErrorReply;
 
 /// How often each member's name is resolved, and how often while a member is down.
 const RESOLVE_MS: (i64, i64) = (2000, 300);

@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::base::affinity::Helper;
-use crate::base::sys::is_disk_full;
-use crate::mesh::sync::lock;
+use slotwise_foundation::base::affinity::Helper;
+use slotwise_foundation::base::sys::is_disk_full;
+use slotwise_shard::mesh::sync::lock;
 
 use super::file::LockedFile;
 

@@ -10,14 +10,14 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use mio::{Poll, Token, Waker};
 
-use crate::acl::Users;
-use crate::base::affinity::Helper;
-use crate::cluster::standalone::GroupView;
-use crate::config::Config;
-use crate::control::context::Context;
-use crate::control::listen::{Listener, listen_bus};
-use crate::control::sentinel::OWN_TOKENS;
-use crate::resp::ErrorReply;
+use crate::context::Context;
+use crate::listen::{Listener, listen_bus};
+use crate::sentinel::OWN_TOKENS;
+use slotwise_cluster::standalone::GroupView;
+use slotwise_foundation::base::affinity::Helper;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_shard::acl::Users;
 
 /// SENTINEL FAILOVER of a client.
 pub(super) struct FailoverRequest {

@@ -9,19 +9,19 @@ use std::time::Duration;
 use mio::Poll;
 
 use super::{FailoverRequest, Update};
-use crate::acl::User;
-use crate::cluster::standalone::GroupView;
-use crate::command::client::{Client, Step};
-use crate::command::spec::Flags;
-use crate::command::table::{Registered, commands};
-use crate::command::{admit, permit};
-use crate::control::context::{Context, Waker};
-use crate::control::listen::Listener;
-use crate::control::sentinel::{Port, Service};
-use crate::observe::{About, Observatory};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::sentinel::member::{self, Query};
+use crate::context::{Context, Waker};
+use crate::listen::Listener;
+use crate::sentinel::{Port, Service};
+use slotwise_cluster::standalone::GroupView;
+use slotwise_dispatch::client::{Client, Step};
+use slotwise_dispatch::spec::Flags;
+use slotwise_dispatch::table::{Registered, commands};
+use slotwise_dispatch::{admit, permit};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_sentinel::member::{self, Query};
+use slotwise_shard::acl::User;
+use slotwise_shard::observe::{About, Observatory};
 
 /// The commands that libraries send to a Sentinel besides SENTINEL. They reveal and change nothing but the state of the group and of
 /// their own connection, so they need no permission.

@@ -5,11 +5,11 @@
 
 use std::sync::mpsc;
 
-use crate::control::context::Context;
-use crate::control::replication::Replication;
-use crate::mesh::message::CoreMessage;
-use crate::persistence::position::Position;
-use crate::replication::{Backlog, Replid, Streaming};
+use crate::context::Context;
+use crate::replication::Replication;
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::replication::{Backlog, Replid, Streaming};
+use slotwise_store::persistence::position::Position;
 
 impl Replication {
     /// The data set matches no known offset. Neither this server nor its replicas can continue with a partial resync.

@@ -11,9 +11,9 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::control::context::Context;
-use crate::control::replication::Replication;
-use crate::persistence::file::{Disk, RealDisk};
+use crate::context::Context;
+use crate::replication::Replication;
+use slotwise_store::persistence::file::{Disk, RealDisk};
 
 /// The delay before a diverged replica drops its link. A lossless replica skips the first one, since its group lacks a copy.
 const RESYNC_DELAY_MS: i64 = 5000;

@@ -5,16 +5,16 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::clock::steady_ms;
-use crate::control::context::Context;
-use crate::control::replication::Replicas;
-use crate::control::replication::Replication;
-use crate::control::replication::replicas::replica::Replica;
-use crate::mesh::control_message::FailoverOrder;
-use crate::resp::ErrorReply;
+use crate::context::Context;
+use crate::replication::Replicas;
+use crate::replication::Replication;
+use crate::replication::replicas::replica::Replica;
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_shard::mesh::control_message::FailoverOrder;
 
 /// A FAILOVER under way.
-pub(in crate::control) struct Failover {
+pub(crate) struct Failover {
     /// The replica that takes over, once it is chosen.
     target: Option<(String, u16)>,
     /// Until when to wait for the replica, in milliseconds on the steady clock.

@@ -3,18 +3,18 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
-use crate::base::clock::{boot_ms, uptime_us};
-use crate::cluster::lossless::policy::{
+use crate::context::Context;
+use crate::replication::Replication;
+use crate::replication::replicas::replica::{Replica, Replicas};
+use crate::replication::replicas::stream::ReplicationStream;
+use slotwise_cluster::lossless::policy::{
     CommitRule, DataPosition, LinkToken, Policy, ReplicaId, ReplicaProgress, ReplicaState,
     ReplicationStatus,
 };
-use crate::control::context::Context;
-use crate::control::replication::Replication;
-use crate::control::replication::replicas::replica::{Replica, Replicas};
-use crate::control::replication::replicas::stream::ReplicationStream;
-use crate::engine::SharedLinks;
-use crate::mesh::message::CoreMessage;
-use crate::replication::commit_latency::{CommitLatency, CommitStats};
+use slotwise_foundation::base::clock::{boot_ms, uptime_us};
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::replication::commit_latency::{CommitLatency, CommitStats};
+use slotwise_shard::transaction::SharedLinks;
 
 /// How long a deposed primary that needed no lease still answers reads that were running.
 const UNLEASED_GRACE_MS: i64 = 1000;

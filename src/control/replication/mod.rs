@@ -16,9 +16,9 @@ mod upstream;
 
 use std::collections::VecDeque;
 
-use crate::control::context::Context;
-use crate::mesh::flow::Position;
-use crate::replication::{History, Replid};
+use crate::context::Context;
+use slotwise_shard::mesh::flow::Position;
+use slotwise_shard::replication::{History, Replid};
 
 use divergence::{Marker, Resync};
 use failover::Failover;
@@ -32,7 +32,7 @@ use role::Upstream;
 type Continuation = Box<dyn FnOnce(&mut Replication, &mut Context)>;
 
 /// The parts of replication. Its methods are the operations that span them, such as a role change or the merge.
-pub(in crate::control) struct Replication {
+pub(crate) struct Replication {
     pub stream: ReplicationStream,
     pub upstream: Upstream,
     pub replicas: Replicas,

@@ -7,18 +7,18 @@ use std::any::Any;
 use std::mem::{replace, take};
 use std::sync::Arc;
 
-use crate::base::clock::steady_ms;
-use crate::control::context::Context;
-use crate::control::replication::Replication;
-use crate::control::replication::lossless::{Lossless, wake_committed};
-use crate::control::replication::replicas::replica::{GETACK, Replicas, Stage};
-use crate::control::replication::replicas::stream::ReplicationStream;
-use crate::control::replication::replicas::wait::Waits;
-use crate::engine::SharedLinks;
-use crate::mesh::control_message::ControlMessage;
-use crate::mesh::sync::lock;
-use crate::replication::Status;
-use crate::replication::relay::{Relay, ReplicaSocket};
+use crate::context::Context;
+use crate::replication::Replication;
+use crate::replication::lossless::{Lossless, wake_committed};
+use crate::replication::replicas::replica::{GETACK, Replicas, Stage};
+use crate::replication::replicas::stream::ReplicationStream;
+use crate::replication::replicas::wait::Waits;
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_shard::mesh::control_message::ControlMessage;
+use slotwise_shard::mesh::sync::lock;
+use slotwise_shard::replication::Status;
+use slotwise_shard::replication::relay::{Relay, ReplicaSocket};
+use slotwise_shard::transaction::SharedLinks;
 
 /// While a replica's socket is full, the control core checks its output limit whenever the stream has grown by this many bytes.
 const UNCHECKED_BYTES_MAX: u64 = 256 * 1024;

@@ -12,26 +12,26 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc;
 
-use crate::base::clock::steady_ms;
-use crate::control::context::Context;
-use crate::control::replication::Replicas;
-use crate::control::replication::Replication;
-use crate::control::replication::lossless::LinkPolicy;
-use crate::control::replication::replicas::stream::ReplicationStream;
-use crate::control::replication::upstream::link::Thread;
+use crate::context::Context;
+use crate::replication::Replicas;
+use crate::replication::Replication;
+use crate::replication::lossless::LinkPolicy;
+use crate::replication::replicas::stream::ReplicationStream;
+use crate::replication::upstream::link::Thread;
+use slotwise_foundation::base::clock::steady_ms;
 
-use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage, Role};
-use crate::persistence::loading::Load;
-use crate::persistence::snapshot::StreamPlace;
-use crate::replication::handshake::ExpectedNode;
-use crate::replication::link::{Attempt, FeedMessage, LinkEvent, PrimaryLink};
-use crate::replication::report::{LinkReport, LinkState, TransferReport};
-use crate::replication::{Backlog, ChunkQueue, Replid, Standing, Streaming, SyncRequest};
-use crate::resp::ErrorReply;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_shard::mesh::message::{CoreAnswer, CoreAsk, CoreMessage, Role};
+use slotwise_shard::replication::handshake::ExpectedNode;
+use slotwise_shard::replication::link::{Attempt, FeedMessage, LinkEvent, PrimaryLink};
+use slotwise_shard::replication::report::{LinkReport, LinkState, TransferReport};
+use slotwise_shard::replication::{Backlog, ChunkQueue, Replid, Standing, Streaming, SyncRequest};
+use slotwise_store::persistence::loading::Load;
+use slotwise_store::persistence::snapshot::StreamPlace;
 
 /// A replica's side of replication.
 #[derive(Default)]
-pub(in crate::control) struct Upstream {
+pub(crate) struct Upstream {
     /// Host and port of the primary; none for a primary.
     primary: Option<(Vec<u8>, u16)>,
     /// In a cluster: the node that has to answer at that address.
@@ -101,7 +101,7 @@ impl Upstream {
         self.primary = cx.config.replicaof.clone();
         self.standing = Standing::at_start();
         let is_replica = cx.observatory.replication.is_replica.load(Relaxed);
-        crate::control::logging::set_role(is_replica);
+        crate::logging::set_role(is_replica);
     }
 
     /// At start: nodes.conf says that this node is a replica.
@@ -248,7 +248,7 @@ impl Upstream {
             cx.update_oom_score(role.is_replica);
         }
         let status = &cx.observatory.replication;
-        crate::control::logging::set_role(role.is_replica);
+        crate::logging::set_role(role.is_replica);
         status.link_is_up.store(role.link_is_up, Relaxed);
         cx.ask_all(CoreAsk::SetRole(role), None)
     }
@@ -349,7 +349,7 @@ impl Upstream {
 
     /// Notes that the connection to the primary has ended, even before the link's thread reports it, and tells the cores. Called
     /// before the link is reported on: who reads that it is down finds the cores serving, or refusing, stale data.
-    pub(in crate::control::replication) fn notice_end_of_link(&mut self, cx: &mut Context) {
+    pub(in crate::replication) fn notice_end_of_link(&mut self, cx: &mut Context) {
         let has_ended =
             self.standing.is_up() && self.link.as_ref().is_some_and(|link| link.has_ended());
         if has_ended && self.standing.lose(steady_ms()) {

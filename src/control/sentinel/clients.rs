@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use crate::acl::Users;
-use crate::base::seldom::Seldom;
-use crate::command::client::Client;
-use crate::command::connection::ConnectionFacts;
-use crate::observe::CoreCounters;
-use crate::pubsub::{Publication, Registry as Subscribers, Topic};
-use crate::remote::{Input, Polled};
-use crate::resp::parser::{Limits, Parsed, Parser};
-use crate::resp::request::{OwnedArgs, Span};
-use crate::tls::Failure;
+use slotwise_commands::server::connection::ConnectionFacts;
+use slotwise_dispatch::client::Client;
+use slotwise_foundation::base::seldom::Seldom;
+use slotwise_foundation::resp::parser::{Limits, Parsed, Parser};
+use slotwise_foundation::resp::request::{OwnedArgs, Span};
+use slotwise_io::remote::{Input, Polled};
+use slotwise_io::tls::Failure;
+use slotwise_shard::acl::Users;
+use slotwise_shard::observe::CoreCounters;
+use slotwise_shard::pubsub::{Publication, Registry as Subscribers, Topic};
 
 /// One for each cause of a failed handshake: each is logged, however often the others come.
 static TLS_FAILED: [Seldom; Failure::CAUSES] = [const { Seldom::new() }; Failure::CAUSES];
@@ -23,7 +23,7 @@ const UNREAD_MAX: usize = 32 << 20;
 const REQUEST_MAX: usize = 1 << 20;
 
 /// A connection of a client.
-pub(in crate::control) struct Served {
+pub(crate) struct Served {
     pub client: Client,
     pub link: Polled,
     /// It is closed once its replies have been sent.
@@ -35,7 +35,7 @@ pub(in crate::control) struct Served {
 
 /// All clients, by the token of the poll.
 #[derive(Default)]
-pub(in crate::control) struct Clients {
+pub(crate) struct Clients {
     pub open: BTreeMap<usize, Served>,
     pub subscribers: Subscribers<usize>,
 }

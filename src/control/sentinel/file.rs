@@ -4,11 +4,11 @@ use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use crate::acl::Users;
-use crate::base::sys;
-use crate::command::table::catalog;
-use crate::config::{self, Config};
-use crate::sentinel::{self, Sentinel};
+use slotwise_dispatch::table::catalog;
+use slotwise_foundation::base::sys;
+use slotwise_foundation::config::{self, Config};
+use slotwise_sentinel::{self as sentinel, Sentinel};
+use slotwise_shard::acl::Users;
 
 /// The configuration file, without which a Sentinel cannot run: it keeps its votes there.
 pub struct SentinelFile {

@@ -1,11 +1,11 @@
 //! What a Sentinel process answers itself: SENTINEL, INFO, ROLE and PUBLISH. A reply that reveals a vote waits for the file.
 
-use crate::command::admit;
-use crate::command::client::{Client, Step};
-use crate::command::table::commands;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::sentinel::Sentinel;
+use slotwise_dispatch::admit;
+use slotwise_dispatch::client::{Client, Step};
+use slotwise_dispatch::table::commands;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_sentinel::Sentinel;
 
 use super::file::SentinelFile;
 use super::port::{Port, Service};

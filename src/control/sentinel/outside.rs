@@ -9,8 +9,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::base::affinity::Helper;
-use crate::sentinel::Surroundings;
+use slotwise_foundation::base::affinity::Helper;
+use slotwise_sentinel::Surroundings;
 
 /// How long the result of a lookup is used before its name is resolved again.
 const FRESH: Duration = Duration::from_secs(1);

@@ -10,18 +10,18 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 use socket2::{SockRef, Socket};
 
-use crate::acl::Users;
-use crate::base::clock::Moment;
-use crate::command::client::{Client, Step};
-use crate::config::Config;
-use crate::control::accept::{names, refusal, refuse};
-use crate::control::listen::Listener;
-use crate::observe::Observatory;
-use crate::remote::{Input, Polled};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::script::CoreScripts;
-use crate::tls::Handshake;
+use crate::accept::{names, refusal, refuse};
+use crate::listen::Listener;
+use slotwise_dispatch::client::{Client, Step};
+use slotwise_foundation::base::clock::Moment;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_io::remote::{Input, Polled};
+use slotwise_io::tls::Handshake;
+use slotwise_script::CoreScripts;
+use slotwise_shard::acl::Users;
+use slotwise_shard::observe::Observatory;
 
 use super::clients::Clients;
 
@@ -30,10 +30,10 @@ const EVENTS_MAX: usize = 1024;
 /// Tokens of clients begin here; below are those of listeners.
 const CLIENTS_FROM: usize = 1 << 16;
 /// The tokens from here on belong to the owner of the port.
-pub(in crate::control) const OWN_TOKENS: usize = 1 << 40;
+pub(crate) const OWN_TOKENS: usize = 1 << 40;
 
 /// What answers the requests of a port.
-pub(in crate::control) trait Service {
+pub(crate) trait Service {
     /// Whether a request cannot be answered yet. It is tried again after [`Port::retry_deferred`].
     fn must_wait(&mut self, port: &Port, client: &Client, args: &Args<'_>) -> bool;
 
@@ -53,7 +53,7 @@ pub(in crate::control) trait Service {
 }
 
 /// See the module documentation.
-pub(in crate::control) struct Port {
+pub(crate) struct Port {
     pub config: Arc<Config>,
     pub users: Arc<Users>,
     pub observatory: Arc<Observatory>,

@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 use mio::{Poll, Token};
 use socket2::Socket;
 
-use crate::acl::Users;
-use crate::config::Config;
-use crate::control::listen::Listener;
-use crate::control::logging;
-use crate::observe::{Observatory, Shown};
-use crate::sentinel::{Action, Ending, Level, Sentinel, Turn};
-use crate::tls::Watcher;
+use crate::listen::Listener;
+use crate::logging;
 use crate::web;
+use slotwise_foundation::config::Config;
+use slotwise_io::tls::Watcher;
+use slotwise_sentinel::{Action, Ending, Level, Sentinel, Turn};
+use slotwise_shard::acl::Users;
+use slotwise_shard::observe::{Observatory, Shown};
 
 use super::file::SentinelFile;
 use super::monitor::Monitor;
@@ -217,7 +217,7 @@ impl SentinelProcess {
             Action::SetLogLevel(word) => self.set_log_level(&word),
             Action::LogDelay(until) => {
                 let until = chrono::DateTime::from_timestamp_millis(until).unwrap_or_default();
-                let until = crate::observe::local_time(until);
+                let until = slotwise_shard::observe::local_time(until);
                 log::info!(
                     "Next failover delay: I will not start a failover before {}",
                     until.format("%a %b %e %H:%M:%S %Y")
@@ -234,7 +234,7 @@ impl SentinelProcess {
     }
 
     fn set_log_level(&mut self, word: &str) {
-        let context = crate::config::SetContext {
+        let context = slotwise_foundation::config::SetContext {
             client_is_local: true,
             loading: false,
         };

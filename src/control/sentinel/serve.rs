@@ -5,19 +5,19 @@
 
 use std::sync::Arc;
 
-use crate::command::admit::{self, Gates};
-use crate::command::client::{Client, Context, CoreView, ReplyMode, Step};
-use crate::command::connection::{is_selected, list_lines};
-use crate::command::permit::Refusal;
-use crate::command::spec::Run;
-use crate::command::table::Registered;
-use crate::control::users::changed_users;
-use crate::mesh::control_message::{AclChange, ControlAsk};
-use crate::mesh::message::{Ask, ClientFilter, ClientsAsk, CoreAnswer, CoreAsk};
-use crate::observe::info::{Facts, Section, render, sections};
-use crate::pubsub::{Topic, confirmation};
-use crate::resp::request::{Args, OwnedArgs};
-use crate::resp::{ErrorReply, Reply};
+use crate::users::changed_users;
+use slotwise_commands::server::connection::{is_selected, list_lines};
+use slotwise_dispatch::admit::{self, Gates};
+use slotwise_dispatch::client::{Client, Context, CoreView, ReplyMode, Step};
+use slotwise_dispatch::permit::Refusal;
+use slotwise_dispatch::spec::Run;
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::resp::request::{Args, OwnedArgs};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::mesh::control_message::{AclChange, ControlAsk};
+use slotwise_shard::mesh::message::{Ask, ClientFilter, ClientsAsk, CoreAnswer, CoreAsk};
+use slotwise_shard::observe::info::{Facts, Section, render, sections};
+use slotwise_shard::pubsub::{Topic, confirmation};
 
 use super::port::{Port, Service};
 

@@ -5,11 +5,11 @@ use std::io;
 
 use mio::{Registry, Token};
 
-use crate::base::seldom::Seldom;
-use crate::config::Config;
-use crate::remote::{Input, Polled, start_connecting};
-use crate::resp::value::Value;
-use crate::tls::{self, Failure, Handshake};
+use slotwise_foundation::base::seldom::Seldom;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::value::Value;
+use slotwise_io::remote::{Input, Polled, start_connecting};
+use slotwise_io::tls::{self, Failure, Handshake};
 
 static TLS_FAILED: Seldom = Seldom::new();
 

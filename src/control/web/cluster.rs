@@ -2,8 +2,8 @@
 
 use serde_json::{Value as Json, json};
 
-use crate::cluster::rebalance::message::{Move, State};
-use crate::observe::{ClusterView, NodeView};
+use slotwise_cluster::rebalance::message::{Move, State};
+use slotwise_shard::observe::{ClusterView, NodeView};
 
 use super::details::readable;
 

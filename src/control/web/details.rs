@@ -3,11 +3,11 @@
 
 use serde_json::{Map, Value as Json, json};
 
-use crate::observe::LosslessInfo;
-use crate::observe::slowlog::SlowEntry;
-use crate::resp::value::Value;
-use crate::sentinel::Status;
-use crate::shard::Hot;
+use slotwise_foundation::resp::value::Value;
+use slotwise_sentinel::Status;
+use slotwise_shard::Hot;
+use slotwise_shard::observe::LosslessInfo;
+use slotwise_shard::observe::slowlog::SlowEntry;
 
 /// Clients and nodes that are shown at most.
 const ROWS_MAX: usize = 200;

@@ -11,14 +11,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 
-use crate::acl::{Need, User, Users};
-use crate::command::permit;
-use crate::command::table::commands;
-use crate::observe::Observatory;
-use crate::resp::request::{Caller, OwnedArgs, encode_command};
-use crate::resp::value::Value;
-use crate::search::schema::Schema;
-use crate::shard::search::DB;
+use slotwise_dispatch::permit;
+use slotwise_dispatch::table::commands;
+use slotwise_foundation::resp::request::{Caller, OwnedArgs, encode_command};
+use slotwise_foundation::resp::value::Value;
+use slotwise_search::schema::Schema;
+use slotwise_shard::acl::{Need, User, Users};
+use slotwise_shard::observe::Observatory;
+use slotwise_shard::search::DB;
 
 /// How long the server may take to answer a command of the dashboard.
 const PATIENCE: Duration = Duration::from_secs(5);

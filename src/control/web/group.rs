@@ -2,8 +2,8 @@
 
 use serde_json::{Value as Json, json};
 
-use crate::cluster::standalone::{GroupView, MemberView};
-use crate::observe::{GroupState, LosslessInfo};
+use slotwise_cluster::standalone::{GroupView, MemberView};
+use slotwise_shard::observe::{GroupState, LosslessInfo};
 
 /// The group and its members.
 pub(super) fn render(view: &GroupView, lossless: &LosslessInfo<'_>) -> Json {

@@ -1,7 +1,7 @@
 //! Names the cluster nodes or group members that are at fault, so that the status banner can show one incident instead of each of its symptoms.
 
-use crate::cluster::standalone::GroupView;
-use crate::observe::{ClusterView, Health, LosslessInfo, NodeView};
+use slotwise_cluster::standalone::GroupView;
+use slotwise_shard::observe::{ClusterView, Health, LosslessInfo, NodeView};
 
 /// The most nodes that one sentence names.
 const NAMES_MAX: usize = 5;

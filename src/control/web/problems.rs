@@ -7,18 +7,18 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::{Value as Json, json};
 
-use crate::base::sort::ColdSort;
-use crate::base::sys;
-use crate::cluster::rebalance::message::{State, Status as RebalanceStatus};
-use crate::cluster::standalone::GroupView;
-use crate::config::Config;
-use crate::observe::info::human;
-use crate::observe::{
+use slotwise_cluster::rebalance::message::{State, Status as RebalanceStatus};
+use slotwise_cluster::standalone::GroupView;
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::base::sys;
+use slotwise_foundation::config::Config;
+use slotwise_sentinel::Status;
+use slotwise_shard::observe::info::human;
+use slotwise_shard::observe::{
     ClusterView, GroupState, Health, LosslessInfo, LostReplicas, MemoryFacts, Observatory, Shown,
 };
-use crate::replication::report::{LinkState, Report};
-use crate::sentinel::Status;
-use crate::tier::{Stat, Tier, Tiers};
+use slotwise_shard::replication::report::{LinkState, Report};
+use slotwise_store::tier::{Stat, Tier, Tiers};
 
 use super::group;
 use super::incident::{self, Incident};

@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::base::sort::ColdSort;
-use crate::command::table::commands;
-use crate::observe::RequestLatency;
-use crate::observe::latencies::Durations;
-use crate::observe::{
+use slotwise_dispatch::table::commands;
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_search::schema::Schema;
+use slotwise_shard::observe::RequestLatency;
+use slotwise_shard::observe::latencies::Durations;
+use slotwise_shard::observe::{
     CommandTotals, ExclusiveCause, Histogram, Observatory, Path, PathTotals, ScriptCause,
     most_frequent,
 };
-use crate::search::schema::Schema;
-use crate::shard::search::{DB, SearchStats};
+use slotwise_shard::search::{DB, SearchStats};
 
 /// The most commands or scripts that a list shows.
 const COMMANDS_SHOWN: usize = 8;

@@ -1,6 +1,6 @@
 //! `/runbook`: the manual's runbook. It is compiled in, so it matches this version and needs no network.
 
-use crate::observe::{LosslessInfo, Shown};
+use slotwise_shard::observe::{LosslessInfo, Shown};
 
 const PAGE: &str = include_str!("runbook.html");
 const RUNBOOK: &str = include_str!("../../docs/runbook.md");

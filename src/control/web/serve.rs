@@ -24,18 +24,20 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio_openssl::SslStream;
 
-use crate::base::affinity::Helper;
-use crate::base::clock::Moment;
-use crate::cluster::standalone::GroupView;
-use crate::command::table::commands;
-use crate::config::Config;
-use crate::observe::info::{Facts, Section, every_section, render};
-use crate::observe::latencies::Durations;
-use crate::observe::metrics::{self, Beside, Form};
-use crate::observe::{GroupState, Histogram, LosslessInfo, MemoryFacts, Observatory, Shown};
-use crate::replication::report::LinkState;
-use crate::resp::value::Value;
-use crate::tls::{Failure, Serving, is_abandoned};
+use slotwise_cluster::standalone::GroupView;
+use slotwise_dispatch::table::commands;
+use slotwise_foundation::base::affinity::Helper;
+use slotwise_foundation::base::clock::Moment;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::value::Value;
+use slotwise_io::tls::{Failure, Serving, is_abandoned};
+use slotwise_shard::observe::info::{Facts, Section, every_section, render};
+use slotwise_shard::observe::latencies::Durations;
+use slotwise_shard::observe::metrics::{self, Beside, Form};
+use slotwise_shard::observe::{
+    GroupState, Histogram, LosslessInfo, MemoryFacts, Observatory, Shown,
+};
+use slotwise_shard::replication::report::LinkState;
 
 use super::cluster::{self, Permitted};
 use super::details;

@@ -9,11 +9,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use serde_json::{Value, json};
 
-use crate::base::slot::Slot;
-use crate::cluster::standalone::GroupView;
-use crate::observe::{ClusterView, Health, Observatory, Shown};
-use crate::replication::report::{LinkState, Report};
-use crate::sentinel;
+use slotwise_cluster::standalone::GroupView;
+use slotwise_foundation::base::slot::Slot;
+use slotwise_sentinel as sentinel;
+use slotwise_shard::observe::{ClusterView, Health, Observatory, Shown};
+use slotwise_shard::replication::report::{LinkState, Report};
 
 use super::incident::name_nodes;
 

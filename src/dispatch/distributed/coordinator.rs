@@ -6,14 +6,12 @@ use super::coverage::{Expectation, call_held};
 use super::links::{Network, decoded, is_transient, node_request, with_retries};
 use super::request::{Request, Settings, words_of};
 use super::workers::REQUESTS;
-use crate::base::wire::encode;
-use crate::cluster::SlotMap;
-use crate::cluster::members::Member;
-use crate::command::query::{
-    Codec, MakeTask, Merge, Origin, Outcome, Output, Pending, Phase, Slice, Work,
-};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use crate::query::{Codec, MakeTask, Merge, Origin, Outcome, Output, Pending, Phase, Slice, Work};
+use slotwise_cluster::SlotMap;
+use slotwise_cluster::members::Member;
+use slotwise_foundation::base::wire::encode;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
 
 const RUN: &str = "RUN4";
 const RUN_AS_VERSION_0_5: &str = "RUN";

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use super::key_moves::{self, HOLD_MAX};
 use super::links::{Network, decoded, node_request};
-use crate::base::sys::entropy;
-use crate::base::wire::{encode, wire_struct};
-use crate::cluster::slots::SLOT_SET_BYTES;
-use crate::cluster::{NodeId, SlotMap};
-use crate::resp::ErrorReply;
-use crate::shard::Shard;
+use slotwise_cluster::slots::SLOT_SET_BYTES;
+use slotwise_cluster::{NodeId, SlotMap};
+use slotwise_foundation::base::sys::entropy;
+use slotwise_foundation::base::wire::{encode, wire_struct};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_shard::Shard;
 
 const POLL_PAUSE_MIN: Duration = Duration::from_micros(200);
 

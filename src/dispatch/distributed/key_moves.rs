@@ -7,8 +7,8 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use super::workers::Callback;
-use crate::cluster::SlotMap;
-use crate::mesh::sync::lock;
+use slotwise_cluster::SlotMap;
+use slotwise_shard::mesh::sync::lock;
 
 /// The longest that queries delay a MIGRATE.
 pub(super) const HOLD_MAX: Duration = Duration::from_secs(1);

@@ -4,20 +4,20 @@ use std::io;
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::acl::User;
-use crate::base::sys::entropy;
-use crate::base::wire::{Wire, decode};
-use crate::cluster::members::{Access, Member, REVISION};
-use crate::cluster::migration::Secret;
-use crate::cluster::{NodeId, SlotMap};
-use crate::command::table::catalog;
-use crate::config::Config;
-use crate::mesh::sync::lock;
-use crate::observe::Observatory;
-use crate::remote::{Client, auth_request, dial};
-use crate::resp::value::Value;
-use crate::resp::{ErrorReply, encode_command};
-use crate::tls::is_wait;
+use crate::table::catalog;
+use slotwise_cluster::members::{Access, Member, REVISION};
+use slotwise_cluster::migration::Secret;
+use slotwise_cluster::{NodeId, SlotMap};
+use slotwise_foundation::base::sys::entropy;
+use slotwise_foundation::base::wire::{Wire, decode};
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::value::Value;
+use slotwise_foundation::resp::{ErrorReply, encode_command};
+use slotwise_io::remote::{Client, auth_request, dial};
+use slotwise_io::tls::is_wait;
+use slotwise_shard::acl::User;
+use slotwise_shard::mesh::sync::lock;
+use slotwise_shard::observe::Observatory;
 
 /// The user of connections between nodes. ACL SETUSER refuses names with a space.
 pub(crate) const NODE_USER: &[u8] = b"internal query";

@@ -2,21 +2,21 @@
 
 use std::sync::Arc;
 
-use super::catalog::stamps_of;
 use super::links::Network;
-use crate::base::wire::wire_struct;
-use crate::config::Config;
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
-use crate::search::catalog::{Catalog, Definition};
-use crate::search::stamps::Kind;
+use slotwise_foundation::base::wire::wire_struct;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_search::catalog::{Catalog, Definition};
+use slotwise_search::stamps::Kind;
+use slotwise_search_commands::distributed::catalog::stamps_of;
 
 pub(super) struct Request {
     pub words: Vec<Vec<u8>>,
     pub is_resp3: bool,
     pub settings: Settings,
     pub index: Option<IndexIdentity>,
-    /// For each earlier phase, the encoded [summary](crate::command::query::Part::summary) of its outputs.
+    /// For each earlier phase, the encoded [summary](crate::query::Part::summary) of its outputs.
     pub history: Vec<Option<Vec<u8>>>,
 }
 

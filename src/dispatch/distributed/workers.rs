@@ -6,10 +6,10 @@
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::base::pool::{self, Fallback};
-use crate::command::query::{Outcome, Phase, Slice};
-use crate::mesh::sync::lock;
-use crate::resp::{ErrorReply, Reply};
+use crate::query::{Outcome, Phase, Slice};
+use slotwise_foundation::base::pool::{self, Fallback};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::mesh::sync::lock;
 
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// Work that has waited longer for a thread fails.

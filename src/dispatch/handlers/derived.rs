@@ -5,12 +5,12 @@
 
 use smallvec::SmallVec;
 
-use super::keys::key_places;
-use super::table::commands;
-use crate::effect::{Audience, Loan};
-use crate::keyspace::{KeyEntry, Value};
-use crate::resp::request::{Args, Key};
-use crate::shard::{Shard, Shards, key_bytes};
+use crate::keys::key_places;
+use crate::table::commands;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_shard::{Shard, Shards, key_bytes};
+use slotwise_store::effect::{Audience, Loan};
+use slotwise_store::keyspace::{KeyEntry, Value};
 
 /// A value of this many bytes or elements is large. Serializing a smaller one costs no more than making the replay threads meet.
 const LARGE_BYTES: usize = 64 << 10;

@@ -1,13 +1,13 @@
 //! Drawing elements at random: what HRANDFIELD, SRANDMEMBER and ZRANDMEMBER have in common.
 
-use crate::base::budget::Budget;
-use crate::base::random::Random;
-use crate::config::Config;
-use crate::resp::request::Caller;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::structures::item_map::ItemMap;
-use crate::structures::listpack::Item;
+use slotwise_foundation::base::budget::Budget;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::request::Caller;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::item_map::ItemMap;
+use slotwise_foundation::structures::listpack::Item;
+use slotwise_shard::Shard;
 
 /// Drawing one by one must leave at least this part of the elements out: else too many draws hit what was drawn before.
 pub(super) const SPARSE_PART: usize = 3;

@@ -1,9 +1,9 @@
 //! Numbers among the arguments, with the bounds and the errors that several groups share.
 
-use crate::base::long_double::LongDouble;
-use crate::base::number::parse_i64;
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
+use slotwise_foundation::base::long_double::LongDouble;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Args;
 
 /// Argument `index` as an integer.
 pub(super) fn integer(args: &Args<'_>, index: usize) -> Result<i64, ErrorReply> {

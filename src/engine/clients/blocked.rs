@@ -9,28 +9,28 @@ use std::sync::{Arc, Weak};
 
 use smallvec::SmallVec;
 
-use crate::acl;
-use crate::base::in_flight::{Buffered, allocated};
-use crate::base::slot::key_slot;
-use crate::command::client::ReplyMode;
-use crate::command::table::Registered;
-use crate::keyspace::blocked::{Wait, Waiter};
-use crate::mesh::Place;
-use crate::mesh::message::CoreMessage;
-use crate::mesh::message::SharedReply;
 use crate::net::Shared;
 use crate::net::{Awaited, Blocking, Connection};
-use crate::replication::commit::Dependency;
-use crate::resp::request::{Args, OwnedArgs};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::transaction::plan::Slots;
+use slotwise_dispatch::client::ReplyMode;
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::in_flight::{Buffered, allocated};
+use slotwise_foundation::base::slot::key_slot;
+use slotwise_foundation::resp::request::{Args, OwnedArgs};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::Shard;
+use slotwise_shard::acl;
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::mesh::message::SharedReply;
+use slotwise_shard::replication::commit::Dependency;
+use slotwise_shard::transaction::plan::Slots;
+use slotwise_store::keyspace::blocked::{Wait, Waiter};
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::permissions::check_again;
-use crate::engine::clients::wait::{ask_for_outcome, stop_awaiting};
-use crate::engine::context::{Context, find_shard, shard_for};
-use crate::engine::request::long_input::resume_reading;
+use crate::clients::Clients;
+use crate::clients::permissions::check_again;
+use crate::clients::wait::{ask_for_outcome, stop_awaiting};
+use crate::context::{Context, find_shard, shard_for};
+use crate::request::long_input::resume_reading;
 
 /// The reply to a blocked client, and what it needs in lossless mode.
 type ServedReply = (Arc<SharedReply>, Dependency);

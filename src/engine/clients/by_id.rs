@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 
 use super::connections::Connections;
-use crate::mesh::Place;
+use slotwise_shard::mesh::Place;
 
 /// The index is dropped when it has this many times more entries than the core has places.
 const ENTRIES_PER_PLACE_MAX: usize = 2;

@@ -6,25 +6,25 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use crate::base::clock::ticks;
-use crate::base::sys;
-use crate::mesh::Place;
 use crate::net::{Awaited, Connection, Hold, Output, Sent, SpareBuffers};
-use crate::replication::relay::ReplicaSocket;
-use crate::resp::{ErrorReply, Reply};
-use crate::ring::Completion;
-use crate::structures::table::prefetch_all;
+use slotwise_foundation::base::clock::ticks;
+use slotwise_foundation::base::sys;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::table::prefetch_all;
+use slotwise_io::ring::Completion;
+use slotwise_shard::mesh::Place;
+use slotwise_shard::replication::relay::ReplicaSocket;
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::by_id::PlacesById;
-use crate::engine::clients::in_flight::measure;
-use crate::engine::clients::monitor::monitor_ended;
-use crate::engine::clients::tls::send_close_notify;
-use crate::engine::context::Context;
-use crate::engine::core::Core;
-use crate::engine::persistence::slow_disk::DiskStall;
-use crate::engine::request::long_input::{free_orphans, resume_reading};
-use crate::engine::transaction::multi::forget_watches;
+use crate::clients::Clients;
+use crate::clients::by_id::PlacesById;
+use crate::clients::in_flight::measure;
+use crate::clients::monitor::monitor_ended;
+use crate::clients::tls::send_close_notify;
+use crate::context::Context;
+use crate::core::Core;
+use crate::persistence::slow_disk::DiskStall;
+use crate::request::long_input::{free_orphans, resume_reading};
+use crate::transaction::multi::forget_watches;
 
 /// Bounds the memory of a core's detached connections. Further ones keep their sockets, and count against `maxclients`.
 const DETACHED_MAX: usize = 4096;

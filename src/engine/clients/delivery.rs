@@ -4,18 +4,18 @@ use std::cell::OnceCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
-use crate::cluster::address::Transport;
-use crate::cluster::notices::Notice;
-use crate::mesh::Place;
-use crate::mesh::message::{CoreMessage, Durability, Push};
 use crate::net::{Connection, Shared};
-use crate::pubsub::{Form, Publication, Topic};
-use crate::resp::Reply;
+use slotwise_cluster::address::Transport;
+use slotwise_cluster::notices::Notice;
+use slotwise_foundation::resp::Reply;
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::message::{CoreMessage, Durability, Push};
+use slotwise_shard::pubsub::{Form, Publication, Topic};
 
-use crate::engine::clients::Clients;
-use crate::engine::context::Context;
-use crate::engine::persistence::journal_gates::{JournalWait, Waiting};
-use crate::engine::replication::commit_gates::Gated;
+use crate::clients::Clients;
+use crate::context::Context;
+use crate::persistence::journal_gates::{JournalWait, Waiting};
+use crate::replication::commit_gates::Gated;
 
 type Current<'a> = Option<&'a mut Connection>;
 

@@ -2,15 +2,15 @@
 //!
 //! A client *stalls* if it neither reads its replies nor completes its request. Its buffers then count toward `maxmemory`, as in Redis.
 
-use crate::base::in_flight::Reserved;
-use crate::base::sys;
 use crate::net::{Awaited, Connection};
+use slotwise_foundation::base::in_flight::Reserved;
+use slotwise_foundation::base::sys;
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::connections::stop_reading;
-use crate::engine::context::Context;
-use crate::engine::core::TICK_MS;
-use crate::engine::request::long_input::resume_reading;
+use crate::clients::Clients;
+use crate::clients::connections::stop_reading;
+use crate::context::Context;
+use crate::core::TICK_MS;
+use crate::request::long_input::resume_reading;
 
 /// A client stalls after this time without progress.
 const STALL_MS: i64 = 5000;

@@ -2,16 +2,16 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::config::BufferLimits;
-use crate::mesh::message::ClientKind;
 use crate::net::{Connection, Held, Hold};
+use slotwise_foundation::config::BufferLimits;
+use slotwise_shard::mesh::message::ClientKind;
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::in_flight::check_progress;
-use crate::engine::clients::memory::count_referenced;
-use crate::engine::context::Context;
-use crate::engine::core::TICK_MS;
-use crate::engine::request::long_input::free_orphans;
+use crate::clients::Clients;
+use crate::clients::in_flight::check_progress;
+use crate::clients::memory::count_referenced;
+use crate::context::Context;
+use crate::core::TICK_MS;
+use crate::request::long_input::free_orphans;
 
 /// After this long without input from the client, its unused input buffer is freed (as in Redis).
 const INPUT_IDLE_MS: i64 = 2000;

@@ -7,15 +7,15 @@
 
 use std::collections::BTreeSet;
 
-use crate::command::connection::client_line;
-use crate::command::server::client_classes::{CLIENT_CLASSES, class_of};
-use crate::config::Config;
-use crate::mesh::message::{ClientKind, CoreMessage};
 use crate::net::Connection;
+use slotwise_commands::server::admin::client_classes::{CLIENT_CLASSES, class_of};
+use slotwise_commands::server::connection::client_line;
+use slotwise_foundation::config::Config;
+use slotwise_shard::mesh::message::{ClientKind, CoreMessage};
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::limits::output_limits;
-use crate::engine::context::Context;
+use crate::clients::Clients;
+use crate::clients::limits::output_limits;
+use crate::context::Context;
 
 /// With a lower limit no client could talk to the server.
 const LIMIT_MIN: u64 = 128 * 1024;
@@ -263,7 +263,7 @@ mod tests {
                 .iter()
                 .map(|(name, value)| (name.as_bytes(), value.as_bytes()))
                 .collect();
-            let context = crate::config::SetContext {
+            let context = slotwise_foundation::config::SetContext {
                 client_is_local: true,
                 loading: false,
             };

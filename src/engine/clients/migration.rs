@@ -16,18 +16,18 @@ use std::any::Any;
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
-use crate::mesh::Place;
-use crate::mesh::message::CoreMessage;
-use crate::mesh::sync::lock;
 use crate::net::{Awaited, Connection, Counted, Hold, Leaving};
-use crate::pubsub::Topic;
-use crate::shard::{Holder, UnheldShard};
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::mesh::sync::lock;
+use slotwise_shard::pubsub::Topic;
+use slotwise_shard::{Holder, UnheldShard};
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::connections::stop_reading;
-use crate::engine::context::{Context, Held};
-use crate::engine::core::Core;
-use crate::engine::request::long_input::resume_reading;
+use crate::clients::Clients;
+use crate::clients::connections::stop_reading;
+use crate::context::{Context, Held};
+use crate::core::Core;
+use crate::request::long_input::resume_reading;
 
 /// Most places looked at for one message.
 const LOOKS_MAX: usize = 4096;

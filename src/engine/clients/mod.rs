@@ -37,15 +37,15 @@ mod tests;
 pub(crate) mod tls;
 pub(crate) mod wait;
 
-use crate::engine::clients::blocked::BlockedClients;
-use crate::engine::clients::connections::Connections;
-use crate::engine::clients::memory::ClientMemory;
-use crate::engine::clients::migration::Departures;
-use crate::engine::clients::outbox::Outbox;
-use crate::engine::clients::publish_barrier::PublishBarrier;
-use crate::engine::clients::subscriptions::Subscribers;
-use crate::engine::replication::backpressure::ThrottleView;
-use crate::engine::request::suspend::Suspended;
+use crate::clients::blocked::BlockedClients;
+use crate::clients::connections::Connections;
+use crate::clients::memory::ClientMemory;
+use crate::clients::migration::Departures;
+use crate::clients::outbox::Outbox;
+use crate::clients::publish_barrier::PublishBarrier;
+use crate::clients::subscriptions::Subscribers;
+use crate::replication::backpressure::ThrottleView;
+use crate::request::suspend::Suspended;
 
 /// See the module documentation.
 #[derive(Default)]

@@ -5,26 +5,26 @@ use std::sync::atomic::Ordering::Acquire;
 use std::sync::atomic::fence;
 use std::sync::{Arc, Weak};
 
-use crate::base::clock::{TickScale, ticks, unix_us};
-use crate::base::in_flight::{Buffered, allocated};
-use crate::command::client::Client;
-use crate::command::spec::{Flags, Run};
-use crate::command::table::Registered;
-use crate::command::trace;
-use crate::config::Config;
-use crate::mesh::control_message::{ControlAsk, ControlMessage};
-use crate::mesh::fragment::{Cause, SlowRun};
-use crate::mesh::message::{CoreMessage, SharedReply};
 use crate::net::{Connection, Shared};
-use crate::replication::commit::Dependency;
-use crate::resp::request::Args;
-use crate::transaction::Owners;
-use crate::transaction::plan::merge;
+use slotwise_dispatch::client::Client;
+use slotwise_dispatch::spec::{Flags, Run};
+use slotwise_dispatch::table::Registered;
+use slotwise_dispatch::trace;
+use slotwise_foundation::base::clock::{TickScale, ticks, unix_us};
+use slotwise_foundation::base::in_flight::{Buffered, allocated};
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::mesh::control_message::{ControlAsk, ControlMessage};
+use slotwise_shard::mesh::fragment::{Cause, SlowRun};
+use slotwise_shard::mesh::message::{CoreMessage, SharedReply};
+use slotwise_shard::replication::commit::Dependency;
+use slotwise_shard::transaction::Owners;
+use slotwise_shard::transaction::plan::merge;
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::connections::Connections;
-use crate::engine::context::Context;
-use crate::engine::replication::commit_gates::Gated;
+use crate::clients::Clients;
+use crate::clients::connections::Connections;
+use crate::context::Context;
+use crate::replication::commit_gates::Gated;
 
 /// The server's monitors, and this turn's slow commands.
 pub(crate) struct CommandLog {

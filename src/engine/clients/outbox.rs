@@ -7,21 +7,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
-use crate::mesh::Place;
-use crate::mesh::message::{BusMessage, Durability, Push};
-use crate::mesh::push_queue::{AFTER, Addressed, PushOrder};
 use crate::net::Connection;
-use crate::pubsub::{
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::message::{BusMessage, Durability, Push};
+use slotwise_shard::mesh::push_queue::{AFTER, Addressed, PushOrder};
+use slotwise_shard::pubsub::{
     Change, ChangedKeys, EventListeners, Form, Group, Invalidation, Outgoing, Topic, Tracker,
 };
-use crate::replication::commit::Dependency;
-use crate::shard::{Shard, ShardGuard, Shards};
-use crate::transaction::Announcement;
+use slotwise_shard::replication::commit::Dependency;
+use slotwise_shard::transaction::Announcement;
+use slotwise_shard::{Shard, ShardGuard, Shards};
 
-use crate::engine::clients::delivery::write;
-use crate::engine::clients::push_acks::{PushAcks, SEVERAL_WRITERS};
-use crate::engine::context::Context;
-use crate::engine::core::Core;
+use crate::clients::delivery::write;
+use crate::clients::push_acks::{PushAcks, SEVERAL_WRITERS};
+use crate::context::Context;
+use crate::core::Core;
 
 /// The order of a push from outside of a split transaction, until it is stamped.
 const UNSTAMPED: PushOrder = (u64::MAX, AFTER);

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use crate::acl::{self, LogEntry, Reason, User, Users};
-use crate::command::client::{Client, Queued};
-use crate::command::connection::{ConnectionFacts, client_line};
-use crate::command::permit::{self, Refusal};
-use crate::command::table::Registered;
 use crate::net::Connection;
-use crate::resp::request::Args;
+use slotwise_commands::server::connection::{ConnectionFacts, client_line};
+use slotwise_dispatch::client::{Client, Queued};
+use slotwise_dispatch::permit::{self, Refusal};
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::acl::{self, LogEntry, Reason, User, Users};
 
-use crate::engine::clients::Clients;
-use crate::engine::context::Context;
+use crate::clients::Clients;
+use crate::context::Context;
 
 impl Clients {
     /// Applies a change of the users. Closes clients whose user was deleted, or may no longer use a channel that they are

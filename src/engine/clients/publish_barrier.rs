@@ -21,16 +21,16 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::atomic::Ordering::SeqCst;
 
-use crate::mesh::Place;
-use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
-use crate::ring::{Completion, Operation};
+use slotwise_io::ring::{Completion, Operation};
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::message::CoreMessage;
 
-use crate::engine::clients::Clients;
-use crate::engine::context::Context;
-use crate::engine::core::Core;
-use crate::engine::messages::has_mail;
-use crate::engine::request::pipeline::Flow;
+use crate::clients::Clients;
+use crate::context::Context;
+use crate::core::Core;
+use crate::messages::has_mail;
+use crate::request::pipeline::Flow;
 
 /// Fewest connections that one turn reads while more have input (Linux: IO_LOCAL_TW_DEFAULT_MAX).
 const READ_MIN: u64 = 20;

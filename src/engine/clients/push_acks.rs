@@ -16,16 +16,16 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::mesh::Place;
-use crate::mesh::message::{CoreMessage, Push, Writer};
 use crate::net::{Connection, Held, Hold};
-use crate::pubsub::{Group, Tracker};
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::message::{CoreMessage, Push, Writer};
+use slotwise_shard::pubsub::{Group, Tracker};
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::outbox::Outbox;
-use crate::engine::context::Context;
-use crate::engine::persistence::journal_gates::Waiting;
-use crate::engine::replication::commit_gates::Gated;
+use crate::clients::Clients;
+use crate::clients::outbox::Outbox;
+use crate::context::Context;
+use crate::persistence::journal_gates::Waiting;
+use crate::replication::commit_gates::Gated;
 
 /// Cores by their numbers, each once.
 type Cores = SmallVec<[u16; 4]>;

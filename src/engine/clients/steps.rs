@@ -5,26 +5,26 @@
 
 use std::time::{Duration, Instant};
 
-use crate::command::client::{ClientFn, Context as Invocation, Step};
-use crate::command::spec::Flags;
-use crate::command::table::Registered;
-use crate::mesh::control_message::{ControlAsk, ControlMessage};
-use crate::mesh::message::{Ask, CoreMessage};
 use crate::net::Connection;
-use crate::resp::request::{Args, OwnedArgs};
-use crate::resp::{ErrorReply, Reply};
+use slotwise_dispatch::client::{ClientFn, Context as Invocation, Step};
+use slotwise_dispatch::spec::Flags;
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::resp::request::{Args, OwnedArgs};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::mesh::control_message::{ControlAsk, ControlMessage};
+use slotwise_shard::mesh::message::{Ask, CoreMessage};
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::monitor::CommandLog;
-use crate::engine::clients::monitor::{feed_monitors, monitor_ended};
-use crate::engine::clients::permissions::note_refused_password;
-use crate::engine::cluster::exec::describe_transaction;
-use crate::engine::context::{Context, Held, shard_refs};
-use crate::engine::core::Core;
-use crate::engine::persistence::reload::reload_held;
-use crate::engine::questions::Asked;
-use crate::engine::transaction::multi::{Exec, forget_watches};
-use crate::engine::transaction::pending::ShardsTask;
+use crate::clients::Clients;
+use crate::clients::monitor::CommandLog;
+use crate::clients::monitor::{feed_monitors, monitor_ended};
+use crate::clients::permissions::note_refused_password;
+use crate::cluster::exec::describe_transaction;
+use crate::context::{Context, Held, shard_refs};
+use crate::core::Core;
+use crate::persistence::reload::reload_held;
+use crate::questions::Asked;
+use crate::transaction::multi::{Exec, forget_watches};
+use crate::transaction::pending::ShardsTask;
 
 impl Core {
     /// Takes the step of a command that stands by itself.

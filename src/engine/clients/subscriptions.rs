@@ -5,16 +5,18 @@
 
 use std::sync::Arc;
 
-use crate::base::slot::key_slot;
-use crate::mesh::Place;
-use crate::mesh::message::Push;
 use crate::net::{Awaited, Connection, Hold};
-use crate::pubsub::{Change, EventListeners, Registry, Subscription, Topic, Tracker, confirmation};
-use crate::resp::Reply;
-use crate::transaction::{Announcement, Transaction, Work};
+use slotwise_foundation::base::slot::key_slot;
+use slotwise_foundation::resp::Reply;
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::message::Push;
+use slotwise_shard::pubsub::{
+    Change, EventListeners, Registry, Subscription, Topic, Tracker, confirmation,
+};
+use slotwise_shard::transaction::{Announcement, Transaction, Work};
 
-use crate::engine::clients::Clients;
-use crate::engine::context::{Context, Held};
+use crate::clients::Clients;
+use crate::context::{Context, Held};
 
 /// A connection with this many unconfirmed requests waits for them.
 const UNCONFIRMED_MAX: u32 = 16 * 1024;

@@ -3,22 +3,22 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
-use crate::acl::Users;
-use crate::command::client::Client;
-use crate::command::table::{self, Registered};
-use crate::config::{self, Config};
-use crate::mesh::message::CoreMessage;
-use crate::mesh::{Links, Place};
 use crate::net::{Awaited, Blocking, Connection};
-use crate::observe::Observatory;
-use crate::pubsub::{Outgoing, Topic, Tracker};
-use crate::ring::{Backend, Ring};
-use crate::shard::Shard;
-use crate::transaction::Work;
+use slotwise_dispatch::client::Client;
+use slotwise_dispatch::table::{self, Registered};
+use slotwise_foundation::config::{self, Config};
+use slotwise_io::ring::{Backend, Ring};
+use slotwise_shard::Shard;
+use slotwise_shard::acl::Users;
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::mesh::{Links, Place};
+use slotwise_shard::observe::Observatory;
+use slotwise_shard::pubsub::{Outgoing, Topic, Tracker};
+use slotwise_shard::transaction::Work;
 
-use crate::engine::clients::Clients;
-use crate::engine::context::Context;
-use crate::engine::persistence::log::Aof;
+use crate::clients::Clients;
+use crate::context::Context;
+use crate::persistence::log::Aof;
 
 fn start() -> (Context, Clients) {
     let shard = Box::new(Shard::new(0, 2, Arc::new(Config::default()), 1));
@@ -217,7 +217,7 @@ fn the_largest_client_is_evicted_first() {
 #[test]
 fn an_answer_for_another_core_waits_for_the_commit_that_it_depends_on() {
     let (mut cx, mut aof) = (start().0, Aof::default());
-    let commit = crate::mesh::Commit::default();
+    let commit = slotwise_shard::mesh::Commit::default();
     cx.links.commits.begin(&commit);
     cx.round.depend_on_commit(commit.number());
     aof.mail_later(1, CoreMessage::Complete);

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use crate::acl::{self, Reason};
-use crate::base::sys;
-use crate::config::TlsAuthClientsUser;
 use crate::net::Connection;
-use crate::tls::{Ending, Peer};
+use slotwise_foundation::base::sys;
+use slotwise_foundation::config::TlsAuthClientsUser;
+use slotwise_io::tls::{Ending, Peer};
+use slotwise_shard::acl::{self, Reason};
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::permissions::write_denial;
-use crate::engine::context::Context;
-use crate::engine::core::Core;
+use crate::clients::Clients;
+use crate::clients::permissions::write_denial;
+use crate::context::Context;
+use crate::core::Core;
 
 impl Clients {
     fn on_tls_ending(

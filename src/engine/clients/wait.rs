@@ -4,17 +4,17 @@
 //! blocked without keys, and messages report the progress. When it times out, the control core is asked for the current count,
 //! which becomes the reply: the client is answered once, by whichever comes first.
 
-use crate::command::client::Await;
-use crate::command::table::Registered;
-use crate::mesh::Place;
-use crate::mesh::control_message::{AwaitReplicas, ControlMessage};
-use crate::mesh::message::{CoreMessage, Have, SyncWaiter};
 use crate::net::{Awaiting, Blocking, Connection, Written};
-use crate::resp::Reply;
+use slotwise_dispatch::client::Await;
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::resp::Reply;
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::control_message::{AwaitReplicas, ControlMessage};
+use slotwise_shard::mesh::message::{CoreMessage, Have, SyncWaiter};
 
-use crate::engine::clients::Clients;
-use crate::engine::context::Context;
-use crate::engine::core::Core;
+use crate::clients::Clients;
+use crate::context::Context;
+use crate::core::Core;
 
 /// How long the replies before a WAIT may wait for its own, which saves a send and a wakeup of the client.
 const CORK_MS: i64 = 2;

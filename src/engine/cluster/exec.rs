@@ -1,14 +1,14 @@
 //! CLUSTER subcommands within EXEC. One that gives slots away runs with all shards held, from the count of their keys until they have
 //! the new slot map, so that no other client's write is left behind.
 
-use crate::base::number::parse_u64;
-use crate::base::slot::{SLOTS, Slot};
-use crate::command::spec::Behavior;
-use crate::command::table::Registered;
-use crate::mesh::control_message::ClusterAsk;
-use crate::resp::request::Args;
+use slotwise_dispatch::spec::Behavior;
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::number::parse_u64;
+use slotwise_foundation::base::slot::{SLOTS, Slot};
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::mesh::control_message::ClusterAsk;
 
-use crate::engine::transaction::multi::Exec;
+use crate::transaction::multi::Exec;
 
 /// Whether a request is only allowed if the slots that it gives away are empty.
 pub fn needs_key_count(command: &Registered, args: &Args<'_>) -> bool {

@@ -6,25 +6,25 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::base::clock::boot_ms;
-use crate::base::number::parse_i64;
-use crate::base::slot::key_slot;
-use crate::command::client::Queued;
-use crate::command::key_copy::TRIES_UNLOCKED;
-use crate::command::spec::Flags;
-use crate::keyspace::watch::WatchToken;
-use crate::mesh::locks::{Guard, Lock};
 use crate::net::Connection;
-use crate::replication::commit::{Condition, Dependency, Verdict};
-use crate::resp::request::Caller;
+use slotwise_commands::data::generic::key_copy::TRIES_UNLOCKED;
+use slotwise_dispatch::client::Queued;
+use slotwise_dispatch::spec::Flags;
+use slotwise_foundation::base::clock::boot_ms;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::slot::key_slot;
+use slotwise_foundation::resp::request::Caller;
+use slotwise_shard::mesh::locks::{Guard, Lock};
+use slotwise_shard::replication::commit::{Condition, Dependency, Verdict};
+use slotwise_store::keyspace::watch::WatchToken;
 
-use crate::engine::context::{Context, Held, shard_for};
-use crate::engine::core::Core;
-use crate::engine::persistence::log::replicate;
-use crate::engine::replication::commit_gates::Gated;
-use crate::engine::request::suspend::Continuation;
-use crate::engine::transaction::multi::{Exec, forget_watch};
-use crate::engine::transaction::pending::ShardsTask;
+use crate::context::{Context, Held, shard_for};
+use crate::core::Core;
+use crate::persistence::log::replicate;
+use crate::replication::commit_gates::Gated;
+use crate::request::suspend::Continuation;
+use crate::transaction::multi::{Exec, forget_watch};
+use crate::transaction::pending::ShardsTask;
 
 /// Tries for which only the slot is locked. Writes that were admitted before the lock can still spoil the first ones.
 const TRIES_SLOT_LOCKED: u32 = 3;
@@ -79,7 +79,7 @@ pub(crate) struct CommitWait {
 
 impl CommitWait {
     /// Ends the wait of an EXEC that will not run.
-    pub(in crate::engine) fn cancel(self, cx: &mut Context) {
+    pub(crate) fn cancel(self, cx: &mut Context) {
         forget_watch(cx, self.token, self.keys);
     }
 }

@@ -8,19 +8,19 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::command::client::ReplyMode;
-use crate::command::spec::Flags;
-use crate::command::table::Registered;
 use crate::net::Connection;
-use crate::persistence::rdb::{Limits, Restoring, has_checksum};
-use crate::resp::request::{Args, Key, OwnedArgs};
+use slotwise_dispatch::client::ReplyMode;
+use slotwise_dispatch::spec::Flags;
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::resp::request::{Args, Key, OwnedArgs};
+use slotwise_store::persistence::rdb::{Limits, Restoring, has_checksum};
 
-use crate::engine::clients::monitor::feed_monitors;
-use crate::engine::context::Held;
-use crate::engine::core::Core;
-use crate::engine::request::pipeline::Flow;
-use crate::engine::transaction::pending::ShardsTask;
-use crate::engine::transaction::schedule::is_shown_when_run;
+use crate::clients::monitor::feed_monitors;
+use crate::context::Held;
+use crate::core::Core;
+use crate::request::pipeline::Flow;
+use crate::transaction::pending::ShardsTask;
+use crate::transaction::schedule::is_shown_when_run;
 
 /// Requests of at least this many bytes may hold a value that takes milliseconds to decode.
 pub(crate) const HEAVY: usize = 256 * 1024;

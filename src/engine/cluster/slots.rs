@@ -8,28 +8,28 @@
 use std::iter::once;
 use std::sync::Arc;
 
-use crate::base::slot::{Slot, key_slot};
-use crate::cluster::SlotMap;
-use crate::cluster::route::{self, Presence};
-use crate::command::client::Client;
-use crate::command::distributed::note_map_change;
-use crate::command::routing::{of_transaction, presence, request_of, route_on, routing_of};
-use crate::command::spec::Flags;
-use crate::command::table::Registered;
-use crate::command::transactions::is_exec;
-use crate::keyspace::blocked::Waiter;
-use crate::mesh::Place;
-use crate::mesh::fragment::{Fragment, FragmentRequest};
 use crate::net::Awaited;
 use crate::net::Connection;
-use crate::resp::ErrorReply;
-use crate::resp::request::{Args, Caller};
-use crate::shard::{Shard, ShardGuard};
+use slotwise_cluster::SlotMap;
+use slotwise_cluster::route::{self, Presence};
+use slotwise_dispatch::client::Client;
+use slotwise_dispatch::distributed::note_map_change;
+use slotwise_dispatch::routing::{of_transaction, presence, request_of, route_on, routing_of};
+use slotwise_dispatch::spec::Flags;
+use slotwise_dispatch::table::Registered;
+use slotwise_dispatch::table::is_exec;
+use slotwise_foundation::base::slot::{Slot, key_slot};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::{Args, Caller};
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::fragment::{Fragment, FragmentRequest};
+use slotwise_shard::{Shard, ShardGuard};
+use slotwise_store::keyspace::blocked::Waiter;
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::blocked::cancel_wait;
-use crate::engine::cluster::transfer::TransferWork;
-use crate::engine::context::Context;
+use crate::clients::Clients;
+use crate::clients::blocked::cancel_wait;
+use crate::cluster::transfer::TransferWork;
+use crate::context::Context;
 
 /// The decision of the client's home core.
 pub(crate) enum Routing {

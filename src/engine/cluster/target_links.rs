@@ -8,19 +8,19 @@ use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
-use crate::base::affinity::Helper;
-use crate::command::client::Migration;
-use crate::command::key_copy::{Answer, Failure, PIECE_BYTES};
-use crate::mesh::Place;
-use crate::mesh::message::CoreMessage;
-use crate::remote::Address;
-use crate::resp::write_command;
-use crate::ring::Completion;
-use crate::tls::{self, Stream};
+use slotwise_commands::data::generic::key_copy::{Answer, Failure, PIECE_BYTES};
+use slotwise_dispatch::client::Migration;
+use slotwise_foundation::base::affinity::Helper;
+use slotwise_foundation::resp::write_command;
+use slotwise_io::remote::Address;
+use slotwise_io::ring::Completion;
+use slotwise_io::tls::{self, Stream};
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::message::CoreMessage;
 
-use crate::engine::clients::connections::Connections;
-use crate::engine::context::Context;
-use crate::engine::core::TICK_MS;
+use crate::clients::connections::Connections;
+use crate::context::Context;
+use crate::core::TICK_MS;
 
 /// Milliseconds after which an unused link is closed (Redis: MIGRATE_SOCKET_CACHE_TTL).
 const LINK_IDLE_MS: i64 = 10_000;

@@ -4,26 +4,26 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::base::slot::{Slot, key_slot};
-use crate::cluster::SlotMap;
-use crate::cluster::migration::transfer::{Batch, Countdown, Order, Transfer};
-use crate::command::admit;
-use crate::command::client::Client;
-use crate::command::distributed::send_definitions;
-use crate::command::routing::{Keys, keys_of};
-use crate::command::spec::{Behavior, Flags, Run};
-use crate::command::table::{Registered, commands};
-use crate::command::transactions::is_exec;
-use crate::persistence::Trouble;
-use crate::resp::parser::{Limits, Parsed, Parser};
-use crate::resp::request::{Args, Caller};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, Shards};
+use slotwise_cluster::SlotMap;
+use slotwise_cluster::migration::transfer::{Batch, Countdown, Order, Transfer};
+use slotwise_dispatch::admit;
+use slotwise_dispatch::client::Client;
+use slotwise_dispatch::routing::{Keys, keys_of};
+use slotwise_dispatch::spec::{Behavior, Flags, Run};
+use slotwise_dispatch::table::is_exec;
+use slotwise_dispatch::table::{Registered, commands};
+use slotwise_foundation::base::slot::{Slot, key_slot};
+use slotwise_foundation::resp::parser::{Limits, Parsed, Parser};
+use slotwise_foundation::resp::request::{Args, Caller};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_search_commands::distributed::send_definitions;
+use slotwise_shard::{Shard, Shards};
+use slotwise_store::persistence::Trouble;
 
-use crate::engine::context::{Context, Held};
-use crate::engine::core::Core;
-use crate::engine::replication::role::is_being_promoted;
-use crate::engine::request::pause::may_write;
+use crate::context::{Context, Held};
+use crate::core::Core;
+use crate::replication::role::is_being_promoted;
+use crate::request::pause::may_write;
 
 /// Keys that one step of a trim deletes.
 const TRIM_STEP: usize = 64;

@@ -2,19 +2,19 @@
 //!
 //! Clients could see a partly deleted slot that this node serves, so such a slot is left to the request itself.
 
-use crate::base::slot::{Slot, shard_of};
-use crate::command::cluster::deleted_slots;
-use crate::command::spec::Behavior;
-use crate::command::table::Registered;
-use crate::mesh::Place;
 use crate::net::{Awaited, Connection};
-use crate::resp::request::Args;
-use crate::shard::Shard;
+use slotwise_commands::server::cluster::deleted_slots;
+use slotwise_dispatch::spec::Behavior;
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::slot::{Slot, shard_of};
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::Shard;
+use slotwise_shard::mesh::Place;
 
-use crate::engine::clients::Clients;
-use crate::engine::context::Context;
-use crate::engine::context::Held;
-use crate::engine::request::pipeline::Flow;
+use crate::clients::Clients;
+use crate::context::Context;
+use crate::context::Held;
+use crate::request::pipeline::Flow;
 
 const BATCH_KEYS: usize = 512;
 

@@ -3,14 +3,14 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 
-use crate::base::in_flight::{Reserved, thread_sums};
-use crate::config::Config;
-use crate::mesh::Place;
-use crate::mesh::allowance::Waiter;
-use crate::mesh::message::CoreMessage;
 use crate::net::Connection;
+use slotwise_foundation::base::in_flight::{Reserved, thread_sums};
+use slotwise_foundation::config::Config;
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::allowance::Waiter;
+use slotwise_shard::mesh::message::CoreMessage;
 
-use crate::engine::context::Context;
+use crate::context::Context;
 
 /// What a connection may have in flight while the allowance is used up, unless that is more than the second fraction of it.
 const STEP_BYTES: usize = 16 << 10;

@@ -2,19 +2,19 @@
 
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
-use crate::base::clock::ticks;
-use crate::base::in_flight::Buffered;
-use crate::base::sys::page_bytes;
-use crate::command::table::Registered;
-use crate::config::PropagationErrors;
 use crate::net::Connection;
-use crate::observe::{CommandCounters, CoreCounters};
-use crate::pubsub::Topic;
-use crate::resp::request::Caller;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Freeing, Shard};
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::clock::ticks;
+use slotwise_foundation::base::in_flight::Buffered;
+use slotwise_foundation::base::sys::page_bytes;
+use slotwise_foundation::config::PropagationErrors;
+use slotwise_foundation::resp::request::Caller;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::observe::{CommandCounters, CoreCounters};
+use slotwise_shard::pubsub::Topic;
+use slotwise_shard::{Freeing, Shard};
 
-use crate::engine::context::Context;
+use crate::context::Context;
 
 impl Context {
     /// This core's counters.
@@ -124,7 +124,7 @@ impl Context {
 
     /// Marks the end of startup. Earlier allocations do not count as `used_memory`, or a small cache on many cores could hold nothing.
     pub fn begin_serving(&mut self) {
-        crate::base::in_flight::publish_thread();
+        slotwise_foundation::base::in_flight::publish_thread();
         self.allocated_at_start = self.counters().end_startup(self.ring.memory());
     }
 

@@ -1,9 +1,9 @@
 //! Derives the admission state from the role and the configuration.
 
-use crate::command::spec::Flags;
-use crate::mesh::message::Role;
+use slotwise_dispatch::spec::Flags;
+use slotwise_shard::mesh::message::Role;
 
-use crate::engine::context::Context;
+use crate::context::Context;
 
 impl Context {
     /// Whether the server refuses most requests, whatever shard they need.

@@ -3,8 +3,8 @@
 //! A core writes its logs once per round, before it sends replies. The replies are *gated* while they can depend on data that is not
 //! written or committed yet (`persistence/log/release.rs`).
 
-use crate::mesh::Commits;
 use crate::net::Connection;
+use slotwise_shard::mesh::Commits;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Gating {
@@ -98,7 +98,7 @@ impl Round {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mesh::Commit;
+    use slotwise_shard::mesh::Commit;
 
     #[test]
     fn replies_are_gated_only_if_their_transaction_is_uncommitted_when_the_round_ends() {

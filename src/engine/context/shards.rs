@@ -1,15 +1,15 @@
 //! Maps keys and commands to shards.
 
-use crate::base::key_link::has_links;
-use crate::base::slot::{Slot, key_slot, shard_of};
-use crate::command::keys::key_places;
-use crate::command::table::Registered;
-use crate::command::timeseries::linked_shards;
-use crate::resp::request::Args;
-use crate::shard::Shard;
-use crate::transaction::{Owners, plan};
+use slotwise_dispatch::keys::key_places;
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::key_link::has_links;
+use slotwise_foundation::base::slot::{Slot, key_slot, shard_of};
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::Shard;
+use slotwise_shard::transaction::{Owners, plan};
+use slotwise_timeseries_commands::linked_shards;
 
-use crate::engine::context::Context;
+use crate::context::Context;
 
 impl Context {
     /// The shard that owns a key.

@@ -12,21 +12,21 @@ use smallvec::SmallVec;
 
 use std::sync::Arc;
 
-use crate::base::accounting::InFlight;
-use crate::base::in_flight::{Buffered, Reserved};
-use crate::base::slot::shard_of;
-use crate::command::client::Watching;
-use crate::command::query::Query;
-use crate::command::spec::Flags;
-use crate::command::table::Registered;
-use crate::mesh::fragment::{ExecUnit, StandIn, large_bytes};
-use crate::mesh::large_queries::Ticket;
-use crate::mesh::section::Section;
-use crate::mesh::{Fragment, Place};
-use crate::replication::commit::Dependency;
-use crate::resp::request::{Args, Caller, KeyHash, OwnedArgs};
-use crate::structures::table::{prefetch_all, prefetch_spare};
-use crate::transaction::plan::Order;
+use slotwise_dispatch::client::Watching;
+use slotwise_dispatch::query::Query;
+use slotwise_dispatch::spec::Flags;
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::accounting::InFlight;
+use slotwise_foundation::base::in_flight::{Buffered, Reserved};
+use slotwise_foundation::base::slot::shard_of;
+use slotwise_foundation::resp::request::{Args, Caller, KeyHash, OwnedArgs};
+use slotwise_foundation::structures::table::{prefetch_all, prefetch_spare};
+use slotwise_shard::mesh::fragment::{ExecUnit, StandIn, large_bytes};
+use slotwise_shard::mesh::large_queries::Ticket;
+use slotwise_shard::mesh::section::Section;
+use slotwise_shard::mesh::{Fragment, Place};
+use slotwise_shard::replication::commit::Dependency;
+use slotwise_shard::transaction::plan::Order;
 
 use super::group::{Group, Pool};
 use super::rewind::Rewind;
@@ -656,8 +656,8 @@ impl Batch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::spec::Run;
-    use crate::command::table::commands;
+    use slotwise_dispatch::spec::Run;
+    use slotwise_dispatch::table::commands;
 
     /// With two shards, a and c are on shard 1 and b is on shard 0.
     fn add(batch: &mut Batch, pool: &mut Pool, line: &str) {

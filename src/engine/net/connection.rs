@@ -7,21 +7,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::base::in_flight::allocated;
-use crate::command::client::{Await, Client, ReplyMode};
-use crate::command::connection::ConnectionFacts;
-use crate::command::table::Registered;
-use crate::keyspace::LAZY_FREE_STRING_BYTES;
-use crate::keyspace::blocked::Waiter;
-use crate::mesh::Place;
-use crate::mesh::message::Have;
 use crate::net::Hold;
-use crate::observe::Timing;
-use crate::persistence::rdb::Restoring;
-use crate::replication::SyncRequest;
-use crate::replication::commit::Dependency;
-use crate::resp::parser::Parser;
-use crate::tls::Channel;
+use slotwise_commands::server::connection::ConnectionFacts;
+use slotwise_dispatch::client::{Await, Client, ReplyMode};
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::in_flight::allocated;
+use slotwise_foundation::resp::parser::Parser;
+use slotwise_io::tls::Channel;
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::message::Have;
+use slotwise_shard::observe::Timing;
+use slotwise_shard::replication::SyncRequest;
+use slotwise_shard::replication::commit::Dependency;
+use slotwise_store::keyspace::LAZY_FREE_STRING_BYTES;
+use slotwise_store::keyspace::blocked::Waiter;
+use slotwise_store::persistence::rdb::Restoring;
 
 use super::batch::Batch;
 use super::exposure::Exposure;

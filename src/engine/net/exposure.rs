@@ -1,6 +1,6 @@
 //! The shards whose writes a connection's next output may reveal. With `appendfsync always`, it waits until these are durable.
 
-use crate::persistence::aof::journal::ShardMask;
+use slotwise_store::persistence::aof::journal::ShardMask;
 
 /// What is known about the output since the last journal gate. Output that nothing has described depends on all shards.
 #[derive(Clone, Copy, Debug, Default)]

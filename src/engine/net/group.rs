@@ -4,8 +4,8 @@
 //! buffers, wakeups and log records are paid per pair of cores, however many connections there are. Each batch ends as soon as its
 //! own fragments are back. One that has to go its own way, such as a sequential one, is the only member of its group.
 
-use crate::mesh::{Fragment, Place};
-use crate::resp::ErrorReply;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_shard::mesh::{Fragment, Place};
 
 use super::batch::Batch;
 use super::spares::Spares;

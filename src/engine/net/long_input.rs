@@ -8,11 +8,11 @@
 use std::io;
 use std::os::fd::RawFd;
 
-use crate::base::allocator::Uncounted;
-use crate::base::in_flight::allocated;
-use crate::base::sys;
-use crate::resp::request::APART_MAX;
-use crate::structures::entry::Text;
+use slotwise_foundation::base::allocator::Uncounted;
+use slotwise_foundation::base::in_flight::allocated;
+use slotwise_foundation::base::sys;
+use slotwise_foundation::resp::request::APART_MAX;
+use slotwise_foundation::structures::entry::Text;
 
 /// Arguments of at least this length are stored separately, unless they arrive at once.
 pub const LONG_MIN: usize = 32 * 1024;

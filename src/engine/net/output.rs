@@ -13,9 +13,9 @@ mod sending;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::base::in_flight::{Buffered, Reserved, allocated};
-use crate::resp::{Lent, LentText};
-use crate::structures::table::prefetch_spare;
+use slotwise_foundation::base::in_flight::{Buffered, Reserved, allocated};
+use slotwise_foundation::resp::{Lent, LentText};
+use slotwise_foundation::structures::table::prefetch_spare;
 
 use self::block::{Block, BlockList};
 use self::sending::{GATHERED_BYTES_MAX, PIECE_BYTES};

@@ -1,6 +1,6 @@
 //! What backpressure keeps for each connection: its share of the allowance, the usual size of its replies, and its progress.
 
-use crate::base::in_flight::{Buffered, Reserved};
+use slotwise_foundation::base::in_flight::{Buffered, Reserved};
 
 /// The expected reply to a command that the connection has not sent before, and what each further argument adds to that.
 const UNKNOWN_BYTES: usize = 1 << 20;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::mesh::message::SharedReply;
-use crate::pubsub::Publication;
-use crate::structures::entry::TextReader;
+use slotwise_foundation::structures::entry::TextReader;
+use slotwise_shard::mesh::message::SharedReply;
+use slotwise_shard::pubsub::Publication;
 
 /// See the module documentation.
 #[derive(Debug)]

@@ -1,6 +1,6 @@
 //! Objects that are kept for reuse, with their buffers.
 
-use crate::base::in_flight::{Buffered, allocated};
+use slotwise_foundation::base::in_flight::{Buffered, allocated};
 
 use super::output::KEEP_BYTES;
 

@@ -18,7 +18,7 @@ pub enum Awaited {
     /// A blocking command: data, replicas or the disk.
     Blocked,
     /// The end of the long commands on the key with this hash.
-    Key(crate::mesh::locks::Lock),
+    Key(slotwise_shard::mesh::locks::Lock),
     /// The writes that wait for such a key.
     Writers,
     /// The end of CLIENT PAUSE, a failover or snapshot backpressure.

@@ -5,7 +5,7 @@
 //! hold output of the same connection. [`Gates`] knows connections by their places and output by its number of blocks, and
 //! touches neither; a model with random histories checks it below.
 
-use crate::mesh::Place;
+use slotwise_shard::mesh::Place;
 
 /// Output and other work that is released when a condition holds.
 pub(crate) struct Gate<T> {
@@ -88,7 +88,7 @@ impl<T> Gates<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::random::Random;
+    use slotwise_foundation::base::random::Random;
 
     fn place(index: u32) -> Place {
         Place {

@@ -6,22 +6,22 @@
 use std::num::NonZeroU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::clock::ticks;
-use crate::base::slot::{Slot, shard_of};
-use crate::command::spec::{Flags, Group};
-use crate::command::table::Registered;
-use crate::config::AppendFsync;
-use crate::mesh::Place;
-use crate::mesh::message::Writer;
 use crate::net::{Connection, Exposure, Held, Hold};
-use crate::persistence::aof::journal::{Journal, ShardMask, mask_of};
-use crate::replication::commit::Condition;
-use crate::resp::request::Args;
+use slotwise_dispatch::spec::{Flags, Group};
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::clock::ticks;
+use slotwise_foundation::base::slot::{Slot, shard_of};
+use slotwise_foundation::config::AppendFsync;
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::message::Writer;
+use slotwise_shard::replication::commit::Condition;
+use slotwise_store::persistence::aof::journal::{Journal, ShardMask, mask_of};
 
-use crate::engine::context::Context;
-use crate::engine::core::Core;
-use crate::engine::persistence::slow_disk::{knows_no_data, read_slots};
-use crate::engine::replication::commit_gates::Gated;
+use crate::context::Context;
+use crate::core::Core;
+use crate::persistence::slow_disk::{knows_no_data, read_slots};
+use crate::replication::commit_gates::Gated;
 
 /// What a gate waits for.
 #[derive(Clone, Copy, Debug)]

@@ -4,15 +4,15 @@
 //! Until all cores have stored their last batch, commands that need the data are answered with LOADING, nothing expires and
 //! nothing is evicted.
 
-use crate::mesh::message::CoreMessage;
-use crate::persistence::flow::Shipment;
-use crate::persistence::load::LoadError;
-use crate::persistence::loading::Load;
-use crate::persistence::rdb::{Content, Limits};
-use crate::shard::Shard;
+use slotwise_shard::Shard;
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_store::persistence::flow::Shipment;
+use slotwise_store::persistence::load::LoadError;
+use slotwise_store::persistence::loading::Load;
+use slotwise_store::persistence::rdb::{Content, Limits};
 
-use crate::engine::context::Context;
-use crate::engine::core::Core;
+use crate::context::Context;
+use crate::core::Core;
 
 impl Context {
     /// Derives this core's gates from the load in progress. Messages only say when to do so, because those of different senders

@@ -24,27 +24,27 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use crate::base::clock::ticks;
-use crate::base::sys;
-use crate::effect::Step;
-use crate::keyspace::blocked::Blocked;
-use crate::mesh::fragment::Fragment;
-use crate::mesh::message::CoreMessage;
-use crate::persistence::aof::health::{AppendFailure, Appender, Event};
-use crate::persistence::aof::journal::{Commands, MOVED_MIN};
-use crate::persistence::aof::log::{
+use slotwise_foundation::base::clock::ticks;
+use slotwise_foundation::base::sys;
+use slotwise_io::ring::Completion;
+use slotwise_shard::mesh::fragment::Fragment;
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::transaction::{Outcome, Transaction};
+use slotwise_shard::{Shard, ShardGuard};
+use slotwise_store::effect::Step;
+use slotwise_store::keyspace::blocked::Blocked;
+use slotwise_store::persistence::aof::health::{AppendFailure, Appender, Event};
+use slotwise_store::persistence::aof::journal::{Commands, MOVED_MIN};
+use slotwise_store::persistence::aof::log::{
     Log, LogFile, LogPosition, Need, Watch, link_transaction, pending_positions,
 };
-use crate::ring::Completion;
-use crate::shard::{Shard, ShardGuard};
-use crate::transaction::{Outcome, Transaction};
 
-use crate::engine::clients::Clients;
-use crate::engine::cluster::transfer;
-use crate::engine::context::Context;
-use crate::engine::persistence::gates::{Gate, Gates};
-use crate::engine::persistence::reload::end_reload;
-use crate::engine::persistence::slow_disk::defer_log;
+use crate::clients::Clients;
+use crate::cluster::transfer;
+use crate::context::Context;
+use crate::persistence::gates::{Gate, Gates};
+use crate::persistence::reload::end_reload;
+use crate::persistence::slow_disk::defer_log;
 
 /// Milliseconds before a failed write is tried again.
 const RETRY_MS: i64 = 100;

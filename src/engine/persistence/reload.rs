@@ -11,26 +11,26 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::base::affinity::Helper;
-use crate::base::clock::ticks;
-use crate::command::client::Reload;
-use crate::command::server::{prepare_reload, reload_snapshot};
-use crate::command::table::Registered;
-use crate::mesh::Place;
-use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
-use crate::persistence::loading::Load;
-use crate::persistence::status::Purpose;
-use crate::recovery;
-use crate::resp::ErrorReply;
-use crate::resp::request::OwnedArgs;
-use crate::shard::Shards;
+use slotwise_commands::server::admin::{prepare_reload, reload_snapshot};
+use slotwise_dispatch::client::Reload;
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::affinity::Helper;
+use slotwise_foundation::base::clock::ticks;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::OwnedArgs;
+use slotwise_recovery as recovery;
+use slotwise_shard::Shards;
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_store::persistence::loading::Load;
+use slotwise_store::persistence::status::Purpose;
 
-use crate::engine::clients::Clients;
-use crate::engine::context::{Context, Held, shard_refs};
-use crate::engine::core::Core;
-use crate::engine::persistence::log::Aof;
-use crate::engine::request::suspend::{Continuation, Suspended};
+use crate::clients::Clients;
+use crate::context::{Context, Held, shard_refs};
+use crate::core::Core;
+use crate::persistence::log::Aof;
+use crate::request::suspend::{Continuation, Suspended};
 
 /// Reads the files, after everything was prepared.
 type Reading = Box<dyn FnOnce(&mut Held) -> Outcome + Send>;

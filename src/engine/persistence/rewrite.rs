@@ -7,24 +7,24 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::clock::steady_ms;
-use crate::base::reserve_thread;
-use crate::mesh::message::CoreMessage;
-use crate::observe::Observatory;
-use crate::persistence::aof::health::Event;
-use crate::persistence::aof::journal::CloseReason;
-use crate::persistence::aof::log::{EarlierFiles, Log};
-use crate::persistence::aof::rewrite::{self, Bases};
-use crate::persistence::aof::set::Rewrite;
-use crate::persistence::background::{Ending, Layout};
-use crate::persistence::file::{Disk, RealDisk};
-use crate::persistence::rdb::Dialect;
-use crate::persistence::status::Purpose;
-use crate::shard::saving::{self, SnapshotOptions};
-use crate::shard::{Shard, Shards};
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_foundation::base::reserve_thread;
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::observe::Observatory;
+use slotwise_shard::saving::{self, SnapshotOptions};
+use slotwise_shard::{Shard, Shards};
+use slotwise_store::persistence::aof::health::Event;
+use slotwise_store::persistence::aof::journal::CloseReason;
+use slotwise_store::persistence::aof::log::{EarlierFiles, Log};
+use slotwise_store::persistence::aof::rewrite::{self, Bases};
+use slotwise_store::persistence::aof::set::Rewrite;
+use slotwise_store::persistence::background::{Ending, Layout};
+use slotwise_store::persistence::file::{Disk, RealDisk};
+use slotwise_store::persistence::rdb::Dialect;
+use slotwise_store::persistence::status::Purpose;
 
-use crate::engine::context::{Context, Held, shard_refs};
-use crate::engine::persistence::log::Aof;
+use crate::context::{Context, Held, shard_refs};
+use crate::persistence::log::Aof;
 
 /// Each restart adds a file per shard. After this many, a rewrite replaces them.
 const ADDED_GENERATIONS_MAX: usize = 10;
@@ -272,7 +272,7 @@ fn wants_rewrite(cx: &Context) -> bool {
 fn switch_log(
     cx: &Context,
     shard: &mut Shard,
-    file: Box<dyn crate::persistence::aof::log::Growing>,
+    file: Box<dyn slotwise_store::persistence::aof::log::Growing>,
 ) {
     let status = &cx.observatory.snapshots.log;
     // Changes that wait for a retry belong into the earlier file, which is still needed if the rewrite fails.

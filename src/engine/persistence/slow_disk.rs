@@ -10,24 +10,24 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use smallvec::{SmallVec, smallvec};
 
-use crate::base::key_link::has_links;
-use crate::base::seldom::Seldom;
-use crate::base::slot::{Slot, key_slot};
-use crate::command::keys::key_places;
-use crate::command::spec::{Behavior, Command, Extent, Flags, Group, Run};
-use crate::command::table::{CommandTable, Registered};
-use crate::mesh::fragment::Fragment;
 use crate::net::{Connection, Hold};
-use crate::persistence::aof::log::LogPosition;
-use crate::persistence::aof::writer::Writer;
-use crate::resp::parser::{Limits, Parsed, Parser};
-use crate::resp::request::{Args, Caller};
-use crate::shard::Shard;
+use slotwise_dispatch::keys::key_places;
+use slotwise_dispatch::spec::{Behavior, Command, Extent, Flags, Group, Run};
+use slotwise_dispatch::table::{CommandTable, Registered};
+use slotwise_foundation::base::key_link::has_links;
+use slotwise_foundation::base::seldom::Seldom;
+use slotwise_foundation::base::slot::{Slot, key_slot};
+use slotwise_foundation::resp::parser::{Limits, Parsed, Parser};
+use slotwise_foundation::resp::request::{Args, Caller};
+use slotwise_shard::Shard;
+use slotwise_shard::mesh::fragment::Fragment;
+use slotwise_store::persistence::aof::log::LogPosition;
+use slotwise_store::persistence::aof::writer::Writer;
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::connections::Connections;
-use crate::engine::context::{Context, Held};
-use crate::engine::persistence::log::Aof;
+use crate::clients::Clients;
+use crate::clients::connections::Connections;
+use crate::context::{Context, Held};
+use crate::persistence::log::Aof;
 
 /// Slots that recorded commands have changed; `None` means any.
 type Slots = Option<SmallVec<[Slot; 32]>>;
@@ -384,7 +384,7 @@ fn slots_of(table: &CommandTable, bytes: &[u8]) -> Slots {
         };
         at += length;
         let args = Args::new(bytes, &spans, Caller::default());
-        let command = crate::command::admit::find(table, &args).ok()?;
+        let command = slotwise_dispatch::admit::find(table, &args).ok()?;
         if FRAMES.contains(&command.spec.name) {
             continue;
         }
@@ -405,8 +405,8 @@ fn slots_of(table: &CommandTable, bytes: &[u8]) -> Slots {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::table::commands;
-    use crate::resp::request::write_parts;
+    use slotwise_dispatch::table::commands;
+    use slotwise_foundation::resp::request::write_parts;
 
     fn recorded(commands: &[&[&str]]) -> Vec<u8> {
         let mut bytes = Vec::new();
@@ -420,10 +420,10 @@ mod tests {
     #[test]
     fn what_rests_on_no_data_and_which_reads_tell_their_keys() {
         let spec = |words: &[&str]| {
-            let owned: crate::resp::request::OwnedArgs =
+            let owned: slotwise_foundation::resp::request::OwnedArgs =
                 words.iter().map(|word| word.as_bytes()).collect();
             let args = owned.args(Caller::default());
-            let command = crate::command::admit::find(commands(), &args).unwrap();
+            let command = slotwise_dispatch::admit::find(commands(), &args).unwrap();
             (
                 knows_no_data(command.spec),
                 read_slots(command.spec, &args).map(|s| s.len()),

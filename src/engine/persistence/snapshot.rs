@@ -13,27 +13,27 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::base::affinity::Helper;
-use crate::base::clock::ticks;
-use crate::command::client::Client;
-use crate::command::keys::key_places;
-use crate::command::server::save_here;
-use crate::command::spec::Group;
-use crate::command::table::Registered;
-use crate::command::transactions::is_exec;
-use crate::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
-use crate::persistence::snapshot::StreamPlace;
-use crate::persistence::status::Purpose;
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
-use crate::shard::{Shards, saving};
+use slotwise_commands::server::admin::save_here;
+use slotwise_dispatch::client::Client;
+use slotwise_dispatch::keys::key_places;
+use slotwise_dispatch::spec::Group;
+use slotwise_dispatch::table::Registered;
+use slotwise_dispatch::table::is_exec;
+use slotwise_foundation::base::affinity::Helper;
+use slotwise_foundation::base::clock::ticks;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
+use slotwise_shard::{Shards, saving};
+use slotwise_store::persistence::snapshot::StreamPlace;
+use slotwise_store::persistence::status::Purpose;
 
-use crate::engine::clients::connections::Connections;
-use crate::engine::context::{Context, Held, shard_refs};
-use crate::engine::core::Core;
-use crate::engine::messages::Asker;
-use crate::engine::replication::apply::Following;
-use crate::engine::request::pause::may_write;
+use crate::clients::connections::Connections;
+use crate::context::{Context, Held, shard_refs};
+use crate::core::Core;
+use crate::messages::Asker;
+use crate::replication::apply::Following;
+use crate::request::pause::may_write;
 
 /// The scan gets at most one part in this many of the time that requests take.
 const SHARE: u64 = 16;
@@ -124,7 +124,7 @@ impl Saving {
         let awaited = shard.snapshot_scan().and_then(|it| it.awaited);
         (self.worked, self.awaits_worker) = (0, awaited.is_some());
         if let Some(key) = awaited {
-            crate::engine::claims::claim(cx, key);
+            crate::claims::claim(cx, key);
             self.paused_at = Some(ticks());
         } else if least > 0 {
             let is_paced =

@@ -13,31 +13,31 @@ use std::sync::atomic::Ordering::{Relaxed, Release};
 
 use bytes::Bytes;
 
-use crate::command::client::Client;
-use crate::command::spec::{Behavior, Flags};
-use crate::command::table::Registered;
-use crate::command::transactions;
-use crate::mesh::Place;
-use crate::mesh::control_message::ControlMessage;
 use crate::net::Connection;
-use crate::persistence::Trouble;
-use crate::persistence::aof::log::LogPosition;
-use crate::persistence::snapshot::StreamPlace;
-use crate::replication::link::{FeedMessage, PrimaryLink};
-use crate::replication::{ChunkQueue, KeyCount, Replid};
-use crate::resp::request::Args;
-use crate::ring::Completion;
-use crate::tls::Stream;
+use slotwise_commands::server::transactions;
+use slotwise_dispatch::client::Client;
+use slotwise_dispatch::spec::{Behavior, Flags};
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::resp::request::Args;
+use slotwise_io::ring::Completion;
+use slotwise_io::tls::Stream;
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::control_message::ControlMessage;
+use slotwise_shard::replication::link::{FeedMessage, PrimaryLink};
+use slotwise_shard::replication::{ChunkQueue, KeyCount, Replid};
+use slotwise_store::persistence::Trouble;
+use slotwise_store::persistence::aof::log::LogPosition;
+use slotwise_store::persistence::snapshot::StreamPlace;
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::connections::Connections;
-use crate::engine::clients::monitor::show_on_arrival;
-use crate::engine::context::{Context, Held};
-use crate::engine::core::Core;
-use crate::engine::persistence::journal_gates::JournalWait;
-use crate::engine::persistence::log::Aof;
-use crate::engine::request::long_input::resume_reading;
-use crate::engine::transaction::pending::AllShardsTask;
+use crate::clients::Clients;
+use crate::clients::connections::Connections;
+use crate::clients::monitor::show_on_arrival;
+use crate::context::{Context, Held};
+use crate::core::Core;
+use crate::persistence::journal_gates::JournalWait;
+use crate::persistence::log::Aof;
+use crate::request::long_input::resume_reading;
+use crate::transaction::pending::AllShardsTask;
 
 /// How often it is logged that the stream is applied although the disk accepts no data.
 const TROUBLE_LOGGED_EVERY_MS: i64 = 10_000;
@@ -304,7 +304,7 @@ impl Following {
         if command.spec.flags.has(Flags::IMMEDIATE) || transactions::is_exec(command) {
             return false;
         }
-        crate::engine::request::admit::queue(multi, command, args);
+        crate::request::admit::queue(multi, command, args);
         true
     }
 
@@ -823,11 +823,12 @@ mod tests {
 
     #[test]
     fn requests_are_as_long_as_primaries_write_them() {
-        let request: crate::resp::request::OwnedArgs =
+        let request: slotwise_foundation::resp::request::OwnedArgs =
             [&b"REPLCONF"[..], b"GETACK", b"*"].into_iter().collect();
         assert_eq!(wire_bytes(&request.args(Default::default())), 37);
         let long = vec![b'x'; 1000];
-        let request: crate::resp::request::OwnedArgs = [&long[..]; 12].into_iter().collect();
+        let request: slotwise_foundation::resp::request::OwnedArgs =
+            [&long[..]; 12].into_iter().collect();
         let args = request.args(Default::default());
         assert_eq!(wire_bytes(&args), request.wire_bytes() as u64);
     }

@@ -2,10 +2,10 @@
 //! control core has much to merge, and while a replica has much to receive (`replication/throttle.rs`).
 //! Writers also wait while the journal has more than `aof-buffer-limit` to commit.
 
-use crate::engine::clients::Clients;
-use crate::engine::context::Context;
-use crate::mesh::flow::ReplicaThrottle;
+use crate::clients::Clients;
+use crate::context::Context;
 use crate::net::Awaited;
+use slotwise_shard::mesh::flow::ReplicaThrottle;
 
 /// How often a core checks whether its writers may continue.
 const POLL_MS: i64 = 5;
@@ -56,7 +56,7 @@ impl Clients {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mesh::flow::{Stamps, flows};
+    use slotwise_shard::mesh::flow::{Stamps, flows};
 
     #[test]
     fn a_core_that_has_missed_an_opening_lets_its_writers_run_once() {

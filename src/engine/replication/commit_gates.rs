@@ -6,18 +6,18 @@
 
 use std::collections::VecDeque;
 
-use crate::base::clock::{boot_ms, ticks};
-use crate::mesh::Place;
-use crate::mesh::control_message::ControlMessage;
-use crate::mesh::fragment::SlowRun;
-use crate::mesh::message::{BusMessage, Writer};
 use crate::net::{Connection, Held};
-use crate::replication::commit::{Condition, Verdict};
-use crate::shard::ShardGuard;
+use slotwise_foundation::base::clock::{boot_ms, ticks};
+use slotwise_shard::ShardGuard;
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::control_message::ControlMessage;
+use slotwise_shard::mesh::fragment::SlowRun;
+use slotwise_shard::mesh::message::{BusMessage, Writer};
+use slotwise_shard::replication::commit::{Condition, Verdict};
 
-use crate::engine::clients::monitor::write_slow_run;
-use crate::engine::context::Context;
-use crate::engine::core::Core;
+use crate::clients::monitor::write_slow_run;
+use crate::context::Context;
+use crate::core::Core;
 
 /// What waits behind a gate.
 pub(crate) enum Gated {

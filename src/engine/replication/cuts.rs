@@ -6,16 +6,16 @@
 
 use std::collections::VecDeque;
 
-use crate::mesh::control_message::ControlMessage;
-use crate::mesh::flow::flows;
-use crate::persistence::background::Layout;
-use crate::replication::{Copy, Cut, Streaming};
-use crate::shard::{Shard, Shards, saving};
+use slotwise_shard::mesh::control_message::ControlMessage;
+use slotwise_shard::mesh::flow::flows;
+use slotwise_shard::replication::{Copy, Cut, Streaming};
+use slotwise_shard::{Shard, Shards, saving};
+use slotwise_store::persistence::background::Layout;
 
-use crate::engine::clients::Clients;
-use crate::engine::context::{Context, Held, shard_refs};
-use crate::engine::persistence::log::Aof;
-use crate::engine::replication::apply::Following;
+use crate::clients::Clients;
+use crate::context::{Context, Held, shard_refs};
+use crate::persistence::log::Aof;
+use crate::replication::apply::Following;
 
 /// Cuts that wait for a running snapshot to end, before their full sync can begin.
 #[derive(Default)]

@@ -4,19 +4,19 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
-use crate::base::key_link::{has_links, linked_slots};
-use crate::base::slot::{Slot, key_slot};
-use crate::command::keys::key_places;
-use crate::command::spec::{Behavior, Flags, Run, Scope};
-use crate::command::table::Registered;
-use crate::effect::WriteStamps;
-use crate::replication::commit::Dependency;
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
-use crate::shard::Shard;
+use slotwise_dispatch::keys::key_places;
+use slotwise_dispatch::spec::{Behavior, Flags, Run, Scope};
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::key_link::{has_links, linked_slots};
+use slotwise_foundation::base::slot::{Slot, key_slot};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::Shard;
+use slotwise_shard::replication::commit::Dependency;
+use slotwise_store::effect::WriteStamps;
 
-use crate::engine::context::Context;
-use crate::engine::persistence::log::replicate;
+use crate::context::Context;
+use crate::persistence::log::replicate;
 
 impl Context {
     /// Starts or stops tracking the writes of the home shard, as the control core has published.

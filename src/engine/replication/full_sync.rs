@@ -6,15 +6,15 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc;
 
-use crate::keyspace::Keyspace;
-use crate::mesh::message::CoreMessage;
-use crate::persistence::loading::Load;
-use crate::persistence::status::Purpose;
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_store::keyspace::Keyspace;
+use slotwise_store::persistence::loading::Load;
+use slotwise_store::persistence::status::Purpose;
 
-use crate::engine::context::{Context, Held};
-use crate::engine::core::Core;
-use crate::engine::persistence::log::Aof;
-use crate::engine::persistence::rewrite::{Rewriting, end_logs};
+use crate::context::{Context, Held};
+use crate::core::Core;
+use crate::persistence::log::Aof;
+use crate::persistence::rewrite::{Rewriting, end_logs};
 
 impl Rewriting {
     /// Deletes all data, and what would be written of it: cancels running snapshots and ends the append-only files, which begin

@@ -3,18 +3,18 @@
 //! First its receive operation is cancelled and its replies are sent. Then nothing of it is left on this core, and the socket,
 //! the facts about the client and the input read so far go to the control core as one message.
 
-use crate::mesh::control_message::{Candidate, ControlMessage};
-use crate::mesh::message::Accepted;
-use crate::mesh::sync::lock;
 use crate::net::{Awaited, Connection, Held, Leaving};
-use crate::replication::SyncRequest;
-use crate::resp::ErrorReply;
-use crate::tls::Peer;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_io::tls::Peer;
+use slotwise_shard::mesh::control_message::{Candidate, ControlMessage};
+use slotwise_shard::mesh::message::Accepted;
+use slotwise_shard::mesh::sync::lock;
+use slotwise_shard::replication::SyncRequest;
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::connections::stop_reading;
-use crate::engine::clients::monitor::monitor_ended;
-use crate::engine::context::Context;
+use crate::clients::Clients;
+use crate::clients::connections::stop_reading;
+use crate::clients::monitor::monitor_ended;
+use crate::context::Context;
 
 impl Clients {
     /// PSYNC or SYNC: begins to pass the connection on. Refused while earlier replies are unsent.

@@ -6,17 +6,17 @@
 
 use std::sync::Arc;
 
-use crate::cluster::SlotMap;
-use crate::command::client::Client;
-use crate::command::spec::{Flags, Run};
-use crate::command::table::Registered;
-use crate::command::transactions::is_exec;
-use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection};
-use crate::resp::ErrorReply;
+use slotwise_cluster::SlotMap;
+use slotwise_dispatch::client::Client;
+use slotwise_dispatch::spec::{Flags, Run};
+use slotwise_dispatch::table::Registered;
+use slotwise_dispatch::table::is_exec;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_shard::mesh::message::CoreMessage;
 
-use crate::engine::clients::Clients;
-use crate::engine::context::Context;
+use crate::clients::Clients;
+use crate::context::Context;
 
 /// For this long after a member has become a replica, other members may still send clients to it as if it were the primary.
 const MISDIRECTED_FOR_MS: i64 = 10_000;

@@ -3,11 +3,11 @@
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
-use crate::mesh::Place;
-use crate::replication::relay::ReplicaSocket;
+use slotwise_shard::mesh::Place;
+use slotwise_shard::replication::relay::ReplicaSocket;
 
-use crate::engine::clients::connections::Connections;
-use crate::engine::context::Context;
+use crate::clients::connections::Connections;
+use crate::context::Context;
 
 impl Connections {
     /// Passes new writes and WAITs on to the replicas. Called before replies are sent.

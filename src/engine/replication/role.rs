@@ -1,14 +1,14 @@
 //! The consequences for a core if the server is a replica: it refuses some commands, keeps expired keys and evicts nothing.
 
-use crate::mesh::message::Role;
 use crate::net::Awaited;
 use crate::net::Connection;
-use crate::resp::ErrorReply;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_shard::mesh::message::Role;
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::blocked::cancel_wait;
-use crate::engine::context::Context;
-use crate::engine::core::Core;
+use crate::clients::Clients;
+use crate::clients::blocked::cancel_wait;
+use crate::context::Context;
+use crate::core::Core;
 
 impl Clients {
     /// Unblocks clients with an error, since only a primary can serve them.

@@ -3,33 +3,34 @@
 //! A plain client of a server with open gates passes after one check. All others take the slow way: permissions, MULTI's queue,
 //! CLIENT REPLY, CLIENT PAUSE, memory, MONITOR.
 
-use crate::command::client::{Client, Multi, Queued, ReplyMode};
-use crate::command::scripting::Lookup;
-use crate::command::spec::{Behavior, Flags, Run};
-use crate::command::table::Registered;
-use crate::command::{admit, transactions};
-use crate::mesh::locks::Lock;
 use crate::net::{Awaited, Connection};
-use crate::persistence::Trouble;
-use crate::resp::ErrorReply;
-use crate::resp::request::KeyHash;
-use crate::resp::request::{Args, OwnedArgs};
+use slotwise_commands::server::transactions;
+use slotwise_dispatch::admit;
+use slotwise_dispatch::client::{Client, Multi, Queued, ReplyMode};
+use slotwise_dispatch::script_lookup::Lookup;
+use slotwise_dispatch::spec::{Behavior, Flags, Run};
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::KeyHash;
+use slotwise_foundation::resp::request::{Args, OwnedArgs};
+use slotwise_shard::mesh::locks::Lock;
+use slotwise_store::persistence::Trouble;
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::in_flight::measure_results;
-use crate::engine::clients::monitor::show_on_arrival;
-use crate::engine::cluster::transfer::holds_back;
-use crate::engine::context::Context;
-use crate::engine::core::Core;
-use crate::engine::eviction::Memory;
-use crate::engine::eviction::Room;
-use crate::engine::persistence::load::check_loading;
-use crate::engine::persistence::slow_disk::{note_read, note_refusal};
-use crate::engine::replication::member::dismiss_misdirected_publisher;
-use crate::engine::request::gate::{self, Obstacle};
-use crate::engine::request::parse::{Found, Item, resolve_command};
-use crate::engine::request::pipeline::Flow;
-use crate::engine::request::reply_limit::Verdict;
+use crate::clients::Clients;
+use crate::clients::in_flight::measure_results;
+use crate::clients::monitor::show_on_arrival;
+use crate::cluster::transfer::holds_back;
+use crate::context::Context;
+use crate::core::Core;
+use crate::eviction::Memory;
+use crate::eviction::Room;
+use crate::persistence::load::check_loading;
+use crate::persistence::slow_disk::{note_read, note_refusal};
+use crate::replication::member::dismiss_misdirected_publisher;
+use crate::request::gate::{self, Obstacle};
+use crate::request::parse::{Found, Item, resolve_command};
+use crate::request::pipeline::Flow;
+use crate::request::reply_limit::Verdict;
 
 impl Clients {
     /// Answers or suspends a request that has not passed the gate.

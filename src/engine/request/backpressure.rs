@@ -11,22 +11,22 @@
 
 use std::ops::Range;
 
-use crate::base::in_flight::Reserved;
-use crate::base::slot::shard_of;
-use crate::command::spec::{Flags, Merge, Run};
-use crate::command::table::Registered;
-use crate::command::transactions::is_exec;
-use crate::mesh::Place;
-use crate::mesh::message::CoreMessage;
 use crate::net::{Awaited, Connection, ExpectedReplies};
-use crate::resp::request::Args;
+use slotwise_dispatch::spec::{Flags, Merge, Run};
+use slotwise_dispatch::table::Registered;
+use slotwise_dispatch::table::is_exec;
+use slotwise_foundation::base::in_flight::Reserved;
+use slotwise_foundation::base::slot::shard_of;
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::message::CoreMessage;
 
-use crate::engine::clients::in_flight::awaits_output;
-use crate::engine::context::Context;
-use crate::engine::core::Core;
-use crate::engine::request::dependent::dependent_ranges;
-use crate::engine::request::parse::{Item, Shape, resolve_command};
-use crate::engine::request::pipeline::Flow;
+use crate::clients::in_flight::awaits_output;
+use crate::context::Context;
+use crate::core::Core;
+use crate::request::dependent::dependent_ranges;
+use crate::request::parse::{Item, Shape, resolve_command};
+use crate::request::pipeline::Flow;
 
 /// A batch may reserve this fraction of the free allowance.
 const BATCH_DIVISOR: usize = 4;

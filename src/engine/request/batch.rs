@@ -2,27 +2,27 @@
 
 use std::sync::Arc;
 
-use crate::base::slot::shard_of;
-use crate::command::client::{Client, Queued, ReplyMode, Step, Watching};
-use crate::command::keys::key_places;
-use crate::command::spec::{Behavior, Run};
-use crate::command::table::Registered;
-use crate::command::trace;
-use crate::mesh::fragment::{ANY_SHARD, SEVERAL_SHARDS, StandIn, Watch};
 use crate::net::{Batch, Connection, Origin, Pool};
-use crate::persistence::aof::journal::{ShardMask, mask_of};
-use crate::resp::request::Args;
-use crate::script::Length;
-use crate::transaction::Owners;
-use crate::transaction::plan::{self, Order};
+use slotwise_dispatch::client::{Client, Queued, ReplyMode, Step, Watching};
+use slotwise_dispatch::keys::key_places;
+use slotwise_dispatch::spec::{Behavior, Run};
+use slotwise_dispatch::table::Registered;
+use slotwise_dispatch::trace;
+use slotwise_foundation::base::slot::shard_of;
+use slotwise_foundation::resp::request::Args;
+use slotwise_script::Length;
+use slotwise_shard::mesh::fragment::{ANY_SHARD, SEVERAL_SHARDS, StandIn, Watch};
+use slotwise_shard::transaction::Owners;
+use slotwise_shard::transaction::plan::{self, Order};
+use slotwise_store::persistence::aof::journal::{ShardMask, mask_of};
 
-use crate::engine::context::Context;
-use crate::engine::core::Core;
-use crate::engine::request::exchange::Exchange;
-use crate::engine::request::parse::Item;
-use crate::engine::request::plan::Plan;
-use crate::engine::request::window::{declared_need, runs_in_fragment};
-use crate::engine::transaction::multi::{forget_watches, note_watched};
+use crate::context::Context;
+use crate::core::Core;
+use crate::request::exchange::Exchange;
+use crate::request::parse::Item;
+use crate::request::plan::Plan;
+use crate::request::window::{declared_need, runs_in_fragment};
+use crate::transaction::multi::{forget_watches, note_watched};
 
 /// Most keys of a request that are prefetched after its first.
 const PREFETCHED_MAX: usize = 3;

@@ -3,18 +3,18 @@
 //! The script's core calls this from within the script: it reads, refuses what a busy server refuses, and sends. No data command
 //! runs meanwhile. The other cores refuse by the same admission check.
 
-use crate::command::table::Registered;
-use crate::mesh::Fragment;
 use crate::net::Connection;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::mesh::Fragment;
 
-use crate::engine::clients::Clients;
-use crate::engine::cluster::slots::redirection_at_exit;
-use crate::engine::context::{Context, Held};
-use crate::engine::core::Core;
-use crate::engine::messages::has_mail;
-use crate::engine::request::pipeline::Flow;
-use crate::engine::transaction::multi::forget_watch;
+use crate::clients::Clients;
+use crate::cluster::slots::redirection_at_exit;
+use crate::context::{Context, Held};
+use crate::core::Core;
+use crate::messages::has_mail;
+use crate::request::pipeline::Flow;
+use crate::transaction::multi::forget_watch;
 
 impl Clients {
     /// Refuses a command that needs the data, while a script runs too long.

@@ -4,11 +4,11 @@
 
 use std::ops::Range;
 
-use crate::command::spec::{Flags, Run};
-use crate::command::table::Registered;
-use crate::command::transactions::is_exec;
+use slotwise_dispatch::spec::{Flags, Run};
+use slotwise_dispatch::table::Registered;
+use slotwise_dispatch::table::is_exec;
 
-use crate::engine::request::parse::Item;
+use crate::request::parse::Item;
 
 /// Divides requests that were parsed together into the shortest ranges that separate no dependent ones.
 pub(super) fn dependent_ranges(items: &[Item]) -> impl Iterator<Item = Range<usize>> {

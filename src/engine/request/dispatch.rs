@@ -2,20 +2,20 @@
 
 use std::cell::OnceCell;
 
-use crate::base::slot::shard_of;
-use crate::command::client::ShardFn;
-use crate::command::spec::{Flags, Run};
-use crate::command::table::Registered;
-use crate::command::transactions;
 use crate::net::Connection;
-use crate::resp::request::Args;
-use crate::structures::table::prefetch_spare;
-use crate::transaction::plan::{Need, Order};
+use slotwise_commands::server::transactions;
+use slotwise_dispatch::client::ShardFn;
+use slotwise_dispatch::spec::{Flags, Run};
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::slot::shard_of;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::structures::table::prefetch_spare;
+use slotwise_shard::transaction::plan::{Need, Order};
 
-use crate::engine::core::Core;
-use crate::engine::request::parse::{Found, Item, resolve_command};
-use crate::engine::request::pipeline::Flow;
-use crate::engine::request::plan::{Plan, needs_home_shard};
+use crate::core::Core;
+use crate::request::parse::{Found, Item, resolve_command};
+use crate::request::pipeline::Flow;
+use crate::request::plan::{Plan, needs_home_shard};
 
 /// The plan of a request, and what the request needs if that plan is sequential.
 type Planned<'a> = (&'a Plan, Option<&'a OnceCell<Need>>);

@@ -8,12 +8,12 @@ use std::collections::{BinaryHeap, VecDeque};
 
 use smallvec::SmallVec;
 
-use crate::base::clock::ticks;
-use crate::mesh::{Commits, Envelope, Fragment, Inbox, Node, Place};
 use crate::net::Pool;
+use slotwise_foundation::base::clock::ticks;
+use slotwise_shard::mesh::{Commits, Envelope, Fragment, Inbox, Node, Place};
 
-use crate::engine::context::Context;
-use crate::engine::request::forward::BORROW_MAX;
+use crate::context::Context;
+use crate::request::forward::BORROW_MAX;
 
 /// The longest time between two exchanges, apart from the input of one connection. An exchange costs a fragment for each other
 /// core, so the time grows with their number. A turn that ends earlier exchanges then.

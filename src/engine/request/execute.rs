@@ -2,25 +2,25 @@
 
 use std::sync::Arc;
 
-use crate::base::clock::ticks;
-use crate::command::client::ShardFn;
-use crate::command::keys::key_places;
-use crate::command::merge::merge;
-use crate::command::spec::{Flags, Merge, Run};
-use crate::command::table::Registered;
-use crate::keyspace::blocked::Wait;
-use crate::resp::ErrorReply;
-use crate::resp::Reply;
-use crate::resp::request::Args;
-use crate::shard::{Shard, ShardGuard, Shards};
+use slotwise_dispatch::client::ShardFn;
+use slotwise_dispatch::keys::key_places;
+use slotwise_dispatch::merge::merge;
+use slotwise_dispatch::spec::{Flags, Merge, Run};
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::clock::ticks;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::Reply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::{Shard, ShardGuard, Shards};
+use slotwise_store::keyspace::blocked::Wait;
 
-use crate::command::charge::charge;
-use crate::engine::context::Context;
-use crate::engine::context::{begin_unit_on, find_shard, shard_refs};
-use crate::engine::core::Core;
-use crate::engine::eviction::Memory;
-use crate::engine::persistence::log::end_unit_on;
-use crate::engine::tiering::demote_keys;
+use crate::context::Context;
+use crate::context::{begin_unit_on, find_shard, shard_refs};
+use crate::core::Core;
+use crate::eviction::Memory;
+use crate::persistence::log::end_unit_on;
+use crate::tiering::demote_keys;
+use slotwise_dispatch::charge::charge;
 
 impl Core {
     /// Runs a handler on a held shard.

@@ -4,24 +4,24 @@ use std::collections::VecDeque;
 
 use smallvec::SmallVec;
 
-use crate::base::clock::ticks;
-use crate::command::client::ReplyMode;
-use crate::command::spec::Flags;
-use crate::mesh::{Fragment, Place};
 use crate::net::{Awaited, Batch, Connection, Summary};
-use crate::resp::{ErrorReply, Lent};
+use slotwise_dispatch::client::ReplyMode;
+use slotwise_dispatch::spec::Flags;
+use slotwise_foundation::base::clock::ticks;
+use slotwise_foundation::resp::{ErrorReply, Lent};
+use slotwise_shard::mesh::{Fragment, Place};
 
-use crate::transaction::plan::Order;
+use slotwise_shard::transaction::plan::Order;
 
-use crate::engine::clients::monitor::CommandLog;
-use crate::engine::context::Context;
-use crate::engine::core::Core;
-use crate::engine::persistence::slow_disk::is_unaffected;
-use crate::engine::request::gate::Paused;
-use crate::engine::request::gate::readmit;
-use crate::engine::request::long_command::end_before_blocking;
-use crate::engine::request::suspend::Continuation;
-use crate::engine::transaction::multi::forget_watch;
+use crate::clients::monitor::CommandLog;
+use crate::context::Context;
+use crate::core::Core;
+use crate::persistence::slow_disk::is_unaffected;
+use crate::request::gate::Paused;
+use crate::request::gate::readmit;
+use crate::request::long_command::end_before_blocking;
+use crate::request::suspend::Continuation;
+use crate::transaction::multi::forget_watch;
 
 impl CommandLog {
     /// Writes the replies of a batch to its connection. `None` if there is no memory for them.

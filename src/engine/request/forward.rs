@@ -4,20 +4,20 @@
 //!
 //! A little work for the shard of a sleeping core is done here instead, by borrowing the shard.
 
-use crate::base::clock::ticks;
-use crate::base::slot::shard_of;
-use crate::command::spec::{Flags, Run};
-use crate::command::table::Registered;
-use crate::mesh::Fragment;
-use crate::mesh::fragment::FragmentRequest;
 use crate::net::Connection;
-use crate::resp::request::Args;
-use crate::shard::Shard;
+use slotwise_dispatch::spec::{Flags, Run};
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::clock::ticks;
+use slotwise_foundation::base::slot::shard_of;
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::Shard;
+use slotwise_shard::mesh::Fragment;
+use slotwise_shard::mesh::fragment::FragmentRequest;
 
-use crate::engine::context::{Context, Held};
-use crate::engine::core::Core;
-use crate::engine::request::exchange::Exchange;
-use crate::engine::request::parse::Found;
+use crate::context::{Context, Held};
+use crate::core::Core;
+use crate::request::exchange::Exchange;
+use crate::request::parse::Found;
 
 /// Most key accesses that run on a borrowed shard at once. Waking a core, sending it fragments and taking them back costs both
 /// cores together as much as about a hundred quick commands; above that, the sleeping core should share the work.

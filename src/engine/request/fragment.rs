@@ -2,36 +2,36 @@
 
 mod replies;
 
-use crate::base::clock::{Moment, ticks, unix_us};
-use crate::base::in_flight::Buffered;
-use crate::base::slot::shard_of;
-use crate::command::client::{Client, Context as Invocation};
-use crate::command::prefetch::{Reads, prefetch_elements};
-use crate::command::spec::{Behavior, Flags, Run};
-use crate::command::table::Registered;
-use crate::command::trace;
-use crate::mesh::Fragment;
-use crate::mesh::fragment::{ExecUnit, FragmentRequest, SEVERAL_SHARDS};
-use crate::mesh::message::Push;
-use crate::mesh::section::Section;
-use crate::resp::request::{Args, KeyHash};
-use crate::resp::{ErrorReply, Lent, Reply};
-use crate::structures::table::prefetch_spare;
-use crate::transaction::Split;
-use crate::transaction::plan::merge;
+use slotwise_dispatch::client::{Client, Context as Invocation};
+use slotwise_dispatch::prefetch::{Reads, prefetch_elements};
+use slotwise_dispatch::spec::{Behavior, Flags, Run};
+use slotwise_dispatch::table::Registered;
+use slotwise_dispatch::trace;
+use slotwise_foundation::base::clock::{Moment, ticks, unix_us};
+use slotwise_foundation::base::in_flight::Buffered;
+use slotwise_foundation::base::slot::shard_of;
+use slotwise_foundation::resp::request::{Args, KeyHash};
+use slotwise_foundation::resp::{ErrorReply, Lent, Reply};
+use slotwise_foundation::structures::table::prefetch_spare;
+use slotwise_shard::mesh::Fragment;
+use slotwise_shard::mesh::fragment::{ExecUnit, FragmentRequest, SEVERAL_SHARDS};
+use slotwise_shard::mesh::message::Push;
+use slotwise_shard::mesh::section::Section;
+use slotwise_shard::transaction::Split;
+use slotwise_shard::transaction::plan::merge;
 
-use crate::engine::clients::blocked::register;
-use crate::engine::clients::monitor::send_to_monitors;
-use crate::engine::cluster::slots::redirection_on_held;
-use crate::engine::context::{Held, begin_unit_on, shard_for, shard_refs};
-use crate::engine::core::Core;
-use crate::engine::persistence::log::{end_unit_on, replicate};
-use crate::engine::request::backpressure::may_be_large;
-use crate::engine::request::long_command::{READS_MAX, locked_key, reserve_reply, take_store};
-use crate::engine::request::parse::LOOKAHEAD;
-use crate::engine::request::query::run_job;
-use crate::engine::transaction::multi::end_watch_on;
-use crate::engine::transaction::script::show_script;
+use crate::clients::blocked::register;
+use crate::clients::monitor::send_to_monitors;
+use crate::cluster::slots::redirection_on_held;
+use crate::context::{Held, begin_unit_on, shard_for, shard_refs};
+use crate::core::Core;
+use crate::persistence::log::{end_unit_on, replicate};
+use crate::request::backpressure::may_be_large;
+use crate::request::long_command::{READS_MAX, locked_key, reserve_reply, take_store};
+use crate::request::parse::LOOKAHEAD;
+use crate::request::query::run_job;
+use crate::transaction::multi::end_watch_on;
+use crate::transaction::script::show_script;
 
 /// Once an EXEC has replies of this size, further strings are copied instead of lent. The EXEC may overwrite each string that it has
 /// read, and only copies count toward the limit that keeps its replies from exhausting the memory.

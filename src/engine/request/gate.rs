@@ -4,32 +4,32 @@
 //! within a batch returns to its home core, where [`Core::readmit`] asks the same function, [`check`]. So a pause or a slot handoff
 //! has to await only the requests that are running, and never those that are suspended.
 
-use crate::acl;
-use crate::command::admit;
-use crate::command::client::{Client, Multi};
-use crate::command::permit::Refusal;
-use crate::command::scripting::Lookup;
-use crate::command::spec::Flags;
-use crate::command::table::Registered;
-use crate::mesh::Fragment;
-use crate::mesh::fragment::FragmentRequest;
 use crate::net::{Batch, Connection};
-use crate::resp::ErrorReply;
-use crate::resp::request::{Args, Span};
-use crate::sentinel::HELLO_CHANNEL;
+use slotwise_dispatch::admit;
+use slotwise_dispatch::client::{Client, Multi};
+use slotwise_dispatch::permit::Refusal;
+use slotwise_dispatch::script_lookup::Lookup;
+use slotwise_dispatch::spec::Flags;
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::{Args, Span};
+use slotwise_sentinel::HELLO_CHANNEL;
+use slotwise_shard::acl;
+use slotwise_shard::mesh::Fragment;
+use slotwise_shard::mesh::fragment::FragmentRequest;
 
-use crate::engine::clients::permissions::{check_again, note_refusal};
-use crate::engine::cluster::slots::{Routing, route_by_slot};
-use crate::engine::cluster::transfer::holds_back;
-use crate::engine::context::Context;
-use crate::engine::persistence::load::check_loading;
-use crate::engine::persistence::snapshot::waits_for_snapshot;
-use crate::engine::replication::member::Access;
-use crate::engine::replication::role::is_being_promoted;
-use crate::engine::request::admit::queue;
-use crate::engine::request::batch::stand_in;
-use crate::engine::request::busy::busy_error;
-use crate::engine::request::pause::{is_paused, may_write};
+use crate::clients::permissions::{check_again, note_refusal};
+use crate::cluster::slots::{Routing, route_by_slot};
+use crate::cluster::transfer::holds_back;
+use crate::context::Context;
+use crate::persistence::load::check_loading;
+use crate::persistence::snapshot::waits_for_snapshot;
+use crate::replication::member::Access;
+use crate::replication::role::is_being_promoted;
+use crate::request::admit::queue;
+use crate::request::batch::stand_in;
+use crate::request::busy::busy_error;
+use crate::request::pause::{is_paused, may_write};
 
 /// Why a request may not take effect now.
 pub(super) enum Obstacle {

@@ -7,19 +7,19 @@
 //! **Bounds.** One question holds at most as many requests as a connection may run in a turn (`COMMANDS_MAX`), all of which
 //! are in its input, which is bounded too.
 
-use crate::command::admit;
-use crate::command::client::{Context as Invocation, Step};
-use crate::command::spec::{Behavior, Flags, Run};
-use crate::mesh::control_message::ControlAsk;
-use crate::mesh::message::Ask;
 use crate::net::Connection;
-use crate::resp::Reply;
-use crate::resp::request::{Args, Span};
+use slotwise_dispatch::admit;
+use slotwise_dispatch::client::{Context as Invocation, Step};
+use slotwise_dispatch::spec::{Behavior, Flags, Run};
+use slotwise_foundation::resp::Reply;
+use slotwise_foundation::resp::request::{Args, Span};
+use slotwise_shard::mesh::control_message::ControlAsk;
+use slotwise_shard::mesh::message::Ask;
 
-use crate::engine::context::Context;
-use crate::engine::core::Core;
-use crate::engine::questions::Asked;
-use crate::engine::request::parse::{Item, LOOKAHEAD, Reading, Stop};
+use crate::context::Context;
+use crate::core::Core;
+use crate::questions::Asked;
+use crate::request::parse::{Item, LOOKAHEAD, Reading, Stop};
 
 /// Most answers that the CLIENT LISTs of a group wait for, unless they were parsed together.
 const ANSWERS_MAX: usize = 4096;

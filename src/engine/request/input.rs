@@ -1,14 +1,14 @@
 //! A connection's input: runs received bytes in place, keeps those that have to wait, and limits them.
 
-use crate::base::seldom::Seldom;
 use crate::net::{Connection, LongStreak};
+use slotwise_foundation::base::seldom::Seldom;
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::connections::stop_reading;
-use crate::engine::context::Context;
-use crate::engine::core::Core;
-use crate::engine::request::long_input::{keep_unfinished, resume_reading, update_long_streak};
-use crate::engine::request::pipeline::Flow;
+use crate::clients::Clients;
+use crate::clients::connections::stop_reading;
+use crate::context::Context;
+use crate::core::Core;
+use crate::request::long_input::{keep_unfinished, resume_reading, update_long_streak};
+use crate::request::pipeline::Flow;
 
 /// Unexecuted bytes of a connection above which it is not read any further: the kernel's buffers then hold the client back. An
 /// unfinished request is not counted: its limit is `client-query-buffer-limit`.

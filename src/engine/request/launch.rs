@@ -1,14 +1,14 @@
 //! Sends a group of batches (`net/group.rs`) along the forward, split or exclusive path.
 
-use crate::mesh::Fragment;
 use crate::net::{Awaited, Connection, Group};
-use crate::observe::{ExclusiveCause, Path};
-use crate::transaction::{Transaction, plan};
+use slotwise_shard::mesh::Fragment;
+use slotwise_shard::observe::{ExclusiveCause, Path};
+use slotwise_shard::transaction::{Transaction, plan};
 
-use crate::engine::context::Context;
-use crate::engine::core::Core;
-use crate::engine::request::exchange::Exchange;
-use crate::engine::transaction::pending::Transactions;
+use crate::context::Context;
+use crate::core::Core;
+use crate::request::exchange::Exchange;
+use crate::transaction::pending::Transactions;
 
 impl Exchange {
     /// Launches the open group, if there is one.

@@ -2,18 +2,18 @@
 
 use std::io;
 
-use crate::base::clock::ticks;
-use crate::base::in_flight::Reserved;
-use crate::base::sys;
-use crate::mesh::Place;
 use crate::net::{Connection, LongStreak};
-use crate::ring::Completion;
+use slotwise_foundation::base::clock::ticks;
+use slotwise_foundation::base::in_flight::Reserved;
+use slotwise_foundation::base::sys;
+use slotwise_io::ring::Completion;
+use slotwise_shard::mesh::Place;
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::connections::stop_reading;
-use crate::engine::clients::in_flight::{has_enough_input, needs_grant_to_read};
-use crate::engine::context::Context;
-use crate::engine::request::input::is_held_back;
+use crate::clients::Clients;
+use crate::clients::connections::stop_reading;
+use crate::clients::in_flight::{has_enough_input, needs_grant_to_read};
+use crate::context::Context;
+use crate::request::input::is_held_back;
 
 /// The least receive window of a client that keeps sending long requests.
 ///

@@ -2,28 +2,28 @@
 //!
 //! Several requests are parsed at a time, so that their cache misses overlap and the planner can choose one path for all (`plan.rs`).
 
-use crate::base::bytes::equal;
-use crate::base::seldom::Seldom;
-use crate::base::slot::{Slot, shard_of};
-use crate::command::admit;
-use crate::command::prefetch::{Reads, prefetch_elements};
-use crate::command::spec::{Behavior, Run};
-use crate::command::table::Registered;
-use crate::keyspace::{Hint, Keyspace};
 use crate::net::Connection;
-use crate::resp::ErrorReply;
-use crate::resp::parser::{self, Limits, Parsed};
-use crate::resp::request::{Args, Key, KeyHash, Span};
-use crate::ring::Completion;
-use crate::shard::{Shard, ShardGuard};
-use crate::structures::entry::Text;
-use crate::structures::table::prefetch;
+use slotwise_dispatch::admit;
+use slotwise_dispatch::prefetch::{Reads, prefetch_elements};
+use slotwise_dispatch::spec::{Behavior, Run};
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::bytes::equal;
+use slotwise_foundation::base::seldom::Seldom;
+use slotwise_foundation::base::slot::{Slot, shard_of};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::parser::{self, Limits, Parsed};
+use slotwise_foundation::resp::request::{Args, Key, KeyHash, Span};
+use slotwise_foundation::structures::entry::Text;
+use slotwise_foundation::structures::table::prefetch;
+use slotwise_io::ring::Completion;
+use slotwise_shard::{Shard, ShardGuard};
+use slotwise_store::keyspace::{Hint, Keyspace};
 
-use crate::engine::cluster::restore::HEAVY;
-use crate::engine::context::Context;
-use crate::engine::request::pipeline::Requests;
-use crate::engine::request::removals::Removals;
-use crate::engine::request::stream::TRANSACTION_REQUESTS_MAX;
+use crate::cluster::restore::HEAVY;
+use crate::context::Context;
+use crate::request::pipeline::Requests;
+use crate::request::removals::Removals;
+use crate::request::stream::TRANSACTION_REQUESTS_MAX;
 
 /// Requests that are parsed together.
 pub(crate) const LOOKAHEAD: usize = 32;

@@ -7,22 +7,22 @@
 
 use std::sync::Arc;
 
-use crate::command::client::Client;
-use crate::command::scripting::Lookup;
-use crate::command::spec::{Behavior, Flags};
-use crate::command::table::Registered;
-use crate::mesh::Place;
-use crate::mesh::message::CoreAnswer;
 use crate::net::{Awaited, Connection};
-use crate::resp::request::Args;
-use crate::transaction::Transaction;
+use slotwise_dispatch::client::Client;
+use slotwise_dispatch::script_lookup::Lookup;
+use slotwise_dispatch::spec::{Behavior, Flags};
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::message::CoreAnswer;
+use slotwise_shard::transaction::Transaction;
 
-use crate::engine::background::tick_at_end_of_pause;
-use crate::engine::clients::Clients;
-use crate::engine::context::Context;
-use crate::engine::core::Core;
-use crate::engine::messages::Asker;
-use crate::engine::request::suspend::Continuation;
+use crate::background::tick_at_end_of_pause;
+use crate::clients::Clients;
+use crate::context::Context;
+use crate::core::Core;
+use crate::messages::Asker;
+use crate::request::suspend::Continuation;
 
 /// CLIENT PAUSE, or the pause of a failover or shutdown, as one core applies it.
 #[derive(Clone, Copy, Debug, Default)]

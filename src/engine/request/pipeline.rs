@@ -14,22 +14,22 @@
 
 use std::cell::OnceCell;
 
-use crate::command::spec::{Flags, Run};
-use crate::command::table::Registered;
 use crate::net::{Awaited, Connection, LongInput};
-use crate::observe::{ExclusiveCause, Path};
-use crate::resp::request::{Args, Caller, Span};
-use crate::resp::{ErrorReply, parser};
-use crate::structures::entry::Text;
-use crate::transaction::plan::{Need, Order};
+use slotwise_dispatch::spec::{Flags, Run};
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::resp::request::{Args, Caller, Span};
+use slotwise_foundation::resp::{ErrorReply, parser};
+use slotwise_foundation::structures::entry::Text;
+use slotwise_shard::observe::{ExclusiveCause, Path};
+use slotwise_shard::transaction::plan::{Need, Order};
 
-use crate::engine::clients::Clients;
-use crate::engine::context::Context;
-use crate::engine::core::Core;
-use crate::engine::request::backpressure::{hold, hold_inline, reserve_replies};
-use crate::engine::request::dependent::range_at;
-use crate::engine::request::parse::{Item, Reading, Stop};
-use crate::engine::request::plan::Plan;
+use crate::clients::Clients;
+use crate::context::Context;
+use crate::core::Core;
+use crate::request::backpressure::{hold, hold_inline, reserve_replies};
+use crate::request::dependent::range_at;
+use crate::request::parse::{Item, Reading, Stop};
+use crate::request::plan::Plan;
 
 /// The most requests of a batch after one that may block. If it does, planning them was wasted.
 const REWIND_MAX: u32 = 128;

@@ -4,23 +4,23 @@
 
 use std::cell::OnceCell;
 
-use crate::base::slot::shard_of;
-use crate::command::client::Client;
-use crate::command::scripting::Lookup;
-use crate::command::spec::{Flags, Run};
-use crate::command::table::Registered;
-use crate::command::transactions::is_exec;
 use crate::net::Connection;
-use crate::resp::request::Args;
-use crate::script::{Known, Length};
-use crate::transaction::plan::{self, Need, Order};
+use slotwise_dispatch::client::Client;
+use slotwise_dispatch::script_lookup::Lookup;
+use slotwise_dispatch::spec::{Flags, Run};
+use slotwise_dispatch::table::Registered;
+use slotwise_dispatch::table::is_exec;
+use slotwise_foundation::base::slot::shard_of;
+use slotwise_foundation::resp::request::Args;
+use slotwise_script::{Known, Length};
+use slotwise_shard::transaction::plan::{self, Need, Order};
 
-use crate::engine::context::Context;
-use crate::engine::core::Core;
-use crate::engine::request::admit::admits_all;
-use crate::engine::request::parse::{Item, distinct};
-use crate::engine::request::pipeline::Flow;
-use crate::engine::request::window::{Window, need_of, observed_flags};
+use crate::context::Context;
+use crate::core::Core;
+use crate::request::admit::admits_all;
+use crate::request::parse::{Item, distinct};
+use crate::request::pipeline::Flow;
+use crate::request::window::{Window, need_of, observed_flags};
 
 /// Copying a request of this length into a fragment costs more than borrowing a parked shard for it alone.
 const BORROWING_BYTES_MIN: u32 = 8 * 1024;

@@ -9,27 +9,27 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use hashbrown::HashMap;
 
-use crate::base::clock::ticks;
-use crate::base::in_flight::Reserved;
-use crate::base::number::parse_i64;
-use crate::command::admit;
-use crate::command::spec::{Behavior, Flags, Run};
-use crate::command::table::Registered;
-use crate::command::transactions::is_exec;
-use crate::mesh::Place;
-use crate::mesh::message::CoreMessage;
-use crate::mesh::preload::{Requester, ValueRead, WantedKey};
 use crate::net::{Awaited, Connection};
-use crate::resp::request::{Args, Key};
-use crate::ring::Completion;
-use crate::shard::Shard;
-use crate::tier::{Disk, FileRead, Stat, Tier};
+use slotwise_dispatch::admit;
+use slotwise_dispatch::spec::{Behavior, Flags, Run};
+use slotwise_dispatch::table::Registered;
+use slotwise_dispatch::table::is_exec;
+use slotwise_foundation::base::clock::ticks;
+use slotwise_foundation::base::in_flight::Reserved;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_io::ring::Completion;
+use slotwise_shard::Shard;
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::mesh::preload::{Requester, ValueRead, WantedKey};
+use slotwise_store::tier::{Disk, FileRead, Stat, Tier};
 
-use crate::engine::clients::Clients;
-use crate::engine::context::Context;
-use crate::engine::request::backpressure::hold_unsized;
-use crate::engine::request::parse::Item;
-use crate::engine::request::pipeline::Flow;
+use crate::clients::Clients;
+use crate::context::Context;
+use crate::request::backpressure::hold_unsized;
+use crate::request::parse::Item;
+use crate::request::pipeline::Flow;
 
 /// The most bytes that a core reads at a time, where each read counts as at least the second size.
 const IN_FLIGHT_BYTES: usize = 2 << 20;

@@ -9,25 +9,25 @@
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::clock::ticks;
-use crate::base::in_flight::{Buffered, allocated};
-use crate::command::client::{Client, ReplyMode};
-use crate::command::query::{BeginFn, CursorAccount, Job, Query, Reader, Slice};
-use crate::command::search::{guarded, memory_limit};
-use crate::command::spec::{Flags, Run};
-use crate::command::table::Registered;
-use crate::mesh::large_queries::Ticket;
-use crate::mesh::message::CoreMessage;
-use crate::mesh::{Fragment, Place};
 use crate::net::{Awaited, Batch, Connection, RunningQuery};
-use crate::resp::request::{Args, OwnedArgs};
-use crate::resp::{ErrorReply, Lent};
-use crate::shard::Shard;
+use slotwise_dispatch::client::{Client, ReplyMode};
+use slotwise_dispatch::query::{BeginFn, CursorAccount, Job, Query, Reader, Slice};
+use slotwise_dispatch::spec::{Flags, Run};
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::clock::ticks;
+use slotwise_foundation::base::in_flight::{Buffered, allocated};
+use slotwise_foundation::resp::request::{Args, OwnedArgs};
+use slotwise_foundation::resp::{ErrorReply, Lent};
+use slotwise_search_commands::{guarded, memory_limit};
+use slotwise_shard::Shard;
+use slotwise_shard::mesh::large_queries::Ticket;
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::mesh::{Fragment, Place};
 
-use crate::engine::clients::monitor::feed_monitors;
-use crate::engine::context::{Context, Held, shard_refs};
-use crate::engine::core::Core;
-use crate::engine::request::suspend::Continuation;
+use crate::clients::monitor::feed_monitors;
+use crate::context::{Context, Held, shard_refs};
+use crate::core::Core;
+use crate::request::suspend::Continuation;
 
 /// A job returns home after this many slices, where it ends if its client has gone or another job has failed.
 const SLICES_PER_ROUND: u32 = 64;

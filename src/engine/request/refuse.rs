@@ -1,20 +1,20 @@
 //! Answers requests that do not run: unknown commands, closed gates, an EXEC that ends without running its commands.
 
-use crate::acl;
-use crate::base::seldom::Seldom;
-use crate::command::permit::Refusal;
-use crate::command::table::Registered;
-use crate::command::transactions;
 use crate::net::Connection;
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
+use slotwise_commands::server::transactions;
+use slotwise_dispatch::permit::Refusal;
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::seldom::Seldom;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::acl;
 
-use crate::engine::clients::Clients;
-use crate::engine::clients::permissions::note_refusal;
-use crate::engine::context::Context;
-use crate::engine::replication::member::dismiss_writer;
-use crate::engine::request::pipeline::Flow;
-use crate::engine::transaction::multi::forget_watches;
+use crate::clients::Clients;
+use crate::clients::permissions::note_refusal;
+use crate::context::Context;
+use crate::replication::member::dismiss_writer;
+use crate::request::pipeline::Flow;
+use crate::transaction::multi::forget_watches;
 
 /// Limits the log lines that clients can cause without a password.
 static CROSS_PROTOCOL: Seldom = Seldom::new();

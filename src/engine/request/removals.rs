@@ -3,19 +3,19 @@
 //! The fragments of a split batch run in any order and cannot wait. Near `maxmemory`, such a write could therefore evict keys or be
 //! refused before the removal has run. The planner makes it sequential instead.
 
-use crate::base::number::parse_u64;
-use crate::command::scripting::Lookup;
-use crate::command::spec::{Flags, Run};
-use crate::command::table::Registered;
-use crate::command::transactions::is_exec;
 use crate::net::Connection;
-use crate::resp::request::Args;
-use crate::transaction::plan::{Order, Owners, merge};
+use slotwise_dispatch::script_lookup::Lookup;
+use slotwise_dispatch::spec::{Flags, Run};
+use slotwise_dispatch::table::Registered;
+use slotwise_dispatch::table::is_exec;
+use slotwise_foundation::base::number::parse_u64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::transaction::plan::{Order, Owners, merge};
 
-use crate::engine::context::Context;
-use crate::engine::core::Core;
-use crate::engine::request::parse::{Item, distinct};
-use crate::engine::request::window::declared_need;
+use crate::context::Context;
+use crate::core::Core;
+use crate::request::parse::{Item, distinct};
+use crate::request::window::declared_need;
 
 /// The estimated memory for storing an argument, besides its bytes.
 const ARGUMENT_OVERHEAD: u64 = 32;

@@ -1,10 +1,10 @@
 //! Limits the replies of a whole transaction or pipeline to what the process can hold.
 
-use crate::base::budget::process_bytes_max;
-use crate::command::spec::Flags;
-use crate::command::table::Registered;
+use slotwise_dispatch::spec::Flags;
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::budget::process_bytes_max;
 
-use crate::engine::context::Context;
+use crate::context::Context;
 
 /// Under `ulimit -v`, fewer bytes are never refused.
 const ADDRESS_BYTES_MIN: usize = 16 << 20;

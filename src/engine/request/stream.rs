@@ -5,18 +5,18 @@
 
 use std::cell::OnceCell;
 
-use crate::base::clock::ticks;
-use crate::command::spec::{Behavior, Flags, Run};
-use crate::command::transactions::is_exec;
 use crate::net::Connection;
-use crate::resp::request::{Args, Span};
-use crate::transaction::plan::Order;
+use slotwise_dispatch::spec::{Behavior, Flags, Run};
+use slotwise_dispatch::table::is_exec;
+use slotwise_foundation::base::clock::ticks;
+use slotwise_foundation::resp::request::{Args, Span};
+use slotwise_shard::transaction::plan::Order;
 
-use crate::engine::core::{COMMANDS_MAX, Core};
-use crate::engine::request::parse::{Item, LOOKAHEAD, Stop, resolve_command};
-use crate::engine::request::pipeline::{Cursor, Flow};
-use crate::engine::request::plan::{Conditions, Plan};
-use crate::engine::request::window::{Window, observed_flags};
+use crate::core::{COMMANDS_MAX, Core};
+use crate::request::parse::{Item, LOOKAHEAD, Stop, resolve_command};
+use crate::request::pipeline::{Cursor, Flow};
+use crate::request::plan::{Conditions, Plan};
+use crate::request::window::{Window, observed_flags};
 
 /// A transaction with more requests is queued, which is incremental.
 pub(super) const TRANSACTION_REQUESTS_MAX: usize = 8192;

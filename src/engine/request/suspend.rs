@@ -5,19 +5,19 @@
 
 use std::collections::HashMap;
 
-use crate::mesh::Place;
-use crate::mesh::control_message::ControlAsk;
-use crate::mesh::message::{CoreAnswer, CoreMessage};
 use crate::net::{Awaited, Connection, RunningQuery};
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::control_message::ControlAsk;
+use slotwise_shard::mesh::message::{CoreAnswer, CoreMessage};
 
-use crate::engine::clients::Clients;
-use crate::engine::context::Context;
-use crate::engine::core::Core;
-use crate::engine::persistence::reload::Reloading;
-use crate::engine::questions::Asked;
-use crate::engine::request::pipeline::Flow;
-use crate::engine::transaction::multi::Exec;
-use crate::engine::transaction::pending::ShardsTask;
+use crate::clients::Clients;
+use crate::context::Context;
+use crate::core::Core;
+use crate::persistence::reload::Reloading;
+use crate::questions::Asked;
+use crate::request::pipeline::Flow;
+use crate::transaction::multi::Exec;
+use crate::transaction::pending::ShardsTask;
 
 /// What a request that has begun waits for, with the state from which it continues.
 pub(crate) enum Continuation {

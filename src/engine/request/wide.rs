@@ -2,21 +2,21 @@
 //!
 //! If it needs only the home shard, the command runs now. Otherwise it becomes a batch, or an exclusive task if it needs all shards.
 
-use crate::command::client::ReplyMode;
-use crate::command::distributed::{forward_change, is_shared_change};
-use crate::command::search::is_guarded;
-use crate::command::spec::Run;
-use crate::command::table::Registered;
 use crate::net::Connection;
-use crate::resp::request::{Args, OwnedArgs};
+use slotwise_dispatch::client::ReplyMode;
+use slotwise_dispatch::spec::Run;
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::resp::request::{Args, OwnedArgs};
+use slotwise_search_commands::distributed::{forward_change, is_shared_change};
+use slotwise_search_commands::is_guarded;
 
-use crate::engine::clients::blocked::register;
-use crate::engine::clients::monitor::feed_monitors;
-use crate::engine::core::Core;
-use crate::engine::request::plan::Plan;
-use crate::engine::request::window::{need_of, prefers_home};
-use crate::engine::transaction::pending::ShardsTask;
-use crate::engine::transaction::schedule::is_shown_when_run;
+use crate::clients::blocked::register;
+use crate::clients::monitor::feed_monitors;
+use crate::core::Core;
+use crate::request::plan::Plan;
+use crate::request::window::{need_of, prefers_home};
+use crate::transaction::pending::ShardsTask;
+use crate::transaction::schedule::is_shown_when_run;
 
 impl Core {
     /// Runs a command that is not for a single key. No other command of this connection is running.

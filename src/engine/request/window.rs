@@ -5,22 +5,22 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use smallvec::SmallVec;
 
-use crate::base::slot::key_slot;
-use crate::command::client::Client;
-use crate::command::keys::key_places;
-use crate::command::scripting::Lookup;
-use crate::command::spec::{Behavior, Flags, Run, Scope};
-use crate::command::table::Registered;
-use crate::command::transactions::is_exec;
-use crate::resp::request::Args;
-use crate::script::{Known, Length};
-use crate::transaction::plan::{Need, Order, Slots, merge};
+use slotwise_dispatch::client::Client;
+use slotwise_dispatch::keys::key_places;
+use slotwise_dispatch::script_lookup::Lookup;
+use slotwise_dispatch::spec::{Behavior, Flags, Run, Scope};
+use slotwise_dispatch::table::Registered;
+use slotwise_dispatch::table::is_exec;
+use slotwise_foundation::base::slot::key_slot;
+use slotwise_foundation::resp::request::Args;
+use slotwise_script::{Known, Length};
+use slotwise_shard::transaction::plan::{Need, Order, Slots, merge};
 
-use crate::engine::clients::permissions::may_still_run;
-use crate::engine::context::Context;
-use crate::engine::core::Core;
-use crate::engine::request::parse::{Item, LOOKAHEAD};
-use crate::engine::request::plan::{Conditions, ScriptSummary, may_batch};
+use crate::clients::permissions::may_still_run;
+use crate::context::Context;
+use crate::core::Core;
+use crate::request::parse::{Item, LOOKAHEAD};
+use crate::request::plan::{Conditions, ScriptSummary, may_batch};
 
 /// Most watched keys of a client whose WATCH joins a batch. Its home core has to look for duplicates among them.
 const WATCHED_MAX: usize = 64;

@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::os::fd::RawFd;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::number::parse_i64;
-use crate::base::random::Random;
-use crate::base::sim_sockets::Socket;
-use crate::mesh::message::{Accepted, CoreMessage};
-use crate::resp::request::write_parts;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::sim_sockets::Socket;
+use slotwise_foundation::resp::request::write_parts;
+use slotwise_shard::mesh::message::{Accepted, CoreMessage};
 
 use super::history::History;
 use super::server::Server;

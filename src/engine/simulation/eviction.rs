@@ -6,18 +6,18 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use crate::acl::Users;
-use crate::command::table;
-use crate::config::{Config, MaxmemoryPolicy};
-use crate::engine::clients::Clients;
-use crate::engine::context::Context;
-use crate::engine::eviction::Memory;
-use crate::mesh::Links;
-use crate::observe::Observatory;
-use crate::resp::request::{Caller, Key};
-use crate::ring::{Backend, Ring};
-use crate::shard::Shard;
-use crate::structures::entry::NewValue;
+use crate::clients::Clients;
+use crate::context::Context;
+use crate::eviction::Memory;
+use slotwise_dispatch::table;
+use slotwise_foundation::config::{Config, MaxmemoryPolicy};
+use slotwise_foundation::resp::request::{Caller, Key};
+use slotwise_foundation::structures::entry::NewValue;
+use slotwise_io::ring::{Backend, Ring};
+use slotwise_shard::Shard;
+use slotwise_shard::acl::Users;
+use slotwise_shard::mesh::Links;
+use slotwise_shard::observe::Observatory;
 
 thread_local! {
     /// `mem_stored` at this core's last reading.

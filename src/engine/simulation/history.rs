@@ -7,9 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::number::parse_i64;
-use crate::config::{AppendFsync, Config};
-use crate::shard::job::IS_FORCED;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::config::{AppendFsync, Config};
+use slotwise_shard::job::IS_FORCED;
 
 use super::Verdict;
 use super::client::{Client, Record, Value};

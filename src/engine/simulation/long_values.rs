@@ -3,9 +3,9 @@
 //! Each sequence has keys of its own, so every reply is known in advance. The writes follow the reads in the same pipeline, and the
 //! simulated sockets are small. So a key usually changes while a reply that is sent from its memory is still waiting.
 
-use crate::base::random::Random;
 use crate::net::{LONG_MIN, LongStreak};
-use crate::resp::LENT_MIN;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::resp::LENT_MIN;
 
 use super::workload::{Meaning, Op, Workload};
 use super::{check_seeds, one_in, pick, simulate_workload};
@@ -112,7 +112,7 @@ impl Workload {
 #[cfg_attr(miri, ignore = "calls Lua")]
 fn a_write_never_changes_an_unsent_reply() {
     check_seeds(40, |seed| {
-        let configure = |config: &mut crate::config::Config| {
+        let configure = |config: &mut slotwise_foundation::config::Config| {
             // A refused write would make the expected replies wrong.
             config.maxmemory = 0;
             config.busy_reply_threshold_ms = 5000;

@@ -1,8 +1,8 @@
 //! Counts the cross-core work per request in the simulator, for core counts that the test machine does not have.
 
-use crate::base::random::Random;
-use crate::base::sim_scheduler::World;
-use crate::config::Config;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::sim_scheduler::World;
+use slotwise_foundation::config::Config;
 
 use super::Simulation;
 use super::workload::Op;

@@ -1,8 +1,8 @@
 //! Checks that a small request ends within a bounded number of steps, whatever other clients fail to read or to send.
 
-use crate::base::random::Random;
-use crate::base::sim_scheduler::World;
-use crate::config::Config;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::sim_scheduler::World;
+use slotwise_foundation::config::Config;
 
 use super::client::{Client, Value};
 use super::workload::Op;

@@ -3,10 +3,10 @@
 //!
 //! All cores share one simulated clock, as if they ran on one CPU. With `--nocapture` the tests print what they have measured.
 
-use crate::base::random::Random;
-use crate::base::sim_scheduler::World;
-use crate::base::slot::{key_slot, shard_of};
-use crate::config::{Config, MaxmemoryPolicy};
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::sim_scheduler::World;
+use slotwise_foundation::base::slot::{key_slot, shard_of};
+use slotwise_foundation::config::{Config, MaxmemoryPolicy};
 
 use super::client::{Client, Value};
 use super::workload::Op;
@@ -191,7 +191,7 @@ impl Scenario {
                 .filter(|_| self.load.is_none())
                 .unwrap_or(state.now_ns);
             drop(state);
-            crate::base::sim_scheduler::give_way(0);
+            slotwise_foundation::base::sim_scheduler::give_way(0);
         }
         Ok(())
     }

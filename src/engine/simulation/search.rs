@@ -1,8 +1,8 @@
 //! Search under the simulated scheduler. Clients must find their own writes, and each core compares its indexes with a rebuild when it
 //! stops. In some runs the clock is fast enough for most queries to yield.
 
-use crate::base::random::Random;
-use crate::base::sim_scheduler::World;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::sim_scheduler::World;
 
 use super::client::Value;
 use super::workload::Op;

@@ -4,28 +4,29 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::acl::Users;
-use crate::base::allocator::Allocation;
-use crate::base::random::Random;
-use crate::base::sim_scheduler::{self, World};
-use crate::shard::job::IS_FORCED;
+use slotwise_foundation::base::allocator::Allocation;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::sim_scheduler::{self, World};
+use slotwise_shard::acl::Users;
+use slotwise_shard::job::IS_FORCED;
 
-use crate::command::table;
-use crate::config::{AppendFsync, Config};
-use crate::mesh::flow::{FlowEnd, Item, flows};
-use crate::mesh::message::{CoreMessage, SyncWaiter};
-use crate::mesh::{Links, Place};
-use crate::observe::Observatory;
-use crate::persistence::aof::journal::{Committer, Sizes};
-use crate::persistence::aof::log::Log;
-use crate::persistence::loading::Load;
+use slotwise_dispatch::table;
+use slotwise_foundation::config::{AppendFsync, Config};
+use slotwise_shard::mesh::flow::{FlowEnd, Item, flows};
+use slotwise_shard::mesh::message::{CoreMessage, SyncWaiter};
+use slotwise_shard::mesh::{Links, Place};
+use slotwise_shard::observe::Observatory;
+use slotwise_store::persistence::aof::journal::{Committer, Sizes};
+use slotwise_store::persistence::aof::log::Log;
+use slotwise_store::persistence::loading::Load;
 
-use crate::pubsub::Tracking;
-use crate::replication::{Backlog, Merge};
-use crate::ring::Ring;
-use crate::shard::Shard;
+use slotwise_io::ring::Ring;
+use slotwise_shard::Shard;
+use slotwise_shard::pubsub::Tracking;
+use slotwise_shard::replication::{Backlog, Merge};
 
-use crate::engine::{Core, CoreParts, SharedLinks};
+use crate::{Core, CoreParts};
+use slotwise_shard::transaction::SharedLinks;
 
 use super::disk::{Disk, commands};
 use super::history::History;
@@ -58,10 +59,10 @@ impl Server {
         );
         let world = World::begin(seed, shards, quantum);
         let disk = Disk::new(world.clone(), Config::clone(&config));
-        let now = crate::base::clock::unix_ms();
+        let now = slotwise_foundation::base::clock::unix_ms();
         let observatory = Arc::new(Observatory::new(shards, count, 16, now, String::new()));
         observatory.snapshots.loading.begin_startup();
-        if let Some(file) = crate::tier::Disk::configured(&config, shards).unwrap() {
+        if let Some(file) = slotwise_store::tier::Disk::configured(&config, shards).unwrap() {
             _ = observatory.snapshots.tiers.disk.set(file);
         }
         let (links, users) = (Arc::new(Links::new(shards)), Arc::new(users));
@@ -289,7 +290,7 @@ impl Server {
 
     /// Checks that nothing is left of the clients, which have all disconnected, and that memory is within its limit.
     pub fn check_released(&self) -> Verdict {
-        let sum = |of: fn(&crate::observe::CoreCounters) -> u64| self.observatory.sum(of);
+        let sum = |of: fn(&slotwise_shard::observe::CoreCounters) -> u64| self.observatory.sum(of);
         let waiters = &self.links.waiters;
         let sockets = self.world.state().sockets.open() as u64;
         let left = [

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::base::random::Random;
-use crate::config::Config;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::config::Config;
 
 use super::history::Command;
 use super::{one_in, pick};

@@ -3,24 +3,24 @@
 
 use std::sync::Arc;
 
-use crate::command::spec::Flags;
-use crate::mesh::message::{CoreMessage, LateWatch};
-use crate::mesh::sync::lock;
-use crate::mesh::{Fragment, Place};
 use crate::net::{Awaited, Connection};
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
-use crate::shard::Shard;
-use crate::transaction::{Outcome, Transaction, Work};
+use slotwise_dispatch::spec::Flags;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::Shard;
+use slotwise_shard::mesh::message::{CoreMessage, LateWatch};
+use slotwise_shard::mesh::sync::lock;
+use slotwise_shard::mesh::{Fragment, Place};
+use slotwise_shard::transaction::{Outcome, Transaction, Work};
 
-use crate::engine::clients::Clients;
-use crate::engine::context::{Context, Held};
-use crate::engine::core::Core;
-use crate::engine::request::busy::{busy_error, refuse_fragment};
-use crate::engine::request::suspend::Continuation;
-use crate::engine::transaction::multi::note_watched;
-use crate::engine::transaction::pending::ShardsTask;
-use crate::engine::transaction::split::note_logged;
+use crate::clients::Clients;
+use crate::context::{Context, Held};
+use crate::core::Core;
+use crate::request::busy::{busy_error, refuse_fragment};
+use crate::request::suspend::Continuation;
+use crate::transaction::multi::note_watched;
+use crate::transaction::pending::ShardsTask;
+use crate::transaction::split::note_logged;
 
 /// A [`LateWatch`] counts as broken after this time. Its shard is then lent to a task that waits for the script too.
 const LATE_WATCH_MS: i64 = 1000;

@@ -9,13 +9,13 @@
 
 use std::sync::Arc;
 
-use crate::base::clock::ticks;
-use crate::shard::{Holder, ShardGuard};
-use crate::transaction::plan::merge;
-use crate::transaction::{Owners, Transaction, Work};
+use slotwise_foundation::base::clock::ticks;
+use slotwise_shard::transaction::plan::merge;
+use slotwise_shard::transaction::{Owners, Transaction, Work};
+use slotwise_shard::{Holder, ShardGuard};
 
-use crate::engine::context::{Context, Held};
-use crate::engine::core::Core;
+use crate::context::{Context, Held};
+use crate::core::Core;
 
 /// No further batch begins when the shards have been held for this long: a few times what it takes to gather them.
 const HOLD_NS: u64 = 1_000_000;

@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use crate::command::client::{PlanFn, Reload};
-use crate::command::table::Registered;
-use crate::mesh::Fragment;
-use crate::mesh::Place;
-use crate::persistence::rdb::Restoring;
-use crate::resp::request::OwnedArgs;
-use crate::transaction::Transaction;
-use crate::transaction::Work;
+use slotwise_dispatch::client::{PlanFn, Reload};
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::resp::request::OwnedArgs;
+use slotwise_shard::mesh::Fragment;
+use slotwise_shard::mesh::Place;
+use slotwise_shard::transaction::Transaction;
+use slotwise_shard::transaction::Work;
+use slotwise_store::persistence::rdb::Restoring;
 
-use crate::engine::cluster::migrate::Migrating;
-use crate::engine::context::{Context, Held};
-use crate::engine::core::Core;
-use crate::engine::transaction::multi::Exec;
+use crate::cluster::migrate::Migrating;
+use crate::context::{Context, Held};
+use crate::core::Core;
+use crate::transaction::multi::Exec;
 
 /// What to do with lent shards for a connection.
 pub(crate) enum ShardsTask {

@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
-use crate::mesh::Place;
-use crate::mesh::message::CoreMessage;
-use crate::shard::Holder;
-use crate::transaction::{Transaction, Work};
+use slotwise_shard::Holder;
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::transaction::{Transaction, Work};
 
-use crate::engine::context::{Context, Held};
-use crate::engine::core::Core;
+use crate::context::{Context, Held};
+use crate::core::Core;
 
 /// A script counts as slow after this time.
 pub(super) const SLOW_SCRIPT_MS: u64 = 5;

@@ -6,22 +6,22 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::command::search::guarded;
-use crate::command::spec::{Flags, Run};
-use crate::command::table::Registered;
-use crate::mesh::Place;
 use crate::net::{Awaited, Connection};
-use crate::shard::Holder;
-use crate::transaction::{Transaction, Work};
+use slotwise_dispatch::spec::{Flags, Run};
+use slotwise_dispatch::table::Registered;
+use slotwise_search_commands::guarded;
+use slotwise_shard::Holder;
+use slotwise_shard::mesh::Place;
+use slotwise_shard::transaction::{Transaction, Work};
 
-use crate::engine::clients::monitor::feed_monitors;
-use crate::engine::context::{Context, Held, shard_refs};
-use crate::engine::core::Core;
-use crate::engine::persistence::slow_disk::note_read_of;
-use crate::engine::replication::apply::replay_held;
-use crate::engine::request::forward::BORROW_MAX;
-use crate::engine::request::suspend::Continuation;
-use crate::engine::transaction::pending::{AllShardsTask, ShardsTask};
+use crate::clients::monitor::feed_monitors;
+use crate::context::{Context, Held, shard_refs};
+use crate::core::Core;
+use crate::persistence::slow_disk::note_read_of;
+use crate::replication::apply::replay_held;
+use crate::request::forward::BORROW_MAX;
+use crate::request::suspend::Continuation;
+use crate::transaction::pending::{AllShardsTask, ShardsTask};
 
 impl Core {
     /// Runs a task with these shards: at once if they are parked, otherwise as a transaction that the connection waits for.

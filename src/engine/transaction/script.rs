@@ -7,31 +7,33 @@
 use std::os::fd::RawFd;
 use std::sync::Arc;
 
-use crate::base::clock::{ticks, unix_us};
-use crate::base::slot::key_slot;
-use crate::command::client::Client;
-use crate::command::scripting::Lookup;
-use crate::command::scripting::{Found, Rights};
-use crate::command::spec::{Run, Source};
-use crate::command::table::Registered;
-use crate::command::{scripting, trace};
-use crate::engine::transaction::postpone::{SLOW_SCRIPT_MS, set_slow_script};
 use crate::net::Connection;
-use crate::observe::ScriptCause;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::script::{Call, CoreScripts, Host, Kind, Length, STORED_BYTES_MIN, Scripts};
+use crate::transaction::postpone::{SLOW_SCRIPT_MS, set_slow_script};
+use slotwise_commands::server::scripting;
+use slotwise_commands::server::scripting::Rights;
+use slotwise_dispatch::client::Client;
+use slotwise_dispatch::script_lookup::Found;
+use slotwise_dispatch::script_lookup::Lookup;
+use slotwise_dispatch::spec::{Run, Source};
+use slotwise_dispatch::table::Registered;
+use slotwise_dispatch::trace;
+use slotwise_foundation::base::clock::{ticks, unix_us};
+use slotwise_foundation::base::slot::key_slot;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_script::{Call, CoreScripts, Host, Kind, Length, STORED_BYTES_MIN, Scripts};
+use slotwise_shard::observe::ScriptCause;
 
-use crate::command::charge::charge;
-use crate::engine::clients::monitor::{CommandLog, send_to_monitors};
-use crate::engine::cluster::slots::redirection_on_held;
-use crate::engine::context::{Context, Held, begin_unit_on};
-use crate::engine::core::Core;
-use crate::engine::persistence::log::end_unit_on;
-use crate::engine::replication::member::dismiss_script_writer;
-use crate::engine::request::plan::Plan;
-use crate::engine::request::window::need_of;
+use crate::clients::monitor::{CommandLog, send_to_monitors};
+use crate::cluster::slots::redirection_on_held;
+use crate::context::{Context, Held, begin_unit_on};
+use crate::core::Core;
+use crate::persistence::log::end_unit_on;
+use crate::replication::member::dismiss_script_writer;
+use crate::request::plan::Plan;
+use crate::request::window::need_of;
 use host::{Leaving, ScriptHost, log_line};
+use slotwise_dispatch::charge::charge;
 
 mod host;
 

@@ -9,15 +9,15 @@
 //! attempt before it asks for all. Both attempts are transactions like any other, and the argument for these holds. The second
 //! attempt cannot fail, because there is no other shard.
 
-use crate::command::spec::Scope;
-use crate::command::table::Registered;
-use crate::pubsub::Outgoing;
-use crate::resp::request::Args;
-use crate::shard;
-use crate::transaction::Owners;
+use slotwise_dispatch::spec::Scope;
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard as shard;
+use slotwise_shard::pubsub::Outgoing;
+use slotwise_shard::transaction::Owners;
 
-use crate::engine::clients::outbox::Outbox;
-use crate::engine::context::{Context, Held, shard_for};
+use crate::clients::outbox::Outbox;
+use crate::context::{Context, Held, shard_for};
 
 impl Outbox {
     /// Called before a script runs: its messages are kept, and its changes can be undone if it `may_leave` its shards.

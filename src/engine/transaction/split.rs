@@ -4,12 +4,12 @@
 //! later request lets it run first (`Links::barrier`). So it is atomic although nothing is locked. The logs record its fragments
 //! atomically, and replies wait until that is complete (`mesh/commits.rs`).
 
-use crate::mesh::message::CoreMessage;
-use crate::transaction::{Outcome, Split, Transaction, Work};
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::transaction::{Outcome, Split, Transaction, Work};
 
-use crate::engine::context::{Context, Held};
-use crate::engine::core::Core;
-use crate::engine::request::fragment::Progress;
+use crate::context::{Context, Held};
+use crate::core::Core;
+use crate::request::fragment::Progress;
 
 impl Core {
     /// Runs the part of a split transaction that is first in the queue of the held shard. `None` if there is nothing to hand back.

@@ -1,6 +1,6 @@
 //! Advances the clocks of shards, so that a command or EXEC has one time on all its shards.
 //!
-//! The fragments of a split transaction run at different moments, but all use its [`SharedTime`](crate::mesh::SharedTime). That
+//! The fragments of a split transaction run at different moments, but all use its [`SharedTime`](slotwise_shard::mesh::SharedTime). That
 //! is only consistent if no shard's clock has passed that time before: the shard could have deleted an expired key whose
 //! siblings the other fragments still see. So a shard's clock stops at the time of the first transaction in its queue that
 //! shares one. The requests that run meanwhile had all arrived by then, so each still gets a time between request and reply.
@@ -9,10 +9,10 @@
 
 use std::ops::DerefMut;
 
-use crate::base::clock::Moment;
-use crate::shard::Shard;
+use slotwise_foundation::base::clock::Moment;
+use slotwise_shard::Shard;
 
-use crate::engine::context::Context;
+use crate::context::Context;
 
 impl Context {
     /// Brings the time of the core and of its shard up to date. Within EXEC or a script, time stands still.

@@ -9,25 +9,25 @@
 
 use std::sync::Arc;
 
-use crate::base::clock::{Moment, ticks};
-use crate::command::spec::{Flags, Run};
-use crate::keyspace::blocked::{Awaits, Holds, Ready, Waiter};
-use crate::mesh::Place;
-use crate::mesh::message::CoreMessage;
-use crate::resp::request::Key;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, ShardGuard, Shards};
-use crate::transaction::{Transaction, Work};
+use slotwise_dispatch::spec::{Flags, Run};
+use slotwise_foundation::base::clock::{Moment, ticks};
+use slotwise_foundation::resp::request::Key;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::transaction::{Transaction, Work};
+use slotwise_shard::{Shard, ShardGuard, Shards};
+use slotwise_store::keyspace::blocked::{Awaits, Holds, Ready, Waiter};
 
-use crate::command::charge::charge;
-use crate::command::timeseries::{apply_deferred, resume_deferred};
-use crate::engine::clients::Clients;
-use crate::engine::clients::blocked::remove_waiter;
-use crate::engine::cluster::slots::redirection_of_waiter;
-use crate::engine::context::{Context, Held, begin_unit_on, shard_for, shard_refs};
-use crate::engine::core::Core;
-use crate::engine::persistence::log::end_unit_on;
-use crate::engine::transaction::pending::Transactions;
+use crate::clients::Clients;
+use crate::clients::blocked::remove_waiter;
+use crate::cluster::slots::redirection_of_waiter;
+use crate::context::{Context, Held, begin_unit_on, shard_for, shard_refs};
+use crate::core::Core;
+use crate::persistence::log::end_unit_on;
+use crate::transaction::pending::Transactions;
+use slotwise_dispatch::charge::charge;
+use slotwise_timeseries_commands::{apply_deferred, resume_deferred};
 
 impl Transactions {
     /// Reserves the home shard, and fetches the other shards that its blocked clients need.

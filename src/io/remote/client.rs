@@ -5,9 +5,9 @@ use std::mem::MaybeUninit;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::resp::encode_command;
-use crate::resp::value::{REPLY_MAX, Value, ValueError};
 use crate::tls::{Stream, is_wait};
+use slotwise_foundation::resp::encode_command;
+use slotwise_foundation::resp::value::{REPLY_MAX, Value, ValueError};
 
 /// Reads grow with the reply, between these sizes.
 const READ_MIN: usize = 16 << 10;

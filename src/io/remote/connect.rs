@@ -9,8 +9,8 @@ use std::{fmt, io};
 
 use socket2::{Domain, Socket, Type};
 
-use crate::config::Config;
 use crate::tls::{self, Failure, Stream};
+use slotwise_foundation::config::Config;
 
 /// Where a server listens.
 #[derive(Clone, Debug, PartialEq, Eq)]

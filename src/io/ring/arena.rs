@@ -7,7 +7,7 @@
 use std::alloc::{Layout, alloc, handle_alloc_error};
 use std::ptr::NonNull;
 
-use crate::base::allocator::{Uncounted, discard_pages};
+use slotwise_foundation::base::allocator::{Uncounted, discard_pages};
 
 use super::completion::Received;
 

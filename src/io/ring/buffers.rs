@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use io_uring::{IoUring, types};
 
-use crate::base::allocator::discard_pages;
-use crate::base::sys::page_bytes;
+use slotwise_foundation::base::allocator::discard_pages;
+use slotwise_foundation::base::sys::page_bytes;
 
 use super::completion::Received;
 

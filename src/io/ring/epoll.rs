@@ -194,7 +194,7 @@ impl Ring {
         if let Err(error) = watched {
             log::warn!("Can't watch a connection: {error}");
             self.of(fd).events = 0;
-            crate::base::sys::shutdown_socket(fd); // receives and sends find its end
+            slotwise_foundation::base::sys::shutdown_socket(fd); // receives and sends find its end
             self.ready.push((fd, events | FAILED));
         }
     }

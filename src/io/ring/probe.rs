@@ -4,7 +4,7 @@ use std::fmt;
 use std::fs;
 use std::io;
 
-use crate::base::sys;
+use slotwise_foundation::base::sys;
 
 use super::uring::Ring;
 

@@ -6,8 +6,8 @@ use std::os::fd::RawFd;
 use std::ptr::NonNull;
 use std::time::Duration;
 
-use crate::base::sim_scheduler::{self, State};
-use crate::base::sim_sockets::Sync;
+use slotwise_foundation::base::sim_scheduler::{self, State};
+use slotwise_foundation::base::sim_sockets::Sync;
 
 use super::completion::{Completion, Operation, Received};
 use super::outgoing::Outgoing;

@@ -9,7 +9,7 @@ use std::os::fd::RawFd;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::base::pool::{Fallback, Pool};
+use slotwise_foundation::base::pool::{Fallback, Pool};
 
 use super::wake::WakeHandle;
 

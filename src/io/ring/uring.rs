@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue, types};
 
-use crate::base::clock::{TickScale, ticks};
-use crate::base::seldom::Seldom;
+use slotwise_foundation::base::clock::{TickScale, ticks};
+use slotwise_foundation::base::seldom::Seldom;
 
 use super::buffers::{BUFFER_BYTES, Buffers, GROUP};
 use super::completion::{Completion, Operation, Received};
@@ -209,7 +209,7 @@ impl Ring {
     /// then.
     pub fn sync(&mut self, fd: RawFd, token: u64) {
         // The kernel's worker would inherit a bound core's CPUs.
-        if self.pool_syncs_left > 0 || crate::base::affinity::are_cores_bound() {
+        if self.pool_syncs_left > 0 || slotwise_foundation::base::affinity::are_cores_bound() {
             self.pool_syncs_left = self.pool_syncs_left.saturating_sub(1);
             return self.pool.begin(fd, token);
         }

@@ -22,7 +22,7 @@ impl WakeHandle {
     pub fn wake(&self) {
         #[cfg(test)]
         if let Some(actor) = self.actor {
-            crate::base::sim_scheduler::with(|world, _| world.state().wake(actor));
+            slotwise_foundation::base::sim_scheduler::with(|world, _| world.state().wake(actor));
             return;
         }
         let one = 1u64.to_ne_bytes();

@@ -8,7 +8,7 @@ use openssl::pkey::{PKey, Private};
 use openssl::ssl::SslContextBuilder;
 use openssl::x509::{X509, X509Ref};
 
-use crate::config::Config;
+use slotwise_foundation::config::Config;
 
 use super::error::{ContextError, reasons};
 use super::ffi;

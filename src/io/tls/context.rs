@@ -7,8 +7,8 @@ use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use crate::base::clock::unix_ms;
-use crate::config::{Config, TlsAuthClients};
+use slotwise_foundation::base::clock::unix_ms;
+use slotwise_foundation::config::{Config, TlsAuthClients};
 
 use super::certificate::{self, Facts, Identity};
 use super::error::ContextError;

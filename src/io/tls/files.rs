@@ -4,8 +4,8 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use crate::base::sort::ColdSort;
-use crate::base::sys;
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::base::sys;
 
 /// A longer file is rejected. A bundle of all public CAs has about 250 KB.
 const FILE_BYTES_MAX: u64 = 64 << 20;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use openssl::ssl::{ErrorCode, Ssl, SslRef, SslStream};
 
-use crate::base::sys;
+use slotwise_foundation::base::sys;
 
 use super::certificate::common_name;
 use super::channel::Channel;

@@ -15,9 +15,9 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token, Waker};
 use socket2::SockRef;
 
-use crate::base::affinity::{Helper, as_helper};
-use crate::base::sys;
-use crate::config::Config;
+use slotwise_foundation::base::affinity::{Helper, as_helper};
+use slotwise_foundation::base::sys;
+use slotwise_foundation::config::Config;
 
 use super::context::{Shared, Watcher};
 use super::error::Failure;

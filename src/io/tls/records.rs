@@ -309,7 +309,7 @@ fn encrypt(key: &mut Key, kind: u8, record: &mut [u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::random::Random;
+    use slotwise_foundation::base::random::Random;
 
     /// A client and a server that share keys.
     fn pair() -> [Records; 2] {

@@ -10,7 +10,7 @@ use openssl::ssl::{
 };
 use openssl::x509::X509;
 
-use crate::config::{Config, TlsAuthClients};
+use slotwise_foundation::config::{Config, TlsAuthClients};
 
 use super::certificate::Identity;
 use super::error::{ContextError, reasons};

@@ -12,8 +12,8 @@ use super::certificate::common_name;
 use super::channel::{Channel, Ending};
 use super::context::Context;
 use super::handshake::{Handshake, Peer, Progress};
-use crate::base::random::Random;
-use crate::config::{Config, SetContext};
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::config::{Config, SetContext};
 
 /// A self-signed version 1 certificate and its key, both as PEM.
 fn identity(common_name: &str, until: &str) -> (Vec<u8>, Vec<u8>) {

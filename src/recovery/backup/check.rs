@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use crate::base::slot::SLOTS;
-use crate::recovery::check::{self, Findings};
+use crate::check::{self, Findings};
+use slotwise_foundation::base::slot::SLOTS;
 
 use super::index;
 use super::verifier::verify;

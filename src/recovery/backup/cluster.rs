@@ -6,12 +6,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::base::affinity::Helper;
-use crate::base::slot::SLOTS;
-use crate::base::sort::ColdSort;
-use crate::persistence::compression::Compression;
-use crate::persistence::output_file::OutputFile;
-use crate::persistence::streams::is_stream;
+use slotwise_foundation::base::affinity::Helper;
+use slotwise_foundation::base::slot::SLOTS;
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_store::persistence::compression::Compression;
+use slotwise_store::persistence::output_file::OutputFile;
+use slotwise_store::persistence::streams::is_stream;
 
 use super::connection::{Access, Address, Connection};
 use super::index::{self, Slots};

@@ -4,11 +4,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use crate::remote::Address;
-use crate::remote::Client;
-use crate::resp::encode_command;
-use crate::resp::value::Value;
-use crate::tls::{self, ClientConfig};
+use slotwise_foundation::resp::encode_command;
+use slotwise_foundation::resp::value::Value;
+pub use slotwise_io::remote::Address;
+use slotwise_io::remote::Client;
+use slotwise_io::tls::{self, ClientConfig};
 
 /// Bytes read at a time.
 const CHUNK: usize = 256 << 10;

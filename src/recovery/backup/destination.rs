@@ -10,17 +10,17 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
-use crate::base::clock::unix_ms;
-use crate::base::sort::ColdSort;
-use crate::base::sys::sync_directory;
-use crate::config::Config;
-use crate::persistence::aof::hold::Held;
-use crate::persistence::aof::manifest::{self, Manifest};
-use crate::persistence::file::{Disk, RealDisk, directory_of};
-use crate::persistence::output_file::OutputFile;
-use crate::persistence::parts;
-use crate::recovery::export::{Names, lock, refuse_if_open};
-use crate::recovery::inspect::snapshot_names;
+use crate::export::{Names, lock, refuse_if_open};
+use crate::inspect::snapshot_names;
+use slotwise_foundation::base::clock::unix_ms;
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::base::sys::sync_directory;
+use slotwise_foundation::config::Config;
+use slotwise_store::persistence::aof::hold::Held;
+use slotwise_store::persistence::aof::manifest::{self, Manifest};
+use slotwise_store::persistence::file::{Disk, RealDisk, directory_of};
+use slotwise_store::persistence::output_file::OutputFile;
+use slotwise_store::persistence::parts;
 
 /// Begins the name of the directory to which earlier data files are moved.
 const ASIDE: &str = "before-restore-";

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::base::slot::SLOTS;
-use crate::config::Config;
-use crate::persistence::compression::Compression;
-use crate::persistence::file::{Disk, RealDisk};
+use slotwise_foundation::base::slot::SLOTS;
+use slotwise_foundation::config::Config;
+use slotwise_store::persistence::compression::Compression;
+use slotwise_store::persistence::file::{Disk, RealDisk};
 
 use super::verifier::Summary;
 

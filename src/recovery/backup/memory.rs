@@ -8,10 +8,10 @@ use std::alloc::{GlobalAlloc, Layout};
 use std::io::Write;
 use std::time::Duration;
 
-use crate::base::accounting::CountingAllocator;
-use crate::base::affinity::Helper;
-use crate::base::{control_group, system};
-use crate::persistence::output_file::remove_unpublished;
+use slotwise_foundation::base::accounting::CountingAllocator;
+use slotwise_foundation::base::affinity::Helper;
+use slotwise_foundation::base::{control_group, system};
+use slotwise_store::persistence::output_file::remove_unpublished;
 
 const ADVICE: &str = "'check', 'merge', 'export' and a restore from an AOF load the whole data set. Raise the memory limit, or \
                       keep the values on disk with --tier-dir.";

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::config::Config;
+use slotwise_foundation::config::Config;
 
 use super::index::is_cluster_backup;
 use super::restore::{RestoreOptions, restore};

@@ -6,11 +6,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::persistence::output_file::OutputFile;
-use crate::persistence::parts;
-use crate::persistence::streams::is_stream;
-use crate::recovery::history::{self, Point};
-use crate::recovery::{export, inspect};
+use crate::history::{self, Point};
+use crate::{export, inspect};
+use slotwise_store::persistence::output_file::OutputFile;
+use slotwise_store::persistence::parts;
+use slotwise_store::persistence::streams::is_stream;
 
 use super::destination::{Destination, has_extension};
 use super::index;

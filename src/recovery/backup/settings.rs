@@ -7,11 +7,11 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use crate::config::Config;
-use crate::persistence::file::{Disk, RealDisk};
-use crate::persistence::parts::{self, Origin};
-use crate::persistence::streams::is_stream;
-use crate::recovery::inspect::snapshot_names;
+use crate::inspect::snapshot_names;
+use slotwise_foundation::config::Config;
+use slotwise_store::persistence::file::{Disk, RealDisk};
+use slotwise_store::persistence::parts::{self, Origin};
+use slotwise_store::persistence::streams::is_stream;
 
 /// Length of the ID with which each line of a cluster configuration file begins.
 const NODE_ID_BYTES: usize = 40;

@@ -7,11 +7,11 @@
 
 use std::path::Path;
 
-use crate::persistence::compression::Compression;
-use crate::persistence::output_file::OutputFile;
-use crate::persistence::streams::{MARK_BYTES, is_stream};
-use crate::recovery::export::claim_snapshot;
-use crate::replication::handshake::VALKEY_VERSION;
+use crate::export::claim_snapshot;
+use slotwise_shard::replication::handshake::VALKEY_VERSION;
+use slotwise_store::persistence::compression::Compression;
+use slotwise_store::persistence::output_file::OutputFile;
+use slotwise_store::persistence::streams::{MARK_BYTES, is_stream};
 
 use super::connection::{Access, Address, Connection};
 use super::progress::Progress;

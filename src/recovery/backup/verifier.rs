@@ -3,10 +3,10 @@
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 
-use crate::persistence::output_file::OutputFile;
-use crate::persistence::rdb::{Outline, Problem};
-use crate::persistence::snapshot_input::SnapshotInput;
-use crate::persistence::streams::{MARK_BYTES, is_mark, open_input};
+use slotwise_store::persistence::output_file::OutputFile;
+use slotwise_store::persistence::rdb::{Outline, Problem};
+use slotwise_store::persistence::snapshot_input::SnapshotInput;
+use slotwise_store::persistence::streams::{MARK_BYTES, is_mark, open_input};
 
 /// Bytes read at a time.
 const CHUNK: usize = 1 << 20;

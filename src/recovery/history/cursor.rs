@@ -3,16 +3,16 @@
 use std::io::{Read, Take};
 use std::path::PathBuf;
 
-use crate::base::number::parse_i64;
-use crate::effect::{EPOCH_MARK, Loan, MOMENT_MARK, SEAL_MARK};
-use crate::persistence::aof::annotation::{TransactionMark, number_after};
-use crate::persistence::aof::log::CLOCK_MARK;
-use crate::persistence::aof::reader::{Item, LogProblem, LogReader};
-use crate::persistence::aof::recovery::Position;
-use crate::recovery::Halt;
-use crate::recovery::own::Logs;
-use crate::recovery::source::cannot_read;
-use crate::resp::request::Args;
+use crate::Halt;
+use crate::own::Logs;
+use crate::source::cannot_read;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_store::effect::{EPOCH_MARK, Loan, MOMENT_MARK, SEAL_MARK};
+use slotwise_store::persistence::aof::annotation::{TransactionMark, number_after};
+use slotwise_store::persistence::aof::log::CLOCK_MARK;
+use slotwise_store::persistence::aof::reader::{Item, LogProblem, LogReader};
+use slotwise_store::persistence::aof::recovery::Position;
 
 /// What a cursor has just read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,11 +4,11 @@ use std::fmt;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use crate::base::{glob, words};
-use crate::command::keys::key_places;
-use crate::command::table::commands;
-use crate::recovery::Halt;
-use crate::resp::request::Args;
+use crate::Halt;
+use slotwise_dispatch::keys::key_places;
+use slotwise_dispatch::table::commands;
+use slotwise_foundation::base::{glob, words};
+use slotwise_foundation::resp::request::Args;
 
 use super::cursor::{Context, Cursor};
 use super::segment::{Readable, Segment, file_id, with_segments};

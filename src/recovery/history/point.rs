@@ -8,14 +8,14 @@ use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::persistence::Status;
-use crate::persistence::aof::annotation::TransactionMark;
-use crate::persistence::aof::recovery::Position;
-use crate::persistence::output_file::OutputFile;
-use crate::recovery::export::{Written, write_loaded};
-use crate::recovery::own::{Bound, read_journal, recover_until};
-use crate::recovery::{Halt, functions, in_parallel};
-use crate::script::Scripts;
+use crate::export::{Written, write_loaded};
+use crate::own::{Bound, read_journal, recover_until};
+use crate::{Halt, functions, in_parallel};
+use slotwise_script::Scripts;
+use slotwise_store::persistence::Status;
+use slotwise_store::persistence::aof::annotation::TransactionMark;
+use slotwise_store::persistence::aof::recovery::Position;
+use slotwise_store::persistence::output_file::OutputFile;
 
 use super::cursor::{Context, Event};
 use super::listing::{Filter, list_in};
@@ -42,7 +42,7 @@ struct Located<'a> {
 
 /// Writes the data set of the AOF at `path`, as it was at `point`, into the snapshot `out`.
 pub fn write_snapshot(path: &Path, point: &Point, out: &mut OutputFile) -> Result<Written, String> {
-    let config = crate::recovery::tool::config();
+    let config = crate::tool::config();
     let (source, (mut keyspace, changes)) = with_segments(path, |segments| {
         let located = match point {
             Point::Time(time) => locate_time(segments, *time)?,

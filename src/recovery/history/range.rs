@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use crate::persistence::aof::manifest;
-use crate::recovery::Halt;
-use crate::recovery::choice::own_manifest;
+use crate::Halt;
+use crate::choice::own_manifest;
+use slotwise_store::persistence::aof::manifest;
 
 use super::point::bound_at;
 use super::segment::{Segment, segments_in, with_segments};

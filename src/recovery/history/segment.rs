@@ -5,19 +5,19 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::base::clock::unix_ms;
-use crate::persistence::Status;
-use crate::persistence::aof::hold::is_held;
-use crate::persistence::aof::manifest::{self, FileKind, Manifest};
-use crate::persistence::aof::recovery::Position;
-use crate::persistence::aof::retention;
-use crate::persistence::file::{RealDisk, directory_of};
-use crate::persistence::parts::Origin;
-use crate::recovery::Halt;
-use crate::recovery::choice::own_manifest;
-use crate::recovery::judge::{Ending, judge};
-use crate::recovery::own::{Logs, read_journal};
-use crate::recovery::source::{Found, Source, cannot_read};
+use crate::Halt;
+use crate::choice::own_manifest;
+use crate::judge::{Ending, judge};
+use crate::own::{Logs, read_journal};
+use crate::source::{Found, Source, cannot_read};
+use slotwise_foundation::base::clock::unix_ms;
+use slotwise_store::persistence::Status;
+use slotwise_store::persistence::aof::hold::is_held;
+use slotwise_store::persistence::aof::manifest::{self, FileKind, Manifest};
+use slotwise_store::persistence::aof::recovery::Position;
+use slotwise_store::persistence::aof::retention;
+use slotwise_store::persistence::file::{RealDisk, directory_of};
+use slotwise_store::persistence::parts::Origin;
 
 use super::cursor::{Cursor, Event};
 

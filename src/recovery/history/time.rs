@@ -8,8 +8,8 @@ use chrono::{
     SecondsFormat, TimeZone, Weekday,
 };
 
-use crate::base::system::zone_abbreviation;
-use crate::observe::local_time;
+use slotwise_foundation::base::system::zone_abbreviation;
+use slotwise_shard::observe::local_time;
 
 const EXPECTED: &str =
     "expected a date and a time such as 'YYYY-MM-DD HH:MM:SS[.mmm] [+HH:MM]', or Unix time";

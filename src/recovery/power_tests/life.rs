@@ -5,19 +5,19 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::{REWRITES_AFTER_FAILED_APPENDS, unit_commands};
-use crate::base::random::Random;
-use crate::base::sys::is_disk_full;
-use crate::persistence::Status;
-use crate::persistence::aof::epoch::{DirtyShards, EpochWriter};
-use crate::persistence::aof::journal::{CloseReason, Commands, Committer};
-use crate::persistence::aof::log::{EarlierFiles, Growing, Log, LogPosition, Need};
-use crate::persistence::aof::set::{Rewrite, Set};
-use crate::persistence::file::{Disk, Output};
-use crate::persistence::parts::Files;
-use crate::persistence::rdb::{Dialect, Usage};
-use crate::persistence::snapshot::{self, About, Header};
-use crate::recovery::power_disk::PowerDisk;
-use crate::recovery::tests::World;
+use crate::power_disk::PowerDisk;
+use crate::tests::World;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::sys::is_disk_full;
+use slotwise_store::persistence::Status;
+use slotwise_store::persistence::aof::epoch::{DirtyShards, EpochWriter};
+use slotwise_store::persistence::aof::journal::{CloseReason, Commands, Committer};
+use slotwise_store::persistence::aof::log::{EarlierFiles, Growing, Log, LogPosition, Need};
+use slotwise_store::persistence::aof::set::{Rewrite, Set};
+use slotwise_store::persistence::file::{Disk, Output};
+use slotwise_store::persistence::parts::Files;
+use slotwise_store::persistence::rdb::{Dialect, Usage};
+use slotwise_store::persistence::snapshot::{self, About, Header};
 
 /// A running rewrite.
 pub(super) struct Rewriting {

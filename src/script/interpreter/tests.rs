@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::Pulse;
-use crate::resp::request::{Caller, OwnedArgs};
+use slotwise_foundation::resp::request::{Caller, OwnedArgs};
 
 /// Answers every command with its arguments, or what it was told to.
 #[derive(Default)]

@@ -1,6 +1,6 @@
 //! What Sentinels do when something is lost.
 
-use crate::base::seeds::{Seed, seeds};
+use slotwise_foundation::base::seeds::{Seed, seeds};
 
 use super::world::World;
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::resp::value::Value;
+use slotwise_foundation::resp::value::Value;
 
 /// A server.
 pub(super) struct Server {

@@ -7,11 +7,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::net::IpAddr;
 
-use crate::base::random::Random;
-use crate::base::words;
-use crate::resp::Reply;
-use crate::resp::request::{Caller, OwnedArgs};
-use crate::resp::value::Value;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::words;
+use slotwise_foundation::resp::Reply;
+use slotwise_foundation::resp::request::{Caller, OwnedArgs};
+use slotwise_foundation::resp::value::Value;
 
 use super::super::own::{Action, Surroundings, Turn};
 use super::super::settings::rewrite;

@@ -1,6 +1,6 @@
 //! The categories that commands fall into, with the words of ACL CAT in its order.
 
-use crate::base::bits::bits;
+use slotwise_foundation::base::bits::bits;
 
 bits! {
     /// ACL categories.

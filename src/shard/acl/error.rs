@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::resp::ErrorReply;
+use slotwise_foundation::resp::ErrorReply;
 
 /// Why a rule cannot be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use crate::base::{glob, words};
+use slotwise_foundation::base::{glob, words};
 
 use super::catalog::Catalog;
 use super::category::Category;

@@ -48,7 +48,7 @@ fn error(rules: &[&str]) -> String {
     let error = users
         .with_rules(b"u", rules, false, &catalog())
         .unwrap_err();
-    let reply = crate::resp::ErrorReply::from(error);
+    let reply = slotwise_foundation::resp::ErrorReply::from(error);
     String::from_utf8(reply.as_bytes().to_vec()).unwrap()
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ring::digest::{SHA256, digest};
 
-use crate::resp::request::Args;
+use slotwise_foundation::resp::request::Args;
 
 use super::catalog::Catalog;
 use super::databases::DatabaseNeed;

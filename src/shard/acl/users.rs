@@ -55,7 +55,7 @@ impl Affected {
 /// Whether a name or pattern holds what may not be in it: blanks, or zero bytes.
 pub fn has_blanks(text: &[u8]) -> bool {
     text.iter()
-        .any(|byte| crate::base::words::is_blank(*byte) || *byte == 0)
+        .any(|byte| slotwise_foundation::base::words::is_blank(*byte) || *byte == 0)
 }
 
 impl Users {

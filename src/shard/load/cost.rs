@@ -1,8 +1,8 @@
 //! The cost of a command, and the hook that charges it. Commands are timed only while a consumer is active.
 
 use super::SlotCosts;
-use crate::resp::request::Key;
-use crate::shard::Shard;
+use crate::Shard;
+use slotwise_foundation::resp::request::Key;
 
 /// The cost of one or more commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl Shard {
     }
 
     /// Starts or stops measuring the cost of slots, as configured.
-    pub(in crate::shard) fn count_costs(&mut self) {
+    pub(crate) fn count_costs(&mut self) {
         if !(self.config.cluster_enabled && self.config.cluster_slot_stats_enabled) {
             self.slot_costs = None;
         } else if self.slot_costs.is_none() {

@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use crate::base::slot::Slot;
-use crate::resp::request::Key;
-use crate::shard::Shard;
-use crate::structures::top_keys::TopKeys;
+use crate::Shard;
+use slotwise_foundation::base::slot::Slot;
+use slotwise_foundation::resp::request::Key;
+use slotwise_foundation::structures::top_keys::TopKeys;
 
 use super::Cost;
 

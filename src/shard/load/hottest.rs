@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use crate::base::slot::{Slot, shard_of};
+use slotwise_foundation::base::slot::{Slot, shard_of};
 
 /// A hash tag is hot with this many requests per second, unless the hottest has over [`TAG_RATIO_MAX`] times as many.
 const TAG_RATE_MIN: f64 = 10.0;

@@ -6,12 +6,12 @@
 use std::ops::Range;
 
 use super::Cost;
-use crate::base::slot::Slot;
-use crate::cluster::SlotSet;
-use crate::cluster::rebalance::message::{Loads, SlotLoad};
-use crate::config::RebalanceMode;
-use crate::shard::Shard;
-use crate::shard::key_size::stored_bytes;
+use crate::Shard;
+use crate::key_size::stored_bytes;
+use slotwise_cluster::SlotSet;
+use slotwise_cluster::rebalance::message::{Loads, SlotLoad};
+use slotwise_foundation::base::slot::Slot;
+use slotwise_foundation::config::RebalanceMode;
 
 /// Within each second, the sampling period grows by one after this many timed commands, divided by the rebalancer's interval in
 /// seconds, up to a limit. A long interval collects enough samples at a lower rate.

@@ -4,10 +4,10 @@
 //! that a core notes about a thousand requests in a second. All others together cost one subtraction for each read from a
 //! connection. A request counts for its first key, whichever shard has that key and whatever the reply is.
 
-use crate::base::hash;
-use crate::base::random::Random;
-use crate::base::slot::{hash_tag, key_slot};
-use crate::structures::top_keys::TopKeys;
+use slotwise_foundation::base::hash;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::slot::{hash_tag, key_slot};
+use slotwise_foundation::structures::top_keys::TopKeys;
 
 /// Sets of 16 keys that have a sum.
 const SETS: usize = 8;

@@ -4,7 +4,7 @@
 //! A slot that moves to another node begins at zero when it comes back.
 
 use super::Cost;
-use crate::base::slot::{SLOTS, Slot};
+use slotwise_foundation::base::slot::{SLOTS, Slot};
 
 /// The costs of all slots of one shard.
 #[derive(Clone, Debug)]

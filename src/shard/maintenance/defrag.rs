@@ -10,13 +10,13 @@
 
 use std::time::Duration;
 
-use crate::base::allocator::{self, Fragmentation};
-use crate::base::clock::{TickScale, ticks};
-use crate::base::relocate::{Cursor, Relocator};
-use crate::config::Config;
-use crate::keyspace::DefragPass;
+use crate::Shard;
 use crate::observe::{CoreCounters, Observatory};
-use crate::shard::Shard;
+use slotwise_foundation::base::allocator::{self, Fragmentation};
+use slotwise_foundation::base::clock::{TickScale, ticks};
+use slotwise_foundation::base::relocate::{Cursor, Relocator};
+use slotwise_foundation::config::Config;
+use slotwise_store::keyspace::DefragPass;
 
 /// How often a core looks at the fragmentation. An idle core does so only when it ticks.
 const CHECK_MS: i64 = 900;

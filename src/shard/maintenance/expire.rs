@@ -9,10 +9,10 @@
 
 use std::collections::VecDeque;
 
-use crate::base::clock::ticks;
+use crate::Shard;
 use crate::observe::{CoreCounters, Observatory};
-use crate::resp::request::Key;
-use crate::shard::Shard;
+use slotwise_foundation::base::clock::ticks;
+use slotwise_foundation::resp::request::Key;
 
 use super::fields;
 
@@ -256,11 +256,11 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::base::random::Random;
-    use crate::base::slot::key_slot;
-    use crate::config::Config;
-    use crate::resp::request::Caller;
-    use crate::structures::entry::NewValue;
+    use slotwise_foundation::base::random::Random;
+    use slotwise_foundation::base::slot::key_slot;
+    use slotwise_foundation::config::Config;
+    use slotwise_foundation::resp::request::Caller;
+    use slotwise_foundation::structures::entry::NewValue;
 
     const START: i64 = 1_000_000;
 

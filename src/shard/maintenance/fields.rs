@@ -5,8 +5,8 @@
 //! there are more expired fields than active expiry can remove in its share of the time (`expire.rs`): some million fields a
 //! second for one core.
 
-use crate::resp::request::Key;
-use crate::shard::Shard;
+use crate::Shard;
+use slotwise_foundation::resp::request::Key;
 
 /// Fields visited between two reads of the clock.
 const STEP_FIELDS: usize = 256;
@@ -58,9 +58,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::config::Config;
-    use crate::resp::request::Caller;
-    use crate::structures::hash::{Hash, HashLimits};
+    use slotwise_foundation::config::Config;
+    use slotwise_foundation::resp::request::Caller;
+    use slotwise_foundation::structures::hash::{Hash, HashLimits};
 
     fn fill(shard: &mut Shard, name: &str, fields: usize, time: impl Fn(usize) -> Option<i64>) {
         let key = Key::new(name.as_bytes());

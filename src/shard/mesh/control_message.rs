@@ -5,15 +5,15 @@ use std::sync::{Arc, mpsc};
 use std::time::Instant;
 
 use crate::acl::User;
-use crate::config::ShutdownWay;
 use crate::replication::{Backlog, ChunkQueue, PeerFacts, Replid, SyncRequest};
-use crate::tls::Secured;
+use slotwise_foundation::config::ShutdownWay;
+use slotwise_io::tls::Secured;
 
 use super::flow::FlowEnd;
 use super::message::{Accepted, BusMessage, ClientsAsk, CoreAnswer};
 use super::place::Place;
-use crate::cluster::migration::transfer::Report;
 use crate::replication::link::LinkEvent;
+use slotwise_cluster::migration::transfer::Report;
 
 /// A message to the control core.
 pub enum ControlMessage {
@@ -326,7 +326,7 @@ pub struct ClusterAsk {
     /// The reply has to be in RESP3.
     pub resp3: bool,
     /// How the client is connected, which decides the addresses in the reply.
-    pub transport: crate::cluster::address::Transport,
+    pub transport: slotwise_cluster::address::Transport,
     /// It comes from this replica's primary.
     pub from_primary: bool,
     /// Whether the replicas have it.

@@ -15,9 +15,9 @@ use std::sync::Arc;
 pub use super::sequencer::Stamps;
 use super::sequencer::{self, Assembly, Consumer, Producer, sequencer};
 use super::sync::{AtomicBool, AtomicUsize, Ordering};
-use crate::base::allocator::Uncounted;
-use crate::effect::{BlockBuffer, Effects, Encoded, Segment, TransactionBody};
-use crate::structures::entry::class_size;
+use slotwise_foundation::base::allocator::Uncounted;
+use slotwise_foundation::structures::entry::class_size;
+use slotwise_store::effect::{BlockBuffer, Effects, Encoded, Segment, TransactionBody};
 
 /// A shard adds to the shared byte counts in units of at least this, so that most messages do not touch them.
 const CHARGE_MIN: usize = 16 * 1024;

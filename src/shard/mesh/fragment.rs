@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::base::bytes::append;
-use crate::base::in_flight::{Buffered, allocated};
-use crate::keyspace::watch::WatchToken;
-use crate::resp::ErrorReply;
-use crate::resp::request::{APART_FROM, Args, Caller, KeyHash, Span};
-use crate::structures::entry::Text;
-use crate::structures::table::{prefetch, prefetch_spare};
+use slotwise_foundation::base::bytes::append;
+use slotwise_foundation::base::in_flight::{Buffered, allocated};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::{APART_FROM, Args, Caller, KeyHash, Span};
+use slotwise_foundation::structures::entry::Text;
+use slotwise_foundation::structures::table::{prefetch, prefetch_spare};
+use slotwise_store::keyspace::watch::WatchToken;
 
 use super::section::Section;
 

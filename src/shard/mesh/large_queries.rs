@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::sync::lock;
-use crate::base::accounting::InFlight;
+use slotwise_foundation::base::accounting::InFlight;
 
 /// A cursor has stalled after this time without a read. No query waits for it then: its reader may be the client that waits.
 const CURSOR_STALL_MS: i64 = 3_000;

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use crate::replication::commit::CommitState;
 use crate::replication::relay::Relay;
-use crate::ring::WakeHandle;
+use slotwise_io::ring::WakeHandle;
 
 use super::allowance::Allowance;
 use super::commits::Commits;
@@ -384,7 +384,7 @@ impl<S, T: Sequenced> Links<S, T> {
                 sequenced.push(batch);
             });
         #[cfg(test)]
-        crate::base::sim_scheduler::count_serial(0);
+        slotwise_foundation::base::sim_scheduler::count_serial(0);
         let participants = sequenced.iter().flatten().flat_map(T::participants);
         let mut participants: Vec<u16> = participants.copied().collect();
         participants.sort();
@@ -395,7 +395,9 @@ impl<S, T: Sequenced> Links<S, T> {
     /// Lets consecutive transactions run. This is the only serial work, and it does not depend on their number of shards.
     fn sequence(&self, first: u64, batch: &[T]) {
         #[cfg(test)]
-        crate::base::sim_scheduler::count_serial(batch.iter().flat_map(T::participants).count());
+        slotwise_foundation::base::sim_scheduler::count_serial(
+            batch.iter().flat_map(T::participants).count(),
+        );
         let mut time = lock(&self.next_time.0);
         let (last_fixing, mut to_fix) = (batch.iter().rposition(T::fixes_time), None);
         for (index, transaction) in batch.iter().enumerate() {
@@ -418,7 +420,7 @@ impl<S, T: Sequenced> Links<S, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::random::Random;
+    use slotwise_foundation::base::random::Random;
 
     impl Sequenced for (u64, [u16; 2]) {
         fn participants(&self) -> &[u16] {

@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex};
 
-use crate::base::slot::{SLOTS, Slot, shard_of};
-use crate::resp::request::KeyHash;
+use slotwise_foundation::base::slot::{SLOTS, Slot, shard_of};
+use slotwise_foundation::resp::request::KeyHash;
 
 use super::sync::lock;
 

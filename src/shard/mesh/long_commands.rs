@@ -4,13 +4,13 @@ use std::any::Any;
 use std::sync::{Arc, Mutex};
 
 use super::locks::{Guard, Lock};
-use crate::base::accounting::InFlight;
-use crate::base::in_flight::Reserved;
-use crate::keyspace::KeyEntry;
-use crate::persistence::rdb;
-use crate::resp::request::OwnedArgs;
-use crate::structures::entry::Text;
-use crate::structures::thin::Packed;
+use slotwise_foundation::base::accounting::InFlight;
+use slotwise_foundation::base::in_flight::Reserved;
+use slotwise_foundation::resp::request::OwnedArgs;
+use slotwise_foundation::structures::entry::Text;
+use slotwise_foundation::structures::thin::Packed;
+use slotwise_store::keyspace::KeyEntry;
+use slotwise_store::persistence::rdb;
 
 /// A worker's result, which only the engine opens, and the clock ticks that it took.
 pub type Outcome = (Box<dyn Any + Send>, u64);

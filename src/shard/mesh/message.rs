@@ -9,29 +9,29 @@ use std::time::Instant;
 
 use super::preload::{Requester, ValueRead, WantedKey};
 use crate::acl::Users;
-use crate::base::in_flight::{Buffered, Reserved};
-use crate::base::slot::Slot;
-use crate::cluster::notices::Notice;
-use crate::cluster::rebalance::message::Loads;
-use crate::cluster::{SlotMap, SlotSet};
-use crate::config::Config;
-use crate::keyspace::Keyspace;
-use crate::keyspace::blocked::Waiter;
-use crate::keyspace::watch::WatchToken;
-use crate::persistence::aof::log::Log;
-use crate::persistence::aof::set::Rewrite;
-use crate::persistence::flow::Shipment;
-use crate::persistence::snapshot::StreamPlace;
 use crate::pubsub::{Invalidation, Publication, Subscription, Whereabouts};
 use crate::replication::Cut;
 use crate::replication::commit::Dependency;
 use crate::replication::report::Report;
-use crate::tls::{Peer, Stream};
+use slotwise_cluster::notices::Notice;
+use slotwise_cluster::rebalance::message::Loads;
+use slotwise_cluster::{SlotMap, SlotSet};
+use slotwise_foundation::base::in_flight::{Buffered, Reserved};
+use slotwise_foundation::base::slot::Slot;
+use slotwise_foundation::config::Config;
+use slotwise_io::tls::{Peer, Stream};
+use slotwise_store::keyspace::Keyspace;
+use slotwise_store::keyspace::blocked::Waiter;
+use slotwise_store::keyspace::watch::WatchToken;
+use slotwise_store::persistence::aof::log::Log;
+use slotwise_store::persistence::aof::set::Rewrite;
+use slotwise_store::persistence::flow::Shipment;
+use slotwise_store::persistence::snapshot::StreamPlace;
 
 use super::control_message::ControlAsk;
 use super::place::Place;
-use crate::cluster::migration::transfer::Order;
 use crate::replication::link::FeedMessage;
+use slotwise_cluster::migration::transfer::Order;
 
 /// A key of a WATCH that cannot gather its shards, because a script is over its time limit. The holder of its shard registers it.
 #[allow(missing_docs)]

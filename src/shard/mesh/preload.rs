@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Place;
-use crate::tier::Record;
+use slotwise_store::tier::Record;
 
 /// The core and the connection that wait. The last owner resumes it.
 pub type Requester = Arc<(usize, Place)>;

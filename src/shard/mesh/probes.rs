@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicI32, AtomicI64, AtomicU64};
 
 use smallvec::SmallVec;
 
-use crate::base::bits::ones;
-use crate::ring::{ProbeSet, readable};
+use slotwise_foundation::base::bits::ones;
+use slotwise_io::ring::{ProbeSet, readable};
 
 use super::sync::Padded;
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::base::in_flight::{Buffered, allocated};
-use crate::keyspace::blocked::Waiter;
 use crate::replication::commit::Dependency;
-use crate::resp::Lent;
+use slotwise_foundation::base::in_flight::{Buffered, allocated};
+use slotwise_foundation::resp::Lent;
+use slotwise_store::keyspace::blocked::Waiter;
 
 use super::locks::Lock;
 use super::long_commands::LongCommand;

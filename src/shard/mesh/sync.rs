@@ -40,7 +40,7 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 mod simulated {
     use std::sync::{Mutex, MutexGuard, atomic};
 
-    use crate::base::sim_scheduler;
+    use slotwise_foundation::base::sim_scheduler;
 
     pub type AtomicBool = Preempting<atomic::AtomicBool>;
     pub type AtomicPtr<T> = Preempting<atomic::AtomicPtr<T>>;

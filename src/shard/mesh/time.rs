@@ -2,7 +2,7 @@
 
 use std::sync::Mutex;
 
-use crate::base::clock::Moment;
+use slotwise_foundation::base::clock::Moment;
 
 use super::sync::lock;
 

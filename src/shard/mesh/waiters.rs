@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering::Relaxed};
 
-use crate::base::slot::{SLOTS, Slot};
+use slotwise_foundation::base::slot::{SLOTS, Slot};
 
 /// See the module documentation.
 #[derive(Debug)]

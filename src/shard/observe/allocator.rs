@@ -5,9 +5,9 @@
 
 use std::sync::Mutex;
 
-use crate::base::allocator::{Fragmentation, Statistics};
-use crate::base::system;
 use crate::mesh::sync::lock;
+use slotwise_foundation::base::allocator::{Fragmentation, Statistics};
+use slotwise_foundation::base::system;
 
 /// The shortest time between two measurements for each shard, which keeps them below 1 % of a CPU.
 const INTERVAL_PER_SHARD_MS: i64 = 8;
@@ -45,7 +45,10 @@ impl Conditions {
 impl AllocatorSampler {
     /// The statistics for a report that shows these `used` and `resident` bytes.
     pub(super) fn for_report(&self, shards: usize, used: u64, resident: u64) -> Statistics {
-        let (last, steady_ms) = (*lock(&self.0), crate::base::clock::steady_ms());
+        let (last, steady_ms) = (
+            *lock(&self.0),
+            slotwise_foundation::base::clock::steady_ms(),
+        );
         match last {
             Some((at, statistics))
                 if shards > FEW_SHARDS || steady_ms - at.steady_ms <= REPORT_AGE_MAX_MS =>

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::base::slot::Slot;
-use crate::cluster::rebalance::message::{Move, OpenSlot, Resources, State, Status, Summary};
-use crate::cluster::state::Node;
-use crate::cluster::{Cluster, NodeFlags, NodeId};
+use slotwise_cluster::rebalance::message::{Move, OpenSlot, Resources, State, Status, Summary};
+use slotwise_cluster::state::Node;
+use slotwise_cluster::{Cluster, NodeFlags, NodeId};
+use slotwise_foundation::base::slot::Slot;
 
 use super::metric_names::Kind::{Counter, Gauge};
 use super::metrics::{Metrics, Value::Count};

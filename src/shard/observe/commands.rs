@@ -3,7 +3,7 @@
 use std::ops::Index;
 use std::sync::OnceLock;
 
-use crate::base::clock::TickScale;
+use slotwise_foundation::base::clock::TickScale;
 
 use super::counters::Counter;
 use super::histogram::Histogram;

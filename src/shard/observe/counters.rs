@@ -1,14 +1,14 @@
 //! Counters with one writer: a plain load and store each, visible to every core.
 
-use crate::persistence::Status;
+use slotwise_store::persistence::Status;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use crate::Hottest;
 use crate::acl::DenialLog;
-use crate::base::clock::{TickScale, unix_ms};
-use crate::script::Scripts;
-use crate::shard::Hottest;
+use slotwise_foundation::base::clock::{TickScale, unix_ms};
+use slotwise_script::Scripts;
 
 use super::active_clients::ActiveClients;
 use super::allocator::AllocatorSampler;
@@ -93,7 +93,7 @@ macro_rules! core_counters {
             /// Each client that began a WATCH on this core holds a clone until the watch ends, wherever that happens.
             pub watchers: Arc<()>,
             /// Quantiles of the shard's eviction scores, zero until it has sampled: `shard/evict.rs`.
-            pub evict_quantiles: [Counter; crate::shard::QUANTILES],
+            pub evict_quantiles: [Counter; crate::QUANTILES],
             /// The clients from which it has read recently.
             pub active_clients: ActiveClients,
             /// Errors by kind.
@@ -372,7 +372,7 @@ impl CoreCounters {
     pub fn end_startup(&self, (buffers, queues): (usize, usize)) -> u64 {
         self.receive_buffer_bytes.set(buffers as u64);
         self.ring_queue_bytes.set(queues as u64);
-        crate::base::accounting::end_startup(buffers as u64)
+        slotwise_foundation::base::accounting::end_startup(buffers as u64)
     }
 
     /// Counts a receive from a client.
@@ -486,7 +486,7 @@ pub struct Observatory {
     /// This server's part in replication.
     pub replication: Arc<crate::replication::Status>,
     /// The TLS certificates in use, if the server speaks TLS.
-    pub tls: crate::tls::Shared,
+    pub tls: slotwise_io::tls::Shared,
     /// Set while signals have to wait (DEBUG PAUSE-CRON).
     pub cron_paused: AtomicBool,
     /// Until this time on the steady clock, indexing counts as behind on some shard.
@@ -545,7 +545,7 @@ impl Observatory {
             rates: Rates::default(),
             scripts: Arc::default(),
             replication: Arc::default(),
-            tls: crate::tls::Shared::default(),
+            tls: slotwise_io::tls::Shared::default(),
             snapshots: Arc::new(Status::new(now)),
             cron_paused: AtomicBool::new(false),
             indexing_behind_until_ms: Default::default(),
@@ -655,15 +655,15 @@ impl Observatory {
 
     /// The memory that requests hold only for a moment, which does not count toward `maxmemory`.
     pub fn in_flight_memory(&self) -> u64 {
-        let workers = crate::base::accounting::in_flight_bytes();
+        let workers = slotwise_foundation::base::accounting::in_flight_bytes();
         (self.sum(|core| core.buffered.get()).wrapping_add(workers) as i64).max(0) as u64
     }
 
     /// The part of `used_memory` that is not in flight.
     pub fn settled_memory(&self) -> u64 {
-        let background = crate::base::accounting::background_bytes();
+        let background = slotwise_foundation::base::accounting::background_bytes();
         let cores = self.allocated.get();
-        (cores.wrapping_add(background) as i64).max(0) as u64 + crate::tls::library_bytes()
+        (cores.wrapping_add(background) as i64).max(0) as u64 + slotwise_io::tls::library_bytes()
     }
 
     /// The highest memory use that was noticed.

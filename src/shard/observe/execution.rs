@@ -56,7 +56,7 @@ fn escaped(name: &[u8]) -> String {
 mod tests {
     use super::super::Observatory;
     use super::*;
-    use crate::config::Config;
+    use slotwise_foundation::config::Config;
 
     fn section(observatory: &Observatory, commands: &[&str]) -> Vec<String> {
         let (config, mut lines) = (Config::default(), Lines::default());

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 
-use crate::base::background_drop::pending_bytes;
-use crate::shard::{Freeing, LargeValues, Shard};
+use crate::{Freeing, LargeValues, Shard};
+use slotwise_foundation::base::background_drop::pending_bytes;
 
 /// The discarded results of a query take at most this multiple of their estimated size.
 const RESULT_OVERHEAD: u64 = 4;

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::base::clock::boot_ms;
-use crate::cluster::standalone::GroupView;
+use slotwise_cluster::standalone::GroupView;
+use slotwise_foundation::base::clock::boot_ms;
 
 use super::info::Facts;
 use super::lines::Lines;

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
 
-use crate::base::system::{self, CpuTime, Whose};
-use crate::config::Config;
-use crate::persistence::Status;
-use crate::persistence::status::Purpose;
 use crate::replication::report::Report;
+use slotwise_foundation::base::system::{self, CpuTime, Whose};
+use slotwise_foundation::config::Config;
+use slotwise_store::persistence::Status;
+use slotwise_store::persistence::status::Purpose;
 
 use super::certificates;
 use super::commands::CommandTotals;
@@ -220,7 +220,7 @@ pub fn render(sections: &[Section], facts: &Facts<'_>) -> String {
 }
 
 fn modules(lines: &mut Lines, facts: &Facts<'_>) {
-    for module in crate::keyspace::built_in_modules() {
+    for module in slotwise_store::keyspace::built_in_modules() {
         let (name, version) = (module.name(), facts.config.compat_version.of_module(module));
         let rest = "api=1,filters=0,usedby=[],using=[],options=[]";
         lines.put("module", format_args!("name={name},ver={version},{rest}"));
@@ -423,7 +423,10 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
     lines.put("mem_cluster_links", cluster_links);
     let queued = facts.observatory.snapshots.log.buffered_memory();
     lines.put("mem_aof_buffer", queued);
-    lines.put("mem_allocator", crate::base::allocator::name());
+    lines.put(
+        "mem_allocator",
+        slotwise_foundation::base::allocator::name(),
+    );
     lines.put("mem_overhead_db_hashtable_rehashing", 0); // tables grow without a second copy
     let defrag_effort = facts.observatory.max(|core| core.defrag_effort.get());
     lines.put("active_defrag_running", defrag_effort);
@@ -737,7 +740,8 @@ fn slow_stats(lines: &mut Lines, facts: &Facts<'_>) {
 
 fn command_stats(lines: &mut Lines, facts: &Facts<'_>) {
     // Parsers that were written for earlier versions may expect exactly five values.
-    let is_redis_8_8 = facts.config.compat_version == crate::config::CompatVersion::Redis8_8;
+    let is_redis_8_8 =
+        facts.config.compat_version == slotwise_foundation::config::CompatVersion::Redis8_8;
     let slow_totals = facts.observatory.slow_totals();
     for (index, (name, total)) in facts
         .commands

@@ -3,9 +3,9 @@
 use std::array::from_fn;
 use std::sync::OnceLock;
 
-use crate::base::bits::ones;
-use crate::keyspace::sizes::{BUCKETS, GROUPS, Group};
-use crate::keyspace::{Db, Keyspace, SCANNED_DATABASES};
+use slotwise_foundation::base::bits::ones;
+use slotwise_store::keyspace::sizes::{BUCKETS, GROUPS, Group};
+use slotwise_store::keyspace::{Db, Keyspace, SCANNED_DATABASES};
 
 use super::counters::{CoreCounters, Counter};
 use super::info::{Facts, Lines};

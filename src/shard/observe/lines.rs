@@ -201,7 +201,7 @@ impl Lines {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::random::Random;
+    use slotwise_foundation::base::random::Random;
 
     #[test]
     fn a_table_equals_formatted_lines() {

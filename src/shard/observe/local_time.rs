@@ -2,7 +2,7 @@
 
 use chrono::{DateTime, FixedOffset, Utc};
 
-use crate::base::system::zone_offset_s;
+use slotwise_foundation::base::system::zone_offset_s;
 
 /// A time in the local zone, or in UTC if the zone's offset is a day or more.
 pub fn local_time(time: DateTime<Utc>) -> DateTime<FixedOffset> {

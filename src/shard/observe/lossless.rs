@@ -3,7 +3,7 @@
 use super::metric_names::Kind::{Counter, Gauge};
 use super::metrics::Value::{Count, Number};
 use super::metrics::{Metrics, word};
-use crate::base::sort::ColdSort;
+use slotwise_foundation::base::sort::ColdSort;
 
 /// The most groups that get a series. Those with the fewest copies come first.
 const GROUPS_MAX: usize = 64;

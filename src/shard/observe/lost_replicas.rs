@@ -1,8 +1,8 @@
 //! The replicas that a primary outside cluster mode has lost. Nothing tells it whether one died or was removed on purpose, so a loss
 //! is reported for a limited time.
 
-use crate::base::sort::ColdSort;
 use crate::replication::report::ReplicaReport;
+use slotwise_foundation::base::sort::ColdSort;
 
 /// How long a loss is reported. The alert SlotwiseReplicaLost uses the same time.
 const REPORTED_MS: i64 = 3_600_000;

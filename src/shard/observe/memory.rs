@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::{accounting, allocator};
+use slotwise_foundation::base::{accounting, allocator};
 
 use super::counters::{Observatory, Totals};
 use super::sample::Sample;

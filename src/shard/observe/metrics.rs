@@ -10,8 +10,8 @@ use std::collections::HashMap;
 use std::fmt::Write;
 
 use super::request_latency::{BOUNDS_US, STAGES};
-use crate::base::sort::ColdSort;
-use crate::sentinel;
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_sentinel as sentinel;
 
 use super::cluster::ClusterView;
 use super::execution::LISTED_MAX;

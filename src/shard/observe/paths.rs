@@ -5,8 +5,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::base::sort::ColdSort;
-use crate::structures::top_keys::TopKeys;
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::structures::top_keys::TopKeys;
 
 use super::counters::{Counter, Observatory};
 

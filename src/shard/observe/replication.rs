@@ -1,9 +1,9 @@
 //! INFO's section on replication, from the report of the control core.
 
 use super::info::Lines;
-use crate::config::Config;
 use crate::replication::Replid;
 use crate::replication::report::{LinkReport, LinkState, Report};
+use slotwise_foundation::config::Config;
 
 /// Writes the section. Without a report it is that of a primary without replicas.
 pub(super) fn write(lines: &mut Lines, report: Option<&Report>, config: &Config) {

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::base::clock::TickScale;
+use slotwise_foundation::base::clock::TickScale;
 
 use super::counters::{Counter, Observatory};
 use super::histogram::Histogram;

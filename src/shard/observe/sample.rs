@@ -4,7 +4,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::base::system::{self, CpuTime, Whose};
+use slotwise_foundation::base::system::{self, CpuTime, Whose};
 
 /// How long a sample is reused: one tick of the CPU times in /proc.
 const AGE_MAX: Duration = Duration::from_millis(10);

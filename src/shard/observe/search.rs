@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use super::counters::Observatory;
 use super::info::{Facts, Lines};
-use crate::search::catalog::Usage;
-use crate::search::schema::{Field, FieldKind, Schema, VectorAlgorithm};
-use crate::shard::Shard;
-use crate::shard::search::SearchStats;
+use crate::Shard;
+use crate::search::SearchStats;
+use slotwise_search::catalog::Usage;
+use slotwise_search::schema::{Field, FieldKind, Schema, VectorAlgorithm};
 
 /// One index on one shard.
 #[derive(Debug)]

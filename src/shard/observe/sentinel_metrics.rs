@@ -1,6 +1,6 @@
 //! The metrics that only a Sentinel has. Those that begin with `redis_` have the names and labels of redis_exporter.
 
-use crate::sentinel::{PrimaryStatus, Status};
+use slotwise_sentinel::{PrimaryStatus, Status};
 
 use super::metric_names::Kind::Gauge;
 use super::metrics::Metrics;

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::config::Config;
+use slotwise_foundation::config::Config;
 
 /// Replaces an argument that must not be shown.
 pub const REDACTED: &[u8] = b"(redacted)";

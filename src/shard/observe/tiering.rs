@@ -2,7 +2,7 @@
 
 use super::info::Facts;
 use super::lines::Lines;
-use crate::tier::{Stat, Tier};
+use slotwise_store::tier::{Stat, Tier};
 
 pub(super) fn write(lines: &mut Lines, facts: &Facts<'_>) {
     let tiers = &facts.observatory.snapshots.tiers;

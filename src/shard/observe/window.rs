@@ -5,10 +5,10 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::acl::Users;
-use crate::cluster::standalone::GroupView;
-use crate::config::Config;
 use crate::replication::report::Report;
-use crate::sentinel;
+use slotwise_cluster::standalone::GroupView;
+use slotwise_foundation::config::Config;
+use slotwise_sentinel as sentinel;
 
 use super::{ClusterView, LostReplicas};
 

@@ -17,8 +17,8 @@ use super::message::Publication;
 use super::patterns::{Signature, filter_for, signature_of};
 use super::pushes::Outgoing;
 use super::subscriptions::Topic;
-use crate::base::glob;
-use crate::base::maps::is_sparse;
+use slotwise_foundation::base::glob;
+use slotwise_foundation::base::maps::is_sparse;
 
 /// Cores, ascending.
 pub type Cores = SmallVec<[u16; 4]>;

@@ -3,8 +3,8 @@
 use std::sync::OnceLock;
 
 use super::subscriptions::Topic;
-use crate::base::in_flight::{Buffered, Reserved, size_class};
-use crate::resp::Reply;
+use slotwise_foundation::base::in_flight::{Buffered, Reserved, size_class};
+use slotwise_foundation::resp::Reply;
 
 /// Words of a message in both protocols: an array, or a push message.
 ///

@@ -2,7 +2,7 @@
 
 use super::pushes::PendingPushes;
 use super::subscriptions::Topic;
-use crate::base::number::append_i64;
+use slotwise_foundation::base::number::append_i64;
 
 /// Bits of `notify-keyspace-events` that say on which channels events appear: `K` and `E`.
 pub(super) const ON_KEY_CHANNEL: u32 = 1;
@@ -17,7 +17,7 @@ pub(super) const ON_SUBKEY_CHANNELS: u32 = BY_KEY | BY_EVENT | BY_FIELD | BY_EVE
 
 /// Sets `name` to the channel of a keyspace notification.
 pub(super) fn event_channel(name: &mut Vec<u8>, kind: &str, db: usize, about: &[u8]) {
-    let db = crate::base::number::format_i64(db as i64);
+    let db = slotwise_foundation::base::number::format_i64(db as i64);
     name.clear();
     for part in [b"__", kind.as_bytes(), b"@", &db, b"__:", about] {
         name.extend_from_slice(part);

@@ -3,7 +3,7 @@
 //! A pattern's *signature* is a Bloom filter of its pairs of adjacent literal bytes. A channel can only match if it has all those pairs.
 //! A prefix tree was rejected because it does not help with patterns such as `*:42:*`.
 
-use crate::base::glob;
+use slotwise_foundation::base::glob;
 
 /// With up to this many patterns, matching them costs less than the channel's signature.
 const UNFILTERED_MAX: usize = 4;
@@ -41,7 +41,7 @@ pub(super) fn filter_for(channel: &[u8], patterns: usize) -> impl Fn(&Signature)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::random::Random;
+    use slotwise_foundation::base::random::Random;
 
     #[test]
     fn no_matching_pattern_is_skipped() {

@@ -11,7 +11,7 @@ use super::message::Publication;
 use super::notifications::{ON_EVENT_CHANNEL, ON_KEY_CHANNEL, ON_SUBKEY_CHANNELS};
 use super::subscriptions::Topic;
 use super::tracking::{Group, Readers, Tracker, Tracking};
-use crate::base::in_flight::{Buffered, allocated, size_class};
+use slotwise_foundation::base::in_flight::{Buffered, allocated, size_class};
 
 /// An outbox with room for more messages is in flight, and is freed when they are taken.
 const OUTBOX_KEPT_MAX: usize = 128;

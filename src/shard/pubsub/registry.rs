@@ -7,8 +7,8 @@ use std::hash::Hash;
 use hashbrown::{HashMap, HashSet};
 
 use super::subscriptions::Topic;
-use crate::base::glob;
-use crate::base::maps::is_sparse;
+use slotwise_foundation::base::glob;
+use slotwise_foundation::base::maps::is_sparse;
 
 /// Subscribers of one name that are kept in a list at most; more are kept in a set, from which removing one is quick.
 const LIST_MAX: usize = 16;

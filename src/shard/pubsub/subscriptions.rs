@@ -2,7 +2,7 @@
 
 use hashbrown::HashSet;
 
-use crate::base::maps::is_sparse;
+use slotwise_foundation::base::maps::is_sparse;
 
 /// The kind of a subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -14,10 +14,10 @@ use hashbrown::{HashMap, HashTable};
 use smallvec::SmallVec;
 
 use crate::acl::User;
-use crate::base::hash::hash;
-use crate::base::in_flight::{Buffered, size_class};
-use crate::base::maps::is_sparse;
-use crate::resp::Reply;
+use slotwise_foundation::base::hash::hash;
+use slotwise_foundation::base::in_flight::{Buffered, size_class};
+use slotwise_foundation::base::maps::is_sparse;
+use slotwise_foundation::resp::Reply;
 
 /// Random places to look at for an entry to drop. After that the first entry found is dropped.
 const DRAWS_MAX: usize = 64;
@@ -506,7 +506,8 @@ mod tests {
             shard.set_share(Some(LIMIT / 2));
         }
         let sum = |shards: &[Tracking]| shards.iter().map(|it| it.keys() as u64).sum::<u64>();
-        let (mut random, mut last, mut writes) = (crate::base::random::Random::new(1), 0, 0);
+        let (mut random, mut last, mut writes) =
+            (slotwise_foundation::base::random::Random::new(1), 0, 0);
         let mut observe = || {
             let now = total.load(Relaxed);
             writes += u64::from(std::mem::replace(&mut last, now) != now);

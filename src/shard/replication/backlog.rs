@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 use bytes::{Bytes, BytesMut};
 
 use super::ChunkQueue;
-use crate::effect::{CHUNK_MAX, SHARED_MIN};
-use crate::structures::entry::class_size;
+use slotwise_foundation::structures::entry::class_size;
+use slotwise_store::effect::{CHUNK_MAX, SHARED_MIN};
 
 /// The allocation in which `Bytes` keeps a reference count.
 const REFERENCE_COUNT_BYTES: usize = 32;
@@ -289,7 +289,7 @@ mod tests {
     #[test]
     fn any_mix_of_copied_and_shared_chunks_reads_back_and_takes_bounded_memory() {
         const SIZE: u64 = 256 * 1024;
-        let mut random = crate::base::random::Random::new(1);
+        let mut random = slotwise_foundation::base::random::Random::new(1);
         for longest in [100, 2 * SHARED_MIN, CHUNK_MAX] {
             let mut backlog = Backlog::new(1);
             while backlog.next() < 4 * SIZE {

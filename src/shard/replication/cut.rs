@@ -4,11 +4,11 @@
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use crate::cluster::SlotSet;
-use crate::persistence::background::{Consumer, Ending};
-use crate::persistence::file::Disk;
-use crate::persistence::rdb::Dialect;
-use crate::persistence::status::Purpose;
+use slotwise_cluster::SlotSet;
+use slotwise_store::persistence::background::{Consumer, Ending};
+use slotwise_store::persistence::file::Disk;
+use slotwise_store::persistence::rdb::Dialect;
+use slotwise_store::persistence::status::Purpose;
 
 /// What the shards send to the stream from a cut on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,11 +2,11 @@
 //! replication, section 2). It sends nothing itself.
 
 use super::history::Replid;
-use crate::base::number::parse_i64;
-use crate::cluster::NodeId;
-use crate::cluster::lossless::policy::{LinkToken, ReplicaId};
-use crate::remote::auth_request;
-use crate::resp::encode_command as command;
+use slotwise_cluster::NodeId;
+use slotwise_cluster::lossless::policy::{LinkToken, ReplicaId};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::encode_command as command;
+use slotwise_io::remote::auth_request;
 
 /// What the conversation depends on.
 #[derive(Clone, Debug, Default)]

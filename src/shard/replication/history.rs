@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use crate::base::random::Random;
+use slotwise_foundation::base::random::Random;
 
 /// A dated ID has random digits, then its date from this index, and ends with [`DATED_SUFFIX`].
 const DATE_AT: usize = 21;

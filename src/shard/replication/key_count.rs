@@ -6,9 +6,9 @@
 //!
 //! The request is in the stream at the offset at which the primary has counted. Every other reader takes it for a plain GETACK.
 
-use crate::base::number::parse_i64;
-use crate::cluster::{NodeId, SlotSet};
-use crate::resp::encode_command;
+use slotwise_cluster::{NodeId, SlotSet};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::encode_command;
 
 /// See the module documentation.
 #[derive(Debug, PartialEq, Eq)]

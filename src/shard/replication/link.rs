@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use socket2::Socket;
 
-use crate::cluster::lossless::policy::LinkToken;
-use crate::config::Config;
-use crate::persistence::snapshot::StreamPlace;
 use crate::replication::report::LinkState;
 use crate::replication::{Replid, Status};
-use crate::tls::Stream;
+use slotwise_cluster::lossless::policy::LinkToken;
+use slotwise_foundation::config::Config;
+use slotwise_io::tls::Stream;
+use slotwise_store::persistence::snapshot::StreamPlace;
 
 /// One link of this replica to its primary. REPLICAOF ends it and begins another.
 #[derive(Debug, Default)]
@@ -181,7 +181,7 @@ impl PrimaryLink {
         if synced > 0 {
             parts.extend([&b"FACK"[..], digits.as_bytes()]);
         }
-        self.send_little(&crate::resp::encode_command(&parts));
+        self.send_little(&slotwise_foundation::resp::encode_command(&parts));
     }
 
     /// With a token: acknowledges that the stream is applied and logged up to `offset`, unless the primary knows that.

@@ -4,7 +4,7 @@
 //! database than the next one needs.
 
 use super::Backlog;
-use crate::effect::Segment;
+use slotwise_store::effect::Segment;
 
 /// The end of the merged stream.
 #[derive(Debug, Default)]

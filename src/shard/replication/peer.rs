@@ -1,10 +1,10 @@
 //! What a replica says of itself before it asks for the stream (REPLCONF), and what it then asks for (PSYNC, SYNC).
 
 use super::Replid;
-use crate::cluster::lossless::policy::LinkToken;
-use crate::cluster::migration::Message;
-use crate::persistence::rdb::Dialect;
-use crate::persistence::status::Purpose;
+use slotwise_cluster::lossless::policy::LinkToken;
+use slotwise_cluster::migration::Message;
+use slotwise_store::persistence::rdb::Dialect;
+use slotwise_store::persistence::status::Purpose;
 
 /// What a full copy holds, for replicas that want less than everything (`rdb-filter-only`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 
-use crate::tls::Stream;
+use slotwise_io::tls::Stream;
 
 /// The parked state.
 pub trait Relay: Any + Send {

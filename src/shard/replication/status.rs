@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use super::report::Report;
-use crate::cluster::NodeId;
-use crate::config::Config;
+use slotwise_cluster::NodeId;
+use slotwise_foundation::config::Config;
 
 /// See the head of the file.
 #[derive(Debug, Default)]

@@ -11,9 +11,9 @@ use std::ops::Range;
 use memchr::memchr;
 use smallvec::SmallVec;
 
-use crate::base::number::parse_i64;
-use crate::persistence::rdb::code::value_type::{STREAM_4, STREAM_5};
-use crate::resp::encode_command as command;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::encode_command as command;
+use slotwise_store::persistence::rdb::code::value_type::{STREAM_4, STREAM_5};
 
 /// Longer commands are forwarded unchanged instead of being buffered. Valkey rejects a duplicate XADD or a second RESTORE of
 /// that size with a log line, and applies the rest of the transaction.

@@ -8,13 +8,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::document::Documents;
 use super::local::LocalIndex;
 use super::{DB, Indexes};
-use crate::base::relocate::{Cursor, Relocate, Relocator};
-use crate::base::wire::wire_struct;
-use crate::resp::ErrorReply;
-use crate::search::Index;
-use crate::search::catalog::{Catalog, Definition, Dictionaries};
-use crate::shard::Shard;
-use crate::structures::vector::VectorStats;
+use crate::Shard;
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
+use slotwise_foundation::base::wire::wire_struct;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_search::Index;
+use slotwise_search::catalog::{Catalog, Definition, Dictionaries};
+use slotwise_vector::VectorStats;
 
 /// With more changed keys than this, writers index them.
 const BACKLOG_MAX: usize = 4096;
@@ -128,7 +128,7 @@ impl Shard {
     }
 
     /// Replaces all indexes by those of the catalog, after database 0 has changed as a whole.
-    pub(in crate::shard) fn rebuild_indexes(&mut self) {
+    pub(crate) fn rebuild_indexes(&mut self) {
         self.index_epoch += 1;
         let is_paused = self.are_backfills_paused();
         if let Some(indexes) = self.indexes.take() {
@@ -195,7 +195,7 @@ impl Shard {
     }
 
     /// Indexes the key that has changed last. False if there is none.
-    pub(in crate::shard) fn index_one_change(&mut self) -> bool {
+    pub(crate) fn index_one_change(&mut self) -> bool {
         let Some(indexes) = &mut self.indexes else {
             return false;
         };
@@ -238,7 +238,7 @@ impl Shard {
 
     /// Whether the indexes have background work. If it has to be `urgent`, a few changed keys do not count.
     #[inline]
-    pub(in crate::shard) fn has_index_work(&self, urgent: bool) -> bool {
+    pub(crate) fn has_index_work(&self, urgent: bool) -> bool {
         let backlog_min = if urgent { WAKE_BACKLOG } else { 1 };
         self.indexes
             .as_ref()
@@ -246,7 +246,7 @@ impl Shard {
     }
 
     /// Takes one step of that work. Every other step begins with a backfill, which writes would otherwise starve.
-    pub(in crate::shard) fn maintain_indexes(&mut self, is_over: &dyn Fn() -> bool) {
+    pub(crate) fn maintain_indexes(&mut self, is_over: &dyn Fn() -> bool) {
         let Some(indexes) = &mut self.indexes else {
             return;
         };

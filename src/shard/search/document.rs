@@ -5,21 +5,21 @@ use std::sync::Arc;
 
 use super::DB;
 use super::local::SlotTotals;
-use crate::base::number::{format_f64, format_i64, parse_f64};
-use crate::keyspace::cold::ColdEntry;
-use crate::keyspace::{Downcast, KeyEntry, Keyspace};
-use crate::resp::ErrorReply;
-use crate::resp::request::Key;
-use crate::search::catalog::Definition;
-use crate::search::schema::{FieldKind, KeyType, Language};
-use crate::search::selector::Selector;
-use crate::search::value::Value;
-use crate::search::{self, ARRAY_AS_SHAPE, FieldValue, Source};
-use crate::shard::access::is_due;
-use crate::structures::hash::Hash;
-use crate::structures::json::{self, Budget, Content, Json, Matches, Number};
-use crate::structures::listpack::{Item, TextBuffer};
-use crate::structures::times::NEVER;
+use crate::access::is_due;
+use slotwise_foundation::base::number::{format_f64, format_i64, parse_f64};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Key;
+use slotwise_foundation::structures::hash::Hash;
+use slotwise_foundation::structures::listpack::{Item, TextBuffer};
+use slotwise_foundation::structures::times::NEVER;
+use slotwise_json::{self as json, Budget, Content, Json, Matches, Number};
+use slotwise_search::catalog::Definition;
+use slotwise_search::schema::{FieldKind, KeyType, Language};
+use slotwise_search::selector::Selector;
+use slotwise_search::value::Value;
+use slotwise_search::{self as search, ARRAY_AS_SHAPE, FieldValue, Source};
+use slotwise_store::keyspace::cold::ColdEntry;
+use slotwise_store::keyspace::{Downcast, KeyEntry, Keyspace};
 
 /// From this dialect on, a path returns the JSON array of all its matches instead of the first.
 const ALL_MATCHES_DIALECT: u8 = 3;

@@ -10,8 +10,8 @@ use smallvec::SmallVec;
 use super::DB;
 use super::document::Documents;
 use super::local::LocalIndex;
-use crate::keyspace::{KeyEntry, Keyspace};
-use crate::resp::request::Key;
+use slotwise_foundation::resp::request::Key;
+use slotwise_store::keyspace::{KeyEntry, Keyspace};
 
 /// The estimated nanoseconds of one unit of work on a vector graph.
 const GRAPH_STEP_NS: usize = 100_000;
@@ -73,7 +73,7 @@ impl Prefixes {
 
 /// See the module documentation.
 #[derive(Default)]
-pub(in crate::shard) struct Indexes {
+pub(crate) struct Indexes {
     /// By the IDs of their definitions.
     pub(super) by_id: BTreeMap<u64, LocalIndex>,
     prefixes: Prefixes,

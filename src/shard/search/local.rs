@@ -8,15 +8,15 @@ use std::sync::Arc;
 use super::DB;
 use super::document::Document;
 use super::purge::Purge;
-use crate::base::slot::{Slot, key_slot};
-use crate::base::wire::wire_struct;
-use crate::config::Config;
-use crate::keyspace::cold::{ColdEntry, format_of};
-use crate::keyspace::{KeyEntry, Keyspace};
-use crate::resp::request::Key;
-use crate::search::catalog::Definition;
-use crate::search::{DocId, Index, MinLengths};
-use crate::structures::times::NEVER;
+use slotwise_foundation::base::slot::{Slot, key_slot};
+use slotwise_foundation::base::wire::wire_struct;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::request::Key;
+use slotwise_foundation::structures::times::NEVER;
+use slotwise_search::catalog::Definition;
+use slotwise_search::{DocId, Index, MinLengths};
+use slotwise_store::keyspace::cold::{ColdEntry, format_of};
+use slotwise_store::keyspace::{KeyEntry, Keyspace};
 
 /// The estimated memory of a deadline in its two trees.
 const DEADLINE_BYTES: usize = 52;
@@ -171,7 +171,7 @@ impl LocalIndex {
     }
 
     /// Frees about `budget` allocations. True if it can be dropped quickly.
-    pub(in crate::shard) fn free_some(&mut self, budget: usize) -> bool {
+    pub(crate) fn free_some(&mut self, budget: usize) -> bool {
         for _ in 0..budget.min(self.deadlines.len()) {
             self.deadlines.pop_last();
             self.by_deadline.pop_last();

@@ -12,11 +12,11 @@ mod indexes;
 mod local;
 mod purge;
 
-pub use crate::search::selector::Selector;
 pub use access::{Freshness, SearchStats};
 pub use document::{Document, Documents};
 pub(super) use indexes::Indexes;
 pub use local::{Failures, LocalIndex};
+pub use slotwise_search::selector::Selector;
 
 /// The only database that can have indexes, as in Redis.
 pub const DB: usize = 0;

@@ -5,9 +5,9 @@
 use std::ops::Range;
 
 use super::local::LocalIndex;
-use crate::search::DocId;
-use crate::search::catalog::Definition;
-use crate::shard::Shard;
+use crate::Shard;
+use slotwise_search::DocId;
+use slotwise_search::catalog::Definition;
 
 /// The progress on one shard.
 pub(super) struct Purge {

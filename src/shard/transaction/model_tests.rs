@@ -7,10 +7,10 @@
 use std::sync::Arc;
 
 use super::{Outcome, Transaction, Work};
-use crate::base::random::Random;
-use crate::config::Config;
 use crate::mesh::{Links, Place};
-use crate::shard::{Shard, UnheldShard};
+use crate::{Shard, UnheldShard};
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::config::Config;
 
 type Held = Vec<Box<UnheldShard>>;
 

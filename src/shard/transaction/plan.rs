@@ -5,7 +5,7 @@
 
 use smallvec::SmallVec;
 
-use crate::base::slot::Slot;
+use slotwise_foundation::base::slot::Slot;
 
 /// Shard indexes, ascending, each once.
 pub type Owners = SmallVec<[u16; 16]>;

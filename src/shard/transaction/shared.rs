@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::ops::DerefMut;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use crate::effect::Step;
+use crate::UnheldShard;
 use crate::mesh::message::Push;
 use crate::mesh::sync::{AtomicBool, AtomicU64, AtomicUsize, Ordering, lock};
 use crate::mesh::{Commit, Commits, Fragment, Place, Sequenced, SharedTime};
 use crate::pubsub::Change;
-use crate::shard::UnheldShard;
+use slotwise_store::effect::Step;
 
 /// What a participant does when the transaction is at the head of its queue.
 pub enum Work {

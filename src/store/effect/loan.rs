@@ -8,8 +8,8 @@
 //! They are parts of one transaction, so recovery keeps all or none. The number is one more than the highest of any earlier loan of
 //! these shards, so it ascends in each log. `recovery/rendezvous.rs` replays them.
 
-use crate::base::number::{format_i64, parse_i64};
-use crate::resp::request::Args;
+use slotwise_foundation::base::number::{format_i64, parse_i64};
+use slotwise_foundation::resp::request::Args;
 
 const BORROW: &[u8] = b"SLOTWISE-BORROW-1";
 const LEND: &[u8] = b"SLOTWISE-LEND-1";
@@ -91,7 +91,7 @@ impl<'a> Loan<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::request::{Caller, OwnedArgs};
+    use slotwise_foundation::resp::request::{Caller, OwnedArgs};
 
     fn encoded_again(line: &str) -> Option<String> {
         let words: OwnedArgs = line.split(' ').map(str::as_bytes).collect();

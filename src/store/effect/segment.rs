@@ -7,9 +7,9 @@ use smallvec::SmallVec;
 
 use super::block::{Block, Marked};
 use super::transaction::TransactionPart;
-use crate::base::number::format_i64;
-use crate::resp::request::write_parts;
-use crate::structures::entry::class_size;
+use slotwise_foundation::base::number::format_i64;
+use slotwise_foundation::resp::request::write_parts;
+use slotwise_foundation::structures::entry::class_size;
 
 pub(super) const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 pub(super) const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";

@@ -15,10 +15,10 @@ use super::order::{Order, Piece, PositionCounter};
 use super::segment::{EXEC, MULTI};
 use super::tap::Tap;
 use super::write_stamps::WriteStamps;
-use crate::base::in_flight::{Buffered, allocated};
-use crate::base::number::format_i64;
-use crate::base::slot::{Slot, key_slot};
-use crate::resp::request::{Args, write_parts};
+use slotwise_foundation::base::in_flight::{Buffered, allocated};
+use slotwise_foundation::base::number::format_i64;
+use slotwise_foundation::base::slot::{Slot, key_slot};
+use slotwise_foundation::resp::request::{Args, write_parts};
 
 /// First word of the annotation of a part of a cross-shard step: `#TX:number/parts`.
 pub const TRANSACTION_MARK: &[u8] = b"#TX:";

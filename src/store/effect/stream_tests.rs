@@ -1,7 +1,7 @@
 //! Tests of the recording of effects.
 
 use super::*;
-use crate::resp::request::{Caller, OwnedArgs, Span};
+use slotwise_foundation::resp::request::{Caller, OwnedArgs, Span};
 
 /// The recorded bytes without the lengths: words and blanks.
 fn taken(effects: &mut Effects) -> String {
@@ -120,7 +120,7 @@ fn a_unit_takes_in_all_its_commands_and_names_the_step_it_is_a_part_of() {
 
 #[test]
 fn a_request_is_taken_as_it_came_only_where_it_stands_in_the_usual_form() {
-    use crate::resp::parser::{Limits, Parsed, Parser};
+    use slotwise_foundation::resp::parser::{Limits, Parsed, Parser};
     let limits = Limits {
         bulk_max: 1 << 20,
         authenticated: true,

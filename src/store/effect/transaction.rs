@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use super::order::Piece;
 use super::segment::{CHUNK_MAX, EXEC, MULTI, Segment};
-use crate::base::number::format_i64;
+use slotwise_foundation::base::number::format_i64;
 
 /// A piece of this length gets its own chunks, which are moved into the transaction instead of copied.
 const LARGE_MIN: usize = CHUNK_MAX / 2;

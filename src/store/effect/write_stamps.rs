@@ -1,6 +1,6 @@
 //! The stamp of the last write to each hash slot of a shard, by which lossless mode recognizes reads of uncommitted data.
 
-use crate::base::slot::{SLOTS, Slot};
+use slotwise_foundation::base::slot::{SLOTS, Slot};
 
 /// Stands for the stamp of a write that has not been forwarded yet. It is never committed.
 const PENDING: u64 = u64::MAX;

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use hashbrown::{Equivalent, HashMap, HashSet};
 use smallvec::SmallVec;
 
-use crate::resp::request::{Caller, OwnedArgs};
+use slotwise_foundation::resp::request::{Caller, OwnedArgs};
 
 /// Shorter queues are not purged of claimed waiters.
 const COMPACT_MIN: usize = 32;
@@ -296,7 +296,8 @@ impl Blocked {
                 self.timed.remove(&(at, db, key.into()));
             }
             self.by_key.remove(&Name(db, key));
-            if crate::base::maps::is_sparse(self.by_key.len(), self.by_key.capacity()) {
+            if slotwise_foundation::base::maps::is_sparse(self.by_key.len(), self.by_key.capacity())
+            {
                 self.by_key.shrink_to_fit();
             }
         }

@@ -10,8 +10,8 @@
 use hashbrown::hash_table::{Entry, HashTable};
 
 use super::db::Keyspace;
-use crate::base::hash::hash;
-use crate::base::sort::ColdSort;
+use slotwise_foundation::base::hash::hash;
+use slotwise_foundation::base::sort::ColdSort;
 
 /// An empty set keeps its memory for at most this many names.
 const KEPT_CAPACITY: usize = 1024;

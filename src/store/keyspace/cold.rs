@@ -10,12 +10,12 @@ use std::io;
 
 use super::sizes::SizeClass;
 use super::{Hint, KeyEntry, Keyspace, Value};
-use crate::base::module::Module;
-use crate::resp::ErrorReply;
-use crate::resp::request::Key;
-use crate::structures::entry::{ColdStore, Loaded};
-use crate::structures::table::{Element, prefetch_all};
 use crate::tier::{Header, Record, Store, Tier, read_all, unreadable::report};
+use slotwise_foundation::base::module::Module;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Key;
+use slotwise_foundation::structures::entry::{ColdStore, Loaded};
+use slotwise_foundation::structures::table::{Element, prefetch_all};
 
 pub use format::Format;
 

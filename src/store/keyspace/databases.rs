@@ -10,7 +10,7 @@ use std::ops::{Deref, Index, IndexMut};
 
 use super::db::Db;
 use super::evict::EvictionScope;
-use crate::structures::times::NEVER;
+use slotwise_foundation::structures::times::NEVER;
 
 /// The databases below this number are read each time. It is the default of `databases`.
 pub const SCANNED_DATABASES: usize = 16;

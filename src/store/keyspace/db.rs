@@ -7,16 +7,16 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::base::random::Random;
-use crate::base::slot::{SLOTS, Slot};
-use crate::resp::ErrorReply;
-use crate::resp::request::Key;
-use crate::resp::request::OwnedArgs;
-use crate::search::catalog::Catalog;
-use crate::structures::entry::{Entry, NewValue};
-use crate::structures::stream::Extras;
-use crate::structures::table::{self, Found, Table};
-use crate::structures::times::NEVER;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::slot::{SLOTS, Slot};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Key;
+use slotwise_foundation::resp::request::OwnedArgs;
+use slotwise_foundation::structures::entry::{Entry, NewValue};
+use slotwise_foundation::structures::stream::Extras;
+use slotwise_foundation::structures::table::{self, Found, Table};
+use slotwise_foundation::structures::times::NEVER;
+use slotwise_search::catalog::Catalog;
 
 use super::changes::Changes;
 use super::databases::Databases;

@@ -7,9 +7,9 @@
 //!
 //! Rejected: a heap or timer wheel, which needs 8 to 16 bytes for each key and an update whenever a TTL is refreshed.
 
-use crate::base::relocate::Relocator;
-use crate::structures::table::Element;
-use crate::structures::times::NEVER;
+use slotwise_foundation::base::relocate::Relocator;
+use slotwise_foundation::structures::table::Element;
+use slotwise_foundation::structures::times::NEVER;
 
 use super::db::{KeyEntry, Tables};
 use super::hidden::has_bit;

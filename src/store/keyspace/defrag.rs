@@ -5,8 +5,8 @@
 //! it is: values during their walk, and shared values.
 
 use super::db::{KeyEntry, Keyspace};
-use crate::base::relocate::{Cursor, Relocate, Relocator};
-use crate::resp::request::Key;
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
+use slotwise_foundation::resp::request::Key;
 
 /// The position of a pass.
 #[derive(Default)]

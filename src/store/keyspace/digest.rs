@@ -3,9 +3,9 @@
 use super::db::KeyEntry;
 use super::types::with_type;
 use super::value_type::ValueType;
-use crate::base::sha1::sha1;
-use crate::structures::entry::Payload;
-use crate::structures::listpack::{Item, TextBuffer};
+use slotwise_foundation::base::sha1::sha1;
+use slotwise_foundation::structures::entry::Payload;
+use slotwise_foundation::structures::listpack::{Item, TextBuffer};
 
 /// Redis's number for the string type.
 const STRING_TYPE: u32 = 0;

@@ -12,7 +12,7 @@
 //! samples is close to the true order. A candidate may have been used or deleted since, so its key is checked again before it
 //! is evicted.
 
-use crate::base::random::Random;
+use slotwise_foundation::base::random::Random;
 
 use super::db::{Db, KeyEntry, Keyspace};
 
@@ -358,8 +358,8 @@ impl Pool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::request::Key;
-    use crate::structures::entry::{Entry, NewValue};
+    use slotwise_foundation::resp::request::Key;
+    use slotwise_foundation::structures::entry::{Entry, NewValue};
 
     fn add(keyspace: &mut Keyspace, db: usize, name: &str, expire_at: Option<i64>) {
         let key = Key::new(name.as_bytes());

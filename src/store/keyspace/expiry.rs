@@ -3,9 +3,9 @@
 //! Each database has one index (`deadlines.rs`) of the TTLs of keys, and one of the deadlines within values: the TTLs of hash
 //! fields, and the idempotency records of streams.
 
-use crate::resp::request::Key;
-use crate::structures::table::Table;
-use crate::structures::times::NEVER;
+use slotwise_foundation::resp::request::Key;
+use slotwise_foundation::structures::table::Table;
+use slotwise_foundation::structures::times::NEVER;
 
 use super::db::{Db, KeyEntry, Keyspace};
 use super::deadlines::KeyPosition;

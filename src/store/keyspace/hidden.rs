@@ -4,8 +4,8 @@
 //! Snapshots include them, because a replica applies the rest of the import on top of its full sync.
 
 use super::db::{KeyEntry, Keyspace};
-use crate::base::random::Random;
-use crate::base::slot::Slot;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::slot::Slot;
 
 impl Keyspace {
     /// Hides exactly these slots. Those of other shards are ignored.
@@ -97,10 +97,10 @@ pub(super) fn has_bit(words: &[u64], table_index: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::slot::key_slot;
     use crate::keyspace::EvictionScope;
-    use crate::resp::request::Key;
-    use crate::structures::entry::NewValue;
+    use slotwise_foundation::base::slot::key_slot;
+    use slotwise_foundation::resp::request::Key;
+    use slotwise_foundation::structures::entry::NewValue;
 
     #[test]
     fn hidden_keys_are_not_counted_listed_drawn_or_evictable() {

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use super::db::{KeyEntry, Keyspace};
 use super::value::Downcast;
-use crate::base::hash::hash;
-use crate::resp::request::Key;
-use crate::structures::series::{Labels, Matcher, Series};
+use slotwise_foundation::base::hash::hash;
+use slotwise_foundation::resp::request::Key;
+use slotwise_timeseries::{Labels, Matcher, Series};
 
 /// The hash of a label with its value.
 type Term = u64;

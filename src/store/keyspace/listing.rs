@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use crate::base::hash::hash;
 use crate::keyspace::cold::ColdEntry;
-use crate::structures::table::position_of;
-use crate::structures::times::NEVER;
+use slotwise_foundation::base::hash::hash;
+use slotwise_foundation::structures::table::position_of;
+use slotwise_foundation::structures::times::NEVER;
 
 use super::db::{KeyEntry, Keyspace};
 

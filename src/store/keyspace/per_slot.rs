@@ -162,7 +162,7 @@ impl<T: Vacant> IndexMut<usize> for PerSlot<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::random::Random;
+    use slotwise_foundation::base::random::Random;
 
     #[test]
     fn it_equals_a_plain_array_before_and_after_it_becomes_one() {

@@ -10,9 +10,9 @@
 
 use std::cell::Cell;
 
-use crate::structures::entry::Payload;
-use crate::structures::table::Element;
 use crate::tier::Header;
+use slotwise_foundation::structures::entry::Payload;
+use slotwise_foundation::structures::table::Element;
 
 use super::db::{KeyEntry, Keyspace, Tables};
 

@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use crate::base::slot::{SLOTS, Slot, key_slot};
-use crate::search::catalog::Catalog;
-use crate::structures::stream::Extras;
-use crate::structures::table::Table;
+use slotwise_foundation::base::slot::{SLOTS, Slot, key_slot};
+use slotwise_foundation::structures::stream::Extras;
+use slotwise_foundation::structures::table::Table;
+use slotwise_search::catalog::Catalog;
 
 use super::db::{KeyEntry, Keyspace, TableDeadlines};
 
@@ -138,9 +138,9 @@ impl Keyspace {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::random::Random;
-    use crate::resp::request::Key;
-    use crate::structures::entry::NewValue;
+    use slotwise_foundation::base::random::Random;
+    use slotwise_foundation::resp::request::Key;
+    use slotwise_foundation::structures::entry::NewValue;
 
     /// Keys with their databases and expiries, in order.
     fn content(shares: &[Keyspace]) -> Vec<(usize, Vec<u8>, Option<i64>)> {

@@ -7,14 +7,14 @@ use super::db::KeyEntry;
 use super::sizes::Group;
 use super::types::{Value, for_each_type, with_type};
 use super::value_type::{Peer, ValueType};
-use crate::base::module::Module;
-use crate::base::relocate::{Cursor, Relocate, Relocator};
-use crate::base::sys;
-use crate::codec::{Codec, Limits};
-use crate::structures::entry::{Held, Payload, Text};
-use crate::structures::quicklist;
-use crate::structures::stream::Extras;
-use crate::structures::thin::{Packed, ThinBytes};
+use slotwise_foundation::base::module::Module;
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
+use slotwise_foundation::base::sys;
+use slotwise_foundation::codec::{Codec, Limits};
+use slotwise_foundation::structures::entry::{Held, Payload, Text};
+use slotwise_foundation::structures::quicklist;
+use slotwise_foundation::structures::stream::Extras;
+use slotwise_foundation::structures::thin::{Packed, ThinBytes};
 
 /// Elements sampled to estimate the size of a value.
 const SIZE_SAMPLES: usize = 16;

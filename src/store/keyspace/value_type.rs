@@ -6,12 +6,12 @@ use super::blocked::Awaits;
 use super::digest::Digest;
 use super::sizes::Group;
 use super::value::Downcast;
-use crate::base::module::Module;
-use crate::base::relocate::Relocate;
-use crate::codec::{Codec, Limits};
-use crate::structures::stream::Extras;
-use crate::structures::thin::Packed;
-use crate::structures::times::NEVER;
+use slotwise_foundation::base::module::Module;
+use slotwise_foundation::base::relocate::Relocate;
+use slotwise_foundation::codec::{Codec, Limits};
+use slotwise_foundation::structures::stream::Extras;
+use slotwise_foundation::structures::thin::Packed;
+use slotwise_foundation::structures::times::NEVER;
 
 /// Redis's number for all module types.
 const MODULE_DIGEST_TYPE: u32 = 5;

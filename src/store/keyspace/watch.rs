@@ -107,7 +107,8 @@ impl Watched {
         let watch = at.map(|at| watches.swap_remove(at));
         if watches.is_empty() {
             self.by_key.remove(&db_key);
-            if crate::base::maps::is_sparse(self.by_key.len(), self.by_key.capacity()) {
+            if slotwise_foundation::base::maps::is_sparse(self.by_key.len(), self.by_key.capacity())
+            {
                 self.by_key.shrink_to_fit();
             }
         }

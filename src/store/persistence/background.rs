@@ -31,12 +31,12 @@ use super::packing::{Packed, Packing};
 use super::rdb::{Compressor, Dialect, Newer, Writer};
 use super::snapshot::{Header, StreamPlace, header};
 use super::spill::Spill;
-use crate::base::clock::unix_ms;
-use crate::base::crc64;
-use crate::base::{reserve_thread, sys};
-use crate::codec::code::AUX_MIGRATE_INTENT;
-use crate::codec::search::write_catalog;
-use crate::search::catalog::Catalog;
+use slotwise_foundation::base::clock::unix_ms;
+use slotwise_foundation::base::crc64;
+use slotwise_foundation::base::{reserve_thread, sys};
+use slotwise_foundation::codec::code::AUX_MIGRATE_INTENT;
+use slotwise_search::catalog::Catalog;
+use slotwise_search::codec::write_catalog;
 
 /// The walk may fill one part in this many of the queue; the rest is for what writes force it to send or keep.
 const WALK_SHARE: usize = 2;
@@ -579,21 +579,23 @@ pub fn start(
         on_end(&fed, ending);
     };
     #[cfg(test)]
-    if crate::base::sim_scheduler::is_active() {
+    if slotwise_foundation::base::sim_scheduler::is_active() {
         let scanned = feed.clone();
-        let job = crate::base::sim_scheduler::Job {
+        let job = slotwise_foundation::base::sim_scheduler::Job {
             is_ready: Box::new(move || scanned.queue().ended == shards),
             run: Box::new(|| {
-                let allocation = crate::base::allocator::Allocation::of_this_thread();
+                let allocation = slotwise_foundation::base::allocator::Allocation::of_this_thread();
                 let before = allocation.balance();
                 write();
                 let bytes = allocation.balance().wrapping_sub(before);
-                crate::base::sim_scheduler::with(|world, _| {
+                slotwise_foundation::base::sim_scheduler::with(|world, _| {
                     world.background_bytes.fetch_add(bytes, Ordering::Relaxed)
                 });
             }),
         };
-        crate::base::sim_scheduler::with(|world, _| world.state().background = Some(job));
+        slotwise_foundation::base::sim_scheduler::with(|world, _| {
+            world.state().background = Some(job)
+        });
         return Ok(feed);
     }
     reserve_thread::spawn("snapshot", || {

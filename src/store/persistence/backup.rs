@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use super::aof::redis_set::{SEALED_SIZE, manifest_text};
-use crate::config::Config;
+use slotwise_foundation::config::Config;
 
 /// How far a backup is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::aof::hold::{self, Held};
 use super::aof::log::{AppendFile, Growing};
-use crate::base::sys;
+use slotwise_foundation::base::sys;
 
 /// A growing file is synced each time this many bytes are written (`rdb-save-incremental-fsync`), so that the last fsync is
 /// short.
@@ -43,7 +43,7 @@ impl RandomAccess for fs::File {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        crate::base::sys::free_bytes(self)
+        slotwise_foundation::base::sys::free_bytes(self)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -14,7 +14,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use super::aof::taken::modified_ns;
 use super::file::{Disk, RealDisk, directory_of, opened};
 use super::parts;
-use crate::base::clock::unix_ms;
+use slotwise_foundation::base::clock::unix_ms;
 
 /// Separates the original name of a preserved file from the time.
 pub const PRESERVED: &str = ".not-loaded-";

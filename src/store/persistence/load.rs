@@ -12,7 +12,7 @@ use super::rdb::code::{AUX_MIGRATE_INTENT, AUX_SLOT_MIGRATION};
 use super::rdb::{Content, Event, Limits, Loaded, Problem, Reader};
 use super::snapshot_input::SnapshotInput;
 use super::status::Status;
-use crate::search::catalog::Catalog;
+use slotwise_search::catalog::Catalog;
 
 /// Bytes read at a time.
 const CHUNK: usize = 1 << 20;

@@ -14,7 +14,7 @@ use super::compression::{Compression, Encoder};
 use super::file::{Output, RealDisk, directory_of};
 use super::parts;
 use super::streams::{self, follow_links, is_stream};
-use crate::base::sys;
+use slotwise_foundation::base::sys;
 
 /// The temporary names that this process has used.
 static TEMPORARIES: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());

@@ -26,10 +26,10 @@ use super::file::{
 use super::guard;
 use super::rdb::{Event, Limits, Reader};
 use super::snapshot_input::SnapshotInput;
-use crate::base::number::{parse_i64, parse_u64};
-use crate::base::slot::SLOTS;
-use crate::base::sort::ColdSort;
-use crate::config::Config;
+use slotwise_foundation::base::number::{parse_i64, parse_u64};
+use slotwise_foundation::base::slot::SLOTS;
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::config::Config;
 
 /// The beginning of a snapshot of this many bytes contains the facts about it.
 const HEAD_BYTES: u64 = 512;

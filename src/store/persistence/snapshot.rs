@@ -7,12 +7,12 @@ use super::background::Consumer;
 use super::file::{Output, Syncing};
 use super::position::{AUX_POSITION, Position};
 use super::rdb::{Dialect, Newer, Usage, Writer};
-use crate::base::accounting::count_at_once;
-use crate::base::crc64;
-use crate::base::number::{format_i64, format_u64};
-use crate::codec::code::AUX_MIGRATE_INTENT;
-use crate::codec::search::write_catalog;
 use crate::keyspace::{KeyEntry, Keyspace};
+use slotwise_foundation::base::accounting::count_at_once;
+use slotwise_foundation::base::crc64;
+use slotwise_foundation::base::number::{format_i64, format_u64};
+use slotwise_foundation::codec::code::AUX_MIGRATE_INTENT;
+use slotwise_search::codec::write_catalog;
 
 /// Bytes gathered before they go to the file.
 const CHUNK: usize = 256 * 1024;

@@ -213,7 +213,7 @@ mod tests {
     use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
 
     use super::*;
-    use crate::base::random::Random;
+    use slotwise_foundation::base::random::Random;
 
     /// Bytes that compress to about half of their size.
     fn content(length: usize) -> Vec<u8> {

@@ -15,9 +15,9 @@ use super::backup::BackupStatus;
 use super::loading::{Load, StartupData};
 use super::position::PositionTracker;
 use super::snapshot::StreamPlace;
-use crate::base::clock::steady_ms;
-use crate::config::Config;
 use crate::tier::Tiers;
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_foundation::config::Config;
 
 /// The source of the function libraries, which a snapshot holds beside the keys.
 #[derive(Default)]

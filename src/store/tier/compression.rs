@@ -13,8 +13,8 @@ use zstd::zstd_safe::{CCtx, CDict, DCtx, DDict, compress_bound};
 
 use super::record::Medium;
 use super::{Header, Record, Stats, Store, Tiers, lock, submit};
-use crate::base::pool::{Fallback, Pool};
-use crate::structures::entry::STUB_MAX;
+use slotwise_foundation::base::pool::{Fallback, Pool};
+use slotwise_foundation::structures::entry::STUB_MAX;
 
 /// The longest value that is compressed. It takes most of a millisecond.
 pub const COMPRESSED_MAX: usize = 128 << 10;

@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use super::hints::Hints;
 use super::{lock, submit};
-use crate::base::pool::{Fallback, Pool};
-use crate::base::sys::FileSystem;
-use crate::base::{allocator, sys};
-use crate::config::Config;
+use slotwise_foundation::base::pool::{Fallback, Pool};
+use slotwise_foundation::base::sys::FileSystem;
+use slotwise_foundation::base::{allocator, sys};
+use slotwise_foundation::config::Config;
 
 /// The unit in which space is allocated and reused. Larger ones waste less behind their last record, but each shard needs many.
 pub(super) const SEGMENT_MB: (u64, u64) = (1, 8);

@@ -29,7 +29,7 @@ impl Hints {
     /// Prepares a call of [`Hints::contains`].
     #[inline]
     pub fn prefetch(&self, db: usize, hash: u64) {
-        crate::structures::table::prefetch(self.locate(db, hash).0.as_ptr().cast());
+        slotwise_foundation::structures::table::prefetch(self.locate(db, hash).0.as_ptr().cast());
     }
 
     /// Whether the key with this hash is known to need no read.

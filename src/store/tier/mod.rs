@@ -23,7 +23,7 @@ pub mod unreadable;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use crate::base::pool::Pool;
+use slotwise_foundation::base::pool::Pool;
 
 pub use compression::{COMPRESSED_MAX, Compressor};
 pub use disk::{Disk, FileRead};

@@ -12,9 +12,9 @@ use zstd::zstd_safe::DDict;
 use super::compression::decompress;
 use super::segment::{CHECKSUM_BYTES, Segment};
 use super::{FileRead, Stat, Stats, lock};
-use crate::base::clock::{TickScale, ticks};
-use crate::base::seldom::Seldom;
-use crate::base::sort::ColdSort;
+use slotwise_foundation::base::clock::{TickScale, ticks};
+use slotwise_foundation::base::seldom::Seldom;
+use slotwise_foundation::base::sort::ColdSort;
 
 const HEADER_BYTES: usize = 7;
 /// [`read_all`] joins the reads of records up to this far apart, up to the second size.

@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::disk::{Disk, FileRead, PAGE, SEGMENT_MB, aligned};
 use super::record::Medium;
 use super::{Header, Record, Stat, Stats, Store, Tier, lock, submit};
-use crate::base::seldom::Seldom;
+use slotwise_foundation::base::seldom::Seldom;
 
 pub(super) const CHECKSUM_BYTES: usize = 8;
 /// The longest value in a record.

@@ -1,7 +1,7 @@
 //! Both tiers return the bytes that they were given, and free their space.
 
 use super::*;
-use crate::base::random::Random;
+use slotwise_foundation::base::random::Random;
 
 fn header(value: &[u8]) -> Header {
     Header {

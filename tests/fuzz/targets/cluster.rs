@@ -1,21 +1,21 @@
 //! Fuzz targets for the messages that cluster nodes and Sentinels receive.
 
-use slotwise::cluster::packet::{self, Body, Frame, Packet};
-use slotwise::cluster::standalone::{self, Greeting, Parsed};
-use slotwise::resp::value::Value as ServerReply;
-use slotwise::sentinel::{Sentinel, rewrite as rewrite_sentinel};
+use slotwise_cluster::packet::{self, Body, Frame, Packet};
+use slotwise_cluster::standalone::{self, Greeting, Parsed};
+use slotwise_foundation::resp::value::Value as ServerReply;
+use slotwise_sentinel::{Sentinel, rewrite as rewrite_sentinel};
 
 /// The arguments of CLUSTER SYNCSLOTS, separated by commas: a message that is accepted can be encoded.
 pub fn migration_message(data: &[u8]) {
     let args: Vec<&[u8]> = data.split(|byte| *byte == b',').collect();
-    if let Ok(message) = slotwise::cluster::migration::Message::parse(&args) {
+    if let Ok(message) = slotwise_cluster::migration::Message::parse(&args) {
         assert!(message.encode().starts_with(b"*"));
     }
 }
 
 /// A message of the rebalancer: what is accepted survives encoding.
 pub fn rebalance(data: &[u8]) {
-    use slotwise::cluster::rebalance::message::Message;
+    use slotwise_cluster::rebalance::message::Message;
     if let Some(message) = Message::from_payload(data) {
         let payload = &message.to_packet()[packet::layout::LIGHT_MODULE..];
         assert_eq!(Message::from_payload(payload), Some(message));
@@ -24,7 +24,8 @@ pub fn rebalance(data: &[u8]) {
 
 /// A message of lossless failover, the content of its file, or the greeting in a group: what is accepted survives encoding.
 pub fn lossless(data: &[u8]) {
-    use slotwise::cluster::lossless::{file::DurableState, message::Envelope};
+    use slotwise_cluster::lossless::file::DurableState;
+    use slotwise_cluster::lossless::message::Envelope;
     if let Some(envelope) = Envelope::from_payload(data) {
         let payload = &envelope.to_packet()[packet::layout::LIGHT_MODULE..];
         assert_eq!(Envelope::from_payload(payload), Some(envelope));
@@ -37,8 +38,12 @@ pub fn lossless(data: &[u8]) {
             Parsed::Complete(greeting, bytes.len())
         );
     }
-    let file = [data, &slotwise::base::crc64::crc64(data).to_le_bytes()].concat();
-    let _ = slotwise::recovery::watermark::Watermark::parse(&file);
+    let file = [
+        data,
+        &slotwise_foundation::base::crc64::crc64(data).to_le_bytes(),
+    ]
+    .concat();
+    let _ = slotwise_recovery::watermark::Watermark::parse(&file);
     if let Ok(state) = DurableState::parse(&file) {
         assert_eq!(DurableState::parse(&state.to_bytes()), Ok(state));
     }
@@ -137,7 +142,7 @@ pub fn sentinel_replies(data: &[u8]) {
 
 struct NoNames;
 
-impl slotwise::sentinel::Surroundings for NoNames {
+impl slotwise_sentinel::Surroundings for NoNames {
     fn refresh(&mut self, _: &str) -> bool {
         true
     }

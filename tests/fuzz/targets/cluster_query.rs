@@ -1,6 +1,6 @@
 //! The messages of queries across a cluster: definitions, requests and the outputs of shards.
 
-use slotwise::command::distributed::fuzzing::exchange;
+use slotwise_search_commands::distributed::fuzzing::exchange;
 
 const DEFINITIONS: &[&str] = &[
     "FT.CREATE i SCHEMA t TEXT g TAG n NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2",

@@ -1,7 +1,7 @@
 //! Fuzz targets for configuration files and the command line.
 
-use slotwise::base::words;
-use slotwise::config::{Invocation, Origin, Source, Surroundings, load, rewrite};
+use slotwise_foundation::base::words;
+use slotwise_foundation::config::{Invocation, Origin, Source, Surroundings, load, rewrite};
 
 /// A configuration's surroundings without files.
 struct Nowhere;

@@ -1,6 +1,6 @@
 //! Fuzz targets for JSON text and paths.
 
-use slotwise::structures::json;
+use slotwise_json as json;
 
 /// A path is refused, or matches the same values in one text and in a tree, and can delete them from both.
 pub fn json_path(data: &[u8]) {

@@ -3,19 +3,19 @@
 use std::io;
 use std::sync::Arc;
 
-use slotwise::config::Config;
-use slotwise::keyspace::{Keyspace, Value};
-use slotwise::persistence::aof::journal;
-use slotwise::persistence::aof::manifest::Manifest;
-use slotwise::persistence::aof::reader::{Item, LogReader};
-use slotwise::persistence::aof::recovery::Survey;
-use slotwise::persistence::aof::redis_set::RedisManifest;
-use slotwise::persistence::compression::decompress;
-use slotwise::persistence::rdb::{self, Content, Event, Problem, Reader};
-use slotwise::persistence::snapshot_input::SnapshotInput;
-use slotwise::recovery::executor::Executor;
-use slotwise::recovery::history::parse_time;
-use slotwise::resp::request::OwnedArgs;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::request::OwnedArgs;
+use slotwise_recovery::executor::Executor;
+use slotwise_recovery::history::parse_time;
+use slotwise_store::keyspace::{Keyspace, Value};
+use slotwise_store::persistence::aof::journal;
+use slotwise_store::persistence::aof::manifest::Manifest;
+use slotwise_store::persistence::aof::reader::{Item, LogReader};
+use slotwise_store::persistence::aof::recovery::Survey;
+use slotwise_store::persistence::aof::redis_set::RedisManifest;
+use slotwise_store::persistence::compression::decompress;
+use slotwise_store::persistence::rdb::{self, Content, Event, Problem, Reader};
+use slotwise_store::persistence::snapshot_input::SnapshotInput;
 
 /// Foreign bytes after a value type are refused, or are a value that is sound and that reads back from what we write.
 /// Version and checksum are put behind them, so that no time is lost on guessing those.

@@ -1,11 +1,11 @@
 //! Fuzz targets for requests, replies and glob patterns.
 
-use slotwise::base::glob;
-use slotwise::command::merge::merge;
-use slotwise::command::spec::Merge;
-use slotwise::resp::Reply;
-use slotwise::resp::parser::{Limits, Parsed, Parser, needs_unquoting, unquoted};
-use slotwise::resp::request::{Args, Caller};
+use slotwise_dispatch::merge::merge;
+use slotwise_dispatch::spec::Merge;
+use slotwise_foundation::base::glob;
+use slotwise_foundation::resp::Reply;
+use slotwise_foundation::resp::parser::{Limits, Parsed, Parser, needs_unquoting, unquoted};
+use slotwise_foundation::resp::request::{Args, Caller};
 
 /// Requests with their arguments, and the error that ended the reading.
 type Requests = (Vec<Vec<Vec<u8>>>, Option<Vec<u8>>);

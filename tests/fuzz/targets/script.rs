@@ -1,8 +1,8 @@
 //! Fuzz targets for the values that Lua scripts decode and return.
 
-use slotwise::resp::Reply;
-use slotwise::resp::request::OwnedArgs;
-use slotwise::script::{Call, Host, Interpreter, Kind, Pulse};
+use slotwise_foundation::resp::Reply;
+use slotwise_foundation::resp::request::OwnedArgs;
+use slotwise_script::{Call, Host, Interpreter, Kind, Pulse};
 
 /// Answers every command of a script with the same bytes.
 struct Answering<'a>(&'a [u8]);

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use slotwise::config::Config;
-use slotwise::keyspace::Downcast as _;
-use slotwise::persistence::rdb::{self, Content};
-use slotwise::structures::entry::Payload;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::structures::entry::Payload;
+use slotwise_store::keyspace::Downcast as _;
+use slotwise_store::persistence::rdb::{self, Content};
 
 /// A search query is refused, or gives the same results with and without yielding.
 pub fn search_query(data: &[u8]) {
-    use slotwise::search::{self, Order, Query, QueryOptions, Search, Selection};
+    use slotwise_search::{self as search, Order, Query, QueryOptions, Search, Selection};
     let index = SearchDocument::index();
     for (dialect, scorer) in [(1, search::Scorer::TfIdf), (2, search::Scorer::Bm25Std)] {
         // The input after a NUL byte is the parameter `$p`.
@@ -49,8 +49,8 @@ pub fn search_query(data: &[u8]) {
 struct SearchDocument<'a>(&'a [u8]);
 
 impl SearchDocument<'_> {
-    fn index() -> slotwise::search::Index {
-        use slotwise::search::schema::*;
+    fn index() -> slotwise_search::Index {
+        use slotwise_search::schema::*;
         let vector = VectorField {
             algorithm: VectorAlgorithm::Flat,
             element: ElementType::U8,
@@ -83,7 +83,7 @@ impl SearchDocument<'_> {
             Field::new(b"v", FieldKind::Vector(vector)),
         ];
         schema.fields[1].options.index_missing = true;
-        let mut index = slotwise::search::Index::new(Arc::new(schema));
+        let mut index = slotwise_search::Index::new(Arc::new(schema));
         for key in [
             "red shoes;ab,c;1;1,2;POINT(1 1);ab",
             "shoe é red;c;-2;3,4;POLYGON((0 0,3 0,0 3));cd",
@@ -97,28 +97,29 @@ impl SearchDocument<'_> {
     }
 }
 
-impl slotwise::search::Document for SearchDocument<'_> {
-    fn read(&self, field: usize, visit: &mut dyn FnMut(slotwise::search::FieldValue<'_>)) {
+impl slotwise_search::Document for SearchDocument<'_> {
+    fn read(&self, field: usize, visit: &mut dyn FnMut(slotwise_search::FieldValue<'_>)) {
         if let Some(value) = self.0.split(|&byte| byte == b';').nth(field) {
-            visit(slotwise::search::FieldValue::Raw(value));
+            visit(slotwise_search::FieldValue::Raw(value));
         }
     }
 }
 
-impl slotwise::search::Source for SearchDocument<'_> {
-    fn with_document(&self, key: &[u8], visit: &mut dyn FnMut(&dyn slotwise::search::Document)) {
+impl slotwise_search::Source for SearchDocument<'_> {
+    fn with_document(&self, key: &[u8], visit: &mut dyn FnMut(&dyn slotwise_search::Document)) {
         visit(&SearchDocument(key));
     }
 }
 
 /// The steps of FT.AGGREGATE, separated by spaces. What is accepted runs over a few documents on two shards.
 pub fn aggregation(data: &[u8]) {
-    use slotwise::search::aggregate::{Builder, Environment, MemoryLimit, Merge, Stage};
-    use slotwise::search::arguments::Arguments;
-    use slotwise::search::value::Value;
+    use slotwise_search::aggregate::{Builder, Environment, MemoryLimit, Merge, Stage};
+    use slotwise_search::arguments::Arguments;
+    use slotwise_search::value::Value;
     static USED: std::sync::atomic::AtomicUsize = std::sync::atomic::AtomicUsize::new(0);
 
-    let words: slotwise::resp::request::OwnedArgs = data.split(|byte| *byte == b' ').collect();
+    let words: slotwise_foundation::resp::request::OwnedArgs =
+        data.split(|byte| *byte == b' ').collect();
     let values = [
         Value::Null,
         Value::Number(1.7e9),
@@ -126,7 +127,7 @@ pub fn aggregation(data: &[u8]) {
         Value::text(b"1,2"),
         Value::text(data),
     ];
-    let run = || -> Result<(), slotwise::resp::ErrorReply> {
+    let run = || -> Result<(), slotwise_foundation::resp::ErrorReply> {
         let (mut arguments, mut builder) = (
             Arguments::new(&words.args(Default::default()), 0),
             Builder::new(usize::MAX, 0),
@@ -161,7 +162,7 @@ pub fn aggregation(data: &[u8]) {
 
 /// A FILTER expression of VSIM, and after a NUL the attributes that it reads.
 pub fn vector_filter(data: &[u8]) {
-    use slotwise::structures::vector::set::{Filter, FilterError};
+    use slotwise_vector::set::{Filter, FilterError};
     let mut parts = data.splitn(2, |byte| *byte == 0);
     let text = parts.next().unwrap_or_default();
     match Filter::parse(text) {
@@ -173,7 +174,7 @@ pub fn vector_filter(data: &[u8]) {
 
 /// The body of a DUMP payload. A vector set that loads can be searched, changed and saved.
 pub fn vector_set(data: &[u8]) {
-    use slotwise::structures::vector::set::{Similar, SimilarOptions, VectorSet};
+    use slotwise_vector::set::{Similar, SimilarOptions, VectorSet};
     let limits = rdb::Limits::of(&Config::default());
     let Ok(Content::Value(mut value)) = rdb::restore(&rdb::seal(data.to_vec()), &limits, true)
     else {

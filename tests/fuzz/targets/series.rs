@@ -1,10 +1,10 @@
 //! The fuzz target for time series.
 
-use slotwise::config::Config;
-use slotwise::keyspace::Downcast;
-use slotwise::persistence::rdb::{self, Content};
-use slotwise::structures::entry::Payload;
-use slotwise::structures::series::{
+use slotwise_foundation::config::Config;
+use slotwise_foundation::structures::entry::Payload;
+use slotwise_store::keyspace::Downcast;
+use slotwise_store::persistence::rdb::{self, Content};
+use slotwise_timeseries::{
     Aggregation, Aggregator, Buckets, DuplicatePolicy, Matcher, Options, RangeQuery, Rows, Sample,
     Scan, Series,
 };

@@ -2,14 +2,14 @@
 
 use std::collections::HashMap;
 
-use slotwise::base::budget::Budget;
-use slotwise::config::Config;
-use slotwise::keyspace::{Downcast as _, Value};
-use slotwise::persistence::rdb::{self, Content};
-use slotwise::structures::entry::Payload;
-use slotwise::structures::listpack::Listpack;
-use slotwise::structures::sketch::{Bloom, CountMin, Cuckoo, Sketch, State, TDigest};
-use slotwise::structures::table::{Element, Table, walked};
+use slotwise_foundation::base::budget::Budget;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::structures::entry::Payload;
+use slotwise_foundation::structures::listpack::Listpack;
+use slotwise_foundation::structures::table::{Element, Table, walked};
+use slotwise_probabilistic::{Bloom, CountMin, Cuckoo, Sketch, State, TDigest};
+use slotwise_store::keyspace::{Downcast as _, Value};
+use slotwise_store::persistence::rdb::{self, Content};
 
 use super::persistence::rdb_payload;
 
@@ -178,8 +178,7 @@ fn use_sketch(value: &mut Value, item: &[u8]) {
             }
         }
         Value::Suggestions(dictionary) => {
-            let mut search =
-                slotwise::structures::suggestions::Completion::new(dictionary, item, true);
+            let mut search = slotwise_search::suggestions::Completion::new(dictionary, item, true);
             let matches = std::iter::repeat_with(|| search.count_step())
                 .flatten()
                 .next();
@@ -209,7 +208,7 @@ fn use_sketch(value: &mut Value, item: &[u8]) {
 /// The bytes as the body of an array's DUMP payload, and as a regular expression of ARGREP.
 pub fn array(data: &[u8]) {
     rdb_payload(&[&[rdb::code::value_type::ARRAY], data].concat());
-    if let Ok(mut regex) = slotwise::structures::array::Regex::new(data, false) {
+    if let Ok(mut regex) = slotwise_array::Regex::new(data, false) {
         _ = regex.is_match(data);
     }
 }

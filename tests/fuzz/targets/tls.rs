@@ -1,7 +1,7 @@
 //! Fuzz targets for TLS records.
 
 use openssl::ssl::{SslContext, SslMethod, SslMode, SslVersion};
-use slotwise::tls::{Channel, Ending, Handshake, Progress};
+use slotwise_io::tls::{Channel, Ending, Handshake, Progress};
 
 /// Records of a TLS peer. The first byte selects the version and cipher, the second the size of the reads. Each following step
 /// has an action, a length and bytes: it sends them encrypted, sends them as they are, or sends close_notify.
@@ -64,7 +64,7 @@ fn tls_pair(form: usize) -> (Box<Channel>, Box<Channel>) {
             context.set_max_proto_version(Some(version)).unwrap();
             context.set_cipher_list(ciphers).unwrap();
             context.set_mode(SslMode::RELEASE_BUFFERS);
-            slotwise::tls::capture_secrets(&mut context);
+            slotwise_io::tls::capture_secrets(&mut context);
             let fill = |key: &mut [u8]| {
                 key[..32].fill(7);
                 Ok(32)

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::replica::Tracked;
 use super::takeover::Takeover;
-use crate::base::slot::Slot;
-use crate::cluster::migration::wire::{REFUSED, ranges_text};
-use crate::cluster::migration::{
+use crate::migration::wire::{REFUSED, ranges_text};
+use crate::migration::{
     ChannelId, Dialect, Direction, Event, Job, JobId, Limits, Message, Outcome, Progress, Stage,
     Step, Task, Ticket,
 };
-use crate::cluster::state::context::Request;
-use crate::cluster::state::{Context, Node, NodeKey};
-use crate::cluster::{Action, NodeFlags, NodeId, SlotSet};
-use crate::resp::ErrorReply;
+use crate::state::context::Request;
+use crate::state::{Context, Node, NodeKey};
+use crate::{Action, NodeFlags, NodeId, SlotSet};
+use slotwise_foundation::base::slot::Slot;
+use slotwise_foundation::resp::ErrorReply;
 
 /// Most jobs that run at a time. Each has up to four threads.
 pub const JOBS_MAX: usize = 64;
@@ -68,11 +68,11 @@ pub struct Jobs {
     pub(super) trims: Vec<Trim>,
     /// On a primary: slots in which any key is only a copy, unless this node owns the slot. Saved in nodes.conf, because an old
     /// snapshot can bring such keys back long after they were deleted.
-    pub(in crate::cluster) copies: SlotSet,
+    pub(crate) copies: SlotSet,
     /// Imports whose source still claims the slots.
     pub(super) takeovers: Vec<Takeover>,
     /// On a primary that has been replaced but still has slots: when it next offers them to its successor.
-    pub(in crate::cluster::state) rejoin_ms: Option<i64>,
+    pub(in crate::state) rejoin_ms: Option<i64>,
     /// On a replica: its primary's jobs.
     pub(super) tracked: Vec<Tracked>,
     /// On a replica: slots that have recently left the group, and when the last one did.
@@ -123,7 +123,7 @@ impl Jobs {
     }
 
     /// Whether this node has paused slots for a handoff.
-    pub(in crate::cluster) fn is_handing_off(&self) -> bool {
+    pub(crate) fn is_handing_off(&self) -> bool {
         self.active.iter().any(Job::is_handing_off)
     }
 
@@ -138,19 +138,19 @@ impl Jobs {
     }
 
     /// Whether another node may be taking slots that this node has granted to it.
-    pub(in crate::cluster) fn has_granted(&self) -> bool {
+    pub(crate) fn has_granted(&self) -> bool {
         let mut jobs = self.active.iter();
         jobs.any(|job| job.is_handing_off() && job.stage == Stage::Granted)
     }
 
     /// The same for one slot.
-    pub(in crate::cluster) fn is_granted(&self, slot: Slot) -> bool {
+    pub(crate) fn is_granted(&self, slot: Slot) -> bool {
         let mut jobs = self.active.iter().filter(|job| job.slots.contains(slot));
         jobs.any(|job| job.is_handing_off() && job.stage == Stage::Granted)
     }
 
     /// Whether `target` has been granted slots, and its claim of them is not overdue.
-    pub(in crate::cluster::state) fn awaits_claim_of(&self, target: NodeId, now_ms: i64) -> bool {
+    pub(in crate::state) fn awaits_claim_of(&self, target: NodeId, now_ms: i64) -> bool {
         self.active.iter().any(|job| {
             job.is_handing_off()
                 && (job.stage, job.target) == (Stage::Granted, target)
@@ -160,7 +160,7 @@ impl Jobs {
     }
 
     /// The slots whose writers wait.
-    pub(in crate::cluster) fn held(&self) -> SlotSet {
+    pub(crate) fn held(&self) -> SlotSet {
         let holding = self
             .active
             .iter()
@@ -252,7 +252,7 @@ impl Jobs {
         self.cancel_for(cx, "Cancelled due to user request", is_meant)
     }
 
-    pub(in crate::cluster::state) fn cancel_for(
+    pub(in crate::state) fn cancel_for(
         &mut self,
         cx: &mut Context<'_>,
         reason: &str,
@@ -418,7 +418,7 @@ impl Jobs {
     }
 
     /// Called ten times a second: timeouts, keepalives and retries.
-    pub(in crate::cluster::state) fn tick(&mut self, cx: &mut Context<'_>) {
+    pub(in crate::state) fn tick(&mut self, cx: &mut Context<'_>) {
         self.begin_event(cx);
         let (now_ms, timeout_ms) = (cx.now_ms, self.limits.silence_timeout_ms);
         let callers = self.callers.iter();
@@ -468,7 +468,7 @@ impl Jobs {
     }
 
     /// Called when the owners or this node's role may have changed: ends the jobs that this decides.
-    pub(in crate::cluster::state) fn check_owners(&mut self, cx: &mut Context<'_>) {
+    pub(in crate::state) fn check_owners(&mut self, cx: &mut Context<'_>) {
         for at in (0..self.active.len()).rev() {
             if self.follow_record(cx, at) {
                 continue;
@@ -619,7 +619,7 @@ impl Jobs {
     }
 
     /// At startup: deletes the copies that an interrupted migration has left, and returns the other slots with keys.
-    pub(in crate::cluster::state) fn trim_copies(
+    pub(in crate::state) fn trim_copies(
         &mut self,
         cx: &mut Context<'_>,
         with_keys: &SlotSet,
@@ -640,7 +640,7 @@ impl Jobs {
     }
 
     /// The slots whose keys clients must not see, and that neither expire nor are evicted.
-    pub(in crate::cluster::state) fn hidden_slots(&self, primary: &Node) -> SlotSet {
+    pub(in crate::state) fn hidden_slots(&self, primary: &Node) -> SlotSet {
         let copies = self.migrated_slots();
         copies
             .iter()
@@ -651,7 +651,7 @@ impl Jobs {
     // Helpers of both sides.
 
     /// Checks what any new job requires of this node, with the errors of the dialect.
-    pub(in crate::cluster::state) fn check_can_migrate(
+    pub(in crate::state) fn check_can_migrate(
         &self,
         cx: &Context<'_>,
         dialect: Dialect,

@@ -1,15 +1,15 @@
 //! The source of a migration: it copies the slots, throttles their writers, pauses them, and grants them to the target.
 
 use super::common::{Handled, SECOND_MS, UPDATE_WAIT_MS, unexpected};
-use crate::cluster::migration::wire::{ESTABLISHED, SNAPSHOT_FOLLOWS, SYNC_ACCEPTED};
-use crate::cluster::migration::{
+use crate::migration::wire::{ESTABLISHED, SNAPSHOT_FOLLOWS, SYNC_ACCEPTED};
+use crate::migration::{
     BACKLOG_HIGH, ChannelId, Dialect, Direction, Event, ForeignTarget, JobId, Message, Outcome,
     Stage, Step,
 };
-use crate::cluster::state::context::Request;
-use crate::cluster::state::{Context, Jobs, Node};
-use crate::cluster::{NodeId, SlotSet};
-use crate::resp::ErrorReply;
+use crate::state::context::Request;
+use crate::state::{Context, Jobs, Node};
+use crate::{NodeId, SlotSet};
+use slotwise_foundation::resp::ErrorReply;
 
 /// Throttled writers continue when the backlog has fallen to this size.
 const BACKLOG_LOW: u64 = BACKLOG_HIGH / 2;
@@ -55,7 +55,7 @@ impl Jobs {
     }
 
     /// Starts a job in the Valkey dialect.
-    pub(in crate::cluster::state) fn begin_export(
+    pub(in crate::state) fn begin_export(
         &mut self,
         cx: &mut Context<'_>,
         id: JobId,

@@ -2,14 +2,14 @@
 
 use super::common::{Handled, SECOND_MS, SOURCE_EPOCH_CHANGED, TARGET_HANDS_OFF, unexpected};
 use super::takeover::Takeover;
-use crate::cluster::migration::wire::{ESTABLISHED, SNAPSHOT_FOLLOWS, SYNC_ACCEPTED};
-use crate::cluster::migration::{
+use crate::migration::wire::{ESTABLISHED, SNAPSHOT_FOLLOWS, SYNC_ACCEPTED};
+use crate::migration::{
     ChannelId, Dialect, Direction, Event, Job, JobId, Message, Outcome, Stage, Step,
 };
-use crate::cluster::state::context::Request;
-use crate::cluster::state::{Context, Jobs};
-use crate::cluster::{NodeId, SlotSet};
-use crate::resp::ErrorReply;
+use crate::state::context::Request;
+use crate::state::{Context, Jobs};
+use crate::{NodeId, SlotSet};
+use slotwise_foundation::resp::ErrorReply;
 
 /// How long a takeover waits for this node's own handoff. Of two nodes that wait for each other, one gives up after half of it.
 const HANDOFF_WAIT_MS: i64 = 800;

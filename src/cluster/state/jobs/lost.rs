@@ -4,14 +4,14 @@
 //! keeps those that the other does not claim. It may have their only copy, so it migrates them to the other and then replicates it.
 
 use super::common::SECOND_MS;
-use crate::base::slot::Slot;
-use crate::cluster::SlotSet;
-use crate::cluster::migration::{Dialect, JobId};
-use crate::cluster::state::{Context, Jobs, NodeKey};
+use crate::SlotSet;
+use crate::migration::{Dialect, JobId};
+use crate::state::{Context, Jobs, NodeKey};
+use slotwise_foundation::base::slot::Slot;
 
 impl Jobs {
     /// Marks the keys of lost slots as copies. A slot that has moved key by key has left none.
-    pub(in crate::cluster::state) fn note_lost_slots(
+    pub(in crate::state) fn note_lost_slots(
         &mut self,
         cx: &mut Context<'_>,
         claimer: NodeKey,

@@ -5,10 +5,10 @@
 //! service or deletes keys before the record shows the outcome.
 
 use super::common::Handled;
-use crate::cluster::lossless::change::Change;
-use crate::cluster::lossless::record::Handoff;
-use crate::cluster::migration::{Direction, Job, Outcome, Stage};
-use crate::cluster::state::{Context, Jobs};
+use crate::lossless::change::Change;
+use crate::lossless::record::Handoff;
+use crate::migration::{Direction, Job, Outcome, Stage};
+use crate::state::{Context, Jobs};
 
 impl Jobs {
     /// On the source, with its grant.

@@ -2,11 +2,11 @@
 //! to hide their keys, and to finish the cleanup if it is promoted.
 
 use super::common::SECOND_MS;
-use crate::base::slot::Slot;
-use crate::cluster::migration::{Direction, JobId, Message, Outcome, Task};
-use crate::cluster::state::context::Request;
-use crate::cluster::state::{Context, Jobs};
-use crate::cluster::{NodeId, SlotSet};
+use crate::migration::{Direction, JobId, Message, Outcome, Task};
+use crate::state::context::Request;
+use crate::state::{Context, Jobs};
+use crate::{NodeId, SlotSet};
+use slotwise_foundation::base::slot::Slot;
 
 /// Most jobs that are tracked. A primary runs far fewer.
 const TRACKED_MAX: usize = 1024;
@@ -60,7 +60,7 @@ impl Jobs {
     }
 
     /// The slots in which keys may be copies, for nodes.conf.
-    pub(in crate::cluster::state) fn migrated_slots(&self) -> SlotSet {
+    pub(in crate::state) fn migrated_slots(&self) -> SlotSet {
         let tracked = self.tracked.iter().flat_map(|job| job.task.slots.iter());
         self.copies
             .iter()
@@ -70,7 +70,7 @@ impl Jobs {
     }
 
     /// Restores them at startup.
-    pub(in crate::cluster::state) fn restore_migrated_slots(
+    pub(in crate::state) fn restore_migrated_slots(
         &mut self,
         cx: &mut Context<'_>,
         slots: SlotSet,
@@ -125,7 +125,7 @@ impl Jobs {
     }
 
     /// A slot is imported key by key: its keys are no copies from now on, and neither a restart nor a promotion may delete them.
-    pub(in crate::cluster::state) fn forget_copies_in(&mut self, cx: &mut Context<'_>, slot: Slot) {
+    pub(in crate::state) fn forget_copies_in(&mut self, cx: &mut Context<'_>, slot: Slot) {
         let mut was_copy = self.copies.remove(slot) | self.leftovers.remove(slot);
         for job in &mut self.tracked {
             was_copy |= job.task.slots.remove(slot);

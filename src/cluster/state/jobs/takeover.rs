@@ -2,10 +2,10 @@
 //! the target holds its own writers until the source or a majority has accepted it.
 
 use super::common::UPDATE_WAIT_MS;
-use crate::cluster::migration::Job;
-use crate::cluster::state::context::Request;
-use crate::cluster::state::{Context, Jobs, NodeKey};
-use crate::cluster::{NodeId, SlotSet};
+use crate::migration::Job;
+use crate::state::context::Request;
+use crate::state::{Context, Jobs, NodeKey};
+use crate::{NodeId, SlotSet};
 
 /// Slots that this node has taken, and that their source may still claim.
 pub(super) struct Takeover {
@@ -33,7 +33,7 @@ impl Takeover {
 
 impl Jobs {
     /// Ends the takeovers that `sender` has accepted.
-    pub(in crate::cluster::state) fn confirm_takeovers(
+    pub(in crate::state) fn confirm_takeovers(
         &mut self,
         cx: &mut Context<'_>,
         sender: NodeKey,
@@ -68,7 +68,7 @@ impl Jobs {
 
     /// A source may have taken a new epoch just before its grant, for another migration or after a collision. It still holds its
     /// writers, while this node may have acknowledged writes. So this node outbids the source instead of returning the slots.
-    pub(in crate::cluster::state) fn defend_takeovers(
+    pub(in crate::state) fn defend_takeovers(
         &mut self,
         cx: &mut Context<'_>,
         claimer: NodeKey,

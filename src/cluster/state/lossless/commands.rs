@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use super::Lossless;
 use super::context::{Context, Request};
 use super::switch::describe;
-use crate::base::slot::Slot;
-use crate::cluster::lossless::Ticket;
-use crate::cluster::lossless::change::{Change, Outcome, SlotChange};
-use crate::cluster::lossless::message::Message;
-use crate::cluster::lossless::record::{Group, Phase, Record};
-use crate::cluster::state::env::Env;
-use crate::cluster::state::membership::Membership;
-use crate::cluster::state::{NodeKey, SetSlot};
-use crate::cluster::{NodeId, SlotSet};
-use crate::resp::ErrorReply;
+use crate::lossless::Ticket;
+use crate::lossless::change::{Change, Outcome, SlotChange};
+use crate::lossless::message::Message;
+use crate::lossless::record::{Group, Phase, Record};
+use crate::state::env::Env;
+use crate::state::membership::Membership;
+use crate::state::{NodeKey, SetSlot};
+use crate::{NodeId, SlotSet};
+use slotwise_foundation::base::slot::Slot;
+use slotwise_foundation::resp::ErrorReply;
 
 /// How long a command waits for the keepers.
 const TIMEOUT_MS: i64 = 5000;
@@ -112,12 +112,12 @@ impl Lossless {
     }
 
     /// Whether a change that this node has proposed could give it a slot, or open one.
-    pub(in crate::cluster::state) fn may_gain_slots(&self) -> bool {
+    pub(in crate::state) fn may_gain_slots(&self) -> bool {
         self.is_pending(|change| matches!(change, Change::AddSlots { .. } | Change::SetSlot(..)))
     }
 
     /// The slots that this node has proposed to give away. They are not served until the outcome is known.
-    pub(in crate::cluster::state) fn departing_slots(
+    pub(in crate::state) fn departing_slots(
         &self,
         members: &Membership,
     ) -> impl Iterator<Item = Slot> {
@@ -139,7 +139,7 @@ impl Lossless {
     }
 
     /// CLUSTER ADDSLOTS.
-    pub(in crate::cluster::state) fn record_added_slots(
+    pub(in crate::state) fn record_added_slots(
         &mut self,
         cx: &Context<'_>,
         slots: SlotSet,
@@ -180,11 +180,7 @@ impl Lossless {
 
     /// CLUSTER DELSLOTS and FLUSHSLOTS. As in Redis, deleting another node's slot only prepares this node to take it. So does deleting one
     /// in transit. The change is then empty, but waiting for it brings this node's record up to date.
-    pub(in crate::cluster::state) fn record_deleted_slots(
-        &mut self,
-        cx: &mut Context<'_>,
-        slots: SlotSet,
-    ) {
+    pub(in crate::state) fn record_deleted_slots(&mut self, cx: &mut Context<'_>, slots: SlotSet) {
         let is_here = |slot| {
             cx.members.owner(slot) == Some(cx.members.myself)
                 || cx.members.importing.contains_key(&slot)
@@ -209,7 +205,7 @@ impl Lossless {
     }
 
     /// CLUSTER SETSLOT. `peer` is the node that it names. The record checks who owns the slot.
-    pub(in crate::cluster::state) fn record_set_slot(
+    pub(in crate::state) fn record_set_slot(
         &mut self,
         cx: &mut Context<'_>,
         slot: Slot,
@@ -253,12 +249,12 @@ impl Lossless {
     }
 
     /// CLUSTER FORGET.
-    pub(in crate::cluster::state) fn record_forget(&mut self, node: NodeId) {
+    pub(in crate::state) fn record_forget(&mut self, node: NodeId) {
         self.begin_command(Goal::Retirement(node), Change::Forget(node));
     }
 
     /// CLUSTER FAILOVER FORCE needs a replica that is in sync.
-    pub(in crate::cluster::state) fn check_in_sync(&self, env: &Env) -> Result<(), ErrorReply> {
+    pub(in crate::state) fn check_in_sync(&self, env: &Env) -> Result<(), ErrorReply> {
         match self.is_on() && self.promotable_group(env).is_none() {
             true => Err(ErrorReply::LOSSLESS_NOT_IN_SYNC),
             false => Ok(()),
@@ -266,7 +262,7 @@ impl Lossless {
     }
 
     /// CLUSTER FAILOVER TAKEOVER. Returns false if this node has no group that it could take over.
-    pub(in crate::cluster::state) fn record_takeover(&mut self, cx: &mut Context<'_>) -> bool {
+    pub(in crate::state) fn record_takeover(&mut self, cx: &mut Context<'_>) -> bool {
         let has_keepers = self
             .record()
             .is_some_and(|record| record.has_majority(|voter| cx.members.is_reachable(voter.node)));
@@ -416,7 +412,7 @@ impl Lossless {
     }
 
     /// A node has left the node table.
-    pub(in crate::cluster::state) fn remove_peer(&mut self, node: NodeId) {
+    pub(in crate::state) fn remove_peer(&mut self, node: NodeId) {
         self.peers.remove(&node);
         self.reports.remove(node);
         self.has_unknown_nodes = true;

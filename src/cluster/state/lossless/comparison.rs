@@ -5,11 +5,11 @@
 
 use super::Lossless;
 use super::context::Context;
-use crate::cluster::NodeId;
-use crate::cluster::lossless::message::Message;
-use crate::cluster::lossless::policy::DataPosition;
-use crate::cluster::lossless::record::Member;
-use crate::cluster::lossless::timing::Timing;
+use crate::NodeId;
+use crate::lossless::message::Message;
+use crate::lossless::policy::DataPosition;
+use crate::lossless::record::Member;
+use crate::lossless::timing::Timing;
 
 /// For this many leases a report is valid, and reports are awaited.
 const REPORT_LEASES: i64 = 2;
@@ -102,7 +102,7 @@ impl Lossless {
     }
 
     /// Names the nodes that a standalone group will forget once it has a primary.
-    pub(in crate::cluster) fn set_former_members(&mut self, nodes: Vec<NodeId>) {
+    pub(crate) fn set_former_members(&mut self, nodes: Vec<NodeId>) {
         self.comparison.former = nodes;
     }
 

@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use super::Lossless;
 use super::context::Context;
-use crate::cluster::lossless::change::{Command, Proposal};
-use crate::cluster::lossless::keeper::{Keeper, RaftMessage};
-use crate::cluster::lossless::message::Message;
-use crate::cluster::lossless::placement::{self, Candidate, Location};
-use crate::cluster::lossless::record::{Generation, Phase, Record, Voter};
-use crate::cluster::lossless::report::NodeHealth;
-use crate::cluster::state::env::Env;
-use crate::cluster::state::membership::Membership;
-use crate::cluster::state::{Node, NodeKey};
-use crate::cluster::{NodeFlags, NodeId};
+use crate::lossless::change::{Command, Proposal};
+use crate::lossless::keeper::{Keeper, RaftMessage};
+use crate::lossless::message::Message;
+use crate::lossless::placement::{self, Candidate, Location};
+use crate::lossless::record::{Generation, Phase, Record, Voter};
+use crate::lossless::report::NodeHealth;
+use crate::state::env::Env;
+use crate::state::membership::Membership;
+use crate::state::{Node, NodeKey};
+use crate::{NodeFlags, NodeId};
 
 /// An unreachable keeper is replaced after this long, which leaves time for a restart.
 const REPLACE_MS: i64 = 10_000;
@@ -273,7 +273,7 @@ impl Lossless {
     }
 
     /// Whether a node cannot become a keeper yet, because it has been forgotten.
-    pub(in crate::cluster::state) fn is_retired(&self, node: NodeId) -> bool {
+    pub(in crate::state) fn is_retired(&self, node: NodeId) -> bool {
         (self.record().zip(self.status_of(node)))
             .is_some_and(|(record, status)| record.retired.contains(&status.disk))
     }

@@ -2,13 +2,13 @@
 //! reaches elections and migration jobs only by a [`Request`], which is applied when its call returns.
 
 use super::Lossless;
-use crate::base::slot::Slot;
-use crate::cluster::NodeId;
-use crate::cluster::lossless::message::Presence;
-use crate::cluster::state::Cluster;
-use crate::cluster::state::commands::FORGET_MS;
-use crate::cluster::state::env::Env;
-use crate::cluster::state::membership::Membership;
+use crate::NodeId;
+use crate::lossless::message::Presence;
+use crate::state::Cluster;
+use crate::state::commands::FORGET_MS;
+use crate::state::env::Env;
+use crate::state::membership::Membership;
+use slotwise_foundation::base::slot::Slot;
 
 /// A change to another part of the cluster state.
 pub(super) enum Request {
@@ -92,7 +92,7 @@ impl Cluster {
     }
 
     /// Does the work that the events of this turn have caused.
-    pub(in crate::cluster::state) fn end_lossless_turn(&mut self) {
+    pub(in crate::state) fn end_lossless_turn(&mut self) {
         if !self.lossless.is_used || !(self.lossless.is_dirty || self.env.todo.map) {
             return;
         }

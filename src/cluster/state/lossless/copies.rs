@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use super::Lossless;
 use super::context::Context;
 use super::switch::describe;
-use crate::cluster::NodeId;
-use crate::cluster::lossless::message::{DataCopy, Message};
-use crate::cluster::lossless::policy::DataPosition;
-use crate::cluster::state::Node;
-use crate::cluster::state::env::Env;
-use crate::cluster::state::membership::Membership;
+use crate::NodeId;
+use crate::lossless::message::{DataCopy, Message};
+use crate::lossless::policy::DataPosition;
+use crate::state::Node;
+use crate::state::env::Env;
+use crate::state::membership::Membership;
 
 /// For this many leases a report is valid.
 const REPORT_LEASES: i64 = 4;
@@ -110,7 +110,7 @@ impl Lossless {
     }
 
     /// The reachable node with the most data, while this node's group has no serving primary.
-    pub(in crate::cluster::state) fn best_copy(&self) -> Option<NodeId> {
+    pub(in crate::state) fn best_copy(&self) -> Option<NodeId> {
         self.copies.best
     }
 

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use super::Lossless;
 use super::context::Context;
-use crate::cluster::Action;
-use crate::cluster::lossless::file::{DurableState, Proof};
-use crate::cluster::lossless::keeper::Keeper;
-use crate::cluster::lossless::record::{Group, Incarnation, Record};
-use crate::cluster::lossless::report::NodeHealth;
-use crate::cluster::state::env::Env;
+use crate::Action;
+use crate::lossless::file::{DurableState, Proof};
+use crate::lossless::keeper::Keeper;
+use crate::lossless::record::{Group, Incarnation, Record};
+use crate::lossless::report::NodeHealth;
+use crate::state::env::Env;
 
 /// A record that changes nothing for this node's group is saved after at most this long.
 const LAZY_SAVE_MS: i64 = 1000;
@@ -77,7 +77,7 @@ impl Lossless {
     }
 
     /// CLUSTER RESET: this node leaves the lossless cluster, and takes a new identity in it.
-    pub(in crate::cluster::state) fn reset(&mut self, cx: &mut Context<'_>) {
+    pub(in crate::state) fn reset(&mut self, cx: &mut Context<'_>) {
         self.node = cx.members.me().id;
         if !self.is_used {
             return;
@@ -114,7 +114,7 @@ impl Lossless {
     }
 
     /// This node's data no longer counts for its group, because the node moves to another one.
-    pub(in crate::cluster::state) fn leave_group(&mut self, env: &mut Env) {
+    pub(in crate::state) fn leave_group(&mut self, env: &mut Env) {
         if self.is_on() {
             self.end_tenure(env, false);
             self.copies = Default::default();
@@ -219,7 +219,7 @@ impl Lossless {
     }
 
     /// Saves the file again if there is one, as after a change of the directory.
-    pub(in crate::cluster::state) fn save_again(&mut self, env: &Env) {
+    pub(in crate::state) fn save_again(&mut self, env: &Env) {
         if self.latest.is_some() {
             self.save_now(env);
         }

@@ -2,19 +2,17 @@
 
 use super::Lossless;
 use super::context::Context;
-use crate::cluster::lossless::change::Change;
-use crate::cluster::lossless::message::{Grant, Heartbeat, Message};
-use crate::cluster::lossless::policy::{
-    CommitRule, LinkToken, Policy, ReplicaState, ReplicationStatus,
-};
-use crate::cluster::lossless::record::{Group, Phase, Record};
-use crate::cluster::lossless::report::NodeHealth;
-use crate::cluster::lossless::suspicion::{Probes, Suspicion};
-use crate::cluster::lossless::tenure::{Inputs, Tenure};
-use crate::cluster::state::env::Env;
-use crate::cluster::state::membership::Membership;
-use crate::cluster::{Action, NodeId};
-use crate::resp::ErrorReply;
+use crate::lossless::change::Change;
+use crate::lossless::message::{Grant, Heartbeat, Message};
+use crate::lossless::policy::{CommitRule, LinkToken, Policy, ReplicaState, ReplicationStatus};
+use crate::lossless::record::{Group, Phase, Record};
+use crate::lossless::report::NodeHealth;
+use crate::lossless::suspicion::{Probes, Suspicion};
+use crate::lossless::tenure::{Inputs, Tenure};
+use crate::state::env::Env;
+use crate::state::membership::Membership;
+use crate::{Action, NodeId};
+use slotwise_foundation::resp::ErrorReply;
 
 /// The leases for which a restarted primary waits before it seeks promotion. A replica that kept running goes first, since its data
 /// does not depend on files.
@@ -66,12 +64,12 @@ impl Lossless {
     }
 
     /// The reply for this node's slots while lossless failover keeps it from serving them.
-    pub(in crate::cluster) fn outage(&self) -> Option<&ErrorReply> {
+    pub(crate) fn outage(&self) -> Option<&ErrorReply> {
         self.role.outage.as_ref()
     }
 
     /// Limits the nodes that this primary adds to its in-sync set.
-    pub(in crate::cluster) fn set_eligible_replicas(&mut self, nodes: Option<Vec<NodeId>>) {
+    pub(crate) fn set_eligible_replicas(&mut self, nodes: Option<Vec<NodeId>>) {
         self.role.eligible = nodes;
     }
 
@@ -90,7 +88,7 @@ impl Lossless {
     }
 
     /// Whether other nodes may already redirect clients to this replica, which has yet to learn or save its promotion.
-    pub(in crate::cluster) fn awaits_promotion(&self) -> bool {
+    pub(crate) fn awaits_promotion(&self) -> bool {
         self.role.awaits_promotion
     }
 
@@ -355,14 +353,14 @@ impl Lossless {
     }
 
     /// The group in which this node is in sync and could be promoted.
-    pub(in crate::cluster::state) fn promotable_group(&self, env: &Env) -> Option<&Group> {
+    pub(in crate::state) fn promotable_group(&self, env: &Env) -> Option<&Group> {
         self.record()?
             .group_of(&self.identity().member)
             .filter(|_| !env.observed.is_loading && !env.observed.has_diverged)
     }
 
     /// Proposes this node as the primary of its group, if it is in sync.
-    pub(in crate::cluster::state) fn seek_promotion(&mut self, env: &mut Env, reason: &str) {
+    pub(in crate::state) fn seek_promotion(&mut self, env: &mut Env, reason: &str) {
         if self.comparison.must_wait() {
             return;
         }

@@ -7,16 +7,16 @@ use std::cmp::Reverse;
 
 use super::Lossless;
 use super::context::Context;
-use crate::base::crc64::crc64;
-use crate::base::sort::ColdSort;
-use crate::cluster::NodeId;
-use crate::cluster::lossless::message::Message;
-use crate::cluster::lossless::policy::ReplicationStatus;
-use crate::cluster::lossless::record::Group;
-use crate::cluster::lossless::report::{NodeHealth, Report};
-use crate::cluster::lossless::timing::Timing;
-use crate::cluster::state::env::Env;
-use crate::cluster::state::membership::Membership;
+use crate::NodeId;
+use crate::lossless::message::Message;
+use crate::lossless::policy::ReplicationStatus;
+use crate::lossless::record::Group;
+use crate::lossless::report::{NodeHealth, Report};
+use crate::lossless::timing::Timing;
+use crate::state::env::Env;
+use crate::state::membership::Membership;
+use slotwise_foundation::base::crc64::crc64;
+use slotwise_foundation::base::sort::ColdSort;
 
 /// The leases after which the next replica is invited. The first may be unable to reach the keepers.
 const INVITATION_LEASES: i64 = 4;
@@ -98,7 +98,7 @@ impl Lossless {
     }
 
     /// A healthy in-sync replica for a manual failover, preferably this node, and the epoch of its primary.
-    pub(in crate::cluster::state) fn choose_successor(
+    pub(in crate::state) fn choose_successor(
         &self,
         members: &Membership,
         env: &Env,

@@ -3,12 +3,12 @@
 use std::fmt::Display;
 
 use super::Lossless;
-use crate::base::sort::ColdSort;
-use crate::cluster::NodeId;
-use crate::cluster::lossless::placement::{Domain, Location};
-use crate::cluster::state::env::Env;
-use crate::cluster::state::membership::Membership;
-use crate::resp::ErrorReply;
+use crate::NodeId;
+use crate::lossless::placement::{Domain, Location};
+use crate::state::env::Env;
+use crate::state::membership::Membership;
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::resp::ErrorReply;
 
 impl Lossless {
     fn reachable_locations(
@@ -24,7 +24,7 @@ impl Lossless {
     }
 
     /// Explains why the cluster, or this replica's group, is down, if an unreachable primary has not been replaced.
-    pub(in crate::cluster::state) fn missing_primary(
+    pub(in crate::state) fn missing_primary(
         &self,
         members: &Membership,
         env: &Env,
@@ -42,7 +42,7 @@ impl Lossless {
     }
 
     /// Calls `put` with the name and value of each field. A node that has never seen the mode has none.
-    pub(in crate::cluster) fn info(
+    pub(crate) fn info(
         &self,
         members: &Membership,
         env: &Env,

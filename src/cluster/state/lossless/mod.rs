@@ -34,18 +34,16 @@ use std::sync::Arc;
 
 use super::env::Env;
 use super::membership::Membership;
-use crate::cluster::lossless::change::Change;
-use crate::cluster::lossless::file::Proof;
-use crate::cluster::lossless::keeper::Keeper;
-use crate::cluster::lossless::message::Message;
-use crate::cluster::lossless::policy::ReplicationStatus;
-use crate::cluster::lossless::proposals::Proposals;
-use crate::cluster::lossless::record::{
-    Group, Identity, InSyncBasis, Member, Phase, Record, Version,
-};
-use crate::cluster::lossless::report::Reports;
-use crate::cluster::lossless::timing::Timing;
-use crate::cluster::{LinkId, NodeId};
+use crate::lossless::change::Change;
+use crate::lossless::file::Proof;
+use crate::lossless::keeper::Keeper;
+use crate::lossless::message::Message;
+use crate::lossless::policy::ReplicationStatus;
+use crate::lossless::proposals::Proposals;
+use crate::lossless::record::{Group, Identity, InSyncBasis, Member, Phase, Record, Version};
+use crate::lossless::report::Reports;
+use crate::lossless::timing::Timing;
+use crate::{LinkId, NodeId};
 use context::Context;
 
 /// The state of lossless failover.

@@ -4,19 +4,16 @@
 //! the owner.
 
 use super::Lossless;
-use crate::base::slot::Slot;
-use crate::cluster::NodeId;
-use crate::cluster::lossless::change::SlotChange;
-use crate::cluster::state::SetSlot;
-use crate::cluster::state::membership::Membership;
-use crate::resp::ErrorReply;
+use crate::NodeId;
+use crate::lossless::change::SlotChange;
+use crate::state::SetSlot;
+use crate::state::membership::Membership;
+use slotwise_foundation::base::slot::Slot;
+use slotwise_foundation::resp::ErrorReply;
 
 impl Lossless {
     /// The split slots, each with a node that must return keys. Those of a forgotten node are given up.
-    pub(in crate::cluster::state) fn split_slots(
-        &self,
-        members: &Membership,
-    ) -> Vec<(Slot, NodeId)> {
+    pub(in crate::state) fn split_slots(&self, members: &Membership) -> Vec<(Slot, NodeId)> {
         let all = self.record().into_iter().flat_map(|it| it.split_slots());
         all.filter(|(_, node)| members.nodes.find(node).is_some())
             .collect()

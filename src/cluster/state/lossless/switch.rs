@@ -5,17 +5,17 @@
 
 use super::Lossless;
 use super::context::Context;
-use crate::base::crc64;
-use crate::base::slot::SLOTS;
-use crate::cluster::lossless::change::Change;
-use crate::cluster::lossless::message::{Consent, Message, Status};
-use crate::cluster::lossless::record::{Phase, Record, Voter};
-use crate::cluster::lossless::timing::Timing;
-use crate::cluster::packet::{Header, MessageFlags};
-use crate::cluster::state::Node;
-use crate::cluster::state::membership::Membership;
-use crate::cluster::{LinkId, NodeFlags};
-use crate::resp::ErrorReply;
+use crate::lossless::change::Change;
+use crate::lossless::message::{Consent, Message, Status};
+use crate::lossless::record::{Phase, Record, Voter};
+use crate::lossless::timing::Timing;
+use crate::packet::{Header, MessageFlags};
+use crate::state::Node;
+use crate::state::membership::Membership;
+use crate::{LinkId, NodeFlags};
+use slotwise_foundation::base::crc64;
+use slotwise_foundation::base::slot::SLOTS;
+use slotwise_foundation::resp::ErrorReply;
 
 /// While the mode is starting, the status is repeated at this interval per known node.
 const STATUS_MS_PER_NODE: i64 = 20;
@@ -80,7 +80,7 @@ impl Lossless {
     }
 
     /// Follows a change of the settings.
-    pub(in crate::cluster::state) fn configure(&mut self, cx: &mut Context<'_>) {
+    pub(in crate::state) fn configure(&mut self, cx: &mut Context<'_>) {
         self.is_enabled = cx.env.settings.lossless;
         let lease_ms = cx.env.settings.lossless_timeout_ms;
         self.timing = Timing {
@@ -119,7 +119,7 @@ impl Lossless {
     }
 
     /// While the mode is on, closes the link of a node that cannot take part, and returns true.
-    pub(in crate::cluster::state) fn refuses_node(
+    pub(in crate::state) fn refuses_node(
         &mut self,
         cx: &mut Context<'_>,
         link: LinkId,

@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use super::Lossless;
 use super::context::{Context, Request};
-use crate::base::slot::Slot;
-use crate::cluster::lossless::change::Change;
-use crate::cluster::lossless::file::Proof;
-use crate::cluster::lossless::record::{Group, Phase, Record};
-use crate::cluster::state::NodeKey;
-use crate::cluster::state::env::Env;
-use crate::cluster::state::membership::Membership;
-use crate::cluster::{Action, NodeFlags, NodeId};
+use crate::lossless::change::Change;
+use crate::lossless::file::Proof;
+use crate::lossless::record::{Group, Phase, Record};
+use crate::state::NodeKey;
+use crate::state::env::Env;
+use crate::state::membership::Membership;
+use crate::{Action, NodeFlags, NodeId};
+use slotwise_foundation::base::slot::Slot;
 
 impl Lossless {
     /// Acts on a newer record from now on.
@@ -117,11 +117,7 @@ impl Lossless {
     }
 
     /// Whether the record fixes the role of this node, so that its gossip about it is ignored.
-    pub(in crate::cluster::state) fn is_recorded_primary(
-        &self,
-        members: &Membership,
-        key: NodeKey,
-    ) -> bool {
+    pub(in crate::state) fn is_recorded_primary(&self, members: &Membership, key: NodeKey) -> bool {
         let group = self
             .record()
             .and_then(|record| record.led_by(members.nodes[key].id));
@@ -129,7 +125,7 @@ impl Lossless {
     }
 
     /// Whether this replica may move to a primary without replicas: it must not leave its group with too few copies.
-    pub(in crate::cluster::state) fn is_spare_copy(&self, env: &Env) -> bool {
+    pub(in crate::state) fn is_spare_copy(&self, env: &Env) -> bool {
         let group = self
             .record()
             .and_then(|record| record.group_of(&self.identity().member));

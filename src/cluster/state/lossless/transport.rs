@@ -4,11 +4,11 @@ use bytes::Bytes;
 
 use super::Lossless;
 use super::context::{Context, Request};
-use crate::cluster::lossless::message::{Consent, Envelope, Message, Status};
-use crate::cluster::lossless::record::Version;
-use crate::cluster::packet::Kind;
-use crate::cluster::state::NodeKey;
-use crate::cluster::{Action, LinkId, NodeFlags, NodeId};
+use crate::lossless::message::{Consent, Envelope, Message, Status};
+use crate::lossless::record::Version;
+use crate::packet::Kind;
+use crate::state::NodeKey;
+use crate::{Action, LinkId, NodeFlags, NodeId};
 
 /// Another node.
 #[derive(Default)]
@@ -40,12 +40,7 @@ impl Lossless {
         .into()
     }
 
-    pub(in crate::cluster::state) fn tell(
-        &mut self,
-        cx: &mut Context<'_>,
-        node: NodeId,
-        message: Message,
-    ) {
+    pub(in crate::state) fn tell(&mut self, cx: &mut Context<'_>, node: NodeId, message: Message) {
         if node == self.node {
             self.loopback.push_back(message);
             self.is_dirty = true;
@@ -68,7 +63,7 @@ impl Lossless {
     }
 
     /// Sends a message to all other nodes, even to those that are suspected.
-    pub(in crate::cluster::state) fn tell_each(&mut self, cx: &mut Context<'_>, message: Message) {
+    pub(in crate::state) fn tell_each(&mut self, cx: &mut Context<'_>, message: Message) {
         let packet = self.packet_of(message);
         for key in cx.members.nodes.keys() {
             send_packet(cx, key, packet.clone());
@@ -76,7 +71,7 @@ impl Lossless {
     }
 
     /// Sends this node's status along with a ping or pong.
-    pub(in crate::cluster::state) fn send_status(&mut self, cx: &mut Context<'_>, key: NodeKey) {
+    pub(in crate::state) fn send_status(&mut self, cx: &mut Context<'_>, key: NodeKey) {
         if self.is_used {
             send_packet(cx, key, self.packet_of(Message::Status(self.status())));
         }
@@ -97,14 +92,14 @@ impl Lossless {
     }
 
     /// Whether this node has probed `node` as a keeper, and has not heard from it since.
-    pub(in crate::cluster::state) fn has_unanswered_probe(&self, node: NodeId) -> bool {
+    pub(in crate::state) fn has_unanswered_probe(&self, node: NodeId) -> bool {
         self.peers
             .get(&node)
             .is_some_and(|peer| peer.has_unanswered_probe)
     }
 
     /// Handles a message from the bus.
-    pub(in crate::cluster::state) fn on_envelope(
+    pub(in crate::state) fn on_envelope(
         &mut self,
         cx: &mut Context<'_>,
         link: LinkId,

@@ -1,13 +1,13 @@
 //! The node table in nodes.conf, and the settings that this node announces.
 
 use super::Membership;
-use crate::base::slot::Slot;
-use crate::base::sort::ColdSort;
-use crate::cluster::address::{Address, IpText};
-use crate::cluster::nodes_conf::{NodeLine, Open};
-use crate::cluster::state::env::Env;
-use crate::cluster::state::{Node, NodeKey};
-use crate::cluster::{NodeFlags, NodeId};
+use crate::address::{Address, IpText};
+use crate::nodes_conf::{NodeLine, Open};
+use crate::state::env::Env;
+use crate::state::{Node, NodeKey};
+use crate::{NodeFlags, NodeId};
+use slotwise_foundation::base::slot::Slot;
+use slotwise_foundation::base::sort::ColdSort;
 
 impl Membership {
     /// The node of this name. One that only other nodes' lines mention has nothing but its name.

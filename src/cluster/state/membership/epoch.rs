@@ -1,8 +1,8 @@
 //! Epochs: the cluster's logical clock, and the tick of it under which a node owns its slots (specification, 4.1).
 
 use super::Membership;
-use crate::cluster::state::NodeKey;
-use crate::cluster::state::env::Env;
+use crate::state::NodeKey;
+use crate::state::env::Env;
 
 impl Membership {
     /// The highest known epoch.

@@ -1,9 +1,9 @@
 //! Failure reports, and the flags PFAIL and FAIL.
 
 use super::Membership;
-use crate::cluster::state::NodeKey;
-use crate::cluster::state::env::Env;
-use crate::cluster::{NodeFlags, NodeId};
+use crate::state::NodeKey;
+use crate::state::env::Env;
+use crate::{NodeFlags, NodeId};
 
 /// Reports count for this many node time-outs, and the failure of a node with slots stands for as many.
 const TIMEOUTS: i64 = 2;

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 
 use super::Membership;
-use crate::cluster::address::{Address, ClientAddress};
-use crate::cluster::members::Access;
-use crate::cluster::packet::{self, Extension, Extensions, GossipEntry, Header, Kind};
-use crate::cluster::state::env::Env;
-use crate::cluster::state::{NODES_MAX, Node, NodeKey};
-use crate::cluster::{Action, LinkId, NodeFlags, NodeId};
+use crate::address::{Address, ClientAddress};
+use crate::members::Access;
+use crate::packet::{self, Extension, Extensions, GossipEntry, Header, Kind};
+use crate::state::env::Env;
+use crate::state::{NODES_MAX, Node, NodeKey};
+use crate::{Action, LinkId, NodeFlags, NodeId};
 
 /// Most entries that a ping has, whatever the number of nodes: the count has 16 bits.
 const ENTRIES_MAX: usize = u16::MAX as usize;

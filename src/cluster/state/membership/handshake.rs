@@ -1,12 +1,12 @@
 //! Members of the cluster: handshakes, addresses, and nodes that were removed (specification, 2.3 to 2.7).
 
 use super::{Binding, Membership};
-use crate::cluster::address::{Address, IpText};
-use crate::cluster::packet::{Header, Kind};
-use crate::cluster::state::env::Env;
-use crate::cluster::state::node::Introduction;
-use crate::cluster::state::{HANDSHAKES_MAX, NODES_MAX, Node, NodeKey};
-use crate::cluster::{Action, LinkId, NodeFlags, NodeId};
+use crate::address::{Address, IpText};
+use crate::packet::{Header, Kind};
+use crate::state::env::Env;
+use crate::state::node::Introduction;
+use crate::state::{HANDSHAKES_MAX, NODES_MAX, Node, NodeKey};
+use crate::{Action, LinkId, NodeFlags, NodeId};
 
 /// How often a node is sent MEET again that does not seem to know this one.
 const INTRODUCTIONS: u8 = 10;

@@ -1,10 +1,10 @@
 //! The two links to each node: this node sends on the one that it opened, and answers on the other.
 
 use super::Membership;
-use crate::cluster::address::IpText;
-use crate::cluster::state::NodeKey;
-use crate::cluster::state::env::Env;
-use crate::cluster::{Action, LinkId, NodeFlags, NodeId};
+use crate::address::IpText;
+use crate::state::NodeKey;
+use crate::state::env::Env;
+use crate::{Action, LinkId, NodeFlags, NodeId};
 
 /// Whether the receiver has associated an outbound link with this node. A PONG does not prove it: unknown nodes get one too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

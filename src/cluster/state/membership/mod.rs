@@ -25,10 +25,10 @@ mod slots;
 use std::collections::BTreeMap;
 
 use super::{Node, NodeKey, Nodes};
-use crate::base::slot::{SLOTS, Slot};
-use crate::cluster::address::Address;
-use crate::cluster::packet::Kind;
-use crate::cluster::{LinkId, NodeId, SlotSet};
+use crate::address::Address;
+use crate::packet::Kind;
+use crate::{LinkId, NodeId, SlotSet};
+use slotwise_foundation::base::slot::{SLOTS, Slot};
 
 pub use links::{Binding, Link};
 
@@ -40,7 +40,7 @@ pub struct Membership {
     has_learned_address: bool,
     /// In a standalone group: the listed address at which this node has reached itself.
     pub(super) listed_address: Option<Address>,
-    pub(in crate::cluster) links: BTreeMap<LinkId, Link>,
+    pub(crate) links: BTreeMap<LinkId, Link>,
     next_link: u64,
     /// The owner of each slot.
     pub(super) slots: Box<[Option<NodeKey>; SLOTS]>,

@@ -1,11 +1,11 @@
 //! Periodic pings, and the detection of silent nodes.
 
 use super::Membership;
-use crate::base::sort::ColdSort;
-use crate::cluster::packet::Kind;
-use crate::cluster::state::NodeKey;
-use crate::cluster::state::env::Env;
-use crate::cluster::{LinkId, NodeFlags, NodeId};
+use crate::packet::Kind;
+use crate::state::NodeKey;
+use crate::state::env::Env;
+use crate::{LinkId, NodeFlags, NodeId};
+use slotwise_foundation::base::sort::ColdSort;
 
 /// Every this many ticks a random node is pinged.
 const RANDOM_PING_TICKS: u64 = 10;

@@ -1,12 +1,12 @@
 //! Primaries and their replicas, and replica groups (specification, 4.2 and 5.4).
 
 use super::Membership;
-use crate::cluster::packet::{Header, MessageFlags};
-use crate::cluster::state::env::Env;
-use crate::cluster::state::{Node, NodeKey};
-use crate::cluster::{Action, NodeFlags, NodeId};
-use crate::persistence::loading::StartupData;
-use crate::resp::ErrorReply;
+use crate::packet::{Header, MessageFlags};
+use crate::state::env::Env;
+use crate::state::{Node, NodeKey};
+use crate::{Action, NodeFlags, NodeId};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_store::persistence::loading::StartupData;
 
 impl Membership {
     /// Makes `replica` one of `primary`'s.

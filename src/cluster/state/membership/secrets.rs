@@ -1,11 +1,11 @@
 //! Finds out which nodes take part in distributed queries. Those that do announce a secret in their pings to Slotwise nodes.
 
 use super::Membership;
-use crate::cluster::NodeFlags;
-use crate::cluster::members::{Access, Member};
-use crate::cluster::migration::Secret;
-use crate::cluster::packet::Kind;
-use crate::cluster::state::env::Env;
+use crate::NodeFlags;
+use crate::members::{Access, Member};
+use crate::migration::Secret;
+use crate::packet::Kind;
+use crate::state::env::Env;
 
 /// A node that answers this many pings without a secret is an older version. The first ones may precede its own handshake.
 const PINGS_MAX: u8 = 15;

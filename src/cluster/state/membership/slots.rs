@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::Membership;
-use crate::base::slot::Slot;
-use crate::cluster::state::NodeKey;
-use crate::cluster::state::env::Env;
-use crate::cluster::{NodeFlags, SlotSet};
+use crate::state::NodeKey;
+use crate::state::env::Env;
+use crate::{NodeFlags, SlotSet};
+use slotwise_foundation::base::slot::Slot;
 
 impl Membership {
     /// Gives a slot that nobody owns to `key`.

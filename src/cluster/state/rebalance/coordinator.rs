@@ -2,15 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::NodeId;
-use crate::cluster::migration::Job;
-use crate::cluster::migration::transfer::NO_MEMORY;
-use crate::cluster::migration::wire::ranges_text;
-use crate::cluster::rebalance::history::{
-    COOLDOWN_ROUNDS, History, Review, SMOOTHING_ROUNDS, Verdict,
-};
-use crate::cluster::rebalance::message::{Loads, Message, Move, Order, State, Status};
-use crate::cluster::state::{Context, Jobs, Rebalancer};
+use crate::NodeId;
+use crate::migration::Job;
+use crate::migration::transfer::NO_MEMORY;
+use crate::migration::wire::ranges_text;
+use crate::rebalance::history::{COOLDOWN_ROUNDS, History, Review, SMOOTHING_ROUNDS, Verdict};
+use crate::rebalance::message::{Loads, Message, Move, Order, State, Status};
+use crate::state::{Context, Jobs, Rebalancer};
 
 /// An order counts as lost when neither node has reported its job for this long, plus one poll.
 const ORDER_TIMEOUT_MS: i64 = 3000;

@@ -1,9 +1,9 @@
 //! Which primaries take part, which one coordinates, and what stops all moves.
 
-use crate::cluster::rebalance::message::Summary;
-use crate::cluster::rebalance::planner::Member;
-use crate::cluster::state::{Context, Node, Nodes, Rebalancer};
-use crate::cluster::{NodeFlags, NodeId};
+use crate::rebalance::message::Summary;
+use crate::rebalance::planner::Member;
+use crate::state::{Context, Node, Nodes, Rebalancer};
+use crate::{NodeFlags, NodeId};
 
 /// A drain must leave this many primaries, since fewer cannot agree on a failure.
 const PRIMARIES_MIN: usize = 3;

@@ -12,12 +12,12 @@ mod summaries;
 
 use std::collections::BTreeMap;
 
-use crate::cluster::migration::JobId;
-use crate::cluster::rebalance::message::{Loads, Message, Resources, State, Status, Summary};
-use crate::cluster::state::{Context, Jobs, NodeKey, Nodes};
-use crate::cluster::{Action, NodeId};
-use crate::config::RebalanceMode;
-use crate::resp::ErrorReply;
+use crate::migration::JobId;
+use crate::rebalance::message::{Loads, Message, Resources, State, Status, Summary};
+use crate::state::{Context, Jobs, NodeKey, Nodes};
+use crate::{Action, NodeId};
+use slotwise_foundation::config::RebalanceMode;
+use slotwise_foundation::resp::ErrorReply;
 
 /// A node's part in rebalancing, and the summaries of the others.
 #[derive(Default)]

@@ -1,12 +1,12 @@
 //! The source and the target of an automatic job. Each checks an order against its own state, so an outdated or a second coordinator
 //! does no harm.
 
-use crate::cluster::migration::transfer::NO_MEMORY;
-use crate::cluster::migration::{Dialect, Direction, Job, JobId};
-use crate::cluster::rebalance::message::{Message, Order};
-use crate::cluster::rebalance::planner::headroom;
-use crate::cluster::state::{Context, Jobs, Rebalancer};
-use crate::config::RebalanceMode;
+use crate::migration::transfer::NO_MEMORY;
+use crate::migration::{Dialect, Direction, Job, JobId};
+use crate::rebalance::message::{Message, Order};
+use crate::rebalance::planner::headroom;
+use crate::state::{Context, Jobs, Rebalancer};
+use slotwise_foundation::config::RebalanceMode;
 
 /// Sizes are estimates, so a job ends before its target exceeds this part of the limit.
 const FILL_ABORT: f64 = 0.9;
@@ -82,7 +82,7 @@ impl Rebalancer {
     }
 
     /// Called when any atomic migration begins here.
-    pub(in crate::cluster::state) fn note_job_start(&mut self, now_ms: i64, is_automatic: bool) {
+    pub(in crate::state) fn note_job_start(&mut self, now_ms: i64, is_automatic: bool) {
         self.has_changed = true;
         if !is_automatic {
             self.manual_ms = Some(now_ms);
@@ -90,7 +90,7 @@ impl Rebalancer {
     }
 
     /// Called when one ends, with the reason if it is automatic and its slots have not moved.
-    pub(in crate::cluster::state) fn note_job_end(&mut self, id: JobId, failure: Option<String>) {
+    pub(in crate::state) fn note_job_end(&mut self, id: JobId, failure: Option<String>) {
         self.has_changed = true;
         if let Some(reason) = failure {
             self.failure = Some((id, reason));

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 
-use crate::cluster::migration::Job;
-use crate::cluster::packet::Kind;
-use crate::cluster::rebalance::message::{Message, Move, OpenSlot, RunningJob, Summary};
-use crate::cluster::state::{Context, Jobs, NodeKey, Rebalancer};
-use crate::cluster::{Action, NodeFlags, NodeId};
-use crate::config::RebalanceMode;
+use crate::migration::Job;
+use crate::packet::Kind;
+use crate::rebalance::message::{Message, Move, OpenSlot, RunningJob, Summary};
+use crate::state::{Context, Jobs, NodeKey, Rebalancer};
+use crate::{Action, NodeFlags, NodeId};
+use slotwise_foundation::config::RebalanceMode;
 
 /// The interval of polls is the longer of these, unless `cluster-rebalance-interval` is shorter.
 const POLL_MS: i64 = 2000;

@@ -3,13 +3,13 @@
 
 use std::cmp::Reverse;
 
-use crate::base::slot::{SLOTS, Slot};
-use crate::base::sort::ColdSort;
-use crate::cluster::NodeId;
-use crate::cluster::lossless::message::LocalData;
-use crate::cluster::standalone::GroupSettings;
-use crate::cluster::state::Cluster;
-use crate::resp::ErrorReply;
+use crate::NodeId;
+use crate::lossless::message::LocalData;
+use crate::standalone::GroupSettings;
+use crate::state::Cluster;
+use slotwise_foundation::base::slot::{SLOTS, Slot};
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::resp::ErrorReply;
 
 /// An obstacle is logged when it has lasted this long. Shorter ones are normal while a group starts.
 const LOG_AFTER_MS: i64 = 2000;

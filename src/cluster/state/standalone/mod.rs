@@ -15,13 +15,13 @@ mod view;
 use std::collections::BTreeMap;
 
 use super::{Cluster, Failover};
-use crate::base::crc64::crc64;
-use crate::cluster::NodeId;
-use crate::cluster::address::IpText;
-use crate::cluster::lossless::message::{LocalData, Message, Presence};
-use crate::cluster::standalone::GroupSettings;
-use crate::config::MemberAddress;
-use crate::resp::ErrorReply;
+use crate::NodeId;
+use crate::address::IpText;
+use crate::lossless::message::{LocalData, Message, Presence};
+use crate::standalone::GroupSettings;
+use slotwise_foundation::base::crc64::crc64;
+use slotwise_foundation::config::MemberAddress;
+use slotwise_foundation::resp::ErrorReply;
 
 /// A member that has been silent for this many leases is reported as down.
 const SILENT_LEASES: i64 = 3;

@@ -2,14 +2,14 @@
 
 use std::net::IpAddr;
 
-use crate::cluster::address::{Address, IpText};
-use crate::cluster::lossless::change::Change;
-use crate::cluster::lossless::record::Voter;
-use crate::cluster::packet::Header;
-use crate::cluster::standalone::{Greeting, GroupSettings};
-use crate::cluster::state::{Cluster, NodeKey};
-use crate::cluster::{LinkId, NodeFlags, NodeId};
-use crate::config::MemberAddress;
+use crate::address::{Address, IpText};
+use crate::lossless::change::Change;
+use crate::lossless::record::Voter;
+use crate::packet::Header;
+use crate::standalone::{Greeting, GroupSettings};
+use crate::state::{Cluster, NodeKey};
+use crate::{LinkId, NodeFlags, NodeId};
+use slotwise_foundation::config::MemberAddress;
 
 /// How long a known member has to answer at its address, before the other addresses of its name are tried.
 const SEARCH_PERIOD_MS: i64 = 1000;
@@ -130,7 +130,7 @@ impl Cluster {
 
     /// Adds the sender of a packet if the record names it. A new member meets only listed ones, but needs the votes and perhaps the
     /// data of those that are leaving.
-    pub(in crate::cluster::state) fn admit_recorded_node(&mut self, link: LinkId, header: &Header) {
+    pub(in crate::state) fn admit_recorded_node(&mut self, link: LinkId, header: &Header) {
         let node = header.sender;
         if !self.env.is_standalone() || self.members.nodes.find(&node).is_some() {
             return;

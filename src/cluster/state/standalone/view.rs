@@ -1,12 +1,12 @@
 //! Describes the group from the record, the node table and the reports of the members.
 
 use super::without_code;
-use crate::base::sort::ColdSort;
-use crate::cluster::lossless::policy::Policy;
-use crate::cluster::lossless::record::Group;
-use crate::cluster::standalone::{GroupSettings, GroupView, HostPort, MemberView};
-use crate::cluster::state::{Cluster, NodeKey};
-use crate::resp::ErrorReply;
+use crate::lossless::policy::Policy;
+use crate::lossless::record::Group;
+use crate::standalone::{GroupSettings, GroupView, HostPort, MemberView};
+use crate::state::{Cluster, NodeKey};
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::resp::ErrorReply;
 
 impl Cluster {
     /// Until when, on the clock of leases, this member is certain to be the serving primary; 0 if it is not.

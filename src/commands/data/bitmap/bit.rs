@@ -1,18 +1,18 @@
 //! Single bits, and counting and finding them: SETBIT, GETBIT, BITCOUNT, BITPOS.
 
-use crate::base::number::parse_i64;
-use crate::command::parse;
-use crate::command::spec::{
+use crate::data::string::edit_long;
+use crate::data::string::with_bytes;
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use crate::command::string::edit_long;
-use crate::command::string::with_bytes;
-use crate::config::CompatVersion;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{self, Handled, long};
-use crate::shard::{Class, Shard};
-use crate::structures::bitmap;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::config::CompatVersion;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::bitmap;
+use slotwise_shard::job::{self, Handled, long};
+use slotwise_shard::{Class, Shard};
 
 use super::{bit_offset, room_for};
 

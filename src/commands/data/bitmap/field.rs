@@ -2,18 +2,18 @@
 
 use smallvec::SmallVec;
 
-use crate::base::number::parse_i64;
-use crate::command::parse;
-use crate::command::spec::{
+use crate::data::string::with_bytes;
+use crate::data::string::{Edited, edit_long};
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use crate::command::string::with_bytes;
-use crate::command::string::{Edited, edit_long};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{Handled, long};
-use crate::shard::{Class, Shard};
-use crate::structures::bitmap::{FieldKind, Overflow};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::bitmap::{FieldKind, Overflow};
+use slotwise_shard::job::{Handled, long};
+use slotwise_shard::{Class, Shard};
 
 use super::{check_bit_offset, room_for};
 

@@ -6,14 +6,14 @@
 
 use std::ops::Range;
 
-use crate::base::number::parse_i64;
-use crate::resp::ErrorReply;
-use crate::resp::request::{Args, Key};
-use crate::shard::Shard;
-use crate::structures::entry::{INLINE_MAX, NewValue, Text};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::structures::entry::{INLINE_MAX, NewValue, Text};
+use slotwise_shard::Shard;
 
-use super::spec::Command;
 use super::string::{Edited, edit};
+use slotwise_dispatch::spec::Command;
 
 mod bit;
 mod field;

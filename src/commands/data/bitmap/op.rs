@@ -2,19 +2,19 @@
 
 use std::borrow::Cow;
 
-use crate::base::number::format_i64;
-use crate::command::derived::{self, Replayable};
-use crate::command::spec::{
+use crate::data::string::with_bytes;
+use slotwise_dispatch::handlers::derived::{self, Replayable};
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use crate::command::string::with_bytes;
-use crate::keyspace::KeyEntry;
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{self, Handled, long};
-use crate::shard::{Class, Shards};
-use crate::structures::bitmap::{self, Combine};
-use crate::structures::entry::{INLINE_MAX, NewValue, Payload, Text};
+use slotwise_foundation::base::number::format_i64;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::bitmap::{self, Combine};
+use slotwise_foundation::structures::entry::{INLINE_MAX, NewValue, Payload, Text};
+use slotwise_shard::job::{self, Handled, long};
+use slotwise_shard::{Class, Shards};
+use slotwise_store::keyspace::KeyEntry;
 
 pub(super) const BITOP: Command = Command {
     name: "BITOP",

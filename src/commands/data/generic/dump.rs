@@ -2,22 +2,22 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::number::{format_i64, parse_i64};
-use crate::base::seldom::Seldom;
-use crate::cluster::node_id::NodeId;
-use crate::codec::code::PATH_HASH_NAME;
-use crate::codec::problem::What;
-use crate::codec::problem::{ForeignKey, Problem};
-use crate::command::timeseries::check_rule_access;
-use crate::persistence::rdb::{self, Dialect, Dumping, Limits, PayloadError};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{self, Handled, long};
-use crate::shard::stored_bytes;
-use crate::shard::{Class, Shard};
-use crate::structures::entry::Entry;
+use slotwise_cluster::node_id::NodeId;
+use slotwise_foundation::base::number::{format_i64, parse_i64};
+use slotwise_foundation::base::seldom::Seldom;
+use slotwise_foundation::codec::code::PATH_HASH_NAME;
+use slotwise_foundation::codec::problem::What;
+use slotwise_foundation::codec::problem::{ForeignKey, Problem};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::entry::Entry;
+use slotwise_shard::job::{self, Handled, long};
+use slotwise_shard::stored_bytes;
+use slotwise_shard::{Class, Shard};
+use slotwise_store::persistence::rdb::{self, Dialect, Dumping, Limits, PayloadError};
+use slotwise_timeseries_commands::check_rule_access;
 
-use crate::command::spec::{
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
 
@@ -307,8 +307,8 @@ fn restore_record(shard: &mut Shard, args: &Args<'_>, options: &Options, expire_
 
 #[cfg(test)]
 mod tests {
-    use crate::base::crc64::crc64;
-    use crate::command::harness::Harness;
+    use crate::testing::harness::Harness;
+    use slotwise_foundation::base::crc64::crc64;
 
     fn hex(text: &str) -> Vec<u8> {
         let digits: Vec<u8> = text.bytes().filter(|byte| *byte != b' ').collect();

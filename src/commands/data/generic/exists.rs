@@ -2,11 +2,11 @@
 //!
 //! DEL and UNLINK differ in name only: a big value is freed in steps either way, so neither makes anybody wait.
 
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shards};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::{Class, Shards};
 
-use crate::command::spec::{
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Merge, Run,
 };
 
@@ -155,7 +155,7 @@ fn touch(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     // Even for a client with CLIENT NO-TOUCH: touching is what this command is for.
-    let caller = crate::resp::request::Caller {
+    let caller = slotwise_foundation::resp::request::Caller {
         no_touch: false,
         ..args.caller
     };
@@ -169,7 +169,7 @@ fn touch(
 
 #[cfg(test)]
 mod tests {
-    use crate::command::harness::Harness;
+    use crate::testing::harness::Harness;
 
     #[test]
     fn keys_are_counted_as_often_as_named_and_deleted_once() {

@@ -1,13 +1,13 @@
 //! When keys expire: setting it, asking for it, taking it away.
 
-use crate::base::number::format_i64;
-use crate::keyspace::KeyEntry;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, ExpiryChange, Shard};
+use slotwise_foundation::base::number::format_i64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::{Class, ExpiryChange, Shard};
+use slotwise_store::keyspace::KeyEntry;
 
-use crate::command::deadline::{CONDITION, Condition, Unit};
-use crate::command::spec::{
+use crate::data::deadline::{CONDITION, Condition, Unit};
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, ArgumentKind, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
 
@@ -311,7 +311,7 @@ fn persist(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use crate::command::harness::Harness;
+    use crate::testing::harness::Harness;
 
     #[test]
     fn an_expiry_is_set_asked_for_and_taken_away() {

@@ -16,21 +16,21 @@ use std::sync::Arc;
 
 use hashbrown::{HashMap, HashSet};
 
-use crate::base::number::format_i64;
-use crate::base::slot::key_slot;
-use crate::cluster::SlotMap;
-use crate::cluster::node_id::NodeId;
-use crate::command::client::Migration;
-use crate::config::Config;
-use crate::keyspace::cold::ColdEntry;
-use crate::keyspace::watch::WatchToken;
-use crate::keyspace::{KeyEntry, Peer, Value};
-use crate::persistence::rdb::{self, Dialect, Dumping};
-use crate::resp::request::{Caller, Key, write_parts};
-use crate::resp::{ErrorReply, Reply, write_command};
-use crate::shard::held::{Held, shard_for};
-use crate::shard::{Class, Shard};
-use crate::structures::entry::Payload;
+use slotwise_cluster::SlotMap;
+use slotwise_cluster::node_id::NodeId;
+use slotwise_dispatch::client::Migration;
+use slotwise_foundation::base::number::format_i64;
+use slotwise_foundation::base::slot::key_slot;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::request::{Caller, Key, write_parts};
+use slotwise_foundation::resp::{ErrorReply, Reply, write_command};
+use slotwise_foundation::structures::entry::Payload;
+use slotwise_shard::held::{Held, shard_for};
+use slotwise_shard::{Class, Shard};
+use slotwise_store::keyspace::cold::ColdEntry;
+use slotwise_store::keyspace::watch::WatchToken;
+use slotwise_store::keyspace::{KeyEntry, Peer, Value};
+use slotwise_store::persistence::rdb::{self, Dialect, Dumping};
 
 /// Requests are sent in pieces of about this many bytes.
 pub const PIECE_BYTES: usize = 64 * 1024;

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::vec::IntoIter;
 
-use crate::base::glob;
-use crate::base::number::format_u64;
-use crate::command::query::{BeginFn, Origin, Outcome, Phase, Slice, Task};
-use crate::keyspace::listing::Listing;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, job};
+use slotwise_dispatch::query::{BeginFn, Origin, Outcome, Phase, Slice, Task};
+use slotwise_foundation::base::glob;
+use slotwise_foundation::base::number::format_u64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::{Shard, job};
+use slotwise_store::keyspace::listing::Listing;
 
 use super::scan::{cursor_at, cursor_of, filter, first_of_next, place_of, slot_of};
 

@@ -2,14 +2,14 @@
 //!
 //! The handler reads the request; `engine/cluster/migrate.rs` does the work.
 
-use crate::command::client::{Context, Migration, Step};
-use crate::command::parse;
-use crate::command::spec::{
+use slotwise_dispatch::client::{Context, Migration, Step};
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Begin, Command, Docs, Find, Flags, Group, KeySpec, Run,
 };
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::Shard;
 
 const MOVED: Access = Access::RW.and(Access::ACCESS).and(Access::DELETE);
 /// Milliseconds where none are given (MIGRATE, 2.6).
@@ -183,8 +183,8 @@ fn replay_intent(
 
 #[cfg(test)]
 mod tests {
-    use crate::command::client::Step;
-    use crate::command::desk::Desk;
+    use crate::testing::desk::Desk;
+    use slotwise_dispatch::client::Step;
 
     #[test]
     fn what_migrate_asks_for_and_what_it_refuses() {

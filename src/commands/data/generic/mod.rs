@@ -11,7 +11,7 @@
 //! - `sort.rs`: SORT and SORT_RO
 //! - `wait.rs`: WAIT and WAITAOF: until replicas, or disks, have what this client has written
 
-use super::spec::Command;
+use slotwise_dispatch::spec::Command;
 
 mod dump;
 mod exists;

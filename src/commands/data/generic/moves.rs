@@ -1,18 +1,18 @@
 //! Taking a value to another key or another database: RENAME, RENAMENX, COPY, MOVE.
 
-use crate::base::module::Module;
-use crate::base::number::parse_i64;
-use crate::command::derived::{self, Replayable};
-use crate::command::timeseries::{Renaming, check_rule_access};
-use crate::keyspace::cold::ColdEntry;
-use crate::keyspace::{KeyEntry, Value, series_in_mut};
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{self, Handled, long};
-use crate::shard::{Class, Shard, Shards};
-use crate::structures::entry::{Entry, NewValue, Payload};
+use slotwise_dispatch::handlers::derived::{self, Replayable};
+use slotwise_foundation::base::module::Module;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::entry::{Entry, NewValue, Payload};
+use slotwise_shard::job::{self, Handled, long};
+use slotwise_shard::{Class, Shard, Shards};
+use slotwise_store::keyspace::cold::ColdEntry;
+use slotwise_store::keyspace::{KeyEntry, Value, series_in_mut};
+use slotwise_timeseries_commands::{Renaming, check_rule_access};
 
-use crate::command::spec::{
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
 
@@ -219,7 +219,7 @@ fn move_key(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
     if from == to {
         return Err(ErrorReply::SAME_OBJECT);
     }
-    let there = crate::resp::request::Caller {
+    let there = slotwise_foundation::resp::request::Caller {
         db: to as u32,
         ..args.caller
     };
@@ -276,7 +276,7 @@ fn copy(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Hand
     if from_db == to_db && from.bytes == to.bytes {
         return Err(ErrorReply::SAME_OBJECT);
     }
-    let there = crate::resp::request::Caller {
+    let there = slotwise_foundation::resp::request::Caller {
         db: to_db as u32,
         ..args.caller
     };
@@ -370,13 +370,13 @@ fn copied(entry: &KeyEntry, key: &[u8], clock: u32) -> KeyEntry {
 
 #[cfg(test)]
 mod tests {
-    use crate::command::harness::Harness;
-    use crate::command::string::tests::set_list;
-    use crate::keyspace::Value;
-    use crate::resp::request::{Caller, Key};
-    use crate::structures::entry::NewValue;
-    use crate::structures::hash::{Hash, HashLimits};
-    use crate::structures::set::{Set, SetLimits};
+    use crate::data::string::tests::set_list;
+    use crate::testing::harness::Harness;
+    use slotwise_foundation::resp::request::{Caller, Key};
+    use slotwise_foundation::structures::entry::NewValue;
+    use slotwise_foundation::structures::hash::{Hash, HashLimits};
+    use slotwise_foundation::structures::set::{Set, SetLimits};
+    use slotwise_store::keyspace::Value;
 
     #[test]
     fn a_renamed_key_keeps_value_expiry_and_encoding() {

@@ -1,15 +1,15 @@
 //! What a key holds: TYPE and OBJECT.
 
-use crate::command::client::{Context, Step};
-use crate::config::CompatVersion;
-use crate::keyspace::KeyEntry;
-use crate::keyspace::cold::ColdEntry;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::structures::entry::Payload;
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_foundation::config::CompatVersion;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::entry::Payload;
+use slotwise_shard::Shard;
+use slotwise_store::keyspace::KeyEntry;
+use slotwise_store::keyspace::cold::ColdEntry;
 
-use crate::command::spec::{
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
 
@@ -257,9 +257,9 @@ fn object_help(
 mod tests {
     use std::sync::Arc;
 
-    use crate::command::harness::Harness;
-    use crate::command::string::tests::set_list;
-    use crate::config::MaxmemoryPolicy;
+    use crate::data::string::tests::set_list;
+    use crate::testing::harness::Harness;
+    use slotwise_foundation::config::MaxmemoryPolicy;
 
     fn set_policy(h: &mut Harness, policy: MaxmemoryPolicy) {
         for shard in &mut h.shards {
@@ -296,7 +296,9 @@ mod tests {
         let mut h = Harness::new(1);
         h.line("MSET a 9999 b 10000 c -1 d x");
         assert_eq!(h.line("OBJECT REFCOUNT a"), ":1\r\n");
-        h.configure(|config| config.compat_version = crate::config::CompatVersion::Redis7_2);
+        h.configure(|config| {
+            config.compat_version = slotwise_foundation::config::CompatVersion::Redis7_2
+        });
         assert_eq!(h.line("OBJECT REFCOUNT a"), ":2147483647\r\n");
         for key in ["b", "c", "d"] {
             assert_eq!(h.line(&format!("OBJECT REFCOUNT {key}")), ":1\r\n");

@@ -8,20 +8,22 @@
 //! to know, and no state is kept between calls. Redis's guarantee holds because it holds in each table: a key that is
 //! there all the time is shown, whatever grows or shrinks meanwhile.
 
-use crate::base::glob;
-use crate::base::number::{format_u64, parse_i64};
-use crate::base::slot::{SLOTS, Slot};
-use crate::command::scan::reversed;
-use crate::command::spec::{Extent, Scope};
-use crate::keyspace::cold::ColdEntry;
-use crate::keyspace::listing::Place;
-use crate::keyspace::{KeyEntry, Keyspace};
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, Shards};
+use crate::data::scan::reversed;
+use slotwise_dispatch::spec::{Extent, Scope};
+use slotwise_foundation::base::glob;
+use slotwise_foundation::base::number::{format_u64, parse_i64};
+use slotwise_foundation::base::slot::{SLOTS, Slot};
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::{Shard, Shards};
+use slotwise_store::keyspace::cold::ColdEntry;
+use slotwise_store::keyspace::listing::Place;
+use slotwise_store::keyspace::{KeyEntry, Keyspace};
 
 use super::list_keys::long_scan;
-use crate::command::spec::{Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::spec::{
+    Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, Run,
+};
 
 pub(super) const SCAN: Command = Command {
     name: "SCAN",
@@ -156,7 +158,7 @@ pub(super) fn cursor_of(text: &[u8]) -> Option<u64> {
 }
 
 /// What SCAN is asked to show.
-pub(in crate::command) struct Filter<'a> {
+pub(crate) struct Filter<'a> {
     pub pattern: Option<&'a [u8]>,
     pub type_name: Option<&'a [u8]>,
     pub count: u64,
@@ -183,7 +185,7 @@ pub(super) fn filter<'a>(args: &Args<'a>) -> Result<Filter<'a>, ErrorReply> {
 }
 
 /// Parses SCAN's options. `other` gets the index of each option that SCAN does not have.
-pub(in crate::command) fn filter_with<'a>(
+pub(crate) fn filter_with<'a>(
     args: &Args<'a>,
     mut other: impl FnMut(usize) -> Result<(), ErrorReply>,
 ) -> Result<Filter<'a>, ErrorReply> {
@@ -215,7 +217,7 @@ pub(in crate::command) fn filter_with<'a>(
 }
 
 /// What a call of SCAN has found.
-pub(in crate::command) struct Shown {
+pub(crate) struct Shown {
     /// The names, as RESP.
     names: Vec<u8>,
     count: usize,
@@ -275,7 +277,7 @@ fn scan_shard(
 }
 
 /// Shows keys of one slot from `position` on, and returns the next position: 0 at the end of the slot.
-pub(in crate::command) fn scan_slot(
+pub(crate) fn scan_slot(
     shard: &mut Shard,
     db: usize,
     (slot, mut position): (Slot, u64),
@@ -440,7 +442,7 @@ fn randomkey(
 mod tests {
     use std::collections::HashSet;
 
-    use crate::command::harness::Harness;
+    use crate::testing::harness::Harness;
 
     /// The bulk strings of a reply.
     fn bulks(reply: &str) -> Vec<String> {
@@ -532,7 +534,7 @@ mod tests {
     fn scan_filters_by_pattern_and_type_and_hides_expired_keys() {
         let mut h = Harness::new(4);
         h.line("MSET a1 x a2 x b1 x");
-        crate::command::string::tests::set_list(&mut h, "al");
+        crate::data::string::tests::set_list(&mut h, "al");
         h.line("SET agone v PX 1");
         h.set_now(1_700_000_000_001);
         let sorted = |mut keys: Vec<String>| {

@@ -7,25 +7,25 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use crate::base::number::parse_f64;
-use crate::command::derived;
-use crate::command::parse;
-use crate::command::spec::{
+use slotwise_dispatch::handlers::derived;
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, ArgumentKind, Arity, Begin, Behavior, Command, Docs, Find, Flags, Group,
     KeySpec, Run,
 };
-use crate::command::spec::{Extent, Scope};
-use crate::config::CompatVersion;
-use crate::keyspace::KeyEntry;
-use crate::keyspace::{Downcast, Value};
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{self, Handled, Values, long};
-use crate::shard::{Class, Shards};
-use crate::structures::entry::NewValue;
-use crate::structures::list::List;
-use crate::structures::listpack::{Item, TextBuffer};
-use crate::structures::quicklist::End;
+use slotwise_dispatch::spec::{Extent, Scope};
+use slotwise_foundation::base::number::parse_f64;
+use slotwise_foundation::config::CompatVersion;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::entry::NewValue;
+use slotwise_foundation::structures::list::List;
+use slotwise_foundation::structures::listpack::{Item, TextBuffer};
+use slotwise_foundation::structures::quicklist::End;
+use slotwise_shard::job::{self, Handled, Values, long};
+use slotwise_shard::{Class, Shards};
+use slotwise_store::keyspace::KeyEntry;
+use slotwise_store::keyspace::{Downcast, Value};
 
 use pattern::{Lookups, Pattern};
 use stages::{Settings, Sorted};
@@ -518,7 +518,7 @@ fn scope(args: &Args<'_>) -> Scope {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::harness::Harness;
+    use crate::testing::harness::Harness;
 
     fn harness(shards: usize) -> Harness {
         let mut h = Harness::new(shards);
@@ -610,8 +610,9 @@ mod tests {
     #[test]
     fn keys_are_found_behind_options_only() {
         let place = |line: &str| {
-            let words =
-                crate::resp::request::OwnedArgs::from_iter(line.split(' ').map(str::as_bytes));
+            let words = slotwise_foundation::resp::request::OwnedArgs::from_iter(
+                line.split(' ').map(str::as_bytes),
+            );
             stored_under(&words.args(Default::default()))
         };
         assert_eq!(place("SORT k STORE a"), Some(3));

@@ -2,15 +2,15 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::command::client::{Await, Context, Step};
-use crate::command::parse;
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::mesh::control_message::ControlAsk;
-use crate::mesh::message::{Ask, CoreAnswer};
-use crate::replication::Status;
-use crate::replication::report::ReplicaState;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_dispatch::client::{Await, Context, Step};
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::mesh::control_message::ControlAsk;
+use slotwise_shard::mesh::message::{Ask, CoreAnswer};
+use slotwise_shard::replication::Status;
+use slotwise_shard::replication::report::ReplicaState;
 
 pub(super) const WAIT: Command = Command {
     name: "WAIT",
@@ -164,7 +164,7 @@ fn counted_on_disk(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::desk::Desk;
+    use crate::testing::desk::Desk;
 
     fn wanted(desk: &mut Desk, line: &str) -> Await {
         match desk.step(line) {

@@ -2,18 +2,18 @@
 
 use smallvec::SmallVec;
 
-use crate::base::geo::Point;
-use crate::command::decimal;
-use crate::command::sorted_set::pack_limits;
-use crate::command::spec::{
+use crate::data::decimal;
+use crate::data::sorted_set::pack_limits;
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{self, Handled, long};
-use crate::shard::{Class, Shard};
-use crate::structures::member::MEMBER_BYTES_MAX;
-use crate::structures::zset::{AddOptions, Added, Zset};
+use slotwise_foundation::base::geo::Point;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::member::MEMBER_BYTES_MAX;
+use slotwise_foundation::structures::zset::{AddOptions, Added, Zset};
+use slotwise_shard::job::{self, Handled, long};
+use slotwise_shard::{Class, Shard};
 
 use super::{UNIT, point, reply_distance, reply_point, unit_metres};
 

@@ -4,14 +4,14 @@
 //! - `radius.rs`: the older way to ask what is around a point: GEORADIUS and its kin, which `search.rs` answers
 //! - `search.rs`: searching a geo index: GEOSEARCH, GEOSEARCHSTORE, and the search behind GEORADIUS and its kin
 
-use crate::base::geo::Point;
-use crate::base::long_double::LongDouble;
-use crate::base::number::{format_u64, parse_f64};
-use crate::config::CompatVersion;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_foundation::base::geo::Point;
+use slotwise_foundation::base::long_double::LongDouble;
+use slotwise_foundation::base::number::{format_u64, parse_f64};
+use slotwise_foundation::config::CompatVersion;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
 
-use super::spec::{Argument, Command};
+use slotwise_dispatch::spec::{Argument, Command};
 
 mod index;
 mod radius;
@@ -55,7 +55,7 @@ const ANY: Argument = Argument::word("any", "ANY").optional();
 
 /// Metres of a unit.
 fn unit_metres(word: &[u8]) -> Result<f64, ErrorReply> {
-    crate::base::geo::unit_metres(word).ok_or(ErrorReply::GEO_UNIT)
+    slotwise_foundation::base::geo::unit_metres(word).ok_or(ErrorReply::GEO_UNIT)
 }
 
 /// Longitude and latitude, from argument `at` on.

@@ -1,12 +1,12 @@
 //! The older way to ask what is around a point: GEORADIUS and its kin, which `search.rs` answers.
 
-use crate::command::spec::{
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Begin, Behavior, Command, Docs, Find, Flags, Group, KeySpec, Run,
 };
-use crate::resp::Reply;
-use crate::resp::request::Args;
-use crate::shard::job::{Handled, long};
-use crate::shard::{Shard, Shards};
+use slotwise_foundation::resp::Reply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::job::{Handled, long};
+use slotwise_shard::{Shard, Shards};
 
 use super::search::{Form, search_and_reply, search_and_store};
 use super::{ANY, COUNT, ORDER, UNIT};

@@ -6,23 +6,24 @@
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
-use crate::base::geo::{Extent, Point, Shape};
-use crate::base::number::parse_f64;
-use crate::command::derived::{self, Replayable};
-use crate::command::sorted_set::{in_order, pack_limits};
-use crate::command::spec::{
+use crate::data::decimal;
+use crate::data::sorted_set::{in_order, pack_limits};
+use slotwise_dispatch::handlers::derived::{self, Replayable};
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use crate::command::{decimal, parse};
-use crate::config::CompatVersion;
-use crate::keyspace::{Downcast, Value};
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{self, Handled, Limit, long};
-use crate::shard::{Class, Shard, Shards};
-use crate::structures::entry::NewValue;
-use crate::structures::zset::PackLimits;
-use crate::structures::zset::{Found, Pair, Zset};
+use slotwise_foundation::base::geo::{Extent, Point, Shape};
+use slotwise_foundation::base::number::parse_f64;
+use slotwise_foundation::config::CompatVersion;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::entry::NewValue;
+use slotwise_foundation::structures::zset::PackLimits;
+use slotwise_foundation::structures::zset::{Found, Pair, Zset};
+use slotwise_shard::job::{self, Handled, Limit, long};
+use slotwise_shard::{Class, Shard, Shards};
+use slotwise_store::keyspace::{Downcast, Value};
 
 use super::{ANY, COUNT, ORDER, UNIT, point, reply_distance, reply_point, unit_metres};
 

@@ -1,7 +1,7 @@
 //! Geo commands against shards without sockets. Expected replies are redis-server's.
 
-use crate::command::harness::Harness;
-use crate::command::string::tests::set_list;
+use crate::data::string::tests::set_list;
+use crate::testing::harness::Harness;
 
 fn sicily(shards: usize) -> Harness {
     let mut h = Harness::new(shards);

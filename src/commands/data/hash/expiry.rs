@@ -5,18 +5,18 @@
 use hashbrown::HashSet;
 use smallvec::SmallVec;
 
-use crate::base::number::{format_i64, format_u64, parse_i64};
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, FieldAccess, Shard};
-use crate::structures::hash::Hash;
+use slotwise_foundation::base::number::{format_i64, format_u64, parse_i64};
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::hash::Hash;
+use slotwise_shard::{Class, FieldAccess, Shard};
 
 use super::super::deadline::{CONDITION, Unit};
-use super::super::spec::{
-    Access, Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, KeySpec, Run,
-};
 use super::limits;
 use super::options::{Expiry, Options, Syntax, time};
+use slotwise_dispatch::spec::{
+    Access, Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+};
 
 /// What the replies say of each field.
 const NO_FIELD: i64 = -2;

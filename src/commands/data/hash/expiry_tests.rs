@@ -1,7 +1,7 @@
 //! Fields that expire, as a client, a replica and a snapshot see them.
 
-use crate::command::harness::Harness;
-use crate::resp::request::Key;
+use crate::testing::harness::Harness;
+use slotwise_foundation::resp::request::Key;
 
 /// The harness's time.
 const NOW: i64 = 1_700_000_000_000;

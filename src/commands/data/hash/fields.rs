@@ -1,17 +1,19 @@
 //! Fields by name: setting, reading, removing and counting them, and arithmetic on their values.
 
-use crate::base::long_double::LongDouble;
-use crate::base::number::{format_i64, parse_i64};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{self, Handled, long};
-use crate::shard::{Class, FieldAccess, Shard};
-use crate::structures::hash::Hash;
-use crate::structures::listpack::Item;
+use slotwise_foundation::base::long_double::LongDouble;
+use slotwise_foundation::base::number::{format_i64, parse_i64};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::hash::Hash;
+use slotwise_foundation::structures::listpack::Item;
+use slotwise_shard::job::{self, Handled, long};
+use slotwise_shard::{Class, FieldAccess, Shard};
 
-use super::super::parse;
-use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::limits;
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+};
 
 pub(super) const HSET: Command = Command {
     name: "HSET",
@@ -71,7 +73,7 @@ fn hmset(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
 }
 
 /// Sets fields to values from argument 2 on. Returns how many fields are new.
-pub(in crate::command) fn set_pairs(
+pub(crate) fn set_pairs(
     shard: &mut Shard,
     args: &Args<'_>,
     name: &str,

@@ -9,16 +9,16 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use hashbrown::{HashMap, HashSet};
 
 use super::limits;
-use crate::command::client::{Context, Step};
-use crate::command::spec::{
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use crate::keyspace::Downcast;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard};
-use crate::structures::entry::NewValue;
-use crate::structures::hash::Hash;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::entry::NewValue;
+use slotwise_foundation::structures::hash::Hash;
+use slotwise_shard::{Class, Shard};
+use slotwise_store::keyspace::Downcast;
 
 const STRIPES: usize = 64;
 /// The estimated memory of a name beside its bytes.
@@ -133,7 +133,7 @@ fn stripe(client: u64) -> MutexGuard<'static, Stripe> {
 
 /// Owns a client's entry in the table.
 #[derive(Debug)]
-pub(in crate::command) struct Fieldsets {
+pub(crate) struct Fieldsets {
     client: u64,
     bytes: usize,
 }

@@ -12,10 +12,10 @@ mod import;
 mod options;
 mod whole;
 
-use crate::shard::Shard;
-use crate::structures::hash::HashLimits;
+use slotwise_foundation::structures::hash::HashLimits;
+use slotwise_shard::Shard;
 
-use super::spec::Command;
+use slotwise_dispatch::spec::Command;
 
 pub(super) use fields::set_pairs;
 pub(super) use import::Fieldsets;

@@ -4,13 +4,13 @@
 
 use std::ops::Range;
 
-use crate::base::number::parse_i64;
-use crate::command::deadline::{Condition, Unit};
-use crate::persistence::rdb::code::FIELD_TIME_MAX;
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
-use crate::shard::Shard;
-use crate::structures::blob::TIME_MAX;
+use crate::data::deadline::{Condition, Unit};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::structures::blob::TIME_MAX;
+use slotwise_shard::Shard;
+use slotwise_store::persistence::rdb::code::FIELD_TIME_MAX;
 
 /// What happens to the expiry of the fields that are read or set.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]

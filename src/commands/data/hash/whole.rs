@@ -1,16 +1,18 @@
 //! A hash as a whole: all fields or values, a scan over them, some drawn at random.
 
-use crate::base::random::Random;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::shard::job::{self, Handled, long};
-use crate::structures::hash::{Hash, is_there};
-use crate::structures::listpack::Item;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::hash::{Hash, is_there};
+use slotwise_foundation::structures::listpack::Item;
+use slotwise_shard::Shard;
+use slotwise_shard::job::{self, Handled, long};
 
 use super::super::scan::{self, ScanOptions, Scanned};
-use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
-use super::super::{draw, parse};
+use slotwise_dispatch::handlers::{draw, parse};
+use slotwise_dispatch::spec::{
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+};
 
 pub(super) const HGETALL: Command = Command {
     name: "HGETALL",

@@ -1,18 +1,22 @@
 //! HyperLogLog commands: estimates of how many different elements were seen. The strings themselves are in
 //! `structures/hyperloglog.rs`.
 
-use crate::base::random::Random;
-use crate::keyspace::KeyEntry;
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard, Shards};
-use crate::structures::entry::{NewValue, Payload};
-use crate::structures::hyperloglog::{self as hll, Corrupted, REGISTERS, Registers, Run as Runs};
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::entry::{NewValue, Payload};
+use slotwise_foundation::structures::hyperloglog::{
+    self as hll, Corrupted, REGISTERS, Registers, Run as Runs,
+};
+use slotwise_shard::{Class, Shard, Shards};
+use slotwise_store::keyspace::KeyEntry;
 
-use super::client::{Context, Step};
-use super::derived::{self, Replayable};
-use super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::string::edit;
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::handlers::derived::{self, Replayable};
+use slotwise_dispatch::spec::{
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+};
 
 #[cfg(test)]
 mod tests;

@@ -5,18 +5,20 @@
 
 use smallvec::smallvec;
 
-use crate::keyspace::blocked::{Awaits, Wait};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shards;
-use crate::structures::list::List;
-use crate::structures::quicklist::End;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::list::List;
+use slotwise_foundation::structures::quicklist::End;
+use slotwise_shard::Shards;
+use slotwise_store::keyspace::blocked::{Awaits, Wait};
 
-use super::super::parse;
-use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::super::wait::{TAKES, TIMEOUT_HISTORY, take_or_wait};
 use super::ends::{end_word, lmpop_arguments, lmpop_from, move_element, pop_command, popped};
 use super::fill;
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+};
 
 pub(super) const ENDS: &[Argument] = &[
     Argument::word("left", "LEFT"),
@@ -248,11 +250,11 @@ fn move_or_wait(
 
 #[cfg(test)]
 mod tests {
-    use crate::command::harness::Harness;
-    use crate::keyspace::blocked::{Wait, Waiter};
-    use crate::resp::Reply;
-    use crate::resp::request::{Caller, OwnedArgs};
-    use crate::shard::{Shard, Shards};
+    use crate::testing::harness::Harness;
+    use slotwise_foundation::resp::Reply;
+    use slotwise_foundation::resp::request::{Caller, OwnedArgs};
+    use slotwise_shard::{Shard, Shards};
+    use slotwise_store::keyspace::blocked::{Wait, Waiter};
 
     /// Runs a plan over the shards named, all if none, and gives the reply and what the command waits for.
     fn run(
@@ -369,7 +371,8 @@ mod tests {
         let waiter = waiter(line, wait.unwrap());
         h.line("RPUSH a 1");
         h.line("RPUSH b 2");
-        let [a, b] = [&b"a"[..], b"b"].map(|key| usize::from(crate::base::slot::key_slot(key)) % 4);
+        let [a, b] = [&b"a"[..], b"b"]
+            .map(|key| usize::from(slotwise_foundation::base::slot::key_slot(key)) % 4);
         assert_ne!(a, b, "the keys are on two shards");
         let (reply, wait) = run(&mut h, line, &[b], Some(&waiter));
         assert_eq!(

@@ -2,16 +2,18 @@
 
 use std::ops::Range;
 
-use crate::base::number::format_u64;
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard, Shards};
-use crate::structures::list::List;
-use crate::structures::quicklist::End;
+use slotwise_foundation::base::number::format_u64;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::list::List;
+use slotwise_foundation::structures::quicklist::End;
+use slotwise_shard::{Class, Shard, Shards};
 
-use super::super::parse;
-use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::fill;
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+};
 
 /// The event for elements put to an end.
 pub(super) fn push_event(end: End) -> &'static str {

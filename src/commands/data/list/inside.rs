@@ -2,17 +2,19 @@
 
 use std::ops::ControlFlow;
 
-use crate::config::CompatVersion;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{self, Handled, long};
-use crate::shard::{Class, Shard};
-use crate::structures::list::List;
-use crate::structures::quicklist::End;
+use slotwise_foundation::config::CompatVersion;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::list::List;
+use slotwise_foundation::structures::quicklist::End;
+use slotwise_shard::job::{self, Handled, long};
+use slotwise_shard::{Class, Shard};
 
-use super::super::parse;
-use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::fill;
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+};
 
 /// A comparison is much cheaper than the usual work on an element.
 const COMPARISONS_PER_ELEMENT: usize = 8;

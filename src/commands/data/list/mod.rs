@@ -10,10 +10,10 @@ mod ends;
 mod inside;
 mod move_many;
 
-use crate::shard::Shard;
-use crate::structures::quicklist::Fill;
+use slotwise_foundation::structures::quicklist::Fill;
+use slotwise_shard::Shard;
 
-use super::spec::Command;
+use slotwise_dispatch::spec::Command;
 
 pub(super) const COMMANDS: &[Command] = &[
     blocking::BLMOVE,

@@ -4,15 +4,15 @@
 
 use std::ops::Range;
 
-use crate::base::number::format_u64;
-use crate::command::parse;
-use crate::command::spec::{Argument, Arity, Command, Docs, Flags, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shards};
-use crate::structures::list::List;
-use crate::structures::listpack::TextBuffer;
-use crate::structures::quicklist::End;
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{Argument, Arity, Command, Docs, Flags, Run};
+use slotwise_foundation::base::number::format_u64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::list::List;
+use slotwise_foundation::structures::listpack::TextBuffer;
+use slotwise_foundation::structures::quicklist::End;
+use slotwise_shard::{Class, Shards};
 
 use super::blocking::{ENDS, wait_to_move};
 use super::ends::{LMOVE, end_word, pop_command, popped, push_command, push_event};

@@ -5,23 +5,23 @@
 
 use hashbrown::HashSet;
 
-use crate::keyspace::Value;
-use crate::resp::request::{Args, Key, KeyHash};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{self, Handled, Limit, Values, long};
-use crate::shard::{Class, Shards};
-use crate::structures::entry::NewValue;
-use crate::structures::item_map::ItemMap;
-use crate::structures::listpack::Item;
-use crate::structures::set::{Set, SetLimits};
+use slotwise_foundation::resp::request::{Args, Key, KeyHash};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::entry::NewValue;
+use slotwise_foundation::structures::item_map::ItemMap;
+use slotwise_foundation::structures::listpack::Item;
+use slotwise_foundation::structures::set::{Set, SetLimits};
+use slotwise_shard::job::{self, Handled, Limit, Values, long};
+use slotwise_shard::{Class, Shards};
+use slotwise_store::keyspace::Value;
 
-use super::super::derived::{self, Replayable};
-use super::super::parse;
-use super::super::spec::{
-    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
-};
 use super::limits;
 use super::members::reply_all;
+use slotwise_dispatch::handlers::derived::{self, Replayable};
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{
+    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
+};
 
 /// The keys of a command.
 struct Sources {

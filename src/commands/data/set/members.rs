@@ -1,14 +1,16 @@
 //! Members by name: adding, removing, asking for and moving them; all of them, at once or by a scan.
 
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{self, Handled, long};
-use crate::shard::{Class, Shard, Shards};
-use crate::structures::set::Set;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::set::Set;
+use slotwise_shard::job::{self, Handled, long};
+use slotwise_shard::{Class, Shard, Shards};
 
 use super::super::scan::{self, ScanOptions, Scanned};
-use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::limits;
+use slotwise_dispatch::spec::{
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+};
 
 pub(super) const SADD: Command = Command {
     name: "SADD",

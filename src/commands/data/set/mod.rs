@@ -8,10 +8,10 @@ mod algebra;
 mod members;
 mod random;
 
-use crate::shard::Shard;
-use crate::structures::set::SetLimits;
+use slotwise_foundation::structures::set::SetLimits;
+use slotwise_shard::Shard;
 
-use super::spec::Command;
+use slotwise_dispatch::spec::Command;
 
 pub(super) const COMMANDS: &[Command] = &[
     members::SADD,

@@ -1,17 +1,19 @@
 //! Members at random: drawn, or drawn and removed.
 
-use crate::base::random::Random;
-use crate::keyspace::Value;
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{self, Handled, long};
-use crate::shard::{Class, Shard};
-use crate::structures::listpack::{Item, Listpack};
-use crate::structures::set::Set;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::listpack::{Item, Listpack};
+use slotwise_foundation::structures::set::Set;
+use slotwise_shard::job::{self, Handled, long};
+use slotwise_shard::{Class, Shard};
+use slotwise_store::keyspace::Value;
 
-use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
-use super::super::{draw, parse};
 use super::{limits, members};
+use slotwise_dispatch::handlers::{draw, parse};
+use slotwise_dispatch::spec::{
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+};
 
 /// SPOP moves the members that stay into a new set when they are at most this part of those that go: fewer draws. Redis
 /// (SPOP_MOVE_STRATEGY_MUL) has the same figure, and OBJECT ENCODING shows the new set.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::command::harness::Harness;
+use crate::testing::harness::Harness;
 
 const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";
 
@@ -442,7 +442,7 @@ fn commands_on_a_key_of_another_type_reply_wrongtype_and_change_nothing() {
 
 #[test]
 fn stored_results_of_intsets_equal_the_sets_that_sadd_builds() {
-    let mut random = crate::base::random::Random::new(3);
+    let mut random = slotwise_foundation::base::random::Random::new(3);
     let mut h = Harness::new(1);
     let add = |h: &mut Harness, key: &str, members: &BTreeSet<i64>| {
         h.run(&["DEL", key]);

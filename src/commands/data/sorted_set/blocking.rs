@@ -1,13 +1,13 @@
 //! Commands that wait at empty sorted sets: BZPOPMIN, BZPOPMAX, BZMPOP. See `list/blocking.rs`.
 
-use crate::command::parse;
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
-use crate::command::wait::{TAKES, TIMEOUT_HISTORY, take_or_wait};
-use crate::keyspace::blocked::Awaits;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shards;
-use crate::structures::zset::Zset;
+use crate::data::wait::{TAKES, TIMEOUT_HISTORY, take_or_wait};
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::zset::Zset;
+use slotwise_shard::Shards;
+use slotwise_store::keyspace::blocked::Awaits;
 
 use super::pop::{End, take, zmpop_arguments, zmpop_from};
 
@@ -124,7 +124,7 @@ fn bzmpop(
 
 #[cfg(test)]
 mod tests {
-    use crate::command::harness::Harness;
+    use crate::testing::harness::Harness;
 
     #[test]
     fn what_is_there_is_taken_at_once_and_recorded_as_the_twin() {

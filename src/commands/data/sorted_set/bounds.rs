@@ -2,14 +2,14 @@
 
 use std::ops::Range;
 
-use crate::base::number::parse_f64_bound;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::structures::ordered::{LexBound, ScoreBound};
-use crate::structures::zset::{PackLimits, Pair};
+use slotwise_foundation::base::number::parse_f64_bound;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::ordered::{LexBound, ScoreBound};
+use slotwise_foundation::structures::zset::{PackLimits, Pair};
+use slotwise_shard::Shard;
 
 /// How large a packed set may be.
-pub(in crate::command) fn pack_limits(shard: &Shard) -> PackLimits {
+pub(crate) fn pack_limits(shard: &Shard) -> PackLimits {
     PackLimits {
         entries_max: shard.config.zset_max_listpack_entries,
         value_bytes_max: shard.config.zset_max_listpack_value,

@@ -5,21 +5,22 @@
 
 use std::ops::ControlFlow;
 
-use crate::base::number::parse_f64;
-use crate::command::derived::Replayable;
-use crate::command::spec::{
+use crate::data::decimal;
+use slotwise_dispatch::handlers::derived::Replayable;
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use crate::command::{decimal, parse};
-use crate::keyspace::{KeyEntry, Value};
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shards;
-use crate::shard::job::{self, Handled, Limit, Values, long};
-use crate::structures::item_map::ItemMap;
-use crate::structures::listpack::{Item, TextBuffer};
-use crate::structures::set::Set;
-use crate::structures::zset::{Pair, Zset, compare_pairs};
+use slotwise_foundation::base::number::parse_f64;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::item_map::ItemMap;
+use slotwise_foundation::structures::listpack::{Item, TextBuffer};
+use slotwise_foundation::structures::set::Set;
+use slotwise_foundation::structures::zset::{Pair, Zset, compare_pairs};
+use slotwise_shard::Shards;
+use slotwise_shard::job::{self, Handled, Limit, Values, long};
+use slotwise_store::keyspace::{KeyEntry, Value};
 
 use super::bounds::{open_members, pack_limits, write_member};
 use super::store::store;
@@ -578,7 +579,7 @@ fn diff<'a>(inputs: &[Input<'a>]) -> Vec<Pair<'a>> {
 }
 
 /// Sorts by score and then by name. The stable sort makes use of the runs that sorted inputs leave.
-pub(in crate::command) fn in_order(mut members: Vec<Pair<'_>>) -> Vec<Pair<'_>> {
+pub(crate) fn in_order(mut members: Vec<Pair<'_>>) -> Vec<Pair<'_>> {
     members.sort_by(compare_pairs);
     members
 }

@@ -26,7 +26,7 @@ mod tests;
 pub(super) use bounds::pack_limits;
 pub(super) use combine::in_order;
 
-use super::spec::Command;
+use slotwise_dispatch::spec::Command;
 
 pub(super) const COMMANDS: &[Command] = &[
     blocking::BZMPOP,

@@ -2,15 +2,15 @@
 
 use std::ops::Range;
 
-use crate::base::number::format_i64;
-use crate::command::parse;
-use crate::command::spec::{
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use crate::resp::request::{Args, Caller, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, Shards};
-use crate::structures::zset::{Pair, Zset};
+use slotwise_foundation::base::number::format_i64;
+use slotwise_foundation::resp::request::{Args, Caller, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::zset::{Pair, Zset};
+use slotwise_shard::{Shard, Shards};
 
 use super::write::Removal;
 

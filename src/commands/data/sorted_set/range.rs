@@ -3,17 +3,18 @@
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::command::derived::Replayable;
-use crate::command::spec::{
+use crate::data::decimal;
+use slotwise_dispatch::handlers::derived::Replayable;
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use crate::command::{decimal, parse};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{self, Handled, long};
-use crate::shard::{Shard, Shards};
-use crate::structures::ordered::{LexBound, ScoreBound};
-use crate::structures::zset::Zset;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::ordered::{LexBound, ScoreBound};
+use slotwise_foundation::structures::zset::Zset;
+use slotwise_shard::job::{self, Handled, long};
+use slotwise_shard::{Shard, Shards};
 
 use super::bounds::{
     lex_bounds, open_members, pack_limits, rank_bounds, score_bounds, write_member,

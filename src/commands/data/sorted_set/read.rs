@@ -1,13 +1,13 @@
 //! Commands that ask about members: scores, ranks, counts.
 
-use crate::command::spec::{
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::shard::job::{self, Handled, long};
-use crate::structures::zset::Zset;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::zset::Zset;
+use slotwise_shard::Shard;
+use slotwise_shard::job::{self, Handled, long};
 
 use super::bounds::{lex_bounds, score_bounds};
 

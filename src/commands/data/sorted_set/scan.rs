@@ -1,18 +1,18 @@
 //! ZSCAN and ZRANDMEMBER: members in no order that counts.
 
-use crate::base::number::format_f64;
-use crate::base::random::Random;
-use crate::command::draw;
-use crate::command::parse;
-use crate::command::scan::{self, ScanOptions, Scanned};
-use crate::command::spec::{
+use crate::data::scan::{self, ScanOptions, Scanned};
+use slotwise_dispatch::handlers::draw;
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::shard::job::{self, Handled, long};
-use crate::structures::zset::Zset;
+use slotwise_foundation::base::number::format_f64;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::zset::Zset;
+use slotwise_shard::Shard;
+use slotwise_shard::job::{self, Handled, long};
 
 use super::bounds::{open_members, write_member};
 

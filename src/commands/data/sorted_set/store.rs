@@ -1,12 +1,12 @@
 //! Where results of ZRANGESTORE, ZUNIONSTORE and their like go.
 
-use crate::command::derived::{self, Replayable};
-use crate::keyspace::{Downcast, Value};
-use crate::resp::Reply;
-use crate::resp::request::{Args, Key};
-use crate::shard::{Class, Shards};
-use crate::structures::entry::NewValue;
-use crate::structures::zset::Zset;
+use slotwise_dispatch::handlers::derived::{self, Replayable};
+use slotwise_foundation::resp::Reply;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::structures::entry::NewValue;
+use slotwise_foundation::structures::zset::Zset;
+use slotwise_shard::{Class, Shards};
+use slotwise_store::keyspace::{Downcast, Value};
 
 /// Puts a result in place of whatever `key` held, or deletes the key when the result is empty, and replies the number
 /// of members.

@@ -1,10 +1,10 @@
 //! Sorted set commands on one shard and on several. What Redis answers to random requests is compared elsewhere
 //! (`tests/client/commands/test_differential.py`); here stand the cases that are easy to lose.
 
-use crate::command::harness::Harness;
-use crate::resp::request::Key;
-use crate::shard::{Class, Shard};
-use crate::structures::set::{Set, SetLimits};
+use crate::testing::harness::Harness;
+use slotwise_foundation::resp::request::Key;
+use slotwise_foundation::structures::set::{Set, SetLimits};
+use slotwise_shard::{Class, Shard};
 
 /// The values of a flat or nested reply, in one line: what a test wants to read.
 fn shown(reply: &str) -> String {

@@ -4,18 +4,19 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
-use crate::base::number::parse_f64;
-use crate::command::spec::{
+use crate::data::decimal;
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use crate::command::{decimal, parse};
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{self};
-use crate::shard::{Class, Shard};
-use crate::structures::deferred;
-use crate::structures::member::MEMBER_BYTES_MAX;
-use crate::structures::zset::{AddOptions, Added, Zset};
+use slotwise_foundation::base::number::parse_f64;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::deferred;
+use slotwise_foundation::structures::member::MEMBER_BYTES_MAX;
+use slotwise_foundation::structures::zset::{AddOptions, Added, Zset};
+use slotwise_shard::job;
+use slotwise_shard::{Class, Shard};
 
 use super::bounds::{lex_bounds, pack_limits, rank_bounds, score_bounds};
 

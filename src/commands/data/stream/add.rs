@@ -1,18 +1,20 @@
 //! XADD, and XSETID, which sets what XADD counts on from.
 
-use crate::base::number::parse_i64;
-use crate::keyspace::Value;
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard};
-use crate::structures::stream::{Stream, StreamId};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::stream::{Stream, StreamId};
+use slotwise_shard::{Class, Shard};
+use slotwise_store::keyspace::Value;
 
-use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::delete::{REFERENCES, References};
 use super::id::{self, NewId};
 use super::limits;
 use super::producers::{ContentId, SENDER};
 use super::trim::{self, TRIM};
+use slotwise_dispatch::spec::{
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+};
 
 pub(super) const XADD: Command = Command {
     name: "XADD",

@@ -2,17 +2,17 @@
 
 use smallvec::SmallVec;
 
-use crate::base::number::parse_i64;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::structures::stream::{Group as StreamGroup, Pending, Stream, StreamId};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::stream::{Group as StreamGroup, Pending, Stream, StreamId};
+use slotwise_shard::Shard;
 
-use super::super::spec::{
-    Access, Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, KeySpec, Run,
-};
 use super::claims::Claims;
 use super::{id, write_entry};
+use slotwise_dispatch::spec::{
+    Access, Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+};
 
 /// How many entries XAUTOCLAIM looks at for each that it may claim.
 const ATTEMPTS: usize = 10;

@@ -2,10 +2,12 @@
 
 use smallvec::SmallVec;
 
-use crate::base::number::format_i64;
-use crate::resp::request::{Key, OwnedArgs};
-use crate::shard::{Class, Shard};
-use crate::structures::stream::{ConsumerPlace, Group as StreamGroup, Pending, StreamId};
+use slotwise_foundation::base::number::format_i64;
+use slotwise_foundation::resp::request::{Key, OwnedArgs};
+use slotwise_foundation::structures::stream::{
+    ConsumerPlace, Group as StreamGroup, Pending, StreamId,
+};
+use slotwise_shard::{Class, Shard};
 
 /// A request's first claims are recorded one by one, as in Redis. After this many, equal ones share a command, up to as many.
 const BATCH_CLAIMS: usize = 1024;

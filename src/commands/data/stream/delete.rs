@@ -6,14 +6,16 @@ use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
-use crate::base::number::{format_i64, parse_i64};
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard};
-use crate::structures::stream::{Stream, StreamId};
+use slotwise_foundation::base::number::{format_i64, parse_i64};
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::stream::{Stream, StreamId};
+use slotwise_shard::{Class, Shard};
 
-use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::id;
+use slotwise_dispatch::spec::{
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+};
 
 /// Most ids in one recorded command.
 const RECORDED_MAX: usize = 1024;

@@ -1,15 +1,19 @@
 //! XGROUP: groups and consumers come and go.
 
-use crate::base::number::parse_i64;
-use crate::command::client::{Context, Step};
-use crate::keyspace::Value;
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard};
-use crate::structures::stream::{Group as StreamGroup, READ_UNKNOWN, Stream, StreamId};
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::stream::{
+    Group as StreamGroup, READ_UNKNOWN, Stream, StreamId,
+};
+use slotwise_shard::{Class, Shard};
+use slotwise_store::keyspace::Value;
 
-use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::id;
+use slotwise_dispatch::spec::{
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+};
 
 pub(super) const XGROUP: Command = Command {
     name: "XGROUP",

@@ -1,8 +1,8 @@
 //! Ids as clients write them.
 
-use crate::base::number::parse_u64_loose;
-use crate::resp::ErrorReply;
-use crate::structures::stream::StreamId;
+use slotwise_foundation::base::number::parse_u64_loose;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::structures::stream::StreamId;
 
 /// Longest text of an id.
 const TEXT_MAX: usize = 127;

@@ -1,18 +1,20 @@
 //! XINFO: what a stream, its groups and its consumers look like.
 
-use crate::base::number::parse_i64;
-use crate::command::client::{Context, Step};
-use crate::config::CompatVersion;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::shard::job::{self, Handled, long};
-use crate::structures::stream::{
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::config::CompatVersion;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::stream::{
     Consumer, Group as StreamGroup, Memory, Producers, READ_UNKNOWN, Stream, StreamId,
 };
+use slotwise_shard::Shard;
+use slotwise_shard::job::{self, Handled, long};
 
-use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::{producers, write_entry};
+use slotwise_dispatch::spec::{
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+};
 
 /// Entries of each kind that FULL shows without COUNT.
 const FULL_DEFAULT: usize = 10;

@@ -26,12 +26,12 @@ mod range;
 mod read;
 mod trim;
 
-use crate::resp::Reply;
-use crate::shard::Shard;
-use crate::structures::listpack::{Item, TextBuffer};
-use crate::structures::stream::{NodeLimits, StreamEntry};
+use slotwise_foundation::resp::Reply;
+use slotwise_foundation::structures::listpack::{Item, TextBuffer};
+use slotwise_foundation::structures::stream::{NodeLimits, StreamEntry};
+use slotwise_shard::Shard;
 
-use super::spec::Command;
+use slotwise_dispatch::spec::Command;
 
 pub(super) const COMMANDS: &[Command] = &[
     pending::XACK,

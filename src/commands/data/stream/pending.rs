@@ -2,18 +2,22 @@
 
 use smallvec::SmallVec;
 
-use crate::base::number::{format_i64, parse_i64};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::shard::job::{self, Handled, long};
-use crate::structures::stream::{Consumer, Group as StreamGroup, Pending, Stream, StreamId};
+use slotwise_foundation::base::number::{format_i64, parse_i64};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::stream::{
+    Consumer, Group as StreamGroup, Pending, Stream, StreamId,
+};
+use slotwise_shard::Shard;
+use slotwise_shard::job::{self, Handled, long};
 
-use super::super::parse;
-use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::claims::Claims;
 use super::delete::IDS;
 use super::id;
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+};
 
 pub(super) const XACK: Command = Command {
     name: "XACK",

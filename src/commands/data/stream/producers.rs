@@ -3,15 +3,17 @@
 
 use xxhash_rust::xxh3::Xxh3Default;
 
-use crate::base::number::format_i64;
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::structures::stream::{Extras, Memory, Stream, StreamId};
+use slotwise_foundation::base::number::format_i64;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::stream::{Extras, Memory, Stream, StreamId};
+use slotwise_shard::Shard;
 
-use super::super::parse;
-use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::id;
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+};
 
 /// The producer that sends an entry, and the id that it gives the entry.
 pub(super) struct Sender<'a> {

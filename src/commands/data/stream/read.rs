@@ -5,24 +5,24 @@ use std::ops::Range;
 use hashbrown::HashSet;
 use smallvec::SmallVec;
 
-use crate::base::number::parse_i64;
-use crate::config::CompatVersion;
-use crate::keyspace::Downcast;
-use crate::keyspace::blocked::{Awaits, Wait};
-use crate::resp::request::{Args, Key, OwnedArgs};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{self, Handled, long};
-use crate::shard::{Shard, Shards};
-use crate::structures::stream::{
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::config::CompatVersion;
+use slotwise_foundation::resp::request::{Args, Key, OwnedArgs};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::stream::{
     Group as StreamGroup, IdText, Pending, Stream, StreamEntry, StreamId,
 };
+use slotwise_shard::job::{self, Handled, long};
+use slotwise_shard::{Shard, Shards};
+use slotwise_store::keyspace::Downcast;
+use slotwise_store::keyspace::blocked::{Awaits, Wait};
 
-use super::super::parse;
-use super::super::spec::{
-    Access, Acl, Argument, Arity, Begin, Command, Docs, Find, Flags, Group, KeySpec, Run,
-};
 use super::claims::Claims;
 use super::{id, reply_bytes, write_content, write_entry};
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{
+    Access, Acl, Argument, Arity, Begin, Command, Docs, Find, Flags, Group, KeySpec, Run,
+};
 
 /// Options before the word STREAMS, with the number of arguments each takes.
 const PAST: &[(&str, u8)] = &[
@@ -281,7 +281,7 @@ impl Options<'_> {
 
 /// Writes the header of the reply once there is something, and what belongs to each stream.
 struct Streams {
-    header: crate::resp::reply::Deferred,
+    header: slotwise_foundation::resp::reply::Deferred,
     written: usize,
     /// The number of entries so far, and their limit.
     entries: usize,

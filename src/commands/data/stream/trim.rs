@@ -2,18 +2,20 @@
 
 use smallvec::SmallVec;
 
-use crate::base::number::format_i64;
-use crate::keyspace::Value;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard};
-use crate::structures::stream::{Stream, StreamId, TrimTo};
+use slotwise_foundation::base::number::format_i64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::stream::{Stream, StreamId, TrimTo};
+use slotwise_shard::{Class, Shard};
+use slotwise_store::keyspace::Value;
 
-use super::super::parse;
-use super::super::spec::{Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run};
 use super::delete::{Position, REFERENCES, References, Removal};
 use super::id::{self, NewId};
 use super::producers::Sender;
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+};
 
 /// Most nodes that an approximate trim without LIMIT removes, and the limits in entries if nodes are unbounded or huge.
 const TRIM_NODES_MAX: u64 = 100;

@@ -5,14 +5,14 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shards;
-use crate::shard::job::{self, Handled, long};
-use crate::shard::{Class, Shard};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::Shards;
+use slotwise_shard::job::{self, Handled, long};
+use slotwise_shard::{Class, Shard};
 
 use super::with_bytes;
-use crate::command::spec::{
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
 
@@ -210,7 +210,7 @@ fn digest(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled 
 
 #[cfg(test)]
 mod tests {
-    use crate::command::harness::Harness;
+    use crate::testing::harness::Harness;
 
     #[test]
     fn strings_are_replaced_and_deleted_only_if_they_are_what_the_client_says() {

@@ -1,13 +1,13 @@
 //! Reading a whole string: GET, and the two that do something to its key at once, GETDEL and GETEX.
 
-use crate::base::number::format_i64;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard};
+use slotwise_foundation::base::number::format_i64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::{Class, Shard};
 
 use super::set::{Expiry, Options, options};
 use super::{reply_entry, reply_or_lend};
-use crate::command::spec::{
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
 
@@ -133,8 +133,8 @@ fn getex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
 
 #[cfg(test)]
 mod tests {
-    use crate::command::harness::Harness;
-    use crate::command::string::tests::set_list;
+    use crate::data::string::tests::set_list;
+    use crate::testing::harness::Harness;
 
     #[test]
     fn getdel_replies_the_value_and_records_a_del() {

@@ -3,17 +3,17 @@
 //! A step past a bound is refused and changes nothing, or goes as far as the bound (SATURATE). The reply has the new value and how
 //! far the value has moved, which may be backwards when it was past a bound before.
 
-use crate::base::long_double::LongDouble;
-use crate::base::number::{format_i64, parse_i64};
-use crate::command::deadline::Unit;
-use crate::command::spec::{
+use crate::data::deadline::Unit;
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use crate::keyspace::Value;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard, Ttl};
-use crate::structures::entry::{NewValue, Payload};
+use slotwise_foundation::base::long_double::LongDouble;
+use slotwise_foundation::base::number::{format_i64, parse_i64};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::entry::{NewValue, Payload};
+use slotwise_shard::{Class, Shard, Ttl};
+use slotwise_store::keyspace::Value;
 
 use super::set::Expiry;
 
@@ -314,7 +314,7 @@ fn write(reply: &mut Reply<'_>, sum: &Sum) {
 
 #[cfg(test)]
 mod tests {
-    use crate::command::harness::Harness;
+    use crate::testing::harness::Harness;
 
     #[test]
     fn increx_refuses_a_step_past_a_bound_or_goes_as_far_as_it() {

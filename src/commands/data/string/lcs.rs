@@ -5,15 +5,15 @@
 //! each pair is enough, and 64 are computed at once; the bound is kept all the same, because it
 //! bounds the time as well.
 
-use crate::base::number::parse_i64;
-use crate::keyspace::KeyEntry;
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shards;
-use crate::shard::job::{self, Handled, long};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::Shards;
+use slotwise_shard::job::{self, Handled, long};
+use slotwise_store::keyspace::KeyEntry;
 
 use super::with_bytes;
-use crate::command::spec::{
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
 
@@ -233,12 +233,12 @@ impl Table {
 
 #[cfg(test)]
 mod tests {
-    use crate::command::harness::Harness;
-    use crate::command::string::tests::set_list;
+    use crate::data::string::tests::set_list;
+    use crate::testing::harness::Harness;
 
     #[test]
     fn the_bits_agree_with_the_textbook_table_across_words() {
-        let mut random = crate::base::random::Random::new(2);
+        let mut random = slotwise_foundation::base::random::Random::new(2);
         for round in 0..60 {
             let mut text = || -> Vec<u8> {
                 (0..random.below(200))

@@ -1,11 +1,11 @@
 //! APPEND, SETRANGE and bit writes that copy much of a string. A worker builds the new string, which then replaces the old one.
 
 use super::with_bytes;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::shard::job::{self, Handled, Job};
-use crate::structures::entry::Text;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::entry::Text;
+use slotwise_shard::Shard;
+use slotwise_shard::job::{self, Handled, Job};
 
 /// Copying this much takes a millisecond or two.
 const INLINE_BYTES_MAX: usize = 4 << 20;

@@ -2,16 +2,16 @@
 
 use smallvec::SmallVec;
 
-use crate::base::number::{format_i64, parse_i64};
-use crate::keyspace::{Hint, Keyspace};
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, LENT_MIN, Lent, Reply};
-use crate::shard::{Class, Shards};
-use crate::structures::entry::Payload;
+use slotwise_foundation::base::number::{format_i64, parse_i64};
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, LENT_MIN, Lent, Reply};
+use slotwise_foundation::structures::entry::Payload;
+use slotwise_shard::{Class, Shards};
+use slotwise_store::keyspace::{Hint, Keyspace};
 
 use super::set::{Expiry, options};
 use super::{reply_string, string_argument};
-use crate::command::spec::{
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Begin, Behavior, Command, Docs, Find, Flags, Group, KeySpec,
     Merge, Run,
 };
@@ -290,8 +290,8 @@ fn put_all(shards: &mut Shards<'_>, args: &Args<'_>) {
 
 #[cfg(test)]
 mod tests {
-    use crate::command::harness::Harness;
-    use crate::command::string::tests::set_list;
+    use crate::data::string::tests::set_list;
+    use crate::testing::harness::Harness;
 
     #[test]
     fn several_strings_at_once_on_one_shard_and_on_four() {

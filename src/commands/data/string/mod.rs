@@ -13,13 +13,13 @@
 //! - `range.rs`: parts of strings: reading them, overwriting them, adding at the end
 //! - `set.rs`: storing a whole string: SET with all its options, and the older commands that are SET with one of them
 
-use crate::base::number::{format_i64, parse_i64};
-use crate::keyspace::{KeyEntry, Value};
-use crate::resp::{Args, ErrorReply, Key, LENT_MIN, Lent, Reply};
-use crate::shard::Shard;
-use crate::structures::entry::{INLINE_MAX, NewValue, Payload};
+use slotwise_foundation::base::number::{format_i64, parse_i64};
+use slotwise_foundation::resp::{Args, ErrorReply, Key, LENT_MIN, Lent, Reply};
+use slotwise_foundation::structures::entry::{INLINE_MAX, NewValue, Payload};
+use slotwise_shard::Shard;
+use slotwise_store::keyspace::{KeyEntry, Value};
 
-use super::spec::Command;
+use slotwise_dispatch::spec::Command;
 
 mod compare;
 mod get;
@@ -159,15 +159,15 @@ pub(super) fn with_bytes<R>(
 
 #[cfg(test)]
 pub(super) mod tests {
-    use crate::command::harness::Harness;
-    use crate::keyspace::Value;
-    use crate::resp::request::{Caller, Key};
-    use crate::structures::entry::NewValue;
-    use crate::structures::list::List;
-    use crate::structures::quicklist::{End, Fill};
+    use crate::testing::harness::Harness;
+    use slotwise_foundation::resp::request::{Caller, Key};
+    use slotwise_foundation::structures::entry::NewValue;
+    use slotwise_foundation::structures::list::List;
+    use slotwise_foundation::structures::quicklist::{End, Fill};
+    use slotwise_store::keyspace::Value;
 
     /// Makes a key that holds a list of one element.
-    pub(in crate::command) fn set_list(h: &mut Harness, key: &str) {
+    pub(crate) fn set_list(h: &mut Harness, key: &str) {
         let mut list = List::new();
         list.push(End::Tail, b"element", Fill::new(-2));
         let key = Key::new(key.as_bytes());

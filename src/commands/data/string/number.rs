@@ -1,13 +1,13 @@
 //! Strings as numbers: the integer counters, and INCRBYFLOAT on the 80-bit floats of C's `long double`.
 
-use crate::base::long_double::LongDouble;
-use crate::base::number::parse_i64;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard, Ttl};
-use crate::structures::entry::{NewValue, Payload};
+use slotwise_foundation::base::long_double::LongDouble;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::entry::{NewValue, Payload};
+use slotwise_shard::{Class, Shard, Ttl};
 
-use crate::command::spec::{
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
 
@@ -174,8 +174,8 @@ fn incrbyfloat(
 
 #[cfg(test)]
 mod tests {
-    use crate::command::harness::Harness;
-    use crate::command::string::tests::set_list;
+    use crate::data::string::tests::set_list;
+    use crate::testing::harness::Harness;
 
     #[test]
     fn counters_begin_at_zero_and_stop_at_64_bits() {

@@ -2,17 +2,17 @@
 
 use std::ops::Range;
 
-use crate::base::number::parse_i64;
-use crate::keyspace::KeyEntry;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, LENT_MIN, Reply};
-use crate::shard::job::{self, Handled, long};
-use crate::shard::{Class, Shard};
-use crate::structures::entry::NewValue;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, LENT_MIN, Reply};
+use slotwise_foundation::structures::entry::NewValue;
+use slotwise_shard::job::{self, Handled, long};
+use slotwise_shard::{Class, Shard};
+use slotwise_store::keyspace::KeyEntry;
 
 use super::long_edit::{Edited, edit_long};
 use super::{lend, string_argument, with_bytes};
-use crate::command::spec::{
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
 
@@ -125,7 +125,7 @@ fn check_length(shard: &Shard, length: usize, more: usize) -> Result<(), ErrorRe
 
 /// Makes a string entry's bytes editable in `edit`. A long string keeps its allocation, which grows by doubling; a short
 /// one is rebuilt, which is a copy of few bytes.
-pub(in crate::command) fn edit(entry: &mut KeyEntry, edit: impl FnOnce(&mut Vec<u8>)) {
+pub(crate) fn edit(entry: &mut KeyEntry, edit: impl FnOnce(&mut Vec<u8>)) {
     if let Some(long) = entry.long_mut() {
         edit(long);
         return;
@@ -276,8 +276,8 @@ fn cut(length: usize, start: i64, end: i64) -> Range<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::harness::Harness;
-    use crate::command::string::tests::set_list;
+    use crate::data::string::tests::set_list;
+    use crate::testing::harness::Harness;
 
     #[test]
     fn ranges_are_cut_as_redis_cuts_them() {

@@ -1,19 +1,19 @@
 //! Storing a whole string: SET with all its options, and the older commands that are SET with one of them.
 
-use crate::base::number::format_i64;
-use crate::config::CompatVersion;
-use crate::resp::request::{Args, Caller, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{Handled, long};
-use crate::shard::{Class, Shard};
+use slotwise_foundation::base::number::format_i64;
+use slotwise_foundation::config::CompatVersion;
+use slotwise_foundation::resp::request::{Args, Caller, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::job::{Handled, long};
+use slotwise_shard::{Class, Shard};
 
-use crate::keyspace::Value;
-use crate::structures::entry::NewValue;
+use slotwise_foundation::structures::entry::NewValue;
+use slotwise_store::keyspace::Value;
 
 use super::compare::{CONDITIONS, Comparison};
 use super::{reply_entry, string_argument};
-use crate::command::deadline::Unit;
-use crate::command::spec::{
+use crate::data::deadline::Unit;
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, ArgumentKind, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
 
@@ -417,8 +417,8 @@ fn psetex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
 
 #[cfg(test)]
 mod tests {
-    use crate::command::harness::Harness;
-    use crate::command::string::tests::set_list;
+    use crate::data::string::tests::set_list;
+    use crate::testing::harness::Harness;
 
     #[test]
     fn set_with_get_replies_the_old_value_even_when_its_condition_fails() {

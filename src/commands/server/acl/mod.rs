@@ -1,23 +1,23 @@
-//! ACL: users and what they may do. What a rule means is in `crate::acl`. The control core changes users, and has every
+//! ACL: users and what they may do. What a rule means is in `slotwise_shard::acl`. The control core changes users, and has every
 //! core take over the change before it answers.
 //!
 //! - `roles.rs`: the subcommands for roles
 
 mod roles;
 
-use crate::acl::{self, Category, Selector, User};
-use crate::base::number::parse_i64;
-use crate::base::sys;
-use crate::mesh::control_message::{AclChange, ControlAsk};
-use crate::mesh::message::{Ask, CoreAnswer};
-use crate::observe::Observatory;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::sys;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::acl::{self, Category, Selector, User};
+use slotwise_shard::mesh::control_message::{AclChange, ControlAsk};
+use slotwise_shard::mesh::message::{Ask, CoreAnswer};
+use slotwise_shard::observe::Observatory;
 
-use super::client::{Context, Step, ok_or_failed};
-use super::permit;
-use super::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use super::table::commands;
+use slotwise_dispatch::client::{Context, Step, ok_or_failed};
+use slotwise_dispatch::permit;
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::table::commands;
 
 /// Bits of a password that ACL GENPASS makes when it is not told how many, and at most.
 const PASSWORD_BITS: i64 = 256;

@@ -1,10 +1,10 @@
 //! The ACL subcommands for roles, as in Valkey 9.2.
 
-use crate::command::client::{Context, Step};
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::mesh::control_message::AclChange;
-use crate::resp::Reply;
-use crate::resp::request::Args;
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::resp::Reply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::mesh::control_message::AclChange;
 
 use super::{Outcome, change, permission_field_count, permission_fields};
 

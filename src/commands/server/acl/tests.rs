@@ -1,11 +1,11 @@
 //! ACL, AUTH with users and permissions, run without a server.
 
-use crate::command::desk::Desk;
-use crate::command::permit::{self, Refusal};
-use crate::command::table::commands;
-use crate::mesh::control_message::{AclChange, ControlAsk};
-use crate::mesh::message::{Ask, CoreAnswer};
-use crate::resp::request::OwnedArgs;
+use crate::testing::desk::Desk;
+use slotwise_dispatch::permit::{self, Refusal};
+use slotwise_dispatch::table::commands;
+use slotwise_foundation::resp::request::OwnedArgs;
+use slotwise_shard::mesh::control_message::{AclChange, ControlAsk};
+use slotwise_shard::mesh::message::{Ask, CoreAnswer};
 
 /// The error for a user that runs this line; `None` when it may.
 fn refusal(desk: &Desk, name: &str, line: &str) -> Option<String> {
@@ -117,7 +117,7 @@ fn a_user_made_anew_under_a_name_is_another_one() {
             b"u",
             &["on", "nopass"],
             false,
-            super::super::table::catalog(),
+            slotwise_dispatch::table::catalog(),
         )
         .unwrap();
     assert!(!desk.client.take_over(&again));
@@ -231,7 +231,7 @@ fn dryrun_names_what_is_missing() {
 #[test]
 fn cat_genpass_and_log_check_their_arguments() {
     let mut desk = Desk::new();
-    let count = crate::acl::Category::NAMES.len();
+    let count = slotwise_shard::acl::Category::NAMES.len();
     let first = format!("*{count}\r\n$8\r\nkeyspace\r\n");
     assert!(desk.line("ACL CAT").starts_with(&first));
     assert!(desk.line("ACL CAT STRING").contains("\r\nget\r\n"));

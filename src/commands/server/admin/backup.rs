@@ -3,12 +3,12 @@
 use std::os::unix::ffi::OsStrExt;
 
 use super::Outcome;
-use crate::command::client::{ClientFn, Context, Step, ok_or_failed};
-use crate::command::spec::{Acl, Arity, Command, Docs, Flags, Group, Run};
-use crate::mesh::control_message::{BackupOrder, ControlAsk};
-use crate::mesh::message::Ask;
-use crate::resp::Reply;
-use crate::resp::request::Args;
+use slotwise_dispatch::client::{ClientFn, Context, Step, ok_or_failed};
+use slotwise_dispatch::spec::{Acl, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::resp::Reply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::mesh::control_message::{BackupOrder, ControlAsk};
+use slotwise_shard::mesh::message::Ask;
 
 const SINCE: &str = "8.10.0";
 const FLAGS: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::STALE);

@@ -3,10 +3,10 @@
 
 use std::fmt::Write;
 
-use crate::command::client::{Context, Step};
-use crate::config::ClientMemory;
-use crate::mesh::message::{Ask, CoreAnswer, CoreAsk};
-use crate::resp::{ErrorReply, Reply};
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_foundation::config::ClientMemory;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::mesh::message::{Ask, CoreAnswer, CoreAsk};
 
 use super::Outcome;
 
@@ -79,8 +79,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::command::desk::Desk;
-    use crate::config::{Config, ProtectedAction};
+    use crate::testing::desk::Desk;
+    use slotwise_foundation::config::{Config, ProtectedAction};
 
     #[test]
     fn classes_are_powers_of_two_between_32_kib_and_4_gib() {

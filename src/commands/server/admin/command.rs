@@ -1,15 +1,15 @@
 //! COMMAND: what the table says of every command, as clients and tools read it.
 
-use crate::base::glob;
-use crate::command::client::{Context, Step};
-use crate::command::keys::{KeyPlaces, key_places};
-use crate::command::spec::{
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::keys::{KeyPlaces, key_places};
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, ArgumentFlags, ArgumentKind, Arity, Begin, Command, Docs, Find, Flags,
     Group, KeySpec, Run,
 };
-use crate::command::table::{Registered, commands};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_dispatch::table::{Registered, commands};
+use slotwise_foundation::base::glob;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
 
 use super::{Outcome, named, named_integer};
 
@@ -547,7 +547,7 @@ fn keys_of(args: &Args<'_>) -> Result<KeyPlaces, ErrorReply> {
 }
 
 /// What a command whose specification leaves it open does to its key, read off its options.
-pub(in crate::command) fn access_of(command: &Registered, args: &Args<'_>) -> Access {
+pub(crate) fn access_of(command: &Registered, args: &Args<'_>) -> Access {
     let reads_and_writes = Access::RW.and(Access::ACCESS).and(Access::UPDATE);
     let compares_from = |first| {
         let conditions = ["IFEQ", "IFNE", "IFDEQ", "IFDNE"];

@@ -1,12 +1,12 @@
 //! CONFIG. Reading needs only the configuration at hand; changes go through the control core, which puts a new
 //! configuration in force on all cores before it answers.
 
-use crate::command::client::{Context, Step, ok_or_failed};
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::mesh::control_message::ControlAsk;
-use crate::mesh::message::{Ask, CoreAsk};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_dispatch::client::{Context, Step, ok_or_failed};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::mesh::control_message::ControlAsk;
+use slotwise_shard::mesh::message::{Ask, CoreAsk};
 
 use super::Outcome;
 

@@ -6,16 +6,16 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use crate::base::glob;
-use crate::base::number::{parse_f64, parse_i64};
-use crate::command::client::{Context, Reload, Step};
-use crate::config;
-use crate::keyspace::cold::ColdEntry;
-use crate::keyspace::{KeyEntry, Value};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shards;
-use crate::structures::entry::Payload;
+use slotwise_dispatch::client::{Context, Reload, Step};
+use slotwise_foundation::base::glob;
+use slotwise_foundation::base::number::{parse_f64, parse_i64};
+use slotwise_foundation::config;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::entry::Payload;
+use slotwise_shard::Shards;
+use slotwise_store::keyspace::cold::ColdEntry;
+use slotwise_store::keyspace::{KeyEntry, Value};
 
 use super::Outcome;
 
@@ -61,7 +61,7 @@ pub(super) fn debug(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Repl
         let text = vec![b'a'; length];
         reply.integer(glob::matches(args.get(3), &text, false).into());
     } else if is("JMAP", 2) {
-        crate::base::allocator::purge();
+        slotwise_foundation::base::allocator::purge();
         reply.ok();
     } else if is("QUICKLIST-PACKED-THRESHOLD", 3) {
         packed_threshold(args.get(2))?;
@@ -113,7 +113,7 @@ pub(super) fn debug(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Repl
         return Ok(Step::Whole(set_active_expire));
     } else {
         return super::debug_tools::run(context, args, reply)
-            .or_else(|| crate::command::cluster::debug(context, args, reply))
+            .or_else(|| crate::server::cluster::debug(context, args, reply))
             .unwrap_or_else(|| Err(ErrorReply::subcommand_syntax(args.get(1), "DEBUG")));
     }
     Ok(Step::Done)

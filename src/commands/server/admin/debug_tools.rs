@@ -4,16 +4,16 @@
 
 use std::time::Duration;
 
-use crate::base::number::{parse_f64, parse_i64};
-use crate::base::sys;
-use crate::command::client::{Context, Step, ok_or_failed};
-use crate::keyspace::{KeyEntry, Value};
-use crate::mesh::control_message::ControlAsk;
-use crate::mesh::message::Ask;
-use crate::resp::request::{Args, Key, write_parts};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shards;
-use crate::structures::entry::NewValue;
+use slotwise_dispatch::client::{Context, Step, ok_or_failed};
+use slotwise_foundation::base::number::{parse_f64, parse_i64};
+use slotwise_foundation::base::sys;
+use slotwise_foundation::resp::request::{Args, Key, write_parts};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::entry::NewValue;
+use slotwise_shard::Shards;
+use slotwise_shard::mesh::control_message::ControlAsk;
+use slotwise_shard::mesh::message::Ask;
+use slotwise_store::keyspace::{KeyEntry, Value};
 
 use super::Outcome;
 use super::debug::SLEEP_SECONDS_MAX;

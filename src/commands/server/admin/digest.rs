@@ -1,14 +1,14 @@
 //! DEBUG DIGEST and DEBUG DIGEST-VALUE: one number for a data set or a value, the same as Redis's, so that tests can
 //! compare servers.
 
-use crate::keyspace::cold::ColdEntry;
-use crate::keyspace::{Digest, Keyspace};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shards;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::Shards;
+use slotwise_store::keyspace::cold::ColdEntry;
+use slotwise_store::keyspace::{Digest, Keyspace};
 
 /// DEBUG DIGEST.
-pub(in crate::command) fn digest(
+pub(crate) fn digest(
     shards: &mut Shards<'_>,
     _: &Args<'_>,
     reply: &mut Reply<'_>,

@@ -4,16 +4,16 @@
 
 use std::sync::Arc;
 
-use crate::base::number::parse_i64;
-use crate::base::slot::{SLOTS, Slot};
-use crate::base::sort::ColdSort;
-use crate::base::system::{Whose, cpu_time};
-use crate::command::client::{Context, PlanFn, Step};
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Cost, HotKeys, HotKeysOptions, Shard, Shards};
-use crate::structures::top_keys::TopKeys;
+use slotwise_dispatch::client::{Context, PlanFn, Step};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::slot::{SLOTS, Slot};
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::base::system::{Whose, cpu_time};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::top_keys::TopKeys;
+use slotwise_shard::{Cost, HotKeys, HotKeysOptions, Shard, Shards};
 
 use super::{Outcome, named_integer};
 
@@ -409,7 +409,7 @@ fn get(shards: &mut Shards<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
 
 #[cfg(test)]
 mod tests {
-    use crate::command::harness::Harness;
+    use crate::testing::harness::Harness;
 
     #[test]
     fn sessions_begin_end_and_are_deleted_as_in_redis() {

@@ -1,16 +1,16 @@
 //! INFO. The text is made in `observe/info.rs`; this gathers what it is made of. How replication stands is asked of the
 //! control core, so that it is exact, unless it cannot have changed; a script, which cannot wait, sees what was reported last.
 
-use crate::base::clock::unix_us;
-use crate::command::client::{Client, Context, Step};
-use crate::command::permit;
-use crate::command::table::commands;
-use crate::mesh::control_message::ControlAsk;
-use crate::mesh::message::{Ask, CoreAnswer, CoreAsk};
-use crate::observe::info::{Facts, Section, every_section, render, sections};
-use crate::replication::report::Report;
-use crate::resp::request::{Args, OwnedArgs};
-use crate::resp::{ErrorReply, Reply};
+use slotwise_dispatch::client::{Client, Context, Step};
+use slotwise_dispatch::permit;
+use slotwise_dispatch::table::commands;
+use slotwise_foundation::base::clock::unix_us;
+use slotwise_foundation::resp::request::{Args, OwnedArgs};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::mesh::control_message::ControlAsk;
+use slotwise_shard::mesh::message::{Ask, CoreAnswer, CoreAsk};
+use slotwise_shard::observe::info::{Facts, Section, every_section, render, sections};
+use slotwise_shard::replication::report::Report;
 
 use super::Outcome;
 

@@ -1,11 +1,11 @@
 //! LATENCY: slow events over time, and how long commands take.
 
-use crate::command::client::{Context, Step};
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::command::table::{Registered, commands};
-use crate::observe::{Histogram, latency};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::table::{Registered, commands};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::observe::{Histogram, latency};
 
 use super::{Outcome, named_integer};
 

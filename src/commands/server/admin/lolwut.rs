@@ -3,12 +3,12 @@
 //! A maze out of two characters: every tile is one diagonal or the other by the toss of a coin, and the eye finds the
 //! walls.
 
-use crate::base::number::parse_i64;
-use crate::base::random::Random;
-use crate::base::sys;
-use crate::command::client::{Context, Step};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::sys;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
 
 use super::Outcome;
 
@@ -61,7 +61,7 @@ fn drawing(columns: usize, rows: usize, random: &mut Random, version: &str) -> S
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::desk::Desk;
+    use crate::testing::desk::Desk;
 
     #[test]
     fn a_drawing_has_its_size_and_tells_the_version() {

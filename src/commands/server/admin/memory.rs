@@ -1,16 +1,16 @@
 //! MEMORY: what memory is used for.
 
-use crate::base::number::parse_i64;
-use crate::command::client::{Context, Step};
-use crate::command::spec::{
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use crate::config::CompatVersion::{Redis7_4, Redis8_2, Redis8_8};
-use crate::observe::{MemoryFacts, STARTUP_BYTES, ratio};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{self, Handled, long};
-use crate::shard::{Shard, key_bytes};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::config::CompatVersion::{Redis7_4, Redis8_2, Redis8_8};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::job::{self, Handled, long};
+use slotwise_shard::observe::{MemoryFacts, STARTUP_BYTES, ratio};
+use slotwise_shard::{Shard, key_bytes};
 
 use super::{Outcome, named_integer};
 
@@ -300,12 +300,12 @@ fn memory_doctor(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>)
 }
 
 fn memory_malloc_stats(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.verbatim("txt", &crate::base::allocator::report());
+    reply.verbatim("txt", &slotwise_foundation::base::allocator::report());
     Ok(Step::Done)
 }
 
 fn memory_purge(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    crate::base::allocator::purge();
+    slotwise_foundation::base::allocator::purge();
     context.core.observatory.allocator.refresh();
     reply.ok();
     Ok(Step::Done)

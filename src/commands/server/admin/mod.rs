@@ -39,15 +39,15 @@ mod tests;
 pub(in crate::command) use command::access_of;
 pub use snapshot::{prepare_reload, reload_snapshot, save_here};
 
-use crate::base::clock::unix_us;
-use crate::config::ShutdownWay;
-use crate::mesh::control_message::ControlAsk;
-use crate::mesh::message::{Ask, CoreAnswer};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_foundation::base::clock::unix_us;
+use slotwise_foundation::config::ShutdownWay;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::mesh::control_message::ControlAsk;
+use slotwise_shard::mesh::message::{Ask, CoreAnswer};
 
-use super::client::{Context, Step};
-use super::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
 
 pub(super) const COMMANDS: &[Command] = &[
     backup::BACKUP,
@@ -397,6 +397,6 @@ fn shutdown(_: &mut Context<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome 
     };
     Ok(Step::Ask {
         ask: Ask::Control(ask),
-        then: super::client::ok_or_failed,
+        then: slotwise_dispatch::client::ok_or_failed,
     })
 }

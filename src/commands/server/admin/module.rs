@@ -1,11 +1,11 @@
 //! MODULE: lists the built-in modules. Nothing can be loaded or unloaded.
 
-use crate::command::client::{Context, Step};
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::config::CompatVersion;
-use crate::keyspace::built_in_modules;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::config::CompatVersion;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_store::keyspace::built_in_modules;
 
 use super::Outcome;
 
@@ -108,7 +108,7 @@ fn module_list(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -
 }
 
 /// The reply of MODULE LIST, which HELLO includes. A built-in module has no path, like Redis's own `vectorset`.
-pub(in crate::command) fn write_list(reported: CompatVersion, reply: &mut Reply<'_>) {
+pub(crate) fn write_list(reported: CompatVersion, reply: &mut Reply<'_>) {
     let modules = built_in_modules();
     reply.array(modules.len());
     for module in modules {
@@ -174,9 +174,9 @@ fn module_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outc
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::module::Module;
-    use crate::command::desk::Desk;
-    use crate::command::table::commands;
+    use crate::testing::desk::Desk;
+    use slotwise_dispatch::table::commands;
+    use slotwise_foundation::base::module::Module;
 
     #[test]
     fn a_module_is_listed_exactly_if_it_has_commands() {

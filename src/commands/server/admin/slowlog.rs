@@ -1,12 +1,12 @@
 //! SLOWLOG: the commands that took longest; and COMMANDLOG, which shows those with large requests and replies as well.
 
-use crate::base::number::parse_i64;
-use crate::command::client::{Context, Step};
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::observe::Observatory;
-use crate::observe::slowlog::SlowLog;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::observe::Observatory;
+use slotwise_shard::observe::slowlog::SlowLog;
 
 use super::Outcome;
 

@@ -3,20 +3,20 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::command::client::{Context, PlanFn, Reload, Step};
-use crate::command::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
-use crate::mesh::control_message::ControlAsk;
-use crate::mesh::message::{Ask, CoreAnswer};
-use crate::persistence::Status;
-use crate::persistence::file::RealDisk;
-use crate::persistence::guard;
-use crate::persistence::load::{self, LoadError, Plan};
-use crate::persistence::parts;
-use crate::persistence::rdb::{Limits, Loaded};
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::script::{CoreScripts, Libraries, Scripts};
-use crate::shard::{Shards, saving};
+use slotwise_dispatch::client::{Context, PlanFn, Reload, Step};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_script::{CoreScripts, Libraries, Scripts};
+use slotwise_shard::mesh::control_message::ControlAsk;
+use slotwise_shard::mesh::message::{Ask, CoreAnswer};
+use slotwise_shard::{Shards, saving};
+use slotwise_store::persistence::Status;
+use slotwise_store::persistence::file::RealDisk;
+use slotwise_store::persistence::guard;
+use slotwise_store::persistence::load::{self, LoadError, Plan};
+use slotwise_store::persistence::parts;
+use slotwise_store::persistence::rdb::{Limits, Loaded};
 
 use super::Outcome;
 
@@ -298,7 +298,7 @@ pub fn reload_snapshot(
     for shard in shards.iter_mut() {
         while !shard.free_some(1 << 16) {}
     }
-    crate::base::allocator::purge(); // this thread cannot reuse the pages of the cores' arenas
+    slotwise_foundation::base::allocator::purge(); // this thread cannot reuse the pages of the cores' arenas
     // Nor does a core defragment. Values that first filled the memory and then gave way to later keys would leave holes.
     let file_bytes: u64 = files
         .iter()

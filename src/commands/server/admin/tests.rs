@@ -1,11 +1,11 @@
 //! The answers to operators, compared as RESP with what Redis replies.
 
-use crate::command::client::Step;
-use crate::command::desk::Desk;
-use crate::config::ShutdownWay;
-use crate::mesh::control_message::ControlAsk;
-use crate::mesh::message::{Ask, CoreAnswer};
-use crate::observe::slowlog::shortened;
+use crate::testing::desk::Desk;
+use slotwise_dispatch::client::Step;
+use slotwise_foundation::config::ShutdownWay;
+use slotwise_shard::mesh::control_message::ControlAsk;
+use slotwise_shard::mesh::message::{Ask, CoreAnswer};
+use slotwise_shard::observe::slowlog::shortened;
 
 #[test]
 fn command_info_describes_a_command_as_redis_does() {
@@ -205,7 +205,7 @@ fn slowlog_and_latency_read_the_shared_logs() {
     );
     assert_eq!(desk.line("LATENCY RESET x command"), ":1\r\n");
     assert_eq!(desk.line("LATENCY HISTOGRAM get nosuch"), "*0\r\n");
-    let get = crate::command::table::commands().find(b"get").unwrap();
+    let get = slotwise_dispatch::table::commands().find(b"get").unwrap();
     let scale = desk.observatory.scale;
     let counters = &desk.observatory.core(0).commands[usize::from(get.id)];
     counters.ran(scale.ticks(3000), scale, true);
@@ -307,11 +307,11 @@ fn debug_is_for_those_the_configuration_names() {
 }
 
 /// `enable-debug-command` cannot be changed while the server runs.
-fn with_debug(value: &str) -> std::sync::Arc<crate::config::Config> {
-    let mut config = crate::config::Config::default();
+fn with_debug(value: &str) -> std::sync::Arc<slotwise_foundation::config::Config> {
+    let mut config = slotwise_foundation::config::Config::default();
     config.enable_debug_command = match value {
-        "local" => crate::config::ProtectedAction::Local,
-        _ => crate::config::ProtectedAction::Yes,
+        "local" => slotwise_foundation::config::ProtectedAction::Local,
+        _ => slotwise_foundation::config::ProtectedAction::Yes,
     };
     std::sync::Arc::new(config)
 }

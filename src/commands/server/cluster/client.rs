@@ -1,9 +1,9 @@
 //! ASKING, READONLY, READWRITE: by these a client asks a node to serve slots that are not simply its own.
 
-use crate::command::client::{Context, Step};
-use crate::command::spec::{Acl, Arity, Command, Docs, Flags, Group, Run};
-use crate::resp::Reply;
-use crate::resp::request::Args;
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::spec::{Acl, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::resp::Reply;
+use slotwise_foundation::resp::request::Args;
 
 use super::{Outcome, in_cluster};
 

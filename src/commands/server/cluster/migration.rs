@@ -3,16 +3,16 @@
 //! Those that manage jobs run on the control core. TRIMSLOTS and FLUSHSLOT from a primary or an AOF are applied with or without
 //! cluster mode, and regardless of slot ownership, which may lag behind the stream.
 
-use crate::base::slot::{SLOTS, Slot};
-use crate::cluster::SlotSet;
-use crate::cluster::migration::{Message, wire};
-use crate::command::client::{Context, Step};
-use crate::command::parse;
-use crate::command::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
-use crate::replication::{SlotsRequest, SyncRequest};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shards;
+use slotwise_cluster::SlotSet;
+use slotwise_cluster::migration::{Message, wire};
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::base::slot::{SLOTS, Slot};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::Shards;
+use slotwise_shard::replication::{SlotsRequest, SyncRequest};
 
 use super::{Outcome, ask, ask_control, in_cluster};
 

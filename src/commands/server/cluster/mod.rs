@@ -18,19 +18,19 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use crate::base::slot::{self, SLOTS, Slot};
-use crate::config::Config;
-use crate::mesh::control_message::{ClusterAsk, ControlAsk, Replicated};
-use crate::mesh::message::{Ask, CoreAnswer};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
+use slotwise_foundation::base::slot::{self, SLOTS, Slot};
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::Shard;
+use slotwise_shard::mesh::control_message::{ClusterAsk, ControlAsk, Replicated};
+use slotwise_shard::mesh::message::{Ask, CoreAnswer};
 
 pub(crate) use migration::deleted_slots;
 
-use super::client::{Context, Step};
-use super::parse;
-use super::spec::Command;
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::Command;
 
 pub(super) const COMMANDS: &[Command] = &[
     client::ASKING,

@@ -6,19 +6,19 @@
 
 use std::sync::{Arc, LazyLock};
 
-use crate::base::hash::hash;
-use crate::base::number::parse_i64;
-use crate::base::slot::{SLOTS, Slot, key_slot};
-use crate::base::sort::ColdSort;
-use crate::cluster::SlotMap;
-use crate::cluster::route::{self, Presence, Request};
-use crate::command::generic::scan::{Shown, filter_with, scan_slot};
-use crate::command::spec::{
+use crate::data::generic::scan::{Shown, filter_with, scan_slot};
+use slotwise_cluster::SlotMap;
+use slotwise_cluster::route::{self, Presence, Request};
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, Shards, job};
+use slotwise_foundation::base::hash::hash;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::slot::{SLOTS, Slot, key_slot};
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::{Shard, Shards, job};
 
 use super::in_cluster;
 

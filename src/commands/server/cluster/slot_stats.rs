@@ -1,12 +1,12 @@
 //! CLUSTER SLOT-STATS (Valkey 8.0): keys, time and bytes of each slot that this node's group owns.
 
-use crate::base::number::parse_i64;
-use crate::base::slot::{SLOTS, Slot};
-use crate::base::sort::ColdSort;
-use crate::config::SlotMetrics;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, Shards};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::slot::{SLOTS, Slot};
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::config::SlotMetrics;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::{Shard, Shards};
 
 use super::in_cluster;
 
@@ -157,7 +157,7 @@ fn slot(text: &[u8]) -> Result<Slot, ErrorReply> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::request::{Caller, OwnedArgs};
+    use slotwise_foundation::resp::request::{Caller, OwnedArgs};
 
     fn parsed(line: &str, shown: usize) -> Result<Wanted, ErrorReply> {
         let owned: OwnedArgs = line.split(' ').map(str::as_bytes).collect();

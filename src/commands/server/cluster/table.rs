@@ -1,6 +1,6 @@
 //! CLUSTER's subcommands as COMMAND shows them.
 
-use crate::command::spec::{
+use slotwise_dispatch::spec::{
     Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Merge, Run,
 };
 

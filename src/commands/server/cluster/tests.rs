@@ -1,7 +1,7 @@
 //! CLUSTER without cluster mode.
 
 use super::*;
-use crate::command::desk::Desk;
+use crate::testing::desk::Desk;
 
 #[test]
 fn without_cluster_mode_nothing_of_it_is_there() {

@@ -4,17 +4,17 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::number::parse_i64;
-use crate::base::sort::ColdSort;
-use crate::command::client::{Client, Context, FinishFn, ReplyMode, Step};
-use crate::command::parse;
-use crate::command::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
-use crate::mesh::control_message::ControlAsk;
-use crate::mesh::message::{
+use slotwise_dispatch::client::{Client, Context, FinishFn, ReplyMode, Step};
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::mesh::control_message::ControlAsk;
+use slotwise_shard::mesh::message::{
     Ask, ClientFilter, ClientKind, ClientProperty, ClientsAsk, CoreAnswer, CoreAsk,
 };
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
 
 use super::filter::{self, Purpose, is_selected};
 use super::line::ConnectionFacts;
@@ -675,7 +675,7 @@ fn set_pause(until_ms: i64, writes_only: bool, waits: bool) -> Step {
             writes_only,
             waits,
         }),
-        then: crate::command::client::ok_or_failed,
+        then: slotwise_dispatch::client::ok_or_failed,
     }
 }
 

@@ -2,11 +2,11 @@
 
 use super::client::kind_named;
 use super::line::{ConnectionFacts, flags};
-use crate::base::number::parse_i64;
-use crate::command::client::{Client, Context};
-use crate::mesh::message::{ClientFilter, ClientProperty};
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
+use slotwise_dispatch::client::{Client, Context};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_shard::mesh::message::{ClientFilter, ClientProperty};
 
 /// The flags of Valkey. No client has some of them here.
 const FLAGS: &[u8] = b"OSMPxbtRBdcuAUreTIiEN";

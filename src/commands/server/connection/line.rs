@@ -3,9 +3,9 @@
 use smallvec::SmallVec;
 
 use super::filter::is_selected;
-use crate::command::client::Client;
-use crate::mesh::message::ClientFilter;
-use crate::pubsub::Topic;
+use slotwise_dispatch::client::Client;
+use slotwise_shard::mesh::message::ClientFilter;
+use slotwise_shard::pubsub::Topic;
 
 /// What a core knows of a connection beyond what commands remember of its client.
 #[derive(Clone, Copy, Debug, Default)]

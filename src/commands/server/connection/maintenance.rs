@@ -4,10 +4,10 @@
 //! would otherwise not reach the existing connections.
 
 use super::client::on_or_off;
-use crate::command::client::{Context, Step};
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
 
 /// They apply only to MOVING, which is never sent. SMIGRATED has to name nodes as CLUSTER SLOTS does.
 const ENDPOINT_TYPES: [&str; 5] = [

@@ -16,16 +16,16 @@ pub use line::{ConnectionFacts, client_line, list_lines};
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::number::parse_i64;
-use crate::cluster::migration::Secret;
-use crate::command::distributed::{self, NODE_USER};
-use crate::config::Config;
-use crate::replication::{SlotsRequest, SyncRequest};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_cluster::migration::Secret;
+use slotwise_dispatch::distributed::{self, NODE_USER};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::replication::{SlotsRequest, SyncRequest};
 
-use super::client::{Client, Context, ReplyMode, Step};
-use super::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::client::{Client, Context, ReplyMode, Step};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command {
@@ -396,7 +396,7 @@ fn hello_reply(client: &Client, config: &Config, role: Option<&str>, reply: &mut
     }
     reply.bulk(b"modules");
     match role {
-        Some(_) => super::server::module::write_list(config.compat_version, reply),
+        Some(_) => crate::server::admin::module::write_list(config.compat_version, reply),
         None => reply.array(0),
     }
     // Valkey's clients read this field to prefer the replicas in their own zone.

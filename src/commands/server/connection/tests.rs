@@ -1,9 +1,9 @@
 //! The connection commands, run on a harness without sockets.
 
 use super::*;
-use crate::command::desk::Desk;
-use crate::mesh::control_message::ControlAsk;
-use crate::mesh::message::{Ask, ClientFilter, CoreAnswer};
+use crate::testing::desk::Desk;
+use slotwise_shard::mesh::control_message::ControlAsk;
+use slotwise_shard::mesh::message::{Ask, ClientFilter, CoreAnswer};
 
 #[test]
 fn hello_tells_the_role() {

@@ -3,13 +3,13 @@
 //! The handlers decide how a client tracks. The engine makes that known to all shards (`engine/clients/outbox.rs`), which remember
 //! who has read what (`pubsub/tracking.rs`).
 
-use crate::base::number::parse_i64;
-use crate::base::sort::ColdSort;
-use crate::command::client::{Client, ClientTracking, Context, Step};
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::mesh::message::{Ask, CoreAnswer, CoreAsk};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_dispatch::client::{Client, ClientTracking, Context, Step};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::mesh::message::{Ask, CoreAnswer, CoreAsk};
 
 pub(super) const CACHING: Command = Command {
     name: "CACHING",
@@ -318,8 +318,8 @@ fn client_trackinginfo(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Repl
 
 #[cfg(test)]
 mod tests {
-    use crate::command::desk::Desk;
-    use crate::mesh::message::CoreAnswer;
+    use crate::testing::desk::Desk;
+    use slotwise_shard::mesh::message::CoreAnswer;
 
     #[test]
     fn options_must_fit_each_other_and_what_is_in_force() {

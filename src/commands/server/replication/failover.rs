@@ -2,13 +2,13 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::command::client::{Context, Step, ok_or_failed};
-use crate::command::parse;
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::mesh::control_message::{ControlAsk, FailoverOrder};
-use crate::mesh::message::Ask;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_dispatch::client::{Context, Step, ok_or_failed};
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::mesh::control_message::{ControlAsk, FailoverOrder};
+use slotwise_shard::mesh::message::Ask;
 
 use super::Outcome;
 

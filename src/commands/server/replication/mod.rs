@@ -15,10 +15,10 @@ mod role;
 #[cfg(test)]
 mod tests;
 
-use crate::resp::ErrorReply;
+use slotwise_foundation::resp::ErrorReply;
 
-use super::client::Step;
-use super::spec::Command;
+use slotwise_dispatch::client::Step;
+use slotwise_dispatch::spec::Command;
 
 pub(super) const COMMANDS: &[Command] = &[
     failover::FAILOVER,

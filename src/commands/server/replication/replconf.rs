@@ -3,14 +3,14 @@
 //! It is remembered with the client and moves to the control core with the connection. What a replica sends later (ACK)
 //! never comes here: the control core reads its connection then.
 
-use crate::base::number::parse_i64;
-use crate::base::words;
-use crate::command::client::{Context, Step};
-use crate::command::spec::{Acl, Arity, Behavior, Command, Docs, Flags, Group, Run};
-use crate::replication::{Filter, KeyCount, PeerFacts, handshake};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shards;
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::spec::{Acl, Arity, Behavior, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::words;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::Shards;
+use slotwise_shard::replication::{Filter, KeyCount, PeerFacts, handshake};
 
 use super::Outcome;
 

@@ -1,12 +1,12 @@
 //! REPLICAOF and its older name: whose replica this server is. The control core does it.
 
-use crate::base::number::parse_i64;
-use crate::command::client::{Context, Step};
-use crate::command::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
-use crate::mesh::control_message::ControlAsk;
-use crate::mesh::message::{Ask, CoreAnswer};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::mesh::control_message::ControlAsk;
+use slotwise_shard::mesh::message::{Ask, CoreAnswer};
 
 const ARGUMENTS: &[Argument] = &[Argument::one_of(
     "args",
@@ -95,7 +95,7 @@ fn replied(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::desk::Desk;
+    use crate::testing::desk::Desk;
 
     #[test]
     fn a_primary_has_a_host_and_a_port() {

@@ -1,12 +1,12 @@
 //! ROLE: primary or replica, and of whom. The control core knows.
 
-use crate::command::client::{Context, Step};
-use crate::command::spec::{Acl, Arity, Command, Docs, Flags, Group, Run};
-use crate::mesh::control_message::ControlAsk;
-use crate::mesh::message::{Ask, CoreAnswer};
-use crate::replication::report::{LinkState, ReplicaState, Report};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::spec::{Acl, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::mesh::control_message::ControlAsk;
+use slotwise_shard::mesh::message::{Ask, CoreAnswer};
+use slotwise_shard::replication::report::{LinkState, ReplicaState, Report};
 
 use super::Outcome;
 

@@ -3,13 +3,15 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::*;
-use crate::command::desk::Desk;
-use crate::mesh::control_message::{ControlAsk, FailoverOrder};
-use crate::mesh::message::Ask;
-use crate::persistence::rdb::Dialect;
-use crate::replication::report::{LinkReport, LinkState, ReplicaReport, ReplicaState, Report};
-use crate::replication::{History, Replid, SyncRequest};
-use crate::resp::Reply;
+use crate::testing::desk::Desk;
+use slotwise_foundation::resp::Reply;
+use slotwise_shard::mesh::control_message::{ControlAsk, FailoverOrder};
+use slotwise_shard::mesh::message::Ask;
+use slotwise_shard::replication::report::{
+    LinkReport, LinkState, ReplicaReport, ReplicaState, Report,
+};
+use slotwise_shard::replication::{History, Replid, SyncRequest};
+use slotwise_store::persistence::rdb::Dialect;
 
 fn refused(desk: &mut Desk, cases: &[(&str, &str)]) {
     for (line, error) in cases {

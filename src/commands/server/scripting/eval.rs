@@ -2,15 +2,15 @@
 
 use smallvec::SmallVec;
 
-use crate::command::spec::{
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Begin, Command, Docs, Find, Flags, Group, KeySpec, Run, Source,
 };
-use crate::command::table::commands;
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
-use crate::script::CallSite;
+use slotwise_dispatch::table::commands;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_script::CallSite;
 
-use crate::command::parse::integer;
+use slotwise_dispatch::handlers::parse::integer;
 
 const WORST_RW: &str =
     "A script's key access is not known in advance, so RW and UPDATE are assumed";
@@ -203,7 +203,7 @@ pub fn is_confined_call(site: &CallSite<'_>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::request::{Caller, OwnedArgs};
+    use slotwise_foundation::resp::request::{Caller, OwnedArgs};
 
     #[test]
     fn a_call_is_confined_if_every_key_of_its_command_is_declared() {

@@ -5,14 +5,16 @@
 
 use std::sync::Arc;
 
-use crate::base::glob;
-use crate::command::client::{Context, Step};
-use crate::command::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
-use crate::persistence::rdb::{PayloadError, What, dump_functions, portable, restore_functions};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::script::{CoreScripts, Libraries, Library, Metadata};
-use crate::shard::Shards;
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::base::glob;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_script::{CoreScripts, Libraries, Library, Metadata};
+use slotwise_shard::Shards;
+use slotwise_store::persistence::rdb::{
+    PayloadError, What, dump_functions, portable, restore_functions,
+};
 
 use super::script::kill;
 
@@ -536,7 +538,7 @@ fn function_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Ou
 
 #[cfg(test)]
 mod tests {
-    use crate::command::harness::Harness;
+    use crate::testing::harness::Harness;
 
     #[test]
     fn a_change_of_libraries_is_the_first_shards_effect_and_a_refused_one_is_none() {

@@ -14,7 +14,7 @@ mod lookup;
 mod rights;
 mod script;
 
-use super::spec::Command;
+use slotwise_dispatch::spec::Command;
 
 pub use eval::{is_confined_call, read, split};
 pub use function::change_functions;

@@ -1,11 +1,11 @@
 //! Whether a script may start, and which commands it may call, by its declared flags and the state of the server.
 
-use crate::command::admit::{self, Gates};
-use crate::command::spec::Flags;
-use crate::command::table::{CommandTable, Registered};
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
-use crate::script::Flags as Declared;
+use slotwise_dispatch::admit::{self, Gates};
+use slotwise_dispatch::spec::Flags;
+use slotwise_dispatch::table::{CommandTable, Registered};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_script::Flags as Declared;
 
 /// The error for a script that uses several slots in cluster mode.
 pub const CROSSED: &str = "Script attempted to access keys that do not hash to the same slot";

@@ -1,10 +1,10 @@
 //! SCRIPT: the cache of scripts, and the end of one that runs too long.
 
-use crate::command::client::{Context, Step};
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::script::{Running, Sha};
+use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_script::{Running, Sha};
 
 type Outcome = Result<Step, ErrorReply>;
 

@@ -1,7 +1,7 @@
 //! The rule in a closed loop with a model of the host, whose readings depend on the rule's own decisions.
 
 use super::*;
-use crate::base::random::Random;
+use slotwise_foundation::base::random::Random;
 
 /// The samples of two seconds, while the load changes.
 const SETTLING_SAMPLES: usize = 8;

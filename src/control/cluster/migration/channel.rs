@@ -6,17 +6,19 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use super::reader::Reader;
-use crate::base::affinity::Helper;
-use crate::cluster::migration::transfer::{Cargo, Order, Outbox, Report, Signals, Transfer, lock};
-use crate::cluster::migration::{ChannelId, Message, Secret};
-use crate::config::Config;
-use crate::engine::SharedLinks;
-use crate::mesh::control_message::ControlMessage;
-use crate::mesh::message::CoreMessage;
-use crate::observe::Observatory;
-use crate::remote::{Client, auth_request, dial};
-use crate::resp::value::Value;
-use crate::tls::Stream;
+use slotwise_cluster::migration::transfer::{
+    Cargo, Order, Outbox, Report, Signals, Transfer, lock,
+};
+use slotwise_cluster::migration::{ChannelId, Message, Secret};
+use slotwise_foundation::base::affinity::Helper;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::value::Value;
+use slotwise_io::remote::{Client, auth_request, dial};
+use slotwise_io::tls::Stream;
+use slotwise_shard::mesh::control_message::ControlMessage;
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::observe::Observatory;
+use slotwise_shard::transaction::SharedLinks;
 
 /// Small chunks are joined up to this size for one system call.
 const SEND_BYTES: usize = 64 * 1024;

@@ -1,14 +1,14 @@
 //! The subcommands of CLUSTER that start, show and cancel atomic slot migrations.
 
-use crate::base::clock::Moment;
-use crate::cluster::Cluster;
-use crate::cluster::migration::wire::is;
-use crate::cluster::migration::{Direction, Job, Message, status, wire};
-use crate::cluster::state::JOBS_MAX;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_cluster::Cluster;
+use slotwise_cluster::migration::wire::is;
+use slotwise_cluster::migration::{Direction, Job, Message, status, wire};
+use slotwise_cluster::state::JOBS_MAX;
+use slotwise_foundation::base::clock::Moment;
+use slotwise_foundation::resp::{ErrorReply, Reply};
 
 /// Runs a request, whose upper-case subcommand is `name`. `None` if it does not concern migration.
-pub(in crate::control::cluster) fn run_subcommand(
+pub(in crate::cluster) fn run_subcommand(
     cluster: &mut Cluster,
     name: &[u8],
     args: &[&[u8]],

@@ -8,31 +8,31 @@ use socket2::Socket;
 
 use super::channel::{Channel, Origin, Surroundings};
 use super::securing::Securing;
-use crate::base::clock::steady_ms;
-use crate::base::sys;
-use crate::cluster::migration::transfer::{
+use crate::cluster::Bus;
+use crate::context::Context;
+use crate::replication::Replication;
+use slotwise_cluster::migration::transfer::{
     Cargo, Countdown, Order, Report, Signals, Transfer, Way,
 };
-use crate::cluster::migration::{ChannelId, Event, Job, Limits, Message, Step, Task, Ticket};
-use crate::cluster::{SlotMap, SlotSet};
-use crate::config::{AppendFsync, Config};
-use crate::control::cluster::Bus;
-use crate::control::context::Context;
-use crate::control::replication::Replication;
-use crate::mesh::flow::Position;
-use crate::mesh::message::{Accepted, CoreMessage};
-use crate::persistence::aof::log::LogPosition;
-use crate::persistence::rdb;
-use crate::replication::SlotsRequest;
-use crate::resp::ErrorReply;
-use crate::resp::request::write_command;
-use crate::tls::Stream;
+use slotwise_cluster::migration::{ChannelId, Event, Job, Limits, Message, Step, Task, Ticket};
+use slotwise_cluster::{SlotMap, SlotSet};
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_foundation::base::sys;
+use slotwise_foundation::config::{AppendFsync, Config};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::write_command;
+use slotwise_io::tls::Stream;
+use slotwise_shard::mesh::flow::Position;
+use slotwise_shard::mesh::message::{Accepted, CoreMessage};
+use slotwise_shard::replication::SlotsRequest;
+use slotwise_store::persistence::aof::log::LogPosition;
+use slotwise_store::persistence::rdb;
 
 /// Marks the tickets of the pauses that precede a seal.
 const DRAIN: u64 = 1 << 59;
 
 /// The migration directives.
-pub(in crate::control::cluster) fn limits(config: &Config) -> Limits {
+pub(in crate::cluster) fn limits(config: &Config) -> Limits {
     Limits {
         unapplied_max: config.migration_handoff_max_lag_bytes,
         unsent_max: u64::try_from(config.migration_max_failover_repl_bytes).unwrap_or(u64::MAX),
@@ -55,7 +55,7 @@ struct Committing {
 
 /// The channels and transfers of the running migrations.
 #[derive(Default)]
-pub(in crate::control::cluster) struct Driver {
+pub(in crate::cluster) struct Driver {
     channels: HashMap<ChannelId, Arc<Channel>>,
     transfers: BTreeMap<Ticket, Arc<Transfer>>,
     securing: BTreeMap<Ticket, Securing>,
@@ -64,7 +64,7 @@ pub(in crate::control::cluster) struct Driver {
 
 impl Driver {
     /// Handles the answer to a pause, if it precedes a seal: no write to the slots is running any more.
-    pub(in crate::control::cluster) fn on_drained(&self, cx: &Context, answer_ticket: u64) -> bool {
+    pub(in crate::cluster) fn on_drained(&self, cx: &Context, answer_ticket: u64) -> bool {
         if answer_ticket >> DRAIN.ilog2() != 1 {
             return false;
         }
@@ -79,7 +79,7 @@ impl Driver {
     }
 
     /// Stops the sealed exports whose writers `map` releases, before the cores get it. Their `Step::Stop` comes only after the map.
-    pub(in crate::control::cluster) fn stop_released(&self, map: &SlotMap) {
+    pub(in crate::cluster) fn stop_released(&self, map: &SlotMap) {
         for transfer in self.transfers.values() {
             let is_sealed = transfer.is_sealing() && matches!(transfer.way, Way::Export { .. });
             if is_sealed
@@ -94,7 +94,7 @@ impl Driver {
     }
 
     /// Publishes the memory of the transfers for INFO.
-    pub(in crate::control::cluster) fn publish_buffers(&self, cx: &Context) {
+    pub(in crate::cluster) fn publish_buffers(&self, cx: &Context) {
         let (status, mut unsent, mut unapplied) = (&cx.observatory.replication, 0, 0);
         for transfer in self.transfers.values() {
             let (bytes, peak) = transfer.unapplied_bytes();
@@ -117,7 +117,7 @@ impl Driver {
 
 impl Bus {
     /// Performs one step.
-    pub(in crate::control::cluster) fn perform_step(
+    pub(in crate::cluster) fn perform_step(
         &mut self,
         cx: &mut Context,
         replication: &mut Replication,
@@ -311,7 +311,7 @@ impl Bus {
     }
 
     /// Tells the state machine the counters of the transfers, and which imports are secured. Called in every turn.
-    pub(in crate::control::cluster) fn observe_transfers(&mut self, replication: &Replication) {
+    pub(in crate::cluster) fn observe_transfers(&mut self, replication: &Replication) {
         for (ticket, transfer) in &self.migration.transfers {
             self.cluster.with_jobs(steady_ms(), |jobs, cx| {
                 jobs.transfer_progress(cx, *ticket, transfer.progress())
@@ -364,11 +364,7 @@ impl Bus {
 }
 
 /// Makes the cores delete the keys of these slots.
-pub(in crate::control::cluster) fn trim_slots(
-    cx: &Context,
-    slots: SlotSet,
-    done: Option<Arc<Countdown>>,
-) {
+pub(in crate::cluster) fn trim_slots(cx: &Context, slots: SlotSet, done: Option<Arc<Countdown>>) {
     let slots = Arc::new(slots);
     cx.tell_cores(|| CoreMessage::Transfer(Order::Trim(slots.clone(), done.clone())));
 }

@@ -10,12 +10,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use super::channel::Surroundings;
-use crate::base::affinity::Helper;
-use crate::base::module::Module;
-use crate::cluster::migration::ForeignTarget;
-use crate::cluster::migration::transfer::Signals;
-use crate::keyspace::{Peer, built_in_modules};
-use crate::resp::write_command;
+use slotwise_cluster::migration::ForeignTarget;
+use slotwise_cluster::migration::transfer::Signals;
+use slotwise_foundation::base::affinity::Helper;
+use slotwise_foundation::base::module::Module;
+use slotwise_foundation::resp::write_command;
+use slotwise_store::keyspace::{Peer, built_in_modules};
 
 /// The limit for connecting, and again for the replies. The copy waits meanwhile.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -7,21 +7,21 @@ use std::sync::Arc;
 
 use super::channel::{Channel, Surroundings};
 use super::driver::restore_command;
-use crate::base::slot::key_slot;
-use crate::base::sys;
-use crate::cluster::migration::Message;
-use crate::cluster::migration::transfer::{Batch, Order, Report, Signals, Transfer, Way};
-use crate::cluster::migration::wire::SourceSettings;
-use crate::command::admit;
-use crate::command::keys::routed_places;
-use crate::command::table::commands;
-use crate::mesh::message::CoreMessage;
-use crate::persistence::rdb::{self, Restoring};
-use crate::remote::Client;
-use crate::resp::parser::{Limits, Parsed, Parser};
-use crate::resp::request::{Args, Caller};
-use crate::script::Metadata;
-use crate::tls::Stream;
+use slotwise_cluster::migration::Message;
+use slotwise_cluster::migration::transfer::{Batch, Order, Report, Signals, Transfer, Way};
+use slotwise_cluster::migration::wire::SourceSettings;
+use slotwise_dispatch::admit;
+use slotwise_dispatch::keys::routed_places;
+use slotwise_dispatch::table::commands;
+use slotwise_foundation::base::slot::key_slot;
+use slotwise_foundation::base::sys;
+use slotwise_foundation::resp::parser::{Limits, Parsed, Parser};
+use slotwise_foundation::resp::request::{Args, Caller};
+use slotwise_io::remote::Client;
+use slotwise_io::tls::Stream;
+use slotwise_script::Metadata;
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_store::persistence::rdb::{self, Restoring};
 
 /// Bytes read at a time, which also bounds a batch of ordinary commands.
 const READ_BYTES: usize = 32 * 1024;

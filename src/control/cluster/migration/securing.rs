@@ -3,10 +3,10 @@
 //! A replica that could be elected must have it, however long that takes: its promotion would otherwise lose all keys of the slots.
 //! The disk and the other replicas get a limited time.
 
-use crate::base::clock::steady_ms;
-use crate::cluster::Cluster;
-use crate::control::replication::Replication;
-use crate::persistence::aof::log::LogPosition;
+use crate::replication::Replication;
+use slotwise_cluster::Cluster;
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_store::persistence::aof::log::LogPosition;
 
 /// That time.
 const WAIT_MS_MAX: i64 = 5000;

@@ -10,21 +10,21 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::time::SystemTime;
 
-use crate::base::clock::{steady_ms, unix_ms};
-use crate::base::pool::Pending;
-use crate::base::sort::ColdSort;
-use crate::control::context::Context;
-use crate::control::replication::Replicas;
-use crate::control::replication::Replication;
-use crate::control::replication::replicas::replica::{Replica, Stage};
-use crate::control::replication::replicas::stream::ReplicationStream;
-use crate::control::replication::replicas::transfer::{self, Form, Reporter, Start, Target};
-use crate::control::replication::role::Upstream;
-use crate::mesh::control_message::CopyOutcome;
-use crate::persistence::snapshot::{Header, StreamPlace};
-use crate::persistence::status::Purpose;
-use crate::replication::{Filter, Replid, Streaming, Wanted};
-use crate::resp::ErrorReply;
+use crate::context::Context;
+use crate::replication::Replicas;
+use crate::replication::Replication;
+use crate::replication::replicas::replica::{Replica, Stage};
+use crate::replication::replicas::stream::ReplicationStream;
+use crate::replication::replicas::transfer::{self, Form, Reporter, Start, Target};
+use crate::replication::role::Upstream;
+use slotwise_foundation::base::clock::{steady_ms, unix_ms};
+use slotwise_foundation::base::pool::Pending;
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_shard::mesh::control_message::CopyOutcome;
+use slotwise_shard::replication::{Filter, Replid, Streaming, Wanted};
+use slotwise_store::persistence::snapshot::{Header, StreamPlace};
+use slotwise_store::persistence::status::Purpose;
 
 /// A full sync under way.
 struct FullSync {
@@ -43,7 +43,7 @@ struct FullSync {
 
 /// The full sync under way, and cuts that end or begin the stream.
 #[derive(Default)]
-pub(in crate::control) struct FullSyncs {
+pub(crate) struct FullSyncs {
     running: Option<FullSync>,
     last: u64,
     /// Identifies the file of the last disk-based full sync.
@@ -51,12 +51,12 @@ pub(in crate::control) struct FullSyncs {
     /// The number of the cut under way that ends the stream.
     ending: Option<u64>,
     /// The cut that begins the stream at start, and the channel to notify when it is done.
-    pub(in crate::control::replication) beginning: Option<(u64, Sender<()>)>,
+    pub(in crate::replication) beginning: Option<(u64, Sender<()>)>,
 }
 
 impl Replicas {
     /// A replica wants a full sync.
-    pub(in crate::control::replication) fn request_full_sync(
+    pub(in crate::replication) fn request_full_sync(
         &mut self,
         cx: &mut Context,
         stream: &mut ReplicationStream,
@@ -109,7 +109,7 @@ impl Replicas {
     }
 
     /// Begins a full sync if replicas wait for one and none is under way.
-    pub(in crate::control::replication) fn begin_due_full_sync(
+    pub(in crate::replication) fn begin_due_full_sync(
         &mut self,
         cx: &mut Context,
         stream: &mut ReplicationStream,
@@ -267,7 +267,7 @@ impl Replicas {
     }
 
     /// Whether the full sync with this number goes through a file.
-    pub(in crate::control::replication) fn is_disk_based(&self, number: u64) -> bool {
+    pub(in crate::replication) fn is_disk_based(&self, number: u64) -> bool {
         let running = self.full_syncs.running.as_ref();
         running.is_some_and(|running| running.number == number && running.form == Form::DiskBased)
     }
@@ -408,7 +408,7 @@ log::info!("Removing the RDB file {path} used to feed replicas in a persistence-
     }
 
     /// A replica has left: the full sync under way is cancelled if no other replica wants it.
-    pub(in crate::control::replication) fn replica_left(&mut self, cx: &Context) {
+    pub(in crate::replication) fn replica_left(&mut self, cx: &Context) {
         let Some(running) = &self.full_syncs.running else {
             return;
         };
@@ -428,7 +428,7 @@ log::info!("Removing the RDB file {path} used to feed replicas in a persistence-
     }
 
     /// Ends the stream, which no replica follows, and with it the history.
-    pub(in crate::control::replication) fn end_stream(
+    pub(in crate::replication) fn end_stream(
         &mut self,
         cx: &mut Context,
         stream: &mut ReplicationStream,
@@ -440,7 +440,7 @@ log::info!("Removing the RDB file {path} used to feed replicas in a persistence-
     }
 
     /// This core could not keep up, and an unknown part of the stream is missing. All replicas need a full sync.
-    pub(in crate::control::replication) fn on_stream_lost(
+    pub(in crate::replication) fn on_stream_lost(
         &mut self,
         cx: &mut Context,
         stream: &mut ReplicationStream,
@@ -452,7 +452,7 @@ log::info!("Removing the RDB file {path} used to feed replicas in a persistence-
         let id = cx.new_replid();
         stream.history.break_off(id);
         let next = stream.history.offset + 1;
-        stream.backlog = Some(crate::replication::Backlog::new(next));
+        stream.backlog = Some(slotwise_shard::replication::Backlog::new(next));
         self.drop_replicas(cx, stream, upstream);
         stream.on_stream_ended();
         let cut = stream.cut_stream(cx, Streaming::Anew, None);
@@ -464,7 +464,7 @@ log::info!("Removing the RDB file {path} used to feed replicas in a persistence-
 
 impl Replication {
     /// A cut has been made, at this offset of the stream.
-    pub(in crate::control::replication) fn on_barrier(
+    pub(in crate::replication) fn on_barrier(
         &mut self,
         cx: &mut Context,
         number: u64,

@@ -2,16 +2,16 @@
 
 use std::io::ErrorKind;
 
-use crate::base::clock::steady_ms;
-use crate::base::number::parse_i64;
-use crate::base::sys;
-use crate::command::spec::Flags;
-use crate::command::table::commands;
-use crate::control::context::Context;
-use crate::control::replication::Replication;
-use crate::control::replication::replicas::replica::{Replica, Stage, token_of};
-use crate::resp::parser::{Limits, Parsed, Parser};
-use crate::resp::request::Args;
+use crate::context::Context;
+use crate::replication::Replication;
+use crate::replication::replicas::replica::{Replica, Stage, token_of};
+use slotwise_dispatch::spec::Flags;
+use slotwise_dispatch::table::commands;
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::sys;
+use slotwise_foundation::resp::parser::{Limits, Parsed, Parser};
+use slotwise_foundation::resp::request::Args;
 
 /// The most unfinished input of a replica. Its requests are short.
 const INPUT_MAX: usize = 64 * 1024;
@@ -21,7 +21,7 @@ const READ_BYTES: usize = 4096;
 const NEXT_WATCH_MS: i64 = 50;
 
 /// Why a replica's connection has to be closed. Reading again finds the same reason.
-pub(in crate::control::replication) enum Ending {
+pub(in crate::replication) enum Ending {
     Disconnected,
     Protocol(Vec<u8>),
     /// It has sent the command with this name and these flags.
@@ -30,7 +30,7 @@ pub(in crate::control::replication) enum Ending {
 
 impl Replica {
     /// Reads and applies its input, without waiting. Returns whether there was any.
-    pub(in crate::control::replication) fn read(&mut self) -> Result<bool, Ending> {
+    pub(in crate::replication) fn read(&mut self) -> Result<bool, Ending> {
         let mut received = Vec::with_capacity(READ_BYTES);
         let is_open = match sys::receive_to(self.fd(), &mut received, READ_BYTES, &mut []) {
             Ok(count) => count > 0 && self.socket.receive(&mut received, &mut self.input),
@@ -102,7 +102,7 @@ impl Replica {
 
 impl Replication {
     /// Reads the input of a replica, and continues what has waited for it.
-    pub(in crate::control::replication) fn read_replica(&mut self, cx: &mut Context, place: u32) {
+    pub(in crate::replication) fn read_replica(&mut self, cx: &mut Context, place: u32) {
         let Some(replica) = self.replicas.get_mut(place) else {
             return;
         };

@@ -3,15 +3,15 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::clock::steady_ms;
-use crate::base::seldom::Seldom;
-use crate::config::Config;
-use crate::control::context::Context;
-use crate::control::replication::Replication;
-use crate::control::replication::replicas::replica::{Replica, Replicas, Stage};
-use crate::control::replication::replicas::stream::ReplicationStream;
-use crate::control::replication::replicas::transfer::STALLED_AFTER;
-use crate::replication::throttle::{OutputLimits, Phase, Progress};
+use crate::context::Context;
+use crate::replication::Replication;
+use crate::replication::replicas::replica::{Replica, Replicas, Stage};
+use crate::replication::replicas::stream::ReplicationStream;
+use crate::replication::replicas::transfer::STALLED_AFTER;
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_foundation::base::seldom::Seldom;
+use slotwise_foundation::config::Config;
+use slotwise_shard::replication::throttle::{OutputLimits, Phase, Progress};
 
 /// The index of the replicas' class in `client-output-buffer-limit`.
 const REPLICA_CLASS: usize = 1;
@@ -23,7 +23,7 @@ static THROTTLED: Seldom = Seldom::new();
 
 /// How long writers have waited for replicas. Times are in milliseconds on the steady clock.
 #[derive(Default)]
-pub(in crate::control::replication) struct ThrottledTime {
+pub(in crate::replication) struct ThrottledTime {
     pub total_ms: u64,
     /// While writers wait: the time up to which `total_ms` has been counted.
     counted_until_ms: Option<i64>,

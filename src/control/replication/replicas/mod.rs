@@ -6,14 +6,14 @@
 //! `verification.rs` checks the copy of a replica that joins the in-sync set. `limits.rs` slows writers down for a replica that is
 //! behind, or drops it.
 
-pub(in crate::control::replication) mod full_sync;
+pub(in crate::replication) mod full_sync;
 mod input;
 mod limits;
 mod psync;
-pub(in crate::control::replication) mod replica;
-pub(in crate::control::replication) mod report;
+pub(in crate::replication) mod replica;
+pub(in crate::replication) mod report;
 mod sender;
-pub(in crate::control::replication) mod stream;
-pub(in crate::control::replication) mod transfer;
+pub(in crate::replication) mod stream;
+pub(in crate::replication) mod transfer;
 mod verification;
-pub(in crate::control::replication) mod wait;
+pub(in crate::replication) mod wait;

@@ -2,13 +2,13 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::control::context::Context;
-use crate::control::replication::Replication;
-use crate::control::replication::replicas::replica::{Replica, Replicas, Stage};
-use crate::control::replication::replicas::stream::ReplicationStream;
-use crate::replication::SyncRequest;
-use crate::replication::psync::{self, Refusal};
-use crate::resp::ErrorReply;
+use crate::context::Context;
+use crate::replication::Replication;
+use crate::replication::replicas::replica::{Replica, Replicas, Stage};
+use crate::replication::replicas::stream::ReplicationStream;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_shard::replication::SyncRequest;
+use slotwise_shard::replication::psync::{self, Refusal};
 
 impl ReplicationStream {
     /// Whether a replica may continue from byte `from` of a history. Logs the reason if not.
@@ -27,7 +27,7 @@ impl ReplicationStream {
                 history.id,
                 history
                     .previous
-                    .map_or(crate::replication::Replid::NONE, |(id, _)| id)
+                    .map_or(slotwise_shard::replication::Replid::NONE, |(id, _)| id)
             ),
             Err(Refusal::BeyondCommon(until)) => log::info!(
                 "Partial resynchronization not accepted: Requested offset for second ID was {from}, but I can reply up to \
@@ -85,7 +85,7 @@ impl Replicas {
 
 impl Replication {
     /// Grants the request of a new replica, or sends it the error and closes it.
-    pub(in crate::control::replication) fn take_or_refuse(
+    pub(in crate::replication) fn take_or_refuse(
         &mut self,
         cx: &mut Context,
         place: u32,

@@ -15,44 +15,44 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use socket2::Socket;
 
-use crate::base::clock::steady_ms;
-use crate::base::sort::ColdSort;
-use crate::base::sys;
-use crate::command::client::Client;
-use crate::command::connection::ConnectionFacts;
-use crate::command::table::commands;
-use crate::control::context::Context;
-use crate::control::replication::Replication;
-use crate::control::replication::replicas::full_sync::FullSyncs;
-use crate::control::replication::replicas::limits::ThrottledTime;
-use crate::control::replication::replicas::sender::Sender;
-use crate::control::replication::replicas::stream::ReplicationStream;
-use crate::control::replication::role::Upstream;
-use crate::mesh::control_message::Candidate;
-use crate::replication::relay::ReplicaSocket;
-use crate::replication::report::ReplicaState;
-use crate::replication::throttle::Throttle;
-use crate::replication::{ChunkQueue, PeerFacts, Status, SyncRequest, Translator};
-use crate::ring::{Completion, Operation};
-use crate::tls::Stream;
+use crate::context::Context;
+use crate::replication::Replication;
+use crate::replication::replicas::full_sync::FullSyncs;
+use crate::replication::replicas::limits::ThrottledTime;
+use crate::replication::replicas::sender::Sender;
+use crate::replication::replicas::stream::ReplicationStream;
+use crate::replication::role::Upstream;
+use slotwise_commands::server::connection::ConnectionFacts;
+use slotwise_dispatch::client::Client;
+use slotwise_dispatch::table::commands;
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::base::sys;
+use slotwise_io::ring::{Completion, Operation};
+use slotwise_io::tls::Stream;
+use slotwise_shard::mesh::control_message::Candidate;
+use slotwise_shard::replication::relay::ReplicaSocket;
+use slotwise_shard::replication::report::ReplicaState;
+use slotwise_shard::replication::throttle::Throttle;
+use slotwise_shard::replication::{ChunkQueue, PeerFacts, Status, SyncRequest, Translator};
 
 /// Marks the tokens of replicas' operations. The lower half is the replica's place.
 const TOKEN: u64 = 1 << 32;
 /// Bytes of the stream handed to a socket at a time.
-pub(in crate::control::replication) const SEND_MAX: usize = 128 * 1024;
+pub(in crate::replication) const SEND_MAX: usize = 128 * 1024;
 /// Asks for an acknowledgement.
-pub(in crate::control::replication) const GETACK: &[u8] =
+pub(in crate::replication) const GETACK: &[u8] =
     b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
 /// Sent to a replica that waits for its copy, so that it does not time out.
 const KEEP_ALIVE: &[u8] = b"\n";
 
-pub(in crate::control::replication) fn token_of(place: u32) -> u64 {
+pub(in crate::replication) fn token_of(place: u32) -> u64 {
     TOKEN | u64::from(place)
 }
 
 /// How far a replica is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::control) enum Stage {
+pub(crate) enum Stage {
     /// It has asked for the stream, and it is not settled what it gets. A cut that is made now is not for it.
     Asks,
     /// Waits for a copy to begin.
@@ -68,7 +68,7 @@ pub(in crate::control) enum Stage {
 }
 
 /// One replica.
-pub(in crate::control) struct Replica {
+pub(crate) struct Replica {
     pub place: u32,
     pub socket: Arc<ReplicaSocket>,
     /// What CLIENT LIST shows.
@@ -101,8 +101,8 @@ pub(in crate::control) struct Replica {
     pub(super) missed: (Option<u64>, u32),
     /// The socket's count of watches, and when this core saw it change, on the steady clock.
     pub(super) last_watch: (u64, i64),
-    pub(in crate::control::replication) sender: Sender,
-    pub(in crate::control::replication) is_closed: bool,
+    pub(in crate::replication) sender: Sender,
+    pub(in crate::replication) is_closed: bool,
     /// Since when it is too far behind for the soft limit, in milliseconds on the steady clock; zero when it is not.
     pub(super) over_soft_ms: i64,
     pub(super) throttle: Throttle,
@@ -145,7 +145,7 @@ impl Replica {
     }
 
     /// Whether the backlog keeps the stream for it.
-    pub(in crate::control::replication) fn needs_stream(&self) -> bool {
+    pub(in crate::replication) fn needs_stream(&self) -> bool {
         !matches!(self.stage, Stage::Asks | Stage::Waits) && !self.facts.copy_only
     }
 
@@ -156,12 +156,12 @@ impl Replica {
         }
     }
 
-    pub(in crate::control::replication) fn fd(&self) -> RawFd {
+    pub(in crate::replication) fn fd(&self) -> RawFd {
         self.socket.as_raw_fd()
     }
 
     /// Sends the next part of the stream, unless one is being sent.
-    pub(in crate::control::replication) fn send_more(
+    pub(in crate::replication) fn send_more(
         &mut self,
         status: &Status,
         stream: &mut ReplicationStream,
@@ -191,16 +191,16 @@ impl Replica {
         self.socket.send_now(bytes)
     }
 
-    pub(in crate::control::replication) fn memory(&self) -> usize {
+    pub(in crate::replication) fn memory(&self) -> usize {
         size_of::<Replica>() + self.input.capacity() + self.buffers() + self.client.memory()
     }
 
     /// Memory of its send buffers.
-    pub(in crate::control::replication) fn buffers(&self) -> usize {
+    pub(in crate::replication) fn buffers(&self) -> usize {
         self.sender.queued()
     }
 
-    pub(in crate::control::replication) fn facts_for_list(&self) -> ConnectionFacts {
+    pub(in crate::replication) fn facts_for_list(&self) -> ConnectionFacts {
         ConnectionFacts {
             input_bytes: self.input.len(),
             input_free: self.input.capacity() - self.input.len(),
@@ -214,8 +214,8 @@ impl Replica {
 
 /// All replicas, and what concerns all of them.
 #[derive(Default)]
-pub(in crate::control) struct Replicas {
-    pub(in crate::control::replication) places: Vec<Option<Box<Replica>>>,
+pub(crate) struct Replicas {
+    pub(in crate::replication) places: Vec<Option<Box<Replica>>>,
     came: u64,
     /// When the last one left, in milliseconds on the steady clock.
     left_ms: i64,
@@ -230,10 +230,10 @@ pub(in crate::control) struct Replicas {
     /// In lossless mode: the number that count for `min-replicas-to-write`.
     pub in_sync: Option<u32>,
     /// How many replicas there were, and how many of them online, when they were last counted.
-    pub(in crate::control::replication) known: (usize, usize),
+    pub(in crate::replication) known: (usize, usize),
     /// These counts have changed: a new report is due at the end of the turn, for scripts, which cannot ask this core.
-    pub(in crate::control::replication) report_due: bool,
-    pub(in crate::control::replication) full_syncs: FullSyncs,
+    pub(in crate::replication) report_due: bool,
+    pub(in crate::replication) full_syncs: FullSyncs,
     pub(super) throttled_time: ThrottledTime,
 }
 
@@ -269,7 +269,7 @@ impl Replicas {
     }
 
     /// Whether GETACK has to be sent now. Replicas with a token acknowledge unasked.
-    pub(in crate::control::replication) fn take_ack_request(&mut self) -> bool {
+    pub(in crate::replication) fn take_ack_request(&mut self) -> bool {
         std::mem::take(&mut self.ack_wanted)
             && self
                 .iter()
@@ -294,7 +294,7 @@ impl Replicas {
         self.iter().filter(has).count()
     }
 
-    pub(in crate::control::replication) fn in_order(&self) -> Vec<&Replica> {
+    pub(in crate::replication) fn in_order(&self) -> Vec<&Replica> {
         let mut all: Vec<&Replica> = self.iter().collect();
         all.cold_sort_by_key(|replica| replica.came);
         all
@@ -316,7 +316,11 @@ impl Replicas {
             return String::new();
         };
         let facts = replica.facts_for_list();
-        let line = crate::command::connection::client_line(&replica.client, &facts, steady_ms());
+        let line = slotwise_commands::server::connection::client_line(
+            &replica.client,
+            &facts,
+            steady_ms(),
+        );
         String::from_utf8_lossy(&line).trim_end().to_owned()
     }
 
@@ -333,7 +337,7 @@ impl Replicas {
         self.trim_backlog(cx, stream);
     }
 
-    pub(in crate::control::replication) fn trim_backlog(
+    pub(in crate::replication) fn trim_backlog(
         &self,
         cx: &Context,
         stream: &mut ReplicationStream,
@@ -345,7 +349,7 @@ impl Replicas {
         );
     }
 
-    pub(in crate::control::replication) fn trim_backlog_to(
+    pub(in crate::replication) fn trim_backlog_to(
         &self,
         status: &Status,
         size: u64,
@@ -359,7 +363,7 @@ impl Replicas {
     }
 
     /// Sends a replica the next part of the stream, unless one is being sent.
-    pub(in crate::control::replication) fn send_more(
+    pub(in crate::replication) fn send_more(
         &mut self,
         cx: &mut Context,
         stream: &mut ReplicationStream,
@@ -383,7 +387,7 @@ impl Replicas {
     }
 
     /// Continues after a connection of a replica has taken more bytes, or has failed.
-    pub(in crate::control::replication) fn on_sent(
+    pub(in crate::replication) fn on_sent(
         &mut self,
         cx: &mut Context,
         stream: &mut ReplicationStream,
@@ -399,7 +403,7 @@ impl Replicas {
     }
 
     /// Ends a replica's connection.
-    pub(in crate::control::replication) fn close_replica(
+    pub(in crate::replication) fn close_replica(
         &mut self,
         cx: &Context,
         stream: &mut ReplicationStream,
@@ -448,7 +452,7 @@ impl Replicas {
     }
 
     /// A replica has its copy and is sent the stream from now on.
-    pub(in crate::control::replication) fn begin_to_follow(
+    pub(in crate::replication) fn begin_to_follow(
         &mut self,
         cx: &mut Context,
         stream: &mut ReplicationStream,

@@ -2,17 +2,17 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::clock::steady_ms;
-use crate::command::connection::{is_selected, list_lines};
-use crate::control::context::Context;
-use crate::control::replication::Replicas;
-use crate::control::replication::Replication;
-use crate::control::replication::replicas::replica::Replica;
-use crate::control::replication::replicas::stream::ReplicationStream;
-use crate::mesh::message::ClientFilter;
-use crate::replication::Backlog;
-use crate::replication::Status;
-use crate::replication::report::{ReplicaReport, Report};
+use crate::context::Context;
+use crate::replication::Replicas;
+use crate::replication::Replication;
+use crate::replication::replicas::replica::Replica;
+use crate::replication::replicas::stream::ReplicationStream;
+use slotwise_commands::server::connection::{is_selected, list_lines};
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_shard::mesh::message::ClientFilter;
+use slotwise_shard::replication::Backlog;
+use slotwise_shard::replication::Status;
+use slotwise_shard::replication::report::{ReplicaReport, Report};
 
 impl Replicas {
     /// Online replicas that lag no more than `min-replicas-max-lag`.
@@ -46,7 +46,7 @@ impl Replicas {
     }
 
     /// Publishes how much memory the backlog takes.
-    pub(in crate::control::replication) fn publish_backlog(
+    pub(in crate::replication) fn publish_backlog(
         &self,
         status: &Status,
         size: u64,

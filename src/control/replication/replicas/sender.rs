@@ -7,15 +7,15 @@ use std::os::fd::AsRawFd;
 
 use smallvec::SmallVec;
 
-use crate::replication::ChunkQueue;
-use crate::ring::Ring;
-use crate::tls::Stream;
+use slotwise_io::ring::Ring;
+use slotwise_io::tls::Stream;
+use slotwise_shard::replication::ChunkQueue;
 
 /// The most buffers that Linux accepts in one call.
 const IOV_MAX: usize = 1024;
 
 /// The output of a connection.
-pub(in crate::control::replication) struct Sender {
+pub(in crate::replication) struct Sender {
     token: u64,
     queue: ChunkQueue,
     is_waiting: bool,

@@ -6,16 +6,16 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::control::context::Context;
-use crate::control::replication::Replication;
-use crate::control::replication::replicas::verification::PendingCount;
+use crate::context::Context;
+use crate::replication::Replication;
+use crate::replication::replicas::verification::PendingCount;
 
-use crate::mesh::flow::{FlowEnd, Item, Position};
-use crate::mesh::message::CoreMessage;
-use crate::persistence::position::PositionTracker;
-use crate::replication::{
+use slotwise_shard::mesh::flow::{FlowEnd, Item, Position};
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::replication::{
     Backlog, ChunkQueue, Copy, Cut, History, Merge, Milestones, Status, Streaming,
 };
+use slotwise_store::persistence::position::PositionTracker;
 
 /// The work of the merge in one turn of this core, in bytes, so that replicas, the bus and other threads on its processor get their turn.
 const MERGED_AT_ONCE: usize = 256 * 1024;
@@ -25,7 +25,7 @@ const MOVED_AT_ONCE: usize = 256 * 1024;
 const HURRY_FROM: usize = 8 << 20;
 
 /// The replication stream: its history, its backlog, and the merge that produces it.
-pub(in crate::control) struct ReplicationStream {
+pub(crate) struct ReplicationStream {
     /// Which history the data belongs to, and how far it is.
     pub history: History,
     /// The end of the stream, once there has been a replica.
@@ -50,9 +50,9 @@ pub(in crate::control) struct ReplicationStream {
     /// Bytes merged and sent since this core last yielded the processor.
     moved: usize,
     /// The backlog has more to free than was done at once.
-    pub(in crate::control::replication) is_trimming: bool,
+    pub(in crate::replication) is_trimming: bool,
     /// In a cluster: the position for the files. The control core updates it in every turn (`control/cluster/position.rs`).
-    pub(in crate::control::replication) tracker: Option<Arc<PositionTracker>>,
+    pub(in crate::replication) tracker: Option<Arc<PositionTracker>>,
     /// Since that update, the data has ceased to match any offset.
     pub is_unknown: bool,
 }
@@ -141,7 +141,7 @@ impl ReplicationStream {
     }
 
     /// Whether only the control core may continue the merge.
-    pub(in crate::control::replication) fn needs_control(&self) -> bool {
+    pub(in crate::replication) fn needs_control(&self) -> bool {
         self.is_trimming
             || self.count.is_some()
             || !self.barriers.is_empty()
@@ -149,7 +149,7 @@ impl ReplicationStream {
     }
 
     /// Merges on a data core. False if something is left.
-    pub(in crate::control::replication) fn merge_parked(&mut self) -> bool {
+    pub(in crate::replication) fn merge_parked(&mut self) -> bool {
         let Some(flows) = &mut self.flows else {
             return true;
         };
@@ -172,7 +172,7 @@ impl ReplicationStream {
     }
 
     /// Appends bytes that change no data.
-    pub(in crate::control::replication) fn append_own(&mut self, bytes: &[u8]) {
+    pub(in crate::replication) fn append_own(&mut self, bytes: &[u8]) {
         let from = self.offset_of_changes();
         self.append(bytes);
         self.own = Some((from, self.history.offset));
@@ -183,7 +183,7 @@ impl ReplicationStream {
     }
 
     /// Appends the part of its primary's stream that this replica has applied.
-    pub(in crate::control::replication) fn append_applied(&mut self, applied: ChunkQueue) {
+    pub(in crate::replication) fn append_applied(&mut self, applied: ChunkQueue) {
         self.history.offset += applied.len() as u64;
         if let Some(backlog) = &mut self.backlog {
             backlog.append_applied(applied);
@@ -191,7 +191,7 @@ impl ReplicationStream {
     }
 
     /// Appends to the stream.
-    pub(in crate::control::replication) fn append(&mut self, bytes: &[u8]) {
+    pub(in crate::replication) fn append(&mut self, bytes: &[u8]) {
         self.history.offset += bytes.len() as u64;
         if let Some(backlog) = &mut self.backlog {
             backlog.append(bytes);

@@ -14,18 +14,18 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::base::affinity::Helper;
-use crate::base::crc64;
-use crate::base::sys;
-use crate::engine::SharedLinks;
-use crate::mesh::control_message::{ControlMessage, CopyOutcome};
-use crate::persistence::background::{Consumer, Ending};
-use crate::persistence::file::{Disk, Output, RealDisk};
-use crate::persistence::parts::Files;
-use crate::persistence::rdb::{Newer, Writer};
-use crate::persistence::snapshot::{Header, StreamPlace, header};
-use crate::replication::{Copy, OnEnd, Status, Wanted};
-use crate::tls::{Stream, is_wait};
+use slotwise_foundation::base::affinity::Helper;
+use slotwise_foundation::base::crc64;
+use slotwise_foundation::base::sys;
+use slotwise_io::tls::{Stream, is_wait};
+use slotwise_shard::mesh::control_message::{ControlMessage, CopyOutcome};
+use slotwise_shard::replication::{Copy, OnEnd, Status, Wanted};
+use slotwise_shard::transaction::SharedLinks;
+use slotwise_store::persistence::background::{Consumer, Ending};
+use slotwise_store::persistence::file::{Disk, Output, RealDisk};
+use slotwise_store::persistence::parts::Files;
+use slotwise_store::persistence::rdb::{Newer, Writer};
+use slotwise_store::persistence::snapshot::{Header, StreamPlace, header};
 
 /// How long a write may block before `repl-timeout` is checked.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -36,7 +36,7 @@ pub(super) const STALLED_AFTER: Duration = Duration::from_secs(5);
 const CHUNK: usize = 64 * 1024;
 
 /// A replica that gets a copy.
-pub(in crate::control::replication) struct Target {
+pub(in crate::replication) struct Target {
     /// Its place among the replicas.
     pub place: u32,
     /// How logs name it.
@@ -60,7 +60,7 @@ impl Target {
 }
 
 /// What the thread needs to begin.
-pub(in crate::control::replication) struct Start {
+pub(in crate::replication) struct Start {
     /// The place of the cut in the stream.
     pub stream: StreamPlace,
     /// The replicas that get the copy; none when it goes into a file.
@@ -69,7 +69,7 @@ pub(in crate::control::replication) struct Start {
 
 /// How copies are sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::control::replication) enum Form {
+pub(in crate::replication) enum Form {
     /// Straight to the sockets, up to a mark.
     Diskless,
     /// Through a file, with its length ahead.
@@ -78,7 +78,7 @@ pub(in crate::control::replication) enum Form {
 
 /// Reports the outcome of a copy to the control core.
 #[derive(Clone)]
-pub(in crate::control::replication) struct Reporter {
+pub(in crate::replication) struct Reporter {
     /// The links to the cores.
     pub links: Arc<SharedLinks>,
     /// The copy's number.
@@ -271,7 +271,7 @@ impl Consumer for Measured {
 
 /// Prepares a copy of everything in either form, and returns the channel that starts it. `mark` ends a copy to sockets,
 /// `path` is the file of the other form.
-pub(in crate::control::replication) fn of_everything(
+pub(in crate::replication) fn of_everything(
     (form, wanted): (Form, Wanted),
     mark: [u8; 40],
     path: PathBuf,
@@ -358,7 +358,7 @@ fn reason(ending: &Ending) -> String {
 }
 
 /// Sends a copy without keys to replicas that want only function libraries, or nothing. It reads no shard.
-pub(in crate::control::replication) fn send_without_data(
+pub(in crate::replication) fn send_without_data(
     about: Header,
     check_sum: bool,
     mark: [u8; 40],
@@ -394,7 +394,7 @@ pub(in crate::control::replication) fn send_without_data(
 }
 
 /// Sends a file to a replica on a thread of its own.
-pub(in crate::control::replication) fn send_file(
+pub(in crate::replication) fn send_file(
     file: Arc<File>,
     place: u32,
     socket: Stream,

@@ -5,12 +5,12 @@
 
 use std::sync::{Arc, OnceLock};
 
-use crate::base::clock::steady_ms;
-use crate::cluster::lossless::policy::ReplicaId;
-use crate::cluster::{NodeId, SlotSet};
-use crate::control::context::Context;
-use crate::control::replication::{Replicas, Replication};
-use crate::replication::{Cut, KeyCount, Streaming};
+use crate::context::Context;
+use crate::replication::{Replicas, Replication};
+use slotwise_cluster::lossless::policy::ReplicaId;
+use slotwise_cluster::{NodeId, SlotSet};
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_shard::replication::{Cut, KeyCount, Streaming};
 
 /// A count whose barrier has not been merged.
 pub(super) struct PendingCount {

@@ -5,15 +5,15 @@
 //! transaction over several shards may arrive one by one. If the client had all its replies before it asked, the offset
 //! of that time is known, and what others have written since is not waited for.
 
-use crate::control::context::Context;
-use crate::control::replication::Replicas;
-use crate::control::replication::Replication;
-use crate::control::replication::replicas::stream::ReplicationStream;
-use crate::engine::SharedLinks;
-use crate::mesh::Place;
-use crate::mesh::control_message::AwaitReplicas;
-use crate::mesh::flow::Position;
-use crate::mesh::message::{CoreMessage, Have};
+use crate::context::Context;
+use crate::replication::Replicas;
+use crate::replication::Replication;
+use crate::replication::replicas::stream::ReplicationStream;
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::control_message::AwaitReplicas;
+use slotwise_shard::mesh::flow::Position;
+use slotwise_shard::mesh::message::{CoreMessage, Have};
+use slotwise_shard::transaction::SharedLinks;
 
 /// A client that waits.
 struct Wait {
@@ -28,7 +28,7 @@ struct Wait {
 
 /// All clients that wait.
 #[derive(Default)]
-pub(in crate::control) struct Waits(Vec<Wait>);
+pub(crate) struct Waits(Vec<Wait>);
 
 impl Replicas {
     /// Whether every replica that follows the stream has acknowledged this offset.
@@ -40,11 +40,7 @@ impl Replicas {
 
 impl Waits {
     /// Adds a client, after the merge of what it has written.
-    pub(in crate::control::replication) fn add(
-        &mut self,
-        stream: &ReplicationStream,
-        asked: AwaitReplicas,
-    ) {
+    pub(in crate::replication) fn add(&mut self, stream: &ReplicationStream, asked: AwaitReplicas) {
         let offset = asked
             .offset
             .or_else(|| stream.milestones.behind(asked.stamp?));
@@ -56,12 +52,12 @@ impl Waits {
         });
     }
 
-    pub(in crate::control::replication) fn is_empty(&self) -> bool {
+    pub(in crate::replication) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Answers the clients whose writes enough replicas have acknowledged.
-    pub(in crate::control::replication) fn answer_waiting(
+    pub(in crate::replication) fn answer_waiting(
         &mut self,
         links: &SharedLinks,
         stream: &ReplicationStream,
@@ -136,7 +132,7 @@ impl Replication {
         self.waits
             .answer_waiting(&cx.links, &self.stream, &mut self.replicas);
         if self.failover.is_some() {
-            let now = crate::base::clock::steady_ms();
+            let now = slotwise_foundation::base::clock::steady_ms();
             self.continue_failover(cx, now);
         }
     }

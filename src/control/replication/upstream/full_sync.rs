@@ -7,25 +7,25 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use crate::base::clock::unix_ms;
-use crate::base::number::parse_i64;
-use crate::base::slot::key_slot;
-use crate::config::{Config, DisklessLoad};
-use crate::control::replication::upstream::link::{Failure, Incoming, Thread};
-use crate::mesh::message::CoreMessage;
-use crate::persistence::background::Consumer;
-use crate::persistence::file::{Disk, RealDisk};
-use crate::persistence::flow::Sender;
-use crate::persistence::load::{self, LoadError, Plan, Report};
-use crate::persistence::parts::Files;
-use crate::persistence::rdb::code::{VERSION_MAX, VERSION_VALKEY_MAX};
-use crate::persistence::rdb::{Limits, Outline, Problem, What};
-use crate::persistence::status::Purpose;
-use crate::recovery::functions;
-use crate::replication::Replid;
-use crate::replication::link::{Attempt, LinkEvent};
-use crate::replication::report::LinkState;
-use crate::script::Libraries;
+use crate::replication::upstream::link::{Failure, Incoming, Thread};
+use slotwise_foundation::base::clock::unix_ms;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::slot::key_slot;
+use slotwise_foundation::config::{Config, DisklessLoad};
+use slotwise_recovery::functions;
+use slotwise_script::Libraries;
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::replication::Replid;
+use slotwise_shard::replication::link::{Attempt, LinkEvent};
+use slotwise_shard::replication::report::LinkState;
+use slotwise_store::persistence::background::Consumer;
+use slotwise_store::persistence::file::{Disk, RealDisk};
+use slotwise_store::persistence::flow::Sender;
+use slotwise_store::persistence::load::{self, LoadError, Plan, Report};
+use slotwise_store::persistence::parts::Files;
+use slotwise_store::persistence::rdb::code::{VERSION_MAX, VERSION_VALKEY_MAX};
+use slotwise_store::persistence::rdb::{Limits, Outline, Problem, What};
+use slotwise_store::persistence::status::Purpose;
 
 /// Bytes of the mark that ends a copy without a length.
 const MARK: usize = 40;
@@ -122,7 +122,7 @@ impl Drop for Received {
 
 impl Thread {
     /// Receives a copy and loads it.
-    pub(in crate::control::replication) fn copy(
+    pub(in crate::replication) fn copy(
         &self,
         attempt: &Attempt,
         incoming: &mut Incoming,

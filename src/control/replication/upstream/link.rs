@@ -10,17 +10,17 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use crate::base::affinity::Helper;
-use crate::base::clock::steady_ms;
-use crate::engine::SharedLinks;
-use crate::mesh::control_message::ControlMessage;
-use crate::mesh::message::CoreMessage;
-use crate::observe::Observatory;
-use crate::remote::{Client, dial};
-use crate::replication::handshake::{Beginning, Handshake, Settings, step_level};
-use crate::replication::link::{Attempt, FeedMessage, LinkEvent, PrimaryLink};
-use crate::replication::report::LinkState;
-use crate::tls::{Stream, is_wait};
+use slotwise_foundation::base::affinity::Helper;
+use slotwise_foundation::base::clock::steady_ms;
+use slotwise_io::remote::{Client, dial};
+use slotwise_io::tls::{Stream, is_wait};
+use slotwise_shard::mesh::control_message::ControlMessage;
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::observe::Observatory;
+use slotwise_shard::replication::handshake::{Beginning, Handshake, Settings, step_level};
+use slotwise_shard::replication::link::{Attempt, FeedMessage, LinkEvent, PrimaryLink};
+use slotwise_shard::replication::report::LinkState;
+use slotwise_shard::transaction::SharedLinks;
 
 /// Time between two attempts, and between two acknowledgements.
 const SECOND: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ const HANDSHAKE_READ: usize = 1024;
 
 /// Why a link ends.
 #[derive(Debug)]
-pub(in crate::control::replication) enum Failure {
+pub(in crate::replication) enum Failure {
     /// It was told to.
     Stopped,
     /// The primary was silent for longer than `repl-timeout`.
@@ -71,7 +71,7 @@ enum Ended {
 
 /// The thread's own view.
 #[derive(Clone)]
-pub(in crate::control::replication) struct Thread {
+pub(in crate::replication) struct Thread {
     pub link: Arc<PrimaryLink>,
     pub links: Arc<SharedLinks>,
     pub observatory: Arc<Observatory>,
@@ -80,7 +80,7 @@ pub(in crate::control::replication) struct Thread {
 }
 
 /// What comes from the primary.
-pub(in crate::control::replication) struct Incoming {
+pub(in crate::replication) struct Incoming {
     pub client: Client,
     thread: Thread,
     heard: Instant,

@@ -2,5 +2,5 @@
 //!
 //! `link.rs` connects and reads the stream; `full_sync.rs` takes in a full sync.
 
-pub(in crate::control::replication) mod full_sync;
-pub(in crate::control::replication) mod link;
+pub(in crate::replication) mod full_sync;
+pub(in crate::replication) mod link;

@@ -3,13 +3,13 @@
 use std::sync::Mutex;
 
 use super::*;
-use crate::base::random::Random;
-use crate::base::seeds::{Seed, seeds};
-use crate::cluster::SlotSet;
-use crate::cluster::migration::transfer::{Outbox, Recorder, Report, Signals, Way, lock};
-use crate::cluster::migration::{Event, Ticket};
-use crate::command::harness::Harness;
-use crate::keyspace::{Peer, built_in_modules};
+use slotwise_cluster::SlotSet;
+use slotwise_cluster::migration::transfer::{Outbox, Recorder, Report, Signals, Way, lock};
+use slotwise_cluster::migration::{Event, Ticket};
+use slotwise_commands::testing::harness::Harness;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::seeds::{Seed, seeds};
+use slotwise_store::keyspace::{Peer, built_in_modules};
 
 struct Pair {
     source: Harness,
@@ -171,7 +171,7 @@ fn other_slots_are_neither_sent_nor_accepted() {
             decoded: None,
         };
         let parts: Vec<&[u8]> = command.iter().map(|part| part.as_bytes()).collect();
-        crate::resp::request::write_command(&mut batch.bytes, &parts);
+        slotwise_foundation::resp::request::write_command(&mut batch.bytes, &parts);
         let error = apply(&mut pair.target.shards[0], &mut batch).unwrap_err();
         assert!(
             error.contains("only writes to the migrating slots"),

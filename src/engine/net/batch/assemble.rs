@@ -5,14 +5,14 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
-use crate::base::bytes::append;
-use crate::command::merge::merge_by_key;
-use crate::command::spec::Run;
-use crate::command::table::commands;
-use crate::mesh::Fragment;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Lent, Reply};
-use crate::structures::table::prefetch;
+use slotwise_dispatch::merge::merge_by_key;
+use slotwise_dispatch::spec::Run;
+use slotwise_dispatch::table::commands;
+use slotwise_foundation::base::bytes::append;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Lent, Reply};
+use slotwise_foundation::structures::table::prefetch;
+use slotwise_shard::mesh::Fragment;
 
 use super::{Batch, HAS_GROUP, Part, Source};
 

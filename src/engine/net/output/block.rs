@@ -2,9 +2,9 @@
 
 use smallvec::SmallVec;
 
-use crate::base::in_flight::allocated;
 use crate::net::Shared;
-use crate::ring::Slices;
+use slotwise_foundation::base::in_flight::allocated;
+use slotwise_io::ring::Slices;
 
 /// The string of a key reserves its length of the allowance for memory in flight, as a copy would take it, up to this many bytes.
 ///

@@ -6,9 +6,9 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::base::in_flight::allocated;
 use crate::net::SpareBuffers;
-use crate::ring::{SLICES_MAX, Slices};
+use slotwise_foundation::base::in_flight::allocated;
+use slotwise_io::ring::{SLICES_MAX, Slices};
 
 use super::block::{Block, BlockList};
 use super::{BLOCK_BYTES, FREE, Output};

@@ -1,9 +1,9 @@
 //! Compares what leaves an output, in either form, with what was written to it.
 
-use crate::base::in_flight::publish_thread;
-use crate::base::random::Random;
-use crate::base::seeds::seeds;
-use crate::structures::entry::Text;
+use slotwise_foundation::base::in_flight::publish_thread;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::seeds::seeds;
+use slotwise_foundation::structures::entry::Text;
 
 use super::block::RESERVED_MAX;
 use super::sending::GATHERED_BLOCKS_MAX;

@@ -9,20 +9,20 @@ use std::collections::BTreeMap;
 use std::mem::take;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::config::AppendFsync;
-use crate::mesh::Place;
-use crate::mesh::message::{CoreMessage, SyncWaiter};
-use crate::persistence::aof::epoch::EpochWriter;
-use crate::persistence::aof::journal::ShardMask;
-use crate::persistence::aof::log::{LogPosition, Need};
-use crate::shard::Shard;
+use slotwise_foundation::config::AppendFsync;
+use slotwise_shard::Shard;
+use slotwise_shard::mesh::Place;
+use slotwise_shard::mesh::message::{CoreMessage, SyncWaiter};
+use slotwise_store::persistence::aof::epoch::EpochWriter;
+use slotwise_store::persistence::aof::journal::ShardMask;
+use slotwise_store::persistence::aof::log::{LogPosition, Need};
 
 use super::{Aof, RETRY_MS, logs_of};
-use crate::engine::context::{Context, Held};
-use crate::engine::core::Core;
-use crate::engine::persistence::journal_gates::JournalWait;
-use crate::engine::persistence::slow_disk::defer_all;
-use crate::engine::replication::apply::Following;
+use crate::context::{Context, Held};
+use crate::core::Core;
+use crate::persistence::journal_gates::JournalWait;
+use crate::persistence::slow_disk::defer_all;
+use crate::replication::apply::Following;
 
 /// The interval between epochs with `appendfsync everysec`.
 const EVERYSEC_INTERVAL_MS: i64 = 1000;

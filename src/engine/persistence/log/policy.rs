@@ -2,12 +2,12 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::base::seldom::Seldom;
-use crate::persistence::aof::journal::{CloseReason, CloseResult, Committer};
+use slotwise_foundation::base::seldom::Seldom;
+use slotwise_store::persistence::aof::journal::{CloseReason, CloseResult, Committer};
 
 use super::{Aof, RETRY_MS, logs_of};
-use crate::engine::context::{Context, Held};
-use crate::engine::core::Core;
+use crate::context::{Context, Held};
+use crate::core::Core;
 
 /// A change of the policy.
 #[derive(Default)]

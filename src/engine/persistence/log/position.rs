@@ -1,10 +1,10 @@
-//! In a cluster: keeps the [position](crate::persistence::position) in the logs current.
+//! In a cluster: keeps the [position](slotwise_store::persistence::position) in the logs current.
 //!
 //! Appends record it themselves. What becomes known only after the last one, such as a replica's offset, is logged on its own.
 
 use super::Aof;
-use crate::engine::context::Context;
-use crate::shard::Shard;
+use crate::context::Context;
+use slotwise_shard::Shard;
 
 /// What the first core has seen of the position.
 #[derive(Default)]

@@ -2,22 +2,22 @@
 
 use std::sync::Arc;
 
-use crate::base::clock::ticks;
-use crate::mesh::message::CoreMessage;
-use crate::mesh::{Fragment, Place};
 use crate::net::{Connection, Held as Waits, Hold};
-use crate::persistence::aof::log::{LogPosition, last_of_each_file};
-use crate::shard::Shard;
-use crate::transaction::{Outcome, Transaction};
+use slotwise_foundation::base::clock::ticks;
+use slotwise_shard::Shard;
+use slotwise_shard::mesh::message::CoreMessage;
+use slotwise_shard::mesh::{Fragment, Place};
+use slotwise_shard::transaction::{Outcome, Transaction};
+use slotwise_store::persistence::aof::log::{LogPosition, last_of_each_file};
 
 use super::{Aof, Arrival, Behind, Outcomes};
-use crate::engine::clients::Clients;
-use crate::engine::clients::connections::Connections;
-use crate::engine::context::Context;
-use crate::engine::persistence::gates::{Gate, Opened};
-use crate::engine::persistence::slow_disk::{are_unaffected, take_unaffected};
-use crate::engine::request::exchange::Exchange;
-use crate::engine::transaction::split::note_logged;
+use crate::clients::Clients;
+use crate::clients::connections::Connections;
+use crate::context::Context;
+use crate::persistence::gates::{Gate, Opened};
+use crate::persistence::slow_disk::{are_unaffected, take_unaffected};
+use crate::request::exchange::Exchange;
+use crate::transaction::split::note_logged;
 
 impl Aof {
     /// Whether a connection's last direct writes have yet to pass the disk's gate, which later ordered writes must not precede.

@@ -2,18 +2,18 @@
 //!
 //! The limits hold for a whole batch. If that spans shards, they add up their parts in the split transaction.
 
-use crate::base::in_flight::{allocated, size_class};
-use crate::command::spec::{Flags, Merge, Run};
-use crate::command::table::Registered;
-use crate::mesh::fragment::FragmentRequest;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Lent};
-use crate::shard::ShardGuard;
-use crate::structures::entry::Payload;
-use crate::transaction::Tally;
+use slotwise_dispatch::spec::{Flags, Merge, Run};
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::in_flight::{allocated, size_class};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Lent};
+use slotwise_foundation::structures::entry::Payload;
+use slotwise_shard::ShardGuard;
+use slotwise_shard::mesh::fragment::FragmentRequest;
+use slotwise_shard::transaction::Tally;
 
-use crate::engine::core::Core;
-use crate::engine::request::reply_limit::Verdict;
+use crate::core::Core;
+use crate::request::reply_limit::Verdict;
 
 use super::Execution;
 

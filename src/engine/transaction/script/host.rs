@@ -1,31 +1,31 @@
 //! The server as seen by a running script: which commands it may call, and what happens between them.
 
-use crate::acl;
-use crate::base::budget::Budget;
-use crate::base::clock::{ticks, unix_us};
-use crate::base::slot::{Slot, key_slot};
-use crate::command::client::{Client, Context as Invocation, Step};
-use crate::command::connection::ConnectionFacts;
-use crate::command::keys::{key_places, routed_places};
-use crate::command::permit::{self};
-use crate::command::scripting::{CROSSED, Rights, called_command, cluster_refusal};
-use crate::command::spec::{Flags, Run, Source};
-use crate::command::table::Registered;
-use crate::command::trace;
-use crate::config::CompatVersion;
-use crate::effect::Audience;
-use crate::engine::transaction::postpone::set_slow_script;
-use crate::resp::request::{Args, Caller, OwnedArgs};
-use crate::resp::{ErrorReply, Reply};
-use crate::script::{Host, Pulse, Running};
-use crate::shard::Shard;
+use crate::transaction::postpone::set_slow_script;
+use slotwise_commands::server::connection::ConnectionFacts;
+use slotwise_commands::server::scripting::{CROSSED, Rights, called_command, cluster_refusal};
+use slotwise_dispatch::client::{Client, Context as Invocation, Step};
+use slotwise_dispatch::keys::{key_places, routed_places};
+use slotwise_dispatch::permit;
+use slotwise_dispatch::spec::{Flags, Run, Source};
+use slotwise_dispatch::table::Registered;
+use slotwise_dispatch::trace;
+use slotwise_foundation::base::budget::Budget;
+use slotwise_foundation::base::clock::{ticks, unix_us};
+use slotwise_foundation::base::slot::{Slot, key_slot};
+use slotwise_foundation::config::CompatVersion;
+use slotwise_foundation::resp::request::{Args, Caller, OwnedArgs};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_script::{Host, Pulse, Running};
+use slotwise_shard::Shard;
+use slotwise_shard::acl;
+use slotwise_store::effect::Audience;
 
 use super::{REPL_AOF, REPL_REPLICAS};
-use crate::engine::clients::permissions::note_refusal;
-use crate::engine::cluster::slots::redirection_on_held;
-use crate::engine::context::Held;
-use crate::engine::core::Core;
-use crate::engine::transaction::script_retry::{links_to_others, needs_others};
+use crate::clients::permissions::note_refusal;
+use crate::cluster::slots::redirection_on_held;
+use crate::context::Held;
+use crate::core::Core;
+use crate::transaction::script_retry::{links_to_others, needs_others};
 
 /// A script over its time limit runs for this long between two turns of its core.
 const TURN_NS: u64 = 250_000;
@@ -240,7 +240,7 @@ impl ScriptHost<'_> {
     fn call_client(
         &mut self,
         command: &'static Registered,
-        handler: crate::command::client::ClientFn,
+        handler: slotwise_dispatch::client::ClientFn,
         args: &Args<'_>,
         out: &mut Vec<u8>,
     ) {
@@ -357,7 +357,7 @@ impl Host for ScriptHost<'_> {
 
     fn pulse(&mut self) -> Pulse {
         #[cfg(test)]
-        crate::base::sim_scheduler::compute(1_000_000);
+        slotwise_foundation::base::sim_scheduler::compute(1_000_000);
         let now = ticks();
         if self.slow_at.take_if(|at| now >= *at).is_some() {
             set_slow_script(&mut self.core.cx, self.held, true);

@@ -2,9 +2,9 @@
 
 use super::ErrorReply;
 use crate::structures::hyperloglog::Corrupted;
-use crate::structures::sketch::bloom::AddError;
-use crate::structures::sketch::cuckoo::InsertError;
-use crate::structures::sketch::t_digest::Overflow;
+use slotwise_probabilistic::bloom::AddError;
+use slotwise_probabilistic::cuckoo::InsertError;
+use slotwise_probabilistic::t_digest::Overflow;
 
 impl From<AddError> for ErrorReply {
     fn from(error: AddError) -> Self {

@@ -10,14 +10,14 @@ mod valkey;
 use std::fmt;
 
 use super::connection::{Access, Address, Connection};
-use crate::acl::is_path_hash_command;
-use crate::base::module::Module;
-use crate::codec::code::PATH_HASH_NAME;
-use crate::command::search::check_definition;
-use crate::command::table::commands;
-use crate::config::{check_directive, module_directives};
-use crate::resp::request::{Caller, OwnedArgs};
-use crate::resp::value::Value;
+use slotwise_dispatch::table::commands;
+use slotwise_foundation::base::module::Module;
+use slotwise_foundation::codec::code::PATH_HASH_NAME;
+use slotwise_foundation::config::{check_directive, module_directives};
+use slotwise_foundation::resp::request::{Caller, OwnedArgs};
+use slotwise_foundation::resp::value::Value;
+use slotwise_search_commands::check_definition;
+use slotwise_shard::acl::is_path_hash_command;
 
 /// The newest releases whose files and replication streams are supported, with the INFO field that identifies each product.
 const NEWEST: [(&str, &str, [u32; 2]); 2] = [

@@ -1,8 +1,8 @@
 //! The checks for what Valkey 9.2 has, and what neither its directives nor the names of its commands reveal.
 
 use super::{Check, Verdict, bytes, info_field, items, release_of, text};
-use crate::codec::code::PATH_HASH_NAME;
-use crate::codec::problem::ForeignKey;
+use slotwise_foundation::codec::code::PATH_HASH_NAME;
+use slotwise_foundation::codec::problem::ForeignKey;
 
 /// Commands of which only some options are missing. The statistics do not show whether those were used.
 const MISSING_OPTIONS: [(&str, &str); 3] = [

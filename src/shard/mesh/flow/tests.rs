@@ -1,10 +1,10 @@
 //! The path from the shards' effects to the backlog.
 
 use super::*;
-use crate::base::random::Random;
-use crate::effect::Step;
 use crate::replication::{Backlog, Merge};
-use crate::resp::request::{Caller, OwnedArgs};
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::resp::request::{Caller, OwnedArgs};
+use slotwise_store::effect::Step;
 
 const LIMIT: usize = 1 << 20;
 

@@ -5,21 +5,21 @@
 
 use std::borrow::Cow;
 
-use crate::codec::code::value_type::{HASH, LIST_QUICKLIST_2, SET, ZSET_2};
-use crate::codec::input::Input;
-use crate::codec::write::Writer;
-use crate::codec::{Codec, Limits};
 use crate::keyspace::{Value, ValueType};
-use crate::structures::entry::{Loaded, Payload};
-use crate::structures::hash::{Hash, Small};
-use crate::structures::intset::Intset;
-use crate::structures::json::Document;
-use crate::structures::list::List;
-use crate::structures::listpack::Listpack;
-use crate::structures::set::Set;
-use crate::structures::thin::Packed;
-use crate::structures::zset::Zset;
 use crate::tier::{COMPRESSED_MAX, RECORD_MAX};
+use slotwise_foundation::codec::code::value_type::{HASH, LIST_QUICKLIST_2, SET, ZSET_2};
+use slotwise_foundation::codec::input::Input;
+use slotwise_foundation::codec::write::Writer;
+use slotwise_foundation::codec::{Codec, Limits};
+use slotwise_foundation::structures::entry::{Loaded, Payload};
+use slotwise_foundation::structures::hash::{Hash, Small};
+use slotwise_foundation::structures::intset::Intset;
+use slotwise_foundation::structures::list::List;
+use slotwise_foundation::structures::listpack::Listpack;
+use slotwise_foundation::structures::set::Set;
+use slotwise_foundation::structures::thin::Packed;
+use slotwise_foundation::structures::zset::Zset;
+use slotwise_json::Document;
 
 /// Rebuilding a larger collection would stall the core.
 const ELEMENTS_MAX: usize = 1024;

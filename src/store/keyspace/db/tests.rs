@@ -68,7 +68,7 @@ fn a_table_that_was_the_fullest_once_does_not_slow_draws_for_ever() {
 #[test]
 fn a_flushed_database_keeps_no_memory_even_if_it_was_empty_already() {
     let (mut keyspace, key) = (Keyspace::new(0, 1, 2), Key::new(b"key"));
-    let allocation = crate::base::allocator::Allocation::of_this_thread();
+    let allocation = slotwise_foundation::base::allocator::Allocation::of_this_thread();
     for is_deleted in [false, true] {
         let before = allocation.balance();
         keyspace.insert(1, &key, NewValue::Int(1), 0, Some(1));

@@ -1,19 +1,19 @@
 //! Relocation of every type and encoding, against a twin that is never moved.
 
 use super::*;
-use crate::base::allocator::{Allocation, is_jemalloc};
-use crate::base::random::Random;
-use crate::codec::Limits;
-use crate::config::Config;
 use crate::keyspace::{Digest, Downcast, Value};
 use crate::persistence::rdb::{Writer, dump};
-use crate::structures::entry::{NewValue, Payload};
-use crate::structures::hash::Hash;
-use crate::structures::list::List;
-use crate::structures::quicklist::{End, Fill};
-use crate::structures::set::Set;
-use crate::structures::stream::{Group, NodeLimits, Stream, StreamId};
-use crate::structures::zset::{AddOptions, Zset};
+use slotwise_foundation::base::allocator::{Allocation, is_jemalloc};
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::codec::Limits;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::structures::entry::{NewValue, Payload};
+use slotwise_foundation::structures::hash::Hash;
+use slotwise_foundation::structures::list::List;
+use slotwise_foundation::structures::quicklist::{End, Fill};
+use slotwise_foundation::structures::set::Set;
+use slotwise_foundation::structures::stream::{Group, NodeLimits, Stream, StreamId};
+use slotwise_foundation::structures::zset::{AddOptions, Zset};
 
 const TYPES: u64 = 5;
 

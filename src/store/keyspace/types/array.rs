@@ -1,9 +1,9 @@
 //! The array as a value type.
 
-use crate::codec::Limits;
 use crate::keyspace::sizes::Group;
 use crate::keyspace::{Digest, Peer, ValueType};
-use crate::structures::array::{Array, Span};
+use slotwise_array::{Array, Span};
+use slotwise_foundation::codec::Limits;
 
 /// Redis's digest takes time for every unused index. With more of them than this, the used indexes are mixed in instead.
 const DIGEST_GAPS_MAX: u64 = 100_000;

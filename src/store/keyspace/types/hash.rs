@@ -1,10 +1,10 @@
 //! The hash as a value type.
 
-use crate::codec::Limits;
 use crate::keyspace::sizes::Group;
 use crate::keyspace::{Digest, ValueType};
-use crate::structures::hash::Hash;
-use crate::structures::times::NEVER;
+use slotwise_foundation::codec::Limits;
+use slotwise_foundation::structures::hash::Hash;
+use slotwise_foundation::structures::times::NEVER;
 
 impl ValueType for Hash {
     const NAME: &'static str = "hash";

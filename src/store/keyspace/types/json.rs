@@ -1,8 +1,8 @@
 //! The JSON document as a value type.
 
-use crate::codec::Limits;
 use crate::keyspace::{Digest, ValueType};
-use crate::structures::json::Document;
+use slotwise_foundation::codec::Limits;
+use slotwise_json::Document;
 
 impl ValueType for Document {
     #[inline]

@@ -1,11 +1,11 @@
 //! The list as a value type.
 
-use crate::codec::Limits;
 use crate::keyspace::blocked::Awaits;
 use crate::keyspace::sizes::Group;
 use crate::keyspace::{Digest, ValueType};
-use crate::structures::list::List;
-use crate::structures::quicklist::End;
+use slotwise_foundation::codec::Limits;
+use slotwise_foundation::structures::list::List;
+use slotwise_foundation::structures::quicklist::End;
 
 impl ValueType for List {
     const NAME: &'static str = "list";

@@ -1,9 +1,9 @@
 //! The time series as a value type.
 
-use crate::codec::Limits;
 use crate::keyspace::blocked::Awaits;
 use crate::keyspace::{Digest, ValueType};
-use crate::structures::series::Series;
+use slotwise_foundation::codec::Limits;
+use slotwise_timeseries::Series;
 
 impl ValueType for Series {
     const SERVES: Option<Awaits> = Some(Awaits::Series);

@@ -1,10 +1,10 @@
 //! The set as a value type.
 
-use crate::codec::Limits;
 use crate::keyspace::sizes::Group;
 use crate::keyspace::{Digest, ValueType};
-use crate::structures::listpack::TextBuffer;
-use crate::structures::set::Set;
+use slotwise_foundation::codec::Limits;
+use slotwise_foundation::structures::listpack::TextBuffer;
+use slotwise_foundation::structures::set::Set;
 
 impl ValueType for Set {
     const NAME: &'static str = "set";

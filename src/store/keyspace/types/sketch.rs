@@ -1,8 +1,8 @@
 //! The probabilistic types as value types.
 
-use crate::codec::{Codec, Limits};
 use crate::keyspace::{Digest, Downcast, ValueType};
-use crate::structures::sketch::{Bloom, CountMin, Cuckoo, Sketch, State, TDigest, TopK};
+use slotwise_foundation::codec::{Codec, Limits};
+use slotwise_probabilistic::{Bloom, CountMin, Cuckoo, Sketch, State, TDigest, TopK};
 
 /// The part of a value's digest that its arrays do not cover.
 pub trait DigestState {

@@ -1,10 +1,10 @@
 //! The stream as a value type.
 
-use crate::codec::Limits;
 use crate::keyspace::blocked::Awaits;
 use crate::keyspace::{Digest, Peer, ValueType};
-use crate::structures::stream::{Extras, Producers, Stream, StreamId};
-use crate::structures::times::NEVER;
+use slotwise_foundation::codec::Limits;
+use slotwise_foundation::structures::stream::{Extras, Producers, Stream, StreamId};
+use slotwise_foundation::structures::times::NEVER;
 
 impl ValueType for Stream {
     const NAME: &'static str = "stream";

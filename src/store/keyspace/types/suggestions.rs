@@ -1,8 +1,8 @@
 //! The suggestion dictionary as a value type.
 
-use crate::codec::Limits;
 use crate::keyspace::{Digest, ValueType};
-use crate::structures::suggestions::Suggestions;
+use slotwise_foundation::codec::Limits;
+use slotwise_search::suggestions::Suggestions;
 
 impl ValueType for Suggestions {
     fn elements(&self) -> usize {

@@ -1,8 +1,8 @@
 //! The vector set as a value type.
 
-use crate::codec::Limits;
 use crate::keyspace::{Digest, ValueType};
-use crate::structures::vector::set::VectorSet;
+use slotwise_foundation::codec::Limits;
+use slotwise_vector::set::VectorSet;
 
 /// About how many elements `VectorSet::free_chunk` frees.
 const CHUNK_ELEMENTS: usize = 512;

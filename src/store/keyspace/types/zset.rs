@@ -1,11 +1,11 @@
 //! The sorted set as a value type.
 
-use crate::base::number::format_f64_shortest;
-use crate::codec::Limits;
 use crate::keyspace::blocked::Awaits;
 use crate::keyspace::sizes::Group;
 use crate::keyspace::{Digest, ValueType};
-use crate::structures::zset::Zset;
+use slotwise_foundation::base::number::format_f64_shortest;
+use slotwise_foundation::codec::Limits;
+use slotwise_foundation::structures::zset::Zset;
 
 impl ValueType for Zset {
     const NAME: &'static str = "zset";

@@ -8,8 +8,8 @@
 //!
 //! The forms are told apart by their syntax, because a manifest lists the logs of earlier versions until the next rewrite.
 
-use crate::base::number::parse_i64;
 use crate::effect::{EPOCH_MARK, TRANSACTION_MARK};
+use slotwise_foundation::base::number::parse_i64;
 
 /// Precedes one part of a cross-shard transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

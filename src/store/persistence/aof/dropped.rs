@@ -8,10 +8,10 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use super::manifest::{FileKind, FileName, Manifest, name_of};
-use crate::base::clock::unix_ms;
-use crate::base::sys::sync_directory;
 use crate::persistence::file::{Disk, RealDisk, directory_of, opened};
 use crate::persistence::output_file::copy_access;
+use slotwise_foundation::base::clock::unix_ms;
+use slotwise_foundation::base::sys::sync_directory;
 
 /// Truncates a log durably, after saving its end. If the disk has no space for that, it changes nothing.
 pub fn truncate(path: &Path, length: u64) -> io::Result<()> {

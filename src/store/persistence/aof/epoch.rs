@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use super::annotation::EpochMarker;
 use super::log::Log;
-use crate::base::slot::SLOTS;
+use slotwise_foundation::base::slot::SLOTS;
 
 /// The shards that have logged a write since the last epoch. Only the holder of a shard removes it.
 ///

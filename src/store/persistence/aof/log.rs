@@ -39,12 +39,12 @@ use super::offsets::{OffsetWriter, Recorded};
 use super::order::{AppendOrder, Numbering, SEALED_BYTES_MIN, Ticket};
 use super::seal::Unsealed;
 use super::writer::{Deferred, Writer, length_of};
-use crate::base::background_drop;
-use crate::base::clock::{origin_unix_us, uptime_us};
-use crate::base::number::{format_i64, format_u64};
-use crate::base::slot::Slot;
-use crate::base::sys::{start_writeback, voluntary_waits};
 use crate::effect::{MOMENT_MARK, TIME_MARK};
+use slotwise_foundation::base::background_drop;
+use slotwise_foundation::base::clock::{origin_unix_us, uptime_us};
+use slotwise_foundation::base::number::{format_i64, format_u64};
+use slotwise_foundation::base::slot::Slot;
+use slotwise_foundation::base::sys::{start_writeback, voluntary_waits};
 
 /// Begins the annotation with the Unix microseconds of moment zero. It precedes the first moment of a file, and the first one
 /// after the system's clock was set.
@@ -84,7 +84,7 @@ fn steady_us() -> u64 {
         return us;
     }
     #[cfg(test)]
-    if let Some(ns) = crate::base::sim_scheduler::now_ns() {
+    if let Some(ns) = slotwise_foundation::base::sim_scheduler::now_ns() {
         return ns / 1000;
     }
     uptime_us()
@@ -141,7 +141,7 @@ impl Watch {
     #[cold]
     fn was_the_disk(&mut self, now_ms: i64, ns: u64) -> bool {
         #[cfg(test)]
-        if crate::base::sim_scheduler::is_active() {
+        if slotwise_foundation::base::sim_scheduler::is_active() {
             return false; // the writer thread of a slow disk is not simulated
         }
         self.wary_until_ms = now_ms + WARY_MS;

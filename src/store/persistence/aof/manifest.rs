@@ -34,8 +34,8 @@
 use std::fmt::Write;
 use std::path::Path;
 
-use crate::base::crc64::crc64;
-use crate::base::words;
+use slotwise_foundation::base::crc64::crc64;
+use slotwise_foundation::base::words;
 
 /// Name of the manifest if `appendfilename` has its default. Earlier versions used it for every set.
 pub const NAME: &str = "slotwise.manifest";

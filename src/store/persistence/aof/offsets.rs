@@ -11,8 +11,8 @@
 use std::sync::Arc;
 
 use super::annotation::{split, unsigned};
-use crate::base::number::{format_i64, format_u64, parse_i64};
 use crate::persistence::position::{Position, PositionTracker};
+use slotwise_foundation::base::number::{format_i64, format_u64, parse_i64};
 
 const HISTORY_MARK: &[u8] = b"#HISTORY:";
 const OFFSET_MARK: &[u8] = b"#OFFSET:";

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use smallvec::SmallVec;
 
 use super::annotation::{split, unsigned};
-use crate::base::number::format_u64;
+use slotwise_foundation::base::number::format_u64;
 
 const MARK: &[u8] = b"#N:";
 /// Precedes a header that may omit appends in flight, with an upper bound for their number.

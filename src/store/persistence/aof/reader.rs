@@ -9,8 +9,8 @@ use std::io::{self, Read};
 use std::sync::Arc;
 
 use crate::effect::SEAL_MARK;
-use crate::resp::parser::{Limits, Parsed, Parser};
-use crate::resp::request::{Args, Caller, Span};
+use slotwise_foundation::resp::parser::{Limits, Parsed, Parser};
+use slotwise_foundation::resp::request::{Args, Caller, Span};
 
 use super::seal::Unsealed;
 
@@ -341,8 +341,8 @@ fn has_zeroed_line_end(bytes: &[u8], spans: &[Span]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::random::Random;
-    use crate::resp::request::write_parts;
+    use slotwise_foundation::base::random::Random;
+    use slotwise_foundation::resp::request::write_parts;
 
     const TEXT: &[u8] = b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n#TS:17\r\n*1\r\n$5\r\nMULTI\r\n#TX:5 0,1\r\n*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2\r\n\r\n\r\n";
 

@@ -20,7 +20,7 @@ use super::census::Census;
 use super::order::{AppendHeader, SEALED_BYTES_MIN};
 use super::reader::{Item, LogProblem, LogReader};
 use crate::effect::{MOMENT_MARK, SEAL_MARK};
-use crate::resp::request::Args;
+use slotwise_foundation::resp::request::Args;
 
 /// How many epochs recovery may go back. A power failure can leave only the last one incomplete; in logs of earlier versions, a
 /// failing disk could leave more.
@@ -455,10 +455,10 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     use super::*;
-    use crate::base::random::Random;
     use crate::effect::{EPOCH_MARK, Effects, Step};
     use crate::persistence::aof::log::{Growing, Log, LogPosition, link_transaction};
-    use crate::resp::request::{Caller, OwnedArgs};
+    use slotwise_foundation::base::random::Random;
+    use slotwise_foundation::resp::request::{Caller, OwnedArgs};
 
     fn set(effects: &mut Effects, value: &str) {
         let request: OwnedArgs = [&b"SET"[..], b"k", value.as_bytes()].into_iter().collect();

@@ -17,11 +17,11 @@ use std::path::{Path, PathBuf};
 
 use super::manifest::Taken;
 use super::taken::{files_of_redis, is_accounted_for};
-use crate::base::number::{parse_i64, parse_u64};
-use crate::base::sys;
-use crate::base::words::{self, split};
-use crate::config::Config;
 use crate::persistence::file::opened;
+use slotwise_foundation::base::number::{parse_i64, parse_u64};
+use slotwise_foundation::base::sys;
+use slotwise_foundation::base::words::{self, split};
+use slotwise_foundation::config::Config;
 
 /// The longest line that Redis reads.
 const LINE_MAX: usize = 1024;

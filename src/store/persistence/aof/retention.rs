@@ -11,9 +11,9 @@ use std::sync::{Mutex, PoisonError};
 
 use super::manifest::{self, FileEntry, Manifest};
 use super::taken::modified_ns;
-use crate::base::sort::ColdSort;
-use crate::config::Config;
 use crate::persistence::file::{self, Disk, RealDisk, opened};
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::config::Config;
 
 /// Separates `appendfilename` from the time in a directory's name.
 const RETAINED: &str = ".retained.";

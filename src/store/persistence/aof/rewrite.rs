@@ -10,11 +10,11 @@ use super::manifest::{self, Durability, Manifest};
 use super::retention::Limits;
 use super::set::{Rewrite, Set, boot_id, settle_name};
 use super::taken;
-use crate::base::clock::unix_ms;
-use crate::config::{AppendFsync, Config};
 use crate::persistence::Status;
 use crate::persistence::background::Consumer;
 use crate::persistence::file::{Disk, Output, RealDisk, opened};
+use slotwise_foundation::base::clock::unix_ms;
+use slotwise_foundation::config::{AppendFsync, Config};
 
 /// Numbers that one run of the server may use for its transactions and epochs.
 pub const NUMBERS_OF_A_RUN: u64 = 1 << 40;

@@ -15,11 +15,11 @@ use xxhash_rust::xxh64::Xxh64;
 
 use super::manifest::Taken;
 use super::status::LogStatus;
-use crate::base::sort::ColdSort;
-use crate::config::Config;
 use crate::persistence::file::{RealDisk, opened};
 use crate::persistence::guard;
 use crate::persistence::parts::{self, Origin};
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::config::Config;
 
 /// In a longer file the checksum covers this many pieces of [`PIECE`] bytes, the beginning and the end included. Snapshots end
 /// with a checksum of the whole file, and logs grow at their end.

@@ -13,12 +13,12 @@ use std::time::{Duration, Instant};
 
 use super::health::{AppendFailure, Appender, Event};
 use super::log::{LogFile, is_slow};
-use crate::base::accounting::usable_bytes;
-use crate::base::affinity::Helper;
-use crate::base::slot::{SLOTS, Slot};
-use crate::base::sys::voluntary_waits;
 use crate::persistence::Status;
 use crate::persistence::background::Wake;
+use slotwise_foundation::base::accounting::usable_bytes;
+use slotwise_foundation::base::affinity::Helper;
+use slotwise_foundation::base::slot::{SLOTS, Slot};
+use slotwise_foundation::base::sys::voluntary_waits;
 
 /// The bytes of one append: the annotations before its commands, the commands, and the annotations behind them.
 type Pieces<'a> = [&'a [u8]; 3];
@@ -394,8 +394,8 @@ impl Drop for Deferred {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::random::Random;
     use crate::persistence::aof::log::{Growing, Log, LogPosition, Need};
+    use slotwise_foundation::base::random::Random;
     use std::os::fd::RawFd;
     use std::sync::atomic::AtomicUsize;
 

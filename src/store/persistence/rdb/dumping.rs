@@ -11,11 +11,11 @@ use super::payload::{FOOTER_BYTES, PayloadError, has_checksum, refused, restored
 use super::problem::Halt;
 use super::value::{Building, Content};
 use super::write::{Dialect, Writer};
-use crate::base::budget::Budget;
-use crate::base::crc64;
-use crate::codec::BATCH_BYTES as STEP_BYTES;
 use crate::keyspace::{Value, ValueType, with_type};
-use crate::structures::entry::Payload;
+use slotwise_foundation::base::budget::Budget;
+use slotwise_foundation::base::crc64;
+use slotwise_foundation::codec::BATCH_BYTES as STEP_BYTES;
+use slotwise_foundation::structures::entry::Payload;
 
 /// A longer string is copied in pieces, uncompressed.
 const LONG_STRING: usize = 256 * 1024;
@@ -280,11 +280,11 @@ impl Restoring {
 mod tests {
     use super::super::{dump, dump_for, restore};
     use super::*;
-    use crate::config::Config;
-    use crate::structures::hash::{Hash, HashLimits};
-    use crate::structures::list::List;
-    use crate::structures::listpack::TextBuffer;
-    use crate::structures::set::Set;
+    use slotwise_foundation::config::Config;
+    use slotwise_foundation::structures::hash::{Hash, HashLimits};
+    use slotwise_foundation::structures::list::List;
+    use slotwise_foundation::structures::listpack::TextBuffer;
+    use slotwise_foundation::structures::set::Set;
 
     fn in_steps(payload: &Payload<'_, Value>) -> (Vec<u8>, usize) {
         in_steps_for(payload, Dialect::Redis)
@@ -350,7 +350,7 @@ mod tests {
         // Elements that are longer than a step.
         round(&hash_of(5, 300_000), 1);
         let mut set = Set::new();
-        let mut zset = crate::structures::zset::Zset::new();
+        let mut zset = slotwise_foundation::structures::zset::Zset::new();
         let mut list = List::new();
         for number in 0..20_000 {
             let member = format!("member:{number}");
@@ -363,7 +363,7 @@ mod tests {
                 config.zset,
             );
             list.push(
-                crate::structures::quicklist::End::Tail,
+                slotwise_foundation::structures::quicklist::End::Tail,
                 member.as_bytes(),
                 config.list,
             );
@@ -375,7 +375,7 @@ mod tests {
 
     #[test]
     fn groups_of_a_stream_come_back_from_steps_as_they_were() {
-        use crate::structures::stream::{StreamBuilder, StreamId};
+        use slotwise_foundation::structures::stream::{StreamBuilder, StreamId};
         let mut builder = StreamBuilder::new();
         builder.numbers(0, StreamId::new(90_000, 0)).unwrap();
         for (name, consumers, owned) in

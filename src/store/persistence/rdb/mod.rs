@@ -10,7 +10,7 @@
 //! it is version 12, or Valkey's for a server that is a Valkey 9. We read every version up to that of Redis 8.10, and that of
 //! Valkey 9, and convert older encodings while reading.
 //!
-//! `crate::codec` encodes strings and each value type. Here `value.rs` dispatches to those, `payload.rs` handles DUMP payloads,
+//! `slotwise_foundation::codec` encodes strings and each value type. Here `value.rs` dispatches to those, `payload.rs` handles DUMP payloads,
 //! `dumping.rs` those of large values incrementally, `read.rs` whole files, and `outline.rs` only checks whether a file can be read.
 //!
 //! The reader trusts nothing: no length allocates more than the bytes that are there, every packed form is walked to its end,
@@ -25,9 +25,6 @@ mod value;
 #[cfg(test)]
 mod tests;
 
-pub use crate::base::lzf::Compressor;
-pub use crate::codec::{Limits, code, module};
-use crate::codec::{input, problem, write};
 pub use dumping::{Dumping, Restoring};
 pub use outline::Outline;
 pub use payload::{
@@ -36,5 +33,8 @@ pub use payload::{
 };
 pub use problem::{Problem, What};
 pub use read::{Event, Loaded, Reader, UnsupportedAux};
+pub use slotwise_foundation::base::lzf::Compressor;
+pub use slotwise_foundation::codec::{Limits, code, module};
+use slotwise_foundation::codec::{input, problem, write};
 pub use value::{Content, Raw};
 pub use write::{Dialect, Newer, Usage, Writer};

@@ -12,9 +12,9 @@ use super::input::Input;
 use super::problem::{ForeignKey, Halt, Problem, What};
 use super::read::version_of;
 use super::value::{is_built_in, outline_of};
-use crate::base::crc64;
-use crate::codec::Part::{self, *};
-use crate::codec::module;
+use slotwise_foundation::base::crc64;
+use slotwise_foundation::codec::Part::{self, *};
+use slotwise_foundation::codec::module;
 
 /// The parts being read, the index of the next one, and how often they repeat.
 #[derive(Clone, Copy, Debug)]

@@ -8,9 +8,9 @@ use super::input::Input;
 use super::problem::{Halt, Problem, What};
 use super::value::{Building, Content};
 use super::write::{Dialect, Writer};
-use crate::base::crc64::crc64;
 use crate::keyspace::Value;
-use crate::structures::entry::Payload;
+use slotwise_foundation::base::crc64::crc64;
+use slotwise_foundation::structures::entry::Payload;
 
 /// Version and checksum.
 pub(super) const FOOTER_BYTES: usize = 10;

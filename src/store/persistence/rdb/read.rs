@@ -8,11 +8,11 @@ use super::code::{self, CHECKSUM_SINCE, MAGIC, MAGIC_VALKEY, VERSION_VALKEY, mod
 use super::input::Input;
 use super::problem::{ForeignKey, Halt, Problem, What};
 use super::value::{Building, Content, Raw};
-use crate::base::crc64;
-use crate::codec::module::{ModuleId, skip_field};
-use crate::codec::search::{is_catalog, read_catalog, read_stamps};
-use crate::codec::template::{Names, Templates, read_names};
-use crate::search::catalog::Catalog;
+use slotwise_foundation::base::crc64;
+use slotwise_foundation::codec::module::{ModuleId, skip_field};
+use slotwise_foundation::codec::template::{Names, Templates, read_names};
+use slotwise_search::catalog::Catalog;
+use slotwise_search::codec::{is_catalog, read_catalog, read_stamps};
 
 /// Digits of the version.
 const VERSION_DIGITS: usize = 4;

@@ -2,17 +2,17 @@
 
 use super::payload::{PayloadError, dump, restore};
 use super::*;
-use crate::base::crc64::{self, crc64};
-use crate::base::random::Random;
-use crate::config::Config;
 use crate::keyspace::Value;
-use crate::structures::entry::{NewValue, Payload};
-use crate::structures::hash::Hash;
-use crate::structures::list::List;
-use crate::structures::quicklist::{End, Fill};
-use crate::structures::set::Set;
-use crate::structures::stream::{Memory, NodeLimits, Stream, StreamId};
-use crate::structures::zset::{AddOptions, Zset};
+use slotwise_foundation::base::crc64::{self, crc64};
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::structures::entry::{NewValue, Payload};
+use slotwise_foundation::structures::hash::Hash;
+use slotwise_foundation::structures::list::List;
+use slotwise_foundation::structures::quicklist::{End, Fill};
+use slotwise_foundation::structures::set::Set;
+use slotwise_foundation::structures::stream::{Memory, NodeLimits, Stream, StreamId};
+use slotwise_foundation::structures::zset::{AddOptions, Zset};
 
 fn hex(text: &str) -> Vec<u8> {
     let digits: Vec<u8> = text.bytes().filter(u8::is_ascii_hexdigit).collect();
@@ -50,7 +50,7 @@ fn show(content: &Content) -> String {
 }
 
 fn show_value(value: &Value) -> String {
-    let text = |item: &crate::structures::listpack::Item<'_>| {
+    let text = |item: &slotwise_foundation::structures::listpack::Item<'_>| {
         String::from_utf8_lossy(&item.to_vec()).into_owned()
     };
     match value {
@@ -400,10 +400,12 @@ fn what_is_wrong_is_refused_with_its_place() {
             "11 0c 0c0000000200 816102 816102 ff",
             at(
                 1,
-                What::Listpack(crate::structures::listpack::ListpackError::WrongTotal {
-                    declared: 12,
-                    len: 12,
-                }),
+                What::Listpack(
+                    slotwise_foundation::structures::listpack::ListpackError::WrongTotal {
+                        declared: 12,
+                        len: 12,
+                    },
+                ),
             ),
         ),
         ("08 00", at(1, What::Type(8))),
@@ -459,7 +461,7 @@ fn random_value(random: &mut Random) -> NewValue<'static, Value> {
     match random.below(8) {
         7 => NewValue::Boxed(Box::new(Value::Stream(random_stream(random).into()))),
         0 => NewValue::Int(random.next_u64() as i64 >> random.below(60)),
-        1 => NewValue::Long(crate::structures::entry::Text::new(
+        1 => NewValue::Long(slotwise_foundation::structures::entry::Text::new(
             [&b"x"[..], &word()].concat(),
         )),
         2 => {
@@ -536,7 +538,7 @@ fn random_stream(random: &mut Random) -> Stream {
     stream.delete(gone.into_iter());
     for name in ["g", "h"] {
         let read = [-1, 5][random.below(2) as usize];
-        let mut group = crate::structures::stream::Group::new(
+        let mut group = slotwise_foundation::structures::stream::Group::new(
             name.as_bytes(),
             StreamId::new(random.below(300), 0),
             read,

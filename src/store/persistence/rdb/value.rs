@@ -7,12 +7,12 @@ use super::code::{self, value_type};
 use super::input::{Input, Text};
 use super::problem::{Halt, Problem, What};
 use super::write::Writer;
-use crate::base::number::parse_i64;
-use crate::codec::module::{ModuleId, skip_field, skip_trailer};
-use crate::codec::template::{TemplateReader, Templates};
-use crate::codec::{Codec, Limits, Part};
 use crate::keyspace::{Value, ValueType, for_each_type, with_type};
-use crate::structures::entry::{self, NewValue, Payload};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::codec::module::{ModuleId, skip_field, skip_trailer};
+use slotwise_foundation::codec::template::{TemplateReader, Templates};
+use slotwise_foundation::codec::{Codec, Limits, Part};
+use slotwise_foundation::structures::entry::{self, NewValue, Payload};
 
 /// A value read.
 #[derive(Debug)]
@@ -205,7 +205,9 @@ impl Content {
     /// If it is empty.
     pub fn with_new<R>(self, put: impl FnOnce(NewValue<'_, Value>) -> R) -> R {
         match self {
-            Content::Bytes(bytes) if bytes.len() <= crate::structures::entry::INLINE_MAX => {
+            Content::Bytes(bytes)
+                if bytes.len() <= slotwise_foundation::structures::entry::INLINE_MAX =>
+            {
                 put(NewValue::Bytes(&bytes))
             }
             other => put(other.into_new()),

@@ -3,12 +3,12 @@
 use std::cmp::Ordering;
 
 use super::syntax::{ARRAY, READS, parse_span};
-use crate::command::spec::{Argument, Arity, Command, Docs, Flags, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::shard::job::{self, Handled, long};
-use crate::structures::array::{Array, Element, Number, Span};
+use slotwise_array::{Array, Element, Number, Span};
+use slotwise_dispatch::spec::{Argument, Arity, Command, Docs, Flags, Run};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::Shard;
+use slotwise_shard::job::{self, Handled, long};
 
 pub(super) const AROP: Command = Command {
     name: "AROP",

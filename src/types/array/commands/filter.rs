@@ -2,8 +2,8 @@
 
 use memchr::memmem::Finder;
 
-use crate::base::glob;
-use crate::structures::array::{Regex, RegexError};
+use slotwise_array::{Regex, RegexError};
+use slotwise_foundation::base::glob;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {

@@ -12,7 +12,7 @@ mod search;
 mod syntax;
 mod write;
 
-use super::spec::Command;
+use slotwise_dispatch::spec::Command;
 
 pub(super) const COMMANDS: &[Command] = &[
     read::ARCOUNT,

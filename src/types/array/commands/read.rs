@@ -1,13 +1,13 @@
 //! Commands that read an array by position, and its metadata. An unused index reads as nil.
 
 use super::syntax::{ARRAY, READS, parse_index, parse_span, write_element, write_index};
-use crate::base::number::parse_i64;
-use crate::command::spec::{Argument, Arity, Command, Docs, Flags, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::shard::job::{self, Handled, long};
-use crate::structures::array::{Array, INDEX_MAX, SLICE_SIZE, Span};
+use slotwise_array::{Array, INDEX_MAX, SLICE_SIZE, Span};
+use slotwise_dispatch::spec::{Argument, Arity, Command, Docs, Flags, Run};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::Shard;
+use slotwise_shard::job::{self, Handled, long};
 
 /// The most indexes of ARGETRANGE, as in Redis.
 const RANGE_MAX: u64 = 1_000_000;

@@ -6,12 +6,12 @@ use super::filter::{Filter, Kind};
 use super::syntax::{
     ARRAY, READS, parse_index, parse_limit, parse_span, write_element, write_index,
 };
-use crate::command::spec::{Argument, Arity, Command, Docs, Flags, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::shard::job::{self, Handled, Limit, long};
-use crate::structures::array::{Array, Span};
+use slotwise_array::{Array, Span};
+use slotwise_dispatch::spec::{Argument, Arity, Command, Docs, Flags, Run};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::Shard;
+use slotwise_shard::job::{self, Handled, Limit, long};
 
 /// The limits of Redis.
 const PREDICATES_MAX: usize = 250;

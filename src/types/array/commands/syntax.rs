@@ -1,11 +1,11 @@
 //! The declarations, arguments and reply items that the array commands share.
 
-use crate::base::number::{parse_u64, parse_u64_loose};
-use crate::command::parse;
-use crate::command::spec::{Access, Acl, Command, Docs, Group, KeySpec};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::structures::array::{Content, Element, INDEX_MAX, Span};
+use slotwise_array::{Content, Element, INDEX_MAX, Span};
+use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::spec::{Access, Acl, Command, Docs, Group, KeySpec};
+use slotwise_foundation::base::number::{parse_u64, parse_u64_loose};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
 
 pub(super) const ARRAY: Command = Command {
     acl: Acl::ARRAY,

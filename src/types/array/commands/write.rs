@@ -1,13 +1,13 @@
 //! Commands that change an array. All are propagated verbatim.
 
 use super::syntax::{ARRAY, DELETES, UPDATES, parse_index, parse_indexes, write_index};
-use crate::base::number::{parse_i64, parse_u64_loose};
-use crate::command::spec::{Argument, Arity, Command, Docs, Flags, Run};
-use crate::keyspace::Downcast;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard};
-use crate::structures::array::{Array, Element, SLICE_SIZE, Span, dense_bytes};
+use slotwise_array::{Array, Element, SLICE_SIZE, Span, dense_bytes};
+use slotwise_dispatch::spec::{Argument, Arity, Command, Docs, Flags, Run};
+use slotwise_foundation::base::number::{parse_i64, parse_u64_loose};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::{Class, Shard};
+use slotwise_store::keyspace::Downcast;
 
 pub(super) const ARSET: Command = Command {
     name: "ARSET",

@@ -6,17 +6,17 @@
 //!
 //! All numbers are RDB lengths. A value is a string, or eight little-endian bytes.
 
-use super::code::value_type::ARRAY;
-use super::input::Input;
-use super::limits::Limits;
-use super::problem::{Halt, What};
-use super::value::Part::{self, Bytes, EachAfter, Numbers, OneOf, Text};
-use super::value::{BATCH_BYTES, Codec};
-use super::write::{Dialect, Writer};
-use crate::base::grisu::format_f64_grisu;
-use crate::base::number::format_f64;
-use crate::structures::array::{Array, Content, Element, INDEX_MAX, INLINE_MAX, Span, with_point};
-use crate::structures::listpack::TextBuffer;
+use crate::{Array, Content, Element, INDEX_MAX, INLINE_MAX, Span, with_point};
+use slotwise_foundation::base::grisu::format_f64_grisu;
+use slotwise_foundation::base::number::format_f64;
+use slotwise_foundation::codec::code::value_type::ARRAY;
+use slotwise_foundation::codec::input::Input;
+use slotwise_foundation::codec::limits::Limits;
+use slotwise_foundation::codec::problem::{Halt, What};
+use slotwise_foundation::codec::value::Part::{self, Bytes, EachAfter, Numbers, OneOf, Text};
+use slotwise_foundation::codec::value::{BATCH_BYTES, Codec};
+use slotwise_foundation::codec::write::{Dialect, Writer};
+use slotwise_foundation::structures::listpack::TextBuffer;
 
 const TAG_STRING: u64 = 0;
 const TAG_INTEGER: u64 = 1;

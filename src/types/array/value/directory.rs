@@ -11,8 +11,8 @@ use smallvec::SmallVec;
 use super::element::Element;
 use super::slice::{Slice, id_of};
 use super::span::Span;
-use crate::base::accounting::usable_bytes;
-use crate::base::relocate::{Cursor, Relocate, Relocator};
+use slotwise_foundation::base::accounting::usable_bytes;
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
 
 /// The most slices in a block. Tests use few, to reach many blocks.
 const BLOCK_SLICES: usize = if cfg!(test) { 4 } else { 128 };

@@ -14,9 +14,9 @@
 use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
 
-use crate::base::number::{NumberText, format_f64, format_i64, parse_f64, parse_i64};
-use crate::base::relocate::Relocator;
-use crate::structures::thin::{PREFIX, ThinBytes};
+use slotwise_foundation::base::number::{NumberText, format_f64, format_i64, parse_f64, parse_i64};
+use slotwise_foundation::base::relocate::Relocator;
+use slotwise_foundation::structures::thin::{PREFIX, ThinBytes};
 
 const TAG_MASK: u64 = 0b11;
 const TAG_HEAP: u64 = 0b00;

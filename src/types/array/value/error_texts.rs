@@ -1,7 +1,7 @@
 //! Errors of the array commands.
 
-use super::ErrorReply;
-use crate::structures::array::RegexError;
+use crate::RegexError;
+use slotwise_foundation::resp::error::ErrorReply;
 
 impl ErrorReply {
     /// An index that is not an integer from 0 to 2^64 - 2.

@@ -5,7 +5,7 @@
 use std::cmp::Ordering;
 
 use super::element::{Content, Element};
-use crate::base::long_double::LongDouble;
+use slotwise_foundation::base::long_double::LongDouble;
 
 /// Integers below this are exact as doubles.
 const EXACT_LIMIT: u64 = 1 << f64::MANTISSA_DIGITS;

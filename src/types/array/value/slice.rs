@@ -14,8 +14,8 @@ use smallvec::SmallVec;
 
 use super::element::{Content, Element};
 use super::span::Span;
-use crate::base::accounting::usable_bytes;
-use crate::base::relocate::Relocator;
+use slotwise_foundation::base::accounting::usable_bytes;
+use slotwise_foundation::base::relocate::Relocator;
 
 const OFFSET_BITS: usize = 12;
 /// The indexes of one slice.

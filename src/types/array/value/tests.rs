@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::base::random::Random;
-use crate::base::relocate::{Cursor, Relocate, Relocator};
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
 
 type Entries = Vec<(u64, Vec<u8>)>;
 

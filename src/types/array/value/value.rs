@@ -6,9 +6,9 @@
 use super::directory::{Directory, Statistics};
 use super::element::Element;
 use super::span::{INDEX_MAX, Span};
-use crate::base::accounting::usable_bytes;
-use crate::base::relocate::{Cursor, Relocate, Relocator};
-use crate::structures::thin::Packed;
+use slotwise_foundation::base::accounting::usable_bytes;
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
+use slotwise_foundation::structures::thin::Packed;
 
 /// An estimate of what a preserved element takes, without its string.
 const PRESERVED_BYTES: usize = 48;

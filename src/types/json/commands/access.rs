@@ -1,16 +1,16 @@
 //! What all JSON commands share: parts of their declarations, their arguments, and access to the key.
 
 use super::long;
-use crate::base::number::parse_i64;
-use crate::command::spec::{Access, Argument, KeySpec};
-use crate::keyspace::Downcast;
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::Handled;
-use crate::shard::{Class, Shard};
-use crate::structures::json::{
+use slotwise_dispatch::spec::{Access, Argument, KeySpec};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_json::{
     Budget, Document, Editor, Json, JsonError, Matches, Path, UpdateLimits, Updated,
 };
+use slotwise_shard::job::Handled;
+use slotwise_shard::{Class, Shard};
+use slotwise_store::keyspace::Downcast;
 
 pub(super) type Outcome = Result<(), ErrorReply>;
 

@@ -8,15 +8,13 @@ use super::access::{
 };
 use super::long;
 use super::output::{self, Format, Output};
-use crate::base::number::parse_i64;
-use crate::command::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::shard::job::{Handled, long};
-use crate::structures::json::{
-    Budget, Document, Equality, Json, JsonError, Parsed, Style, clamp_index,
-};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_json::{Budget, Document, Equality, Json, JsonError, Parsed, Style, clamp_index};
+use slotwise_shard::Shard;
+use slotwise_shard::job::{Handled, long};
 
 pub(super) const ARRAPPEND: Command = Command {
     name: "JSON.ARRAPPEND",

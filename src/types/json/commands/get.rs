@@ -7,14 +7,14 @@ use super::access::{self, BY_PATH_AND_VALUE, KEY, Outcome, PATH, READS, text};
 use super::long::{self, is_large};
 use super::output::{self, Format, Output};
 use super::query::{Found, Query};
-use crate::command::spec::{
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{self, Handled, long};
-use crate::shard::{Shard, Shards};
-use crate::structures::json::{Budget, Content, Document, Json, Path, Style};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_json::{Budget, Content, Document, Json, Path, Style};
+use slotwise_shard::job::{self, Handled, long};
+use slotwise_shard::{Shard, Shards};
 
 pub(super) const GET: Command = Command {
     name: "JSON.GET",

@@ -4,14 +4,14 @@ use super::access::{
     self, BY_PATH, BY_PATH_AND_VALUE, KEY, PATH, PathArgument, READS, text, wrong_arity,
 };
 use super::long;
-use crate::command::spec::{
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Begin, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{Handled, long};
-use crate::shard::{Shard, Shards};
-use crate::structures::json::{Content, Json, Number};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_json::{Content, Json, Number};
+use slotwise_shard::job::{Handled, long};
+use slotwise_shard::{Shard, Shards};
 
 pub(super) const TYPE: Command = Command {
     name: "JSON.TYPE",

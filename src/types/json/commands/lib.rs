@@ -25,7 +25,7 @@ mod set;
 #[cfg(test)]
 mod tests;
 
-use super::spec::Command;
+use slotwise_dispatch::spec::Command;
 
 pub(super) const COMMANDS: &[Command] = &[
     array::ARRAPPEND,

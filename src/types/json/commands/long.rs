@@ -1,13 +1,13 @@
 //! Requests on a large document. Each gets about a millisecond on its shard, and starts again on a worker if it needs more.
 
 use super::access::{Outcome, finish};
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
-use crate::resp::{Lent, Reply};
-use crate::shard::Shard;
-use crate::shard::job::{self, Handled, Job};
-use crate::structures::json::UpdateLimits;
-use crate::structures::json::{Budget, Document, Editor, Json};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{Lent, Reply};
+use slotwise_json::UpdateLimits;
+use slotwise_json::{Budget, Document, Editor, Json};
+use slotwise_shard::Shard;
+use slotwise_shard::job::{self, Handled, Job};
 
 /// Searching this much text takes about as long as the work on one element of a collection.
 const BYTES_PER_ELEMENT: usize = 32;

@@ -1,11 +1,9 @@
 //! JSON values and the results of updates as replies.
 
 use super::access::{Outcome, text};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::structures::json::{
-    BYTES_MAX, Content, Formatter, Json, JsonError, Number, Outcomes, Style,
-};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_json::{BYTES_MAX, Content, Formatter, Json, JsonError, Number, Outcomes, Style};
 
 /// The bytes of a reply for any document, and further ones for each of its bytes. Indentation and overlapping matches make a
 /// reply longer than its document.

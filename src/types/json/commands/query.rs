@@ -1,7 +1,7 @@
 //! The path argument of JSON.GET, JSON.MGET and JSON.RESP, which may be a projection.
 
 use super::access::PathArgument;
-use crate::structures::json::{Budget, Json, JsonError, Matches, Projected, Projection};
+use slotwise_json::{Budget, Json, JsonError, Matches, Projected, Projection};
 
 /// A path or a projection. A text that can be both is a path if that matches anything, as it is up to Redis 8.8.
 pub(super) struct Query {

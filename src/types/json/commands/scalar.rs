@@ -6,12 +6,12 @@ use super::access::{
     self, BY_PATH, BY_PATH_AND_VALUE, KEY, PATH, PathArgument, READS_AND_UPDATES, UPDATES, text,
 };
 use super::output;
-use crate::command::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::shard::job::{Handled, long};
-use crate::structures::json::{Arithmetic, Content, Number, Parsed};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_json::{Arithmetic, Content, Number, Parsed};
+use slotwise_shard::Shard;
+use slotwise_shard::job::{Handled, long};
 
 pub(super) const NUMINCRBY: Command = Command {
     name: "JSON.NUMINCRBY",

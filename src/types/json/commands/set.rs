@@ -6,16 +6,16 @@ use super::access::{
     self, BY_PATH, BY_PATH_AND_VALUE, KEY, Outcome, PATH, PathArgument, UPDATES, VALUE, text,
     wrong_arity,
 };
-use crate::command::spec::{
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use crate::keyspace::Downcast;
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{Handled, long};
-use crate::shard::{Class, Shard, Shards};
-use crate::structures::entry::NewValue;
-use crate::structures::json::{Condition, Document, Parsed, Path, Precision};
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::entry::NewValue;
+use slotwise_json::{Condition, Document, Parsed, Path, Precision};
+use slotwise_shard::job::{Handled, long};
+use slotwise_shard::{Class, Shard, Shards};
+use slotwise_store::keyspace::Downcast;
 
 const FORMAT: Argument = Argument::one_of(
     "format",

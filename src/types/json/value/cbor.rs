@@ -3,7 +3,7 @@
 //! Redis writes definite lengths only. An array of numbers may be a little-endian typed array (RFC 8746): a tag, and a byte
 //! string with the elements. A narrow float keeps its exact value, although Redis prints fewer digits for a whole array.
 
-use crate::structures::json::{DEPTH_MAX, Number, Precision, write_string};
+use crate::{DEPTH_MAX, Number, Precision, write_string};
 
 /// The major types.
 const UNSIGNED: u8 = 0;

@@ -15,7 +15,7 @@ use super::container::Container;
 use super::packed::PackedArray;
 use super::text::{self, Escaped};
 use super::view::{Json, Stored};
-use crate::structures::thin::capacity;
+use slotwise_foundation::structures::thin::capacity;
 
 /// The longest value within a chunk's text. It bounds what a path scans in a large document.
 pub(super) const INLINE_MAX: usize = 1024;

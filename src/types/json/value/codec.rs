@@ -7,12 +7,14 @@
 //! | 3 | the text | Redis up to 8.6, valkey-json, and this server, because all of these and Redis 8.8 read it |
 //! | 4 | CBOR (`cbor.rs`) | Redis 8.8 |
 
-use super::BATCH_BYTES;
 use super::cbor::Converter;
-use super::module::{ModuleCodec, ModuleInput, ModuleType, ModuleWriter, StringReader};
-use super::problem::Halt;
-use crate::base::module::Module;
-use crate::structures::json::{Document, Loader, Serializer};
+use crate::{Document, Loader, Serializer};
+use slotwise_foundation::base::module::Module;
+use slotwise_foundation::codec::BATCH_BYTES;
+use slotwise_foundation::codec::module::{
+    ModuleCodec, ModuleInput, ModuleType, ModuleWriter, StringReader,
+};
+use slotwise_foundation::codec::problem::Halt;
 
 mod tree;
 

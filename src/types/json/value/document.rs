@@ -15,8 +15,8 @@ use super::parse::{self, Parsed};
 use super::serialize::Serializer;
 use super::split;
 use super::view::{Json, Stored};
-use crate::structures::thin::{PREFIX, Packed, ThinBytes};
-use crate::structures::unaligned::UnalignedBox;
+use slotwise_foundation::structures::thin::{PREFIX, Packed, ThinBytes};
+use slotwise_foundation::structures::unaligned::UnalignedBox;
 
 /// The longest document that is one text. A tree becomes one again at half of this, unless it has a packed array.
 pub(super) const TEXT_MAX: usize = 4096;

@@ -1,7 +1,7 @@
 //! Errors of the `JSON.*` commands, as in Redis 8.8. Several have no error code there.
 
-use super::ErrorReply;
-use crate::structures::json::{Expected, JsonError};
+use crate::{Expected, JsonError};
+use slotwise_foundation::resp::error::ErrorReply;
 
 impl ErrorReply {
     /// The key holds another type.

@@ -8,8 +8,8 @@ use super::document::{Document, Form, Tree};
 use super::names::NameIndex;
 use super::packed::PackedArray;
 use super::view::{Json, Stored};
-use crate::base::accounting::usable_bytes;
-use crate::base::relocate::{Cursor, Relocate, Relocator};
+use slotwise_foundation::base::accounting::usable_bytes;
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
 
 /// Bytes of text that cost as much to free as one element of a collection.
 const BYTES_PER_ELEMENT: usize = 1024;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::edit::Changes;
 use super::text::Escaped;
-use crate::base::hash::hash;
+use slotwise_foundation::base::hash::hash;
 
 /// Entries in a block.
 const BLOCK_MAX: usize = 512;

@@ -13,7 +13,7 @@ use super::number::{Number, Precision};
 use super::plain;
 use super::text::{self, Spans};
 use super::view::Json;
-use crate::base::hash::hash;
+use slotwise_foundation::base::hash::hash;
 
 /// Containers nested in a document: Redis's limit, and serde_json's.
 pub const DEPTH_MAX: usize = 127;

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use super::decimal::{DECIMAL_DIGITS_MAX, Decimal, LEADING_ZEROS_MAX, digits_end};
 use super::number::{Number, Precision};
 use super::parse::{DEPTH_MAX, convert, has_duplicates};
-use crate::base::hash::hash;
+use slotwise_foundation::base::hash::hash;
 
 /// Integers of up to this many digits fit `i64`.
 const INTEGER_DIGITS_MAX: usize = 18;

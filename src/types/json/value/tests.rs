@@ -1,8 +1,8 @@
 //! Documents against a plain tree of values, and the parser's shortcut against the parser.
 
 use super::*;
-use crate::base::random::Random;
-use crate::base::relocate::{Cursor, Relocate, Relocator};
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
 
 const LIMITS: UpdateLimits = UpdateLimits {
     bytes_max: 1 << 29,

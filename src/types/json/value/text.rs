@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use crate::base::simd::{LANES, equal_mask};
+use slotwise_foundation::base::simd::{LANES, equal_mask};
 
 /// The content of a JSON string or a member's name, in canonical text without the quotes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -2,15 +2,15 @@
 
 use std::ops::RangeInclusive;
 
-use super::spec::{Access, KeySpec};
-use crate::base::budget::Budget;
-use crate::base::number::parse_i64;
-use crate::config::MaxmemoryPolicy;
-use crate::keyspace::ValueType;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::structures::entry::NewValue;
+use slotwise_dispatch::spec::{Access, KeySpec};
+use slotwise_foundation::base::budget::Budget;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::config::MaxmemoryPolicy;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::entry::NewValue;
+use slotwise_shard::Shard;
+use slotwise_store::keyspace::ValueType;
 
 #[cfg(test)]
 pub(super) mod tests;

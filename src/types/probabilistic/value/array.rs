@@ -7,8 +7,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use crate::base::relocate::Relocator;
-use crate::base::{allocator, sys};
+use slotwise_foundation::base::relocate::Relocator;
+use slotwise_foundation::base::{allocator, sys};
 
 /// The largest array. RDB files store an array as one string, and this is the longest string that the decoder accepts.
 pub const ARRAY_BYTES_MAX: u64 = i32::MAX as u64;

@@ -12,9 +12,9 @@ use smallvec::{SmallVec, smallvec};
 
 use super::array::{Array, TooLarge};
 use super::container::{HeaderReader, Sketch, State, relocate_spilled};
-use crate::base::budget::Budget;
-use crate::base::murmur;
-use crate::base::relocate::Relocator;
+use slotwise_foundation::base::budget::Budget;
+use slotwise_foundation::base::murmur;
+use slotwise_foundation::base::relocate::Relocator;
 
 /// Option: sizes are not rounded up to a power of two. Only filters from early versions of Redis's module lack it.
 const EXACT_SIZE: u32 = 1;

@@ -9,10 +9,10 @@ use std::ops::Range;
 use smallvec::{SmallVec, smallvec};
 
 use super::array::{Array, TooLarge};
-use crate::base::budget::Budget;
-use crate::base::relocate::{Cursor, Relocate, Relocator};
-use crate::structures::table::prefetch;
-use crate::structures::thin::Packed;
+use slotwise_foundation::base::budget::Budget;
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
+use slotwise_foundation::structures::table::prefetch;
+use slotwise_foundation::structures::thin::Packed;
 
 /// The largest total size of a value's arrays.
 const TOTAL_BYTES_MAX: u64 = 16 << 30;

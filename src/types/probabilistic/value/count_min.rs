@@ -5,7 +5,7 @@
 
 use super::array::{Array, TooLarge};
 use super::container::{Sketch, State};
-use crate::base::murmur;
+use slotwise_foundation::base::murmur;
 
 /// The most rows. Every item is hashed once for each, and ten already give an error probability of 0.1 %.
 const DEPTH_MAX: u32 = 65_536;

@@ -17,8 +17,8 @@ use smallvec::SmallVec;
 
 use super::array::{Array, TooLarge};
 use super::container::{HeaderReader, Sketch, State};
-use crate::base::budget::Budget;
-use crate::base::murmur;
+use slotwise_foundation::base::budget::Budget;
+use slotwise_foundation::base::murmur;
 
 /// The fingerprint of a free slot.
 const FREE: u8 = 0;

@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 use super::array::TooLarge;
 use super::container::{Sketch, State};
 use super::distribution::Distribution;
-use crate::base::relocate::Relocator;
+use slotwise_foundation::base::relocate::Relocator;
 
 /// The largest compression parameter. Its buffer holds 600,000 observations, which are sorted at once.
 pub const COMPRESSION_MAX: u32 = 100_000;

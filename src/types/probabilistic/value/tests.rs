@@ -5,10 +5,10 @@ use std::collections::{HashMap, HashSet};
 use super::bloom::AddError;
 use super::cuckoo::InsertError;
 use super::*;
-use crate::base::budget::Budget;
-use crate::base::murmur;
-use crate::base::random::Random;
-use crate::base::seeds::{Seed, seeds};
+use slotwise_foundation::base::budget::Budget;
+use slotwise_foundation::base::murmur;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::seeds::{Seed, seeds};
 
 fn each_seed(few: u64, test: impl Fn(&mut Random)) {
     for seed in seeds(few) {

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use super::array::{Array, TooLarge};
 use super::container::{Sketch, State};
 use super::count_min::cell_indexes;
-use crate::base::murmur;
-use crate::base::random::Random;
-use crate::base::relocate::Relocator;
+use slotwise_foundation::base::murmur;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::relocate::Relocator;
 
 /// The largest k. Finding an item in the heap takes linear time.
 pub const K_MAX: u64 = 1 << 20;

@@ -9,14 +9,14 @@ use super::pipeline::{self, Aggregated, Pipeline, Then, memory_limit};
 use super::remainder::Remainder;
 use super::rows::Page;
 use super::{INDEX, command, docs};
-use crate::command::query::{Origin, Outcome, Phase};
-use crate::command::spec::{Argument, Arity, Command, Flags, Run};
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
-use crate::search::aggregate::{Builder, Environment, SCORE, Source};
-use crate::search::arguments::Arguments;
-use crate::search::catalog::Definition;
-use crate::search::{Order, Profile, Scorer};
+use slotwise_dispatch::query::{Origin, Outcome, Phase};
+use slotwise_dispatch::spec::{Argument, Arity, Command, Flags, Run};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_search::aggregate::{Builder, Environment, SCORE, Source};
+use slotwise_search::arguments::Arguments;
+use slotwise_search::catalog::Definition;
+use slotwise_search::{Order, Profile, Scorer};
 
 /// With at most this many matches, a cursor's first request builds all rows, which is cheap and saves repeating the query.
 const SMALL_CURSOR_ROWS_MAX: usize = 1000;

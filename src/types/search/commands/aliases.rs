@@ -4,13 +4,13 @@ use super::define::{edit_catalog, record_as};
 use super::matching::open;
 use super::sharing::stamp;
 use super::{GROWS, INDEX, command, docs, propagated};
-use crate::command::query::{Origin, Outcome, Phase};
-use crate::command::spec::{Argument, Arity, Command, Flags, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::search::stamps::Kind;
-use crate::shard::Shards;
-use crate::shard::search::DB;
+use slotwise_dispatch::query::{Origin, Outcome, Phase};
+use slotwise_dispatch::spec::{Argument, Arity, Command, Flags, Run};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_search::stamps::Kind;
+use slotwise_shard::Shards;
+use slotwise_shard::search::DB;
 
 const ALIAS: Argument = Argument::string("alias");
 

@@ -1,15 +1,15 @@
 //! FT.CONFIG: the `search-` directives under the names that they had before Redis 8.
 
 use super::{command, docs};
-use crate::base::glob;
-use crate::base::number::parse_i64;
-use crate::command::client::{Context, Step, ok_or_failed};
-use crate::command::spec::{Argument, Arity, Command, Docs, Flags, Run};
-use crate::config::{self, Kind};
-use crate::mesh::control_message::ControlAsk;
-use crate::mesh::message::Ask;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_dispatch::client::{Context, Step, ok_or_failed};
+use slotwise_dispatch::spec::{Argument, Arity, Command, Docs, Flags, Run};
+use slotwise_foundation::base::glob;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::config::{self, Kind};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::mesh::control_message::ControlAsk;
+use slotwise_shard::mesh::message::Ask;
 
 const OPTION: Argument = Argument::string("option");
 const FLAGS: Flags = Flags::ADMIN.and(Flags::NOSCRIPT);

@@ -1,15 +1,15 @@
 //! The syntax of FT.CREATE, and of the fields that FT.ALTER shares with it.
 
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
-use crate::search::arguments::Arguments;
-use crate::search::fold;
-use crate::search::schema::{
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_search::arguments::Arguments;
+use slotwise_search::fold;
+use slotwise_search::schema::{
     Coordinates, DIMENSIONS_MAX, FIELDS_MAX, Field, FieldKind, KeyType, Language, Schema,
     VectorAlgorithm, VectorField,
 };
-use crate::search::selector::Selector;
-use crate::structures::vector::{EF_MAX, ElementType, HnswOptions, M_MAX, Metric};
+use slotwise_search::selector::Selector;
+use slotwise_vector::{EF_MAX, ElementType, HnswOptions, M_MAX, Metric};
 
 /// The most prefixes, and the most stop words, of an index.
 const LIST_MAX: usize = 10_000;

@@ -1,10 +1,10 @@
 //! _FT.DEBUG, as far as the tests of client libraries use it: to make a query time out.
 
 use super::{command, docs, find};
-use crate::command::query::{Origin, Outcome};
-use crate::command::spec::{Argument, Arity, Command, Flags, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
+use slotwise_dispatch::query::{Origin, Outcome};
+use slotwise_dispatch::spec::{Argument, Arity, Command, Flags, Run};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
 
 const TIME_OUT: [&str; 4] = ["TIMEOUT_AFTER_N", "0", "DEBUG_PARAMS_COUNT", "2"];
 

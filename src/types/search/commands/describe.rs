@@ -1,7 +1,7 @@
 //! The part of FT.INFO that describes the schema. Client libraries rebuild their own schemas from it, partly by position.
 
-use crate::resp::Reply;
-use crate::search::schema::{
+use slotwise_foundation::resp::Reply;
+use slotwise_search::schema::{
     Coordinates, Field, FieldKind, KeyType, Language, Schema, VectorAlgorithm, VectorField,
 };
 

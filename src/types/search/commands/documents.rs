@@ -3,21 +3,21 @@
 use super::define::{delete_document, set_property_field};
 use super::matching::find_index;
 use super::{GROWS, INDEX, command, docs};
-use crate::base::number::parse_f64;
-use crate::command::client::PlanFn;
-use crate::command::hash::set_pairs;
-use crate::command::spec::{
+use slotwise_dispatch::client::PlanFn;
+use slotwise_dispatch::handlers::hash_fields::set_pairs;
+use slotwise_dispatch::spec::{
     Access, Argument, Arity, Command, Docs, Extent, Flags, KeySpec, Run, Scope,
 };
-use crate::resp::request::{Args, Key, OwnedArgs};
-use crate::resp::{ErrorReply, Reply};
-use crate::search::arguments::Arguments;
-use crate::search::catalog::Definition;
-use crate::search::expression::Expression;
-use crate::search::schema::{KeyType, Language, Schema};
-use crate::search::value::Value;
-use crate::shard::{Shard, Shards};
-use crate::structures::hash::Hash;
+use slotwise_foundation::base::number::parse_f64;
+use slotwise_foundation::resp::request::{Args, Key, OwnedArgs};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::hash::Hash;
+use slotwise_search::arguments::Arguments;
+use slotwise_search::catalog::Definition;
+use slotwise_search::expression::Expression;
+use slotwise_search::schema::{KeyType, Language, Schema};
+use slotwise_search::value::Value;
+use slotwise_shard::{Shard, Shards};
 
 const KEY: Argument = Argument::key("key");
 const READS: Access = Access::RO.and(Access::ACCESS);

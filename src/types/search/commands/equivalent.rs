@@ -3,11 +3,11 @@
 use std::fmt::Display;
 
 use super::sharing::{Entry, extends};
-use crate::search::catalog::Catalog;
-use crate::search::schema::{
+use slotwise_search::catalog::Catalog;
+use slotwise_search::schema::{
     Coordinates, Field, FieldKind, KeyType, Schema, VectorAlgorithm, VectorField,
 };
-use crate::search::stamps::Kind;
+use slotwise_search::stamps::Kind;
 
 /// A command with its arguments.
 #[derive(Default)]

@@ -8,12 +8,12 @@ use super::find_reply::Layout;
 use super::matching::{Matching, open};
 use super::ranking::{FoundPage, PageSearch};
 use super::{INDEX, command, docs};
-use crate::command::query::{Origin, Outcome, Phase};
-use crate::command::spec::{Argument, Arity, Command, Flags, Run};
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
-use crate::search::schema::{FieldKind, Schema};
-use crate::search::{Order, Profile, Query, Selection};
+use slotwise_dispatch::query::{Origin, Outcome, Phase};
+use slotwise_dispatch::spec::{Argument, Arity, Command, Flags, Run};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_search::schema::{FieldKind, Schema};
+use slotwise_search::{Order, Profile, Query, Selection};
 
 const COUNT: Argument = Argument::integer("count");
 

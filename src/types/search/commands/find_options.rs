@@ -1,12 +1,12 @@
 //! The syntax of FT.SEARCH.
 
 use super::matching::MatchOptions;
-use crate::command::query::Origin;
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
-use crate::search::arguments::Arguments;
-use crate::search::schema::{FIELDS_MAX, KeyType, Schema};
-use crate::search::{Filter, Summary, TagScoring};
+use slotwise_dispatch::query::Origin;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_search::arguments::Arguments;
+use slotwise_search::schema::{FIELDS_MAX, KeyType, Schema};
+use slotwise_search::{Filter, Summary, TagScoring};
 
 /// The most arguments of RETURN: each field of the largest schema with AS and a name.
 const RETURN_MAX: usize = 3 * FIELDS_MAX;

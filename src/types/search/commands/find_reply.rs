@@ -6,16 +6,16 @@ use smallvec::SmallVec;
 
 use super::find_options::FindOptions;
 use super::ranking::{CheckLimits, Content};
-use crate::base::number::{format_f64, parse_f64};
-use crate::base::wire::wire_struct;
-use crate::command::query::{Phase, Slice};
-use crate::resp::{ErrorReply, Reply};
-use crate::search::aggregate::KEY;
-use crate::search::schema::Schema;
-use crate::search::value::Value;
-use crate::search::{Document as _, Explanation, Hit, Hits, Index, Query, SortValue};
-use crate::shard::search::{Document, Documents, Selector};
-use crate::structures::json::{self, Json, Number};
+use slotwise_dispatch::query::{Phase, Slice};
+use slotwise_foundation::base::number::{format_f64, parse_f64};
+use slotwise_foundation::base::wire::wire_struct;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_json::{self as json, Json, Number};
+use slotwise_search::aggregate::KEY;
+use slotwise_search::schema::Schema;
+use slotwise_search::value::Value;
+use slotwise_search::{Document as _, Explanation, Hit, Hits, Index, Query, SortValue};
+use slotwise_shard::search::{Document, Documents, Selector};
 
 /// What a shard has loaded for a hit.
 #[derive(Default)]

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use super::matching::Matching;
 use super::pipeline::{self, Found, Input, Pipeline, Rows, Then, memory_limit};
 use super::ranking::{CheckLimits, Content, FoundPage, PageSearch};
-use crate::base::background_drop::BackgroundDrop;
-use crate::command::query::{Origin, Outcome, Phase, Slice};
-use crate::resp::{ErrorReply, Reply};
-use crate::search::aggregate::{Merge, Plan, Stage};
-use crate::search::schema::{FieldKind, Schema};
-use crate::search::value::{Value, total_bytes};
-use crate::search::{Hit, Hits, Index, Order, Profile, Selection};
-use crate::shard::search::Documents;
+use slotwise_dispatch::query::{Origin, Outcome, Phase, Slice};
+use slotwise_foundation::base::background_drop::BackgroundDrop;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_search::aggregate::{Merge, Plan, Stage};
+use slotwise_search::schema::{FieldKind, Schema};
+use slotwise_search::value::{Value, total_bytes};
+use slotwise_search::{Hit, Hits, Index, Order, Profile, Selection};
+use slotwise_shard::search::Documents;
 
 /// A row costs more this way than in a plain pipeline, so a larger limit would slow down queries with few matches.
 const ROWS_MAX: usize = 1000;

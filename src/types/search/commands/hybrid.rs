@@ -10,19 +10,19 @@ use super::matching::{MatchOptions, Matching, open};
 use super::pipeline::{self, Aggregated, Pipeline, Rows, Then, memory_limit};
 use super::rows::Page;
 use super::{INDEX, command, docs};
-use crate::base::background_drop::BackgroundDrop;
-use crate::command::query::{Origin, Outcome, Phase, Slice};
-use crate::command::spec::{Argument, Arity, Command, Flags, Run};
-use crate::config::Config;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::search::aggregate::{
+use slotwise_dispatch::query::{Origin, Outcome, Phase, Slice};
+use slotwise_dispatch::spec::{Argument, Arity, Command, Flags, Run};
+use slotwise_foundation::base::background_drop::BackgroundDrop;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_search::aggregate::{
     Builder, Combine, Environment, Explainer, Fusion, KEY, Plan, SCORE, Source,
 };
-use crate::search::arguments::Arguments;
-use crate::search::catalog::Definition;
-use crate::search::schema::{FieldKind, Metric, Schema};
-use crate::search::{Profile, Query, Scorer, TagScoring};
+use slotwise_search::arguments::Arguments;
+use slotwise_search::catalog::Definition;
+use slotwise_search::schema::{FieldKind, Metric, Schema};
+use slotwise_search::{Profile, Query, Scorer, TagScoring};
 
 const SIDES: [&str; 2] = ["SEARCH", "VSIM"];
 const DIALECT: u8 = 2;

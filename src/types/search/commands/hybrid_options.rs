@@ -2,11 +2,11 @@
 
 use std::ops::RangeInclusive;
 
-use crate::base::number::parse_u64;
-use crate::resp::ErrorReply;
-use crate::search::Scorer;
-use crate::search::aggregate::Combine;
-use crate::search::arguments::Arguments;
+use slotwise_foundation::base::number::parse_u64;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_search::Scorer;
+use slotwise_search::aggregate::Combine;
+use slotwise_search::arguments::Arguments;
 
 const YIELD: &str = "YIELD_SCORE_AS";
 const NON_NEGATIVE: RangeInclusive<f64> = 0.0..=f64::MAX;

@@ -6,15 +6,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::describe::{Entries, describe_names, describe_schema, describe_stop_words};
 use super::matching::open;
 use super::{INDEX, command, docs};
-use crate::base::wire::wire_struct;
-use crate::command::query::{Origin, Outcome, Part, Phase, Slice};
-use crate::command::spec::{Arity, Command, Flags, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::search::IndexInfo;
-use crate::search::catalog::Definition;
-use crate::shard::Shard;
-use crate::shard::search::{DB, Failures, Freshness, SearchStats};
+use slotwise_dispatch::query::{Origin, Outcome, Part, Phase, Slice};
+use slotwise_dispatch::spec::{Arity, Command, Flags, Run};
+use slotwise_foundation::base::wire::wire_struct;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_search::IndexInfo;
+use slotwise_search::catalog::Definition;
+use slotwise_shard::Shard;
+use slotwise_shard::search::{DB, Failures, Freshness, SearchStats};
 
 pub(super) const INFO: Command = command(
     "FT.INFO",

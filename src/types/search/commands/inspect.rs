@@ -5,15 +5,15 @@ use std::collections::VecDeque;
 use super::find_options::FindOptions;
 use super::matching::{Matching, open, refresh, require_access};
 use super::{INDEX, command, docs};
-use crate::acl::Need;
-use crate::command::query::{Origin, Outcome, Part, Phase, Slice};
-use crate::command::spec::{Acl, Argument, Arity, Command, Flags, Run};
-use crate::resp::reply::Deferred;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::search::schema::FieldKind;
-use crate::shard::Shard;
-use crate::shard::search::DB;
+use slotwise_dispatch::query::{Origin, Outcome, Part, Phase, Slice};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Flags, Run};
+use slotwise_foundation::resp::reply::Deferred;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_search::schema::FieldKind;
+use slotwise_shard::Shard;
+use slotwise_shard::acl::Need;
+use slotwise_shard::search::DB;
 
 /// The tag values of one shard, sorted.
 type Values = VecDeque<Vec<u8>>;

@@ -56,7 +56,7 @@ mod suggestions;
 #[cfg(test)]
 mod tests;
 
-use super::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 
 pub(crate) use define::{
     drop_index, guarded, is_drop, is_guarded, is_permitted, purge_batch, will_delete_documents,
@@ -100,7 +100,7 @@ pub(super) const COMMANDS: &[Command] = &[
     profile::PROFILE,
     restore::RESTORE_IF_NEW,
     sharing::MERGE,
-    super::distributed::NODE,
+    crate::distributed::NODE,
     spelling::DICTADD,
     spelling::DICTDEL,
     spelling::DICTDUMP,

@@ -8,25 +8,25 @@ use std::time::Duration;
 
 use super::create::parse_language;
 use super::meter::Meter;
-use crate::acl::Need;
-use crate::base::budget::Budget;
-use crate::base::number::parse_i64;
-use crate::base::wire::{Input, Wire};
-use crate::command::distributed::IndexIdentity;
-use crate::command::query::{Origin, Outcome, Part, Phase, Reader, Slice, Task};
-use crate::command::routing::require_whole_slots;
-use crate::config::{OnOom, OnTimeout};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::search::aggregate::MemoryLimit;
-use crate::search::arguments::Arguments;
-use crate::search::catalog::{Definition, tagged_slot};
-use crate::search::schema::{FIELDS_MAX, Schema};
-use crate::search::{
+use slotwise_dispatch::distributed::IndexIdentity;
+use slotwise_dispatch::query::{Origin, Outcome, Part, Phase, Reader, Slice, Task};
+use slotwise_dispatch::routing::require_whole_slots;
+use slotwise_foundation::base::budget::Budget;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::wire::{Input, Wire};
+use slotwise_foundation::config::{OnOom, OnTimeout};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_search::aggregate::MemoryLimit;
+use slotwise_search::arguments::Arguments;
+use slotwise_search::catalog::{Definition, tagged_slot};
+use slotwise_search::schema::{FIELDS_MAX, Schema};
+use slotwise_search::{
     Index, MinLengths, Query, QueryOptions, Scorer, Statistics, Survey, TagScoring,
 };
-use crate::shard::Shard;
-use crate::shard::search::{DB, Documents, Freshness};
+use slotwise_shard::Shard;
+use slotwise_shard::acl::Need;
+use slotwise_shard::search::{DB, Documents, Freshness};
 
 /// The estimated nanoseconds of evaluation between two readings of the clock.
 pub(super) const STEP_NS: usize = 200_000;

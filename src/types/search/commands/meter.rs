@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use crate::base::budget::Budget;
-use crate::command::query::Slice;
-use crate::resp::ErrorReply;
-use crate::search::aggregate::MemoryLimit;
+use slotwise_dispatch::query::Slice;
+use slotwise_foundation::base::budget::Budget;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_search::aggregate::MemoryLimit;
 
 /// Smaller changes of a task's size are not published, so small queries never write the shared counter.
 const UNIT_BYTES: usize = 64 << 10;

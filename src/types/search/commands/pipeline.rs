@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use super::matching::{Evaluation, Matching, STEP_NS};
 use super::meter::{Meter, STALL_MIN};
-use crate::base::background_drop::BackgroundDrop;
-use crate::command::query::{Outcome, Part, Phase, Slice};
-use crate::config::Config;
-use crate::resp::{ErrorReply, Reply};
-use crate::search::aggregate::{MemoryLimit, Merge, Partial, Plan, Results, Source, Stage};
-use crate::search::expression::MATCHED_TERMS_MAX;
-use crate::search::schema::{FieldKind, KeyType, Schema};
-use crate::search::selector::Selector;
-use crate::search::value::Value;
-use crate::search::{DocId, Index, Match, Profile, Scan, SortValue, compare_keys};
-use crate::shard::search::{Document, Documents};
+use slotwise_dispatch::query::{Outcome, Part, Phase, Slice};
+use slotwise_foundation::base::background_drop::BackgroundDrop;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_search::aggregate::{MemoryLimit, Merge, Partial, Plan, Results, Source, Stage};
+use slotwise_search::expression::MATCHED_TERMS_MAX;
+use slotwise_search::schema::{FieldKind, KeyType, Schema};
+use slotwise_search::selector::Selector;
+use slotwise_search::value::Value;
+use slotwise_search::{DocId, Index, Match, Profile, Scan, SortValue, compare_keys};
+use slotwise_shard::search::{Document, Documents};
 
 /// The merge gets the timeout once more for this much data from the shards, whose work was parallel.
 const MERGE_BYTES_PER_TIMEOUT: usize = 2 << 20;

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use super::describe::Entries;
 use super::{INDEX, aggregate, command, docs, find, hybrid};
-use crate::command::query::{Origin, Outcome, Phase};
-use crate::command::spec::{Argument, Arity, Command, Flags, Run};
-use crate::resp::request::{Args, OwnedArgs};
-use crate::resp::{ErrorReply, Reply};
-use crate::search::Profile;
-use crate::search::arguments::Arguments;
+use slotwise_dispatch::query::{Origin, Outcome, Phase};
+use slotwise_dispatch::spec::{Argument, Arity, Command, Flags, Run};
+use slotwise_foundation::resp::request::{Args, OwnedArgs};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_search::Profile;
+use slotwise_search::arguments::Arguments;
 
 pub(super) const PROFILE: Command = command(
     "FT.PROFILE",

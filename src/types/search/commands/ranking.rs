@@ -10,11 +10,13 @@ use std::time::Duration;
 use super::matching::{Evaluation, Matching, STEP_NS};
 use super::meter::Meter;
 use super::pipeline::Then;
-use crate::base::wire::{Wire, wire_struct};
-use crate::command::query::{Origin, Outcome, Part, Phase, Slice};
-use crate::resp::{ErrorReply, Reply};
-use crate::search::{Hit, Hits, Holdings, Index, Loader, Revision, Search, Selection, Statistics};
-use crate::shard::search::Documents;
+use slotwise_dispatch::query::{Origin, Outcome, Part, Phase, Slice};
+use slotwise_foundation::base::wire::{Wire, wire_struct};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_search::{
+    Hit, Hits, Holdings, Index, Loader, Revision, Search, Selection, Statistics,
+};
+use slotwise_shard::search::Documents;
 
 /// A step pauses the loading of its results after this time. Doing so sooner would risk more restarts.
 const LOADING_TIME_MAX: Duration = Duration::from_millis(5);

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use super::matching::{MatchOptions, Matching};
 use super::pipeline::{self, Aggregated, Pipeline, Then};
-use crate::command::query::Phase;
-use crate::search::Query;
-use crate::search::catalog::Definition;
+use slotwise_dispatch::query::Phase;
+use slotwise_search::Query;
+use slotwise_search::catalog::Definition;
 
 /// What a cursor needs to build its remaining rows. It must not refer to the index's definition, which owns the cursor.
 pub(super) struct Remainder {

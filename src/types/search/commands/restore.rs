@@ -4,15 +4,15 @@ use super::create::parse_schema;
 use super::define::{edit_catalog, install, record_as};
 use super::sharing::stamp;
 use super::{command, docs};
-use crate::base::number::parse_i64;
-use crate::codec::search::read_single_index;
-use crate::command::spec::{Argument, Arity, Command, Flags, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::search::catalog::Definition;
-use crate::search::schema::Schema;
-use crate::search::stamps::Kind;
-use crate::shard::Shards;
+use slotwise_dispatch::spec::{Argument, Arity, Command, Flags, Run};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_search::catalog::Definition;
+use slotwise_search::codec::read_single_index;
+use slotwise_search::schema::Schema;
+use slotwise_search::stamps::Kind;
+use slotwise_shard::Shards;
 
 pub(super) const RESTORE_IF_NEW: Command = command(
     "FT._RESTOREIFNX",

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::pipeline::{Rows, Then, repeat};
-use crate::command::query::{Outcome, Slice};
-use crate::resp::Reply;
-use crate::search::value::Value;
+use slotwise_dispatch::query::{Outcome, Slice};
+use slotwise_foundation::resp::Reply;
+use slotwise_search::value::Value;
 
 /// Gives the next row as alternating names and values.
 pub(super) type NextRow = Box<dyn FnMut() -> Option<Vec<Value>> + Send>;

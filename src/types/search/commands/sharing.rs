@@ -8,17 +8,17 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::define::{edit_catalog, install, record, uninstall};
 use super::equivalent::{self, Request};
 use super::{command, docs};
-use crate::base::wire::{decode, encode, wire_struct};
-use crate::codec::search::write_catalog;
-use crate::command::spec::{Argument, Arity, Command, Flags, Run};
-use crate::persistence::rdb::{Event, Limits, Newer, Reader, Writer};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::search::catalog::{Catalog, Definition};
-use crate::search::schema::Schema;
-use crate::search::stamps::{Flushed, Kind, Name, RANDOM_BITS, Stamp};
-use crate::shard::search::DB;
-use crate::shard::{Shard, Shards};
+use slotwise_dispatch::spec::{Argument, Arity, Command, Flags, Run};
+use slotwise_foundation::base::wire::{decode, encode, wire_struct};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_search::catalog::{Catalog, Definition};
+use slotwise_search::codec::write_catalog;
+use slotwise_search::schema::Schema;
+use slotwise_search::stamps::{Flushed, Kind, Name, RANDOM_BITS, Stamp};
+use slotwise_shard::search::DB;
+use slotwise_shard::{Shard, Shards};
+use slotwise_store::persistence::rdb::{Event, Limits, Newer, Reader, Writer};
 
 /// The command and the format number that precede encoded entries.
 pub(crate) const MERGE_WORDS: [&[u8]; 2] = [b"FT._MERGE", b"1"];

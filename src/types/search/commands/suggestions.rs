@@ -1,14 +1,14 @@
 //! FT.SUGADD, FT.SUGGET, FT.SUGDEL and FT.SUGLEN. As in Redis, they have no keyspace events of their own.
 
 use super::{GROWS, command, docs};
-use crate::base::number::parse_f64;
-use crate::command::spec::{Access, Argument, Arity, Command, Flags, KeySpec, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::search::arguments::Arguments;
-use crate::shard::Shard;
-use crate::shard::job::{Handled, Job, long};
-use crate::structures::suggestions::{Completion, Suggestion, Suggestions, TEXT_BYTES_MAX};
+use slotwise_dispatch::spec::{Access, Argument, Arity, Command, Flags, KeySpec, Run};
+use slotwise_foundation::base::number::parse_f64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_search::arguments::Arguments;
+use slotwise_search::suggestions::{Completion, Suggestion, Suggestions, TEXT_BYTES_MAX};
+use slotwise_shard::Shard;
+use slotwise_shard::job::{Handled, Job, long};
 
 const KEY: Argument = Argument::key("key");
 const TEXT: Argument = Argument::string("string");

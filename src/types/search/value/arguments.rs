@@ -5,9 +5,9 @@ use std::ops::RangeInclusive;
 
 use smallvec::SmallVec;
 
-use crate::base::number::{parse_f64, parse_i64};
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
+use slotwise_foundation::base::number::{parse_f64, parse_i64};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Args;
 
 /// No keyword is as long as this.
 const KEYWORD_LIMIT: usize = 32;

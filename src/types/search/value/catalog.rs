@@ -13,9 +13,9 @@ use super::expression::Expression;
 use super::schema::{Field, FieldKind, KeyType, Schema};
 use super::selector::Selector;
 use super::stamps::{Flushed, Kind, Stamps};
-use crate::base::slot::{Slot, hash_tag, key_slot};
-use crate::resp::ErrorReply;
-use crate::structures::vector::{Algorithm, EF_MAX, M_MAX};
+use slotwise_foundation::base::slot::{Slot, hash_tag, key_slot};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_vector::{Algorithm, EF_MAX, M_MAX};
 
 /// The terms of each spelling dictionary.
 pub type Dictionaries = BTreeMap<Box<[u8]>, Arc<BTreeSet<Box<[u8]>>>>;

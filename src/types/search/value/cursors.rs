@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use crate::base::hash::hash;
-use crate::resp::ErrorReply;
+use slotwise_foundation::base::hash::hash;
+use slotwise_foundation::resp::ErrorReply;
 
 /// A cursor that is set aside is kept for at least this long.
 const ASIDE_MS_MIN: u64 = 60_000;

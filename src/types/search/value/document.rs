@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use super::Language;
-use crate::base::wire::{Input, Wire};
+use slotwise_foundation::base::wire::{Input, Wire};
 
 /// Identifies a document in one shard's index. It survives updates, and is reused after removal.
 pub type DocId = u32;

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use super::ErrorReply;
+use slotwise_foundation::resp::error::ErrorReply;
 
 /// The bytes of a name or argument that an error repeats.
 const EXCERPT_MAX: usize = 128;

@@ -9,7 +9,7 @@ use super::Query;
 use super::query::{Kind, text_fields};
 use super::schema::FieldKind;
 use super::text::{self, Pattern, StopWords, Tokenizer, Verdict};
-use crate::base::sort::ColdSort;
+use slotwise_foundation::base::sort::ColdSort;
 
 /// Tags or separators stop being inserted once they have added this much to one value.
 const INSERTED_BYTES_MAX: usize = 16 << 20;

@@ -4,7 +4,7 @@
 
 use super::Error;
 pub use super::text::Synonyms;
-pub use crate::structures::vector::{ElementType, Metric};
+pub use slotwise_vector::{ElementType, Metric};
 
 /// The most fields in an index.
 pub const FIELDS_MAX: usize = 1024;

@@ -1,7 +1,7 @@
 //! Where a value is in a hash or a JSON document.
 
 use super::schema::{Field, FieldKind, KeyType, Schema};
-use crate::structures::json::Path;
+use slotwise_json::Path;
 
 /// A hash field or a parsed JSONPath.
 #[derive(Clone, Debug)]

@@ -2,8 +2,8 @@
 
 use super::geometry::{Ball, Edge, Point, distance, spans};
 use super::schema::Coordinates;
-use crate::base::number::parse_f64;
-use crate::base::sort::ColdSort;
+use slotwise_foundation::base::number::parse_f64;
+use slotwise_foundation::base::sort::ColdSort;
 
 /// At worst, comparing two polygons takes time proportional to the product of their sizes.
 const VERTICES_MAX: usize = 10_000;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::catalog::Catalog;
-use crate::base::wire::{Input, Wire, wire_struct};
+use slotwise_foundation::base::wire::{Input, Wire, wire_struct};
 
 /// The newest tombstones that are always kept.
 const TOMBSTONES_MIN: usize = 10_000;

@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use crate::base::number::{append_i64, parse_f64};
-use crate::base::printf::append_general;
-use crate::base::wire::{Input, Wire};
+use slotwise_foundation::base::number::{append_i64, parse_f64};
+use slotwise_foundation::base::printf::append_general;
+use slotwise_foundation::base::wire::{Input, Wire};
 
 /// Significant digits of a fraction in a reply, as in Redis.
 const PRECISION: usize = 12;

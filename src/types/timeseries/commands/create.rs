@@ -4,17 +4,15 @@ use std::ops::Range;
 
 use super::request::time;
 use super::rules::{add_rule, required};
-use crate::base::number::{format_f64, format_i64, parse_f64, parse_i64};
-use crate::command::sketch::find_option;
-use crate::config::Config;
-use crate::keyspace::{Downcast, series_in_mut};
-use crate::resp::request::{Args, Caller, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard, Shards};
-use crate::structures::entry::NewValue;
-use crate::structures::series::{
-    CHUNK_BYTES, DuplicatePolicy, LABELS_MAX, Labels, Options, Series,
-};
+use slotwise_dispatch::handlers::module_types::find_option;
+use slotwise_foundation::base::number::{format_f64, format_i64, parse_f64, parse_i64};
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::request::{Args, Caller, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::entry::NewValue;
+use slotwise_shard::{Class, Shard, Shards};
+use slotwise_store::keyspace::{Downcast, series_in_mut};
+use slotwise_timeseries::{CHUNK_BYTES, DuplicatePolicy, LABELS_MAX, Labels, Options, Series};
 
 /// The options of a request, on top of the defaults or the current ones.
 struct Settings {

@@ -4,12 +4,12 @@
 
 use super::read::write_at_once;
 use super::request::time;
-use crate::base::number::format_i64;
-use crate::keyspace::blocked::{Awaits, Wait};
-use crate::resp::request::{Args, OwnedArgs};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shards;
-use crate::structures::series::{RangeQuery, Series};
+use slotwise_foundation::base::number::format_i64;
+use slotwise_foundation::resp::request::{Args, OwnedArgs};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::Shards;
+use slotwise_store::keyspace::blocked::{Awaits, Wait};
+use slotwise_timeseries::{RangeQuery, Series};
 
 /// The last argument of a retry if the series existed when the client blocked. Its deletion then ends the wait.
 const EXISTED: &[u8] = b"EXISTED";

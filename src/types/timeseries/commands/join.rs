@@ -4,12 +4,12 @@ use super::output::write_value;
 use super::read::latest;
 use super::request::{Request, parse_aggregators, time};
 use super::rules::required;
-use crate::base::number::parse_i64;
-use crate::command::sketch::find_option;
-use crate::resp::request::{Args, OwnedArgs};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shards;
-use crate::structures::series::{Aggregator, EMPTY_BUCKETS_MAX, RangeQuery, Rows, Scan};
+use slotwise_dispatch::handlers::module_types::find_option;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::{Args, OwnedArgs};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::Shards;
+use slotwise_timeseries::{Aggregator, EMPTY_BUCKETS_MAX, RangeQuery, Rows, Scan};
 
 /// Each key holds a decoded chunk while the reply is written.
 const KEYS_MAX: usize = 1024;

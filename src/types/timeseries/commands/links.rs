@@ -3,23 +3,21 @@
 //! Replicas get the request and derive these changes, as in Redis. A shard's AOF must replay alone, so a change that comes from another
 //! shard is logged there as `TS._APPLY`. A rule counts only while both ends name each other, so deleting a key needs no other shard.
 
-use crate::base::key_link::linked_slots;
-use crate::base::number::{format_i64, parse_i64};
-use crate::base::slot::{Slot, key_slot, shard_of};
-use crate::command::keys::key_places;
-use crate::command::sketch::find_option;
-use crate::command::spec::Flags;
-use crate::command::table::Registered;
-use crate::config::Config;
-use crate::effect::Audience;
-use crate::keyspace::blocked::DeferredWrite;
-use crate::keyspace::{series_in, series_in_mut};
-use crate::resp::request::{Args, Caller, Key, OwnedArgs};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard, Shards};
-use crate::structures::series::{
-    Aggregator, Buckets, Compacted, DuplicatePolicy, Link, Sample, Series,
-};
+use slotwise_dispatch::handlers::module_types::find_option;
+use slotwise_dispatch::keys::key_places;
+use slotwise_dispatch::spec::Flags;
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::key_link::linked_slots;
+use slotwise_foundation::base::number::{format_i64, parse_i64};
+use slotwise_foundation::base::slot::{Slot, key_slot, shard_of};
+use slotwise_foundation::config::Config;
+use slotwise_foundation::resp::request::{Args, Caller, Key, OwnedArgs};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::{Class, Shard, Shards};
+use slotwise_store::effect::Audience;
+use slotwise_store::keyspace::blocked::DeferredWrite;
+use slotwise_store::keyspace::{series_in, series_in_mut};
+use slotwise_timeseries::{Aggregator, Buckets, Compacted, DuplicatePolicy, Link, Sample, Series};
 
 const APPLY: &[u8] = b"TS._APPLY";
 

@@ -12,9 +12,9 @@ use super::output::{
 };
 use super::request::{Request, Shown};
 use super::select::{Found, Selection, Wanted};
-use crate::command::query::{Outcome, Phase, Slice};
-use crate::resp::Reply;
-use crate::structures::series::{Aggregator, Labels, RangeQuery, Rows, Sample, Summary};
+use slotwise_dispatch::query::{Outcome, Phase, Slice};
+use slotwise_foundation::resp::Reply;
+use slotwise_timeseries::{Aggregator, Labels, RangeQuery, Rows, Sample, Summary};
 
 /// Rows that one step writes or reduces.
 const STEP_ROWS: usize = 256;

@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use crate::base::number::format_f64;
-use crate::resp::Reply;
-use crate::structures::series::{Labels, Rows, Sample};
+use slotwise_foundation::base::number::format_f64;
+use slotwise_foundation::resp::Reply;
+use slotwise_timeseries::{Labels, Rows, Sample};
 
 /// In RESP2 a value is a simple string, which has an upper-case exponent below 1 and from 10^16.
 pub(super) fn write_value(reply: &mut Reply<'_>, value: f64) {

@@ -3,12 +3,12 @@
 use super::output::{begin_entries, begin_entry, write_labels, write_rows, write_sample};
 use super::request::Request;
 use super::rules::{live_links, required};
-use crate::keyspace::series_in;
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{Handled, Job};
-use crate::shard::{Shard, Shards};
-use crate::structures::series::{RangeQuery, Rows, Rule, Sample, Samples, Scan, Series};
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::job::{Handled, Job};
+use slotwise_shard::{Shard, Shards};
+use slotwise_store::keyspace::series_in;
+use slotwise_timeseries::{RangeQuery, Rows, Rule, Sample, Samples, Scan, Series};
 
 /// The work after which a worker continues a reply, in decoded samples. Writing a row counts as `ROW_COST` of them.
 const INLINE_WORK: usize = 32_768;

@@ -1,11 +1,9 @@
 //! Parses queries. Their clauses may come in any order, and unknown words are skipped, as in Redis.
 
-use crate::base::number::{parse_f64, parse_i64};
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
-use crate::structures::series::{
-    Aggregation, Aggregator, Buckets, LABELS_MAX, Matcher, RangeQuery,
-};
+use slotwise_foundation::base::number::{parse_f64, parse_i64};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_timeseries::{Aggregation, Aggregator, Buckets, LABELS_MAX, Matcher, RangeQuery};
 
 const AGGREGATORS_MAX: usize = 16;
 /// The most times in FILTER_BY_TS.

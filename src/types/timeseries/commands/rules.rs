@@ -2,12 +2,12 @@
 
 use super::links::{Change, Edit, drop_ended_rule, has_source, propagate};
 use super::request::{bucket_duration, time};
-use crate::base::number::format_i64;
-use crate::keyspace::{Downcast, KeyEntry, Value, series_in, series_in_mut};
-use crate::resp::request::{Args, Caller, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shards};
-use crate::structures::series::{Aggregator, Buckets, Link, RULES_MAX, Rule, Series};
+use slotwise_foundation::base::number::format_i64;
+use slotwise_foundation::resp::request::{Args, Caller, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::{Class, Shards};
+use slotwise_store::keyspace::{Downcast, KeyEntry, Value, series_in, series_in_mut};
+use slotwise_timeseries::{Aggregator, Buckets, Link, RULES_MAX, Rule, Series};
 
 /// The series that a lookup has found.
 pub(super) fn required(entry: Option<&KeyEntry>) -> Result<&Series, ErrorReply> {
@@ -194,10 +194,7 @@ pub(super) fn deleterule(
 
 /// Checks a value that is put under a new name. Its rules would copy the later samples of that key, which the user may be
 /// forbidden to read.
-pub(in crate::command) fn check_rule_access(
-    caller: &Caller,
-    value: &Value,
-) -> Result<(), ErrorReply> {
+pub fn check_rule_access(caller: &Caller, value: &Value) -> Result<(), ErrorReply> {
     let is_restricted = caller.has_write_only_keys && !caller.primary;
     match is_restricted && Series::of(value).is_some_and(|it| !it.rules().is_empty()) {
         true => Err(ErrorReply::TS_RULES_DENIED),
@@ -206,7 +203,7 @@ pub(in crate::command) fn check_rule_access(
 }
 
 /// The links of a series that is being renamed.
-pub(in crate::command) struct Renaming(Vec<Link>);
+pub struct Renaming(Vec<Link>);
 
 impl Renaming {
     /// Called for any entry between its old and its new key. `None` unless it is a series with links.

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use super::merge::Merger;
 use super::read::{newest, open_bucket};
 use super::request::{Request, Shown, parse_matchers};
-use crate::base::wire::wire_struct;
-use crate::command::query::{Origin, Outcome, Part, Phase, Reader, Slice, Task};
-use crate::keyspace::{Candidates, series_in};
-use crate::resp::request::{Args, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::structures::series::{EMPTY_BUCKETS_MAX, Labels, Rows, Sample, Scan, Series};
+use slotwise_dispatch::query::{Origin, Outcome, Part, Phase, Reader, Slice, Task};
+use slotwise_foundation::base::wire::wire_struct;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::Shard;
+use slotwise_store::keyspace::{Candidates, series_in};
+use slotwise_timeseries::{EMPTY_BUCKETS_MAX, Labels, Rows, Sample, Scan, Series};
 
 /// What is wanted of each series.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,16 +1,16 @@
 //! The declarations of the `TS.*` commands.
 
 use super::{create, follow, join, links, read, rules, select, write};
-use crate::command::client::PlanFn;
-use crate::command::sketch::{DELETES, INSERTS, READS, UPDATES};
-use crate::command::spec::{
+use slotwise_dispatch::client::PlanFn;
+use slotwise_dispatch::handlers::module_types::{DELETES, INSERTS, READS, UPDATES};
+use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Merge, Run,
 };
-use crate::shard::Shards;
-use crate::shard::job::long;
+use slotwise_shard::Shards;
+use slotwise_shard::job::long;
 
 /// The handler of a command that has one key and [`Flags::LINKED`], for when the shards of its links are held too.
-pub(in crate::command) fn handler_across_shards(name: &str) -> Option<PlanFn> {
+pub fn handler_across_shards(name: &str) -> Option<PlanFn> {
     Some(match name {
         "TS.ADD" => write::add,
         "TS.INCRBY" => write::incrby,
@@ -161,7 +161,7 @@ const OF_NRANGE: &[Argument] = &[
     .optional(),
 ];
 
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub const COMMANDS: &[Command] = &[
     Command {
         name: "TS.CREATE",
         arity: Arity::AtLeast(2),

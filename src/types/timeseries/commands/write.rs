@@ -3,13 +3,13 @@
 use super::create::{Keywords, create_implicitly, duplicate_policy};
 use super::links::{Change, Edit, propagate};
 use super::request::{bounds, time};
-use crate::base::number::{NumberText, format_i64, parse_f64, parse_i64};
-use crate::command::sketch::find_option;
-use crate::keyspace::series_in_mut;
-use crate::resp::request::{Args, Caller, Key};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Class, Shard, Shards};
-use crate::structures::series::{Added, Compacted, DuplicatePolicy, Link, Refusal, Sample, Series};
+use slotwise_dispatch::handlers::module_types::find_option;
+use slotwise_foundation::base::number::{NumberText, format_i64, parse_f64, parse_i64};
+use slotwise_foundation::resp::request::{Args, Caller, Key};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::{Class, Shard, Shards};
+use slotwise_store::keyspace::series_in_mut;
+use slotwise_timeseries::{Added, Compacted, DuplicatePolicy, Link, Refusal, Sample, Series};
 
 /// What became of a sample.
 #[derive(Default)]

@@ -10,9 +10,9 @@
 //!         | 1 1 leading-zeros(5) width-1(6) xor      with a new window
 //! ```
 
-use crate::base::relocate::Relocator;
-use crate::base::wire::wire_struct;
-use crate::structures::table::prefetch;
+use slotwise_foundation::base::relocate::Relocator;
+use slotwise_foundation::base::wire::wire_struct;
+use slotwise_foundation::structures::table::prefetch;
 
 const DELTA_WIDTHS: [u32; 7] = [0, 5, 8, 11, 15, 32, 64];
 /// The bits that describe a new window.

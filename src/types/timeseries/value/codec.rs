@@ -11,14 +11,14 @@
 //! Version 8 lacks NaN and `has-input`. It is written whenever it suffices, so that Redis 7.4 to 8.4 can read the series.
 //! Earlier versions are only read. The `_SINCE` constants say what they lack.
 
-use super::BATCH_BYTES;
-use super::module::{ModuleCodec, ModuleInput, ModuleType, ModuleWriter};
-use super::problem::Halt;
-use crate::base::module::Module;
-use crate::structures::series::{
+use crate::{
     Aggregator, Buckets, CHUNK_BYTES, Chunk, DuplicatePolicy, LABELS_MAX, Link, OpenBucket,
     Options, RULES_MAX, Rule, Sample, Series, Summary,
 };
+use slotwise_foundation::base::module::Module;
+use slotwise_foundation::codec::BATCH_BYTES;
+use slotwise_foundation::codec::module::{ModuleCodec, ModuleInput, ModuleType, ModuleWriter};
+use slotwise_foundation::codec::problem::Halt;
 
 const ENCODING_SINCE: u16 = 1;
 /// Before this version, samples are stored one by one, and the chunk size counts samples.

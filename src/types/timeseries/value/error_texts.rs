@@ -1,6 +1,6 @@
 //! Errors of the `TS.*` commands.
 
-use super::ErrorReply;
+use slotwise_foundation::resp::error::ErrorReply;
 
 macro_rules! errors {
     ($($name:ident = $text:literal;)*) => {

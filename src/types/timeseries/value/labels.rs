@@ -1,6 +1,6 @@
 //! The labels of a series, and the filter expressions that select series by them.
 
-use crate::base::wire::{Input, Wire};
+use slotwise_foundation::base::wire::{Input, Wire};
 
 /// The most labels of one series, and the most labels or filters in one query.
 pub const LABELS_MAX: usize = 4096;

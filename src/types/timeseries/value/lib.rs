@@ -17,11 +17,11 @@ mod scan;
 mod tests;
 mod value;
 
-pub use crate::base::key_link::Link;
 pub use aggregate::{Aggregator, Buckets, Summary};
 pub use chunk::{Chunk, ChunkState, Sample};
 pub use labels::{LABELS_MAX, Labels, Matcher};
 pub use rule::{Compacted, OpenBucket, RULES_MAX, Rule};
 pub use samples::Samples;
 pub use scan::{Aggregation, EMPTY_BUCKETS_MAX, RangeQuery, Rows, Scan, TooManyBuckets};
+pub use slotwise_foundation::base::key_link::Link;
 pub use value::{Added, CHUNK_BYTES, DuplicatePolicy, Options, Refusal, Series};

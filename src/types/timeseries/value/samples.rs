@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::chunk::{Chunk, Sample};
-use crate::base::relocate::{Cursor, Relocate, Relocator};
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
 
 /// A closed chunk's header, reference counts and list entry.
 const CHUNK_OVERHEAD: usize = size_of::<Chunk>() + 3 * size_of::<usize>();

@@ -6,7 +6,7 @@ use super::aggregate::{Aggregator, Buckets, Summary};
 use super::chunk::Sample;
 use super::samples::Samples;
 use super::value::Series;
-use crate::base::wire::wire_struct;
+use slotwise_foundation::base::wire::wire_struct;
 
 /// The most values that EMPTY may add to a reply. Two samples can be 2^63 buckets apart.
 pub const EMPTY_BUCKETS_MAX: usize = 10_000_000;

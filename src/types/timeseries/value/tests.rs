@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::base::hash::hash;
-use crate::base::key_link::linked_slots;
-use crate::base::random::Random;
-use crate::base::slot::key_slot;
+use slotwise_foundation::base::hash::hash;
+use slotwise_foundation::base::key_link::linked_slots;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::slot::key_slot;
 
 type Model = BTreeMap<i64, f64>;
 

@@ -8,8 +8,8 @@ use super::chunk::{Chunk, Sample};
 use super::labels::Labels;
 use super::rule::{Compacted, Rule};
 use super::samples::Samples;
-use crate::base::relocate::{Cursor, Relocate, Relocator};
-use crate::structures::thin::Packed;
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
+use slotwise_foundation::structures::thin::Packed;
 
 /// The valid chunk sizes, which must also be multiples of 8.
 pub const CHUNK_BYTES: RangeInclusive<i64> = 48..=1 << 20;

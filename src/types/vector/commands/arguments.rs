@@ -2,11 +2,11 @@
 
 use std::ops::RangeInclusive;
 
-use crate::base::number::{parse_f64, parse_i64};
-use crate::resp::ErrorReply;
-use crate::resp::request::Args;
-use crate::structures::vector::DIMENSION_MAX;
-use crate::structures::vector::set::Projection;
+use slotwise_foundation::base::number::{parse_f64, parse_i64};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::Args;
+use slotwise_vector::DIMENSION_MAX;
+use slotwise_vector::set::Projection;
 
 fn size_in(argument: &[u8], range: RangeInclusive<usize>) -> Option<usize> {
     usize::try_from(parse_i64(argument)?)

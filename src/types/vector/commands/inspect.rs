@@ -1,12 +1,12 @@
 //! The commands that read a vector set's properties, or one of its elements.
 
 use super::upkeep;
-use crate::command::sketch::READS;
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::structures::vector::set::{Element, Quantization, VectorSet};
+use slotwise_dispatch::handlers::module_types::READS;
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::Shard;
+use slotwise_vector::set::{Element, Quantization, VectorSet};
 
 /// The most that VLINKS spends on linking its element.
 const LINKING_NS: u64 = 20_000_000;

@@ -14,7 +14,7 @@ mod similar;
 mod upkeep;
 mod write;
 
-use super::spec::Command;
+use slotwise_dispatch::spec::Command;
 
 pub(super) const COMMANDS: &[Command] = &[
     write::VADD,

@@ -3,16 +3,16 @@
 use std::ops::Bound;
 
 use super::inspect::read;
-use crate::base::number::parse_i64;
-use crate::base::random::Random;
-use crate::command::draw;
-use crate::command::sketch::READS;
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::shard::job::{self, Handled, long};
-use crate::structures::listpack::Item;
+use slotwise_dispatch::handlers::draw;
+use slotwise_dispatch::handlers::module_types::READS;
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::listpack::Item;
+use slotwise_shard::Shard;
+use slotwise_shard::job::{self, Handled, long};
 
 pub(super) const VRANGE: Command = Command {
     name: "VRANGE",

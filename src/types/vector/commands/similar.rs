@@ -3,15 +3,15 @@
 use super::arguments::{self, option_value};
 use super::inspect::{read, write_attributes};
 use super::upkeep;
-use crate::base::number::parse_f64;
-use crate::command::sketch::READS;
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::shard::job::{Handled, Job, long};
-use crate::structures::vector::EF_MAX;
-use crate::structures::vector::set::{Filter, Similar, SimilarOptions, VectorSet};
+use slotwise_dispatch::handlers::module_types::READS;
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::base::number::parse_f64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::Shard;
+use slotwise_shard::job::{Handled, Job, long};
+use slotwise_vector::EF_MAX;
+use slotwise_vector::set::{Filter, Similar, SimilarOptions, VectorSet};
 
 /// The budget on the shard, which is enough for a usual search.
 const FIRST_STEP_NS: u64 = 500_000;

@@ -2,10 +2,10 @@
 //!
 //! Work is scheduled by key name. A set that is renamed or moved keeps its short backlog until its next write or query.
 
-use crate::keyspace::{Downcast, KeyEntry};
-use crate::resp::request::{Args, Key};
-use crate::shard::Shard;
-use crate::structures::vector::set::VectorSet;
+use slotwise_foundation::resp::request::{Args, Key};
+use slotwise_shard::Shard;
+use slotwise_store::keyspace::{Downcast, KeyEntry};
+use slotwise_vector::set::VectorSet;
 
 /// The budget of one background step.
 const STEP_NS: u64 = 100_000;

@@ -2,15 +2,15 @@
 
 use super::arguments::{self, option_value};
 use super::upkeep;
-use crate::command::sketch::{DELETES, UPDATES, changed, update};
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::structures::vector::set::{
+use slotwise_dispatch::handlers::module_types::{DELETES, UPDATES, changed, update};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::Shard;
+use slotwise_vector::set::{
     DEFAULT_EF, PROJECTION_ENTRIES_MAX, Projection, Quantization, Shape, VectorSet,
 };
-use crate::structures::vector::{EF_MAX, M_MAX};
+use slotwise_vector::{EF_MAX, M_MAX};
 
 const DEFAULT_M: usize = 16;
 const M_MIN: usize = 4;

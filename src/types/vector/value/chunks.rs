@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use crate::base::relocate::{Cursor, Relocate, Relocator};
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
 
 /// An item of an array that can be defragmented.
 pub trait Item: Sized {

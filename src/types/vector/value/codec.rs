@@ -11,14 +11,14 @@
 
 use std::sync::Arc;
 
-use super::BATCH_BYTES;
-use super::module::{ModuleCodec, ModuleInput, ModuleType, ModuleWriter, StringReader};
-use super::problem::Halt;
-use crate::base::module::Module;
-use crate::structures::vector::set::{
-    Export, Import, Projection, Quantization, Shape, StoredVector, VectorSet,
+use crate::set::{Export, Import, Projection, Quantization, Shape, StoredVector, VectorSet};
+use crate::{DIMENSION_MAX, M_MAX};
+use slotwise_foundation::base::module::Module;
+use slotwise_foundation::codec::BATCH_BYTES;
+use slotwise_foundation::codec::module::{
+    ModuleCodec, ModuleInput, ModuleType, ModuleWriter, StringReader,
 };
-use crate::structures::vector::{DIMENSION_MAX, M_MAX};
+use slotwise_foundation::codec::problem::Halt;
 
 const HAS_PROJECTION: u64 = 1;
 const HAS_ATTRIBUTES: u64 = 2;

@@ -1,7 +1,7 @@
 //! Errors of the vector set commands, as in Redis 8.8.
 
-use super::ErrorReply;
-use crate::structures::vector::set::{FILTER_BYTES_MAX, FilterError, PROJECTION_ENTRIES_MAX};
+use crate::set::{FILTER_BYTES_MAX, FilterError, PROJECTION_ENTRIES_MAX};
+use slotwise_foundation::resp::error::ErrorReply;
 
 impl ErrorReply {
     /// A malformed vector, or one with too many elements.

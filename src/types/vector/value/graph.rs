@@ -9,8 +9,8 @@ use super::chunks::{Chunks, Item};
 use super::layers::Layers;
 use super::linking::{self, Job};
 use super::row::{Format, Measure};
-use crate::base::random::Random;
-use crate::base::relocate::{Cursor, Relocate, Relocator};
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
 
 /// The highest level.
 pub const LEVEL_MAX: usize = 15;

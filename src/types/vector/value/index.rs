@@ -10,8 +10,8 @@ use super::graph::{Event, Graph, SMALL_CHUNK_BYTES};
 use super::index_search::{RecallSample, VectorQuery, VectorSearch};
 use super::row::{Format, Header, Measure, Quantization};
 use super::space::{self, Metric, Space, VectorError};
-use crate::base::wire::wire_struct;
-use crate::structures::table::prefetch;
+use slotwise_foundation::base::wire::wire_struct;
+use slotwise_foundation::structures::table::prefetch;
 
 /// Up to this dimension, all vectors are stored as floats.
 const FLOAT_DIMENSION_MAX: usize = 16;

@@ -212,7 +212,7 @@ fn sum_f32_neon<const L2: bool>(a: &[u8], b: &[u8]) -> f32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::random::Random;
+    use slotwise_foundation::base::random::Random;
 
     #[test]
     fn all_kernels_agree_with_scalar_arithmetic() {

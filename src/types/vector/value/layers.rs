@@ -10,8 +10,8 @@
 use smallvec::SmallVec;
 
 use super::packed::{PackedRecords, Record};
-use crate::base::relocate::{Cursor, Relocate, Relocator};
-use crate::structures::table::prefetch_all;
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
+use slotwise_foundation::structures::table::prefetch_all;
 
 const NODE: usize = 0;
 const ABOVE: usize = 1;

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use super::chunks::{CHUNK_OVERHEAD, Item};
-use crate::base::accounting::usable_bytes;
-use crate::base::relocate::{Cursor, Relocate, Relocator};
+use slotwise_foundation::base::accounting::usable_bytes;
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
 
 /// A chunk has at least this many integers, and fewer than twice as many.
 const CHUNK_FIELDS: usize = if cfg!(test) { 512 } else { 16 * 1024 };
@@ -217,7 +217,7 @@ impl Relocate for PackedRecords {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::random::Random;
+    use slotwise_foundation::base::random::Random;
 
     fn unpack(packed: &PackedRecords) -> Vec<[u32; 7]> {
         (0..packed.len())

@@ -4,7 +4,7 @@
 
 use half::{bf16, f16};
 
-use crate::base::simd::vectorized;
+use slotwise_foundation::base::simd::vectorized;
 
 /// The type of a vector's elements. The discriminant is its number in RDB files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use roaring::RoaringBitmap;
 
 use super::*;
-use crate::base::random::Random;
+use slotwise_foundation::base::random::Random;
 
 const SMALL_GRAPH: Algorithm = Algorithm::Hnsw(HnswOptions {
     m: 8,

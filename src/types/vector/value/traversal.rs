@@ -7,7 +7,7 @@ use std::collections::BinaryHeap;
 
 use super::graph::Graph;
 use super::row::Measure;
-use crate::structures::table::{prefetch, prefetch_all};
+use slotwise_foundation::structures::table::{prefetch, prefetch_all};
 
 /// How far prefetching runs ahead of the distance computations.
 const PREFETCH_BYTES: usize = 2048;

@@ -2,15 +2,15 @@
 
 use smallvec::SmallVec;
 
-use crate::base::slot::{Slot, hash_tag, key_slot};
-use crate::command::string::with_bytes;
-use crate::keyspace::cold::ColdEntry;
-use crate::keyspace::{Downcast, Keyspace};
-use crate::resp::ErrorReply;
-use crate::resp::request::{Args, Caller, Key};
-use crate::shard::Shards;
-use crate::structures::hash::Hash;
-use crate::structures::listpack::TextBuffer;
+use crate::data::string::with_bytes;
+use slotwise_foundation::base::slot::{Slot, hash_tag, key_slot};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::{Args, Caller, Key};
+use slotwise_foundation::structures::hash::Hash;
+use slotwise_foundation::structures::listpack::TextBuffer;
+use slotwise_shard::Shards;
+use slotwise_store::keyspace::cold::ColdEntry;
+use slotwise_store::keyspace::{Downcast, Keyspace};
 
 /// The number of keys that are prefetched together.
 const PREFETCHED: usize = 16;

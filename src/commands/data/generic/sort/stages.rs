@@ -2,15 +2,15 @@
 
 use std::cell::Cell;
 
-use crate::base::budget::Budget;
-use crate::base::collate::Collation;
-use crate::command::decimal;
-use crate::command::derived::Replayable;
-use crate::command::list::fill;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::structures::list::List;
-use crate::structures::quicklist::{End, Fill};
+use crate::data::decimal;
+use crate::data::list::fill;
+use slotwise_dispatch::handlers::derived::Replayable;
+use slotwise_foundation::base::budget::Budget;
+use slotwise_foundation::base::collate::Collation;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_foundation::structures::list::List;
+use slotwise_foundation::structures::quicklist::{End, Fill};
+use slotwise_shard::Shard;
 
 use super::pattern::{Lookups, Pattern, is_prefetch_due};
 use super::{Elements, Request, head_of_score, heads, score_of};

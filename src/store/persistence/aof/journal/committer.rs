@@ -15,12 +15,12 @@ use super::files::Sizes;
 use super::open::OpenJournal;
 use super::sync::sync_all;
 use super::{CloseReason, Item, Queue};
-use crate::base::affinity::Helper;
-use crate::base::sys::is_disk_full;
 use crate::persistence::Status;
 use crate::persistence::aof::health::{AppendFailure, Appender, Event};
 use crate::persistence::aof::log::Handover;
 use crate::persistence::file::{Disk, RealDisk};
+use slotwise_foundation::base::affinity::Helper;
+use slotwise_foundation::base::sys::is_disk_full;
 
 /// How long a commit may be missing from the logs, and how long it may be unsynced there.
 const WRITE_BACK_AFTER: Duration = Duration::from_millis(20);

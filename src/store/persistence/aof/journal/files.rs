@@ -7,8 +7,8 @@ use std::io;
 use std::path::Path;
 
 use super::format::{self, Address, SECTOR};
-use crate::base::sys;
 use crate::persistence::file::{Disk, RandomAccess};
+use slotwise_foundation::base::sys;
 
 /// Space is preallocated in writes of this size. Longer ones would get large pages in the cache, which each fsync has to scan.
 const ZEROS: [u8; 4096] = [0; 4096];

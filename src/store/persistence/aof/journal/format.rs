@@ -246,7 +246,7 @@ pub fn read(files: [&[u8]; 2], shards: usize) -> Result<Option<Contents>, &'stat
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::random::Random;
+    use slotwise_foundation::base::random::Random;
 
     /// Overwrites the start of a file with commits of one record each.
     fn write_segment(file: &mut Vec<u8>, (salt, segment): (u64, u64), records: &[(u64, &[u8])]) {

@@ -33,8 +33,8 @@ use std::time::Duration;
 
 use super::log::{Handover, Log};
 use super::set::Set;
-use crate::base::in_flight::allocated;
 use format::{Record, Records};
+use slotwise_foundation::base::in_flight::allocated;
 
 /// From this size on, commands are moved into the queue instead of being copied under its lock.
 pub const MOVED_MIN: usize = 64 * 1024;
@@ -363,7 +363,7 @@ impl Journal {
     fn wait_for(&self, position: u64) -> io::Result<()> {
         while self.watermark() < position {
             #[cfg(test)]
-            crate::base::sim_scheduler::give_way(1000);
+            slotwise_foundation::base::sim_scheduler::give_way(1000);
             if self.is_blocked.load(SeqCst) {
                 return Err(io::Error::other("the AOF journal cannot be written"));
             }

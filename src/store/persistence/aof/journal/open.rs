@@ -17,11 +17,11 @@ use super::files::{JournalFiles, Sizes};
 use super::format::{self, HEADER_BYTES, Record};
 use super::replay::read_contents;
 use super::sync::sync_all;
-use crate::base::accounting::InFlight;
-use crate::base::affinity::Helper;
-use crate::base::in_flight::allocated;
 use crate::persistence::aof::log::{Handover, LogFile};
 use crate::persistence::file::{Disk, directory_of};
+use slotwise_foundation::base::accounting::InFlight;
+use slotwise_foundation::base::affinity::Helper;
+use slotwise_foundation::base::in_flight::allocated;
 
 /// The step of a log's incremental writeback. Without that, commits would queue behind a whole segment at each checkpoint.
 const WRITEBACK_BYTES: u64 = 128 << 10;

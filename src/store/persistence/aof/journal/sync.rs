@@ -4,8 +4,8 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use crate::base::affinity::Helper;
 use crate::persistence::aof::log::LogFile;
+use slotwise_foundation::base::affinity::Helper;
 
 /// The most concurrent fsyncs. Simulations need a deterministic order.
 const THREADS_MAX: usize = if cfg!(test) { 1 } else { 64 };

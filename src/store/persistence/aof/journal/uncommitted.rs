@@ -7,10 +7,10 @@
 use std::io::{self, Read};
 
 use super::format::Contents;
-use crate::base::sort::ColdSort;
 use crate::effect::SEAL_MARK;
 use crate::persistence::aof::order::AppendHeader;
 use crate::persistence::aof::reader::{Item, LogProblem, LogReader};
+use slotwise_foundation::base::sort::ColdSort;
 
 /// A numbered append whose seal is valid.
 struct SealedAppend {

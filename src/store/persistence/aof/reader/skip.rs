@@ -3,7 +3,7 @@
 use std::io::Read;
 
 use super::{LogProblem, LogReader};
-use crate::base::number::parse_i64;
+use slotwise_foundation::base::number::parse_i64;
 
 /// The longest line that announces a count or a length: a type byte, 20 digits and the line end.
 const LENGTH_LINE_MAX: usize = 23;

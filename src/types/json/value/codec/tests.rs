@@ -1,13 +1,13 @@
 //! The versions of the encoding, and corrupt values.
 
-use crate::codec::code::module_tag::{END, STRING, UNSIGNED};
-use crate::codec::code::value_type::MODULE_2;
-use crate::codec::input::Input;
-use crate::codec::problem::{Halt, What};
-use crate::codec::write::Writer;
-use crate::codec::{Codec, Limits};
-use crate::config::Config;
-use crate::structures::json::{Document, Parsed};
+use crate::{Document, Parsed};
+use slotwise_foundation::codec::code::module_tag::{END, STRING, UNSIGNED};
+use slotwise_foundation::codec::code::value_type::MODULE_2;
+use slotwise_foundation::codec::input::Input;
+use slotwise_foundation::codec::problem::{Halt, What};
+use slotwise_foundation::codec::write::Writer;
+use slotwise_foundation::codec::{Codec, Limits};
+use slotwise_foundation::config::Config;
 
 /// The ID of `ReJSON-RL` with version 0.
 const ID: u64 = 0x45e2_5238_df91_2c00;

@@ -10,9 +10,9 @@
 //! | 32 | object | the number of members. Each is the integer 128, its name and a node. |
 //! | 64 | array | the number of elements |
 
-use crate::codec::module::ModuleInput;
-use crate::codec::problem::Halt;
-use crate::structures::json::{DEPTH_MAX, Number, write_string};
+use crate::{DEPTH_MAX, Number, write_string};
+use slotwise_foundation::codec::module::ModuleInput;
+use slotwise_foundation::codec::problem::Halt;
 
 const MEMBER: u64 = 128;
 

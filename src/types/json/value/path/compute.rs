@@ -7,10 +7,10 @@ use smallvec::{SmallVec, smallvec};
 
 use super::select::{Evaluator, MATCH_UNITS};
 use super::syntax::{Filter, Function, Operand, Operator, Segment};
-use crate::structures::json::error::JsonError;
-use crate::structures::json::number::Number;
-use crate::structures::json::text::Escaped;
-use crate::structures::json::view::{Content, Equality, Json};
+use crate::error::JsonError;
+use crate::number::Number;
+use crate::text::Escaped;
+use crate::view::{Content, Equality, Json};
 
 /// A value of the document, or canonical text from the expression.
 #[derive(Clone)]

@@ -3,9 +3,9 @@
 
 use super::parser::{Expected, Parser, is_name_byte};
 use super::syntax::{Filter, Function, Operand, Operator, Segment};
-use crate::structures::json::error::JsonError;
-use crate::structures::json::parse::Parsed;
-use crate::structures::json::text;
+use crate::error::JsonError;
+use crate::parse::Parsed;
+use crate::text;
 
 /// Filters, parentheses, literals, calls and prefix operators within each other.
 const NESTING_MAX: usize = 64;

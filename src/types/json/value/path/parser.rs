@@ -5,9 +5,9 @@
 use smallvec::SmallVec;
 
 use super::syntax::{Name, Path, Segment};
-use crate::structures::json::error::JsonError;
-use crate::structures::json::number::Number;
-use crate::structures::json::text;
+use crate::error::JsonError;
+use crate::number::Number;
+use crate::text;
 
 /// The longest path.
 const BYTES_MAX: usize = 1 << 20;

@@ -9,9 +9,9 @@ use regex_automata::nfa::thompson::pikevm::{self, PikeVM};
 use regex_automata::nfa::thompson::{self, WhichCaptures};
 use regex_syntax::hir::{Hir, HirKind};
 
-use crate::structures::json::budget::Budget;
-use crate::structures::json::error::JsonError;
-use crate::structures::json::text::Escaped;
+use crate::budget::Budget;
+use crate::error::JsonError;
+use crate::text::Escaped;
 
 /// The longest pattern.
 const PATTERN_BYTES_MAX: usize = 16 * 1024;

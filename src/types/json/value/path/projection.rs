@@ -3,9 +3,9 @@
 use super::parser::Parser;
 use super::select::{Evaluator, Matches};
 use super::syntax::Operand;
-use crate::structures::json::budget::Budget;
-use crate::structures::json::error::JsonError;
-use crate::structures::json::view::Json;
+use crate::budget::Budget;
+use crate::error::JsonError;
+use crate::view::Json;
 
 /// A parsed projection.
 pub struct Projection(Operand);

@@ -4,10 +4,10 @@ use smallvec::{SmallVec, smallvec};
 
 use super::pattern::Patterns;
 use super::syntax::{Path, Segment};
-use crate::structures::json::budget::Budget;
-use crate::structures::json::error::JsonError;
-use crate::structures::json::text::Escaped;
-use crate::structures::json::view::Json;
+use crate::budget::Budget;
+use crate::error::JsonError;
+use crate::text::Escaped;
+use crate::view::Json;
 
 /// Nested calls of the evaluator, which bounds its stack. A path without filters needs three for each level of a document.
 const RECURSION_MAX: usize = 512;
@@ -19,7 +19,7 @@ pub(super) const MATCH_UNITS: usize = 8;
 pub type Matches<'a> = SmallVec<[Json<'a>; 2]>;
 
 /// The position of a value: for each level, which child it is in.
-pub(in crate::structures::json) type Location = SmallVec<[u32; 6]>;
+pub(crate) type Location = SmallVec<[u32; 6]>;
 
 impl Path {
     /// The values that the path matches.
@@ -38,7 +38,7 @@ impl Path {
     }
 
     /// Calls `visit` with each match and its location.
-    pub(in crate::structures::json) fn visit<'a>(
+    pub(crate) fn visit<'a>(
         &self,
         root: Json<'a>,
         budget: &mut Budget,
@@ -48,7 +48,7 @@ impl Path {
     }
 
     /// The locations of the matches.
-    pub(in crate::structures::json) fn locate(
+    pub(crate) fn locate(
         &self,
         root: Json<'_>,
         budget: &mut Budget,
@@ -57,7 +57,7 @@ impl Path {
     }
 
     /// The same without the last segment.
-    pub(in crate::structures::json) fn locate_parents(
+    pub(crate) fn locate_parents(
         &self,
         root: Json<'_>,
         budget: &mut Budget,

@@ -2,7 +2,7 @@
 
 use smallvec::SmallVec;
 
-use crate::structures::json::text::Escaped;
+use crate::text::Escaped;
 
 /// A parsed path.
 #[derive(Clone, Debug)]
@@ -102,7 +102,7 @@ pub(super) enum Operator {
 }
 
 /// The end of a path that names at most one value.
-pub(in crate::structures::json) enum LastStep<'a> {
+pub(crate) enum LastStep<'a> {
     Name(Escaped<'a>),
     Index,
 }
@@ -142,7 +142,7 @@ impl Path {
     }
 
     /// The last step of a static path other than the root.
-    pub(in crate::structures::json) fn last_static_step(&self) -> Option<LastStep<'_>> {
+    pub(crate) fn last_static_step(&self) -> Option<LastStep<'_>> {
         match self.segments.last().filter(|_| self.is_static())? {
             Segment::Name(name) => Some(LastStep::Name(Escaped(name))),
             _ => Some(LastStep::Index),

@@ -1,6 +1,6 @@
 //! What paths match, which are invalid, and the limits of their evaluation.
 
-use crate::structures::json::{Budget, Document, Expected, JsonError, Parsed, Path};
+use crate::{Budget, Document, Expected, JsonError, Parsed, Path};
 
 fn select(document: &str, path: &str) -> Result<String, JsonError> {
     let document = Document::new(&Parsed::new(document).unwrap());

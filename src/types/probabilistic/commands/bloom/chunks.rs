@@ -3,13 +3,13 @@
 //! The first chunk is the header, with the iterator 1. The iterator of any other chunk is one more than the offset of its end in
 //! the concatenated bitmaps.
 
-use crate::base::number::parse_i64;
-use crate::command::sketch::{self, READS, UPDATES};
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::structures::sketch::{Bloom, ChunkError};
+use crate::sketch::{self, READS, UPDATES};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_probabilistic::{Bloom, ChunkError};
+use slotwise_shard::Shard;
 
 pub(super) const SCANDUMP: Command = Command {
     name: "BF.SCANDUMP",

@@ -4,7 +4,7 @@
 //! - `read.rs`: membership and statistics
 //! - `chunks.rs`: copying a filter in chunks
 
-use super::spec::Command;
+use slotwise_dispatch::spec::Command;
 
 mod chunks;
 mod read;

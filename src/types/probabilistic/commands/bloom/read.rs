@@ -1,11 +1,11 @@
 //! BF.EXISTS, BF.MEXISTS, BF.CARD, BF.INFO and BF.DEBUG.
 
-use crate::command::sketch::{Filter, READS, existing, exists, mexists};
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::structures::sketch::Bloom;
+use crate::sketch::{Filter, READS, existing, exists, mexists};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_probabilistic::Bloom;
+use slotwise_shard::Shard;
 
 /// The fixed sizes of a filter and of a sub-filter in Redis. BF.INFO reports the same size as Redis; MEMORY USAGE has the real one.
 const REPORTED_HEADER_BYTES: usize = 32;

@@ -1,15 +1,15 @@
 //! BF.RESERVE, BF.ADD, BF.MADD and BF.INSERT.
 
-use crate::base::number::{parse_f64, parse_i64};
-use crate::command::sketch::{self, Additions, INSERTS, find_option, integer_in};
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::config::Config;
-use crate::config::probabilistic::{CAPACITY_MAX, ERROR_RATE_CAP, EXPANSIONS};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::structures::sketch::Bloom;
-use crate::structures::sketch::bloom::AddError;
+use crate::sketch::{self, Additions, INSERTS, find_option, integer_in};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::base::number::{parse_f64, parse_i64};
+use slotwise_foundation::config::Config;
+use slotwise_foundation::config::probabilistic::{CAPACITY_MAX, ERROR_RATE_CAP, EXPANSIONS};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_probabilistic::Bloom;
+use slotwise_probabilistic::bloom::AddError;
+use slotwise_shard::Shard;
 
 pub(super) const RESERVE: Command = Command {
     name: "BF.RESERVE",

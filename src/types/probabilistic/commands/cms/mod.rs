@@ -1,15 +1,15 @@
 //! Count-min sketch commands: `CMS.*`.
 
-use super::derived::{self, Replayable};
 use super::sketch::{self, INSERTS, MERGES, READS, READS_AND_UPDATES, find_option, integer_in};
-use super::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
-use crate::base::number::{parse_f64, parse_i64};
-use crate::keyspace::{Downcast, KeyEntry};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::job::{self, Handled, long};
-use crate::shard::{Shard, Shards};
-use crate::structures::sketch::CountMin;
+use slotwise_dispatch::handlers::derived::{self, Replayable};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::base::number::{parse_f64, parse_i64};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_probabilistic::CountMin;
+use slotwise_shard::job::{self, Handled, long};
+use slotwise_shard::{Shard, Shards};
+use slotwise_store::keyspace::{Downcast, KeyEntry};
 
 pub(super) const COMMANDS: &[Command] = &[INITBYDIM, INITBYPROB, INCRBY, QUERY, MERGE, INFO];
 

@@ -1,13 +1,13 @@
 //! CF.SCANDUMP and CF.LOADCHUNK. Their iterators are those of BF.SCANDUMP (`bloom/chunks.rs`).
 
-use crate::base::number::parse_i64;
-use crate::command::sketch::{self, READS, UPDATES, integer_in};
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::structures::sketch::Cuckoo;
-use crate::structures::sketch::cuckoo::HEADER_BYTES;
+use crate::sketch::{self, READS, UPDATES, integer_in};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_probabilistic::Cuckoo;
+use slotwise_probabilistic::cuckoo::HEADER_BYTES;
+use slotwise_shard::Shard;
 
 pub(super) const SCANDUMP: Command = Command {
     name: "CF.SCANDUMP",

@@ -1,13 +1,11 @@
 //! CF.EXISTS, CF.MEXISTS, CF.COUNT, CF.INFO and CF.DEBUG.
 
-use crate::command::sketch::{
-    Filter, READS, existing, exists, filter_or_none, mexists, reply_counters,
-};
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::structures::sketch::Cuckoo;
+use crate::sketch::{Filter, READS, existing, exists, filter_or_none, mexists, reply_counters};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_probabilistic::Cuckoo;
+use slotwise_shard::Shard;
 
 /// The fixed sizes of a filter and of a sub-filter in Redis. CF.INFO reports the same size as Redis; MEMORY USAGE has the real one.
 const REPORTED_HEADER_BYTES: usize = 40;

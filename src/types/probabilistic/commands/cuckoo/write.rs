@@ -4,17 +4,17 @@
 
 use std::ops::RangeInclusive;
 
-use crate::base::budget::Budget;
-use crate::base::number::parse_i64;
-use crate::command::sketch::{self, Additions, DELETES, INSERTS, UPDATES, find_option};
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::config::Config;
-use crate::config::probabilistic::{CAPACITY_MAX, EXPANSIONS, ITERATIONS};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::structures::sketch::Cuckoo;
-use crate::structures::sketch::cuckoo::InsertError;
+use crate::sketch::{self, Additions, DELETES, INSERTS, UPDATES, find_option};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::base::budget::Budget;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::config::Config;
+use slotwise_foundation::config::probabilistic::{CAPACITY_MAX, EXPANSIONS, ITERATIONS};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_probabilistic::Cuckoo;
+use slotwise_probabilistic::cuckoo::InsertError;
+use slotwise_shard::Shard;
 
 pub(super) const RESERVE: Command = Command {
     name: "CF.RESERVE",

@@ -3,7 +3,7 @@
 //! - `write.rs`: creating a digest, adding observations, and merging digests
 //! - `read.rs`: estimates and statistics
 
-use super::spec::Command;
+use slotwise_dispatch::spec::Command;
 
 mod read;
 mod write;

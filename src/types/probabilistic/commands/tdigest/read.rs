@@ -1,13 +1,13 @@
 //! The commands that read a t-digest.
 
-use crate::base::number::{parse_f64, parse_i64};
-use crate::command::sketch::{READS, existing, reply_counters};
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::structures::sketch::t_digest::capacity_for;
-use crate::structures::sketch::{Distribution, TDigest};
+use crate::sketch::{READS, existing, reply_counters};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::base::number::{parse_f64, parse_i64};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_probabilistic::t_digest::capacity_for;
+use slotwise_probabilistic::{Distribution, TDigest};
+use slotwise_shard::Shard;
 
 /// The sizes of a digest and of a node in Redis. TDIGEST.INFO reports the same size as Redis; MEMORY USAGE has the real one.
 const REPORTED_HEADER_BYTES: u64 = 80;

@@ -6,15 +6,15 @@
 
 use smallvec::SmallVec;
 
-use crate::base::number::{format_i64, parse_f64, parse_i64};
-use crate::command::derived::{self, Replayable};
-use crate::command::sketch::{self, DELETES, INSERTS, MERGES, find_option};
-use crate::command::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::keyspace::{Downcast, KeyEntry};
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, Shards};
-use crate::structures::sketch::TDigest;
+use crate::sketch::{self, DELETES, INSERTS, MERGES, find_option};
+use slotwise_dispatch::handlers::derived::{self, Replayable};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::base::number::{format_i64, parse_f64, parse_i64};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_probabilistic::TDigest;
+use slotwise_shard::{Shard, Shards};
+use slotwise_store::keyspace::{Downcast, KeyEntry};
 
 const DEFAULT_COMPRESSION: u64 = 100;
 

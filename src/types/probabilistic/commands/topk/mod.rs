@@ -1,13 +1,13 @@
 //! Top-K commands: `TOPK.*`.
 
 use super::sketch::{self, INSERTS, READS, READS_AND_UPDATES, integer_in};
-use super::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
-use crate::base::number::parse_f64;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::Shard;
-use crate::structures::sketch::TopK;
-use crate::structures::sketch::top_k::Name;
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::base::number::parse_f64;
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_probabilistic::TopK;
+use slotwise_probabilistic::top_k::Name;
+use slotwise_shard::Shard;
 
 const DEFAULT_WIDTH: u32 = 8;
 const DEFAULT_DEPTH: u32 = 7;

@@ -8,11 +8,11 @@
 use smallvec::SmallVec;
 
 use super::layout::{Layout, Read, Written, begin_array, end, narrow};
-use crate::base::module::Module;
-use crate::codec::module::{ModuleInput, ModuleType, ModuleWriter};
-use crate::codec::problem::Halt;
-use crate::structures::sketch::bloom::{BloomState, HALVINGS_MAX, SubFilter};
-use crate::structures::sketch::{Array, Bloom, View};
+use crate::bloom::{BloomState, HALVINGS_MAX, SubFilter};
+use crate::{Array, Bloom, View};
+use slotwise_foundation::base::module::Module;
+use slotwise_foundation::codec::module::{ModuleInput, ModuleType, ModuleWriter};
+use slotwise_foundation::codec::problem::Halt;
 
 /// Part `n` ends sub-filter `n - 1` and begins sub-filter `n`.
 impl Layout for BloomState {

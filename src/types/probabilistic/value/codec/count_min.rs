@@ -5,11 +5,11 @@
 //! ```
 
 use super::layout::{Layout, Read, Written, begin_array, end, narrow};
-use crate::base::module::Module;
-use crate::codec::module::{ModuleInput, ModuleType, ModuleWriter};
-use crate::codec::problem::Halt;
-use crate::structures::sketch::count_min::CountMinState;
-use crate::structures::sketch::{Array, CountMin, View};
+use crate::count_min::CountMinState;
+use crate::{Array, CountMin, View};
+use slotwise_foundation::base::module::Module;
+use slotwise_foundation::codec::module::{ModuleInput, ModuleType, ModuleWriter};
+use slotwise_foundation::codec::problem::Halt;
 
 impl Layout for CountMinState {
     const TYPE: ModuleType = ModuleType::new(Module::Bloom, "CMSk-TYPE", 0..=0);

@@ -6,11 +6,11 @@
 //! ```
 
 use super::layout::{Layout, Read, Written, begin_array, end, narrow};
-use crate::base::module::Module;
-use crate::codec::module::{ModuleInput, ModuleType, ModuleWriter};
-use crate::codec::problem::Halt;
-use crate::structures::sketch::cuckoo::CuckooState;
-use crate::structures::sketch::{Array, Cuckoo, View};
+use crate::cuckoo::CuckooState;
+use crate::{Array, Cuckoo, View};
+use slotwise_foundation::base::module::Module;
+use slotwise_foundation::codec::module::{ModuleInput, ModuleType, ModuleWriter};
+use slotwise_foundation::codec::problem::Halt;
 
 /// Part `n` begins sub-filter `n`.
 impl Layout for CuckooState {

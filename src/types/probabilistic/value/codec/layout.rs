@@ -3,10 +3,12 @@
 //! A type describes its encoding as numbered *parts* of bounded size ([`Layout`]). A part is a few fields, and may be followed by
 //! the value's next array, which is transferred here in pieces.
 
-use crate::codec::BATCH_BYTES;
-use crate::codec::module::{ModuleCodec, ModuleInput, ModuleType, ModuleWriter, StringReader};
-use crate::codec::problem::Halt;
-use crate::structures::sketch::{ARRAY_BYTES_MAX, Array, Position, Sketch, State, View};
+use crate::{ARRAY_BYTES_MAX, Array, Position, Sketch, State, View};
+use slotwise_foundation::codec::BATCH_BYTES;
+use slotwise_foundation::codec::module::{
+    ModuleCodec, ModuleInput, ModuleType, ModuleWriter, StringReader,
+};
+use slotwise_foundation::codec::problem::Halt;
 
 /// What follows a part that has been written.
 pub enum Written {

@@ -8,13 +8,11 @@
 //! A replica must continue with the buffer that its primary has, so its snapshots add the uncompressed nodes as a trailer.
 
 use super::layout::{Layout, Read, Written, end, narrow};
-use crate::base::module::Module;
-use crate::codec::module::{ModuleInput, ModuleType, ModuleWriter};
-use crate::codec::problem::Halt;
-use crate::structures::sketch::t_digest::{
-    COMPRESSION_MAX, Centroid, TDigestState, capacity_for, centroids_max,
-};
-use crate::structures::sketch::{Array, TDigest, View};
+use crate::t_digest::{COMPRESSION_MAX, Centroid, TDigestState, capacity_for, centroids_max};
+use crate::{Array, TDigest, View};
+use slotwise_foundation::base::module::Module;
+use slotwise_foundation::codec::module::{ModuleInput, ModuleType, ModuleWriter};
+use slotwise_foundation::codec::problem::Halt;
 
 /// The largest weight, as a double.
 const WEIGHT_MAX: f64 = i64::MAX as f64;

@@ -11,11 +11,11 @@
 use std::sync::Arc;
 
 use super::layout::{Layout, Read, Written, begin_array, end, narrow};
-use crate::base::module::Module;
-use crate::codec::module::{ModuleInput, ModuleType, ModuleWriter};
-use crate::codec::problem::Halt;
-use crate::structures::sketch::top_k::{HeapEntry, K_MAX, TopKState};
-use crate::structures::sketch::{Array, TopK, View};
+use crate::top_k::{HeapEntry, K_MAX, TopKState};
+use crate::{Array, TopK, View};
+use slotwise_foundation::base::module::Module;
+use slotwise_foundation::codec::module::{ModuleInput, ModuleType, ModuleWriter};
+use slotwise_foundation::codec::problem::Halt;
 
 const RECORD_BYTES: usize = 24;
 /// The fields of a record, as indexes of 32-bit words.

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::ErrorReply;
+use slotwise_foundation::resp::error::ErrorReply;
 
 impl ErrorReply {
     /// The key of a Bloom or cuckoo filter does not exist.

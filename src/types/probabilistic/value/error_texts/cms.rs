@@ -1,6 +1,6 @@
 //! Errors of the `CMS.*` commands.
 
-use super::ErrorReply;
+use slotwise_foundation::resp::error::ErrorReply;
 
 impl ErrorReply {
     /// The key does not exist.

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::ErrorReply;
+use slotwise_foundation::resp::error::ErrorReply;
 
 impl ErrorReply {
     /// CF.RESERVE with a capacity that is out of range.

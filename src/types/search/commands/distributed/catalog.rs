@@ -8,24 +8,26 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use super::flushes;
-use super::links::{Network, decoded, is_transient, node_request, with_retries};
-use super::request::words_of;
-use super::workers::{CATALOG, REQUESTS};
-use crate::base::number::parse_i64;
-use crate::base::wire::{encode, wire_struct};
-use crate::cluster::members::{Access, Member};
-use crate::cluster::{NodeId, SlotMap};
-use crate::command::client::Client;
-use crate::command::query::{Origin, Outcome, Phase};
-use crate::command::search::{Entry, MERGE_WORDS, is_permitted, will_delete_documents};
-use crate::command::spec::Group;
-use crate::command::table::Registered;
-use crate::mesh::sync::lock;
-use crate::resp::request::Args;
-use crate::resp::{ErrorReply, Reply, encode_command};
-use crate::search::catalog::{Catalog, Definition};
-use crate::search::stamps::{Kind, Name, Stamps};
-use crate::shard::Shard;
+use crate::{Entry, MERGE_WORDS, is_permitted, will_delete_documents};
+use slotwise_cluster::members::{Access, Member};
+use slotwise_cluster::{NodeId, SlotMap};
+use slotwise_dispatch::client::Client;
+use slotwise_dispatch::distributed::links::{
+    Network, decoded, is_transient, node_request, with_retries,
+};
+use slotwise_dispatch::distributed::request::words_of;
+use slotwise_dispatch::distributed::workers::{CATALOG, REQUESTS};
+use slotwise_dispatch::query::{Origin, Outcome, Phase};
+use slotwise_dispatch::spec::Group;
+use slotwise_dispatch::table::Registered;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::wire::{encode, wire_struct};
+use slotwise_foundation::resp::request::Args;
+use slotwise_foundation::resp::{ErrorReply, Reply, encode_command};
+use slotwise_search::catalog::{Catalog, Definition};
+use slotwise_search::stamps::{Kind, Name, Stamps};
+use slotwise_shard::Shard;
+use slotwise_shard::mesh::sync::lock;
 
 const RECONCILE_INTERVAL_MS: i64 = 1000;
 /// How long a change waits for replicas.

@@ -4,15 +4,15 @@
 //! node. Otherwise it is deleted in the whole cluster.
 
 use super::catalog::{merge_request, stamps_of};
-use super::links::{Network, decoded, node_request};
-use crate::base::wire::{encode, wire_struct};
-use crate::cluster::NodeId;
-use crate::command::query::{Phase, Slice};
-use crate::command::search::Entry;
-use crate::resp::ErrorReply;
-use crate::search::stamps::Stamps;
-use crate::shard::Shard;
-use crate::shard::search::DB;
+use crate::Entry;
+use slotwise_cluster::NodeId;
+use slotwise_dispatch::distributed::links::{Network, decoded, node_request};
+use slotwise_dispatch::query::{Phase, Slice};
+use slotwise_foundation::base::wire::{encode, wire_struct};
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_search::stamps::Stamps;
+use slotwise_shard::Shard;
+use slotwise_shard::search::DB;
 
 /// Nothing is restored this soon after a flush, because the client may be flushing all primaries.
 const GRACE_MS: i64 = 500;

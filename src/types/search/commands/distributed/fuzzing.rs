@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use super::links::decoded;
 use super::participant::parse;
-use super::request::{Request, Settings};
-use crate::base::clock::TickScale;
-use crate::base::wire::encode;
-use crate::command::query::{Origin, Pending, Reader, Slice, Work};
-use crate::command::search::{Entry, MERGE_WORDS};
-use crate::command::spec::Run;
-use crate::command::table::commands;
-use crate::resp::request::{Caller, OwnedArgs};
-use crate::resp::{ErrorReply, Reply};
-use crate::shard::{Shard, Shards};
+use crate::{Entry, MERGE_WORDS};
+use slotwise_dispatch::distributed::links::decoded;
+use slotwise_dispatch::distributed::request::{Request, Settings};
+use slotwise_dispatch::query::{Origin, Pending, Reader, Slice, Work};
+use slotwise_dispatch::spec::Run;
+use slotwise_dispatch::table::commands;
+use slotwise_foundation::base::clock::TickScale;
+use slotwise_foundation::base::wire::encode;
+use slotwise_foundation::resp::request::{Caller, OwnedArgs};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::{Shard, Shards};
 
 /// Runs `definitions` on one node and copies them to another, which then runs `writes` and a query. `transmit` may change each message.
 pub fn exchange(

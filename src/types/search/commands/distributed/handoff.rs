@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use super::catalog::reconcile_with;
-use super::links::{Network, with_retries};
-use super::workers::CATALOG;
-use crate::cluster::NodeId;
-use crate::cluster::migration::transfer::Transfer;
-use crate::resp::{ErrorReply, encode_command};
-use crate::search::catalog::Catalog;
-use crate::shard::Shard;
+use slotwise_cluster::NodeId;
+use slotwise_cluster::migration::transfer::Transfer;
+use slotwise_dispatch::distributed::links::{Network, with_retries};
+use slotwise_dispatch::distributed::workers::CATALOG;
+use slotwise_foundation::resp::{ErrorReply, encode_command};
+use slotwise_search::catalog::Catalog;
+use slotwise_shard::Shard;
 
 /// The terms of one FT.DICTADD, which holds all shards of the target.
 const TERMS_MAX: usize = 1000;

@@ -15,22 +15,23 @@
 use std::time::Duration;
 
 use super::catalog::{self, Summary};
-use super::coverage::{Claim, Expectation};
-use super::links::{PROTOCOL, decoded};
-use super::request::Request;
-use super::workers::{CATALOG, ENCODING, Pool};
-use super::{flushes, key_moves};
-use crate::base::wire::encode;
-use crate::command::query::{
+use super::flushes;
+use crate::{Entry, command, docs};
+use slotwise_dispatch::distributed::coverage::{Claim, Expectation};
+use slotwise_dispatch::distributed::key_moves;
+use slotwise_dispatch::distributed::links::{PROTOCOL, decoded};
+use slotwise_dispatch::distributed::request::Request;
+use slotwise_dispatch::distributed::workers::{CATALOG, ENCODING, Pool};
+use slotwise_dispatch::query::{
     Codec, MakeTask, Origin, Outcome, Pending, Phase, Reach, Reader, Work,
 };
-use crate::command::search::{Entry, command, docs};
-use crate::command::spec::{Argument, Arity, Command, Flags, Run};
-use crate::command::table::commands;
-use crate::resp::request::{Args, Caller, OwnedArgs};
-use crate::resp::{ErrorReply, Reply};
-use crate::search::catalog::Catalog;
-use crate::search::stamps::{Name, Stamps};
+use slotwise_dispatch::spec::{Argument, Arity, Command, Flags, Run};
+use slotwise_dispatch::table::commands;
+use slotwise_foundation::base::wire::encode;
+use slotwise_foundation::resp::request::{Args, Caller, OwnedArgs};
+use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_search::catalog::Catalog;
+use slotwise_search::stamps::{Name, Stamps};
 
 /// The outputs of a phase that took longer may be large, so a worker encodes them.
 const INLINE_TIME_MAX: Duration = Duration::from_millis(1);

@@ -1,7 +1,7 @@
 //! The parts of syntax that the clauses of a pipeline share.
 
 use crate::arguments::Arguments;
-use crate::resp::ErrorReply;
+use slotwise_foundation::resp::ErrorReply;
 
 const CLAUSE_ARGUMENTS_MAX: usize = 4096;
 

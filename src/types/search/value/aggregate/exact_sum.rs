@@ -3,7 +3,7 @@
 //! The sum is an *expansion* (Shewchuk, 1997): doubles of increasing magnitude whose bits do not overlap. An intermediate sum
 //! beyond the range of a double is infinite.
 
-use crate::base::wire::wire_struct;
+use slotwise_foundation::base::wire::wire_struct;
 
 use smallvec::SmallVec;
 

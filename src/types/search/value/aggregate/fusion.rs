@@ -9,8 +9,8 @@ use super::merge::{Merge, Results};
 use super::order::{Position, Row, encoded, key_position};
 use super::plan::{Column, KEY, Plan, SCORE, Sort, Source};
 use super::stage::{Stage, row_bytes};
-use crate::resp::ErrorReply;
 use crate::value::Value;
+use slotwise_foundation::resp::ErrorReply;
 
 /// How the two rankings give one score.
 #[derive(Clone, Copy, Debug)]

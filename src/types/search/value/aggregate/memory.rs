@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use crate::resp::ErrorReply;
+use slotwise_foundation::resp::ErrorReply;
 
 /// Memory is reserved in these units, rounded down. Small queries therefore never touch the shared counter, and never fail.
 const UNIT_BYTES: usize = 256 << 10;

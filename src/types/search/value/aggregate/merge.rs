@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::plan::Plan;
 use super::stage::{Partial, Stage};
-use crate::resp::ErrorReply;
 use crate::value::Value;
+use slotwise_foundation::resp::ErrorReply;
 
 /// The work between the shards' results and the reply.
 pub struct Merge {

@@ -8,10 +8,10 @@ use super::plan::{Barrier, Column, Grouping, KEY, Plan, RowStep, SCORE, Segment,
 use super::reducer::Function;
 use super::scope::Scope;
 use crate::arguments::Arguments;
-use crate::base::number::parse_i64;
-use crate::base::sort::ColdSort;
 use crate::expression::MATCHED_TERMS;
-use crate::resp::ErrorReply;
+use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::sort::ColdSort;
+use slotwise_foundation::resp::ErrorReply;
 
 const CLAUSES_MAX: usize = 256;
 /// For the arguments of all clauses together.

@@ -5,8 +5,8 @@ use super::plan::Sort;
 use super::reducer::{Collect, Function, Reducer, Statistic};
 use super::scope::Scope;
 use crate::arguments::Arguments;
-use crate::resp::ErrorReply;
 use crate::value::Value;
+use slotwise_foundation::resp::ErrorReply;
 
 /// As in Redis.
 const SAMPLE_MAX: usize = 1000;

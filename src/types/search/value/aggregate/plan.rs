@@ -4,8 +4,8 @@ use super::memory::MemoryLimit;
 use super::order::SortKey;
 use super::reducer::Reducer;
 use crate::expression::Expression;
-use crate::resp::ErrorReply;
 use crate::value::Value;
+use slotwise_foundation::resp::ErrorReply;
 
 /// The property that holds a document's key.
 pub const KEY: &[u8] = b"__key";

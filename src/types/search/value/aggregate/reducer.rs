@@ -15,10 +15,10 @@ use super::exact_sum::ExactSum;
 use super::memory::Reservation;
 use super::order::{Position, Row, SortKey, encoded};
 use super::plan::Sort;
-use crate::base::murmur::hash64;
-use crate::base::wire::wire_struct;
-use crate::resp::ErrorReply;
 use crate::value::Value;
+use slotwise_foundation::base::murmur::hash64;
+use slotwise_foundation::base::wire::wire_struct;
+use slotwise_foundation::resp::ErrorReply;
 
 /// Gives a standard error of about 3 %.
 const SKETCH_HASHES: usize = 1024;

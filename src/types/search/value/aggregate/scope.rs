@@ -7,7 +7,7 @@ use super::order::SortKey;
 use super::plan::{Column, Formula, Source};
 use crate::arguments::Arguments;
 use crate::expression::Expression;
-use crate::resp::ErrorReply;
+use slotwise_foundation::resp::ErrorReply;
 
 const COLUMNS_MAX: usize = 2048;
 const NAME_BYTES_MAX: usize = 1024;

@@ -13,9 +13,9 @@ use super::memory::Reservation;
 use super::order::{Position, Row, encode, key_position};
 use super::plan::{Barrier, Grouping, Plan, RowStep, Sort};
 use super::reducer::{Progress, State};
-use crate::base::wire::wire_struct;
-use crate::resp::ErrorReply;
 use crate::value::{Value, total_bytes};
+use slotwise_foundation::base::wire::wire_struct;
+use slotwise_foundation::resp::ErrorReply;
 
 /// Limits of the work for one row, which cannot yield.
 const ROW_BYTES_MAX: usize = 64 << 20;
@@ -348,7 +348,7 @@ fn run_steps(steps: &[RowStep], values: &mut Vec<Value>) -> Result<bool, ErrorRe
     Ok(true)
 }
 
-impl crate::base::wire::Measured for Partial {
+impl slotwise_foundation::base::wire::Measured for Partial {
     fn bytes(&self) -> usize {
         Partial::bytes(self)
     }

@@ -7,10 +7,10 @@ use super::exact_sum::ExactSum;
 use super::order::encoded;
 use super::*;
 use crate::arguments::Arguments;
-use crate::base::random::Random;
-use crate::resp::ErrorReply;
-use crate::resp::request::{Caller, OwnedArgs};
 use crate::value::Value;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::resp::ErrorReply;
+use slotwise_foundation::resp::request::{Caller, OwnedArgs};
 
 static USED: AtomicUsize = AtomicUsize::new(0);
 static UNLIMITED: MemoryLimit = MemoryLimit {

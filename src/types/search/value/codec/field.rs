@@ -11,12 +11,10 @@
 //! An SVS-VAMANA field is written as the HNSW field that serves it, and one from Redis is read with HNSW's default tuning.
 
 use super::{bits, read_text, read_texts, write_text, write_texts};
-use crate::codec::module::{ModuleInput, ModuleWriter};
-use crate::codec::problem::Halt;
-use crate::search::schema::{
-    Coordinates, Field, FieldKind, FieldOptions, VectorAlgorithm, VectorField,
-};
-use crate::structures::vector::{Algorithm, ElementType, HnswOptions, Metric};
+use crate::schema::{Coordinates, Field, FieldKind, FieldOptions, VectorAlgorithm, VectorField};
+use slotwise_foundation::codec::module::{ModuleInput, ModuleWriter};
+use slotwise_foundation::codec::problem::Halt;
+use slotwise_vector::{Algorithm, ElementType, HnswOptions, Metric};
 
 const TEXT: u64 = 0x1;
 const NUMERIC: u64 = 0x2;

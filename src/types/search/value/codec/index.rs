@@ -6,9 +6,9 @@
 //! ```
 
 use super::{bits, field, read_text, read_texts, write_text, write_texts};
-use crate::codec::module::{ModuleInput, ModuleWriter};
-use crate::codec::problem::Halt;
-use crate::search::schema::{Field, FieldKind, IndexOptions, KeyType, Language, Schema};
+use crate::schema::{Field, FieldKind, IndexOptions, KeyType, Language, Schema};
+use slotwise_foundation::codec::module::{ModuleInput, ModuleWriter};
+use slotwise_foundation::codec::problem::Halt;
 
 const POSITIONS: u64 = 0x1;
 const FIELD_FLAGS: u64 = 0x2;

@@ -13,15 +13,15 @@ mod index;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::code::module_tag;
-use super::module::{
+use crate::catalog::{Catalog, Definition};
+use slotwise_foundation::base::module::Module;
+use slotwise_foundation::base::wire::{decode, encode};
+use slotwise_foundation::codec::code::module_tag;
+use slotwise_foundation::codec::module::{
     AuxPhase, ModuleId, ModuleInput, ModuleType, ModuleWriter, read_aux, write_aux,
 };
-use super::problem::Halt;
-use super::write::{Dialect, Writer};
-use crate::base::module::Module;
-use crate::base::wire::{decode, encode};
-use crate::search::catalog::{Catalog, Definition};
+use slotwise_foundation::codec::problem::Halt;
+use slotwise_foundation::codec::write::{Dialect, Writer};
 
 const INDEXES: ModuleType = ModuleType::new(Module::Search, "ft_index0", 17..=27);
 const DICTIONARIES: ModuleType = ModuleType::new(Module::Search, "scdtype00", 1..=1);

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::ops::RangeInclusive;
 
-use super::ErrorReply;
+use slotwise_foundation::resp::error::ErrorReply;
 
 texts! {
     /// A group has no document to load from.

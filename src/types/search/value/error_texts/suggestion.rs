@@ -1,6 +1,6 @@
 //! Errors of suggestion dictionaries and spell checking.
 
-use super::{ErrorReply, printed};
+use slotwise_foundation::resp::error::{ErrorReply, printed};
 
 texts! {
     /// FT.SUGADD with a score that is not a number, or that INCR would make NaN.

@@ -9,8 +9,8 @@ use super::plan::{Context, Plan};
 use super::prune::Floor;
 use super::window::{Bitmap, GROUP_SIZE};
 use crate::DocId;
-use crate::base::simd::vectorized;
 use crate::index::column::CHUNK;
+use slotwise_foundation::base::simd::vectorized;
 
 /// The scores of one window's matches.
 #[derive(Clone, Copy)]

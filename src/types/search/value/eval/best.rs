@@ -11,11 +11,11 @@ use super::batch::{Batch, Scores};
 use super::hits::{Rank, text_code};
 use super::window::Bitmap;
 use super::{Hit, Order, READ_COST, Selection, score, spend};
-use crate::base::bits::ones;
 use crate::index::column::CHUNK;
 use crate::index::numeric::{ABSENT, decode, encode};
 use crate::index::values::as_text;
 use crate::{DocId, Index, Knn, Scorer, SortValue, compare_keys};
+use slotwise_foundation::base::bits::ones;
 
 /// The cost of loading a result.
 const LOAD_COST: usize = 1500;

@@ -3,11 +3,11 @@
 use super::plan::{Context, Operator, Plan, Term};
 use super::window::{Bitmap, Window};
 use crate::DocId;
-use crate::base::geo::Point;
-use crate::base::simd::{equal_mask, vectorized};
 use crate::index::column::CHUNK;
 use crate::index::numeric::{NumericIndex, decode};
 use crate::index::text::FieldMask;
+use slotwise_foundation::base::geo::Point;
+use slotwise_foundation::base::simd::{equal_mask, vectorized};
 
 /// The cost of a few operations on bitmaps.
 const CLAUSE_COST: usize = 150;

@@ -7,9 +7,9 @@ use std::collections::binary_heap::PeekMut;
 use smallvec::SmallVec;
 
 use super::{Explanation, Profile};
-use crate::base::wire::wire_struct;
 use crate::index::numeric::{ABSENT, encode};
 use crate::{DocId, Knn, Query, Scorer, SortValue, compare_keys};
+use slotwise_foundation::base::wire::wire_struct;
 
 /// The order of results. Ties are broken by the KNN distance, then by [`compare_keys`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -338,4 +338,4 @@ fn merge_sorted<T>(mut lists: Vec<Vec<(Hit, T)>>, selection: &Selection) -> Vec<
     sources.into_iter().map(take_next).collect()
 }
 
-crate::base::wire::wire_struct!(impl<T> Hits<T> { total, max_score, hits, profile });
+slotwise_foundation::base::wire::wire_struct!(impl<T> Hits<T> { total, max_score, hits, profile });

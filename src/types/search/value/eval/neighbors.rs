@@ -4,8 +4,8 @@ use roaring::RoaringBitmap;
 
 use super::plan::Context;
 use crate::schema::FieldKind;
-use crate::structures::vector::{Neighbor, Target, VectorSearch};
 use crate::{DocId, compare_keys};
+use slotwise_vector::{Neighbor, Target, VectorSearch};
 
 /// The results of a vector clause.
 pub struct Neighbors {

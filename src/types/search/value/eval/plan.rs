@@ -4,7 +4,6 @@ use super::neighbors::Neighbors;
 use super::proximity::{PositionWork, Positions};
 use super::window::{Bitmap, Window};
 use super::{LOOKUP_COST, Statistics, score};
-use crate::base::geo::{self, Probe};
 use crate::index::column::Column;
 use crate::index::dictionary::{Dictionary, TermId};
 use crate::index::field::Store;
@@ -15,6 +14,7 @@ use crate::query::{Kind, Node};
 use crate::shape::{Relation, Shape};
 use crate::text::{Derived, Pattern};
 use crate::{DocId, Index, Query, Source};
+use slotwise_foundation::base::geo::{self, Probe};
 
 /// A range with more values than this, or with more than one for this many documents, scans its column.
 const SELECTED_MAX: usize = 4096;

@@ -1,9 +1,9 @@
 //! The tree of clauses and their counters that FT.PROFILE shows.
 
 use super::plan::Plan;
-use crate::base::wire::wire_struct;
 use crate::query::{Kind, Node};
 use crate::{DocId, Query};
+use slotwise_foundation::base::wire::wire_struct;
 
 /// A clause of a query.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -12,8 +12,8 @@ use crate::index::dictionary::TermId;
 use crate::index::pair_filter::PairHash;
 use crate::index::text::{FieldMask, TextIndex, each_occurrence, has_pair};
 use crate::query::Proximity;
-use crate::structures::table::prefetch_all;
 use crate::text::FIRST_WORD;
+use slotwise_foundation::structures::table::prefetch_all;
 
 /// How many documents ahead tokens are prefetched.
 const PREFETCH_DISTANCE: usize = 8;

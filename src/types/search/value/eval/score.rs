@@ -6,11 +6,11 @@ use super::penalty::Penalty;
 use super::plan::{Context, Operator, Plan, Term};
 use super::prune::{Floor, competitive_groups};
 use super::window::{Bitmap, GroupMask, Window};
-use crate::base::wire::wire_struct;
 use crate::index::column::CHUNK;
 use crate::index::dictionary::Dictionary;
 use crate::text::display;
 use crate::{DocId, Scorer};
+use slotwise_foundation::base::wire::wire_struct;
 
 /// Redis's scores show that it has this constant in single precision.
 const K1: f64 = 1.2f32 as f64;

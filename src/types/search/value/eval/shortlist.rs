@@ -8,12 +8,12 @@
 
 use super::window::{Bitmap, GROUP_SIZE, Window};
 use super::{Order, Selection};
-use crate::base::bits::ones;
-use crate::base::simd::vectorized;
 use crate::index::column::CHUNK;
 use crate::index::numeric::encode;
 use crate::query::Kind;
 use crate::{DocId, Index, Query, Scorer};
+use slotwise_foundation::base::bits::ones;
+use slotwise_foundation::base::simd::vectorized;
 
 /// A shortlist is made without yielding, so its length is limited.
 const LENGTH_MAX: usize = 16_384;

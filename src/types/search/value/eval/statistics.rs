@@ -8,9 +8,9 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::{LOOKUP_COST, spend};
-use crate::base::wire::wire_struct;
 use crate::text::Pattern;
 use crate::{FieldMask, Index, Query, Source, VisibleCount};
+use slotwise_foundation::base::wire::wire_struct;
 
 /// The size of an expansion in its tree, without its text.
 const EXPANSION_BYTES: usize = 64;

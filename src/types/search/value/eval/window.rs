@@ -1,9 +1,9 @@
 //! A range of document IDs within one chunk, and bitmaps over that chunk.
 
 use crate::DocId;
-use crate::base::bits::ones;
-use crate::base::simd::vectorized;
 use crate::index::column::CHUNK;
+use slotwise_foundation::base::bits::ones;
+use slotwise_foundation::base::simd::vectorized;
 
 /// The number of consecutive document IDs in a group, which is one word of a bitmap.
 pub const GROUP_SIZE: usize = u64::BITS as usize;

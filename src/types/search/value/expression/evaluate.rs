@@ -8,8 +8,8 @@ use std::cmp::Ordering;
 use smallvec::SmallVec;
 
 use super::functions::{Body, Function};
-use crate::resp::ErrorReply;
 use crate::value::{Value, total_bytes};
+use slotwise_foundation::resp::ErrorReply;
 
 /// The total size of the operands and results of one evaluation.
 pub(super) const EVALUATION_BYTES_MAX: usize = 16 << 20;

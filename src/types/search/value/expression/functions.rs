@@ -8,9 +8,9 @@ use memchr::memmem;
 
 use super::evaluate::EVALUATION_BYTES_MAX;
 use super::time;
-use crate::base::geo::Point;
-use crate::base::number::parse_f64;
 use crate::value::Value;
+use slotwise_foundation::base::geo::Point;
+use slotwise_foundation::base::number::parse_f64;
 
 /// The most terms that `matched_terms()` returns.
 pub const MATCHED_TERMS_MAX: usize = 100;

@@ -5,9 +5,9 @@ use std::cmp::Ordering;
 
 use super::evaluate::{Expression, Node, Operator};
 use super::functions;
-use crate::base::number::parse_f64;
-use crate::resp::ErrorReply;
 use crate::value::Value;
+use slotwise_foundation::base::number::parse_f64;
+use slotwise_foundation::resp::ErrorReply;
 
 const LENGTH_MAX: usize = 64 << 10;
 const DEPTH_MAX: usize = 128;

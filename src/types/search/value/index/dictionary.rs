@@ -8,8 +8,8 @@ use super::interner::{Interner, Name};
 use super::postings::Postings;
 use super::sorted::Sorted;
 use crate::DocId;
-use crate::base::relocate::{Cursor, Relocator};
 use crate::text::{Matcher, Verdict};
+use slotwise_foundation::base::relocate::{Cursor, Relocator};
 
 pub type TermId = u32;
 

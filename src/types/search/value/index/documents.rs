@@ -2,8 +2,8 @@
 
 use super::column::{CHUNK, Column};
 use super::interner::{Interner, Name};
-use crate::base::bits::ones;
 use crate::{DocId, compare_keys};
+use slotwise_foundation::base::bits::ones;
 
 #[derive(Default)]
 pub struct Documents {

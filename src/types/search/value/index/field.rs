@@ -12,7 +12,7 @@ use super::values::Values;
 use crate::DocId;
 use crate::schema::{Field, FieldKind};
 use crate::shape::Shape;
-use crate::structures::vector::VectorIndex;
+use slotwise_vector::VectorIndex;
 
 pub enum Store {
     /// The words are in the shared text index.

@@ -1,6 +1,6 @@
 //! The counters of an index, for FT.INFO and metrics.
 
-use crate::base::wire::wire_struct;
+use slotwise_foundation::base::wire::wire_struct;
 
 /// The counters of one shard's index, or their sums.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

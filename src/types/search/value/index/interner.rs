@@ -4,8 +4,9 @@ use roaring::RoaringBitmap;
 use smallvec::SmallVec;
 
 use super::column::{SparseColumn, spilled_bytes};
-use crate::base::{bytes::equal, hash::hash};
-use crate::structures::table::{Element, Table, prefetch_all};
+use slotwise_foundation::base::bytes::equal;
+use slotwise_foundation::base::hash::hash;
+use slotwise_foundation::structures::table::{Element, Table, prefetch_all};
 
 pub type Name = SmallVec<[u8; 16]>;
 

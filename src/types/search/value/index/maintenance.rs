@@ -3,11 +3,11 @@
 use super::Index;
 use super::field::Store;
 use super::text::each_occurrence;
-use crate::base::relocate::{Cursor, Relocate, Relocator};
 use crate::schema::FieldKind;
-use crate::structures::vector::VectorIndex;
 use crate::text::display;
 use crate::{DocId, Schema, Source};
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
+use slotwise_vector::VectorIndex;
 
 fn read_vectors(
     schema: &Schema,

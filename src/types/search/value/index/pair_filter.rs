@@ -5,7 +5,7 @@
 //! posting lists would take at least two.
 
 use super::dictionary::TermId;
-use crate::base::relocate::Relocator;
+use slotwise_foundation::base::relocate::Relocator;
 
 /// With three bits for each pair, about one in twenty absent pairs passes the filter.
 const PAIRS_PER_BLOCK: usize = 8;

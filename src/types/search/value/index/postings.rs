@@ -7,8 +7,8 @@ use smallvec::SmallVec;
 
 use super::column::spilled_bytes;
 use crate::DocId;
-use crate::base::relocate::Relocator;
-use crate::structures::table::prefetch_all;
+use slotwise_foundation::base::relocate::Relocator;
+use slotwise_foundation::structures::table::prefetch_all;
 
 const BLOCK_MAX: usize = 512;
 const ENTRIES_PER_CACHE_LINE: usize = 16;

@@ -11,10 +11,10 @@ use super::column::Column;
 use super::dictionary::{CachedStem, Dictionary, TermId};
 use super::interner::Name;
 use super::pair_filter::PairFilter;
-use crate::base::relocate::Relocator;
 use crate::schema::{Field, FieldKind};
 use crate::text::{self, Derived, MinLengths, StopWords, Tokenizer};
 use crate::{DocId, Document, FieldValue, Language, Schema};
+use slotwise_foundation::base::relocate::Relocator;
 
 /// One bit for each TEXT field, in schema order.
 pub type FieldMask = u128;
@@ -127,7 +127,10 @@ impl TextIndex {
         let (mut fingerprint, mut bytes) = (self.generation << 16 | language.number() << 8, 0);
         each_value(schema, document, &mut |number, _, value| {
             let seed = fingerprint ^ u64::from(number);
-            fingerprint = xxh3_64_with_seed(&crate::base::hash::hash(value).to_le_bytes(), seed);
+            fingerprint = xxh3_64_with_seed(
+                &slotwise_foundation::base::hash::hash(value).to_le_bytes(),
+                seed,
+            );
             bytes += value.len();
         });
         if fingerprint == self.contents.get(id).fingerprint {

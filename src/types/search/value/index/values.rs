@@ -4,13 +4,13 @@ use smallvec::SmallVec;
 
 use super::interner::Name;
 use super::numeric::encode;
-use crate::base::geo::Point;
-use crate::base::number::parse_f64;
 use crate::error::excerpt;
 use crate::schema::{Field, FieldKind, VectorAlgorithm, VectorField};
 use crate::shape::Shape;
-use crate::structures::vector::{Algorithm, ElementType, HnswOptions, Space};
 use crate::{ARRAY_AS_SHAPE, Document, FieldValue, fold};
+use slotwise_foundation::base::geo::Point;
+use slotwise_foundation::base::number::parse_f64;
+use slotwise_vector::{Algorithm, ElementType, HnswOptions, Space};
 
 /// The values of one field. The default is a missing field.
 #[derive(Default)]

@@ -3,11 +3,11 @@
 use super::parser::Parser;
 use super::{Kind, Node, VECTOR_CLAUSES_MAX, VectorClause, check_limit};
 use crate::Error;
-use crate::base::number::{parse_f64, parse_i64};
 use crate::error::excerpt;
 use crate::schema::{FieldKind, VectorAlgorithm};
-use crate::structures::vector::{EF_MAX, Target, VectorError, VectorQuery};
 use crate::text::unescape;
+use slotwise_foundation::base::number::{parse_f64, parse_i64};
+use slotwise_vector::{EF_MAX, Target, VectorError, VectorQuery};
 
 /// An attribute's name and value.
 #[derive(Clone, Copy)]

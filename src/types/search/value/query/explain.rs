@@ -3,10 +3,10 @@
 use std::borrow::Cow;
 
 use super::{Bound, Kind, Lookup, Node, Proximity, Query, VectorClause};
-use crate::base::geo::{self, Extent};
 use crate::index::text::FieldMask;
-use crate::structures::vector::Target;
 use crate::text::{Pattern, display};
+use slotwise_foundation::base::geo::{self, Extent};
+use slotwise_vector::Target;
 
 impl Query {
     /// The parsed query as an indented tree.

@@ -1,9 +1,9 @@
 //! The lexical level of the query language. What a character means depends on the context, so the parser asks for each token.
 
 use crate::Error;
-use crate::base::number::parse_f64;
 use crate::error::excerpt;
 use crate::text::{is_word_byte, starts_word, word_end};
+use slotwise_foundation::base::number::parse_f64;
 
 #[derive(Clone, Copy)]
 pub struct Input<'a> {

@@ -23,9 +23,9 @@ use super::index::text::FieldMask;
 use super::shape::{Relation, Shape};
 use super::text::{Matcher, MinLengths, Pattern, StopWords};
 use super::{Error, Index, Language, Schema};
-use crate::base::geo;
-use crate::structures::vector::{Target, VectorQuery};
 pub use options::{Filter, QueryOptions, Scorer, TagScoring};
+use slotwise_foundation::base::geo;
+use slotwise_vector::{Target, VectorQuery};
 
 /// The longest query string, and the most bytes that its parameters may add outside vectors.
 const QUERY_BYTES_MAX: usize = 4 << 20;

@@ -1,8 +1,8 @@
 //! The arguments and settings that affect how a query is parsed and scored.
 
 use crate::Language;
-pub use crate::config::Scorer;
 use crate::text::MinLengths;
+pub use slotwise_foundation::config::Scorer;
 
 /// The options of a query. The defaults are those of Redis.
 #[derive(Clone, Debug)]

@@ -4,13 +4,13 @@ use super::input::Input;
 use super::parser::{Parsed, Parser};
 use super::{Bound, Filter, Kind, Node, Proximity, text_fields};
 use crate::Error;
-use crate::base::geo::{self, Extent, Point};
-use crate::base::number::parse_f64;
 use crate::error::excerpt;
 use crate::index::text::FieldMask;
 use crate::schema::{Coordinates, FieldKind};
 use crate::shape::{Relation, Shape};
 use crate::text::{unescape, word_end};
+use slotwise_foundation::base::geo::{self, Extent, Point};
+use slotwise_foundation::base::number::parse_f64;
 
 const LOWEST: Bound = Bound {
     value: f64::NEG_INFINITY,

@@ -6,11 +6,11 @@
 //!
 //! Version 2 (Redis 8.8) has an unused integer after each payload. Version 1 is written, which every Redis reads.
 
-use super::BATCH_BYTES;
-use super::module::{ModuleCodec, ModuleInput, ModuleType, ModuleWriter};
-use super::problem::Halt;
-use crate::base::module::Module;
-use crate::structures::suggestions::{Suggestion, Suggestions, TEXT_BYTES_MAX};
+use crate::suggestions::{Suggestion, Suggestions, TEXT_BYTES_MAX};
+use slotwise_foundation::base::module::Module;
+use slotwise_foundation::codec::BATCH_BYTES;
+use slotwise_foundation::codec::module::{ModuleCodec, ModuleInput, ModuleType, ModuleWriter};
+use slotwise_foundation::codec::problem::Halt;
 
 /// Writes about `bytes` from `rank` on; true after the last suggestion.
 fn write_from(

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::tree::{Suggestion, Tree};
-use crate::base::relocate::{Cursor, Relocate, Relocator};
-use crate::structures::thin::Packed;
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
+use slotwise_foundation::structures::thin::Packed;
 
 /// A set of suggestions with distinct texts.
 #[derive(Debug, Default)]

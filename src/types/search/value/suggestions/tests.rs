@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter::repeat_with;
 
 use super::*;
-use crate::base::random::Random;
-use crate::base::relocate::{Cursor, Relocate, Relocator};
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
 
 type Model = BTreeMap<String, Suggestion>;
 

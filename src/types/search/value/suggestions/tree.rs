@@ -6,8 +6,8 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use crate::base::hash::hash;
-use crate::base::relocate::Relocator;
+use slotwise_foundation::base::hash::hash;
+use slotwise_foundation::base::relocate::Relocator;
 
 /// The longest suggestion or prefix.
 pub const TEXT_BYTES_MAX: usize = 1024;

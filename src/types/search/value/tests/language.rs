@@ -357,7 +357,7 @@ fn chinese_words_have_patterns_synonyms_and_highlights() {
 
 #[test]
 fn random_words_are_found_in_every_language() {
-    let mut random = crate::base::random::Random::new(1);
+    let mut random = slotwise_foundation::base::random::Random::new(1);
     let scripts = [
         'a'..='z',
         'a'..='z',
@@ -398,7 +398,7 @@ fn random_words_are_found_in_every_language() {
 
 #[test]
 fn wildcards_match_like_key_patterns() {
-    let mut random = crate::base::random::Random::new(1);
+    let mut random = slotwise_foundation::base::random::Random::new(1);
     let mut word = |letters: &[u8], length| {
         String::from_iter(
             (0..length).map(|_| char::from(letters[random.below(letters.len() as u64) as usize])),
@@ -411,7 +411,8 @@ fn wildcards_match_like_key_patterns() {
             padding.clone() + &word(b"ab", 1 + round % 6),
             padding + &word(b"ab?**", 4),
         );
-        let matches = crate::base::glob::matches(pattern.as_bytes(), text.as_bytes(), false);
+        let matches =
+            slotwise_foundation::base::glob::matches(pattern.as_bytes(), text.as_bytes(), false);
         let query = format!("@tag:{{w'{}'}}", pattern.replace('b', "é"));
         Corpus::of(schema(), TAG, &[&text.replace('b', "é")])
             .expect(&[(&query, if matches { "0" } else { "" })]);

@@ -3,8 +3,8 @@
 use std::cmp::Ordering;
 
 use super::*;
-use crate::base::random::Random;
 use crate::{Scan, Scorer, compare_keys, edit_distance};
+use slotwise_foundation::base::random::Random;
 
 pub(super) fn word(random: &mut Random) -> String {
     let vocabulary = 2 << random.below(8);

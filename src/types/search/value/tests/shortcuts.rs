@@ -5,10 +5,10 @@ use std::ops::ControlFlow;
 
 use super::model::{corpus, query, tokens, word, words};
 use super::*;
-use crate::base::random::Random;
 use crate::index::dictionary::Dictionary;
 use crate::text::{Matcher, Pattern};
 use crate::{Scorer, TagScoring, edit_distance};
+use slotwise_foundation::base::random::Random;
 
 #[test]
 fn the_best_matches_of_a_filter_are_the_first_of_all_its_matches() {

@@ -1,9 +1,9 @@
 //! Updates, removal and maintenance of the index.
 
 use super::*;
-use crate::base::random::Random;
-use crate::base::relocate::{Cursor, Relocate, Relocator};
 use crate::index::postings::Postings;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
 
 #[test]
 fn an_invalid_value_removes_the_whole_document() {

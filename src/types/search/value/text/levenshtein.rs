@@ -8,7 +8,7 @@
 //! can seek forward.
 
 use super::pattern::character_length;
-use crate::base::bits::ones;
+use slotwise_foundation::base::bits::ones;
 
 /// The largest distance that any command accepts.
 const EDITS_MAX: usize = 4;

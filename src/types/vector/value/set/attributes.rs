@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use crate::base::number::parse_f64;
+use slotwise_foundation::base::number::parse_f64;
 
 /// The deepest nesting of arrays in a field.
 const DEPTH_MAX: usize = 32;

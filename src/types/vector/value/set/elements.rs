@@ -5,9 +5,9 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::base::relocate::{Cursor, Relocator};
-use crate::structures::vector::chunks::{Chunks, Item};
-use crate::structures::vector::graph::SMALL_CHUNK_BYTES;
+use crate::chunks::{Chunks, Item};
+use crate::graph::SMALL_CHUNK_BYTES;
+use slotwise_foundation::base::relocate::{Cursor, Relocator};
 
 /// A leaf is split at this length.
 const LEAF_MAX: usize = if cfg!(test) { 16 } else { 1024 };

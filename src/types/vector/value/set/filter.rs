@@ -8,7 +8,7 @@ use hashbrown::HashMap;
 use smallvec::SmallVec;
 
 use super::attributes::{self, Scanner, Value};
-use crate::base::number::parse_f64;
+use slotwise_foundation::base::number::parse_f64;
 
 /// The longest expression.
 pub const FILTER_BYTES_MAX: usize = 256 * 1024;

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use super::filter::Filter;
 use super::value::{VectorSet, score};
-use crate::structures::vector::graph::State;
-use crate::structures::vector::row::Measure;
-use crate::structures::vector::traversal::{Probe, SCAN_BATCH, Scored, Traversal, is_scan_cheaper};
+use crate::graph::State;
+use crate::row::Measure;
+use crate::traversal::{Probe, SCAN_BATCH, Scored, Traversal, is_scan_cheaper};
 
 /// The default `filter_ef` for each wanted result.
 const FILTER_EF_PER_RESULT: usize = 100;

@@ -4,8 +4,8 @@ use hashbrown::HashMap;
 use roaring::RoaringBitmap;
 
 use super::value::{DEFAULT_EF, Shape, VectorSet};
-use crate::structures::vector::graph::LEVEL_MAX;
-use crate::structures::vector::linking;
+use crate::graph::LEVEL_MAX;
+use crate::linking;
 
 /// A normalized, quantized vector.
 #[derive(Clone, Copy, Debug)]

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
 
 use super::*;
-use crate::base::random::Random;
-use crate::base::relocate::{Cursor, Relocate, Relocator};
-use crate::structures::vector::tests::uniform;
+use crate::tests::uniform;
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
 
 type Model = BTreeMap<Vec<u8>, (Vec<f32>, Vec<u8>)>;
 

@@ -11,11 +11,11 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::elements::{Element, Elements};
 use super::projection::Projection;
 use super::stored::{Export, StoredVector};
-use crate::base::random::Random;
-use crate::base::relocate::{Cursor, Relocate, Relocator};
-use crate::structures::thin::Packed;
-use crate::structures::vector::graph::{Event, Graph, State};
-use crate::structures::vector::row::{CODE_MAX, Format, Header, Measure, Quantization};
+use crate::graph::{Event, Graph, State};
+use crate::row::{CODE_MAX, Format, Header, Measure, Quantization};
+use slotwise_foundation::base::random::Random;
+use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
+use slotwise_foundation::structures::thin::Packed;
 
 /// The default construction effort.
 pub const DEFAULT_EF: usize = 200;
