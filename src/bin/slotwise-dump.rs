@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
-use slotwise::startup as server;
+use slotwise::startup;
 use slotwise_foundation::base::program::{self, errln, outln};
 use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::uri::Uri;
@@ -286,6 +286,7 @@ fn command_line() -> Command {
 }
 
 fn main() -> ExitCode {
+    slotwise::declare_commands();
     program::run(run)
 }
 
@@ -469,7 +470,7 @@ fn settings(matches: &ArgMatches) -> Result<Settings, String> {
         .chain(options.cloned())
         .map(OsString::into_vec)
         .collect();
-    let server = (!arguments.is_empty()).then(|| server::config_of(&arguments));
+    let server = (!arguments.is_empty()).then(|| startup::config_of(&arguments));
     Ok(Settings {
         server: server.transpose()?,
         dir: value(matches, "DIR"),

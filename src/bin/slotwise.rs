@@ -14,5 +14,6 @@ static ALLOCATOR: slotwise_foundation::base::accounting::CountingAllocator =
 static BEFORE_ALLOCATOR: extern "C" fn() = slotwise_foundation::base::huge_pages::disable_early;
 
 fn main() -> std::process::ExitCode {
+    slotwise::declare_commands();
     slotwise_foundation::base::program::run(slotwise::startup::main)
 }

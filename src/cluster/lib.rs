@@ -1,8 +1,10 @@
-//! The cluster: it decides and never acts.
+//! The cluster as a state machine: gossip, slot ownership, failover, slot migration, rebalancing, and the consensus of lossless mode.
 //!
-//! Everything here is pure. Bytes, time and chance come in; packets to send, links to open, a configuration to save and
-//! roles to change go out as values, which a driver on the control core carries out
-//! (docs/internals/design/cluster.md). So a cluster of hundreds of nodes runs in one test (`simulation/`).
+//! Everything here is pure. Bytes, the time and random numbers come in. Packets to send, links to open, a configuration to save and roles
+//! to change go out as values, which `control/cluster/` carries out. So a cluster of hundreds of nodes runs in one test (`simulation/`).
+//!
+//! This crate uses the foundation, and the store for the replication position that its files record. Start reading at `state/mod.rs`, which
+//! has the entry points. docs/internals/design/cluster.md describes the design.
 //!
 //! - `action.rs`: what the cluster wants done: values that the driver carries out
 //! - `address.rs`: where a node is: its address as text with room for any IPv6 address, and its ports
@@ -53,3 +55,6 @@ pub use settings::Settings;
 pub use slot_map::SlotMap;
 pub use slots::SlotSet;
 pub use state::{Cluster, Observed};
+
+#[cfg(test)]
+slotwise_foundation::prepare_unit_tests!();

@@ -14,6 +14,8 @@ pub const NODE_ID_BYTES: usize = 40;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub [u8; NODE_ID_BYTES]);
 
+slotwise_foundation::wire_struct!(NodeId { 0 });
+
 impl Default for NodeId {
     fn default() -> Self {
         NodeId::NONE

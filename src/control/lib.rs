@@ -1,4 +1,10 @@
-//! The control core at work: it owns no keys and does what concerns all cores.
+//! The control core: the thread that owns no keys and does what concerns the whole server.
+//!
+//! It accepts connections, applies changes of the configuration, runs replication, and shuts the server down. It also does the I/O for the
+//! state machines of the cluster and Sentinel crates, and serves HTTP. It uses the commands, the recovery crate and everything below them.
+//! It does not use the engine: the two exchange messages (`shard/mesh/`).
+//!
+//! Start reading at `core.rs`, which has the loop.
 //!
 //! - `accept.rs`: accepted connections: limits, protected mode, and which core serves them
 //! - `admin.rs`: runs changes of the configuration and of the users one at a time
@@ -25,6 +31,7 @@
 //! - `discovery/`: the Sentinel port of a group's member
 //! - `replication/`: replication as the control core performs it
 //! - `sentinel/`: a Sentinel at work: one thread, which does what `sentinel/` decides
+//! - `web/`: the HTTP server for metrics, probes and the dashboard
 
 mod accept;
 mod admin;
@@ -49,6 +56,7 @@ mod shutdown;
 mod title;
 mod tls;
 mod users;
+pub mod web;
 mod window;
 
 pub use self::core::{Control, ControlParts};
@@ -59,3 +67,6 @@ pub use oom::OomScore;
 pub use sentinel::{SentinelFile, SentinelParts, SentinelProcess, sentinel_surroundings};
 pub use title::ProcessTitle;
 pub use users::{all_channels, load_users};
+
+#[cfg(test)]
+slotwise_foundation::prepare_unit_tests!();

@@ -1,5 +1,6 @@
 //! The special treatment that a command needs from the engine, beyond what its flags say.
 
+use super::spec::Run;
 use super::table::Registered;
 use slotwise_foundation::resp::request::Args;
 
@@ -52,6 +53,40 @@ pub enum Behavior {
     LongWrite,
     /// Like `LongWrite` if the JSONPath at argument 2 can match many values.
     LongWriteByPath,
+    /// Stops the server. Its client stays connected while other clients are closed.
+    ShutsDown,
+    /// A client command whose reply can be large.
+    RepliesMuch,
+    /// Reads or changes the cache of scripts.
+    ManagesScripts,
+    /// Adds a script to the cache. An old AOF can contain it.
+    LoadsScript,
+    /// Reads or changes the function libraries, which belong to the server and not to a shard.
+    ManagesFunctions,
+    /// Deletes the keys of one hash slot.
+    FlushesSlot,
+    /// Drops a search index, and perhaps its documents.
+    DropsIndex,
+    /// Merges the index definitions of another cluster node.
+    MergesCatalog,
+    /// Defines an index or a spelling dictionary. In a slot migration, Redis sends such commands before the keys.
+    PrecedesImportedKeys,
+}
+
+/// What the reply to a command can reveal. A reply must not leave before the writes that it reveals are safe, so this decides what
+/// the reply waits for. A subcommand that runs on the client's core and declares nothing has the value of its container.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reveals {
+    /// Keys or their values.
+    Data,
+    /// The state of the server. With `appendfsync always`, the reply waits for the disk as long as the disk works: INFO counts keys,
+    /// and a Sentinel detects a stalled disk by PING. Once the disk has failed, an operator needs these replies, so they no longer wait.
+    ServerState,
+    /// Only the state of connections. The reply waits for no write.
+    Connections,
+    /// The nodes and slots of the cluster. The reply waits for no write, so that clients and operators can get around a node whose disk
+    /// has failed.
+    Topology,
 }
 
 impl Registered {
@@ -59,6 +94,32 @@ impl Registered {
     #[inline]
     pub fn is(&self, behavior: Behavior) -> bool {
         self.behavior == behavior
+    }
+
+    /// Whether its reply depends only on the state of clients, the server or the cluster.
+    #[inline]
+    pub fn reveals_no_data(&self) -> bool {
+        self.reveals != Reveals::Data
+    }
+
+    /// Whether it begins, ends or guards a transaction.
+    #[inline]
+    pub fn controls_transaction(&self) -> bool {
+        use Behavior::{Discard, Exec, Multi, Unwatch, Watch};
+        matches!(self.behavior, Multi | Exec | Discard | Watch | Unwatch)
+    }
+
+    /// Whether it is a subcommand of FUNCTION.
+    pub fn manages_functions(&self) -> bool {
+        self.is(Behavior::ManagesFunctions) || self.is(Behavior::RestoresFunctions)
+    }
+
+    /// Whether it runs a script or a function, or manages them.
+    pub fn is_scripting(&self) -> bool {
+        matches!(self.spec.run, Run::Script { .. })
+            || self.is(Behavior::ManagesScripts)
+            || self.is(Behavior::LoadsScript)
+            || self.manages_functions()
     }
 
     /// Whether a request is a write that may have to wait for a worker.

@@ -15,7 +15,7 @@ use super::table::Registered;
 impl Registered {
     /// Calls this command's handler on a shard.
     #[inline(always)]
-    pub(crate) fn within_budget(
+    pub fn within_budget(
         &self,
         handler: ShardFn,
         shard: &mut Shard,
@@ -32,7 +32,7 @@ impl Registered {
 
     /// The same for a handler that gets several shards.
     #[inline(always)]
-    pub(crate) fn plan_within_budget(
+    pub fn plan_within_budget(
         &self,
         plan: impl FnOnce(&mut Shards<'_>, &Args<'_>, &mut Reply<'_>) -> Result<(), ErrorReply>,
         shards: &mut Shards<'_>,

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
+use crate::spec::Behavior;
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::request::{Args, Caller, KeyHash, OwnedArgs};
@@ -265,7 +266,7 @@ pub struct Client {
     /// one nevertheless and would not expect its writes to stay.
     pub wants_debugger: bool,
     /// What it has defined with HIMPORT PREPARE.
-    pub(super) fieldsets: Option<Box<slotwise_commands::data::hash::Fieldsets>>,
+    pub fieldsets: Option<Box<crate::fieldsets::Fieldsets>>,
     /// It stands for a running script: what TIME tells it, in Unix microseconds.
     pub script_us: Option<i64>,
     /// READONLY: it reads from replicas in cluster mode, or although it takes redirections.
@@ -312,7 +313,7 @@ impl Multi {
         let (earlier, searched) = *selected;
         let newest_first = self.queue[searched..].iter().rev();
         let db = newest_first
-            .filter(|queued| queued.command.name == "select")
+            .filter(|queued| queued.command.is(Behavior::Select))
             .filter_map(|queued| parse_i64(queued.args.args(Caller::default()).get(1)))
             .find_map(|index| u32::try_from(index).ok())
             .or(earlier);

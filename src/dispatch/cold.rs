@@ -10,7 +10,7 @@ use slotwise_shard::{Shard, Shards};
 impl Registered {
     /// Whether a request needs the values of its keys.
     #[inline]
-    pub(crate) fn needs_values(&self, args: &Args<'_>) -> bool {
+    pub fn needs_values(&self, args: &Args<'_>) -> bool {
         let reads = |option: &[u8]| matches!(option, [b'g' | b'G' | b'i' | b'I', ..]);
         match self.behavior {
             Behavior::IgnoresValues | Behavior::Watch => false,
@@ -21,7 +21,7 @@ impl Registered {
 
     /// Visits the declared keys of a request with a valid number of arguments.
     #[inline]
-    pub(crate) fn for_each_key<'a>(&self, args: &Args<'a>, mut visit: impl FnMut(Key<'a>)) {
+    pub fn for_each_key<'a>(&self, args: &Args<'a>, mut visit: impl FnMut(Key<'a>)) {
         if self.has_one_key() && self.first_key > 0 {
             return visit(args.key(self.first_key.into()));
         }
@@ -31,7 +31,7 @@ impl Registered {
     }
 
     /// The declared keys of a request, sorted and each once.
-    pub(crate) fn distinct_keys<'a>(&self, args: &Args<'a>) -> Vec<Key<'a>> {
+    pub fn distinct_keys<'a>(&self, args: &Args<'a>) -> Vec<Key<'a>> {
         let mut keys = Vec::new();
         self.for_each_key(args, |key| keys.push(key));
         keys.sort_unstable_by_key(|key| key.bytes);
@@ -41,11 +41,7 @@ impl Registered {
 
     /// Loads the values that a request needs from one shard.
     #[inline(never)]
-    pub(crate) fn load_values_on(
-        &self,
-        shard: &mut Shard,
-        args: &Args<'_>,
-    ) -> Result<(), ErrorReply> {
+    pub fn load_values_on(&self, shard: &mut Shard, args: &Args<'_>) -> Result<(), ErrorReply> {
         if self.has_one_key() && self.first_key > 0 && self.needs_values(args) {
             return shard
                 .load_value(args.db(), &args.key(self.first_key.into()))

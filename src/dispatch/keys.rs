@@ -2,7 +2,10 @@
 
 use smallvec::SmallVec;
 
+use crate::spec::{Flags, Needs};
+use crate::table::Registered;
 use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::request::Args;
 
 use super::spec::{Access, Begin, Command, Find, KeySpec};
@@ -117,4 +120,53 @@ fn find_word(
         let start = args.len().checked_sub(from.unsigned_abs() as usize)?;
         (1..=start).rev().find(|&place| args.is(place, word))
     }
+}
+
+/// What a command whose specification leaves it open does to its key, read off its options.
+pub fn access_of(command: &Registered, args: &Args<'_>) -> Access {
+    let reads_and_writes = Access::RW.and(Access::ACCESS).and(Access::UPDATE);
+    let compares_from = |first| {
+        let conditions = ["IFEQ", "IFNE", "IFDEQ", "IFDNE"];
+        (first..args.len()).any(|index| conditions.iter().any(|option| args.is(index, option)))
+    };
+    match command.spec.needs {
+        Needs::AccessBySetOptions if (3..args.len()).any(|place| args.is(place, "GET")) => {
+            reads_and_writes
+        }
+        Needs::AccessBySetOptions if compares_from(3) => Access::RW.and(Access::UPDATE),
+        Needs::AccessBySetOptions => Access::OW.and(Access::UPDATE),
+        Needs::AccessByCondition if compares_from(2) => Access::RW.and(Access::DELETE),
+        Needs::AccessByCondition => Access::RM.and(Access::DELETE),
+        Needs::AccessByOperations if bitfield_only_reads(args) => Access::RO.and(Access::ACCESS),
+        _ => reads_and_writes,
+    }
+}
+
+/// Whether a BITFIELD does nothing but GET. What it does not know may write, as in Redis.
+fn bitfield_only_reads(args: &Args<'_>) -> bool {
+    let mut at = 2;
+    while at < args.len() {
+        let more = args.len() - 1 - at;
+        if args.is(at, "GET") && more >= 2 {
+            at += 3;
+        } else if args.is(at, "OVERFLOW") && more >= 1 {
+            at += 2;
+        } else {
+            return false;
+        }
+    }
+    true
+}
+
+/// The keys that `ts-compaction-policy` makes a request create, if its series is missing.
+pub fn policy_destinations(
+    config: &Config,
+    command: &Registered,
+    args: &Args<'_>,
+) -> impl Iterator<Item = Vec<u8>> {
+    let flags = command.spec.flags;
+    // The commands that need memory are those that create a missing series.
+    let creates = flags.has(Flags::LINKED) && flags.has(Flags::DENYOOM) && command.has_one_key();
+    let rules = config.ts_compaction_policy.iter().filter(move |_| creates);
+    rules.map(move |rule| rule.destination_of(args.get(1)))
 }

@@ -11,6 +11,7 @@ use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::{Args, Caller, OwnedArgs};
 use slotwise_shard::acl::{Asked, Category, ChannelNeed, DatabaseNeed, Denial, Need, Reason, User};
+use slotwise_timeseries::error_texts;
 
 use super::client::Multi;
 use super::keys::key_places;
@@ -18,6 +19,35 @@ use super::spec::{Access, Flags};
 use super::table::Registered;
 use crate::keys::access_of;
 use crate::keys::policy_destinations;
+
+/// The permissions that a command needs beyond those for the command itself and for its key specifications.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Needs {
+    /// No further permission.
+    Nothing,
+    /// The databases that its arguments name, instead of the current one: SELECT and SWAPDB.
+    NamedDatabases,
+    /// The database at argument 2 as well: MOVE.
+    TargetDatabase,
+    /// The database of the option DB as well: COPY.
+    DatabaseOption,
+    /// All databases: FLUSHALL.
+    AllDatabases,
+    /// The channel at argument 1: PUBLISH.
+    FirstChannel,
+    /// The channels that its arguments name: SUBSCRIBE.
+    Channels,
+    /// The channel patterns that its arguments name: PSUBSCRIBE.
+    Patterns,
+    /// Read access to all keys, if its options BY and GET form the names of keys: SORT.
+    KeysByPattern,
+    /// Read access to its key only with the option GET or a condition: SET.
+    AccessBySetOptions,
+    /// Read access to its key only with a condition: DELEX.
+    AccessByCondition,
+    /// Write access to its key unless all its operations are GET: BITFIELD.
+    AccessByOperations,
+}
 
 /// Why a user may not run a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,7 +122,7 @@ pub fn check_with_config(
         |key: Vec<u8>| user.may_find((command.id, args.get(1)), args.caller.db, &key, false, need);
     match policy_destinations(config, command, args).all(may_write) {
         true => Ok(()),
-        false => Err(Refusal::Error(ErrorReply::TS_POLICY_DENIED)),
+        false => Err(Refusal::Error(error_texts::TS_POLICY_DENIED)),
     }
 }
 
@@ -184,14 +214,14 @@ fn databases(command: &Registered, args: &Args<'_>) -> Databases {
     if has_keys || spec.categories().any(data) {
         needs.push((0, DatabaseNeed::One(args.caller.db)));
     }
-    match command.name.as_str() {
-        "select" | "swapdb" => needs = (1..args.len()).filter_map(named).collect(),
-        "move" => needs.extend(named(2)),
-        "copy" => {
+    match command.spec.needs {
+        Needs::NamedDatabases => needs = (1..args.len()).filter_map(named).collect(),
+        Needs::TargetDatabase => needs.extend(named(2)),
+        Needs::DatabaseOption => {
             let options = (3..args.len()).filter(|at| args.is(*at, "DB"));
             needs.extend(options.filter_map(|at| named(at + 1)));
         }
-        "flushall" => needs.push((0, DatabaseNeed::All)),
+        Needs::AllDatabases => needs.push((0, DatabaseNeed::All)),
         _ => {}
     }
     needs
@@ -201,10 +231,10 @@ type Channels = SmallVec<[(u32, ChannelNeed); 8]>;
 
 /// The channels that a command publishes or subscribes to. Giving up a subscription needs no permission.
 fn channels(command: &Registered, args: &Args<'_>) -> Channels {
-    let (last, need) = match command.name.as_str() {
-        "publish" | "spublish" => (1, ChannelNeed::Literal),
-        "subscribe" | "ssubscribe" => (args.len() - 1, ChannelNeed::Literal),
-        "psubscribe" => (args.len() - 1, ChannelNeed::Pattern),
+    let (last, need) = match command.spec.needs {
+        Needs::FirstChannel => (1, ChannelNeed::Literal),
+        Needs::Channels => (args.len() - 1, ChannelNeed::Literal),
+        Needs::Patterns => (args.len() - 1, ChannelNeed::Pattern),
         _ => return Channels::new(),
     };
     (1..=last.min(args.len() - 1))
@@ -214,7 +244,7 @@ fn channels(command: &Registered, args: &Args<'_>) -> Channels {
 
 /// SORT's patterns name keys that are known only when it runs: the error for a user who may not read every key.
 fn reads_unnamed_keys(command: &Registered, args: &Args<'_>) -> Option<ErrorReply> {
-    if !matches!(command.name.as_str(), "sort" | "sort_ro") {
+    if command.spec.needs != Needs::KeysByPattern {
         return None;
     }
     let mut at = 2;

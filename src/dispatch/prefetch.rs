@@ -34,7 +34,7 @@ pub enum Reads {
 
 impl Reads {
     /// What a command's flags declare.
-    pub(super) fn of(flags: Flags) -> Reads {
+    pub fn of(flags: Flags) -> Reads {
         match () {
             () if flags.has(Flags::PREFETCH_SECOND) => Reads::Second,
             () if flags.has(Flags::PREFETCH_LAST) => Reads::Last,
@@ -109,34 +109,4 @@ pub fn prefetch_elements<'a>(
     series.iter().for_each(|it| it.samples().prefetch_end());
     in_tables.finish();
     in_sorted_sets.finish();
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Reads;
-    use crate::table::commands;
-
-    #[test]
-    fn the_named_element_follows_from_the_declaration() {
-        for (names, reads) in [
-            (
-                "HGET HSET HINCRBY HDEL SADD SISMEMBER ZSCORE ZRANK ZREM",
-                Reads::Second,
-            ),
-            ("ZADD ZINCRBY HEXPIRE HTTL", Reads::Last),
-            ("HGETALL SMEMBERS ZRANGE SINTER BF.ADD", Reads::Elements),
-            (
-                "GET SET LPUSH HLEN SCARD ZCARD SINTERCARD PING",
-                Reads::Nothing,
-            ),
-        ] {
-            for name in names.split(' ') {
-                assert_eq!(
-                    commands().find(name.as_bytes()).unwrap().reads,
-                    reads,
-                    "{name}"
-                );
-            }
-        }
-    }
 }

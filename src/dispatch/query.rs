@@ -13,9 +13,11 @@ use slotwise_foundation::base::allocator::Allocation;
 use slotwise_foundation::base::budget::Budget;
 use slotwise_foundation::base::clock::{TickScale, ticks};
 use slotwise_foundation::base::slot::Slot;
-use slotwise_foundation::base::wire::{Wire, decode, encode};
+pub use slotwise_foundation::base::wire::Part;
+use slotwise_foundation::base::wire::{decode, encode};
 use slotwise_foundation::resp::request::{Args, Caller, OwnedArgs};
 use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_search::error_texts;
 use slotwise_shard::Shard;
 use slotwise_shard::acl::{Need, User};
 
@@ -35,10 +37,13 @@ pub type BeginFn = fn(&mut Origin<'_>, &Args<'_>, &mut Reply<'_>) -> Outcome;
 /// The next phase. An error replaces what has been written of the reply.
 pub type Outcome = Result<Phase, ErrorReply>;
 
-pub(super) type Output = Box<dyn Any + Send>;
+/// The output of a task, without its type.
+pub type Output = Box<dyn Any + Send>;
 type AnyTask = Box<dyn FnMut(&mut Shard, &Slice) -> Result<Option<Output>, ErrorReply> + Send>;
-pub(super) type MakeTask = Box<dyn FnMut() -> AnyTask + Send>;
-pub(super) type Merge = Box<dyn FnOnce(Vec<Output>, &Slice, &mut Reply<'_>) -> Outcome + Send>;
+/// Makes the task for one shard.
+pub type MakeTask = Box<dyn FnMut() -> AnyTask + Send>;
+/// A continuation: it turns the outputs of a phase into the next phase or the reply.
+pub type Merge = Box<dyn FnOnce(Vec<Output>, &Slice, &mut Reply<'_>) -> Outcome + Send>;
 
 /// One shard's part of a phase. It must not change keys.
 pub trait Task: Send + 'static {
@@ -61,19 +66,14 @@ where
     }
 }
 
-/// The output of a task, which may come from another node.
-pub trait Part: Wire + Send + 'static {
-    /// One output with all that the tasks of later phases need of these. Other nodes pass only that to the continuation.
-    fn summary(_parts: &[&Self]) -> Option<Self> {
-        None
-    }
-}
-
 /// The functions of a phase's [`Part`].
 #[derive(Clone, Copy)]
-pub(super) struct Codec {
+pub struct Codec {
+    /// Encodes an output for another node.
     pub encode: fn(Output) -> Vec<u8>,
+    /// Decodes the output of another node.
     pub decode: fn(&[u8]) -> Option<Output>,
+    /// Encodes the [`Part::summary`] of these outputs.
     pub summarize: fn(&[Output]) -> Option<Vec<u8>>,
 }
 
@@ -244,7 +244,7 @@ impl Coverage {
 
 /// Whether a query involves other cluster nodes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reach {
+pub enum Reach {
     /// It cannot wait for them.
     Atomic,
     /// It has not needed them.
@@ -278,15 +278,17 @@ pub struct Origin<'a> {
     pub is_profiled: bool,
     caller: Caller,
     coverage: Option<Coverage>,
-    pub(super) reach: Reach,
+    /// Whether the query involves other nodes.
+    pub reach: Reach,
     /// The index of a distributed query.
-    pub(super) index: Option<IndexIdentity>,
+    pub index: Option<IndexIdentity>,
     /// For a part of another node's query: that node has chosen the phases of revision 4 of the protocol.
-    pub(super) is_asked_for_revision_4: bool,
+    pub is_asked_for_revision_4: bool,
 }
 
 impl<'a> Origin<'a> {
-    pub(super) fn new(shard: &'a mut Shard, reader: Reader, caller: Caller, slice: &Slice) -> Self {
+    /// The origin of a query that has not yet declared which slots it needs.
+    pub fn new(shard: &'a mut Shard, reader: Reader, caller: Caller, slice: &Slice) -> Self {
         Origin {
             shard,
             reader,
@@ -381,15 +383,18 @@ impl<'a> Origin<'a> {
 }
 
 /// What a query does next.
-pub struct Phase(pub(super) Option<Pending>);
+pub struct Phase(pub Option<Pending>);
 
-pub(super) struct Pending {
+/// A phase that has yet to run.
+pub struct Pending {
+    /// What precedes the continuation.
     pub work: Work,
+    /// The continuation.
     pub then: Merge,
 }
 
 /// What precedes a continuation.
-pub(super) enum Work {
+pub enum Work {
     /// A task on each shard. With a codec, that includes the shards of other nodes.
     Shards(MakeTask, Option<Codec>),
     /// Other requests.
@@ -402,7 +407,8 @@ impl Phase {
     /// The reply is complete.
     pub const DONE: Phase = Phase(None);
 
-    pub(super) fn new(work: Work, then: Merge) -> Phase {
+    /// A phase that does `work`, and then continues with `then`.
+    pub fn new(work: Work, then: Merge) -> Phase {
         Phase(Some(Pending { work, then }))
     }
 
@@ -444,7 +450,7 @@ impl Phase {
     }
 
     /// Continues with `then` when a worker has finished.
-    pub(super) fn after(
+    pub fn after(
         signal: Arc<Signal>,
         then: impl FnOnce(&Slice, &mut Reply<'_>) -> Outcome + Send + 'static,
     ) -> Phase {
@@ -725,7 +731,7 @@ impl Query {
     /// Ends it with an error if it has run for long. Called while its connection is half-closed.
     pub fn cancel_if_abandoned(&mut self) {
         if !self.is_done() && self.clock.elapsed() > ABANDONED_AFTER {
-            (self.then, self.error) = (None, Some(ErrorReply::QUERY_ABANDONED));
+            (self.then, self.error) = (None, Some(error_texts::QUERY_ABANDONED));
         }
     }
 

@@ -3,9 +3,13 @@
 //! A command group's file declares its commands next to their handlers; `table.rs` gathers them. `..Command::PLAIN`
 //! supplies a default for every field that a declaration omits.
 
-pub use super::behavior::Behavior;
+pub use super::behavior::{Behavior, Reveals};
+pub use super::permit::Needs;
+pub use super::reply_size::ReplySize;
+pub use super::versions::Variant;
 use crate::client::{ClientFn, PlanFn, ShardFn};
 use crate::query::BeginFn;
+use crate::secrets::Secrets;
 use slotwise_foundation::base::bits::bits;
 use slotwise_foundation::base::module::Module;
 use slotwise_foundation::base::slot::Slot;
@@ -25,14 +29,28 @@ pub struct Command {
     pub flags: Flags,
     /// The special treatment that it needs. A subcommand without any has that of its container.
     pub behavior: Behavior,
+    /// What its reply can reveal, which decides whether the reply waits for the disk and for replicas.
+    pub reveals: Reveals,
+    /// The permissions that it needs beyond those for the command itself and for its key specifications.
+    pub needs: Needs,
+    /// How the size of its reply follows from the request.
+    pub reply_size: ReplySize,
+    /// For a command that can take passwords: finds the arguments that logs and monitors must not show.
+    pub secrets: Option<fn(&Args<'_>) -> Secrets>,
+    /// For a write at an offset: the most bytes with which a request can pad its string.
+    pub padding_max: Option<fn(&Args<'_>) -> u64>,
+    /// How the declaration differs under a newer `compat-version`.
+    pub variant: Option<Variant>,
     /// ACL categories beyond those that follow from the flags.
     pub acl: Acl,
     /// Where the keys are.
     pub keys: &'static [KeySpec],
-    /// What COMMAND DOCS says.
+    /// What COMMAND DOCS says. No behavior depends on these fields.
     pub docs: Docs,
     /// Where it runs, and its handler.
     pub run: Run,
+    /// For a command with one key and [`Flags::LINKED`]: its handler for when the shards of the linked keys are held too.
+    pub across_shards: Option<PlanFn>,
     /// Subcommands, for a container.
     pub subcommands: &'static [Command],
 }
@@ -45,10 +63,17 @@ impl Command {
         arity: Arity::AtLeast(1),
         flags: Flags::NONE,
         behavior: Behavior::Ordinary,
+        reveals: Reveals::Data,
+        needs: Needs::Nothing,
+        reply_size: ReplySize::Unknown,
+        secrets: None,
+        padding_max: None,
+        variant: None,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs::PLAIN,
         run: Run::CONTAINER,
+        across_shards: None,
         subcommands: &[],
     };
 }
@@ -178,6 +203,19 @@ bits! {
         PREFETCH_ELEMENTS = 42, "";
         /// Meant for the server's own use and for tests (COMMAND DOCS: `syscmd`).
         SYSTEM = 23, "";
+        /// A Sentinel serves it too. All other commands are unknown to a Sentinel, as they are to redis-sentinel.
+        SENTINEL = 43, "";
+        /// Only a Sentinel serves it.
+        ONLY_SENTINEL = 44, "";
+        /// A Sentinel serves the container of this subcommand, but not the subcommand, because it has no keys or slots.
+        NOT_ON_SENTINEL = 45, "";
+        /// A replication stream can contain it although it changes no data, as with MULTI, SELECT and PING.
+        IN_STREAM = 46, "";
+        /// It reads or changes search indexes, their aliases or spelling dictionaries.
+        SEARCH = 48, "";
+        /// It has no keys, and any cluster node answers it. redis-py's cluster client refuses such a command, so in cluster mode
+        /// COMMAND INFO shows the first argument as a key.
+        ANY_NODE = 49, "";
     }
 }
 

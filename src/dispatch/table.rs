@@ -4,6 +4,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::query::BeginFn;
+use crate::spec::Reveals;
 use crate::spec::{Behavior, Extent, Scope};
 use slotwise_foundation::base::bytes::first_word;
 use slotwise_foundation::config::{CompatVersion, Config};
@@ -12,7 +13,7 @@ use slotwise_shard::acl::{Catalog, Entry, is_foreign_command};
 
 use super::client::PlanFn;
 use super::prefetch::Reads;
-use super::spec::{Access, Command, Flags, Group, Run};
+use super::spec::{Access, Command, Flags, Run};
 
 /// A command in the table.
 #[derive(Debug)]
@@ -32,17 +33,19 @@ pub struct Registered {
     /// It has [`Flags::QUICK`] or [`Flags::QUICK_IF_SMALL`].
     pub quick: bool,
     /// How many requests it counts as, of those that a connection may run in one event-loop iteration.
-    pub(crate) weight: u16,
+    pub weight: u16,
     /// It has [`Flags::LINKED`], or is a script, which may call such a command.
     pub follows_links: bool,
     /// For such a command with one key: its handler when several shards are held.
-    pub(crate) across_shards: Option<PlanFn>,
+    pub across_shards: Option<PlanFn>,
     /// It deletes keys or elements.
-    pub(crate) removes: bool,
+    pub removes: bool,
     /// What is prefetched for it besides its key.
-    pub(crate) reads: Reads,
+    pub reads: Reads,
     /// That of its declaration, or else its container's.
     pub behavior: Behavior,
+    /// That of its declaration, or else its container's.
+    pub reveals: Reveals,
 }
 
 /// The `Registered::weight` that lets four requests run together.
@@ -53,7 +56,7 @@ pub struct CommandTable {
     /// The ID of EXEC.
     exec: u16,
     /// The version of Redis that it follows.
-    pub(super) version: CompatVersion,
+    pub version: CompatVersion,
     by_id: Vec<&'static Registered>,
     /// Open addressing over names; a power of two, at most half full.
     places: Vec<Option<Name>>,
@@ -83,6 +86,18 @@ fn head_of(name: &[u8]) -> u64 {
 
 static TABLE: OnceLock<CommandTable> = OnceLock::new();
 
+/// The declarations of one crate: a list for each group of commands.
+pub type Declarations = &'static [&'static [Command]];
+
+/// The declarations of all crates, in the order of COMMAND.
+static DECLARED: OnceLock<&[Declarations]> = OnceLock::new();
+
+/// Supplies the commands that exist. Their handlers are in crates above this one, so a program calls this function first, before
+/// it uses anything else in this module. Later calls have no effect.
+pub fn declare(declarations: &'static [Declarations]) {
+    DECLARED.get_or_init(|| declarations);
+}
+
 /// This process is a Sentinel, which serves other commands than a server.
 static IS_SENTINEL: AtomicBool = AtomicBool::new(false);
 
@@ -94,44 +109,17 @@ pub fn be_sentinel() {
 /// The declarations of all commands that this process serves, in the order of COMMAND.
 fn declared() -> impl Iterator<Item = &'static Command> {
     let is_sentinel = IS_SENTINEL.load(Ordering::Relaxed);
-    let all = groups().iter().flat_map(|group| group.iter());
-    all.filter(move |command| slotwise_commands::server::sentinel::is_served(command, is_sentinel))
-}
-
-/// The groups, in the order of COMMAND.
-fn groups() -> &'static [&'static [Command]] {
-    &[
-        slotwise_commands::server::acl::COMMANDS,
-        slotwise_array_commands::COMMANDS,
-        slotwise_commands::data::bitmap::COMMANDS,
-        slotwise_probabilistic_commands::bloom::COMMANDS,
-        slotwise_commands::server::cluster::COMMANDS,
-        slotwise_probabilistic_commands::cms::COMMANDS,
-        slotwise_commands::server::connection::COMMANDS,
-        slotwise_probabilistic_commands::cuckoo::COMMANDS,
-        slotwise_commands::data::flush::COMMANDS,
-        slotwise_commands::data::generic::COMMANDS,
-        slotwise_commands::data::geo::COMMANDS,
-        slotwise_commands::data::hash::COMMANDS,
-        slotwise_commands::data::hyperloglog::COMMANDS,
-        slotwise_json_commands::COMMANDS,
-        slotwise_commands::data::list::COMMANDS,
-        slotwise_commands::server::pubsub::COMMANDS,
-        slotwise_commands::server::replication::COMMANDS,
-        slotwise_commands::server::scripting::COMMANDS,
-        slotwise_search_commands::COMMANDS,
-        slotwise_commands::server::sentinel::COMMANDS,
-        slotwise_commands::server::admin::COMMANDS,
-        slotwise_commands::data::set::COMMANDS,
-        slotwise_commands::data::sorted_set::COMMANDS,
-        slotwise_commands::data::stream::COMMANDS,
-        slotwise_commands::data::string::COMMANDS,
-        slotwise_probabilistic_commands::tdigest::COMMANDS,
-        slotwise_timeseries_commands::COMMANDS,
-        slotwise_probabilistic_commands::topk::COMMANDS,
-        slotwise_vector_commands::COMMANDS,
-        slotwise_commands::server::transactions::COMMANDS,
-    ]
+    let crates = DECLARED
+        .get()
+        .expect("a program declares its commands before it asks for them");
+    let all = crates.iter().copied().flatten().copied().flatten();
+    all.filter(move |command| {
+        if is_sentinel {
+            command.flags.any(Flags::SENTINEL.and(Flags::ONLY_SENTINEL))
+        } else {
+            !command.flags.has(Flags::ONLY_SENTINEL)
+        }
+    })
 }
 
 /// The table, with the names that `rename-command` gives once `CommandTable::start` has said so.
@@ -197,7 +185,7 @@ impl CommandTable {
         for spec in declared() {
             let registered = table.register(super::versions::in_version(spec, version), None);
             table.top.push(registered);
-            if crate::table::is_exec(registered) {
+            if is_exec(registered) {
                 table.exec = registered.id;
             }
             let new_name = renamed
@@ -278,9 +266,7 @@ impl CommandTable {
         let subcommands: Vec<&'static Registered> = spec
             .subcommands
             .iter()
-            .filter(|sub| {
-                !is_sentinel || slotwise_commands::server::sentinel::is_subcommand_served(sub)
-            })
+            .filter(|sub| !(is_sentinel && sub.flags.has(Flags::NOT_ON_SENTINEL)))
             .map(|sub| self.register(sub, Some(spec)))
             .collect();
         let id = self.by_id.len();
@@ -292,6 +278,10 @@ impl CommandTable {
                 .filter(|_| spec.behavior == Behavior::Ordinary)
                 .unwrap_or(spec)
                 .behavior,
+            reveals: parent
+                .filter(|_| spec.reveals == Reveals::Data && matches!(spec.run, Run::Client(_)))
+                .unwrap_or(spec)
+                .reveals,
             name,
             first_key: first_key as u16,
             subcommands,
@@ -302,10 +292,8 @@ impl CommandTable {
                 false => 1,
             },
             follows_links: spec.flags.has(Flags::LINKED) || matches!(spec.run, Run::Script { .. }),
-            across_shards: slotwise_timeseries_commands::handler_across_shards(spec.name),
-            // The key specifications of modules do not always say so.
-            removes: spec.keys.iter().any(|it| it.access.has(Access::DELETE))
-                || spec.name.ends_with(".DEL"),
+            across_shards: spec.across_shards,
+            removes: spec.keys.iter().any(|it| it.access.has(Access::DELETE)),
             reads: Reads::of(spec.flags),
         }));
         self.by_id.push(registered);
@@ -427,10 +415,7 @@ impl Registered {
             matches!(spec.run, Run::Script { .. }) || spec.flags.has(Flags::MOVES_KEYS);
         spec.flags.any(Flags::CHANGES) && !is_replaced
             || self.changes_search_catalog()
-            || matches!(
-                &*self.name,
-                "multi" | "exec" | "select" | "ping" | "replconf"
-            )
+            || spec.flags.has(Flags::IN_STREAM)
             || self.subcommands.iter().any(|it| it.is_propagated())
     }
 
@@ -447,7 +432,7 @@ impl Registered {
 
     /// Whether it changes index definitions, aliases or spelling dictionaries.
     pub fn changes_search_catalog(&self) -> bool {
-        self.is_global() && self.spec.docs.group == Group::Search
+        self.is_global() && self.spec.flags.has(Flags::SEARCH)
     }
 
     /// The container itself, where it does something without a subcommand (COMMAND).
@@ -464,6 +449,12 @@ impl Registered {
     }
 }
 
+/// Whether a command is EXEC, whose refusal ends a transaction.
+#[inline]
+pub fn is_exec(command: &Registered) -> bool {
+    command.is(Behavior::Exec)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -473,81 +464,6 @@ mod tests {
         for byte in 0..=u8::MAX {
             let name = [byte, b'Z', byte, 0xff, b'@', b'a', b'A', byte];
             assert_eq!(head_of(&name).to_le_bytes(), *name.to_ascii_lowercase());
-        }
-    }
-
-    #[test]
-    fn every_name_finds_its_command_in_any_case_and_ids_are_places() {
-        let table = commands();
-        for (id, command) in table.all().iter().enumerate() {
-            assert_eq!(usize::from(command.id), id);
-            assert_eq!(table.by_id(command.id).name, command.name);
-        }
-        for command in table.top() {
-            let found = table.find(command.name.as_bytes()).unwrap();
-            assert_eq!(found.id, command.id);
-            assert_eq!(
-                table.find(command.spec.name.as_bytes()).unwrap().id,
-                command.id
-            );
-        }
-        assert!(table.find(b"nosuchcommand").is_none() && table.find(b"").is_none());
-    }
-
-    #[test]
-    fn commands_that_serialize_a_whole_value_are_not_quick() {
-        let is_quick = |name: &str| commands().find(name.as_bytes()).unwrap().quick;
-        assert!(["GET", "SET", "EXPIRE", "HGET"].map(is_quick) == [true; 4]);
-        assert!(["DUMP", "RESTORE", "RESTORE-ASKING"].map(is_quick) == [false; 3]);
-    }
-
-    #[test]
-    fn every_stream_write_has_its_undo_cost_checked() {
-        let specs = commands().all().iter().map(|command| command.spec);
-        for spec in specs.filter(|spec| spec.acl.has(slotwise_shard::acl::Category::STREAM)) {
-            let has = |flag| spec.flags.has(flag);
-            assert_eq!(has(Flags::WRITE), has(Flags::COSTLY_UNDO), "{}", spec.name);
-        }
-    }
-
-    #[test]
-    fn names_are_unique_and_declarations_make_sense() {
-        let mut names = std::collections::HashSet::new();
-        for command in commands().all() {
-            assert!(names.insert(&command.name), "{} twice", command.name);
-            let spec = command.spec;
-            assert_eq!(
-                spec.name,
-                spec.name.to_ascii_uppercase(),
-                "{}",
-                command.name
-            );
-            assert!(
-                !spec.docs.summary.is_empty() && !spec.docs.since.is_empty(),
-                "{}",
-                command.name
-            );
-            assert!(!spec.docs.summary.ends_with('\n'));
-            if matches!(spec.run, Run::Shard(_)) {
-                assert!(
-                    command.first_key > 0,
-                    "{} has a key at a fixed place",
-                    command.name
-                );
-            }
-            assert!(
-                !(spec.flags.has(Flags::WRITE) && spec.flags.has(Flags::READONLY)),
-                "{}",
-                command.name
-            );
-            assert!(
-                command.reads == Reads::Nothing || command.first_key == 1,
-                "{} is prefetched at argument 1",
-                command.name
-            );
-            assert!(
-                spec.subcommands.is_empty() || command.bare().is_none() || spec.name == "COMMAND"
-            );
         }
     }
 }

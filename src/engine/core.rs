@@ -11,11 +11,11 @@ use slotwise_foundation::config::Config;
 use slotwise_io::ring::{Completion, Operation, Ring};
 use slotwise_shard::acl::Users;
 use slotwise_shard::maintenance::{Defrag, Expiry};
+use slotwise_shard::mesh::Place;
 use slotwise_shard::mesh::message::CoreMessage;
-use slotwise_shard::mesh::{Links, Place};
 use slotwise_shard::observe::Observatory;
-use slotwise_shard::transaction::Transaction;
-use slotwise_shard::{Popular, Shard, UnheldShard};
+use slotwise_shard::transaction::SharedLinks;
+use slotwise_shard::{Popular, Shard};
 
 use crate::clients::Clients;
 use crate::clients::monitor::CommandLog;
@@ -40,9 +40,6 @@ use crate::request::preload::Preloads;
 use crate::request::query::Queries;
 use crate::tiering::Tiering;
 use crate::transaction::pending::Transactions;
-
-/// The links between all cores.
-pub type SharedLinks = Links<UnheldShard, Arc<Transaction>>;
 
 /// Most commands of one connection in one turn, so that a long pipeline does not starve the other connections.
 pub(super) const COMMANDS_MAX: u32 = 1024;

@@ -1,7 +1,11 @@
 //! A data core: the event loop that serves clients and owns one shard.
 //!
-//! `Core` (`core.rs`) runs the loop and connects the parts. Each part owns its state and gets the shared `Context` (`context.rs`) as an
-//! argument.
+//! The engine reads requests, decides on which shards they run, calls their handlers, writes the logs, and sends the replies when they may
+//! leave. It uses the commands, the recovery crate and everything below them. It does not use the control crate: the two exchange messages
+//! (`shard/mesh/`).
+//!
+//! Start reading at `core.rs`, which has the loop. `request/pipeline.rs` then shows a request's way in, and `output/mod.rs` a reply's way
+//! out. `Core` connects the parts. Each part owns its state and gets the shared `Context` (`context.rs`) as an argument.
 //!
 //! - `access.rs`: acquires and releases shards; `drain.rs` runs the work that is queued for one
 //! - `request/`: a request from its bytes to its reply, and the forward path
@@ -16,6 +20,7 @@
 //! - `claims.rs`: turns for background work on values that workers use
 //! - `search.rs`: backpressure and periodic work for search indexes
 //! - `simulation.rs`: the deterministic simulator, compiled for tests only
+//! - `net/`: the state of one connection: its buffers, its pipeline batch, and what it waits for
 
 mod access;
 mod background;
@@ -29,6 +34,7 @@ mod drain;
 mod eviction;
 mod idle;
 mod messages;
+mod net;
 mod persistence;
 mod purge;
 mod questions;
@@ -41,4 +47,15 @@ mod sleep;
 mod tiering;
 mod transaction;
 
-pub use self::core::{Core, CoreParts, SharedLinks};
+pub use self::core::{Core, CoreParts};
+
+#[cfg(all(test, not(debug_assertions)))]
+compile_error!(
+    "the simulator needs debug assertions: set CARGO_PROFILE_RELEASE_DEBUG_ASSERTIONS=true"
+);
+
+#[cfg(test)]
+slotwise_foundation::prepare_unit_tests!(slotwise_dispatch::table::declare(&[
+    slotwise_commands::COMMANDS,
+    slotwise_types::COMMANDS
+]));

@@ -13,6 +13,7 @@ use slotwise_foundation::base::clock::ticks;
 use slotwise_foundation::resp::request::{Args, Caller, OwnedArgs};
 use slotwise_search::catalog::Definition;
 use slotwise_search_commands::distributed::is_shared_change;
+use slotwise_search_commands::distributed::tick;
 use slotwise_search_commands::{
     MERGE_WORDS, drop_index, is_drop, is_permitted, purge_batch, purged_by_merge,
     will_delete_documents,
@@ -117,7 +118,7 @@ impl Core {
             distributed::expire_holds();
         }
         if let Some(shard) = cx.shard.as_ref().filter(|_| cx.index == 0) {
-            distributed::tick(shard);
+            tick(shard);
         }
         let (now_ms, due_ms) = (cx.clock.steady_ms(), cx.cron.search_ms);
         let Some(shard) = cx

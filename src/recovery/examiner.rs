@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use slotwise_dispatch::keys::key_places;
+use slotwise_dispatch::spec::Behavior;
 use slotwise_dispatch::spec::Run;
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::config::Config;
@@ -44,7 +45,7 @@ impl Examiner {
             return self.executor.check_loan(&loan).map(drop).map_err(reason);
         }
         let command = self.executor.find(args).map_err(reason)?;
-        if command.name == "select" {
+        if command.is(Behavior::Select) {
             return match parse_i64(args.get(1)) {
                 Some(0..DATABASES) => Ok(()),
                 _ => Err("there is no such database".to_owned()),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use slotwise_dispatch::admit::foreign_key;
 use slotwise_dispatch::keys::key_places;
 use slotwise_dispatch::query::{Query, Reader};
-use slotwise_dispatch::spec::{Flags, Run};
+use slotwise_dispatch::spec::{Behavior, Flags, Run};
 use slotwise_dispatch::table::{Registered, commands};
 use slotwise_foundation::base::slot::Slot;
 use slotwise_foundation::codec::problem::ForeignKey;
@@ -222,7 +222,7 @@ impl Executor {
             Err(fault) => return self.run_loan(&Loan::parse(&args).ok_or(fault)?, peers),
         };
         self.commands += 1;
-        if command.name.starts_with("function|") {
+        if command.manages_functions() {
             // Libraries belong to the server, not to a shard.
             let change = OwnedArgs::copy_of(&args);
             self.functions.push(FunctionChange::Command(change));
@@ -424,7 +424,7 @@ impl Executor {
     /// others (PUBLISH) have no lasting effect.
     #[cold]
     fn run_other(&mut self, command: &'static Registered, args: &Args<'_>) -> Result<(), Fault> {
-        if command.name == "select" {
+        if command.is(Behavior::Select) {
             let number = slotwise_foundation::base::number::parse_i64(args.get(1));
             let databases = self.shard.keyspace.databases();
             match number.and_then(|number| usize::try_from(number).ok()) {
@@ -435,7 +435,7 @@ impl Executor {
             if let Err(error) = self.run_script(command, args, source)? {
                 self.failed(command, &error);
             }
-        } else if command.name == "script|load"
+        } else if command.is(Behavior::LoadsScript)
             && let Err(error) = self.stage().add(args.get(2))
         {
             self.failed(command, &error);

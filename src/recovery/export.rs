@@ -181,7 +181,7 @@ pub(crate) fn claim_snapshot(out: &Path, replace: bool) -> Result<Vec<Held>, Str
 }
 
 /// Fails if a server is using the directory. `None` if it does not exist.
-pub(crate) fn lock(directory: &Path) -> Result<Option<Held>, String> {
+pub fn lock(directory: &Path) -> Result<Option<Held>, String> {
     let held = directory.is_dir().then(|| hold_directory(directory));
     held.transpose()
         .map_err(|error| format!("Can't write in '{}': {error}.", directory.display()))

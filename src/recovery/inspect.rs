@@ -23,7 +23,7 @@ use super::feed::{MAGIC_BYTES, is_snapshot};
 use super::history;
 use super::source::{Found, Source, cannot_read};
 
-pub(crate) use super::source::snapshot_names;
+pub use super::source::snapshot_names;
 
 /// Describes what there is at a path.
 pub fn info(path: &Path) -> Result<String, String> {
@@ -127,7 +127,7 @@ fn file_info(text: &mut String, path: &Path, indent: &str) {
 }
 
 /// Checks that a snapshot or a log can be read to its end; the error has the offset.
-pub(crate) fn readable(path: &Path) -> Result<(), String> {
+pub fn readable(path: &Path) -> Result<(), String> {
     let (_, problem) = look(path).map_err(|error| cannot_read(path, &error))?;
     problem.map_or(Ok(()), Err)
 }

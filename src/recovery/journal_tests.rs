@@ -6,7 +6,6 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use super::power_disk::{Files, PowerDisk};
 use super::tests::{MANIFEST, Scratch, World, manifest_of, start};
 use slotwise_foundation::base::random::Random;
 use slotwise_foundation::base::sys::is_disk_full;
@@ -18,6 +17,7 @@ use slotwise_store::persistence::aof::manifest::{Durability, Manifest};
 use slotwise_store::persistence::aof::reader::{Item, LogReader};
 use slotwise_store::persistence::aof::set::Set;
 use slotwise_store::persistence::file::RealDisk;
+use slotwise_store::persistence::power_disk::{Files, PowerDisk};
 
 const RUNS: u64 = 2500;
 /// The disks that are drawn from the end of each run, with different unsynced sectors.

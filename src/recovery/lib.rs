@@ -1,4 +1,8 @@
-//! Recovers a data set from its files.
+//! Brings a data set back from its files: loading at startup, replay of the AOF, point-in-time restores, and the backups of
+//! `slotwise-dump`.
+//!
+//! The store has the formats of the files. This crate lies above the commands, because replaying a log runs them. It uses no event loop and
+//! no connection of the engine. Start reading at [`recover`] in this file.
 //!
 //! `choice.rs` chooses the files; `own.rs` and `foreign.rs` read our own sets and Redis's files; `feed.rs` reads one file into
 //! one shard, where `executor.rs` runs its commands and `script.rs` its scripts;
@@ -23,7 +27,9 @@
 //! - `checkpoints.rs`: estimates the position of an AOF of version 0.4
 //! - `watermark.rs`: detects that the AOF of a lossless node has become shorter or been replaced
 //! - `power_disk.rs`: a simulated disk that knows what a power loss would leave
+//! - `backup/`: backups of running servers over the network, and restores into a data directory
 
+pub mod backup;
 pub mod check;
 pub mod checkpoints;
 pub mod choice;
@@ -50,8 +56,6 @@ pub mod watermark;
 
 #[cfg(test)]
 mod journal_tests;
-#[cfg(test)]
-pub(crate) mod power_disk;
 #[cfg(test)]
 mod power_tests;
 #[cfg(test)]
@@ -296,3 +300,9 @@ fn log_progress(status: &Status, started: Instant) {
         }
     );
 }
+
+#[cfg(test)]
+slotwise_foundation::prepare_unit_tests!(slotwise_dispatch::table::declare(&[
+    slotwise_commands::COMMANDS,
+    slotwise_types::COMMANDS
+]));

@@ -24,7 +24,6 @@ use memchr::memmem::rfind;
 
 use self::life::Life;
 use super::choice::{Places, choose_in};
-use super::power_disk::{Files as Content, PowerDisk, torn};
 use super::recover;
 use super::tests::{MANIFEST, Scratch, World, commands, lay_down, manifest_of, start};
 use slotwise_dispatch::handlers::derived::IS_ALWAYS_LARGE;
@@ -40,6 +39,7 @@ use slotwise_store::persistence::background::Consumer;
 use slotwise_store::persistence::file::{self, Disk, Output};
 use slotwise_store::persistence::parts::{self, Files};
 use slotwise_store::persistence::position::Position;
+use slotwise_store::persistence::power_disk::{Files as Content, PowerDisk, torn};
 
 /// Mostly a few shards, but sometimes so many that most logs are idle during an epoch.
 fn shard_count(random: &mut Random) -> usize {

@@ -442,7 +442,7 @@ fn aof_below(dir: &Path, others: &mut Vec<PathBuf>) -> Result<Option<Source>, St
 }
 
 /// The configured names of the snapshots in a directory, newest first.
-pub(crate) fn snapshot_names(dir: &Path) -> Vec<PathBuf> {
+pub fn snapshot_names(dir: &Path) -> Vec<PathBuf> {
     let mut files = entries(dir);
     files.retain(|file| {
         file.is_file() && !has_extension(file, "aof") && !name_of(file).contains(PRESERVED)

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::own::Files;
 use super::{Choice, Halt, Recovered, check, choice, export, inspect, own, recover};
-use slotwise_commands::testing::harness::Harness;
+use slotwise_commands::digest_of;
+use slotwise_dispatch::harness::Harness;
 use slotwise_foundation::base::random::Random;
 use slotwise_foundation::config::Config;
 use slotwise_store::effect::Step;
@@ -180,7 +181,10 @@ impl World {
             .flat_map(|shard| (0..16).flat_map(|db| shard.keyspace.entries(db)))
             .filter_map(|entry| entry.expire_at())
             .fold(0, i64::wrapping_add);
-        format!("{} {expiries}", self.harness.digest().trim_end())
+        format!(
+            "{} {expiries}",
+            digest_of(&self.harness.keyspaces()).unwrap()
+        )
     }
 }
 

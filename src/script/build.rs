@@ -6,6 +6,7 @@
 //! so that another version of the sources is never built with half of the corrections. Each has a test in
 //! `src/script/interpreter/corrections.rs`.
 
+use lua_src as _; // Only its files are needed.
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};

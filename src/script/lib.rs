@@ -1,8 +1,11 @@
-//! Lua scripts and function libraries: the sandbox, what scripts may call, how values become replies and back.
+//! Lua scripts and function libraries: the sandbox, what scripts may call, and how values become replies and back.
 //!
-//! The room knows no shard and no socket: a running script reaches the server through a `Host`, which the engine implements.
-//! `interpreter.rs` is a core's Lua, `stack.rs` the path through it of every run and call; `prelude.lua` the sandbox as
-//! scripts see it; `store.rs` what all cores share: the cached scripts, the function libraries and what is running.
+//! This crate uses only the foundation. It knows no shard and no socket: a running script reaches the server through the trait `Host`,
+//! which the engine implements. The commands EVAL, SCRIPT and FUNCTION are in `commands/server/scripting/`.
+//!
+//! Start reading at `interpreter.rs`, which is the Lua interpreter of one core. Every run and every call passes through `stack.rs`.
+//! `prelude.lua` is the sandbox as scripts see it. `store.rs` has what all cores share: the cached scripts, the function libraries and the
+//! scripts that are running.
 //!
 //! - `analysis.rs`: static analysis: which keys a script or function can access, whether it loops, and whether it uses library state
 //! - `api.rs`: the table `redis` of scripts, and the functions that the prelude needs
@@ -59,8 +62,6 @@ mod stateful;
 mod store;
 mod structs;
 
-use slotwise_foundation::{base, config, resp};
-
 pub use analysis::{CallCheck, CallSite};
 pub use core_scripts::{CoreScripts, Known};
 pub use flags::{Flags, Shebang};
@@ -70,6 +71,5 @@ pub use libraries::{Function, Libraries, Library, Metadata};
 pub use reach::{Length, STORED_BYTES_MIN};
 pub use store::{Running, Script, Scripts, Sha};
 
-#[cfg(all(test, not(asan), not(miri)))]
-#[global_allocator]
-static ALLOCATOR: base::allocator::Jemalloc = base::allocator::Jemalloc;
+#[cfg(test)]
+slotwise_foundation::prepare_unit_tests!();

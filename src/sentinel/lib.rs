@@ -1,8 +1,10 @@
-//! Sentinel: it watches primaries, agrees with other Sentinels that one is down, and has a replica take its place.
+//! Sentinel as a state machine: it watches primaries, agrees with other Sentinels that one is down, and has a replica take its place.
 //!
-//! The room decides and never acts. Time, random numbers, replies and host names come in; requests to send, events to
-//! publish, scripts to run and lines for the configuration file go out as values, which `control/sentinel/` carries
-//! out. So several Sentinels with their servers run in one test over virtual time (`simulation.rs`).
+//! Everything here is pure. The time, random numbers, replies and host names come in. Requests to send, events to publish, scripts to run
+//! and lines for the configuration file go out as values, which `control/sentinel/` carries out. So several Sentinels with their servers
+//! run in one test over virtual time (`simulation.rs`).
+//!
+//! This crate uses the foundation, and the cluster crate for the view of a standalone group. Start reading at `state.rs`.
 //!
 //! `state.rs` has the Sentinel and its entry points; `own.rs` is what it knows of itself, and its pending actions;
 //! `instance.rs` is one watched server, `primary.rs` a primary with its replicas and the other Sentinels; `link.rs`
@@ -46,3 +48,6 @@ pub use state::Sentinel;
 pub use status::{PrimaryStatus, Status};
 pub use text::text;
 pub use watch::HELLO_CHANNEL;
+
+#[cfg(test)]
+slotwise_foundation::prepare_unit_tests!();

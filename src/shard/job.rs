@@ -9,10 +9,12 @@ use std::sync::Arc;
 
 use super::{Shard, Shards};
 use slotwise_foundation::base::budget::Budget;
+use slotwise_foundation::base::test_mode;
 use slotwise_foundation::resp::request::{Args, Key};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_foundation::structures::entry::Reader;
-use slotwise_store::keyspace::{Downcast, KeyEntry};
+use slotwise_store::keyspace::FromEntry;
+use slotwise_store::keyspace::KeyEntry;
 
 /// Work on this many elements is long. It takes one to a few milliseconds, and passing it on about 0.1.
 pub const LONG_ELEMENTS: usize = 8192;
@@ -37,6 +39,7 @@ pub type Handled = Result<Option<Box<Job>>, ErrorReply>;
 pub type Store = Box<dyn FnOnce(&mut Shards<'_>, &Args<'_>, &mut Reply<'_>) -> Outcome + Send>;
 
 /// Makes the function for the command table from a handler that returns [`Handled`].
+#[macro_export]
 macro_rules! long {
     ($handler:expr) => {
         |target, args, reply| {
@@ -47,7 +50,7 @@ macro_rules! long {
         }
     };
 }
-pub(crate) use long;
+pub use long;
 
 /// A computation over the values of a request's declared keys.
 pub struct Job {
@@ -136,25 +139,22 @@ impl Job {
 }
 
 impl Shard {
+    /// Leaves the job of a long command for the engine, which runs it on a worker thread.
     #[cold]
-    pub(crate) fn pass_to_engine(&mut self, mut job: Box<Job>, reply: &Reply<'_>) {
+    pub fn pass_to_engine(&mut self, mut job: Box<Job>, reply: &Reply<'_>) {
         job.budget = reply.budget();
         assert!(self.job.replace(job).is_none(), "the engine takes each job");
     }
 }
 
 impl Shards<'_> {
-    pub(crate) fn pass_to_engine(&mut self, job: Box<Job>, reply: &Reply<'_>) {
+    /// Like [`Shard::pass_to_engine`], for a command with several shards.
+    pub fn pass_to_engine(&mut self, job: Box<Job>, reply: &Reply<'_>) {
         self.any().pass_to_engine(job, reply);
     }
 
     /// The entries of those `keys` that exist, for a job that `reader` runs.
-    pub(crate) fn share(
-        &mut self,
-        db: usize,
-        keys: &[Key<'_>],
-        reader: &Arc<Reader>,
-    ) -> Vec<KeyEntry> {
+    pub fn share(&mut self, db: usize, keys: &[Key<'_>], reader: &Arc<Reader>) -> Vec<KeyEntry> {
         let share = |key| {
             Values::Held(self, db).entry(key)?;
             Some(
@@ -191,34 +191,16 @@ impl<'a> Values<'a, '_> {
     }
 
     /// The value of a key, if it has this type.
-    pub fn get<I: Input>(&self, key: &Key<'_>) -> Option<&'a I> {
+    pub fn get<I: FromEntry>(&self, key: &Key<'_>) -> Option<&'a I> {
         I::of_entry(self.entry(key)?)
     }
 
     /// For a job with one key: the value that its handler has found.
-    pub fn only<I: Input>(&self) -> &'a I {
+    pub fn only<I: FromEntry>(&self) -> &'a I {
         let Values::Shared([entry]) = *self else {
             panic!("the job has one value")
         };
         I::of_entry(entry).expect("a shared value keeps its type")
-    }
-}
-
-/// What a computation reads: a structure, or an entry of any type.
-pub trait Input {
-    /// The input in an entry.
-    fn of_entry(entry: &KeyEntry) -> Option<&Self>;
-}
-
-impl<T: Downcast> Input for T {
-    fn of_entry(entry: &KeyEntry) -> Option<&T> {
-        T::of(entry.boxed()?)
-    }
-}
-
-impl Input for KeyEntry {
-    fn of_entry(entry: &KeyEntry) -> Option<&KeyEntry> {
-        Some(entry)
     }
 }
 
@@ -282,12 +264,12 @@ impl Limit {
 /// Whether the work on this many elements is long.
 #[inline]
 pub fn is_long(elements: usize) -> bool {
-    elements >= LONG_ELEMENTS || cfg!(test) && IS_FORCED.get()
+    elements >= LONG_ELEMENTS || test_mode::is_on() && IS_FORCED.get()
 }
 
 /// Replies from about this many elements of the request's only value.
 #[inline]
-pub fn read<I: Input>(
+pub fn read<I: FromEntry>(
     input: &I,
     args: &Args<'_>,
     reply: &mut Reply<'_>,
@@ -304,7 +286,7 @@ pub fn read<I: Input>(
 
 /// Replies with an array that has one element for each argument after the key.
 #[inline]
-pub fn read_each<I: Input>(
+pub fn read_each<I: FromEntry>(
     input: Option<&I>,
     args: &Args<'_>,
     reply: &mut Reply<'_>,
@@ -324,7 +306,7 @@ pub fn read_each<I: Input>(
 
 /// Like [`read`], for work whose length shows only while it runs.
 #[inline]
-pub fn scan<I: Input>(
+pub fn scan<I: FromEntry>(
     input: &I,
     args: &Args<'_>,
     reply: &mut Reply<'_>,

@@ -1,8 +1,24 @@
-//! All state that one core owns, as one value: keyspace, effects, watched keys, time and random numbers. Every handler gets it as
-//! its argument.
+//! A shard, and the state that the cores share around their shards.
 //!
-//! A `Shard` is `Send`, and is only accessed by its current holder: its own core, a core that has borrowed it while it is parked,
-//! or a transaction to which it was lent. None of it is thread-local.
+//! `Shard` is all state that one core owns, as one value: the keyspace, its effects, watched keys, the time and random numbers. Every
+//! handler gets it as its argument, and uses it to read, write, expire and evict keys. A `Shard` is `Send`, and is only accessed by its
+//! current holder: its own core, a core that has borrowed it while it is parked, or a transaction to which it was lent. None of it is
+//! thread-local.
+//!
+//! This crate uses the store, I/O, cluster, Sentinel and script crates and what lies below them. It knows no command and runs no event
+//! loop. Start reading at `state.rs`, which defines `Shard`, and at `access.rs`, which has what handlers call most.
+//!
+//! These folders have what spans shards:
+//!
+//! - `mesh/`: communication between cores: messages, queues, parked shards and wakeups
+//! - `transaction/`: the planner, and the transactions that need several shards
+//! - `replication/`: replication IDs, the backlog, and the merge of all shards' effects into one stream
+//! - `pubsub/`: channels, patterns, client-side caching, and their messages
+//! - `acl/`: users, their permissions, and the log of denials
+//! - `observe/`: the counters of each core, INFO and the metrics
+//! - `server_state.rs`: the handle through which every thread reaches the state of the whole server
+//!
+//! The rest belongs to one shard:
 //!
 //! - `access.rs`: key lookup for handlers, with expiry, access clocks and hit counts
 //! - `budget.rs`: the memory budgets of the running request
@@ -33,11 +49,11 @@
 //! - `transfers.rs`: the atomic slot migrations that a shard takes part in
 //! - `undo.rs`: the undo log, which rolls back a script
 //! - `upkeep.rs`: background work on values
+//! - `maintenance/`: active expiry and defragmentation
 
 mod access;
+pub mod acl;
 mod budget;
-#[cfg(test)]
-mod change_tests;
 mod cold_reads;
 mod copy_on_write;
 mod copy_queue;
@@ -52,7 +68,12 @@ pub mod job;
 mod key_size;
 mod lazy_free;
 mod load;
+pub mod maintenance;
+pub mod mesh;
 mod migrating;
+pub mod observe;
+pub mod pubsub;
+pub mod replication;
 mod residents;
 pub mod saving;
 pub mod search;
@@ -62,6 +83,7 @@ mod snapshot;
 mod snapshot_scan;
 mod state;
 mod subkeys;
+pub mod transaction;
 mod transfers;
 mod undo;
 mod upkeep;
@@ -72,10 +94,12 @@ pub use field_expiry::FieldAccess;
 pub use guard::{Holder, ShardGuard, UnheldShard};
 pub use key_size::{key_bytes, stored_bytes};
 pub use lazy_free::{Freeing, LargeValues};
-pub(crate) use load::Popular;
+pub use load::Popular;
 pub use load::{Cost, Hot, HotKeys, HotKeysOptions, Hottest};
 pub use shards::Shards;
-#[cfg(test)]
 pub use snapshot_scan::Progress;
 pub use state::{Class, Shard, TRACKING_EVICTION_BATCH};
 pub use undo::rollback;
+
+#[cfg(test)]
+slotwise_foundation::prepare_unit_tests!();

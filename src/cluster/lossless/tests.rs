@@ -519,7 +519,12 @@ fn stored_files_and_messages_keep_their_meaning() {
         record: Some(record.clone()),
         raft: Some(RaftLog::new(1, record.clone())),
     };
-    let path = |name| format!("{}/tests/data/lossless/{name}", env!("CARGO_MANIFEST_DIR"));
+    let path = |name| {
+        format!(
+            "{}/../../tests/data/lossless/{name}",
+            env!("CARGO_MANIFEST_DIR")
+        )
+    };
     let file = std::fs::read(path("nodes.conf.raft")).unwrap();
     assert_eq!(DurableState::parse(&file), Ok(state));
     for at in 0..file.len() {

@@ -13,7 +13,7 @@ mod acks;
 mod job;
 pub mod status;
 mod step;
-pub(crate) mod transfer;
+pub mod transfer;
 pub mod wire;
 
 pub use job::{Dialect, Direction, Job, JobId, Limits, Outcome, Stage};

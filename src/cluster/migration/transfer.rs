@@ -61,7 +61,8 @@ pub struct Batch {
     pub decoded: Option<Box<Restoring>>,
 }
 
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+/// Locks a mutex. A panic aborts the process, so a poisoned lock is never met.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner) // a panic ends the process
 }
 
@@ -477,18 +478,4 @@ impl Transfer {
     pub fn log_positions(&self) -> Vec<LogPosition> {
         lock(&self.logged).iter().flatten().cloned().collect()
     }
-}
-
-/// Collects reports instead of sending them.
-#[cfg(test)]
-#[derive(Default)]
-pub struct Recorder(pub Mutex<Vec<Report>>);
-
-#[cfg(test)]
-impl Signals for Recorder {
-    fn report(&self, report: Report) {
-        lock(&self.0).push(report);
-    }
-
-    fn wake_cores(&self) {}
 }

@@ -7,9 +7,11 @@ use slotwise_search_commands::note_flush;
 use slotwise_shard::{Shard, Shards, saving};
 use slotwise_store::persistence::status::Purpose;
 
-use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Merge, Run};
+use slotwise_dispatch::spec::{
+    Acl, Argument, Arity, Command, Docs, Flags, Group, Merge, Needs, Run,
+};
 
-pub(super) const COMMANDS: &[Command] = &[DBSIZE, FLUSHALL, FLUSHDB, SWAPDB];
+pub(crate) const COMMANDS: &[Command] = &[DBSIZE, FLUSHALL, FLUSHDB, SWAPDB];
 
 pub(super) const DBSIZE: Command = Command {
     name: "DBSIZE",
@@ -40,6 +42,7 @@ pub(super) const FLUSHALL: Command = Command {
     name: "FLUSHALL",
     arity: Arity::AtLeast(1),
     flags: Flags::WRITE,
+    needs: Needs::AllDatabases,
     acl: Acl::KEYSPACE.and(Acl::DANGEROUS),
     keys: &[],
     docs: Docs {
@@ -65,6 +68,7 @@ pub(super) const FLUSHALL: Command = Command {
 
 pub(super) const FLUSHDB: Command = Command {
     name: "FLUSHDB",
+    needs: Needs::Nothing,
     docs: Docs {
         complexity: "O(N) where N is the number of keys in the selected database",
         summary: "Removes all keys of the selected database.",
@@ -78,6 +82,7 @@ pub(super) const SWAPDB: Command = Command {
     name: "SWAPDB",
     arity: Arity::Exactly(3),
     flags: Flags::WRITE.and(Flags::FAST),
+    needs: Needs::NamedDatabases,
     acl: Acl::KEYSPACE.and(Acl::DANGEROUS),
     keys: &[],
     docs: Docs {
@@ -212,7 +217,7 @@ fn swapdb(
 mod tests {
     use std::sync::Arc;
 
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
     use slotwise_foundation::resp::request::Key;
     use slotwise_store::keyspace::watch::WatchToken;
 

@@ -10,10 +10,11 @@ use slotwise_shard::pubsub::Topic;
 
 use slotwise_dispatch::client::{Context, Step};
 use slotwise_dispatch::spec::{
-    Access, Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, ArgumentKind, Arity, Command, Docs, Flags, Group, KeySpec, Needs, Run,
+    Variant,
 };
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "PSUBSCRIBE",
         arity: Arity::AtLeast(2),
@@ -21,7 +22,10 @@ pub(super) const COMMANDS: &[Command] = &[
             .and(Flags::NOSCRIPT)
             .and(Flags::LOADING)
             .and(Flags::STALE)
-            .and(Flags::WHILE_SUBSCRIBED),
+            .and(Flags::WHILE_SUBSCRIBED)
+            .and(Flags::SENTINEL),
+        needs: Needs::Patterns,
+        variant: Some(Variant::DENIED_ON_OOM_SINCE_8_8),
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -42,7 +46,9 @@ pub(super) const COMMANDS: &[Command] = &[
             .and(Flags::LOADING)
             .and(Flags::STALE)
             .and(Flags::FAST)
-            .and(Flags::MAY_REPLICATE),
+            .and(Flags::MAY_REPLICATE)
+            .and(Flags::SENTINEL),
+        needs: Needs::FirstChannel,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -81,7 +87,8 @@ pub(super) const COMMANDS: &[Command] = &[
             .and(Flags::NOSCRIPT)
             .and(Flags::LOADING)
             .and(Flags::STALE)
-            .and(Flags::WHILE_SUBSCRIBED),
+            .and(Flags::WHILE_SUBSCRIBED)
+            .and(Flags::SENTINEL),
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -106,6 +113,7 @@ pub(super) const COMMANDS: &[Command] = &[
             .and(Flags::STALE)
             .and(Flags::FAST)
             .and(Flags::MAY_REPLICATE),
+        needs: Needs::FirstChannel,
         acl: Acl::NONE,
         keys: &[KeySpec::one(1, Access::NOT_KEY)],
         docs: Docs {
@@ -131,6 +139,8 @@ pub(super) const COMMANDS: &[Command] = &[
             .and(Flags::LOADING)
             .and(Flags::STALE)
             .and(Flags::WHILE_SUBSCRIBED),
+        needs: Needs::Channels,
+        variant: Some(Variant::DENIED_ON_OOM_SINCE_8_8),
         acl: Acl::NONE,
         keys: &[KeySpec::range(1, -1, 1, Access::NOT_KEY)],
         docs: Docs {
@@ -151,7 +161,10 @@ pub(super) const COMMANDS: &[Command] = &[
             .and(Flags::NOSCRIPT)
             .and(Flags::LOADING)
             .and(Flags::STALE)
-            .and(Flags::WHILE_SUBSCRIBED),
+            .and(Flags::WHILE_SUBSCRIBED)
+            .and(Flags::SENTINEL),
+        needs: Needs::Channels,
+        variant: Some(Variant::DENIED_ON_OOM_SINCE_8_8),
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -194,7 +207,8 @@ pub(super) const COMMANDS: &[Command] = &[
             .and(Flags::NOSCRIPT)
             .and(Flags::LOADING)
             .and(Flags::STALE)
-            .and(Flags::WHILE_SUBSCRIBED),
+            .and(Flags::WHILE_SUBSCRIBED)
+            .and(Flags::SENTINEL),
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -436,7 +450,7 @@ fn pubsub_help(_: &mut Shard, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
     use slotwise_shard::pubsub::{Subscription, Topic};
 
     fn listening(topic: Topic, names: &[&str]) -> Harness {

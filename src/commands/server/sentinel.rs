@@ -8,43 +8,10 @@ use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_dispatch::client::{Context, Step};
 use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 
-/// The commands that a Sentinel serves. All others are unknown to it, as to redis-sentinel.
-const SERVED: &[&str] = &[
-    "ACL",
-    "AUTH",
-    "CLIENT",
-    "COMMAND",
-    "HELLO",
-    "INFO",
-    "PING",
-    "PSUBSCRIBE",
-    "PUBLISH",
-    "PUNSUBSCRIBE",
-    "QUIT",
-    "ROLE",
-    "SENTINEL",
-    "SHUTDOWN",
-    "SUBSCRIBE",
-    "UNSUBSCRIBE",
-];
-
-/// Whether a Sentinel, or else a server, serves a command.
-pub(super) fn is_served(command: &Command, by_sentinel: bool) -> bool {
-    match by_sentinel {
-        true => SERVED.contains(&command.name),
-        false => command.name != "SENTINEL",
-    }
-}
-
-/// Whether a Sentinel serves a subcommand of what it serves.
-pub(super) fn is_subcommand_served(command: &Command) -> bool {
-    !matches!(command.name, "NO-TOUCH" | "MAINT_NOTIFICATIONS") // it has no keys or slots
-}
-
-pub(super) const COMMANDS: &[Command] = &[Command {
+pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "SENTINEL",
     arity: Arity::AtLeast(2),
-    flags: Flags::ADMIN,
+    flags: Flags::ADMIN.and(Flags::ONLY_SENTINEL),
     subcommands: SUBCOMMANDS,
     run: Run::CONTAINER,
     ..subcommand(

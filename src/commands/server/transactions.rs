@@ -8,9 +8,8 @@ use slotwise_dispatch::client::{Context, Multi, Step};
 use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
 };
-use slotwise_dispatch::table::Registered;
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "MULTI",
         behavior: Behavior::Multi,
@@ -22,7 +21,8 @@ pub(super) const COMMANDS: &[Command] = &[
             .and(Flags::FAST)
             .and(Flags::ALLOW_BUSY)
             .and(Flags::IMMEDIATE)
-            .and(Flags::QUICK),
+            .and(Flags::QUICK)
+            .and(Flags::IN_STREAM),
         acl: Acl::TRANSACTION,
         keys: &[],
         docs: Docs {
@@ -45,7 +45,8 @@ pub(super) const COMMANDS: &[Command] = &[
             .and(Flags::LOADING)
             .and(Flags::STALE)
             .and(Flags::SKIP_SLOWLOG)
-            .and(Flags::IMMEDIATE),
+            .and(Flags::IMMEDIATE)
+            .and(Flags::IN_STREAM),
         acl: Acl::TRANSACTION,
         keys: &[],
         docs: Docs {
@@ -145,11 +146,6 @@ fn multi(
     context.client.multi = Some(Box::<Multi>::default());
     reply.ok();
     Ok(Step::Done)
-}
-
-/// Whether a command is EXEC, whose refusal ends a transaction.
-pub fn is_exec(command: &Registered) -> bool {
-    command.is(Behavior::Exec)
 }
 
 fn exec(context: &mut Context<'_>, _: &Args<'_>, _: &mut Reply<'_>) -> Result<Step, ErrorReply> {

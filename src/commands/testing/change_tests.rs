@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::testing::harness::Harness;
+use slotwise_dispatch::harness::Harness;
 use slotwise_foundation::base::slot::key_slot;
 use slotwise_foundation::config::MaxmemoryPolicy;
 use slotwise_foundation::resp::request::Key;

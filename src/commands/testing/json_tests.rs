@@ -1,6 +1,6 @@
 //! The replies and effects of the JSON commands.
 
-use crate::testing::harness::Harness;
+use slotwise_dispatch::harness::Harness;
 
 fn harness() -> Harness {
     let mut h = Harness::new(1);

@@ -1,6 +1,7 @@
 //! Properties of all probabilistic types under seeded random commands. `tests/client/commands/test_probabilistic.py` has their replies.
 
-use crate::testing::harness::Harness;
+use crate::digest_of;
+use slotwise_dispatch::harness::Harness;
 use slotwise_foundation::base::allocator::{Allocation, is_jemalloc};
 use slotwise_foundation::base::random::Random;
 use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
@@ -145,7 +146,10 @@ fn a_replica_stays_identical_whatever_its_configuration_and_whoever_reads() {
             replicate(&mut primary, &mut replica);
             replica.line(&format!("TDIGEST.CDF td:{} 5", random.below(4)));
         }
-        assert_eq!(primary.digest(), replica.digest());
+        assert_eq!(
+            digest_of(&primary.keyspaces()).unwrap(),
+            digest_of(&replica.keyspaces()).unwrap()
+        );
         for entry in primary.shards.iter().flat_map(|it| it.keyspace.entries(0)) {
             let payload = rdb::dump(&entry.payload(), true);
             let copy = replica.run_bytes(&[b"DUMP", entry.key()]);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::testing::harness::Harness;
+use slotwise_dispatch::harness::Harness;
 use slotwise_foundation::base::random::Random;
 use slotwise_foundation::config::Config;
 use slotwise_search::catalog::Catalog;

@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::testing::harness::Harness;
+use slotwise_dispatch::harness::Harness;
 use slotwise_foundation::base::random::Random;
 use slotwise_foundation::config::{Config, SetContext};
 use slotwise_foundation::resp::request::Key;
@@ -19,9 +19,10 @@ use slotwise_shard::{Progress, Shard, Shards};
 use slotwise_store::keyspace::Value;
 use slotwise_store::persistence::Status;
 use slotwise_store::persistence::background::{Consumer, Ending, Feed, Layout};
-use slotwise_store::persistence::file::tests::FaultyDisk;
+use slotwise_store::persistence::faulty_disk::FaultyDisk;
 use slotwise_store::persistence::file::{Disk, Output};
 use slotwise_store::persistence::load::{self, Plan};
+use slotwise_store::persistence::rdb::WriteValue;
 use slotwise_store::persistence::rdb::{self, Content, Dialect, Limits};
 use slotwise_store::persistence::status::Purpose;
 

@@ -4,6 +4,7 @@
 use std::sync::{Arc, mpsc};
 
 use super::walk_tests::{World, assert_same, state};
+use crate::digest_of;
 use slotwise_dispatch::admit;
 use slotwise_dispatch::table::commands;
 use slotwise_foundation::base::seeds::seeds;
@@ -152,7 +153,11 @@ fn long_commands_equal_their_inline_versions_and_leave_a_snapshot_intact() {
             all_steps > requests.len() / 4,
             "seed {seed}: the worker was used"
         );
-        assert_eq!(world.h.digest(), inline.digest(), "seed {seed}");
+        assert_eq!(
+            digest_of(&world.h.keyspaces()).unwrap(),
+            digest_of(&inline.keyspaces()).unwrap(),
+            "seed {seed}"
+        );
         while world.step(0, 100) != Progress::Over {
             std::thread::yield_now();
         }

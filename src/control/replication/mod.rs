@@ -23,7 +23,7 @@ use slotwise_shard::replication::{History, Replid};
 use divergence::{Marker, Resync};
 use failover::Failover;
 use lossless::Lossless;
-pub(in crate::control) use replicas::replica::Replicas;
+pub(crate) use replicas::replica::Replicas;
 use replicas::stream::ReplicationStream;
 use replicas::wait::Waits;
 use role::Upstream;

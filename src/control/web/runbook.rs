@@ -3,7 +3,7 @@
 use slotwise_shard::observe::{LosslessInfo, Shown};
 
 const PAGE: &str = include_str!("runbook.html");
-const RUNBOOK: &str = include_str!("../../docs/runbook.md");
+const RUNBOOK: &str = include_str!("../../../docs/runbook.md");
 const DEFAULT_MODE: &str = "Cluster in the default mode\n";
 const LOSSLESS_MODE: &str = "Lossless cluster\n";
 const GROUP: &str = "Standalone group\n";

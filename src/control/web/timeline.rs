@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 
 use slotwise_cluster::standalone::GroupView;
 use slotwise_foundation::base::slot::Slot;
-use slotwise_sentinel as sentinel;
 use slotwise_shard::observe::{ClusterView, Health, Observatory, Shown};
 use slotwise_shard::replication::report::{LinkState, Report};
 
@@ -276,7 +275,11 @@ fn overlap(mut left: &[(Slot, Slot)], mut right: &[(Slot, Slot)]) -> usize {
     slots
 }
 
-fn compare_primaries(before: &sentinel::Status, now: &sentinel::Status, changes: &mut Vec<Change>) {
+fn compare_primaries(
+    before: &slotwise_sentinel::Status,
+    now: &slotwise_sentinel::Status,
+    changes: &mut Vec<Change>,
+) {
     for new in &now.primaries {
         let old = before.primaries.iter().find(|it| it.name == new.name);
         if let Some(old) = old.filter(|it| it.address != new.address) {

@@ -12,6 +12,7 @@ use slotwise_cluster::members::Member;
 use slotwise_foundation::base::wire::encode;
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_search::error_texts;
 
 const RUN: &str = "RUN4";
 const RUN_AS_VERSION_0_5: &str = "RUN";
@@ -150,7 +151,7 @@ impl Round {
                     Some(index)
                         if error == ErrorReply::INDEX_DIFFERS && index.is_dropped(network) =>
                     {
-                        ErrorReply::INDEX_DROPPED
+                        error_texts::INDEX_DROPPED
                     }
                     _ => error,
                 })

@@ -18,7 +18,8 @@ const POLL_PAUSE_MIN: Duration = Duration::from_micros(200);
 
 /// What must be true of a shard in each slice of a task.
 #[derive(Clone, Copy)]
-pub(super) struct Expectation {
+pub struct Expectation {
+    /// The coordinator has asked the node to hold back moves of keys.
     pub is_held: bool,
     /// That of the hidden slots if the node is held, otherwise that of its own slots.
     pub digest: i64,
@@ -27,6 +28,7 @@ pub(super) struct Expectation {
 wire_struct!(Expectation { is_held, digest });
 
 impl Expectation {
+    /// Fails unless the shard meets the expectation.
     pub fn check(&self, shard: &Shard) -> Result<(), ErrorReply> {
         let map = serving_map(shard)?;
         if self.is_held && shard.interrupted_keys().next().is_some() {
@@ -55,7 +57,7 @@ fn serving_map(shard: &Shard) -> Result<&SlotMap, ErrorReply> {
 }
 
 /// What a held node says about its slots.
-pub(super) struct Claim {
+pub struct Claim {
     /// `None` while a MIGRATE precedes the hold.
     moves: Option<u64>,
     hidden_digest: i64,
@@ -66,7 +68,6 @@ pub(super) struct Claim {
     partners: Vec<NodeId>,
 }
 
-wire_struct!(NodeId { 0 });
 wire_struct!(Claim {
     moves,
     hidden_digest,

@@ -55,9 +55,10 @@ impl Turns {
 }
 
 /// The turn of one MIGRATE, which ends when this is dropped.
-pub(crate) struct KeyMove(u64);
+pub struct KeyMove(u64);
 
 impl KeyMove {
+    /// Asks for a turn to move keys.
     pub fn enqueue() -> KeyMove {
         let mut turns = lock(&TURNS);
         let ticket = turns.next_ticket();
@@ -97,7 +98,7 @@ impl Drop for KeyMove {
 }
 
 /// Counts the steps of atomic migrations, and role changes.
-pub(crate) fn note_map_change(old: &SlotMap, new: &SlotMap) {
+pub fn note_map_change(old: &SlotMap, new: &SlotMap) {
     if old.hidden_digest() != new.hidden_digest()
         || old.facts().is_replica != new.facts().is_replica
     {
@@ -106,7 +107,7 @@ pub(crate) fn note_map_change(old: &SlotMap, new: &SlotMap) {
 }
 
 /// Begins a hold unless it exists. Returns the count of moves once the earlier MIGRATEs have ended.
-pub(super) fn hold(id: i64) -> Option<u64> {
+pub fn hold(id: i64) -> Option<u64> {
     let mut turns = lock(&TURNS);
     turns.expire_holds();
     let known = turns
@@ -131,7 +132,7 @@ pub(super) fn hold(id: i64) -> Option<u64> {
 }
 
 /// Ends a hold, and returns the count of moves.
-pub(super) fn release(id: i64) -> u64 {
+pub fn release(id: i64) -> u64 {
     let mut turns = lock(&TURNS);
     turns.holds.retain(|it| it.id != id);
     turns.expire_holds();
@@ -139,6 +140,6 @@ pub(super) fn release(id: i64) -> u64 {
 }
 
 /// Ends the holds of coordinators that are slow or have failed.
-pub(crate) fn expire_holds() {
+pub fn expire_holds() {
     lock(&TURNS).expire_holds();
 }

@@ -20,9 +20,9 @@ use slotwise_shard::mesh::sync::lock;
 use slotwise_shard::observe::Observatory;
 
 /// The user of connections between nodes. ACL SETUSER refuses names with a space.
-pub(crate) const NODE_USER: &[u8] = b"internal query";
+pub const NODE_USER: &[u8] = b"internal query";
 /// The version of the requests of FT._NODE and of their replies.
-pub(super) const PROTOCOL: &[u8] = b"1";
+pub const PROTOCOL: &[u8] = b"1";
 
 /// The limit for connecting is `cluster-node-timeout`, within these bounds.
 const CONNECT_MS: (i64, i64) = (1000, 5000);
@@ -37,7 +37,7 @@ static CURRENT: Mutex<Option<Network>> = Mutex::new(None);
 static IDLE: Mutex<Vec<(Secret, Client, Instant)>> = Mutex::new(Vec::new());
 
 /// The password of [`NODE_USER`] on this node, which it announces on the cluster bus.
-pub(crate) fn secret() -> Secret {
+pub fn secret() -> Secret {
     static SECRET: LazyLock<Secret> = LazyLock::new(|| {
         Secret(std::array::from_fn(|at| {
             REVISION.get(at).copied().unwrap_or_else(|| entropy() as u8)
@@ -50,31 +50,33 @@ pub(crate) fn secret() -> Secret {
 const REVISION_2: &[u8] = b"query-2:";
 
 /// Whether a running node lacks [`REVISION_2`].
-pub(crate) fn has_older_nodes(map: &SlotMap) -> bool {
+pub fn has_older_nodes(map: &SlotMap) -> bool {
     map.facts().members.iter().any(|it| it.predates(REVISION_2))
 }
 
 /// The permissions of other nodes.
-pub(crate) fn node_user() -> Arc<User> {
+pub fn node_user() -> Arc<User> {
     let rules = ["on", "~*", "+@search"];
     Arc::new(User::built_in(NODE_USER, u64::MAX, &rules, catalog()))
 }
 
 /// A request for FT._NODE.
-pub(super) fn node_request(verb: &str, payload: &[u8]) -> Vec<u8> {
+pub fn node_request(verb: &str, payload: &[u8]) -> Vec<u8> {
     encode_command(&[b"FT._NODE", PROTOCOL, verb.as_bytes(), payload])
 }
 
-pub(super) fn decoded<T: Wire>(bytes: &[u8]) -> Result<T, ErrorReply> {
+/// Decodes a message of another node.
+pub fn decoded<T: Wire>(bytes: &[u8]) -> Result<T, ErrorReply> {
     decode(bytes).ok_or(ErrorReply::NODE_MESSAGE)
 }
 
-pub(super) fn is_transient(error: &ErrorReply) -> bool {
+/// Whether another attempt may succeed.
+pub fn is_transient(error: &ErrorReply) -> bool {
     error.code() == b"TRYAGAIN"
 }
 
 /// Repeats an attempt with the newest slot map while it fails with TRYAGAIN, for a short time.
-pub(super) fn with_retries<T>(
+pub fn with_retries<T>(
     attempt: &mut dyn FnMut(&Network) -> Result<T, ErrorReply>,
 ) -> Result<T, ErrorReply> {
     let begun = Instant::now();
@@ -91,9 +93,12 @@ pub(super) fn with_retries<T>(
 
 /// What workers know of this node and its cluster.
 #[derive(Clone)]
-pub(crate) struct Network {
+pub struct Network {
+    /// The slot map.
     pub map: Arc<SlotMap>,
+    /// The configuration.
     pub config: Arc<Config>,
+    /// The state that all cores share.
     pub observatory: Arc<Observatory>,
 }
 
@@ -104,17 +109,18 @@ impl Network {
         lock(&IDLE).retain(|(_, _, since)| since.elapsed() < IDLE_MAX);
     }
 
-    pub(super) fn current() -> Result<Network, ErrorReply> {
+    /// The network that was published last. It is an error if there is none yet.
+    pub fn current() -> Result<Network, ErrorReply> {
         lock(&CURRENT).clone().ok_or(ErrorReply::CLUSTER_DOWN)
     }
 
     /// Sends a request, and returns the content of a bulk reply or the line of a status or integer.
-    pub(super) fn call(&self, node: NodeId, request: Vec<u8>) -> Result<Vec<u8>, ErrorReply> {
+    pub fn call(&self, node: NodeId, request: Vec<u8>) -> Result<Vec<u8>, ErrorReply> {
         self.send(node, request)?.receive()
     }
 
     /// Runs requests in parallel, and fails if one does.
-    pub(super) fn call_all(
+    pub fn call_all(
         &self,
         nodes: &[NodeId],
         request: &dyn Fn(usize) -> Vec<u8>,
@@ -126,7 +132,8 @@ impl Network {
         calls.into_iter().map(Call::receive).collect()
     }
 
-    pub(super) fn send(&self, node: NodeId, request: Vec<u8>) -> Result<Call<'_>, ErrorReply> {
+    /// Sends a request without waiting for its reply.
+    pub fn send(&self, node: NodeId, request: Vec<u8>) -> Result<Call<'_>, ErrorReply> {
         let member = self.map.facts().members.iter().find(|it| it.id == node);
         let member = member.ok_or(ErrorReply::TOPOLOGY_CHANGED)?;
         let secret = match member.access {
@@ -193,7 +200,7 @@ impl Network {
 }
 
 /// A request that has been sent. Dropping it closes the connection, which cancels a query.
-pub(super) struct Call<'a> {
+pub struct Call<'a> {
     network: &'a Network,
     member: &'a Member,
     secret: Secret,
@@ -201,6 +208,7 @@ pub(super) struct Call<'a> {
 }
 
 impl Call<'_> {
+    /// Waits for the reply.
     pub fn receive(self) -> Result<Vec<u8>, ErrorReply> {
         self.receive_reply()?
     }

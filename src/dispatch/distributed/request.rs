@@ -3,18 +3,26 @@
 use std::sync::Arc;
 
 use super::links::Network;
+use super::links::{decoded, node_request};
+use slotwise_cluster::NodeId;
+use slotwise_foundation::base::wire::encode;
 use slotwise_foundation::base::wire::wire_struct;
 use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::Args;
 use slotwise_search::catalog::{Catalog, Definition};
 use slotwise_search::stamps::Kind;
-use slotwise_search_commands::distributed::catalog::stamps_of;
+use slotwise_search::stamps::{Name, Stamps};
 
-pub(super) struct Request {
+/// Asks another node to run one phase of a query.
+pub struct Request {
+    /// The client's request.
     pub words: Vec<Vec<u8>>,
+    /// The client uses RESP3.
     pub is_resp3: bool,
+    /// The coordinator's configuration.
     pub settings: Settings,
+    /// The index of a search query.
     pub index: Option<IndexIdentity>,
     /// For each earlier phase, the encoded [summary](crate::query::Part::summary) of its outputs.
     pub history: Vec<Option<Vec<u8>>>,
@@ -23,7 +31,7 @@ pub(super) struct Request {
 wire_struct!(Request { words, is_resp3, settings, index, history } if |it| !it.words.is_empty());
 
 /// A client's request under the declared name of its command.
-pub(super) fn words_of(command: &str, args: &Args<'_>) -> Vec<Vec<u8>> {
+pub fn words_of(command: &str, args: &Args<'_>) -> Vec<Vec<u8>> {
     std::iter::once(command.as_bytes())
         .chain(args.iter_from(1))
         .map(<[u8]>::to_vec)
@@ -32,7 +40,7 @@ pub(super) fn words_of(command: &str, args: &Args<'_>) -> Vec<Vec<u8>> {
 
 /// The index for which the coordinator has resolved any alias, and checked the user's permissions.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct IndexIdentity {
+pub struct IndexIdentity {
     name: Box<[u8]>,
     created: i64,
     fields: usize,
@@ -47,6 +55,7 @@ wire_struct!(IndexIdentity {
 });
 
 impl IndexIdentity {
+    /// The identity of an index in this catalog.
     pub fn of(catalog: &Catalog, definition: &Definition) -> IndexIdentity {
         let (schema, name) = (
             &definition.schema,
@@ -91,18 +100,20 @@ macro_rules! settings {
     ($($field:ident: $type:ty,)+) => {
         /// The coordinator's values of the directives that determine what a query means.
         #[derive(PartialEq, Eq)]
-        pub(super) struct Settings {
+        pub struct Settings {
             $($field: $type,)+
         }
 
         wire_struct!(Settings { $($field),+ } if |it| (1..=4).contains(&it.search_default_dialect));
 
         impl Settings {
+            /// The values in this configuration.
             pub fn of(config: &Config) -> Settings {
                 // Far above any real limit, and within the range of the encoding.
                 Settings { $($field: config.$field.min(<$type>::try_from(u32::MAX).unwrap_or(<$type>::MAX)),)+ }
             }
 
+            /// This configuration with these values.
             pub fn applied_to(&self, config: &Arc<Config>) -> Arc<Config> {
                 let mut config = config.clone();
                 if *self != Settings::of(&config) {
@@ -124,4 +135,9 @@ settings! {
     search_max_prefix_expansions: usize,
     search_min_stem_len: usize,
     search_tanh_factor: u32,
+}
+
+/// For a worker: asks a node for the versions of these entries of its catalog.
+pub fn stamps_of(network: &Network, node: NodeId, names: Vec<Name>) -> Result<Stamps, ErrorReply> {
+    decoded(&network.call(node, node_request("STAMPS", &encode(&names)))?)
 }

@@ -16,11 +16,11 @@ const IDLE_MAX: Duration = Duration::from_secs(10);
 const QUEUED_MAX: Duration = Duration::from_secs(10);
 
 /// Sends the requests of this node's clients.
-pub(super) static REQUESTS: LazyLock<Pool> = LazyLock::new(|| Pool::new("query-requests", 32));
+pub static REQUESTS: LazyLock<Pool> = LazyLock::new(|| Pool::new("query-requests", 32));
 /// Changes the catalog. The single thread orders the changes.
-pub(super) static CATALOG: LazyLock<Pool> = LazyLock::new(|| Pool::new("query-catalog", 1));
+pub static CATALOG: LazyLock<Pool> = LazyLock::new(|| Pool::new("query-catalog", 1));
 /// Encodes replies to other nodes.
-pub(super) static ENCODING: LazyLock<Pool> = LazyLock::new(|| Pool::new("query-encoding", 4));
+pub static ENCODING: LazyLock<Pool> = LazyLock::new(|| Pool::new("query-encoding", 4));
 
 pub(super) type Callback = Box<dyn FnOnce() + Send>;
 
@@ -46,7 +46,7 @@ impl Signal {
 }
 
 /// The future result of a worker.
-pub(super) struct Promise<T> {
+pub struct Promise<T> {
     signal: Arc<Signal>,
     result: Arc<Mutex<Result<T, ErrorReply>>>,
 }
@@ -85,7 +85,7 @@ impl Drop for RaiseOnDrop {
 }
 
 /// A pool whose jobs wait for other nodes. Neither a core nor the reserve thread may do that, so without a thread they fail.
-pub(super) struct Pool(pool::Pool);
+pub struct Pool(pool::Pool);
 
 impl Pool {
     fn new(name: &'static str, threads_max: usize) -> Pool {
@@ -97,10 +97,12 @@ impl Pool {
         ))
     }
 
+    /// Whether no job is queued or running.
     pub fn is_idle(&self) -> bool {
         self.0.unfinished() == 0
     }
 
+    /// Queues a job.
     pub fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, ErrorReply> + Send + 'static,

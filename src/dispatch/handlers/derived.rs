@@ -16,7 +16,7 @@ use slotwise_store::keyspace::{KeyEntry, Value};
 const LARGE_BYTES: usize = 64 << 10;
 const LARGE_ELEMENTS: usize = 1024;
 
-#[cfg(test)]
+#[cfg(any(test, debug_assertions))]
 thread_local! {
     /// Set by tests: every value counts as large.
     pub static IS_ALWAYS_LARGE: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
@@ -24,7 +24,7 @@ thread_local! {
 
 /// Who gets the same result by running the request on the same data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Replayable {
+pub enum Replayable {
     /// Nobody.
     Never,
     /// Slotwise, but not every version of Redis or Valkey that can be its replica.
@@ -84,7 +84,7 @@ impl Sources {
 
 /// Propagates a request that has replaced or deleted `key` in the database `db`, and has only read its other keys.
 #[inline]
-pub(super) fn record_result(
+pub fn record_result(
     shards: &mut Shards<'_>,
     args: &Args<'_>,
     (db, key): (usize, &Key<'_>),
@@ -98,7 +98,7 @@ pub(super) fn record_result(
 }
 
 /// The same for a request that may have read any key of any shard.
-pub(super) fn record_result_of_all_shards(
+pub fn record_result_of_all_shards(
     shards: &mut Shards<'_>,
     args: &Args<'_>,
     key: &Key<'_>,
@@ -113,7 +113,7 @@ pub(super) fn record_result_of_all_shards(
 
 /// Logs a request that has moved a value from its first key to `to` on another shard. It must run within
 /// [`Shards::replicate_as_move`].
-pub(super) fn log_move(shards: &mut Shards<'_>, args: &Args<'_>, to: &Key<'_>) {
+pub fn log_move(shards: &mut Shards<'_>, args: &Args<'_>, to: &Key<'_>) {
     let (db, from) = (args.db(), args.key(1));
     let source = from.shard(shards.total());
     if !log_request_if_large(shards, args, (db, to), &[source]) {
@@ -212,7 +212,7 @@ fn log_request_if_large(
 }
 
 fn is_large(entry: &KeyEntry) -> bool {
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     if IS_ALWAYS_LARGE.get() {
         return true;
     }

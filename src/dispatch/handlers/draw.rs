@@ -10,7 +10,7 @@ use slotwise_foundation::structures::listpack::Item;
 use slotwise_shard::Shard;
 
 /// Drawing one by one must leave at least this part of the elements out: else too many draws hit what was drawn before.
-pub(super) const SPARSE_PART: usize = 3;
+pub const SPARSE_PART: usize = 3;
 
 /// Bytes of reply that drawing with repetition may fill, as many as a string may have by default. Redis knows no bound,
 /// and one request for a few elements could take all memory there is.
@@ -39,7 +39,7 @@ fn closing_bytes(config: &Config, caller: &Caller) -> Option<usize> {
 }
 
 /// The number of elements that a count asks for, out of `total`. A negative count allows repetition.
-pub(super) fn draws(count: i64, total: usize) -> usize {
+pub fn draws(count: i64, total: usize) -> usize {
     match count < 0 {
         true => count.unsigned_abs() as usize,
         false => total.min(count as usize),
@@ -47,13 +47,14 @@ pub(super) fn draws(count: i64, total: usize) -> usize {
 }
 
 /// What limits a reply whose elements can repeat.
-pub(super) struct Limits {
+pub struct Limits {
     budget: Budget,
     /// See [`closing_bytes`].
     closing: Option<usize>,
 }
 
 impl Limits {
+    /// The limits for this caller's request.
     pub fn of(shard: &Shard, caller: &Caller) -> Self {
         Limits {
             budget: shard.reply_budget(),
@@ -63,7 +64,7 @@ impl Limits {
 }
 
 /// Shows `count` elements, each drawn by itself, until the client is closed anyway (`closing_bytes`).
-pub(super) fn repeated(
+pub fn repeated(
     count: usize,
     Limits { budget, closing }: Limits,
     reply: &mut Reply<'_>,
@@ -98,7 +99,7 @@ pub(super) fn repeated(
 /// otherwise one pass over all decides for each (selection sampling, Knuth's algorithm S), so nothing is
 /// copied. A pass is also the way out when draws keep hitting the same elements. So `total` may be
 /// less than there are if `count` is at most a [`SPARSE_PART`]th of it.
-pub(super) fn different<'a, T>(
+pub fn different<'a, T>(
     total: usize,
     count: usize,
     random: &mut Random,

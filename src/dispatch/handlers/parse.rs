@@ -6,12 +6,12 @@ use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::Args;
 
 /// Argument `index` as an integer.
-pub(super) fn integer(args: &Args<'_>, index: usize) -> Result<i64, ErrorReply> {
+pub fn integer(args: &Args<'_>, index: usize) -> Result<i64, ErrorReply> {
     parse_i64(args.get(index)).ok_or(ErrorReply::NOT_INTEGER)
 }
 
 /// Argument `index` as an integer whose negative is one too: what most counts with a sign are.
-pub(super) fn negatable(args: &Args<'_>, index: usize) -> Result<i64, ErrorReply> {
+pub fn negatable(args: &Args<'_>, index: usize) -> Result<i64, ErrorReply> {
     match integer(args, index)? {
         i64::MIN => Err(ErrorReply::out_of_range(-i64::MAX, i64::MAX)),
         number => Ok(number),
@@ -19,7 +19,7 @@ pub(super) fn negatable(args: &Args<'_>, index: usize) -> Result<i64, ErrorReply
 }
 
 /// Argument `index` as an integer of at least `min`; anything else is `error`.
-pub(super) fn at_least(
+pub fn at_least(
     args: &Args<'_>,
     index: usize,
     min: i64,
@@ -34,11 +34,7 @@ pub(super) fn at_least(
 
 /// Argument `index` as a time-out in seconds, fractions allowed: until when to wait, `None` for ever. `now` and
 /// the result are milliseconds on the steady clock.
-pub(super) fn timeout_seconds(
-    args: &Args<'_>,
-    index: usize,
-    now: i64,
-) -> Result<Option<i64>, ErrorReply> {
+pub fn timeout_seconds(args: &Args<'_>, index: usize, now: i64) -> Result<Option<i64>, ErrorReply> {
     let seconds = LongDouble::parse(args.get(index)).ok_or(ErrorReply::TIMEOUT_NOT_FLOAT)?;
     match seconds.times(1000).ceil_to_i64() {
         Some(ms) => deadline(ms, now),
@@ -48,11 +44,7 @@ pub(super) fn timeout_seconds(
 }
 
 /// Like `timeout_seconds`, for a time-out in milliseconds.
-pub(super) fn timeout_ms(
-    args: &Args<'_>,
-    index: usize,
-    now: i64,
-) -> Result<Option<i64>, ErrorReply> {
+pub fn timeout_ms(args: &Args<'_>, index: usize, now: i64) -> Result<Option<i64>, ErrorReply> {
     let ms = parse_i64(args.get(index)).ok_or(ErrorReply::TIMEOUT_NOT_INTEGER)?;
     deadline(ms, now)
 }

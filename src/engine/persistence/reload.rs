@@ -19,7 +19,6 @@ use slotwise_foundation::base::affinity::Helper;
 use slotwise_foundation::base::clock::ticks;
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::OwnedArgs;
-use slotwise_recovery as recovery;
 use slotwise_shard::Shards;
 use slotwise_shard::mesh::Place;
 use slotwise_shard::mesh::message::CoreMessage;
@@ -266,9 +265,9 @@ fn prepare_logs(cx: &mut Context, aof: &mut Aof, held: &mut Held) -> Result<Read
     let (config, total) = (cx.config.clone(), cx.shards);
     let scripts = cx.observatory.scripts.clone();
     Ok(Box::new(move |held| {
-        let read = recovery::read_again(&directory, manifest, &config, total, &status);
+        let read = slotwise_recovery::read_again(&directory, manifest, &config, total, &status);
         let recovered = read.and_then(|recovered| {
-            recovery::functions::replace(&recovered.functions, &scripts)?;
+            slotwise_recovery::functions::replace(&recovered.functions, &scripts)?;
             Ok(recovered)
         });
         let recovered = recovered.map_err(|text| {

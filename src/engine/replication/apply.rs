@@ -14,10 +14,10 @@ use std::sync::atomic::Ordering::{Relaxed, Release};
 use bytes::Bytes;
 
 use crate::net::Connection;
-use slotwise_commands::server::transactions;
 use slotwise_dispatch::client::Client;
 use slotwise_dispatch::spec::{Behavior, Flags};
 use slotwise_dispatch::table::Registered;
+use slotwise_dispatch::table::is_exec;
 use slotwise_foundation::resp::request::Args;
 use slotwise_io::ring::Completion;
 use slotwise_io::tls::Stream;
@@ -301,7 +301,7 @@ impl Following {
             show_on_arrival(cx, &connection.client, command, args);
             return false;
         };
-        if command.spec.flags.has(Flags::IMMEDIATE) || transactions::is_exec(command) {
+        if command.spec.flags.has(Flags::IMMEDIATE) || is_exec(command) {
             return false;
         }
         crate::request::admit::queue(multi, command, args);

@@ -4,12 +4,12 @@
 //! CLIENT REPLY, CLIENT PAUSE, memory, MONITOR.
 
 use crate::net::{Awaited, Connection};
-use slotwise_commands::server::transactions;
 use slotwise_dispatch::admit;
 use slotwise_dispatch::client::{Client, Multi, Queued, ReplyMode};
 use slotwise_dispatch::script_lookup::Lookup;
 use slotwise_dispatch::spec::{Behavior, Flags, Run};
 use slotwise_dispatch::table::Registered;
+use slotwise_dispatch::table::is_exec;
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::KeyHash;
 use slotwise_foundation::resp::request::{Args, OwnedArgs};
@@ -63,7 +63,7 @@ impl Clients {
             connection.exposure.add_all(0);
         }
         cx.counters_of(command).rejected.add(1);
-        match transactions::is_exec(command) {
+        match is_exec(command) {
             true => self.abort_exec(cx, connection, &error),
             false => self.refuse(cx, connection, &error),
         }

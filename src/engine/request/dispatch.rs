@@ -3,10 +3,10 @@
 use std::cell::OnceCell;
 
 use crate::net::Connection;
-use slotwise_commands::server::transactions;
 use slotwise_dispatch::client::ShardFn;
 use slotwise_dispatch::spec::{Flags, Run};
 use slotwise_dispatch::table::Registered;
+use slotwise_dispatch::table::is_exec;
 use slotwise_foundation::base::slot::shard_of;
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::structures::table::prefetch_spare;
@@ -186,7 +186,7 @@ impl Core {
             return flow;
         }
         self.run_wide(connection, plan, command, args);
-        if command.spec.flags.any(Flags::CHANGES) || transactions::is_exec(command) {
+        if command.spec.flags.any(Flags::CHANGES) || is_exec(command) {
             self.cx.round.note_writes(connection);
         }
         if connection.state.is_waiting()

@@ -1,9 +1,9 @@
 //! Answers requests that do not run: unknown commands, closed gates, an EXEC that ends without running its commands.
 
 use crate::net::Connection;
-use slotwise_commands::server::transactions;
 use slotwise_dispatch::permit::Refusal;
 use slotwise_dispatch::table::Registered;
+use slotwise_dispatch::table::is_exec;
 use slotwise_foundation::base::seldom::Seldom;
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::Args;
@@ -69,7 +69,7 @@ impl Clients {
         error: &ErrorReply,
     ) -> Flow {
         cx.counters_of(command).rejected.add(1);
-        match transactions::is_exec(command) {
+        match is_exec(command) {
             true => self.abort_exec(cx, connection, &ErrorReply::exec_abort(error)),
             false => self.refuse(cx, connection, error),
         }
@@ -100,7 +100,7 @@ impl Clients {
         args: &Args<'_>,
         error: &ErrorReply,
     ) -> Flow {
-        if named.is_some_and(transactions::is_exec) {
+        if named.is_some_and(is_exec) {
             connection.client.take_turn();
             connection.client.last_command = named;
             return self.abort_exec(cx, connection, &ErrorReply::EXEC_WITH_ARGUMENTS);

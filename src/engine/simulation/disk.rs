@@ -17,7 +17,6 @@ use slotwise_foundation::base::sim_scheduler::{self, World};
 use slotwise_foundation::base::sim_sockets::File;
 use slotwise_foundation::config::{AppendFsync, Config};
 use slotwise_foundation::structures::quicklist::End;
-use slotwise_recovery::power_disk::PowerDisk;
 use slotwise_store::keyspace::Value;
 use slotwise_store::persistence::Status;
 use slotwise_store::persistence::aof::census::lacks_written_appends;
@@ -29,6 +28,7 @@ use slotwise_store::persistence::aof::reader::{Item, LogReader};
 use slotwise_store::persistence::aof::recovery::{self, CutTo, Reading, Survey};
 use slotwise_store::persistence::aof::rewrite;
 use slotwise_store::persistence::aof::set::Rewrite;
+use slotwise_store::persistence::power_disk::PowerDisk;
 use slotwise_store::persistence::rdb::{Content, Event, Limits, Reader};
 
 use super::Verdict;

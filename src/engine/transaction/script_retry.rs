@@ -12,7 +12,6 @@
 use slotwise_dispatch::spec::Scope;
 use slotwise_dispatch::table::Registered;
 use slotwise_foundation::resp::request::Args;
-use slotwise_shard as shard;
 use slotwise_shard::pubsub::Outgoing;
 use slotwise_shard::transaction::Owners;
 
@@ -41,7 +40,7 @@ impl Outbox {
     /// Undoes the changes of a script and drops its messages.
     #[cold]
     pub fn roll_back_attempt(&mut self, held: &mut Held) {
-        shard::rollback(held);
+        slotwise_shard::rollback(held);
         for (outgoing, _) in self.buffer_script(None).unwrap_or_default() {
             // The shard has forgotten that this client has read the key, because the message was on its way.
             if let Outgoing::Invalid(tracker, Some(key)) = outgoing

@@ -42,6 +42,7 @@
 //! - `sort.rs`: sorting that adds little code, for use off the request path
 //! - `sys.rs`: system calls that the standard library has no safe form for
 //! - `system.rs`: what the system says about this process and this machine: CPU time, memory, its own name
+//! - `test_mode.rs`: tells the crates that the process runs unit tests
 //! - `title.rs`: what `ps` shows of the process
 //! - `wire.rs`: the binary encoding of what cluster nodes exchange for queries
 //! - `words.rs`: words and quotes
@@ -92,6 +93,7 @@ pub mod slot;
 pub mod sort;
 pub mod sys;
 pub mod system;
+pub mod test_mode;
 pub mod title;
 pub mod wire;
 pub mod words;

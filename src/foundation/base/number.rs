@@ -49,8 +49,9 @@ impl NumberText {
         self.len += 1;
     }
 
+    /// Appends text.
     #[inline]
-    pub(crate) fn push_all(&mut self, text: &[u8]) {
+    pub fn push_all(&mut self, text: &[u8]) {
         let start = self.len as usize;
         bytes::copy(&mut self.bytes[start..start + text.len()], text);
         self.len += text.len() as u8;

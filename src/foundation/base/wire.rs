@@ -272,6 +272,20 @@ impl<T: Wire + Measured + Send> Wire for BackgroundDrop<T> {
     }
 }
 
+/// The output of a query's task (`dispatch/query.rs`), which may come from another node.
+pub trait Part: Wire + Send + 'static {
+    /// One output with all that the tasks of later phases need of these. Other nodes pass only that to the continuation.
+    fn summary(_parts: &[&Self]) -> Option<Self> {
+        None
+    }
+}
+
+impl<T: Send + 'static> Part for Vec<T> where Self: Wire {}
+
+impl<T: Send + 'static> Part for std::collections::VecDeque<T> where Self: Wire {}
+
+impl<A: Wire + Send + 'static, B: Wire + Send + 'static> Part for (A, B) {}
+
 #[cfg(test)]
 mod tests {
     use super::*;

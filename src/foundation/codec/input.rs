@@ -33,7 +33,9 @@ enum Head {
 
 /// A string as it was found.
 pub enum Text<'a> {
+    /// A string, decompressed if it was compressed.
     Bytes(Cow<'a, [u8]>),
+    /// A string that was stored as an integer.
     Int(i64),
 }
 
@@ -138,22 +140,27 @@ impl<'a> Input<'a> {
         Ok(taken.try_into().expect("as many bytes as asked for"))
     }
 
+    /// One byte.
     pub fn u8(&mut self) -> Result<u8, Halt> {
         Ok(self.array::<1>()?[0])
     }
 
+    /// A little-endian integer of 4 bytes.
     pub fn i32_le(&mut self) -> Result<i32, Halt> {
         Ok(i32::from_le_bytes(self.array()?))
     }
 
+    /// A little-endian integer of 8 bytes.
     pub fn i64_le(&mut self) -> Result<i64, Halt> {
         Ok(i64::from_le_bytes(self.array()?))
     }
 
+    /// A big-endian unsigned integer of 8 bytes.
     pub fn u64_be(&mut self) -> Result<u64, Halt> {
         Ok(u64::from_be_bytes(self.array()?))
     }
 
+    /// A little-endian double.
     pub fn f64_le(&mut self) -> Result<f64, Halt> {
         Ok(f64::from_le_bytes(self.array()?))
     }

@@ -271,13 +271,15 @@ impl<'a> ModuleInput<'_, 'a> {
 
 /// The label of auxiliary data by which a module decides how to read it.
 #[derive(Clone, Copy)]
-pub(super) enum AuxPhase {
+pub enum AuxPhase {
+    /// The data precedes the keys.
     BeforeKeys = 1,
+    /// The data follows the keys.
     AfterKeys = 2,
 }
 
 /// Writes auxiliary data.
-pub(super) fn write_aux(
+pub fn write_aux(
     writer: &mut Writer,
     kind: ModuleType,
     version: u16,
@@ -292,7 +294,7 @@ pub(super) fn write_aux(
 }
 
 /// Decodes the complete fields of auxiliary data. `read` must accept them, up to the end tag.
-pub(super) fn read_aux<T>(
+pub fn read_aux<T>(
     fields: &[u8],
     read: impl FnOnce(&mut ModuleInput<'_, '_>) -> Result<T, Halt>,
 ) -> Result<T, String> {

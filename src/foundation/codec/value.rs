@@ -12,7 +12,7 @@ use super::write::{Dialect, Writer};
 /// Bytes after which a batch of elements ends.
 pub const BATCH_BYTES: usize = 64 * 1024;
 /// Elements after which a batch ends.
-pub(super) const BATCH_ELEMENTS: usize = 512;
+pub const BATCH_ELEMENTS: usize = 512;
 
 /// The RDB encoding of a value type: a supertrait of `keyspace::ValueType`.
 ///

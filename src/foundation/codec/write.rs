@@ -71,7 +71,8 @@ pub struct Writer {
     pub put_off: Vec<(usize, Box<[u8]>)>,
     /// Strings of at least this length are encoded elsewhere.
     put_off_from: usize,
-    pub(crate) dialect: Dialect,
+    /// The servers that must be able to read the output.
+    pub dialect: Dialect,
     /// Compress strings (`rdbcompression`).
     compress: bool,
     /// Longer strings are not compressed.

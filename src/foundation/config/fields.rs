@@ -22,7 +22,7 @@ use super::special::{
 use super::table::timeseries::DefaultRule;
 use super::value::{Kind, Value};
 use crate::config::Scorer;
-use slotwise_timeseries::DuplicatePolicy;
+use crate::config::timeseries::DuplicatePolicy;
 
 /// A command that goes by another name (`rename-command`).
 #[derive(Clone, Debug, PartialEq, Eq)]

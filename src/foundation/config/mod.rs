@@ -12,6 +12,7 @@
 //! - `listing.rs`: the table as text
 //! - `modules.rs`: the directives that the arguments of `loadmodule` stand for
 //! - `scorer.rs`: the scoring functions of search
+//! - `timeseries.rs`: the options of a time series that directives can set
 //! - `title.rs`: `proc-title-template`: what `ps` shows of the server
 
 mod budgets;
@@ -28,6 +29,7 @@ mod scorer;
 mod set;
 mod special;
 mod table;
+pub mod timeseries;
 mod title;
 mod value;
 

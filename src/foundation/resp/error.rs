@@ -1,7 +1,20 @@
-//! Every error text a client can read, in one place, because clients match on them byte for byte.
+//! The error texts that a client can read. They are kept apart from the code, because clients match on them byte for byte.
 //!
-//! The texts are Redis's. This file has the general ones, and `error/` has a file for each command group. Other modules return
-//! an `ErrorReply` and never format client text.
+//! The texts are Redis's. This file has the general ones, and `error/` has a file for each command group. Each module type has its
+//! texts in its own `error_texts` module. Other modules return an `ErrorReply` and never format client text.
+
+/// Declares the fixed texts of a module type as constants, with a test of their form.
+#[macro_export]
+macro_rules! error_texts {
+    ($($(#[$doc:meta])* $name:ident = $text:literal;)*) => {
+        $($(#[$doc])* pub const $name: $crate::resp::ErrorReply = $crate::resp::ErrorReply::fixed($text);)*
+
+        #[test]
+        fn every_fixed_text_is_one_line_that_opens_with_a_code() {
+            $(assert!($name.is_well_formed(), "{}", $text);)*
+        }
+    };
+}
 
 /// Declares the fixed texts of a file, with a test of their form.
 macro_rules! texts {
@@ -12,26 +25,20 @@ macro_rules! texts {
 
         #[test]
         fn every_fixed_text_is_one_line_that_opens_with_a_code() {
-            $(crate::resp::error::tests::assert_well_formed(&ErrorReply::$name);)*
+            $(assert!(ErrorReply::$name.is_well_formed(), "{}", $text);)*
         }
     };
 }
 
 mod acl;
-mod aggregate;
-mod array;
 mod backup;
 mod bitmap;
-mod bloom;
 mod cluster;
-mod cms;
-mod cuckoo;
 mod geo;
 mod group;
 mod hash;
 mod hotkeys;
 mod hyperloglog;
-mod json;
 mod lossless;
 mod migration;
 mod producers;
@@ -39,26 +46,20 @@ mod rebalance;
 mod replconf;
 mod replication;
 mod scripting;
-mod search;
 mod sentinel;
 mod sorted_set;
 mod stream;
-mod structures;
-mod suggestion;
-mod tdigest;
-mod timeseries;
-mod topk;
-mod vector_set;
 
 use std::borrow::Cow;
 
 use crate::base::budget::OverBudget;
 
+/// The bytes of a name or argument that an error repeats.
+const EXCERPT_MAX: usize = 128;
+
 /// An error for the client: the line after `-`, without line ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ErrorReply(Cow<'static, [u8]>);
-
-impl ErrorReply {}
 
 impl From<OverBudget> for ErrorReply {
     fn from(_: OverBudget) -> Self {
@@ -359,8 +360,20 @@ texts! {
 }
 
 impl ErrorReply {
-    /// A text that needs nothing put in.
-    const fn fixed(text: &'static str) -> Self {
+    /// The beginning of an argument, as text.
+    pub fn excerpt(argument: &[u8]) -> std::borrow::Cow<'_, str> {
+        String::from_utf8_lossy(&argument[..argument.len().min(EXCERPT_MAX)])
+    }
+
+    /// Whether the text is a single line that opens with an error code.
+    pub fn is_well_formed(&self) -> bool {
+        let is_one_line = !self.0.contains(&b'\r') && !self.0.contains(&b'\n');
+        let is_code_byte = |byte: &u8| byte.is_ascii_uppercase() || *byte == b'_';
+        is_one_line && self.code().iter().all(is_code_byte)
+    }
+
+    /// An error whose text is a constant. The text must be a single line.
+    pub const fn fixed(text: &'static str) -> Self {
         ErrorReply(Cow::Borrowed(text.as_bytes()))
     }
 
@@ -775,7 +788,7 @@ impl ErrorReply {
 }
 
 /// What C's `printf` shows of bytes that a client sent: up to the first NUL, and `bytes_max` at most.
-fn printed(bytes: &[u8], bytes_max: usize) -> &[u8] {
+pub fn printed(bytes: &[u8], bytes_max: usize) -> &[u8] {
     let end = memchr::memchr(0, bytes).unwrap_or(bytes.len());
     &bytes[..end.min(bytes_max)]
 }

@@ -128,7 +128,7 @@ impl ThinBytes {
     }
 
     /// Gives up the allocation, for an owner that packs its address into a word.
-    pub(super) fn into_raw(self) -> NonNull<u8> {
+    pub fn into_raw(self) -> NonNull<u8> {
         std::mem::ManuallyDrop::new(self).ptr
     }
 
@@ -137,7 +137,7 @@ impl ThinBytes {
     /// # Safety
     /// `ptr` comes from there, and at most one of the resulting runs is changed or dropped.
     #[inline]
-    pub(super) unsafe fn from_raw(ptr: NonNull<u8>) -> Self {
+    pub unsafe fn from_raw(ptr: NonNull<u8>) -> Self {
         Self { ptr }
     }
 

@@ -29,6 +29,7 @@ enum Tls {
 
 /// One connection. Dropping it removes it from the poll.
 pub struct Polled {
+    /// The non-blocking socket.
     pub socket: Socket,
     /// Plaintext that was received and not consumed.
     pub input: Vec<u8>,

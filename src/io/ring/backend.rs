@@ -46,7 +46,7 @@ pub enum Ring {
     /// On epoll.
     Epoll(epoll::Ring),
     /// In the simulator.
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     Simulated(super::simulated::Ring),
 }
 
@@ -56,7 +56,7 @@ macro_rules! either {
         match $self {
             Ring::Uring($ring) => $call,
             Ring::Epoll($ring) => $call,
-            #[cfg(test)]
+            #[cfg(any(test, debug_assertions))]
             Ring::Simulated($ring) => $call,
         }
     };
@@ -76,7 +76,7 @@ impl Ring {
     }
 
     /// The ring of a simulated thread.
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     pub fn simulated() -> Self {
         Ring::Simulated(super::simulated::Ring::new())
     }
@@ -97,7 +97,7 @@ impl Ring {
         match self {
             Ring::Uring(ring) => ring.receive_once(fd, token, most),
             Ring::Epoll(ring) => ring.receive(fd, token),
-            #[cfg(test)]
+            #[cfg(any(test, debug_assertions))]
             Ring::Simulated(ring) => ring.receive_once(fd, token, most),
         }
     }
@@ -171,7 +171,7 @@ impl Ring {
         match self {
             Ring::Uring(ring) => ring.cancel_accept(token),
             Ring::Epoll(ring) => ring.cancel_accept(fd, token),
-            #[cfg(test)]
+            #[cfg(any(test, debug_assertions))]
             Ring::Simulated(_) => {}
         }
     }
@@ -181,7 +181,7 @@ impl Ring {
         match self {
             Ring::Uring(ring) => ring.cancel_receive(fd, token),
             Ring::Epoll(ring) => ring.cancel_receive(fd, token),
-            #[cfg(test)]
+            #[cfg(any(test, debug_assertions))]
             Ring::Simulated(ring) => ring.cancel_receive(token),
         }
     }
@@ -205,7 +205,7 @@ impl Ring {
         match self {
             Ring::Uring(ring) => ring.sleep_with_probe(limit, set_asleep),
             Ring::Epoll(ring) => ring.sleep_with_probe(limit, set_asleep),
-            #[cfg(test)]
+            #[cfg(any(test, debug_assertions))]
             Ring::Simulated(ring) => ring.turn(Some(limit)),
         }
     }
@@ -215,7 +215,7 @@ impl Ring {
         match self {
             Ring::Uring(ring) => ring.start_probe(sockets),
             Ring::Epoll(ring) => Some(ring.probe()),
-            #[cfg(test)]
+            #[cfg(any(test, debug_assertions))]
             Ring::Simulated(_) => None,
         }
     }
@@ -232,7 +232,7 @@ impl Ring {
         match self {
             Ring::Uring(ring) => ring.release_buffers(),
             Ring::Epoll(ring) => ring.release_buffers(),
-            #[cfg(test)]
+            #[cfg(any(test, debug_assertions))]
             Ring::Simulated(_) => true,
         }
     }
@@ -242,7 +242,7 @@ impl Ring {
         match self {
             Ring::Uring(ring) => ring.memory(),
             Ring::Epoll(_) => (super::arena::CHUNK_BYTES, 0),
-            #[cfg(test)]
+            #[cfg(any(test, debug_assertions))]
             Ring::Simulated(_) => (0, 0),
         }
     }
@@ -252,7 +252,7 @@ impl Ring {
         match self {
             Ring::Uring(ring) => ring.submit(),
             Ring::Epoll(_) => {}
-            #[cfg(test)]
+            #[cfg(any(test, debug_assertions))]
             Ring::Simulated(ring) => ring.submit(),
         }
     }

@@ -105,7 +105,7 @@ impl Ring {
         }
         let wake = WakeHandle {
             ring: None,
-            #[cfg(test)]
+            #[cfg(any(test, debug_assertions))]
             actor: None,
             event: wake::event()?,
         };

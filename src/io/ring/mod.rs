@@ -20,7 +20,7 @@ mod epoll;
 mod outgoing;
 mod probe;
 mod readiness;
-#[cfg(test)]
+#[cfg(any(test, debug_assertions))]
 mod simulated;
 mod syncs;
 mod uring;

@@ -66,7 +66,7 @@ impl Outgoing {
     }
 
     /// A copy of the first bytes to send, at most `most`.
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     pub fn copy_start(&self, most: usize) -> Vec<u8> {
         let length = self.len().min(most);
         match self {

@@ -100,7 +100,7 @@ impl Ring {
         let pool = Syncs::new(WakeHandle {
             ring: None,
             event: event.clone(),
-            #[cfg(test)]
+            #[cfg(any(test, debug_assertions))]
             actor: None,
         });
         Ok(Ring {
@@ -128,7 +128,7 @@ impl Ring {
         WakeHandle {
             ring: Some(self.uring.as_raw_fd()),
             event: self.event.clone(),
-            #[cfg(test)]
+            #[cfg(any(test, debug_assertions))]
             actor: None,
         }
     }

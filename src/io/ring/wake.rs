@@ -13,14 +13,14 @@ pub struct WakeHandle {
     /// For all others.
     pub(super) event: Arc<OwnedFd>,
     /// The simulated thread.
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     pub(super) actor: Option<usize>,
 }
 
 impl WakeHandle {
     /// Wakes by a write to the event descriptor: a system call, for threads without a ring.
     pub fn wake(&self) {
-        #[cfg(test)]
+        #[cfg(any(test, debug_assertions))]
         if let Some(actor) = self.actor {
             slotwise_foundation::base::sim_scheduler::with(|world, _| world.state().wake(actor));
             return;

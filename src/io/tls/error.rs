@@ -54,7 +54,7 @@ impl Failure {
     pub const CAUSES: usize = 7;
 
     /// Explains an error of OpenSSL.
-    pub(crate) fn of(error: &openssl::ssl::Error, ssl: &SslRef) -> Self {
+    pub fn of(error: &openssl::ssl::Error, ssl: &SslRef) -> Self {
         let Some(errors) = error.ssl_error() else {
             return Failure::Ended;
         };

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::{REWRITES_AFTER_FAILED_APPENDS, unit_commands};
-use crate::power_disk::PowerDisk;
 use crate::tests::World;
 use slotwise_foundation::base::random::Random;
 use slotwise_foundation::base::sys::is_disk_full;
@@ -16,6 +15,7 @@ use slotwise_store::persistence::aof::log::{EarlierFiles, Growing, Log, LogPosit
 use slotwise_store::persistence::aof::set::{Rewrite, Set};
 use slotwise_store::persistence::file::{Disk, Output};
 use slotwise_store::persistence::parts::Files;
+use slotwise_store::persistence::power_disk::PowerDisk;
 use slotwise_store::persistence::rdb::{Dialect, Usage};
 use slotwise_store::persistence::snapshot::{self, About, Header};
 

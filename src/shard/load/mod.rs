@@ -18,5 +18,5 @@ pub use cost::Cost;
 pub use hot_keys::{HotKeys, HotKeysOptions};
 pub use hottest::{Hot, Hottest};
 pub(super) use meter::LoadMeter;
-pub(crate) use popular::Popular;
+pub use popular::Popular;
 pub(super) use slot_costs::SlotCosts;

@@ -25,7 +25,7 @@ const INTERVAL_MAX: u32 = 1 << 16;
 const PARTS: u64 = 1024;
 
 /// The popular keys of one core.
-pub(crate) struct Popular {
+pub struct Popular {
     /// How many requests pass before the next one is noted.
     passing: u32,
     /// One request in this many is noted, on average.

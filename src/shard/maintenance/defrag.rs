@@ -33,7 +33,7 @@ const LATE_MAX_NS: u64 = 50_000_000;
 
 /// Active defragmentation of one core's shard.
 #[derive(Default)]
-pub(crate) struct Defrag {
+pub struct Defrag {
     policy: Policy,
     /// The next check, on the steady clock.
     check_ms: i64,
@@ -54,19 +54,19 @@ struct Pass {
 impl Defrag {
     /// Whether `run` has something to do at this time on the steady clock.
     #[inline]
-    pub(crate) fn is_due(&self, now_ms: i64) -> bool {
+    pub fn is_due(&self, now_ms: i64) -> bool {
         self.pass.is_some() || now_ms >= self.check_ms
     }
 
     /// How long the core may sleep before the next slice.
     #[inline]
-    pub(crate) fn sleep_limit(&self, scale: TickScale) -> Duration {
+    pub fn sleep_limit(&self, scale: TickScale) -> Duration {
         let pause = |pass: &Pass| Duration::from_nanos(scale.ns(pass.due.saturating_sub(ticks())));
         self.pass.as_deref().map_or(Duration::MAX, pause)
     }
 
     /// Checks the fragmentation and runs a slice, each if it is due. There is no shard while it is lent.
-    pub(crate) fn run(
+    pub fn run(
         &mut self,
         core: usize,
         shard: Option<&mut Shard>,

@@ -30,7 +30,7 @@ const LOW_YIELD_DIVISOR: u64 = 5;
 
 /// The state of one core's active expiry.
 #[derive(Debug, Default)]
-pub(crate) struct Expiry {
+pub struct Expiry {
     /// The sweeps that have work in this cycle, in the order of their next turns.
     sweeps: VecDeque<Sweep>,
     /// The sweep that had the last turn. The next cycle begins after it.

@@ -8,5 +8,5 @@ mod defrag;
 mod expire;
 mod fields;
 
-pub(crate) use defrag::Defrag;
-pub(crate) use expire::Expiry;
+pub use defrag::Defrag;
+pub use expire::Expiry;

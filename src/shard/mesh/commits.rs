@@ -59,7 +59,7 @@ impl Commits {
     }
 
     /// Whether all transactions are committed.
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     pub fn includes_all(&self) -> bool {
         self.includes(self.last_number.load(Ordering::Relaxed))
     }

@@ -357,7 +357,7 @@ impl<S, T: Sequenced> Links<S, T> {
     }
 
     /// Whether this address is of state that belongs to no single core.
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     pub fn is_global(&self, address: usize) -> bool {
         let start = std::ptr::from_ref(self).addr();
         (start..start + size_of::<Self>()).contains(&address)
@@ -383,7 +383,7 @@ impl<S, T: Sequenced> Links<S, T> {
                 self.sequence(first, &batch);
                 sequenced.push(batch);
             });
-        #[cfg(test)]
+        #[cfg(any(test, debug_assertions))]
         slotwise_foundation::base::sim_scheduler::count_serial(0);
         let participants = sequenced.iter().flatten().flat_map(T::participants);
         let mut participants: Vec<u16> = participants.copied().collect();
@@ -394,7 +394,7 @@ impl<S, T: Sequenced> Links<S, T> {
 
     /// Lets consecutive transactions run. This is the only serial work, and it does not depend on their number of shards.
     fn sequence(&self, first: u64, batch: &[T]) {
-        #[cfg(test)]
+        #[cfg(any(test, debug_assertions))]
         slotwise_foundation::base::sim_scheduler::count_serial(
             batch.iter().flat_map(T::participants).count(),
         );

@@ -475,17 +475,27 @@ pub struct ClientFilter {
 pub enum ClientProperty {
     /// The IDs are sorted.
     IdAmong(Vec<u64>),
+    /// Its type.
     Kind(ClientKind),
+    /// Its address and port.
     Peer(Vec<u8>),
+    /// The address and port to which it has connected.
     Local(Vec<u8>),
+    /// Its address without the port.
     Ip(Vec<u8>),
+    /// The name of its user.
     User(Vec<u8>),
+    /// The name that it has set.
     Name(Vec<u8>),
+    /// The name of its library.
     LibraryName(Vec<u8>),
+    /// The version of its library.
     LibraryVersion(Vec<u8>),
+    /// Its selected database.
     Db(u32),
     /// All of these letters.
     Flags(Vec<u8>),
+    /// The capabilities that it has announced.
     Capabilities(Vec<u8>),
     /// A time of the steady clock, in milliseconds.
     IdleSince(i64),

@@ -13,8 +13,11 @@ pub type WantedKey = (usize, Box<[u8]>);
 
 /// The read of one value.
 pub struct ValueRead {
+    /// Who waits for the value.
     pub requester: Requester,
+    /// The key of the value.
     pub key: WantedKey,
+    /// The record that was read.
     pub record: Record,
     /// In clock ticks.
     pub begun: u64,

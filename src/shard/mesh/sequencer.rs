@@ -100,7 +100,7 @@ pub struct Consumer<A: Assembly> {
     /// Lower stamps whose messages had not arrived, ascending. There is at most one per thread, besides reserved ones.
     missing: Vec<u64>,
     /// Number of lookups in the lanes.
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     pub lookups: usize,
 }
 
@@ -128,7 +128,7 @@ pub fn sequencer<A: Assembly>(producers: usize, stamps: Stamps) -> (Vec<Producer
         next: shared.stamps.next(),
         shared,
         missing: Vec::new(),
-        #[cfg(test)]
+        #[cfg(any(test, debug_assertions))]
         lookups: 0,
     };
     (producers, consumer)
@@ -288,7 +288,7 @@ impl<A: Assembly> Consumer<A> {
     }
 
     fn remove(&mut self, stamp: u64) -> Option<A::Message> {
-        #[cfg(test)]
+        #[cfg(any(test, debug_assertions))]
         {
             self.lookups += 1;
         }

@@ -1,7 +1,7 @@
-//! The mesh's synchronization: the standard library's, loom's when it is being modeled, or the simulator's in unit tests.
+//! The mesh's synchronization: the standard library's, loom's when it is being modeled, or the simulator's in builds with debug assertions.
 //!
 //! The files that tests/loom models use no other synchronization, so that it can include them unchanged and
-//! try every order in which threads may meet. In the server this module adds nothing.
+//! try every order in which threads may meet. In a release build this module adds nothing.
 //! loom treats `SeqCst` accesses as acquire and release, so those files put a fence between a store and a load that must follow it.
 
 #[cfg(loom)]
@@ -9,14 +9,14 @@ pub use loom::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, AtomicUsize, Orde
 #[cfg(loom)]
 pub use loom::sync::{Mutex, MutexGuard};
 
-#[cfg(not(any(loom, test)))]
+#[cfg(not(any(loom, test, debug_assertions)))]
 pub use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, AtomicUsize};
 #[cfg(not(loom))]
 pub use std::sync::atomic::{Ordering, fence};
 #[cfg(not(loom))]
 pub use std::sync::{Mutex, MutexGuard};
 
-#[cfg(all(test, not(loom)))]
+#[cfg(all(any(test, debug_assertions), not(loom)))]
 pub use simulated::{AtomicBool, AtomicPtr, AtomicU64, AtomicUsize};
 
 /// A value on cache lines of its own.
@@ -26,7 +26,7 @@ pub struct Padded<T>(pub T);
 
 /// Locks a mutex. A panic aborts the process, so a poisoned lock is never met.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    #[cfg(all(test, not(loom)))]
+    #[cfg(all(any(test, debug_assertions), not(loom)))]
     if let Some(guard) = simulated::lock(mutex) {
         return guard;
     }
@@ -36,15 +36,19 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Every access is a preemption point of the simulator.
-#[cfg(all(test, not(loom)))]
+#[cfg(all(any(test, debug_assertions), not(loom)))]
 mod simulated {
     use std::sync::{Mutex, MutexGuard, atomic};
 
     use slotwise_foundation::base::sim_scheduler;
 
+    /// An `AtomicBool` at whose accesses the simulator may switch threads.
     pub type AtomicBool = Preempting<atomic::AtomicBool>;
+    /// An `AtomicPtr` at whose accesses the simulator may switch threads.
     pub type AtomicPtr<T> = Preempting<atomic::AtomicPtr<T>>;
+    /// An `AtomicU64` at whose accesses the simulator may switch threads.
     pub type AtomicU64 = Preempting<atomic::AtomicU64>;
+    /// An `AtomicUsize` at whose accesses the simulator may switch threads.
     pub type AtomicUsize = Preempting<atomic::AtomicUsize>;
 
     #[derive(Debug, Default)]

@@ -11,7 +11,6 @@ use std::fmt::Write;
 
 use super::request_latency::{BOUNDS_US, STAGES};
 use slotwise_foundation::base::sort::ColdSort;
-use slotwise_sentinel as sentinel;
 
 use super::cluster::ClusterView;
 use super::execution::LISTED_MAX;
@@ -62,7 +61,7 @@ pub struct Beside<'a> {
     /// The state of a standalone group.
     pub group: Option<&'a GroupStatus>,
     /// The state of a Sentinel.
-    pub sentinel: Option<&'a sentinel::Status>,
+    pub sentinel: Option<&'a slotwise_sentinel::Status>,
 }
 
 /// The two exposition formats.

@@ -8,7 +8,6 @@ use crate::acl::Users;
 use crate::replication::report::Report;
 use slotwise_cluster::standalone::GroupView;
 use slotwise_foundation::config::Config;
-use slotwise_sentinel as sentinel;
 
 use super::{ClusterView, LostReplicas};
 
@@ -32,7 +31,7 @@ pub struct Shown {
     /// For a primary outside clusters and groups: its lost replicas.
     pub lost_replicas: LostReplicas,
     /// For a Sentinel: what it knows of the monitored primaries.
-    pub sentinel: Option<sentinel::Status>,
+    pub sentinel: Option<slotwise_sentinel::Status>,
 }
 
 /// Passes data between the control core and the thread that serves metrics.

@@ -38,7 +38,7 @@ pub struct Backlog {
     /// Copied bytes that follow the chunks. Several chunks may be split off one buffer.
     tail: BytesMut,
     /// Bytes that have been copied in or out.
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     pub copied: usize,
     /// Number of the next byte to come.
     next: u64,
@@ -53,7 +53,7 @@ impl Backlog {
             chunks: VecDeque::new(),
             chunk_memory: 0,
             tail: BytesMut::new(),
-            #[cfg(test)]
+            #[cfg(any(test, debug_assertions))]
             copied: 0,
             next,
             first: next,
@@ -153,7 +153,7 @@ impl Backlog {
     }
 
     fn count_copy(&mut self, _bytes: usize) {
-        #[cfg(test)]
+        #[cfg(any(test, debug_assertions))]
         {
             self.copied += _bytes;
         }
@@ -224,7 +224,7 @@ impl Backlog {
     }
 
     /// All bytes from number `from` on.
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     pub fn copy_from(&mut self, from: u64) -> Vec<u8> {
         let mut queue = ChunkQueue::default();
         self.read(from, usize::MAX, &mut queue);

@@ -14,6 +14,7 @@ use slotwise_foundation::base::wire::wire_struct;
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_search::Index;
 use slotwise_search::catalog::{Catalog, Definition, Dictionaries};
+use slotwise_search::error_texts;
 use slotwise_vector::VectorStats;
 
 /// With more changed keys than this, writers index them.
@@ -287,11 +288,11 @@ impl Shard {
     ) -> Result<bool, ErrorReply> {
         let is_current = self.index_changes(is_over);
         let (keyspace, now) = (&self.keyspace, self.now);
-        let indexes = self.indexes.as_mut().ok_or(ErrorReply::INDEX_DROPPED)?;
+        let indexes = self.indexes.as_mut().ok_or(error_texts::INDEX_DROPPED)?;
         let local = indexes
             .by_id
             .get_mut(&definition.id)
-            .ok_or(ErrorReply::INDEX_DROPPED)?;
+            .ok_or(error_texts::INDEX_DROPPED)?;
         if !is_current {
             indexes.eager_until_ms = self.steady_ms + EAGER_MS;
             return Ok(false);
@@ -306,10 +307,10 @@ impl Shard {
         };
         let waits = match freshness {
             Freshness::Wait | Freshness::Refuse if local.is_rebuilding && indexes.is_paused => {
-                return Err(ErrorReply::INDEX_LACKS_MEMORY);
+                return Err(error_texts::INDEX_LACKS_MEMORY);
             }
             _ if keyspace.db(DB).keys() <= SMALL_KEYS_MAX => !indexes.is_paused,
-            Freshness::Refuse if local.is_rebuilding => return Err(ErrorReply::INDEX_LOADING),
+            Freshness::Refuse if local.is_rebuilding => return Err(error_texts::INDEX_LOADING),
             Freshness::Wait => local.is_rebuilding,
             Freshness::Refuse | Freshness::Partial => false,
         };
@@ -325,7 +326,7 @@ impl Shard {
             .indexes
             .as_ref()
             .and_then(|indexes| indexes.by_id.get(&definition.id));
-        let local = local.ok_or(ErrorReply::INDEX_DROPPED)?;
+        let local = local.ok_or(error_texts::INDEX_DROPPED)?;
         Ok((
             local,
             Documents {
@@ -427,7 +428,7 @@ impl Shard {
     }
 
     /// Panics unless each index equals one that is built from the keys.
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     pub fn check_indexes(&mut self) {
         assert_eq!(self.local_indexes().count(), self.catalog().indexes.len());
         for definition in self.catalog().indexes.clone().values() {

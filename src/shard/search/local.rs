@@ -171,7 +171,7 @@ impl LocalIndex {
     }
 
     /// Frees about `budget` allocations. True if it can be dropped quickly.
-    pub(crate) fn free_some(&mut self, budget: usize) -> bool {
+    pub fn free_some(&mut self, budget: usize) -> bool {
         for _ in 0..budget.min(self.deadlines.len()) {
             self.deadlines.pop_last();
             self.by_deadline.pop_last();

@@ -11,6 +11,7 @@ use slotwise_foundation::structures::entry::STAMPS;
 use slotwise_store::keyspace::{KeyEntry, Keyspace, Value};
 use slotwise_store::persistence::background::Feed;
 use slotwise_store::persistence::rdb::Limits;
+use slotwise_store::persistence::rdb::WriteValue;
 
 /// An open value on its way to another shard.
 pub struct Unwritten {
@@ -21,14 +22,14 @@ pub struct Unwritten {
 impl SnapshotScan {
     /// Called when an entry is removed that will be inserted elsewhere.
     #[cold]
-    pub(crate) fn taken(&mut self, db: usize, entry: &KeyEntry) {
+    pub fn taken(&mut self, db: usize, entry: &KeyEntry) {
         let waits = entry.stamp() != self.stamp && is_long_string(entry);
         self.moving = waits.then(|| (db, entry.key().into(), entry.stamp()));
     }
 
     /// Called when an open value was inserted elsewhere: RENAME, MOVE.
     #[cold]
-    pub(crate) fn moved(&mut self, db: usize, entry: &mut KeyEntry) {
+    pub fn moved(&mut self, db: usize, entry: &mut KeyEntry) {
         if let Some((from, key, stamp)) = self.moving.take()
             && let Some(open) = self.live_string(from, &key)
         {
@@ -48,7 +49,7 @@ impl SnapshotScan {
 
     /// Called for an entry that moves to another shard. Returns what the scan there has to [take over](Self::take_over).
     #[cold]
-    pub(crate) fn hand_over(
+    pub fn hand_over(
         &mut self,
         db: usize,
         entry: &mut KeyEntry,
@@ -72,7 +73,7 @@ impl SnapshotScan {
 
     /// Continues with a value of another shard, which has just been inserted as `entry`.
     #[cold]
-    pub(crate) fn take_over(&mut self, db: usize, entry: &mut KeyEntry, value: Unwritten) {
+    pub fn take_over(&mut self, db: usize, entry: &mut KeyEntry, value: Unwritten) {
         assert!(Arc::ptr_eq(&self.feed, &value.feed), "one snapshot runs");
         let mut open = value.open;
         open.source = match open.source {
@@ -91,7 +92,7 @@ impl SnapshotScan {
 
     /// Writes all of a value now, because it moves to another shard and cannot be handed over.
     #[cold]
-    pub(crate) fn leaves(&mut self, db: usize, entry: &mut KeyEntry, config: &Config, now: i64) {
+    pub fn leaves(&mut self, db: usize, entry: &mut KeyEntry, config: &Config, now: i64) {
         self.before_change(db, entry, config, now); // keeps the unwritten part of a long string
         let Some(value) = entry.boxed_to_maintain().filter(|value| value.is_walking()) else {
             return;
@@ -120,7 +121,7 @@ impl SnapshotScan {
     }
 
     /// Continues a scan that has finished, so that it can take over a value.
-    pub(crate) fn resume(value: &Unwritten, keyspace: &Keyspace, config: &Config) -> Self {
+    pub fn resume(value: &Unwritten, keyspace: &Keyspace, config: &Config) -> Self {
         value.feed.resume();
         let mut scan = Self::new(value.feed.clone(), keyspace.index(), keyspace, config);
         scan.position.number = scan.numbers.len();

@@ -114,7 +114,7 @@ impl Keyspace {
     }
 
     /// Takes all of them. `None` if `db` is not tracked, or no longer.
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     pub fn take_changes(&mut self, db: usize) -> Option<Vec<Box<[u8]>>> {
         let tracking = self.dbs[db].counts.changes.0.as_mut()?;
         Some(std::iter::from_fn(|| tracking.pop()).collect())

@@ -52,4 +52,4 @@ pub use slots::SlotTables;
 pub use types::Value;
 pub(crate) use types::{for_each_type, with_type};
 pub use value::{Downcast, LAZY_FREE_STRING_BYTES, LazyFree, built_in_modules};
-pub use value_type::{Peer, ValueType};
+pub use value_type::{FromEntry, Peer, ValueType};

@@ -2,6 +2,7 @@
 //!
 //! The trait is never used as `dyn`: `Value` dispatches with a `match`, and command handlers work on the concrete type.
 
+use super::KeyEntry;
 use super::blocked::Awaits;
 use super::digest::Digest;
 use super::sizes::Group;
@@ -133,5 +134,25 @@ pub trait ValueType: Downcast + Packed + Codec + Relocate + Send + Sync + 'stati
     /// Whether `begin_walk` has to copy more than `elements_max` elements.
     fn is_costly_to_walk(&self, _elements_max: usize) -> bool {
         false
+    }
+}
+
+/// What can be read from an entry: a value of one type, or the entry itself whatever its type.
+pub trait FromEntry {
+    /// `None` if the entry holds another type.
+    fn of_entry(entry: &KeyEntry) -> Option<&Self>;
+}
+
+impl<T: Downcast> FromEntry for T {
+    #[inline]
+    fn of_entry(entry: &KeyEntry) -> Option<&T> {
+        T::of(entry.boxed()?)
+    }
+}
+
+impl FromEntry for KeyEntry {
+    #[inline]
+    fn of_entry(entry: &KeyEntry) -> Option<&KeyEntry> {
+        Some(entry)
     }
 }

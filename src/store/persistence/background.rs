@@ -578,7 +578,7 @@ pub fn start(
         let ending = Writing::new(&fed, plan, consumer, outputs).run();
         on_end(&fed, ending);
     };
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     if slotwise_foundation::base::sim_scheduler::is_active() {
         let scanned = feed.clone();
         let job = slotwise_foundation::base::sim_scheduler::Job {

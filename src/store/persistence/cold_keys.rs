@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::rdb::{Usage, Writer};
 use crate::keyspace::KeyEntry;
 use crate::keyspace::cold::{ColdEntry, Format, READ_BATCH_BYTES, format_of, unreadable};
+use crate::persistence::rdb::WriteValue;
 use crate::tier::{Record, read_all};
 
 struct ColdKey {

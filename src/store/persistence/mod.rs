@@ -6,13 +6,15 @@
 //! of all that, and `loading.rs` which load is in progress; `guard.rs` preserves snapshots that were never loaded. `streams.rs`,
 //! `compression.rs` and `output_file.rs` are the inputs and outputs of `slotwise-dump`. `backup.rs` has the state of BACKUP, and
 //! `position.rs` the replication position that the files of a cluster node store. `snapshot_input.rs` decompresses the snapshot files
-//! of Valkey.
+//! of Valkey. `faulty_disk.rs` and `power_disk.rs` are disks in memory for the unit tests of this crate and of higher ones.
 
 pub mod aof;
 pub mod background;
 pub mod backup;
 pub mod cold_keys;
 pub mod compression;
+#[cfg(any(test, debug_assertions))]
+pub mod faulty_disk;
 pub mod file;
 pub mod flow;
 pub mod guard;
@@ -22,6 +24,8 @@ pub mod output_file;
 mod packing;
 pub mod parts;
 pub mod position;
+#[cfg(any(test, debug_assertions))]
+pub mod power_disk;
 pub mod rdb;
 pub mod snapshot;
 pub mod snapshot_input;

@@ -441,7 +441,7 @@ pub fn find(disk: &dyn Disk, path: &Path) -> Result<Vec<PathBuf>, Unclear> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::persistence::file::tests::FaultyDisk;
+    use crate::persistence::faulty_disk::FaultyDisk;
 
     fn disk_with(names: &[&str]) -> FaultyDisk {
         let disk = FaultyDisk::default();

@@ -8,6 +8,7 @@ use super::file::{Output, Syncing};
 use super::position::{AUX_POSITION, Position};
 use super::rdb::{Dialect, Newer, Usage, Writer};
 use crate::keyspace::{KeyEntry, Keyspace};
+use crate::persistence::rdb::WriteValue;
 use slotwise_foundation::base::accounting::count_at_once;
 use slotwise_foundation::base::crc64;
 use slotwise_foundation::base::number::{format_i64, format_u64};

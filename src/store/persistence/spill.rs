@@ -118,7 +118,7 @@ impl Spilled {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::persistence::file::tests::FaultyDisk;
+    use crate::persistence::faulty_disk::FaultyDisk;
 
     #[test]
     fn what_is_put_aside_comes_back_in_order_and_leaves_no_file() {

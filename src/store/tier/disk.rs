@@ -17,6 +17,7 @@ use super::hints::Hints;
 use super::{lock, submit};
 use slotwise_foundation::base::pool::{Fallback, Pool};
 use slotwise_foundation::base::sys::FileSystem;
+use slotwise_foundation::base::test_mode;
 use slotwise_foundation::base::{allocator, sys};
 use slotwise_foundation::config::Config;
 
@@ -152,7 +153,7 @@ impl Disk {
             FileSystem::Btrfs(block) => (sys::disable_copy_on_write(&file), block),
             other => (other != FileSystem::Zfs, SECTOR),
         };
-        let alignment = match cfg!(test) {
+        let alignment = match test_mode::is_on() {
             true => 1,
             false => enable_direct_io(&file, alignment_min)?,
         };

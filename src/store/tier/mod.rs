@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use slotwise_foundation::base::pool::Pool;
+use slotwise_foundation::base::test_mode;
 
 pub use compression::{COMPRESSED_MAX, Compressor};
 pub use disk::{Disk, FileRead};
@@ -116,5 +117,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Runs a job on a pool. Unit tests and simulations must be deterministic, so there it runs at once.
 fn submit(pool: &Pool, job: impl FnOnce() + Send + 'static) {
-    if cfg!(test) { job() } else { pool.submit(job) }
+    if test_mode::is_on() {
+        job()
+    } else {
+        pool.submit(job)
+    }
 }

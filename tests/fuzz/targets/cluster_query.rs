@@ -28,6 +28,7 @@ const QUERIES: &[&str] = &[
 
 /// The first two bytes select a query and one of its messages, and the rest replaces that message.
 pub fn message(data: &[u8]) {
+    slotwise::declare_commands();
     let [query, number, replacement @ ..] = data else {
         return;
     };
@@ -41,6 +42,7 @@ pub fn message(data: &[u8]) {
 
 /// Every message of every query.
 pub fn seeds() -> Vec<Vec<u8>> {
+    slotwise::declare_commands();
     let mut seeds = Vec::new();
     for (at, query) in (0..).zip(QUERIES) {
         let first = seeds.len();

@@ -7,6 +7,7 @@ use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
 use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::number::parse_u64;
 use slotwise_foundation::config::CompatVersion;
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
@@ -25,6 +26,7 @@ pub(super) const SETBIT: Command = Command {
         .and(Flags::EXPANDS)
         .and(Flags::DENYOOM)
         .and(Flags::QUICK),
+    padding_max: Some(|args| parse_u64(args.get(2)).unwrap_or(0) / 8),
     acl: Acl::BITMAP,
     keys: &[KeySpec::one(
         1,

@@ -6,9 +6,10 @@ use crate::data::string::with_bytes;
 use crate::data::string::{Edited, edit_long};
 use slotwise_dispatch::handlers::parse;
 use slotwise_dispatch::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Needs, Run,
 };
 use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::number::parse_u64;
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_foundation::structures::bitmap::{FieldKind, Overflow};
@@ -24,6 +25,8 @@ pub(super) const BITFIELD: Command = Command {
         .and(Flags::EXPANDS)
         .and(Flags::DENYOOM)
         .and(Flags::QUICK),
+    needs: Needs::AccessByOperations,
+    padding_max: Some(padding_max),
     acl: Acl::BITMAP,
     keys: &[KeySpec {
         notes: "Reads the key; SET and INCRBY also modify it",
@@ -331,4 +334,18 @@ fn write(
         shard.effects.count(1);
     }
     Ok(())
+}
+
+/// The most bytes with which a BITFIELD can pad its string.
+fn padding_max(args: &Args<'_>) -> u64 {
+    // A request with a malformed offset fails, and adds nothing.
+    let number = |text: &[u8]| parse_u64(text).unwrap_or(0);
+    // An offset follows a type such as `u8`. With `#`, it counts fields, which have at most 8 bytes.
+    let is_type = |text: &[u8]| matches!(text, [b'i' | b'I' | b'u' | b'U', b'0'..=b'9', ..]);
+    let places = (3..args.len()).filter(|place| is_type(args.get(place - 1)));
+    let offsets = places.map(|place| match args.get(place) {
+        [b'#', fields @ ..] => number(fields).saturating_mul(8),
+        bits => number(bits) / 8,
+    });
+    offsets.max().unwrap_or(0)
 }

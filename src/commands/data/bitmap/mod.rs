@@ -22,7 +22,7 @@ mod op;
 #[cfg(test)]
 mod tests;
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     bit::BITCOUNT,
     field::BITFIELD,
     field::BITFIELD_RO,

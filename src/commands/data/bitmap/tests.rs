@@ -1,7 +1,7 @@
 //! Bitmap commands against shards without sockets.
 
 use crate::data::string::tests::set_list;
-use crate::testing::harness::Harness;
+use slotwise_dispatch::harness::Harness;
 
 #[test]
 fn bits_are_set_and_read_from_the_highest_of_the_first_byte_on() {

@@ -18,7 +18,7 @@ use slotwise_store::persistence::rdb::{self, Dialect, Dumping, Limits, PayloadEr
 use slotwise_timeseries_commands::check_rule_access;
 
 use slotwise_dispatch::spec::{
-    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, ReplySize, Run,
 };
 
 /// Payloads that cannot be read: whoever may connect can send them.
@@ -28,6 +28,7 @@ pub(super) const DUMP: Command = Command {
     name: "DUMP",
     arity: Arity::Exactly(2),
     flags: Flags::READONLY,
+    reply_size: ReplySize::Whole,
     acl: Acl::KEYSPACE,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -307,7 +308,7 @@ fn restore_record(shard: &mut Shard, args: &Args<'_>, options: &Options, expire_
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
     use slotwise_foundation::base::crc64::crc64;
 
     fn hex(text: &str) -> Vec<u8> {

@@ -169,7 +169,7 @@ fn touch(
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
 
     #[test]
     fn keys_are_counted_as_often_as_named_and_deleted_once() {

@@ -311,7 +311,7 @@ fn persist(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
 
     #[test]
     fn an_expiry_is_set_asked_for_and_taken_away() {

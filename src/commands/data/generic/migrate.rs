@@ -4,6 +4,7 @@
 
 use slotwise_dispatch::client::{Context, Migration, Step};
 use slotwise_dispatch::handlers::parse;
+use slotwise_dispatch::secrets;
 use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Begin, Command, Docs, Find, Flags, Group, KeySpec, Run,
 };
@@ -21,6 +22,7 @@ pub(super) const MIGRATE: Command = Command {
     name: "MIGRATE",
     arity: Arity::AtLeast(6),
     flags: Flags::WRITE.and(Flags::MOVABLE_KEYS).and(Flags::MOVES_KEYS),
+    secrets: Some(secrets::of_migrate),
     acl: Acl::KEYSPACE.and(Acl::DANGEROUS),
     keys: &[
         KeySpec::one(3, MOVED),

@@ -21,11 +21,11 @@ mod list_keys;
 mod migrate;
 mod moves;
 mod object;
-pub(super) mod scan;
+pub(crate) mod scan;
 mod sort;
 mod wait;
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     moves::COPY,
     exists::DEL,
     dump::DUMP,

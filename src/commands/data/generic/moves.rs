@@ -13,7 +13,7 @@ use slotwise_store::keyspace::{KeyEntry, Value, series_in_mut};
 use slotwise_timeseries_commands::{Renaming, check_rule_access};
 
 use slotwise_dispatch::spec::{
-    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Needs, Run,
 };
 
 pub(super) const COPY: Command = Command {
@@ -21,6 +21,7 @@ pub(super) const COPY: Command = Command {
     behavior: Behavior::LongWrite,
     arity: Arity::AtLeast(3),
     flags: Flags::WRITE.and(Flags::DENYOOM),
+    needs: Needs::DatabaseOption,
     acl: Acl::KEYSPACE,
     keys: &[
         KeySpec::one(1, Access::RO.and(Access::ACCESS)),
@@ -47,6 +48,7 @@ pub(super) const MOVE: Command = Command {
     name: "MOVE",
     arity: Arity::AtLeast(3),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::QUICK),
+    needs: Needs::TargetDatabase,
     acl: Acl::KEYSPACE,
     keys: &[KeySpec::one(
         1,
@@ -371,7 +373,7 @@ fn copied(entry: &KeyEntry, key: &[u8], clock: u32) -> KeyEntry {
 #[cfg(test)]
 mod tests {
     use crate::data::string::tests::set_list;
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
     use slotwise_foundation::resp::request::{Caller, Key};
     use slotwise_foundation::structures::entry::NewValue;
     use slotwise_foundation::structures::hash::{Hash, HashLimits};

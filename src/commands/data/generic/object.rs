@@ -258,7 +258,7 @@ mod tests {
     use std::sync::Arc;
 
     use crate::data::string::tests::set_list;
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
     use slotwise_foundation::config::MaxmemoryPolicy;
 
     fn set_policy(h: &mut Harness, policy: MaxmemoryPolicy) {

@@ -158,7 +158,7 @@ pub(super) fn cursor_of(text: &[u8]) -> Option<u64> {
 }
 
 /// What SCAN is asked to show.
-pub(crate) struct Filter<'a> {
+pub struct Filter<'a> {
     pub pattern: Option<&'a [u8]>,
     pub type_name: Option<&'a [u8]>,
     pub count: u64,
@@ -217,7 +217,7 @@ pub(crate) fn filter_with<'a>(
 }
 
 /// What a call of SCAN has found.
-pub(crate) struct Shown {
+pub struct Shown {
     /// The names, as RESP.
     names: Vec<u8>,
     count: usize,
@@ -442,7 +442,7 @@ fn randomkey(
 mod tests {
     use std::collections::HashSet;
 
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
 
     /// The bulk strings of a reply.
     fn bulks(reply: &str) -> Vec<String> {

@@ -11,7 +11,7 @@ use slotwise_dispatch::handlers::derived;
 use slotwise_dispatch::handlers::parse;
 use slotwise_dispatch::spec::{
     Access, Acl, Argument, ArgumentKind, Arity, Begin, Behavior, Command, Docs, Find, Flags, Group,
-    KeySpec, Run,
+    KeySpec, Needs, Run,
 };
 use slotwise_dispatch::spec::{Extent, Scope};
 use slotwise_foundation::base::number::parse_f64;
@@ -64,6 +64,7 @@ pub(super) const SORT: Command = Command {
     behavior: Behavior::LongWrite,
     arity: Arity::AtLeast(2),
     flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::MOVABLE_KEYS),
+    needs: Needs::KeysByPattern,
     acl: Acl::SET
         .and(Acl::SORTEDSET)
         .and(Acl::LIST)
@@ -110,6 +111,7 @@ pub(super) const SORT_RO: Command = Command {
     name: "SORT_RO",
     arity: Arity::AtLeast(2),
     flags: Flags::READONLY.and(Flags::MOVABLE_KEYS),
+    needs: Needs::KeysByPattern,
     acl: Acl::SET
         .and(Acl::SORTEDSET)
         .and(Acl::LIST)
@@ -518,7 +520,7 @@ fn scope(args: &Args<'_>) -> Scope {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
 
     fn harness(shards: usize) -> Harness {
         let mut h = Harness::new(shards);

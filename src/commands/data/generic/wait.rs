@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use slotwise_dispatch::client::{Await, Context, Step};
 use slotwise_dispatch::handlers::parse;
-use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run, Variant};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::mesh::control_message::ControlAsk;
@@ -96,6 +96,7 @@ pub(super) const WAITAOF: Command = Command {
     name: "WAITAOF",
     arity: Arity::Exactly(4),
     flags: Flags::NOSCRIPT,
+    variant: Some(Variant::WITHOUT_FLAGS_SINCE_7_4),
     acl: Acl::CONNECTION,
     keys: &[],
     docs: Docs {

@@ -1,7 +1,7 @@
 //! Geo commands against shards without sockets. Expected replies are redis-server's.
 
 use crate::data::string::tests::set_list;
-use crate::testing::harness::Harness;
+use slotwise_dispatch::harness::Harness;
 
 fn sicily(shards: usize) -> Harness {
     let mut h = Harness::new(shards);

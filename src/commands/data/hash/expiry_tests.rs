@@ -1,6 +1,6 @@
 //! Fields that expire, as a client, a replica and a snapshot see them.
 
-use crate::testing::harness::Harness;
+use slotwise_dispatch::harness::Harness;
 use slotwise_foundation::resp::request::Key;
 
 /// The harness's time.

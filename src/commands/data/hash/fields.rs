@@ -1,5 +1,6 @@
 //! Fields by name: setting, reading, removing and counting them, and arithmetic on their values.
 
+use slotwise_dispatch::handlers::hash_fields::set_pairs;
 use slotwise_foundation::base::long_double::LongDouble;
 use slotwise_foundation::base::number::{format_i64, parse_i64};
 use slotwise_foundation::resp::request::Args;
@@ -70,39 +71,6 @@ fn hmset(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
     set_pairs(shard, args, "hmset")?;
     reply.ok();
     Ok(())
-}
-
-/// Sets fields to values from argument 2 on. Returns how many fields are new.
-pub(crate) fn set_pairs(
-    shard: &mut Shard,
-    args: &Args<'_>,
-    name: &str,
-) -> Result<usize, ErrorReply> {
-    if !args.len().is_multiple_of(2) {
-        return Err(ErrorReply::wrong_arity(name));
-    }
-    let (key, limits) = (args.key(1), limits(shard));
-    let (pairs, now) = ((args.len() - 2) / 2, shard.fields_now());
-    let mut hash = shard.create_as(&args.caller, &key, Hash::new)?;
-    if hash.earliest() <= now {
-        shard.expire_fields(
-            args.db(),
-            &key,
-            args.iter_from(2).step_by(2),
-            FieldAccess::Other,
-        );
-        hash = shard.create_as(&args.caller.again(), &key, Hash::new)?;
-    }
-    hash.expect(pairs, limits);
-    let mut created = 0;
-    for at in (2..args.len()).step_by(2) {
-        created += usize::from(hash.set(args.get(at), args.get(at + 1), limits));
-    }
-    shard.changed_by(args.db(), &key, Class::Hash, "hset", pairs as u64);
-    shard.notify_subkeys(args.db(), &key, "hset", || {
-        args.iter_from(2).step_by(2).collect()
-    });
-    Ok(created)
 }
 
 pub(super) const HSETNX: Command = Command {

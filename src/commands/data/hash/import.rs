@@ -1,15 +1,13 @@
 //! HIMPORT (Redis 8.10): a connection names a list of fields once, and then sends only the values of each hash.
 //!
-//! HIMPORT SET runs on its key's shard, without its client. So fieldsets are in a process-wide table by client ID. The subcommands that
-//! change them run after the connection's earlier requests, and before its later ones.
+//! HIMPORT SET runs on its key's shard, without its client. So it finds the fieldset in a process-wide table. The subcommands that
+//! change fieldsets run after the connection's earlier requests, and before its later ones.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard};
-
-use hashbrown::{HashMap, HashSet};
+use hashbrown::HashSet;
 
 use super::limits;
 use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::fieldsets::{Fields, Fieldsets, size};
 use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
 };
@@ -20,9 +18,6 @@ use slotwise_foundation::structures::hash::Hash;
 use slotwise_shard::{Class, Shard};
 use slotwise_store::keyspace::Downcast;
 
-const STRIPES: usize = 64;
-/// The estimated memory of a name beside its bytes.
-const NAME_OVERHEAD: usize = 48;
 const FIELDSET: Argument = Argument::string("fieldset-name");
 
 const fn docs(
@@ -120,60 +115,6 @@ pub(super) const HIMPORT: Command = Command {
     ..Command::PLAIN
 };
 
-type Fields = Arc<[Box<[u8]>]>;
-/// The fieldsets by client ID and name.
-type Stripe = BTreeMap<u64, HashMap<Box<[u8]>, Fields>>;
-
-fn stripe(client: u64) -> MutexGuard<'static, Stripe> {
-    static TABLE: [Mutex<Stripe>; STRIPES] = [const { Mutex::new(BTreeMap::new()) }; STRIPES];
-    TABLE[client as usize % STRIPES]
-        .lock()
-        .expect("a panic ends the process")
-}
-
-/// Owns a client's entry in the table.
-#[derive(Debug)]
-pub(crate) struct Fieldsets {
-    client: u64,
-    bytes: usize,
-}
-
-impl Fieldsets {
-    /// Their estimated memory.
-    pub fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    fn remove(&mut self, name: &[u8]) -> bool {
-        let removed = stripe(self.client)
-            .get_mut(&self.client)
-            .and_then(|all| all.remove(name));
-        self.bytes -= removed.as_ref().map_or(0, |fields| size(name, fields));
-        removed.is_some()
-    }
-
-    /// Returns how many there were.
-    fn clear(&self) -> usize {
-        let removed = stripe(self.client).remove(&self.client);
-        removed.map_or(0, |all| all.len())
-    }
-}
-
-impl Drop for Fieldsets {
-    fn drop(&mut self) {
-        self.clear();
-    }
-}
-
-fn size(name: &[u8], fields: &Fields) -> usize {
-    fields
-        .iter()
-        .map(|it| it.len())
-        .chain([name.len()])
-        .map(|bytes| bytes + NAME_OVERHEAD)
-        .sum()
-}
-
 fn prepare(
     context: &mut Context<'_>,
     args: &Args<'_>,
@@ -188,19 +129,8 @@ fn prepare(
     let own = context
         .client
         .fieldsets
-        .get_or_insert_with(|| Box::new(Fieldsets { client, bytes: 0 }));
-    let bytes = size(name, &fields);
-    context
-        .core
-        .config
-        .request_budget()
-        .check(own.bytes + bytes)?;
-    own.remove(name);
-    own.bytes += bytes;
-    stripe(client)
-        .entry(client)
-        .or_default()
-        .insert(name.into(), fields);
+        .get_or_insert_with(|| Box::new(Fieldsets::new(client)));
+    own.insert(name, fields, context.core.config.request_budget())?;
     reply.ok();
     Ok(Step::Done)
 }
@@ -246,9 +176,7 @@ fn help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Result<Step
 /// Propagated as DEL and HSET, which every replica knows.
 fn set(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let (client, db, key) = (args.caller.client, args.db(), args.key(2));
-    let fields = stripe(client)
-        .get(&client)
-        .and_then(|all| all.get(args.get(3)).cloned());
+    let fields = Fieldsets::find(client, args.get(3));
     let fields = fields.ok_or(ErrorReply::NO_SUCH_FIELDSET)?;
     if fields.len() != args.len() - 4 {
         return Err(ErrorReply::FIELDSET_VALUES);

@@ -12,15 +12,11 @@ mod import;
 mod options;
 mod whole;
 
-use slotwise_foundation::structures::hash::HashLimits;
-use slotwise_shard::Shard;
-
 use slotwise_dispatch::spec::Command;
 
-pub(super) use fields::set_pairs;
-pub(super) use import::Fieldsets;
+use slotwise_dispatch::handlers::hash_fields::limits;
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     fields::HDEL,
     fields::HEXISTS,
     expiry::HEXPIRE,
@@ -51,14 +47,6 @@ pub(super) const COMMANDS: &[Command] = &[
     expiry::HTTL,
     whole::HVALS,
 ];
-
-/// Where a listpack ends, from the configuration.
-fn limits(shard: &Shard) -> HashLimits {
-    HashLimits {
-        listpack_entries: shard.config.hash_max_listpack_entries,
-        listpack_value: shard.config.hash_max_listpack_value,
-    }
-}
 
 #[cfg(test)]
 mod expiry_tests;

@@ -11,13 +11,14 @@ use slotwise_shard::job::{self, Handled, long};
 use super::super::scan::{self, ScanOptions, Scanned};
 use slotwise_dispatch::handlers::{draw, parse};
 use slotwise_dispatch::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, ReplySize, Run,
 };
 
 pub(super) const HGETALL: Command = Command {
     name: "HGETALL",
     arity: Arity::Exactly(2),
     flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
+    reply_size: ReplySize::Whole,
     acl: Acl::HASH,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -76,6 +77,7 @@ fn reply_all(
 
 pub(super) const HKEYS: Command = Command {
     name: "HKEYS",
+    reply_size: ReplySize::Unknown,
     docs: Docs {
         summary: "Reads the names of all fields of a hash.",
         ..HGETALL.docs
@@ -171,6 +173,7 @@ pub(super) const HRANDFIELD: Command = Command {
     name: "HRANDFIELD",
     arity: Arity::AtLeast(2),
     flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
+    reply_size: ReplySize::Count,
     acl: Acl::HASH,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {

@@ -21,7 +21,7 @@ use slotwise_dispatch::spec::{
 #[cfg(test)]
 mod tests;
 
-pub(super) const COMMANDS: &[Command] = &[PFADD, PFCOUNT, PFDEBUG, PFMERGE, PFSELFTEST];
+pub(crate) const COMMANDS: &[Command] = &[PFADD, PFCOUNT, PFDEBUG, PFMERGE, PFSELFTEST];
 
 pub(super) const PFADD: Command = Command {
     name: "PFADD",

@@ -1,7 +1,7 @@
 //! HyperLogLog commands against shards without sockets.
 
 use crate::data::string::tests::set_list;
-use crate::testing::harness::Harness;
+use slotwise_dispatch::harness::Harness;
 
 #[test]
 fn elements_are_counted_and_bytes_are_those_of_redis() {

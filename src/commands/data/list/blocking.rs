@@ -250,7 +250,7 @@ fn move_or_wait(
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
     use slotwise_foundation::resp::Reply;
     use slotwise_foundation::resp::request::{Caller, OwnedArgs};
     use slotwise_shard::{Shard, Shards};

@@ -12,7 +12,7 @@ use slotwise_shard::{Class, Shard, Shards};
 use super::fill;
 use slotwise_dispatch::handlers::parse;
 use slotwise_dispatch::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, ReplySize, Run,
 };
 
 /// The event for elements put to an end.
@@ -182,6 +182,7 @@ pub(super) const LPOP: Command = Command {
     name: "LPOP",
     arity: Arity::AtLeast(2),
     flags: Flags::WRITE.and(Flags::FAST),
+    reply_size: ReplySize::Count,
     acl: Acl::LIST,
     keys: &[KeySpec::one(
         1,

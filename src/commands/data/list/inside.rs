@@ -13,7 +13,7 @@ use slotwise_shard::{Class, Shard};
 use super::fill;
 use slotwise_dispatch::handlers::parse;
 use slotwise_dispatch::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, ReplySize, Run,
 };
 
 /// A comparison is much cheaper than the usual work on an element.
@@ -56,6 +56,7 @@ pub(super) const LRANGE: Command = Command {
     name: "LRANGE",
     arity: Arity::Exactly(4),
     flags: Flags::READONLY,
+    reply_size: ReplySize::Ranks,
     acl: Acl::LIST,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {

@@ -15,7 +15,7 @@ use slotwise_shard::Shard;
 
 use slotwise_dispatch::spec::Command;
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     blocking::BLMOVE,
     move_many::BLMOVEM,
     blocking::BLMPOP,

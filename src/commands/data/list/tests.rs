@@ -1,6 +1,6 @@
 //! The list commands as a client sees them, and the effects they leave.
 
-use crate::testing::harness::Harness;
+use slotwise_dispatch::harness::Harness;
 use slotwise_dispatch::table::commands;
 
 const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value\r\n";

@@ -20,7 +20,7 @@ use super::members::reply_all;
 use slotwise_dispatch::handlers::derived::{self, Replayable};
 use slotwise_dispatch::handlers::parse;
 use slotwise_dispatch::spec::{
-    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run, Variant,
 };
 
 /// The keys of a command.
@@ -463,6 +463,10 @@ fn count_within(
 
 pub(super) const SINTERSTORE: Command = Command {
     name: "SINTERSTORE",
+    variant: Some(Variant::keys_since_8_8(&[
+        KeySpec::one(1, Access::OW.and(Access::UPDATE)),
+        KeySpec::range(2, -1, 1, Access::RO.and(Access::ACCESS)),
+    ])),
     keys: &[
         KeySpec::one(1, Access::RW.and(Access::UPDATE)),
         KeySpec::range(2, -1, 1, Access::RO.and(Access::ACCESS)),

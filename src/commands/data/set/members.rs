@@ -9,7 +9,7 @@ use slotwise_shard::{Class, Shard, Shards};
 use super::super::scan::{self, ScanOptions, Scanned};
 use super::limits;
 use slotwise_dispatch::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, ReplySize, Run,
 };
 
 pub(super) const SADD: Command = Command {
@@ -184,6 +184,7 @@ pub(super) const SMEMBERS: Command = Command {
     name: "SMEMBERS",
     arity: Arity::Exactly(2),
     flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
+    reply_size: ReplySize::Whole,
     acl: Acl::SET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {

@@ -13,7 +13,7 @@ use slotwise_shard::Shard;
 
 use slotwise_dispatch::spec::Command;
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     members::SADD,
     members::SCARD,
     algebra::SDIFF,

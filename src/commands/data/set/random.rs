@@ -12,7 +12,7 @@ use slotwise_store::keyspace::Value;
 use super::{limits, members};
 use slotwise_dispatch::handlers::{draw, parse};
 use slotwise_dispatch::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, ReplySize, Run,
 };
 
 /// SPOP moves the members that stay into a new set when they are at most this part of those that go: fewer draws. Redis
@@ -27,6 +27,7 @@ pub(super) const SRANDMEMBER: Command = Command {
     flags: Flags::READONLY
         .and(Flags::QUICK)
         .and(Flags::PREFETCH_ELEMENTS),
+    reply_size: ReplySize::Count,
     acl: Acl::SET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -103,6 +104,7 @@ pub(super) const SPOP: Command = Command {
         .and(Flags::FAST)
         .and(Flags::QUICK)
         .and(Flags::PREFETCH_ELEMENTS),
+    reply_size: ReplySize::Count,
     acl: Acl::SET,
     keys: &[KeySpec::one(
         1,

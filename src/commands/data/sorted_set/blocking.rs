@@ -124,7 +124,7 @@ fn bzmpop(
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
 
     #[test]
     fn what_is_there_is_taken_at_once_and_recorded_as_the_twin() {

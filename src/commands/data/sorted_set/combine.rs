@@ -579,7 +579,7 @@ fn diff<'a>(inputs: &[Input<'a>]) -> Vec<Pair<'a>> {
 }
 
 /// Sorts by score and then by name. The stable sort makes use of the runs that sorted inputs leave.
-pub(crate) fn in_order(mut members: Vec<Pair<'_>>) -> Vec<Pair<'_>> {
+pub fn in_order(mut members: Vec<Pair<'_>>) -> Vec<Pair<'_>> {
     members.sort_by(compare_pairs);
     members
 }

@@ -28,7 +28,7 @@ pub(super) use combine::in_order;
 
 use slotwise_dispatch::spec::Command;
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     blocking::BZMPOP,
     blocking::BZPOPMAX,
     blocking::BZPOPMIN,

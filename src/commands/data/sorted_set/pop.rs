@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use slotwise_dispatch::handlers::parse;
 use slotwise_dispatch::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, ReplySize, Run,
 };
 use slotwise_foundation::base::number::format_i64;
 use slotwise_foundation::resp::request::{Args, Caller, Key};
@@ -18,6 +18,7 @@ pub(super) const ZPOPMIN: Command = Command {
     name: "ZPOPMIN",
     arity: Arity::AtLeast(2),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::PREFETCH_ELEMENTS),
+    reply_size: ReplySize::Count,
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(
         1,

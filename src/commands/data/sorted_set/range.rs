@@ -7,7 +7,7 @@ use crate::data::decimal;
 use slotwise_dispatch::handlers::derived::Replayable;
 use slotwise_dispatch::handlers::parse;
 use slotwise_dispatch::spec::{
-    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, ReplySize, Run,
 };
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
@@ -28,6 +28,7 @@ pub(super) const ZRANGE: Command = Command {
     name: "ZRANGE",
     arity: Arity::AtLeast(4),
     flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
+    reply_size: ReplySize::BoundsOrRanks,
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -73,6 +74,7 @@ pub(super) const ZREVRANGE: Command = Command {
     name: "ZREVRANGE",
     arity: Arity::AtLeast(4),
     flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
+    reply_size: ReplySize::Ranks,
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -98,6 +100,7 @@ pub(super) const ZRANGEBYSCORE: Command = Command {
     name: "ZRANGEBYSCORE",
     arity: Arity::AtLeast(4),
     flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
+    reply_size: ReplySize::Bounds,
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -148,6 +151,7 @@ pub(super) const ZRANGEBYLEX: Command = Command {
     name: "ZRANGEBYLEX",
     arity: Arity::AtLeast(4),
     flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
+    reply_size: ReplySize::Bounds,
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {

@@ -4,7 +4,7 @@ use crate::data::scan::{self, ScanOptions, Scanned};
 use slotwise_dispatch::handlers::draw;
 use slotwise_dispatch::handlers::parse;
 use slotwise_dispatch::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, ReplySize, Run,
 };
 use slotwise_foundation::base::number::format_f64;
 use slotwise_foundation::base::random::Random;
@@ -47,6 +47,7 @@ pub(super) const ZRANDMEMBER: Command = Command {
     name: "ZRANDMEMBER",
     arity: Arity::AtLeast(2),
     flags: Flags::READONLY.and(Flags::PREFETCH_ELEMENTS),
+    reply_size: ReplySize::Count,
     acl: Acl::SORTEDSET,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {

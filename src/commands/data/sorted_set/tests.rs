@@ -1,7 +1,7 @@
 //! Sorted set commands on one shard and on several. What Redis answers to random requests is compared elsewhere
 //! (`tests/client/commands/test_differential.py`); here stand the cases that are easy to lose.
 
-use crate::testing::harness::Harness;
+use slotwise_dispatch::harness::Harness;
 use slotwise_foundation::resp::request::Key;
 use slotwise_foundation::structures::set::{Set, SetLimits};
 use slotwise_shard::{Class, Shard};

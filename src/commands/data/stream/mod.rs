@@ -33,7 +33,7 @@ use slotwise_shard::Shard;
 
 use slotwise_dispatch::spec::Command;
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     pending::XACK,
     delete::XACKDEL,
     add::XADD,

@@ -9,7 +9,7 @@ use slotwise_shard::job::{self, Handled, long};
 use super::{id, write_entry};
 use slotwise_dispatch::handlers::parse;
 use slotwise_dispatch::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, ReplySize, Run,
 };
 
 pub(super) const XLEN: Command = Command {
@@ -40,6 +40,7 @@ pub(super) const XRANGE: Command = Command {
     name: "XRANGE",
     arity: Arity::AtLeast(4),
     flags: Flags::READONLY,
+    reply_size: ReplySize::Bounds,
     acl: Acl::STREAM,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {

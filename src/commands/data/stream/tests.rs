@@ -1,6 +1,6 @@
 //! Stream commands by their replies and their effects, on one shard and on four.
 
-use crate::testing::harness::Harness;
+use slotwise_dispatch::harness::Harness;
 
 const NOW: i64 = 1_700_000_000_000;
 

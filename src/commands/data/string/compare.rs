@@ -13,7 +13,7 @@ use slotwise_shard::{Class, Shard};
 
 use super::with_bytes;
 use slotwise_dispatch::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Needs, Run,
 };
 
 /// Digits of a digest.
@@ -30,6 +30,7 @@ pub(super) const DELEX: Command = Command {
     name: "DELEX",
     arity: Arity::AtLeast(2),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::QUICK),
+    needs: Needs::AccessByCondition,
     acl: Acl::STRING,
     keys: &[KeySpec::one(
         1,
@@ -210,7 +211,7 @@ fn digest(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled 
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
 
     #[test]
     fn strings_are_replaced_and_deleted_only_if_they_are_what_the_client_says() {

@@ -8,13 +8,14 @@ use slotwise_shard::{Class, Shard};
 use super::set::{Expiry, Options, options};
 use super::{reply_entry, reply_or_lend};
 use slotwise_dispatch::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, ReplySize, Run,
 };
 
 pub(super) const GET: Command = Command {
     name: "GET",
     arity: Arity::Exactly(2),
     flags: Flags::READONLY.and(Flags::FAST).and(Flags::QUICK),
+    reply_size: ReplySize::Shared,
     acl: Acl::STRING,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -134,7 +135,7 @@ fn getex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
 #[cfg(test)]
 mod tests {
     use crate::data::string::tests::set_list;
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
 
     #[test]
     fn getdel_replies_the_value_and_records_a_del() {

@@ -314,7 +314,7 @@ fn write(reply: &mut Reply<'_>, sum: &Sum) {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
 
     #[test]
     fn increx_refuses_a_step_past_a_bound_or_goes_as_far_as_it() {

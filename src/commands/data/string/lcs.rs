@@ -234,7 +234,7 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use crate::data::string::tests::set_list;
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
 
     #[test]
     fn the_bits_agree_with_the_textbook_table_across_words() {

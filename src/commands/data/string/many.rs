@@ -291,7 +291,7 @@ fn put_all(shards: &mut Shards<'_>, args: &Args<'_>) {
 #[cfg(test)]
 mod tests {
     use crate::data::string::tests::set_list;
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
 
     #[test]
     fn several_strings_at_once_on_one_shard_and_on_four() {

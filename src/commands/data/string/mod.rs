@@ -34,7 +34,7 @@ mod set;
 pub(super) use long_edit::{Edited, edit_long};
 pub(super) use range::edit;
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     range::APPEND,
     number::DECR,
     number::DECRBY,
@@ -159,7 +159,7 @@ pub(super) fn with_bytes<R>(
 
 #[cfg(test)]
 pub(super) mod tests {
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
     use slotwise_foundation::resp::request::{Caller, Key};
     use slotwise_foundation::structures::entry::NewValue;
     use slotwise_foundation::structures::list::List;

@@ -175,7 +175,7 @@ fn incrbyfloat(
 #[cfg(test)]
 mod tests {
     use crate::data::string::tests::set_list;
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
 
     #[test]
     fn counters_begin_at_zero_and_stop_at_64_bits() {

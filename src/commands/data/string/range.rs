@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::base::number::parse_u64;
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, LENT_MIN, Reply};
 use slotwise_foundation::structures::entry::NewValue;
@@ -13,7 +14,7 @@ use slotwise_store::keyspace::KeyEntry;
 use super::long_edit::{Edited, edit_long};
 use super::{lend, string_argument, with_bytes};
 use slotwise_dispatch::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, ReplySize, Run,
 };
 
 pub(super) const APPEND: Command = Command {
@@ -38,6 +39,7 @@ pub(super) const GETRANGE: Command = Command {
     name: "GETRANGE",
     arity: Arity::Exactly(4),
     flags: Flags::READONLY,
+    reply_size: ReplySize::Ranks,
     acl: Acl::STRING,
     keys: &[KeySpec::one(1, Access::RO.and(Access::ACCESS))],
     docs: Docs {
@@ -63,6 +65,7 @@ pub(super) const SETRANGE: Command = Command {
         .and(Flags::EXPANDS)
         .and(Flags::DENYOOM)
         .and(Flags::QUICK),
+    padding_max: Some(|args| parse_u64(args.get(2)).unwrap_or(0)),
     acl: Acl::STRING,
     keys: &[KeySpec::one(1, Access::RW.and(Access::UPDATE))],
     docs: Docs {
@@ -277,7 +280,7 @@ fn cut(length: usize, start: i64, end: i64) -> Range<usize> {
 mod tests {
     use super::*;
     use crate::data::string::tests::set_list;
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
 
     #[test]
     fn ranges_are_cut_as_redis_cuts_them() {

@@ -14,7 +14,8 @@ use super::compare::{CONDITIONS, Comparison};
 use super::{reply_entry, string_argument};
 use crate::data::deadline::Unit;
 use slotwise_dispatch::spec::{
-    Access, Acl, Argument, ArgumentKind, Arity, Behavior, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, ArgumentKind, Arity, Behavior, Command, Docs, Flags, Group, KeySpec,
+    Needs, Run,
 };
 
 pub(super) const SET: Command = Command {
@@ -22,6 +23,7 @@ pub(super) const SET: Command = Command {
     behavior: Behavior::ReadsByOption,
     arity: Arity::AtLeast(3),
     flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::QUICK),
+    needs: Needs::AccessBySetOptions,
     acl: Acl::STRING,
     keys: &[KeySpec {
         notes: "RW and ACCESS due to the optional `GET` argument",
@@ -418,7 +420,7 @@ fn psetex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
 #[cfg(test)]
 mod tests {
     use crate::data::string::tests::set_list;
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
 
     #[test]
     fn set_with_get_replies_the_old_value_even_when_its_condition_fails() {

@@ -5,6 +5,7 @@
 
 mod roles;
 
+use slotwise_dispatch::secrets;
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::base::sys;
 use slotwise_foundation::resp::request::Args;
@@ -16,7 +17,7 @@ use slotwise_shard::observe::Observatory;
 
 use slotwise_dispatch::client::{Context, Step, ok_or_failed};
 use slotwise_dispatch::permit;
-use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Reveals, Run};
 use slotwise_dispatch::table::commands;
 
 /// Bits of a password that ACL GENPASS makes when it is not told how many, and at most.
@@ -26,10 +27,11 @@ const PASSWORD_BITS_MAX: i64 = 4096;
 /// Entries that ACL LOG shows when it is not told how many.
 const LOG_COUNT: i64 = 10;
 
-pub(super) const COMMANDS: &[Command] = &[Command {
+pub(crate) const COMMANDS: &[Command] = &[Command {
     name: "ACL",
     arity: Arity::AtLeast(2),
-    flags: Flags::NONE,
+    flags: Flags::SENTINEL,
+    reveals: Reveals::ServerState,
     acl: Acl::NONE,
     keys: &[],
     docs: Docs {
@@ -68,6 +70,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "DELUSER",
         arity: Arity::AtLeast(3),
         flags: Flags::ADMIN_ANYTIME,
+        secrets: Some(secrets::after_subcommand),
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -125,6 +128,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "GETUSER",
         arity: Arity::Exactly(3),
         flags: Flags::ADMIN_ANYTIME,
+        secrets: Some(secrets::after_subcommand),
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -229,6 +233,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "SETUSER",
         arity: Arity::AtLeast(3),
         flags: Flags::ADMIN_ANYTIME,
+        secrets: Some(secrets::after_subcommand),
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {

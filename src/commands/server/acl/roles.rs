@@ -1,6 +1,7 @@
 //! The ACL subcommands for roles, as in Valkey 9.2.
 
 use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::secrets;
 use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 use slotwise_foundation::resp::Reply;
 use slotwise_foundation::resp::request::Args;
@@ -67,6 +68,7 @@ pub(super) const SETROLE: Command = Command {
     name: "SETROLE",
     arity: Arity::AtLeast(3),
     flags: Flags::ADMIN_ANYTIME,
+    secrets: Some(secrets::after_subcommand),
     acl: Acl::NONE,
     keys: &[],
     docs: Docs {

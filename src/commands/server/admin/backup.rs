@@ -4,7 +4,7 @@ use std::os::unix::ffi::OsStrExt;
 
 use super::Outcome;
 use slotwise_dispatch::client::{ClientFn, Context, Step, ok_or_failed};
-use slotwise_dispatch::spec::{Acl, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::spec::{Acl, Arity, Command, Docs, Flags, Group, Reveals, Run};
 use slotwise_foundation::resp::Reply;
 use slotwise_foundation::resp::request::Args;
 use slotwise_shard::mesh::control_message::{BackupOrder, ControlAsk};
@@ -16,6 +16,7 @@ const FLAGS: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::STALE);
 pub(super) const BACKUP: Command = Command {
     name: "BACKUP",
     arity: Arity::AtLeast(2),
+    reveals: Reveals::ServerState,
     docs: docs("Groups the subcommands that write a backup to the server's disk."),
     run: Run::CONTAINER,
     subcommands: &[

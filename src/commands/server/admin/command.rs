@@ -1,6 +1,7 @@
 //! COMMAND: what the table says of every command, as clients and tools read it.
 
 use slotwise_dispatch::client::{Context, Step};
+use slotwise_dispatch::keys::access_of;
 use slotwise_dispatch::keys::{KeyPlaces, key_places};
 use slotwise_dispatch::spec::{
     Access, Acl, Argument, ArgumentFlags, ArgumentKind, Arity, Begin, Command, Docs, Find, Flags,
@@ -226,17 +227,12 @@ fn words(reply: &mut Reply<'_>, words: impl Iterator<Item = &'static str>, befor
     }
 }
 
-/// The keys by which clients choose a node. redis-py's cluster client refuses a command without keys unless it has a rule for it.
-/// Any node answers these queries, so any argument will do.
+/// The keys by which clients choose a node. Any node answers a command with [`Flags::ANY_NODE`], so any argument will do.
 fn routing_range(command: &Registered, is_cluster: bool) -> [i64; 3] {
-    match command.spec.name {
-        "FT.HYBRID" | "TS.MGET" | "TS.MRANGE" | "TS.MREVRANGE" | "TS.QUERYINDEX"
-        | "TS.QUERYLABELS"
-            if is_cluster =>
-        {
-            [1; 3]
-        }
-        _ => key_range(command.spec.keys),
+    if is_cluster && command.spec.flags.has(Flags::ANY_NODE) {
+        [1; 3]
+    } else {
+        key_range(command.spec.keys)
     }
 }
 
@@ -544,40 +540,6 @@ fn keys_of(args: &Args<'_>) -> Result<KeyPlaces, ErrorReply> {
         }
     }
     Ok(places)
-}
-
-/// What a command whose specification leaves it open does to its key, read off its options.
-pub(crate) fn access_of(command: &Registered, args: &Args<'_>) -> Access {
-    let reads_and_writes = Access::RW.and(Access::ACCESS).and(Access::UPDATE);
-    let compares_from = |first| {
-        let conditions = ["IFEQ", "IFNE", "IFDEQ", "IFDNE"];
-        (first..args.len()).any(|index| conditions.iter().any(|option| args.is(index, option)))
-    };
-    match command.name.as_str() {
-        "set" if (3..args.len()).any(|place| args.is(place, "GET")) => reads_and_writes,
-        "set" if compares_from(3) => Access::RW.and(Access::UPDATE),
-        "set" => Access::OW.and(Access::UPDATE),
-        "delex" if compares_from(2) => Access::RW.and(Access::DELETE),
-        "delex" => Access::RM.and(Access::DELETE),
-        "bitfield" if bitfield_only_reads(args) => Access::RO.and(Access::ACCESS),
-        _ => reads_and_writes,
-    }
-}
-
-/// Whether a BITFIELD does nothing but GET. What it does not know may write, as in Redis.
-fn bitfield_only_reads(args: &Args<'_>) -> bool {
-    let mut at = 2;
-    while at < args.len() {
-        let more = args.len() - 1 - at;
-        if args.is(at, "GET") && more >= 2 {
-            at += 3;
-        } else if args.is(at, "OVERFLOW") && more >= 1 {
-            at += 2;
-        } else {
-            return false;
-        }
-    }
-    true
 }
 
 fn command_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -2,6 +2,7 @@
 //! configuration in force on all cores before it answers.
 
 use slotwise_dispatch::client::{Context, Step, ok_or_failed};
+use slotwise_dispatch::secrets;
 use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
@@ -70,6 +71,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         name: "SET",
         arity: Arity::AtLeast(4),
         flags: Flags::ADMIN_ANYTIME,
+        secrets: Some(secrets::of_config_set),
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {

@@ -8,7 +8,7 @@ use slotwise_store::keyspace::cold::ColdEntry;
 use slotwise_store::keyspace::{Digest, Keyspace};
 
 /// DEBUG DIGEST.
-pub(crate) fn digest(
+pub fn digest(
     shards: &mut Shards<'_>,
     _: &Args<'_>,
     reply: &mut Reply<'_>,

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use slotwise_dispatch::client::{Context, PlanFn, Step};
-use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Reveals, Run};
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::base::slot::{SLOTS, Slot};
 use slotwise_foundation::base::sort::ColdSort;
@@ -55,6 +55,7 @@ pub(super) const HOTKEYS: Command = Command {
     name: "HOTKEYS",
     arity: Arity::AtLeast(2),
     flags: Flags::NONE,
+    reveals: Reveals::ServerState,
     acl: Acl::NONE,
     keys: &[],
     docs: Docs {
@@ -409,7 +410,7 @@ fn get(shards: &mut Shards<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
 
     #[test]
     fn sessions_begin_end_and_are_deleted_as_in_redis() {

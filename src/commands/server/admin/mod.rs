@@ -23,7 +23,7 @@ mod command;
 mod config;
 mod debug;
 mod debug_tools;
-pub(super) mod digest;
+pub(crate) mod digest;
 mod hotkeys;
 mod info;
 mod latency;
@@ -36,7 +36,6 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 
-pub(in crate::command) use command::access_of;
 pub use snapshot::{prepare_reload, reload_snapshot, save_here};
 
 use slotwise_foundation::base::clock::unix_us;
@@ -47,14 +46,18 @@ use slotwise_shard::mesh::control_message::ControlAsk;
 use slotwise_shard::mesh::message::{Ask, CoreAnswer};
 
 use slotwise_dispatch::client::{Context, Step};
-use slotwise_dispatch::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::spec::{
+    Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Reveals, Run,
+};
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     backup::BACKUP,
     Command {
         name: "COMMAND",
         arity: Arity::AtLeast(1),
-        flags: Flags::LOADING.and(Flags::STALE),
+        flags: Flags::LOADING.and(Flags::STALE).and(Flags::SENTINEL),
+        reveals: Reveals::ServerState,
+        behavior: Behavior::RepliesMuch,
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -74,6 +77,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "CONFIG",
         arity: Arity::AtLeast(2),
         flags: Flags::NONE,
+        reveals: Reveals::ServerState,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -91,7 +95,8 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "INFO",
         arity: Arity::AtLeast(1),
-        flags: Flags::LOADING.and(Flags::STALE),
+        flags: Flags::LOADING.and(Flags::STALE).and(Flags::SENTINEL),
+        reveals: Reveals::ServerState,
         acl: Acl::DANGEROUS,
         keys: &[],
         docs: Docs {
@@ -115,6 +120,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "LOLWUT",
         arity: Arity::AtLeast(1),
         flags: Flags::READONLY.and(Flags::FAST),
+        reveals: Reveals::ServerState,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -132,6 +138,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "MEMORY",
         arity: Arity::AtLeast(2),
         flags: Flags::NONE,
+        reveals: Reveals::ServerState,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -150,6 +157,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "MODULE",
         arity: Arity::AtLeast(2),
         flags: Flags::NONE,
+        reveals: Reveals::ServerState,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -168,6 +176,8 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "COMMANDLOG",
         arity: Arity::AtLeast(2),
         flags: Flags::NONE,
+        reveals: Reveals::ServerState,
+        behavior: Behavior::RepliesMuch,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -186,6 +196,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "SLOWLOG",
         arity: Arity::AtLeast(2),
         flags: Flags::NONE,
+        reveals: Reveals::ServerState,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -204,6 +215,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "LATENCY",
         arity: Arity::AtLeast(2),
         flags: Flags::NONE,
+        reveals: Reveals::ServerState,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -222,6 +234,7 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "MONITOR",
         arity: Arity::Exactly(1),
         flags: Flags::ADMIN_ANYTIME,
+        reveals: Reveals::ServerState,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -244,6 +257,7 @@ pub(super) const COMMANDS: &[Command] = &[
             .and(Flags::STALE)
             .and(Flags::FAST)
             .and(Flags::QUICK),
+        reveals: Reveals::ServerState,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -263,7 +277,10 @@ pub(super) const COMMANDS: &[Command] = &[
         arity: Arity::AtLeast(1),
         flags: Flags::ADMIN_ANYTIME
             .and(Flags::NO_MULTI)
-            .and(Flags::ALLOW_BUSY),
+            .and(Flags::ALLOW_BUSY)
+            .and(Flags::SENTINEL),
+        reveals: Reveals::ServerState,
+        behavior: Behavior::ShutsDown,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {

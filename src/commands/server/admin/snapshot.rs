@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use slotwise_dispatch::client::{Context, PlanFn, Reload, Step};
-use slotwise_dispatch::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::spec::{
+    Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Reveals, Run,
+};
 use slotwise_foundation::resp::request::{Args, Key};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_script::{CoreScripts, Libraries, Scripts};
@@ -28,6 +30,7 @@ pub(super) const SAVE: Command = Command {
         .and(Flags::NOSCRIPT)
         .and(Flags::NO_ASYNC_LOADING)
         .and(Flags::NO_MULTI),
+    reveals: Reveals::ServerState,
     acl: Acl::NONE,
     keys: &[],
     docs: Docs {
@@ -49,6 +52,7 @@ pub(super) const BGSAVE: Command = Command {
     flags: Flags::ADMIN
         .and(Flags::NOSCRIPT)
         .and(Flags::NO_ASYNC_LOADING),
+    reveals: Reveals::ServerState,
     acl: Acl::NONE,
     keys: &[],
     docs: Docs {
@@ -73,6 +77,7 @@ pub(super) const BGREWRITEAOF: Command = Command {
     flags: Flags::ADMIN
         .and(Flags::NOSCRIPT)
         .and(Flags::NO_ASYNC_LOADING),
+    reveals: Reveals::ServerState,
     acl: Acl::NONE,
     keys: &[],
     docs: Docs {
@@ -111,6 +116,7 @@ pub(super) const LASTSAVE: Command = Command {
     name: "LASTSAVE",
     arity: Arity::Exactly(1),
     flags: Flags::LOADING.and(Flags::STALE).and(Flags::FAST),
+    reveals: Reveals::ServerState,
     acl: Acl::ADMIN.and(Acl::DANGEROUS),
     keys: &[],
     docs: Docs {

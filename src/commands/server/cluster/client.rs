@@ -1,7 +1,7 @@
 //! ASKING, READONLY, READWRITE: by these a client asks a node to serve slots that are not simply its own.
 
 use slotwise_dispatch::client::{Context, Step};
-use slotwise_dispatch::spec::{Acl, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::spec::{Acl, Arity, Command, Docs, Flags, Group, Reveals, Run};
 use slotwise_foundation::resp::Reply;
 use slotwise_foundation::resp::request::Args;
 
@@ -11,6 +11,7 @@ pub(super) const ASKING: Command = Command {
     name: "ASKING",
     arity: Arity::Exactly(1),
     flags: Flags::FAST.and(Flags::ASKS),
+    reveals: Reveals::Topology,
     acl: Acl::CONNECTION,
     keys: &[],
     docs: Docs {
@@ -29,6 +30,7 @@ pub(super) const READONLY: Command = Command {
     name: "READONLY",
     arity: Arity::Exactly(1),
     flags: Flags::LOADING.and(Flags::STALE).and(Flags::FAST),
+    reveals: Reveals::Topology,
     acl: Acl::CONNECTION,
     keys: &[],
     docs: Docs {

@@ -161,6 +161,7 @@ pub(super) const FLUSHSLOT: Command = Command {
     name: "FLUSHSLOT",
     arity: Arity::AtLeast(3),
     flags: Flags::WRITE.and(Flags::ADMIN).and(Flags::SYSTEM),
+    behavior: Behavior::FlushesSlot,
     acl: Acl::KEYSPACE,
     keys: &[],
     docs: Docs {
@@ -204,10 +205,10 @@ pub(super) const SYNCSLOTS: Command = Command {
 };
 
 /// The slots whose keys a request deletes, if it is a valid TRIMSLOTS or CLUSTER FLUSHSLOT.
-pub(crate) fn deleted_slots(command: &Command, args: &Args<'_>) -> Option<SlotSet> {
-    match command.name {
-        "TRIMSLOTS" => trimmed_slots(args).ok(),
-        "FLUSHSLOT" => flushed_slot(args).ok(),
+pub fn deleted_slots(command: &Command, args: &Args<'_>) -> Option<SlotSet> {
+    match command.behavior {
+        Behavior::TrimsSlots => trimmed_slots(args).ok(),
+        Behavior::FlushesSlot => flushed_slot(args).ok(),
         _ => None,
     }
 }

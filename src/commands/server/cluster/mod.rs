@@ -26,13 +26,13 @@ use slotwise_shard::Shard;
 use slotwise_shard::mesh::control_message::{ClusterAsk, ControlAsk, Replicated};
 use slotwise_shard::mesh::message::{Ask, CoreAnswer};
 
-pub(crate) use migration::deleted_slots;
+pub use migration::deleted_slots;
 
 use slotwise_dispatch::client::{Context, Step};
 use slotwise_dispatch::handlers::parse;
 use slotwise_dispatch::spec::Command;
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     client::ASKING,
     table::CLUSTER,
     scan::CLUSTERSCAN,

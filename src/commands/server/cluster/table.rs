@@ -1,7 +1,7 @@
 //! CLUSTER's subcommands as COMMAND shows them.
 
 use slotwise_dispatch::spec::{
-    Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Merge, Run,
+    Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Merge, Reveals, Run,
 };
 
 use super::migration::{
@@ -174,6 +174,7 @@ pub(super) const CLUSTER: Command = Command {
             name: "FAILOVER",
             arity: Arity::AtLeast(2),
             flags: ADMIN,
+            reveals: Reveals::Topology,
             acl: Acl::NONE,
             keys: &[],
             docs: Docs {
@@ -217,6 +218,7 @@ pub(super) const CLUSTER: Command = Command {
             name: "FORGET",
             arity: Arity::Exactly(3),
             flags: ADMIN,
+            reveals: Reveals::Topology,
             acl: Acl::NONE,
             keys: &[],
             docs: Docs {
@@ -257,6 +259,7 @@ pub(super) const CLUSTER: Command = Command {
             name: "INFO",
             arity: Arity::Exactly(2),
             flags: TELLS,
+            reveals: Reveals::Topology,
             acl: Acl::NONE,
             keys: &[],
             docs: Docs {
@@ -275,6 +278,7 @@ pub(super) const CLUSTER: Command = Command {
             name: "KEYSLOT",
             arity: Arity::Exactly(3),
             flags: TELLS,
+            reveals: Reveals::Topology,
             acl: Acl::NONE,
             keys: &[],
             docs: Docs {
@@ -292,6 +296,7 @@ pub(super) const CLUSTER: Command = Command {
             name: "LINKS",
             arity: Arity::Exactly(2),
             flags: TELLS,
+            reveals: Reveals::Topology,
             acl: Acl::NONE,
             keys: &[],
             docs: Docs {
@@ -310,6 +315,7 @@ pub(super) const CLUSTER: Command = Command {
             name: "MEET",
             arity: Arity::AtLeast(4),
             flags: ADMIN,
+            reveals: Reveals::Topology,
             acl: Acl::NONE,
             keys: &[],
             docs: Docs {
@@ -336,6 +342,7 @@ pub(super) const CLUSTER: Command = Command {
             name: "MYID",
             arity: Arity::Exactly(2),
             flags: TELLS,
+            reveals: Reveals::Topology,
             acl: Acl::NONE,
             keys: &[],
             docs: Docs {
@@ -353,6 +360,7 @@ pub(super) const CLUSTER: Command = Command {
             name: "MYSHARDID",
             arity: Arity::Exactly(2),
             flags: TELLS,
+            reveals: Reveals::Topology,
             acl: Acl::NONE,
             keys: &[],
             docs: Docs {
@@ -371,6 +379,7 @@ pub(super) const CLUSTER: Command = Command {
             name: "NODES",
             arity: Arity::Exactly(2),
             flags: TELLS,
+            reveals: Reveals::Topology,
             acl: Acl::NONE,
             keys: &[],
             docs: Docs {
@@ -390,6 +399,7 @@ pub(super) const CLUSTER: Command = Command {
             name: "REPLICAS",
             arity: Arity::Exactly(3),
             flags: TELLS.and(Flags::ADMIN),
+            reveals: Reveals::Topology,
             acl: Acl::NONE,
             keys: &[],
             docs: Docs {
@@ -523,6 +533,7 @@ pub(super) const CLUSTER: Command = Command {
             name: "SHARDS",
             arity: Arity::Exactly(2),
             flags: Flags::LOADING.and(Flags::STALE),
+            reveals: Reveals::Topology,
             acl: Acl::NONE,
             keys: &[],
             docs: Docs {
@@ -541,6 +552,7 @@ pub(super) const CLUSTER: Command = Command {
             name: "SLAVES",
             arity: Arity::Exactly(3),
             flags: TELLS.and(Flags::ADMIN),
+            reveals: Reveals::Topology,
             acl: Acl::NONE,
             keys: &[],
             docs: Docs {
@@ -599,6 +611,7 @@ pub(super) const CLUSTER: Command = Command {
             name: "SLOTS",
             arity: Arity::Exactly(2),
             flags: Flags::LOADING.and(Flags::STALE),
+            reveals: Reveals::Topology,
             acl: Acl::NONE,
             keys: &[],
             docs: Docs {

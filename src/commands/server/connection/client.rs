@@ -272,7 +272,8 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
             .and(Flags::BATCHABLE)
             .and(Flags::LOADING)
             .and(Flags::STALE)
-            .and(Flags::QUICK),
+            .and(Flags::QUICK)
+            .and(Flags::NOT_ON_SENTINEL),
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {

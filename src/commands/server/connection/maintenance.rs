@@ -25,7 +25,8 @@ pub(super) const MAINT_NOTIFICATIONS: Command = Command {
     flags: Flags::NOSCRIPT
         .and(Flags::LOADING)
         .and(Flags::STALE)
-        .and(Flags::ALLOW_BUSY),
+        .and(Flags::ALLOW_BUSY)
+        .and(Flags::NOT_ON_SENTINEL),
     acl: Acl::CONNECTION,
     keys: &[],
     docs: Docs {

@@ -18,6 +18,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use slotwise_cluster::migration::Secret;
 use slotwise_dispatch::distributed::{self, NODE_USER};
+use slotwise_dispatch::secrets;
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::request::Args;
@@ -25,9 +26,11 @@ use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::replication::{SlotsRequest, SyncRequest};
 
 use slotwise_dispatch::client::{Client, Context, ReplyMode, Step};
-use slotwise_dispatch::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::spec::{
+    Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Needs, Reveals, Run,
+};
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "AUTH",
         arity: Arity::AtLeast(2),
@@ -36,7 +39,10 @@ pub(super) const COMMANDS: &[Command] = &[
             .and(Flags::STALE)
             .and(Flags::FAST)
             .and(Flags::NO_AUTH)
-            .and(Flags::ALLOW_BUSY),
+            .and(Flags::ALLOW_BUSY)
+            .and(Flags::SENTINEL),
+        reveals: Reveals::Connections,
+        secrets: Some(secrets::of_auth),
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -58,7 +64,8 @@ pub(super) const COMMANDS: &[Command] = &[
         name: "CLIENT",
         behavior: Behavior::ConfiguresClient,
         arity: Arity::AtLeast(2),
-        flags: Flags::NONE,
+        flags: Flags::SENTINEL,
+        reveals: Reveals::Connections,
         acl: Acl::NONE,
         keys: &[],
         docs: Docs {
@@ -71,6 +78,7 @@ pub(super) const COMMANDS: &[Command] = &[
         },
         run: Run::CONTAINER,
         subcommands: client::SUBCOMMANDS,
+        ..Command::PLAIN
     },
     Command {
         name: "ECHO",
@@ -81,6 +89,7 @@ pub(super) const COMMANDS: &[Command] = &[
             .and(Flags::STALE)
             .and(Flags::FAST)
             .and(Flags::QUICK),
+        reveals: Reveals::Connections,
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -102,7 +111,10 @@ pub(super) const COMMANDS: &[Command] = &[
             .and(Flags::STALE)
             .and(Flags::FAST)
             .and(Flags::NO_AUTH)
-            .and(Flags::ALLOW_BUSY),
+            .and(Flags::ALLOW_BUSY)
+            .and(Flags::SENTINEL),
+        reveals: Reveals::Connections,
+        secrets: Some(secrets::of_hello),
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -141,7 +153,10 @@ pub(super) const COMMANDS: &[Command] = &[
             .and(Flags::BATCHABLE)
             .and(Flags::WHILE_SUBSCRIBED)
             .and(Flags::TELLS_TROUBLE)
-            .and(Flags::QUICK),
+            .and(Flags::QUICK)
+            .and(Flags::SENTINEL)
+            .and(Flags::IN_STREAM),
+        reveals: Reveals::ServerState,
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -166,7 +181,9 @@ pub(super) const COMMANDS: &[Command] = &[
             .and(Flags::NO_AUTH)
             .and(Flags::ALLOW_BUSY)
             .and(Flags::IMMEDIATE)
-            .and(Flags::WHILE_SUBSCRIBED),
+            .and(Flags::WHILE_SUBSCRIBED)
+            .and(Flags::SENTINEL),
+        reveals: Reveals::Connections,
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -192,6 +209,7 @@ pub(super) const COMMANDS: &[Command] = &[
             .and(Flags::ALLOW_BUSY)
             .and(Flags::IMMEDIATE)
             .and(Flags::WHILE_SUBSCRIBED),
+        reveals: Reveals::Connections,
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {
@@ -213,7 +231,10 @@ pub(super) const COMMANDS: &[Command] = &[
             .and(Flags::BATCHABLE)
             .and(Flags::STALE)
             .and(Flags::FAST)
-            .and(Flags::QUICK),
+            .and(Flags::QUICK)
+            .and(Flags::IN_STREAM),
+        reveals: Reveals::Connections,
+        needs: Needs::NamedDatabases,
         acl: Acl::CONNECTION,
         keys: &[],
         docs: Docs {

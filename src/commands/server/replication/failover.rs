@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use slotwise_dispatch::client::{Context, Step, ok_or_failed};
 use slotwise_dispatch::handlers::parse;
-use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Reveals, Run};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::mesh::control_message::{ControlAsk, FailoverOrder};
@@ -16,6 +16,7 @@ pub(super) const FAILOVER: Command = Command {
     name: "FAILOVER",
     arity: Arity::AtLeast(1),
     flags: Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::STALE),
+    reveals: Reveals::ServerState,
     acl: Acl::NONE,
     keys: &[],
     docs: Docs {

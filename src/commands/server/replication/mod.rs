@@ -20,7 +20,7 @@ use slotwise_foundation::resp::ErrorReply;
 use slotwise_dispatch::client::Step;
 use slotwise_dispatch::spec::Command;
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     failover::FAILOVER,
     psync::PSYNC,
     replconf::REPLCONF,

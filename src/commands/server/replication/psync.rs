@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use slotwise_dispatch::client::{Context, Step};
 use slotwise_dispatch::handlers::parse;
-use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Reveals, Run};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::replication::SyncRequest;
@@ -20,6 +20,7 @@ pub(super) const PSYNC: Command = Command {
         .and(Flags::NOSCRIPT)
         .and(Flags::NO_ASYNC_LOADING)
         .and(Flags::NO_MULTI),
+    reveals: Reveals::ServerState,
     acl: Acl::NONE,
     keys: &[],
     docs: Docs {
@@ -44,6 +45,7 @@ pub(super) const SYNC: Command = Command {
         .and(Flags::NOSCRIPT)
         .and(Flags::NO_ASYNC_LOADING)
         .and(Flags::NO_MULTI),
+    reveals: Reveals::ServerState,
     acl: Acl::NONE,
     keys: &[],
     docs: Docs {

@@ -4,7 +4,7 @@
 //! never comes here: the control core reads its connection then.
 
 use slotwise_dispatch::client::{Context, Step};
-use slotwise_dispatch::spec::{Acl, Arity, Behavior, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::spec::{Acl, Arity, Behavior, Command, Docs, Flags, Group, Reveals, Run};
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::base::words;
 use slotwise_foundation::resp::request::Args;
@@ -27,7 +27,9 @@ pub(super) const REPLCONF: Command = Command {
     arity: Arity::AtLeast(1),
     flags: Flags::ADMIN_ANYTIME
         .and(Flags::ALLOW_BUSY)
-        .and(Flags::SYSTEM),
+        .and(Flags::SYSTEM)
+        .and(Flags::IN_STREAM),
+    reveals: Reveals::ServerState,
     acl: Acl::NONE,
     keys: &[],
     docs: Docs {

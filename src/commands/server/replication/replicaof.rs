@@ -1,7 +1,9 @@
 //! REPLICAOF and its older name: whose replica this server is. The control core does it.
 
 use slotwise_dispatch::client::{Context, Step};
-use slotwise_dispatch::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::spec::{
+    Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Reveals, Run,
+};
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
@@ -30,6 +32,7 @@ pub(super) const REPLICAOF: Command = Command {
         .and(Flags::NOSCRIPT)
         .and(Flags::STALE)
         .and(Flags::NO_ASYNC_LOADING),
+    reveals: Reveals::ServerState,
     acl: Acl::NONE,
     keys: &[],
     docs: Docs {

@@ -1,7 +1,7 @@
 //! ROLE: primary or replica, and of whom. The control core knows.
 
 use slotwise_dispatch::client::{Context, Step};
-use slotwise_dispatch::spec::{Acl, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::spec::{Acl, Arity, Command, Docs, Flags, Group, Reveals, Run};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::mesh::control_message::ControlAsk;
@@ -16,7 +16,9 @@ pub(super) const ROLE: Command = Command {
     flags: Flags::NOSCRIPT
         .and(Flags::LOADING)
         .and(Flags::STALE)
-        .and(Flags::FAST),
+        .and(Flags::FAST)
+        .and(Flags::SENTINEL),
+    reveals: Reveals::ServerState,
     acl: Acl::ADMIN.and(Acl::DANGEROUS),
     keys: &[],
     docs: Docs {

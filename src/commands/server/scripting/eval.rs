@@ -2,6 +2,7 @@
 
 use smallvec::SmallVec;
 
+use slotwise_dispatch::script_lookup::split;
 use slotwise_dispatch::spec::{
     Access, Acl, Argument, Arity, Begin, Command, Docs, Find, Flags, Group, KeySpec, Run, Source,
 };
@@ -9,8 +10,6 @@ use slotwise_dispatch::table::commands;
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::Args;
 use slotwise_script::CallSite;
-
-use slotwise_dispatch::handlers::parse::integer;
 
 const WORST_RW: &str =
     "A script's key access is not known in advance, so RW and UPDATE are assumed";
@@ -153,19 +152,6 @@ pub fn read<'a>(args: &Args<'a>) -> Result<Request<'a>, ErrorReply> {
         keys: (3..split).map(|at| args.get(at)).collect(),
         args: args.iter_from(split).collect(),
     })
-}
-
-/// Where the arguments behind the keys begin.
-pub fn split(args: &Args<'_>) -> Result<usize, ErrorReply> {
-    let count = integer(args, 2)?;
-    let rest = (args.len() - 3) as i64;
-    if count > rest {
-        return Err(ErrorReply::NUMKEYS_TOO_MANY);
-    }
-    if count < 0 {
-        return Err(ErrorReply::NUMKEYS_NEGATIVE);
-    }
-    Ok(3 + count as usize)
 }
 
 /// Whether a call in a script can access only keys that the script declares.

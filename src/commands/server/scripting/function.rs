@@ -25,6 +25,7 @@ pub(super) const FUNCTION: Command = Command {
     name: "FUNCTION",
     arity: Arity::AtLeast(2),
     flags: Flags::NONE,
+    behavior: Behavior::ManagesFunctions,
     acl: Acl::NONE,
     keys: &[],
     docs: Docs {
@@ -538,7 +539,7 @@ fn function_help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Ou
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::harness::Harness;
+    use slotwise_dispatch::harness::Harness;
 
     #[test]
     fn a_change_of_libraries_is_the_first_shards_effect_and_a_refused_one_is_none() {

@@ -4,24 +4,21 @@
 //!
 //! - `eval.rs`: EVAL, EVALSHA, FCALL and their read-only forms: what they declare, and what their arguments mean
 //! - `function.rs`: FUNCTION: libraries of functions
-//! - `lookup.rs`: finds the script that a request names
 //! - `rights.rs`: whether it may start, and which commands it may call
 //! - `script.rs`: SCRIPT: the cache of scripts, and the end of one that runs too long
 
 mod eval;
 mod function;
-mod lookup;
 mod rights;
 mod script;
 
 use slotwise_dispatch::spec::Command;
 
-pub use eval::{is_confined_call, read, split};
+pub use eval::{is_confined_call, read};
 pub use function::change_functions;
-pub use lookup::{Found, Lookup};
 pub use rights::{CROSSED, Rights, called_command, cluster_refusal};
 
-pub(super) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     eval::EVAL,
     eval::EVALSHA,
     eval::EVAL_RO,

@@ -1,7 +1,7 @@
 //! SCRIPT: the cache of scripts, and the end of one that runs too long.
 
 use slotwise_dispatch::client::{Context, Step};
-use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_script::{Running, Sha};
@@ -12,6 +12,7 @@ pub(super) const SCRIPT: Command = Command {
     name: "SCRIPT",
     arity: Arity::AtLeast(2),
     flags: Flags::NONE,
+    behavior: Behavior::ManagesScripts,
     acl: Acl::NONE,
     keys: &[],
     docs: Docs {
@@ -124,6 +125,7 @@ pub(super) const SCRIPT: Command = Command {
             name: "LOAD",
             arity: Arity::Exactly(3),
             flags: Flags::NOSCRIPT.and(Flags::STALE),
+            behavior: Behavior::LoadsScript,
             acl: Acl::SCRIPTING,
             keys: &[],
             docs: Docs {

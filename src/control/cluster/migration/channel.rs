@@ -6,17 +6,13 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use super::reader::Reader;
-use slotwise_cluster::migration::transfer::{
-    Cargo, Order, Outbox, Report, Signals, Transfer, lock,
-};
+use slotwise_cluster::migration::transfer::{Cargo, Outbox, Report, Signals, Transfer, lock};
 use slotwise_cluster::migration::{ChannelId, Message, Secret};
 use slotwise_foundation::base::affinity::Helper;
 use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::value::Value;
 use slotwise_io::remote::{Client, auth_request, dial};
 use slotwise_io::tls::Stream;
-use slotwise_shard::mesh::control_message::ControlMessage;
-use slotwise_shard::mesh::message::CoreMessage;
 use slotwise_shard::observe::Observatory;
 use slotwise_shard::transaction::SharedLinks;
 
@@ -24,20 +20,6 @@ use slotwise_shard::transaction::SharedLinks;
 const SEND_BYTES: usize = 64 * 1024;
 /// The pause after each batch of a paced copy.
 const PACE: Duration = Duration::from_micros(300);
-
-impl Signals for SharedLinks {
-    fn report(&self, report: Report) {
-        self.control().mail(ControlMessage::Migration(report));
-        self.control().wake_by_event();
-    }
-
-    fn wake_cores(&self) {
-        for core in self.shard_cores() {
-            core.mail(CoreMessage::Transfer(Order::Wake));
-            core.wake_by_event();
-        }
-    }
-}
 
 /// What a channel's threads need of the server.
 #[derive(Clone)]

@@ -4,12 +4,25 @@ use std::sync::Mutex;
 
 use super::*;
 use slotwise_cluster::SlotSet;
-use slotwise_cluster::migration::transfer::{Outbox, Recorder, Report, Signals, Way, lock};
+use slotwise_cluster::migration::transfer::{Outbox, Report, Signals, Way, lock};
 use slotwise_cluster::migration::{Event, Ticket};
-use slotwise_commands::testing::harness::Harness;
+use slotwise_commands::digest_of;
+use slotwise_dispatch::harness::Harness;
 use slotwise_foundation::base::random::Random;
 use slotwise_foundation::base::seeds::{Seed, seeds};
 use slotwise_store::keyspace::{Peer, built_in_modules};
+
+/// Collects reports instead of sending them.
+#[derive(Default)]
+struct Recorder(std::sync::Mutex<Vec<Report>>);
+
+impl Signals for Recorder {
+    fn report(&self, report: Report) {
+        self.0.lock().unwrap().push(report);
+    }
+
+    fn wake_cores(&self) {}
+}
 
 struct Pair {
     source: Harness,
@@ -141,7 +154,10 @@ fn the_target_ends_with_the_data_of_the_source_whatever_is_written_meanwhile() {
         pair.export.seal();
         pair.step();
         assert_eq!(pair.events(), [Event::Copied, Event::Sealed]);
-        assert_eq!(pair.source.digest(), pair.target.digest());
+        assert_eq!(
+            digest_of(&pair.source.keyspaces()).unwrap(),
+            digest_of(&pair.target.keyspaces()).unwrap()
+        );
         assert!(pair.target.shards[0].keyspace.db(0).keys() > 5000);
         assert_eq!(pair.export.progress().backlog, 0);
         pair.export.stop();

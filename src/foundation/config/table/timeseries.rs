@@ -4,8 +4,8 @@ use crate::base::number::{parse_f64, parse_i64};
 use crate::config::directive::Change::AtRunTime;
 use crate::config::directive::Directive;
 use crate::config::directive::Role::{Accepted, Honoured};
+use crate::config::timeseries::{Aggregator, Buckets, CHUNK_BYTES, RULES_MAX};
 use crate::config::value::{Kind, Value};
-use slotwise_timeseries::{Aggregator, Buckets, CHUNK_BYTES, RULES_MAX};
 
 const fn directive(name: &'static str, default: &'static str, kind: Kind) -> Directive {
     Directive::new(name, None, kind, default, AtRunTime, Honoured)

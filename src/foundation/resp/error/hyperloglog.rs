@@ -1,6 +1,7 @@
 //! Errors of HyperLogLog commands.
 
 use super::ErrorReply;
+use crate::structures::hyperloglog::Corrupted;
 
 texts! {
     /// A HyperLogLog command on another string.
@@ -11,4 +12,10 @@ texts! {
     HLL_NOT_SPARSE = "ERR HLL encoding is not sparse";
     /// PFDEBUG on a missing key.
     PFDEBUG_NO_KEY = "ERR The specified key does not exist";
+}
+
+impl From<Corrupted> for ErrorReply {
+    fn from(_: Corrupted) -> Self {
+        ErrorReply::HLL_CORRUPTED
+    }
 }

@@ -2,18 +2,6 @@
 
 use super::*;
 
-pub(super) fn assert_well_formed(error: &ErrorReply) {
-    let (text, shown) = (error.as_bytes(), error.as_bytes().escape_ascii());
-    assert!(!text.contains(&b'\r') && !text.contains(&b'\n'), "{shown}");
-    assert!(
-        error
-            .code()
-            .iter()
-            .all(|byte| byte.is_ascii_uppercase() || *byte == b'_'),
-        "{shown}"
-    );
-}
-
 #[test]
 fn an_unknown_command_repeats_its_first_arguments() {
     let error = ErrorReply::unknown_command(b"nope", [&b"a"[..], b"b\r\nc"].into_iter());

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::keyspace::{Digest, Downcast, Value};
+use crate::persistence::rdb::WriteValue;
 use crate::persistence::rdb::{Writer, dump};
 use slotwise_foundation::base::allocator::{Allocation, is_jemalloc};
 use slotwise_foundation::base::random::Random;

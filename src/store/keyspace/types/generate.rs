@@ -3,7 +3,7 @@
 /// The type that a variant of `Value` holds.
 macro_rules! stored {
     ($type:ty) => { $type };
-    ($type:ty, $wrapper:ident) => { $crate::structures::unaligned::$wrapper<$type> };
+    ($type:ty, $wrapper:ident) => { slotwise_foundation::structures::unaligned::$wrapper<$type> };
 }
 
 /// See the module documentation. The first token is a `$`, which the generated macros need for their own parameters.
@@ -12,10 +12,10 @@ macro_rules! value_types {
         /// A value of a type other than string. Strings are stored in the entry itself.
         pub enum Value {$(
             #[doc = concat!("A `", stringify!($($path)::+), "`.")]
-            $variant(generate::stored!($crate::structures::$($path)::+ $(, $wrapper)?)),
+            $variant(generate::stored!($($path)::+ $(, $wrapper)?)),
         )+}
 
-        $(impl $crate::keyspace::Downcast for $crate::structures::$($path)::+ {
+        $(impl $crate::keyspace::Downcast for $($path)::+ {
             #[inline]
             fn of(value: &Value) -> Option<&Self> {
                 match value {
@@ -42,7 +42,7 @@ macro_rules! value_types {
             ($d value:expr, $d T:ident, $d it:ident => $d body:expr) => {
                 match $d value {$(
                     $crate::keyspace::Value::$variant($d it) => {
-                        type $d T = $crate::structures::$($path)::+;
+                        type $d T = $($path)::+;
                         $d body
                     }
                 )+}
@@ -52,7 +52,7 @@ macro_rules! value_types {
         /// Runs `body` with `T` as each value type in turn.
         macro_rules! for_each_type {
             ($d T:ident => $d body:expr) => {$({
-                type $d T = $crate::structures::$($path)::+;
+                type $d T = $($path)::+;
                 $d body
             })+};
         }

@@ -70,7 +70,7 @@ const SEAL_BYTES: u64 = 16 * 1024;
 /// The same in microseconds.
 const SEAL_US: u64 = 100_000;
 
-#[cfg(test)]
+#[cfg(any(test, debug_assertions))]
 thread_local! {
     /// Replaces the steady clock, so that a seed decides the bytes of a log: the microseconds, and how far each reading advances them.
     pub static STEPPED_CLOCK: std::cell::Cell<Option<(u64, u64)>> = const { std::cell::Cell::new(None) };
@@ -78,12 +78,12 @@ thread_local! {
 
 /// Microseconds on a steady clock since startup.
 fn steady_us() -> u64 {
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     if let Some((us, step)) = STEPPED_CLOCK.get() {
         STEPPED_CLOCK.set(Some((us + step, step)));
         return us;
     }
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     if let Some(ns) = slotwise_foundation::base::sim_scheduler::now_ns() {
         return ns / 1000;
     }
@@ -140,7 +140,7 @@ impl Watch {
 
     #[cold]
     fn was_the_disk(&mut self, now_ms: i64, ns: u64) -> bool {
-        #[cfg(test)]
+        #[cfg(any(test, debug_assertions))]
         if slotwise_foundation::base::sim_scheduler::is_active() {
             return false; // the writer thread of a slow disk is not simulated
         }

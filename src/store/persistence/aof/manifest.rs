@@ -73,15 +73,21 @@ pub fn has_valid_checksum(text: &[u8]) -> bool {
 
 /// The parts of a name that [`Manifest::file_name`] has made.
 #[derive(Clone, Copy)]
-pub(crate) struct FileName<'a> {
+pub struct FileName<'a> {
+    /// The part that comes from `appendfilename`.
     pub prefix: &'a str,
+    /// The generation of the file.
     pub generation: u64,
+    /// The shard that has written it.
     pub shard: usize,
+    /// Its number among that shard's files.
     pub sequence: u64,
+    /// Whether it is a base or a log.
     pub kind: FileKind,
 }
 
 impl<'a> FileName<'a> {
+    /// Parses the name of a file. `None` if it is not the name of one of our append-only files.
     pub fn of(path: &'a Path) -> Option<Self> {
         let name = path.file_name()?.to_str()?;
         let (stem, kind) = match name.strip_suffix(".base.rdb") {

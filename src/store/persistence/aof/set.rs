@@ -504,7 +504,7 @@ pub fn directory(dir: &Path, appenddirname: &str) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::persistence::file::tests::FaultyDisk;
+    use crate::persistence::faulty_disk::FaultyDisk;
 
     fn names(set: &Set) -> Vec<Vec<String>> {
         let generations = set.manifest().generations.iter();

@@ -12,6 +12,7 @@ use super::problem::Halt;
 use super::value::{Building, Content};
 use super::write::{Dialect, Writer};
 use crate::keyspace::{Value, ValueType, with_type};
+use crate::persistence::rdb::WriteValue;
 use slotwise_foundation::base::budget::Budget;
 use slotwise_foundation::base::crc64;
 use slotwise_foundation::codec::BATCH_BYTES as STEP_BYTES;

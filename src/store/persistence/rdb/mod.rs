@@ -36,5 +36,5 @@ pub use read::{Event, Loaded, Reader, UnsupportedAux};
 pub use slotwise_foundation::base::lzf::Compressor;
 pub use slotwise_foundation::codec::{Limits, code, module};
 use slotwise_foundation::codec::{input, problem, write};
-pub use value::{Content, Raw};
+pub use value::{Content, Raw, WriteValue};
 pub use write::{Dialect, Newer, Usage, Writer};

@@ -9,6 +9,7 @@ use super::problem::{Halt, Problem, What};
 use super::value::{Building, Content};
 use super::write::{Dialect, Writer};
 use crate::keyspace::Value;
+use crate::persistence::rdb::WriteValue;
 use slotwise_foundation::base::crc64::crc64;
 use slotwise_foundation::structures::entry::Payload;
 

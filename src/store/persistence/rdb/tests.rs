@@ -3,6 +3,7 @@
 use super::payload::{PayloadError, dump, restore};
 use super::*;
 use crate::keyspace::Value;
+use crate::persistence::rdb::WriteValue;
 use slotwise_foundation::base::crc64::{self, crc64};
 use slotwise_foundation::base::random::Random;
 use slotwise_foundation::config::Config;

@@ -308,17 +308,30 @@ fn or_rewind<'a, T>(
     result
 }
 
-impl Writer {
+/// Writes values of any type. It extends the foundation's [`Writer`], which does not know the `Value` enum.
+pub trait WriteValue {
     /// The type under which this writer writes a value.
-    pub fn own_type_of(&self, payload: &Payload<'_, Value>) -> u8 {
+    fn own_type_of(&self, payload: &Payload<'_, Value>) -> u8;
+
+    /// Writes a value in one call. After each batch of elements `spill` may empty the buffer.
+    fn value(&mut self, payload: &Payload<'_, Value>, spill: impl FnMut(&mut Vec<u8>));
+
+    /// Writes what precedes the elements of a value whose walk is about to begin.
+    fn begin_walked(&mut self, value: &Value);
+
+    /// Continues the walk of a value by about `elements` elements, and writes them. True when it is complete.
+    fn walked(&mut self, value: &mut Value, elements: usize, limits: &Limits) -> bool;
+}
+
+impl WriteValue for Writer {
+    fn own_type_of(&self, payload: &Payload<'_, Value>) -> u8 {
         match *payload {
             Payload::Int(_) | Payload::Bytes(_) => value_type::STRING,
             Payload::Boxed(value) => with_type!(value, T, it => T::rdb_type(it, self.dialect)),
         }
     }
 
-    /// Writes a value in one call. After each batch of elements `spill` may empty the buffer.
-    pub fn value(&mut self, payload: &Payload<'_, Value>, mut spill: impl FnMut(&mut Vec<u8>)) {
+    fn value(&mut self, payload: &Payload<'_, Value>, mut spill: impl FnMut(&mut Vec<u8>)) {
         match *payload {
             Payload::Int(value) => self.integer(value),
             Payload::Bytes(bytes) => self.string(bytes),
@@ -333,14 +346,12 @@ impl Writer {
         spill(&mut self.out);
     }
 
-    /// Writes what precedes the elements of a value whose walk is about to begin.
-    pub fn begin_walked(&mut self, value: &Value) {
+    fn begin_walked(&mut self, value: &Value) {
         let has_elements = with_type!(value, T, it => T::begin_write(it, self).is_some());
         debug_assert!(has_elements, "a small value has no walk");
     }
 
-    /// Continues the walk of a value by about `elements` elements, and writes them. True when it is complete.
-    pub fn walked(&mut self, value: &mut Value, elements: usize, limits: &Limits) -> bool {
+    fn walked(&mut self, value: &mut Value, elements: usize, limits: &Limits) -> bool {
         with_type!(value, T, it => T::write_walked(it, self, elements, limits))
     }
 }

@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use super::syntax::{ARRAY, READS, parse_span};
+use slotwise_array::error_texts;
 use slotwise_array::{Array, Element, Number, Span};
 use slotwise_dispatch::spec::{Argument, Arity, Command, Docs, Flags, Run};
 use slotwise_foundation::resp::request::Args;
@@ -84,8 +85,8 @@ impl State {
             () if args.is(4, "OR") => State::Bits(|a, b| a | b, None),
             () if args.is(4, "XOR") => State::Bits(|a, b| a ^ b, None),
             () if args.is(4, "USED") => State::Used(0),
-            () if !args.is(4, "MATCH") => return Err(ErrorReply::ARRAY_OPERATION),
-            () if args.len() != 6 => return Err(ErrorReply::ARRAY_MATCH_VALUE),
+            () if !args.is(4, "MATCH") => return Err(error_texts::ARRAY_OPERATION),
+            () if args.len() != 6 => return Err(error_texts::ARRAY_MATCH_VALUE),
             () => return Ok(State::Match(Element::new(args.get(5)), 0)),
         };
         match args.len() {

@@ -1,5 +1,7 @@
 //! Array commands: sparse sequences of strings.
 //!
+//! This crate uses the dispatch crate and what lies below it, including the values in `../value/`. Start reading at `write.rs`.
+//!
 //! - `syntax.rs`: shared declarations, arguments and reply items
 //! - `read.rs`, `write.rs`: access by index and at the insert position
 //! - `search.rs`, `filter.rs`: ARSCAN, and ARGREP with its predicates
@@ -14,7 +16,8 @@ mod write;
 
 use slotwise_dispatch::spec::Command;
 
-pub(super) const COMMANDS: &[Command] = &[
+/// The declarations of this crate's commands.
+pub const COMMANDS: &[Command] = &[
     read::ARCOUNT,
     write::ARDEL,
     write::ARDELRANGE,

@@ -1,6 +1,7 @@
 //! Commands that read an array by position, and its metadata. An unused index reads as nil.
 
 use super::syntax::{ARRAY, READS, parse_index, parse_span, write_element, write_index};
+use slotwise_array::error_texts;
 use slotwise_array::{Array, INDEX_MAX, SLICE_SIZE, Span};
 use slotwise_dispatch::spec::{Argument, Arity, Command, Docs, Flags, Run};
 use slotwise_foundation::base::number::parse_i64;
@@ -84,7 +85,7 @@ fn argetrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Hand
     let span = parse_span(args)?;
     let array = shard.read_as::<Array>(&args.caller, &args.key(1))?;
     if span.width() > RANGE_MAX {
-        return Err(ErrorReply::ARRAY_RANGE);
+        return Err(error_texts::ARRAY_RANGE);
     }
     reply.array(span.width() as usize);
     let Some(array) = array else {
@@ -114,7 +115,7 @@ pub(super) const ARLASTITEMS: Command = Command {
 };
 
 fn arlastitems(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
-    let count = parse_i64(args.get(2)).ok_or(ErrorReply::ARRAY_COUNT)?;
+    let count = parse_i64(args.get(2)).ok_or(error_texts::ARRAY_COUNT)?;
     let array = match args.len() {
         _ if count <= 0 => None,
         4 if !args.is(3, "REV") => return Err(ErrorReply::SYNTAX),

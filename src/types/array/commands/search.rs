@@ -6,6 +6,7 @@ use super::filter::{Filter, Kind};
 use super::syntax::{
     ARRAY, READS, parse_index, parse_limit, parse_span, write_element, write_index,
 };
+use slotwise_array::error_texts;
 use slotwise_array::{Array, Span};
 use slotwise_dispatch::spec::{Argument, Arity, Command, Docs, Flags, Run};
 use slotwise_foundation::resp::request::Args;
@@ -143,10 +144,10 @@ impl Search {
                 Some(&(_, kind)) => {
                     let pattern = args.get(operand()?);
                     if predicates.len() == PREDICATES_MAX {
-                        return Err(ErrorReply::ARRAY_PREDICATES);
+                        return Err(error_texts::ARRAY_PREDICATES);
                     }
                     if kind == Kind::Regex && pattern.len() > REGEX_BYTES_MAX {
-                        return Err(ErrorReply::ARRAY_REGEX_LENGTH);
+                        return Err(error_texts::ARRAY_REGEX_LENGTH);
                     }
                     predicates.push((kind, pattern));
                 }

@@ -1,5 +1,6 @@
 //! The declarations, arguments and reply items that the array commands share.
 
+use slotwise_array::error_texts;
 use slotwise_array::{Content, Element, INDEX_MAX, Span};
 use slotwise_dispatch::handlers::parse;
 use slotwise_dispatch::spec::{Access, Acl, Command, Docs, Group, KeySpec};
@@ -26,7 +27,7 @@ pub(super) type Indexes = smallvec::SmallVec<[u64; 16]>;
 pub(super) fn parse_index(text: &[u8]) -> Result<u64, ErrorReply> {
     match parse_u64(text).or_else(|| parse_u64_loose(text)) {
         Some(index @ ..=INDEX_MAX) => Ok(index),
-        _ => Err(ErrorReply::ARRAY_INDEX),
+        _ => Err(error_texts::ARRAY_INDEX),
     }
 }
 
@@ -50,7 +51,7 @@ pub(super) fn parse_span(args: &Args<'_>) -> Result<Span, ErrorReply> {
 pub(super) fn parse_limit(args: &Args<'_>, at: usize) -> Result<usize, ErrorReply> {
     match parse::integer(args, at)? {
         limit @ 1.. => Ok(limit as usize),
-        _ => Err(ErrorReply::ARRAY_LIMIT),
+        _ => Err(error_texts::ARRAY_LIMIT),
     }
 }
 

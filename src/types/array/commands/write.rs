@@ -1,6 +1,7 @@
 //! Commands that change an array. All are propagated verbatim.
 
 use super::syntax::{ARRAY, DELETES, UPDATES, parse_index, parse_indexes, write_index};
+use slotwise_array::error_texts;
 use slotwise_array::{Array, Element, SLICE_SIZE, Span, dense_bytes};
 use slotwise_dispatch::spec::{Argument, Arity, Command, Docs, Flags, Run};
 use slotwise_foundation::base::number::{parse_i64, parse_u64_loose};
@@ -37,7 +38,9 @@ fn arset(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
         parse_index(args.get(2))?,
         args.len() as u64 - 3,
     );
-    let end = start.checked_add(count).ok_or(ErrorReply::ARRAY_OVERFLOW)?;
+    let end = start
+        .checked_add(count)
+        .ok_or(error_texts::ARRAY_OVERFLOW)?;
     let array = shard.create_as(&args.caller, &key, Array::default)?;
     reply.count(store(array, start..end, args.iter_from(3)));
     shard.changed_by(args.db(), &key, Class::Array, "arset", count);
@@ -129,7 +132,7 @@ fn arinsert(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
     let start = array.next_index();
     let end = start
         .checked_add(count)
-        .ok_or(ErrorReply::ARRAY_INSERT_OVERFLOW)?;
+        .ok_or(error_texts::ARRAY_INSERT_OVERFLOW)?;
     store(array, start..end, args.iter_from(2));
     array.seek(end);
     shard.changed_by(args.db(), &key, Class::Array, "arinsert", count);
@@ -157,9 +160,9 @@ pub(super) const ARRING: Command = Command {
 };
 
 fn arring(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let size = match parse_i64(args.get(2)).ok_or(ErrorReply::ARRAY_SIZE)? {
+    let size = match parse_i64(args.get(2)).ok_or(error_texts::ARRAY_SIZE)? {
         size @ 1.. => size as u64,
-        _ => return Err(ErrorReply::ARRAY_SIZE_POSITIVE),
+        _ => return Err(error_texts::ARRAY_SIZE_POSITIVE),
     };
     let key = args.key(1);
     let array = shard.create_as(&args.caller, &key, Array::default)?;
@@ -202,7 +205,7 @@ pub(super) const ARSEEK: Command = Command {
 fn arseek(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let (key, next) = (
         args.key(1),
-        parse_u64_loose(args.get(2)).ok_or(ErrorReply::ARRAY_INDEX)?,
+        parse_u64_loose(args.get(2)).ok_or(error_texts::ARRAY_INDEX)?,
     );
     let array = shard.write_as::<Array>(&args.caller, &key)?;
     reply.integer(array.is_some().into());

@@ -1,5 +1,7 @@
 //! Arrays: sparse sequences of strings with 64-bit indexes.
 //!
+//! This crate uses only the foundation, and knows no keyspace. The commands are in `../commands/`. Start reading at `value.rs`.
+//!
 //! - `element.rs`: one element in a 64-bit word
 //! - `slice.rs`: the elements of 4,096 consecutive indexes
 //! - `directory.rs`: the ordered map of slices
@@ -8,9 +10,13 @@
 //! - `number.rs`: arithmetic on elements, for AROP
 //! - `regex.rs`, `posix.rs`: the regular expressions of ARGREP, and their syntax
 //! - `prefilter.rs`: skips text in which no match can start
+//! - `codec.rs`: the RDB encoding of arrays
+//! - `error_texts.rs`: the errors that clients see
 
+mod codec;
 mod directory;
 mod element;
+pub mod error_texts;
 mod number;
 mod posix;
 mod prefilter;
@@ -30,3 +36,6 @@ pub use value::Array;
 
 #[cfg(test)]
 mod tests;
+
+#[cfg(test)]
+slotwise_foundation::prepare_unit_tests!();

@@ -5,6 +5,7 @@ use slotwise_dispatch::spec::{Access, Argument, KeySpec};
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::resp::request::{Args, Key};
 use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_json::error_texts;
 use slotwise_json::{
     Budget, Document, Editor, Json, JsonError, Matches, Path, UpdateLimits, Updated,
 };
@@ -40,11 +41,11 @@ pub(super) fn wrong_arity(args: &Args<'_>) -> ErrorReply {
 #[inline]
 pub(super) fn text<'a>(args: &Args<'a>, at: usize) -> Result<&'a str, ErrorReply> {
     let bytes = args.opt(at).ok_or_else(|| wrong_arity(args))?;
-    str::from_utf8(bytes).map_err(|_| ErrorReply::JSON_NOT_UTF8)
+    str::from_utf8(bytes).map_err(|_| error_texts::JSON_NOT_UTF8)
 }
 
 pub(super) fn integer(args: &Args<'_>, at: usize) -> Result<i64, ErrorReply> {
-    parse_i64(args.get(at)).ok_or(ErrorReply::JSON_NOT_INTEGER)
+    parse_i64(args.get(at)).ok_or(error_texts::JSON_NOT_INTEGER)
 }
 
 /// A path argument. An invalid path is only reported when there is a document to apply it to.
@@ -113,7 +114,7 @@ pub(super) fn read<'s>(
 ) -> Result<Option<Json<'s>>, ErrorReply> {
     match shard.read_as::<Document>(&args.caller, key) {
         Ok(document) => Ok(document.map(Document::root)),
-        Err(_) => Err(ErrorReply::JSON_WRONG_TYPE),
+        Err(_) => Err(error_texts::JSON_WRONG_TYPE),
     }
 }
 
@@ -125,7 +126,7 @@ pub(super) fn peek<'s>(
 ) -> Result<Option<&'s Document>, ErrorReply> {
     let document = shard.peek(args.db(), key).map(|entry| {
         let document = entry.boxed().and_then(Document::of);
-        document.ok_or(ErrorReply::JSON_WRONG_TYPE)
+        document.ok_or(error_texts::JSON_WRONG_TYPE)
     });
     document.transpose()
 }
@@ -162,7 +163,7 @@ pub(super) fn try_update<T: Send + 'static>(
     );
     let Some(document) = shard
         .write_as::<Document>(&args.caller, &key)
-        .or(Err(ErrorReply::JSON_WRONG_TYPE))?
+        .or(Err(error_texts::JSON_WRONG_TYPE))?
     else {
         return then(shard, args, reply, None).map(|()| None);
     };
@@ -199,7 +200,7 @@ pub(super) fn update(
     operation: impl Fn(&mut Editor<'_>, &mut Reply<'_>) -> Outcome + Send + 'static,
 ) -> Handled {
     try_update(shard, args, reply, event, operation, |_, _, _, updated| {
-        updated.map(drop).ok_or(ErrorReply::JSON_NO_KEY)
+        updated.map(drop).ok_or(error_texts::JSON_NO_KEY)
     })
 }
 

@@ -10,8 +10,9 @@ use super::long;
 use super::output::{self, Format, Output};
 use slotwise_dispatch::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
 use slotwise_foundation::base::number::parse_i64;
+use slotwise_foundation::resp::Reply;
 use slotwise_foundation::resp::request::Args;
-use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_json::error_texts;
 use slotwise_json::{Budget, Document, Equality, Json, JsonError, Parsed, Style, clamp_index};
 use slotwise_shard::Shard;
 use slotwise_shard::job::{Handled, long};
@@ -168,7 +169,7 @@ fn insert(
     }
     access::update(shard, args, reply, event, move |editor, reply| {
         let outcomes = editor.insert(path.get()?, index, &values)?;
-        output::lengths(reply, &outcomes, path.is_legacy, ErrorReply::JSON_NO_ARRAY)
+        output::lengths(reply, &outcomes, path.is_legacy, error_texts::JSON_NO_ARRAY)
     })
 }
 
@@ -179,13 +180,13 @@ fn arrpop(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled 
         false => (Format::Text, 2),
     };
     if path_at > 2 && !reply.is_resp3() {
-        return Err(ErrorReply::JSON_FORMAT_RESP2);
+        return Err(error_texts::JSON_FORMAT_RESP2);
     }
     let path = PathArgument::optional(args, path_at)?;
     // Redis ignores an index that is not an integer.
     let index = args.opt(path_at + 1).and_then(parse_i64).unwrap_or(-1);
     if path.is_legacy && format != Format::Text {
-        return Err(ErrorReply::JSON_FORMAT_LEGACY);
+        return Err(error_texts::JSON_FORMAT_LEGACY);
     }
     access::try_update(
         shard,
@@ -205,13 +206,13 @@ fn arrpop(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled 
                 None => reply.null(),
             };
             match path.is_legacy {
-                true => write(reply, outcomes.last().ok_or(ErrorReply::JSON_NO_ARRAY)?),
+                true => write(reply, outcomes.last().ok_or(error_texts::JSON_NO_ARRAY)?),
                 false => output::each(reply, &outcomes, write),
             }
             Ok(())
         },
         move |shard, args, _, updated| {
-            updated.ok_or(ErrorReply::JSON_NO_KEY)?;
+            updated.ok_or(error_texts::JSON_NO_KEY)?;
             if path_at > 2 && shard.effects.has_changed() {
                 // Redis would refuse FORMAT from the AOF or a primary, whose connections use RESP2.
                 let mut effect = vec![args.get(0), args.get(1)];
@@ -231,7 +232,7 @@ fn arrtrim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled
     );
     access::update(shard, args, reply, "json.arrtrim", move |editor, reply| {
         let outcomes = editor.trim(path.get()?, start, stop)?;
-        output::lengths(reply, &outcomes, path.is_legacy, ErrorReply::JSON_NO_ARRAY)
+        output::lengths(reply, &outcomes, path.is_legacy, error_texts::JSON_NO_ARRAY)
     })
 }
 
@@ -248,8 +249,8 @@ fn arrindex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handle
     if args.len() > 6 {
         return Err(wrong_arity(args));
     }
-    let wanted = Document::new(&Parsed::new(source).map_err(ErrorReply::json_operand)?);
-    let root = access::read(shard, args, &args.key(1))?.ok_or(ErrorReply::JSON_NO_PATH)?;
+    let wanted = Document::new(&Parsed::new(source).map_err(error_texts::json_operand)?);
+    let root = access::read(shard, args, &args.key(1))?.ok_or(error_texts::JSON_NO_PATH)?;
     long::read(root, args, reply, move |root, _, reply, budget| {
         let matches = path.get()?.select(root, budget)?;
         let mut find = |array: Json<'_>| match array.is_array() {
@@ -257,8 +258,8 @@ fn arrindex(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handle
             false => Ok(None),
         };
         if path.is_legacy {
-            let found = find(*matches.first().ok_or(ErrorReply::JSON_NO_PATH)?)?;
-            reply.integer(found.ok_or(ErrorReply::JSON_EXPECTED_ARRAY)?);
+            let found = find(*matches.first().ok_or(error_texts::JSON_NO_PATH)?)?;
+            reply.integer(found.ok_or(error_texts::JSON_EXPECTED_ARRAY)?);
             return Ok(());
         }
         let found: Vec<_> = matches.into_iter().map(find).collect::<Result<_, _>>()?;

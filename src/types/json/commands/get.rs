@@ -8,10 +8,11 @@ use super::long::{self, is_large};
 use super::output::{self, Format, Output};
 use super::query::{Found, Query};
 use slotwise_dispatch::spec::{
-    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, Run,
+    Access, Acl, Argument, Arity, Command, Docs, Flags, Group, KeySpec, ReplySize, Run,
 };
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_json::error_texts;
 use slotwise_json::{Budget, Content, Document, Json, Path, Style};
 use slotwise_shard::job::{self, Handled, long};
 use slotwise_shard::{Shard, Shards};
@@ -20,6 +21,7 @@ pub(super) const GET: Command = Command {
     name: "JSON.GET",
     arity: Arity::AtLeast(2),
     flags: Flags::READONLY.and(Flags::QUICK_IF_SMALL),
+    reply_size: ReplySize::WholeAtRoot,
     acl: Acl::JSON,
     keys: READS,
     docs: Docs {
@@ -111,7 +113,7 @@ impl<'a> GetOptions<'a> {
                 style.space = value()?;
             } else if is("FORMAT") {
                 if !is_resp3 && paths.is_empty() {
-                    return Err(ErrorReply::JSON_FORMAT_RESP2);
+                    return Err(error_texts::JSON_FORMAT_RESP2);
                 }
                 let wanted = Format::parse(args, at + 1, "STRING")?;
                 format = if is_resp3 { wanted } else { Format::Text };
@@ -173,7 +175,7 @@ fn get(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
 
 fn get_one(out: &mut Output<'_, '_, '_>, found: &Found<'_>) -> Outcome {
     match found {
-        Found::Legacy(matches) => out.text(*matches.first().ok_or(ErrorReply::JSON_NO_PATH)?),
+        Found::Legacy(matches) => out.text(*matches.first().ok_or(error_texts::JSON_NO_PATH)?),
         _ => found.with_values(|values| out.array_text(values)),
     }
 }
@@ -190,7 +192,7 @@ fn get_several(
     for path in paths.iter().filter(|path| seen.insert(**path)) {
         match Query::new(path).run_or_none(root, budget)? {
             Some(found) if is_legacy && found.is_missing() => {
-                return Err(ErrorReply::JSON_NO_PATH);
+                return Err(error_texts::JSON_NO_PATH);
             }
             Some(found) => {
                 found.with_values(|values| budget.charge_copying(values))?;
@@ -292,7 +294,7 @@ fn resp(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
         let found = path.run(root, budget)?;
         if let Found::Legacy(matches) = &found {
             budget.charge_copying(matches)?;
-            resp_value(reply, *matches.first().ok_or(ErrorReply::JSON_NO_PATH)?);
+            resp_value(reply, *matches.first().ok_or(error_texts::JSON_NO_PATH)?);
             return Ok(());
         }
         found.with_values(|values| {

@@ -9,6 +9,7 @@ use slotwise_dispatch::spec::{
 };
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_json::error_texts;
 use slotwise_json::{Content, Json, Number};
 use slotwise_shard::job::{Handled, long};
 use slotwise_shard::{Shard, Shards};
@@ -197,7 +198,7 @@ impl Inspection {
                     Some(value) if (self.has_type)(*value) => (self.describe)(reply, *value),
                     Some(_) => return Err(self.wrong_type.clone()),
                     None if self.is_lenient => reply.null(),
-                    None => return Err(ErrorReply::JSON_NO_PATH),
+                    None => return Err(error_texts::JSON_NO_PATH),
                 }
                 return Ok(());
             }
@@ -222,9 +223,9 @@ fn arrlen(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled 
         has_type: |value| value.is_array(),
         describe: |reply, array| reply.count(array.len()),
         is_linear: false,
-        no_key: ErrorReply::JSON_NO_KEY,
+        no_key: error_texts::JSON_NO_KEY,
         is_lenient: false,
-        wrong_type: ErrorReply::JSON_NO_ARRAY,
+        wrong_type: error_texts::JSON_NO_ARRAY,
     };
     inspection.run(shard, args, reply)
 }
@@ -234,9 +235,9 @@ fn objlen(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled 
         has_type: |value| value.is_object(),
         describe: |reply, object| reply.count(object.len()),
         is_linear: false,
-        no_key: ErrorReply::JSON_NO_OBJECT,
+        no_key: error_texts::JSON_NO_OBJECT,
         is_lenient: true,
-        wrong_type: ErrorReply::JSON_EXPECTED_OBJECT,
+        wrong_type: error_texts::JSON_EXPECTED_OBJECT,
     };
     inspection.run(shard, args, reply)
 }
@@ -251,9 +252,9 @@ fn objkeys(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled
                 .for_each(|(name, _)| reply.bulk(&name.decode()));
         },
         is_linear: true,
-        no_key: ErrorReply::JSON_NO_KEY,
+        no_key: error_texts::JSON_NO_KEY,
         is_lenient: true,
-        wrong_type: ErrorReply::JSON_NO_OBJECT,
+        wrong_type: error_texts::JSON_NO_OBJECT,
     };
     inspection.run(shard, args, reply)
 }
@@ -263,9 +264,9 @@ fn strlen(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled 
         has_type: |value| value.is_string(),
         describe: |reply, string| reply.count(string.as_string().map_or(0, |it| it.decoded_len())),
         is_linear: true,
-        no_key: ErrorReply::JSON_NO_KEY,
+        no_key: error_texts::JSON_NO_KEY,
         is_lenient: false,
-        wrong_type: ErrorReply::JSON_EXPECTED_STRING,
+        wrong_type: error_texts::JSON_EXPECTED_STRING,
     };
     inspection.run(shard, args, reply)
 }
@@ -286,7 +287,7 @@ fn debug(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Han
             reply.bulk(b"HELP                - prints this help");
             Ok(None)
         }
-        _ => Err(ErrorReply::JSON_DEBUG_SUBCOMMAND),
+        _ => Err(error_texts::JSON_DEBUG_SUBCOMMAND),
     }
 }
 
@@ -302,7 +303,12 @@ fn debug_memory(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Ha
     long::read(root, args, reply, move |root, _, reply, budget| {
         let matches = path.get()?.select(root, budget)?;
         if path.is_legacy {
-            reply.count(matches.first().ok_or(ErrorReply::JSON_NO_PATH)?.allocated());
+            reply.count(
+                matches
+                    .first()
+                    .ok_or(error_texts::JSON_NO_PATH)?
+                    .allocated(),
+            );
             return Ok(());
         }
         budget.charge_reading(&matches)?;

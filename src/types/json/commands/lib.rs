@@ -3,6 +3,8 @@
 //! With a path that starts with `$`, a command replies with an array of one result for each match. With a legacy path, a read
 //! replies for the first match and a write for the last. The order of the checks, and so the error, is that of Redis 8.8.
 //!
+//! This crate uses the dispatch crate and what lies below it, including the values in `../value/`. Start reading at `set.rs`.
+//!
 //! - `access.rs`: arguments and keys, and the propagation of writes
 //! - `array.rs`: the commands for arrays
 //! - `get.rs`: JSON.GET, JSON.MGET and JSON.RESP
@@ -22,12 +24,11 @@ mod output;
 mod query;
 mod scalar;
 mod set;
-#[cfg(test)]
-mod tests;
 
 use slotwise_dispatch::spec::Command;
 
-pub(super) const COMMANDS: &[Command] = &[
+/// The declarations of this crate's commands.
+pub const COMMANDS: &[Command] = &[
     array::ARRAPPEND,
     array::ARRINDEX,
     array::ARRINSERT,

@@ -3,6 +3,7 @@
 use super::access::{Outcome, text};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_json::error_texts;
 use slotwise_json::{BYTES_MAX, Content, Formatter, Json, JsonError, Number, Outcomes, Style};
 
 /// The bytes of a reply for any document, and further ones for each of its bytes. Indentation and overlapping matches make a
@@ -28,7 +29,7 @@ impl Format {
             "EXPAND" => Ok(Format::Expand),
             "EXPAND1" => Ok(Format::ExpandScalars),
             name if name == text_name => Ok(Format::Text),
-            _ => Err(ErrorReply::JSON_REPLY_FORMAT),
+            _ => Err(error_texts::JSON_REPLY_FORMAT),
         }
     }
 }

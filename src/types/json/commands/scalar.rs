@@ -7,8 +7,9 @@ use super::access::{
 };
 use super::output;
 use slotwise_dispatch::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Group, Run};
+use slotwise_foundation::resp::Reply;
 use slotwise_foundation::resp::request::Args;
-use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_json::error_texts;
 use slotwise_json::{Arithmetic, Content, Number, Parsed};
 use slotwise_shard::Shard;
 use slotwise_shard::job::{Handled, long};
@@ -111,10 +112,10 @@ fn calculate(
     event: &'static str,
 ) -> Handled {
     let path = PathArgument::at(args, 2)?;
-    let operand = Parsed::new(text(args, 3)?).map_err(ErrorReply::json_operand);
+    let operand = Parsed::new(text(args, 3)?).map_err(error_texts::json_operand);
     let operand = operand.and_then(|operand| match operand.value().content() {
         Content::Number(number) => Ok(number),
-        _ => Err(ErrorReply::JSON_BAD_OPERAND),
+        _ => Err(error_texts::JSON_BAD_OPERAND),
     });
     access::update(shard, args, reply, event, move |editor, reply| {
         let outcomes = match operand.clone() {
@@ -128,7 +129,7 @@ fn calculate(
                 output::number(reply, *number)
             });
         } else if path.is_legacy {
-            let number = outcomes.last().ok_or(ErrorReply::JSON_NO_NUMBER)?;
+            let number = outcomes.last().ok_or(error_texts::JSON_NO_NUMBER)?;
             number.with_text(|text| reply.bulk(text));
         } else {
             reply.bulk(&array_text(&outcomes.results));
@@ -157,7 +158,7 @@ fn toggle(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled 
     access::update(shard, args, reply, "json.toggle", move |editor, reply| {
         let outcomes = editor.toggle(path.get()?)?;
         if path.is_legacy {
-            let value = outcomes.last().ok_or(ErrorReply::JSON_NO_BOOL)?;
+            let value = outcomes.last().ok_or(error_texts::JSON_NO_BOOL)?;
             reply.bulk(if *value { b"true" } else { b"false" });
         } else {
             output::each(reply, &outcomes, |reply, value| {
@@ -173,7 +174,7 @@ fn strappend(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handl
         3 => (PathArgument::new("."), text(args, 2)?),
         _ => (PathArgument::at(args, 2)?, text(args, 3)?),
     };
-    let suffix = Parsed::new(source).map_err(ErrorReply::json_operand);
+    let suffix = Parsed::new(source).map_err(error_texts::json_operand);
     access::update(
         shard,
         args,
@@ -182,7 +183,7 @@ fn strappend(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handl
         move |editor, reply| {
             let suffix = match suffix.as_ref().map(|suffix| suffix.value().content()) {
                 Ok(Content::String(suffix)) => Ok(suffix),
-                Ok(_) => Err(ErrorReply::JSON_EXPECTED_STRING),
+                Ok(_) => Err(error_texts::JSON_EXPECTED_STRING),
                 Err(error) => Err(error.clone()),
             };
             let outcomes = match suffix {
@@ -191,7 +192,12 @@ fn strappend(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handl
                     .unless_any(path.get()?, |value| value.is_string())?
                     .ok_or(error)?,
             };
-            output::lengths(reply, &outcomes, path.is_legacy, ErrorReply::JSON_NO_STRING)
+            output::lengths(
+                reply,
+                &outcomes,
+                path.is_legacy,
+                error_texts::JSON_NO_STRING,
+            )
         },
     )
 }

@@ -12,6 +12,7 @@ use slotwise_dispatch::spec::{
 use slotwise_foundation::resp::request::{Args, Key};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_foundation::structures::entry::NewValue;
+use slotwise_json::error_texts;
 use slotwise_json::{Condition, Document, Parsed, Path, Precision};
 use slotwise_shard::job::{Handled, long};
 use slotwise_shard::{Class, Shard, Shards};
@@ -172,7 +173,7 @@ fn set(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
         move |_, _, reply, updated| match updated {
             Some(((), is_changed)) => ok_if(is_changed, reply),
             None if condition == Condition::IfPresent => ok_if(false, reply),
-            None => Err(ErrorReply::JSON_NOT_AT_ROOT),
+            None => Err(error_texts::JSON_NOT_AT_ROOT),
         },
     )
 }
@@ -196,7 +197,7 @@ fn set_options(args: &Args<'_>) -> Result<(Condition, Option<Precision>), ErrorR
             let found = PRECISIONS
                 .iter()
                 .find(|(it, _)| name.eq_ignore_ascii_case(it));
-            precision = Some(found.ok_or(ErrorReply::JSON_FPHA)?.1);
+            precision = Some(found.ok_or(error_texts::JSON_FPHA)?.1);
         } else {
             check_format(args, at)?;
             at += 1;
@@ -213,8 +214,8 @@ fn check_format(args: &Args<'_>, at: usize) -> Outcome {
     }
     match text(args, at + 1)? {
         "JSON" | "STRING" => Ok(()),
-        "BSON" => Err(ErrorReply::JSON_BSON),
-        _ => Err(ErrorReply::JSON_INPUT_FORMAT),
+        "BSON" => Err(error_texts::JSON_BSON),
+        _ => Err(error_texts::JSON_INPUT_FORMAT),
     }
 }
 
@@ -253,7 +254,7 @@ fn set_root(
         return Ok(true);
     }
     let document = entry.boxed_mut().and_then(Document::of_mut);
-    let document = document.ok_or(ErrorReply::JSON_WRONG_TYPE)?;
+    let document = document.ok_or(error_texts::JSON_WRONG_TYPE)?;
     let updated = document.update(limits, |editor| {
         editor.set(&Path::DEFAULT, value, condition)
     });
@@ -282,7 +283,7 @@ fn mset(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outc
         let mut plan = match document {
             _ if path.is_root() => None,
             Some(document) => Some((document, document.plan_set(path.get()?, limits)?)),
-            None => return Err(ErrorReply::JSON_NOT_AT_ROOT),
+            None => return Err(error_texts::JSON_NOT_AT_ROOT),
         };
         let value = Parsed::new(text(args, at + 2)?)?;
         // Triplets may share a key, so each is checked against the growth of all.
@@ -338,7 +339,7 @@ fn merge(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled {
         reply,
         "json.merge",
         move |editor, _| Ok(editor.merge(path.get()?, &patch)?),
-        |_, _, reply, updated| ok_if(updated.ok_or(ErrorReply::JSON_NOT_AT_ROOT)?.1, reply),
+        |_, _, reply, updated| ok_if(updated.ok_or(error_texts::JSON_NOT_AT_ROOT)?.1, reply),
     )
 }
 

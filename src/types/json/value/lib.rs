@@ -3,6 +3,8 @@
 //! To read a document, parse a [`Path`] once, call [`Path::select`] on [`Document::root`], and examine each [`Json`] value with
 //! [`Json::content`] and [`Json::children`]. To change it, use [`Document::update`].
 //!
+//! This crate uses only the foundation, and knows no keyspace. The commands are in `../commands/`. Start reading at `document.rs`.
+//!
 //! - `budget.rs`: the limit on the work of one request
 //! - `chunk.rs`: a run of children of a large container
 //! - `container.rs`: a large array or object
@@ -25,14 +27,19 @@
 //! - `trail.rs`: locations by name
 //! - `update.rs`: the write operations
 //! - `view.rs`: read access to a value
+//! - `codec.rs`: the RDB encoding; `cbor.rs` converts the CBOR in which Redis 8.8 stores documents
+//! - `error_texts.rs`: the errors that clients see
 
 mod budget;
+mod cbor;
 mod chunk;
+mod codec;
 mod container;
 mod decimal;
 mod document;
 mod edit;
 mod error;
+pub mod error_texts;
 mod format;
 mod load;
 mod memory;
@@ -63,3 +70,6 @@ pub use serialize::Serializer;
 pub use text::{Escaped, write_string};
 pub use update::{Condition, Editor, Outcomes, PlannedSet, UpdateLimits, Updated, clamp_index};
 pub use view::{Children, Content, Equality, Json};
+
+#[cfg(test)]
+slotwise_foundation::prepare_unit_tests!();

@@ -2,7 +2,9 @@
 
 use std::ops::RangeInclusive;
 
-use slotwise_dispatch::spec::{Access, KeySpec};
+pub(super) use slotwise_dispatch::handlers::module_types::{
+    DELETES, INSERTS, MERGES, READS, READS_AND_UPDATES, UPDATES, changed, find_option, update,
+};
 use slotwise_foundation::base::budget::Budget;
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::config::MaxmemoryPolicy;
@@ -11,28 +13,6 @@ use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_foundation::structures::entry::NewValue;
 use slotwise_shard::Shard;
 use slotwise_store::keyspace::ValueType;
-
-#[cfg(test)]
-pub(super) mod tests;
-
-/// The key of a command that reads it.
-pub(super) const READS: &[KeySpec] = &[KeySpec::one(1, Access::RO.and(Access::ACCESS))];
-/// The key of a command that creates it or adds to it.
-pub(super) const INSERTS: &[KeySpec] = &[KeySpec::one(1, Access::RW.and(Access::INSERT))];
-/// The key of a command that changes what it holds.
-pub(super) const UPDATES: &[KeySpec] = &[KeySpec::one(1, Access::RW.and(Access::UPDATE))];
-/// The key of a command that changes it, and replies with some of its content.
-pub(super) const READS_AND_UPDATES: &[KeySpec] = &[KeySpec::one(
-    1,
-    Access::RW.and(Access::ACCESS).and(Access::UPDATE),
-)];
-/// The key of a command that removes from it.
-pub(super) const DELETES: &[KeySpec] = &[KeySpec::one(1, Access::RW.and(Access::DELETE))];
-/// The destination and the sources of a merge.
-pub(super) const MERGES: &[KeySpec] = &[
-    KeySpec::one(1, Access::RW.and(Access::UPDATE)),
-    KeySpec::counted(2, Access::RO.and(Access::ACCESS)),
-];
 
 /// A Bloom or cuckoo filter.
 pub(super) trait Filter: ValueType {
@@ -78,11 +58,6 @@ pub(super) fn integer_in(argument: &[u8], range: RangeInclusive<i64>) -> Option<
     parse_i64(argument).filter(|number| range.contains(number))
 }
 
-/// The index of the first argument from `from` on that is `option`.
-pub(super) fn find_option(args: &Args<'_>, from: usize, option: &str) -> Option<usize> {
-    (from..args.len()).find(|at| args.is(*at, option))
-}
-
 /// The value of the command's key, to read. A missing key is the error `missing`.
 pub(super) fn existing<'a, T: ValueType>(
     shard: &'a mut Shard,
@@ -90,30 +65,6 @@ pub(super) fn existing<'a, T: ValueType>(
     missing: ErrorReply,
 ) -> Result<&'a T, ErrorReply> {
     shard.read_as(&args.caller, &args.key(1))?.ok_or(missing)
-}
-
-/// Runs `edit` on the value of the command's key, if that exists. The caller reports a change with [`changed`].
-#[inline]
-pub(super) fn update<T: ValueType, R>(
-    shard: &mut Shard,
-    args: &Args<'_>,
-    edit: impl FnOnce(&mut T) -> Result<R, ErrorReply>,
-) -> Result<Option<R>, ErrorReply> {
-    let result = shard.update(&args.caller, &args.key(1), |entry| {
-        edit(
-            entry
-                .boxed_mut()
-                .and_then(T::of_mut)
-                .ok_or(ErrorReply::WRONG_TYPE)?,
-        )
-    });
-    result.transpose()
-}
-
-/// Reports that the command's key has changed.
-#[inline]
-pub(super) fn changed(shard: &mut Shard, args: &Args<'_>) {
-    shard.changed_without_event(args.db(), &args.key(1));
 }
 
 /// Fails if the command's key exists: with `exists` if it has the type `T`.

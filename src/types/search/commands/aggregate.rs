@@ -16,6 +16,7 @@ use slotwise_foundation::resp::request::Args;
 use slotwise_search::aggregate::{Builder, Environment, SCORE, Source};
 use slotwise_search::arguments::Arguments;
 use slotwise_search::catalog::Definition;
+use slotwise_search::error_texts;
 use slotwise_search::{Order, Profile, Scorer};
 
 /// With at most this many matches, a cursor's first request builds all rows, which is cheap and saves repeating the query.
@@ -121,7 +122,7 @@ impl Request {
                 b"ADDSCORES" => request.adds_scores = true,
                 b"WITHCURSOR" => request.paging = Some(Paging::parse(&mut words, shard)?),
                 b"FORMAT" if !args.caller.resp3 && words.accept("EXPAND") => {
-                    return Err(ErrorReply::search_argument(
+                    return Err(error_texts::search_argument(
                         "EXPAND format is only supported with RESP3",
                     ));
                 }

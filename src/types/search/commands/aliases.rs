@@ -8,6 +8,7 @@ use slotwise_dispatch::query::{Origin, Outcome, Phase};
 use slotwise_dispatch::spec::{Argument, Arity, Command, Flags, Run};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_search::error_texts;
 use slotwise_search::stamps::Kind;
 use slotwise_shard::Shards;
 use slotwise_shard::search::DB;
@@ -78,7 +79,7 @@ fn exists(shards: &mut Shards<'_>, args: &Args<'_>) -> bool {
 
 fn add(shards: &mut Shards<'_>, args: &Args<'_>, is_idempotent: bool) -> Result<(), ErrorReply> {
     match exists(shards, args) {
-        true => is_idempotent.then_some(()).ok_or(ErrorReply::ALIAS_EXISTS),
+        true => is_idempotent.then_some(()).ok_or(error_texts::ALIAS_EXISTS),
         false => set(shards, args, "FT._ALIASADDIFNX"),
     }
 }
@@ -86,10 +87,10 @@ fn add(shards: &mut Shards<'_>, args: &Args<'_>, is_idempotent: bool) -> Result<
 fn set(shards: &mut Shards<'_>, args: &Args<'_>, propagated_as: &str) -> Result<(), ErrorReply> {
     let (alias, name, indexes) = (args.get(1), args.get(2), &shards.any().catalog().indexes);
     if args.db() != DB || !indexes.contains_key(name) {
-        return Err(ErrorReply::ALIAS_TARGET);
+        return Err(error_texts::ALIAS_TARGET);
     }
     if indexes.contains_key(alias) {
-        return Err(ErrorReply::ALIAS_IS_INDEX);
+        return Err(error_texts::ALIAS_IS_INDEX);
     }
     edit_catalog(shards, |catalog| {
         catalog.aliases.insert(alias.into(), name.into())
@@ -101,7 +102,9 @@ fn set(shards: &mut Shards<'_>, args: &Args<'_>, propagated_as: &str) -> Result<
 
 fn delete(shards: &mut Shards<'_>, args: &Args<'_>, is_idempotent: bool) -> Result<(), ErrorReply> {
     if !exists(shards, args) {
-        return is_idempotent.then_some(()).ok_or(ErrorReply::NO_SUCH_ALIAS);
+        return is_idempotent
+            .then_some(())
+            .ok_or(error_texts::NO_SUCH_ALIAS);
     }
     edit_catalog(shards, |catalog| catalog.aliases.remove(args.get(1)));
     record_as(shards, "FT._ALIASDELIFX", args);
@@ -112,7 +115,7 @@ fn delete(shards: &mut Shards<'_>, args: &Args<'_>, is_idempotent: bool) -> Resu
 fn list(origin: &mut Origin<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let name = args.get(1);
     if open(origin, args, name)?.schema.name != name {
-        return Err(ErrorReply::no_such_index(name));
+        return Err(error_texts::no_such_index(name));
     }
     let aliases = origin.shard.catalog().aliases_of(name);
     reply.set(aliases.len());

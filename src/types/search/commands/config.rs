@@ -8,6 +8,7 @@ use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::config::{self, Kind};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_search::error_texts;
 use slotwise_shard::mesh::control_message::ControlAsk;
 use slotwise_shard::mesh::message::Ask;
 
@@ -144,7 +145,7 @@ fn get(
 fn set(context: &mut Context<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Result<Step, ErrorReply> {
     let (option, directive) = options()
         .find(|(option, _)| args.is(2, option))
-        .ok_or(ErrorReply::SEARCH_OPTION)?;
+        .ok_or(error_texts::SEARCH_OPTION)?;
     let value = match args.get(3) {
         _ if args.is(3, "true") => b"yes".to_vec(),
         _ if args.is(3, "false") => b"no".to_vec(),
@@ -185,7 +186,7 @@ fn validate(option: &str, directive: &str, value: &[u8]) -> Result<(), ErrorRepl
         }
         _ => return Ok(()),
     };
-    Err(ErrorReply::search_argument(problem))
+    Err(error_texts::search_argument(problem))
 }
 
 fn help(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Result<Step, ErrorReply> {

@@ -3,6 +3,7 @@
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::Args;
 use slotwise_search::arguments::Arguments;
+use slotwise_search::error_texts;
 use slotwise_search::fold;
 use slotwise_search::schema::{
     Coordinates, DIMENSIONS_MAX, FIELDS_MAX, Field, FieldKind, KeyType, Language, Schema,
@@ -32,7 +33,7 @@ fn one_of(names: &[&'static str], word: &[u8]) -> Option<&'static str> {
 }
 
 pub(super) fn parse_language(words: &mut Arguments<'_>) -> Result<Language, ErrorReply> {
-    Language::parse(words.value()?).ok_or_else(|| ErrorReply::search_argument("Invalid language"))
+    Language::parse(words.value()?).ok_or_else(|| error_texts::search_argument("Invalid language"))
 }
 
 pub(super) fn parse_schema(args: &Args<'_>) -> Result<Schema, ErrorReply> {
@@ -40,13 +41,13 @@ pub(super) fn parse_schema(args: &Args<'_>) -> Result<Schema, ErrorReply> {
     loop {
         let keyword = words
             .keyword()
-            .ok_or_else(|| ErrorReply::search_argument("No schema found"))?;
+            .ok_or_else(|| error_texts::search_argument("No schema found"))?;
         let options = &mut schema.options;
         match &keyword[..] {
             b"SCHEMA" => break,
             b"ON" if words.accept("HASH") => schema.key_type = KeyType::Hash,
             b"ON" if words.accept("JSON") => schema.key_type = KeyType::Json,
-            b"ON" => return Err(ErrorReply::search_argument("Invalid rule type")),
+            b"ON" => return Err(error_texts::search_argument("Invalid rule type")),
             b"PREFIX" => schema.prefixes = words.list(LIST_MAX)?,
             b"FILTER" => schema.filter = Some(words.value()?.to_vec()),
             b"LANGUAGE" => schema.language = parse_language(&mut words)?,
@@ -73,7 +74,7 @@ pub(super) fn parse_schema(args: &Args<'_>) -> Result<Schema, ErrorReply> {
             b"INDEXALL" => {
                 options.index_all =
                     one_of(&["ENABLE", "DISABLE"], words.value()?).ok_or_else(|| {
-                        ErrorReply::search_argument(
+                        error_texts::search_argument(
                             "Invalid argument for `INDEXALL`, use ENABLE/DISABLE",
                         )
                     })? == "ENABLE"
@@ -101,7 +102,7 @@ pub(super) fn parse_fields(
     words: &mut Arguments<'_>,
 ) -> Result<Vec<Field>, ErrorReply> {
     if words.is_empty() {
-        return Err(ErrorReply::search_argument("Fields arguments are missing"));
+        return Err(error_texts::search_argument("Fields arguments are missing"));
     }
     let mut fields = Vec::new();
     while !words.is_empty() && fields.len() <= FIELDS_MAX {
@@ -119,7 +120,7 @@ fn parse_field(schema: &Schema, words: &mut Arguments<'_>) -> Result<Field, Erro
     };
     let shown = ErrorReply::excerpt(name);
     let Some(keyword) = words.keyword() else {
-        return Err(ErrorReply::search_argument(format_args!(
+        return Err(error_texts::search_argument(format_args!(
             "Field `{shown}` does not have a type"
         )));
     };
@@ -141,7 +142,7 @@ fn parse_field(schema: &Schema, words: &mut Arguments<'_>) -> Result<Field, Erro
         b"GEOSHAPE" => FieldKind::GeoShape(Coordinates::Spherical),
         b"VECTOR" => FieldKind::Vector(parse_vector(words, is_multiple)?),
         _ => {
-            return Err(ErrorReply::search_argument(format_args!(
+            return Err(error_texts::search_argument(format_args!(
                 "Invalid field type for field `{shown}`"
             )));
         }
@@ -152,7 +153,7 @@ fn parse_field(schema: &Schema, words: &mut Arguments<'_>) -> Result<Field, Erro
     };
     while parse_field_option(&mut field, words)? {}
     if field.options.no_index && field.options.index_missing {
-        return Err(ErrorReply::search_argument(format_args!(
+        return Err(error_texts::search_argument(format_args!(
             "Field cannot be defined with both `NOINDEX` and `INDEXMISSING` `{shown}`"
         )));
     }
@@ -186,7 +187,7 @@ fn parse_field_option(field: &mut Field, words: &mut Arguments<'_>) -> Result<bo
         (b"SEPARATOR", Tag { separator, .. }) => match words.value()? {
             [byte] => *separator = Some(*byte).filter(|byte| *byte != 0),
             _ => {
-                return Err(ErrorReply::search_argument(
+                return Err(error_texts::search_argument(
                     "Tag separator must be a single character",
                 ));
             }
@@ -231,7 +232,7 @@ fn parse_vector(words: &mut Arguments<'_>, multi: bool) -> Result<VectorField, E
         let message = format!(
             "Missing mandatory parameter: cannot create a vector index without specifying {name} argument"
         );
-        ErrorReply::search_argument(message)
+        error_texts::search_argument(message)
     };
     Ok(VectorField {
         algorithm,
@@ -269,7 +270,7 @@ fn parse_algorithm(words: &mut Arguments<'_>) -> Result<VectorAlgorithm, ErrorRe
             training_threshold: None,
             reduce: None,
         }),
-        _ => Err(ErrorReply::search_argument(
+        _ => Err(error_texts::search_argument(
             "Bad arguments for vector similarity algorithm",
         )),
     }

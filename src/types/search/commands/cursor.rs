@@ -27,6 +27,7 @@ use slotwise_search::aggregate::{Plan, Results};
 use slotwise_search::arguments::Arguments;
 use slotwise_search::catalog::{Definition, Usage};
 use slotwise_search::cursors::Cursor;
+use slotwise_search::error_texts;
 use slotwise_search::value::Value;
 use slotwise_shard::Shard;
 
@@ -276,14 +277,14 @@ impl Paging {
 }
 
 fn read(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
-    let id = parse_u64(args.get(3)).ok_or(ErrorReply::CURSOR_ID)?;
+    let id = parse_u64(args.get(3)).ok_or(error_texts::CURSOR_ID)?;
     let mut words = Arguments::new(args, 4);
     let count = words
         .accept("COUNT")
         .then(|| words.count())
         .transpose()
         .map_err(|error| match args.opt(5) {
-            Some(count) => ErrorReply::search_argument(format_args!(
+            Some(count) => error_texts::search_argument(format_args!(
                 "Bad value for COUNT: `{}`",
                 ErrorReply::excerpt(count)
             )),
@@ -294,7 +295,7 @@ fn read(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome 
     let mut cursor = definition
         .cursors
         .take(id, now_ms)
-        .ok_or_else(|| ErrorReply::cursor_not_found(id))?;
+        .ok_or_else(|| error_texts::cursor_not_found(id))?;
     definition.usage.cursor_reads.fetch_add(1, Relaxed);
     let state = State::of(&mut cursor);
     let paging = &mut state.paging;
@@ -330,7 +331,7 @@ fn read_built_rows(
     Box::new(move |Aggregated { rows, warnings, .. }, slice, reply| {
         let now_ms = paging.now_ms(slice);
         let cursor = definition.cursors.take(id, now_ms);
-        let mut cursor = cursor.ok_or_else(|| ErrorReply::cursor_not_found(id))?;
+        let mut cursor = cursor.ok_or_else(|| error_texts::cursor_not_found(id))?;
         // Another connection may have read the cursor meanwhile, and has then given it its rows.
         if matches!(State::of(&mut cursor).rest, Rest::Unbuilt(_)) {
             cursor.state = paging.into_state(Rest::Built(Box::new(rows.into_inner())));
@@ -358,12 +359,12 @@ fn next_page(definition: &Definition, id: u64, mut cursor: Cursor, now_ms: i64) 
 }
 
 fn del(origin: &mut Origin<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let id = parse_u64(args.get(3)).ok_or(ErrorReply::CURSOR_ID)?;
+    let id = parse_u64(args.get(3)).ok_or(error_texts::CURSOR_ID)?;
     let definition = open(origin, args, args.get(2))?;
     let mut cursor = definition
         .cursors
         .take(id, origin.shard.steady_ms)
-        .ok_or(ErrorReply::CURSOR_UNKNOWN)?;
+        .ok_or(error_texts::CURSOR_UNKNOWN)?;
     State::of(&mut cursor).attach_to(origin);
     reply.ok();
     Ok(Phase::DONE)

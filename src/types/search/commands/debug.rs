@@ -3,8 +3,9 @@
 use super::{command, docs, find};
 use slotwise_dispatch::query::{Origin, Outcome};
 use slotwise_dispatch::spec::{Argument, Arity, Command, Flags, Run};
+use slotwise_foundation::resp::Reply;
 use slotwise_foundation::resp::request::Args;
-use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_search::error_texts;
 
 const TIME_OUT: [&str; 4] = ["TIMEOUT_AFTER_N", "0", "DEBUG_PARAMS_COUNT", "2"];
 
@@ -25,7 +26,7 @@ fn debug(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome
     let end = args.len().saturating_sub(TIME_OUT.len());
     let is_search = end > 3 && args.is(1, "FT.SEARCH");
     if !is_search || !(end..).zip(TIME_OUT).all(|(at, word)| args.is(at, word)) {
-        return Err(ErrorReply::SEARCH_DEBUG);
+        return Err(error_texts::SEARCH_DEBUG);
     }
     find::begin_with(origin, &args.part(1..end), true, |reply, _| reply)
 }

@@ -13,12 +13,13 @@ use slotwise_dispatch::client::{Client, PlanFn};
 use slotwise_dispatch::distributed::has_older_nodes;
 use slotwise_dispatch::query::Reader;
 use slotwise_dispatch::routing::require_whole_slots;
-use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
+use slotwise_dispatch::spec::{Acl, Argument, Arity, Behavior, Command, Docs, Flags, Run};
 use slotwise_dispatch::table::Registered;
 use slotwise_foundation::resp::request::{Args, Key};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_search::arguments::Arguments;
 use slotwise_search::catalog::{Catalog, Definition, Dictionaries};
+use slotwise_search::error_texts;
 use slotwise_search::schema::Schema;
 use slotwise_search::stamps::Kind;
 use slotwise_shard::acl::Need;
@@ -107,6 +108,7 @@ pub(super) const SYNUPDATE: Command = command(
 );
 
 pub(super) const DROPINDEX: Command = Command {
+    behavior: Behavior::DropsIndex,
     acl: Acl::SEARCH.and(Acl::DANGEROUS),
     ..command(
         "FT.DROPINDEX",
@@ -224,15 +226,15 @@ pub(super) fn install(shards: &mut Shards<'_>, definition: Definition, backfills
 fn create(shards: &mut Shards<'_>, args: &Args<'_>, is_idempotent: bool) -> Result<(), ErrorReply> {
     let any = shards.any();
     if args.db() != DB {
-        return Err(ErrorReply::INDEX_DATABASE);
+        return Err(error_texts::INDEX_DATABASE);
     }
     if any.catalog().indexes.contains_key(args.get(1)) {
-        return is_idempotent.then_some(()).ok_or(ErrorReply::INDEX_EXISTS);
+        return is_idempotent.then_some(()).ok_or(error_texts::INDEX_EXISTS);
     }
     let definition = Definition::new(parse_schema(args)?)?;
     if !any.replaying && !args.caller.primary {
         if any.catalog().indexes.len() >= INDEXES_MAX {
-            return Err(ErrorReply::search_limit(format_args!(
+            return Err(error_texts::search_limit(format_args!(
                 "Maximum number of indexes ({INDEXES_MAX}) reached"
             )));
         }
@@ -259,12 +261,12 @@ fn alter(shards: &mut Shards<'_>, args: &Args<'_>, is_idempotent: bool) -> Resul
     );
     let backfills = !words.accept("SKIPINITIALSCAN");
     if !words.accept("SCHEMA") {
-        return Err(ErrorReply::search_argument(
+        return Err(error_texts::search_argument(
             "ALTER must be followed by SCHEMA",
         ));
     }
     if !words.accept("ADD") {
-        return Err(ErrorReply::search_argument(
+        return Err(error_texts::search_argument(
             "Unknown action passed to ALTER SCHEMA",
         ));
     }
@@ -352,7 +354,7 @@ fn deletes_documents(shard: &Shard, args: &Args<'_>, is_legacy: bool) -> Result<
 }
 
 /// Whether the command with this name drops an index.
-pub(crate) fn is_drop(command: &str) -> bool {
+pub fn is_drop(command: &str) -> bool {
     matches!(
         command,
         "FT.DROP" | "FT._DROPIFX" | "FT.DROPINDEX" | "FT._DROPINDEXIFX"
@@ -360,7 +362,7 @@ pub(crate) fn is_drop(command: &str) -> bool {
 }
 
 /// Whether a request drops an index with its documents.
-pub(crate) fn will_delete_documents(shard: &Shard, command: &str, args: &Args<'_>) -> bool {
+pub fn will_delete_documents(shard: &Shard, command: &str, args: &Args<'_>) -> bool {
     let is_legacy = matches!(command, "FT.DROP" | "FT._DROPIFX");
     is_drop(command) && deletes_documents(shard, args, is_legacy) == Ok(true)
 }
@@ -440,7 +442,7 @@ pub(super) fn delete_document(shard: &mut Shard, key: &Key<'_>) -> bool {
 }
 
 /// FT.DROPINDEX as the server itself runs it. Only DD deletes documents.
-pub(crate) fn drop_index(
+pub fn drop_index(
     shards: &mut Shards<'_>,
     args: &Args<'_>,
     _: &mut Reply<'_>,
@@ -453,7 +455,7 @@ pub(crate) fn drop_index(
 }
 
 /// Deletes the next documents of the named index, which is being purged.
-pub(crate) fn purge_batch(
+pub fn purge_batch(
     shards: &mut Shards<'_>,
     args: &Args<'_>,
     _: &mut Reply<'_>,
@@ -471,13 +473,13 @@ pub(crate) fn purge_batch(
 }
 
 /// Whether [`guarded`] has anything to check.
-pub(crate) fn is_guarded(client: &Client, command: &Registered) -> bool {
-    !client.is_trusted() && command.spec.docs.group == Group::Search && command.spec.keys.is_empty()
+pub fn is_guarded(client: &Client, command: &Registered) -> bool {
+    !client.is_trusted() && command.spec.flags.has(Flags::SEARCH) && command.spec.keys.is_empty()
 }
 
 /// The handler for a command that holds all shards: its own, unless it concerns an index whose keys the user may not access.
 /// Such a command names no keys, so admission cannot check them.
-pub(crate) fn guarded(
+pub fn guarded(
     plan: PlanFn,
     shard: &Shard,
     client: &Client,
@@ -488,12 +490,12 @@ pub(crate) fn guarded(
         || is_permitted(shard, &Reader::of(client, command, args), args)
     {
         true => plan,
-        false => |_, _, _| Err(ErrorReply::INDEX_DENIED),
+        false => |_, _, _| Err(error_texts::INDEX_DENIED),
     }
 }
 
 /// Whether a user may make a change of the catalog.
-pub(crate) fn is_permitted(shard: &Shard, reader: &Reader, args: &Args<'_>) -> bool {
+pub fn is_permitted(shard: &Shard, reader: &Reader, args: &Args<'_>) -> bool {
     let allows =
         |schema: &Schema, write| require_access(reader, schema, Need { read: true, write }).is_ok();
     let allows_named = |name, deletes| {

@@ -14,6 +14,7 @@ use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_foundation::structures::hash::Hash;
 use slotwise_search::arguments::Arguments;
 use slotwise_search::catalog::Definition;
+use slotwise_search::error_texts;
 use slotwise_search::expression::Expression;
 use slotwise_search::schema::{KeyType, Language, Schema};
 use slotwise_search::value::Value;
@@ -77,7 +78,7 @@ pub(super) const MGET: Command = Command {
 
 pub(super) const DEL: Command = Command {
     keys: &[KeySpec::one(2, Access::RM.and(Access::DELETE))],
-    flags: Flags::WRITE,
+    flags: Flags::WRITE.and(Flags::SEARCH),
     ..deprecated(
         "FT.DEL",
         Arity::AtLeast(3),
@@ -94,7 +95,7 @@ pub(super) const DEL: Command = Command {
 
 pub(super) const ADD: Command = Command {
     keys: &[KeySpec::one(2, Access::RW.and(Access::UPDATE))],
-    flags: GROWS,
+    flags: GROWS.and(Flags::SEARCH),
     run: Run::Plan(add, Extent::ByArguments(add_scope)),
     ..deprecated(
         "FT.ADD",
@@ -146,7 +147,7 @@ impl<'a> AddRequest<'a> {
             return Err(words.invalid("The index must be ON HASH"));
         }
         if args.wire_bytes() > ADD_BYTES_MAX {
-            return Err(ErrorReply::search_limit("FT.ADD is limited to 2 GiB"));
+            return Err(error_texts::search_limit("FT.ADD is limited to 2 GiB"));
         }
         let mut request = AddRequest {
             hset: vec![b"HSET", args.get(2)],
@@ -154,7 +155,7 @@ impl<'a> AddRequest<'a> {
         };
         let score = words
             .float(0.0..=1.0)
-            .map_err(|_| ErrorReply::search_argument("Score must be between 0 and 1"))?;
+            .map_err(|_| error_texts::search_argument("Score must be between 0 and 1"))?;
         let is_default = score == schema.score;
         request.set_property(
             ("SCORE_FIELD", b"__score"),
@@ -165,7 +166,7 @@ impl<'a> AddRequest<'a> {
         loop {
             let keyword = words
                 .keyword()
-                .ok_or_else(|| ErrorReply::search_argument("No field list found"))?;
+                .ok_or_else(|| error_texts::search_argument("No field list found"))?;
             match &keyword[..] {
                 b"REPLACE" => request.replaces = true,
                 b"PARTIAL" => request.is_partial = true,
@@ -196,7 +197,7 @@ impl<'a> AddRequest<'a> {
                 b"NOSAVE" => return Err(words.invalid("The option is not supported")),
                 b"FIELDS" => break,
                 other => {
-                    return Err(ErrorReply::search_argument(format_args!(
+                    return Err(error_texts::search_argument(format_args!(
                         "Unknown keyword `{}`",
                         ErrorReply::excerpt(other)
                     )));
@@ -250,7 +251,7 @@ fn add(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resul
     if let Some((option, _)) = request.new_options.first()
         && (shards.any().slot_map.is_some() || add_scope(args) != Scope::All)
     {
-        return Err(ErrorReply::search_argument(format_args!(
+        return Err(error_texts::search_argument(format_args!(
             "This {} requires an index with a {option}",
             option.trim_end_matches("_FIELD")
         )));
@@ -261,10 +262,10 @@ fn add(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Resul
         .write_as::<Hash>(&args.caller, &key)?
         .is_some_and(|hash| hash.living_len_up_to(now, 1) > 0);
     if exists && !request.replaces {
-        return Err(ErrorReply::DOCUMENT_EXISTS);
+        return Err(error_texts::DOCUMENT_EXISTS);
     }
     if !exists && request.must_exist {
-        return Err(ErrorReply::NO_SUCH_DOCUMENT);
+        return Err(error_texts::NO_SUCH_DOCUMENT);
     }
     if let Some(condition) = request.condition.filter(|_| exists)
         && !is_met(condition, shard, &definition, &key)?
@@ -300,7 +301,7 @@ fn is_met(
         let field = definition
             .schema
             .field(name)
-            .ok_or_else(|| ErrorReply::property_unknown(name))?;
+            .ok_or_else(|| error_texts::property_unknown(name))?;
         values.push(document.map_or(Ok(Value::Null), |it| it.load(&definition.fields[field], 1))?);
     }
     expression.holds(&values)

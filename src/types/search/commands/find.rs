@@ -12,6 +12,7 @@ use slotwise_dispatch::query::{Origin, Outcome, Phase};
 use slotwise_dispatch::spec::{Argument, Arity, Command, Flags, Run};
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::Args;
+use slotwise_search::error_texts;
 use slotwise_search::schema::{FieldKind, Schema};
 use slotwise_search::{Order, Profile, Query, Selection};
 
@@ -148,7 +149,7 @@ fn order(
     }
     let field = schema
         .field(name)
-        .ok_or_else(|| ErrorReply::no_such_property(name))?;
+        .ok_or_else(|| error_texts::no_such_property(name))?;
     Ok(Order::Field {
         field,
         descending,

@@ -5,6 +5,7 @@ use slotwise_dispatch::query::Origin;
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::Args;
 use slotwise_search::arguments::Arguments;
+use slotwise_search::error_texts;
 use slotwise_search::schema::{FIELDS_MAX, KeyType, Schema};
 use slotwise_search::{Filter, Summary, TagScoring};
 
@@ -68,18 +69,18 @@ impl FindOptions {
             }
         }
         if options.count == 0 && options.offset > 0 {
-            return Err(ErrorReply::LIMIT_OFFSET_WITHOUT_COUNT);
+            return Err(error_texts::LIMIT_OFFSET_WITHOUT_COUNT);
         }
         for (name, number) in [("LIMIT", options.count), ("OFFSET", options.offset)] {
             if number > most {
-                return Err(ErrorReply::search_limit(format_args!(
+                return Err(error_texts::search_limit(format_args!(
                     "{name} exceeds maximum of {most}"
                 )));
             }
         }
         options
             .validate(schema, args.caller.resp3)
-            .map_err(ErrorReply::search_argument)?;
+            .map_err(error_texts::search_argument)?;
         options.count = options.count.min(most - options.offset);
         options.no_content |= options.returned.as_ref().is_some_and(Vec::is_empty);
         if !options.with_scores && matching.query.tag_scoring == TagScoring::Always {
@@ -102,7 +103,7 @@ impl FindOptions {
             words
                 .value()
                 .map(<[u8]>::to_vec)
-                .map_err(|_| ErrorReply::search_argument(too_few))
+                .map_err(|_| error_texts::search_argument(too_few))
         };
         match &keyword[..] {
             b"FILTER" => filters.push(Filter::Numeric {
@@ -123,7 +124,7 @@ impl FindOptions {
             b"WITHOUTCOUNT" => self.without_count = true,
             b"LIMIT" => (self.offset, self.count) = (words.count()?, words.count()?),
             b"SORTBY" if self.sort_by.is_some() => {
-                return Err(ErrorReply::search_argument(
+                return Err(error_texts::search_argument(
                     "Multiple SORTBY steps are not allowed",
                 ));
             }
@@ -153,7 +154,7 @@ impl FindOptions {
             b"FORMAT" if words.accept("EXPAND") => self.expands = true,
             b"FORMAT" => return Err(words.invalid("The format must be STRING or EXPAND")),
             b"MAX" if self.sort_by.is_some() => {
-                return Err(ErrorReply::search_argument(
+                return Err(error_texts::search_argument(
                     "SORTBY MAX is not supported by FT.SEARCH",
                 ));
             }
@@ -206,7 +207,7 @@ fn parse_returned(
             path
         };
         if returned.len() == RETURN_MAX {
-            return Err(ErrorReply::search_limit(format_args!(
+            return Err(error_texts::search_limit(format_args!(
                 "RETURN is limited to {RETURN_MAX} arguments"
             )));
         }

@@ -12,6 +12,7 @@ use slotwise_foundation::base::wire::wire_struct;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_json::{self as json, Json, Number};
 use slotwise_search::aggregate::KEY;
+use slotwise_search::error_texts;
 use slotwise_search::schema::Schema;
 use slotwise_search::value::Value;
 use slotwise_search::{Document as _, Explanation, Hit, Hits, Index, Query, SortValue};
@@ -80,7 +81,7 @@ impl Layout {
         let highlighted = options.highlight.iter().flat_map(|it| &it.fields);
         let mut marked = highlighted.chain(options.summary.iter().flat_map(|it| &it.fields));
         if let Some(name) = marked.find(|name| schema.field(name).is_none()) {
-            return Err(ErrorReply::no_such_property(name));
+            return Err(error_texts::no_such_property(name));
         }
         let (distances, sorted) = (
             query.distance_names(),

@@ -21,6 +21,7 @@ use slotwise_search::aggregate::{
 };
 use slotwise_search::arguments::Arguments;
 use slotwise_search::catalog::Definition;
+use slotwise_search::error_texts;
 use slotwise_search::schema::{FieldKind, Metric, Schema};
 use slotwise_search::{Profile, Query, Scorer, TagScoring};
 
@@ -31,7 +32,7 @@ const ROWS_DEFAULT: usize = 10;
 pub(super) const HYBRID: Command = command(
     "FT.HYBRID",
     Arity::AtLeast(7),
-    Flags::READONLY,
+    Flags::READONLY.and(Flags::ANY_NODE),
     Run::Query(|origin, args, _| begin(origin, args, |reply, _| reply)),
     docs(
         "8.4.0",
@@ -86,7 +87,7 @@ pub(super) fn begin(
         hybrid.parse_clause(words)
     })?;
     if hybrid.explains_scores && paging.is_some() {
-        return Err(ErrorReply::search_argument(
+        return Err(error_texts::search_argument(
             "EXPLAINSCORE is not supported with WITHCURSOR",
         ));
     }
@@ -147,7 +148,7 @@ fn similarity(schema: &Schema, name: &[u8]) -> Result<fn(f64) -> f64, ErrorReply
             Ok(|distance| 1.0 / (1.0 + distance))
         }
         Some(FieldKind::Vector(_)) => Ok(|distance| 1.0 - distance / 2.0),
-        _ => Err(ErrorReply::search_argument(format_args!(
+        _ => Err(error_texts::search_argument(format_args!(
             "Expected a VECTOR field `{}`",
             ErrorReply::excerpt(name)
         ))),
@@ -197,7 +198,7 @@ impl Ranking {
     ) -> Result<Ranking, ErrorReply> {
         let matching = Matching::new(definition, hybrid.text, options)?;
         if matching.query.knn().is_some() {
-            return Err(ErrorReply::search_argument(
+            return Err(error_texts::search_argument(
                 "KNN is not allowed in the SEARCH clause of FT.HYBRID",
             ));
         }

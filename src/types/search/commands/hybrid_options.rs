@@ -7,6 +7,7 @@ use slotwise_foundation::resp::ErrorReply;
 use slotwise_search::Scorer;
 use slotwise_search::aggregate::Combine;
 use slotwise_search::arguments::Arguments;
+use slotwise_search::error_texts;
 
 const YIELD: &str = "YIELD_SCORE_AS";
 const NON_NEGATIVE: RangeInclusive<f64> = 0.0..=f64::MAX;
@@ -107,7 +108,7 @@ impl<'a> HybridOptions<'a> {
     fn parse_method(&mut self, mut list: Arguments<'a>, is_knn: bool) -> Result<(), ErrorReply> {
         let vector = &mut self.vector;
         let invalid = |name: &'static str| {
-            move |_: ErrorReply| ErrorReply::search_argument(format_args!("Invalid {name} value"))
+            move |_: ErrorReply| error_texts::search_argument(format_args!("Invalid {name} value"))
         };
         while let Some(keyword) = list.keyword() {
             match (&keyword[..], is_knn) {
@@ -140,7 +141,7 @@ impl<'a> HybridOptions<'a> {
         if is_knn || vector.radius.is_some() {
             Ok(())
         } else {
-            Err(ErrorReply::search_argument(
+            Err(error_texts::search_argument(
                 "Missing required argument RADIUS",
             ))
         }
@@ -185,7 +186,7 @@ impl VectorClause<'_> {
             } else if words.accept("ADHOC") || words.accept("ADHOC_BF") {
                 self.tuning += "; $HYBRID_POLICY: ADHOC_BF";
             } else if !words.accept("BATCHES") {
-                return Err(ErrorReply::search_argument(
+                return Err(error_texts::search_argument(
                     "POLICY: Invalid value for argument",
                 ));
             }
@@ -231,11 +232,11 @@ impl VectorClause<'_> {
 fn method_arguments<'a>(words: &mut Arguments<'a>) -> Result<Arguments<'a>, ErrorReply> {
     let mut ahead = words.clone();
     let count = ahead.count().map_err(|_| {
-        ErrorReply::search_argument("Invalid argument count: expected an unsigned integer")
+        error_texts::search_argument("Invalid argument count: expected an unsigned integer")
     })?;
     let provided = (0..count).take_while(|_| ahead.value().is_ok()).count();
     if provided < count {
-        return Err(ErrorReply::search_argument(format_args!(
+        return Err(error_texts::search_argument(format_args!(
             "Expected arguments {count}, but {provided} were provided"
         )));
     }

@@ -5,11 +5,12 @@ use std::collections::VecDeque;
 use super::find_options::FindOptions;
 use super::matching::{Matching, open, refresh, require_access};
 use super::{INDEX, command, docs};
-use slotwise_dispatch::query::{Origin, Outcome, Part, Phase, Slice};
+use slotwise_dispatch::query::{Origin, Outcome, Phase, Slice};
 use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Flags, Run};
 use slotwise_foundation::resp::reply::Deferred;
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_search::error_texts;
 use slotwise_search::schema::FieldKind;
 use slotwise_shard::Shard;
 use slotwise_shard::acl::Need;
@@ -17,8 +18,6 @@ use slotwise_shard::search::DB;
 
 /// The tag values of one shard, sorted.
 type Values = VecDeque<Vec<u8>>;
-
-impl Part for Values {}
 
 const EXPLAINED: &[Argument] = &[
     INDEX,
@@ -109,9 +108,9 @@ fn tagvals(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outco
     let field = definition
         .schema
         .field(args.get(2))
-        .ok_or(ErrorReply::TAGVALS_NO_FIELD)?;
+        .ok_or(error_texts::TAGVALS_NO_FIELD)?;
     if !matches!(definition.schema.fields[field].kind, FieldKind::Tag { .. }) {
-        return Err(ErrorReply::TAGVALS_NOT_TAG);
+        return Err(error_texts::TAGVALS_NOT_TAG);
     }
     let mut values = Values::new();
     let task = move |shard: &mut Shard, slice: &Slice| {

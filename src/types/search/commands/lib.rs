@@ -1,5 +1,7 @@
 //! Search: the `FT.*` commands.
 //!
+//! This crate uses the dispatch crate and what lies below it, including the values in `../value/`. Start reading at `find.rs`.
+//!
 //! - `aggregate.rs`: FT.AGGREGATE; `pipeline.rs` runs its plan and `rows.rs` writes its reply
 //! - `aliases.rs`: other names for indexes
 //! - `config.rs`: FT.CONFIG, the old names of the `search-` directives
@@ -23,6 +25,7 @@
 //! - `sharing.rs`: stamps changes of the catalog, and merges those of other cluster nodes
 //! - `spelling.rs`: FT.SPELLCHECK and its dictionaries
 //! - `suggestions.rs`: suggestion dictionaries
+//! - `distributed/`: keeps the definitions equal on all nodes of a cluster, and answers their queries
 
 mod aggregate;
 mod aliases;
@@ -32,6 +35,7 @@ mod cursor;
 mod debug;
 mod define;
 mod describe;
+pub mod distributed;
 mod documents;
 mod equivalent;
 mod find;
@@ -53,19 +57,18 @@ mod rows;
 mod sharing;
 mod spelling;
 mod suggestions;
-#[cfg(test)]
-mod tests;
 
 use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group, Run};
 
-pub(crate) use define::{
+pub use define::{
     drop_index, guarded, is_drop, is_guarded, is_permitted, purge_batch, will_delete_documents,
 };
-pub(crate) use pipeline::memory_limit;
-pub(crate) use restore::check_definition;
-pub(crate) use sharing::{Entry, MERGE_WORDS, note_flush, purged_by_merge};
+pub use pipeline::memory_limit;
+pub use restore::check_definition;
+pub use sharing::{MERGE_WORDS, note_flush, purged_by_merge};
 
-pub(super) const COMMANDS: &[Command] = &[
+/// The declarations of this crate's commands.
+pub const COMMANDS: &[Command] = &[
     aggregate::AGGREGATE,
     aliases::ADD,
     aliases::ADD_IF_NEW,
@@ -116,17 +119,11 @@ const INDEX: Argument = Argument::string("index");
 const GROWS: Flags = Flags::WRITE.and(Flags::DENYOOM);
 
 /// A command of this group without keys.
-pub(super) const fn command(
-    name: &'static str,
-    arity: Arity,
-    flags: Flags,
-    run: Run,
-    docs: Docs,
-) -> Command {
+const fn command(name: &'static str, arity: Arity, flags: Flags, run: Run, docs: Docs) -> Command {
     Command {
         name,
         arity,
-        flags,
+        flags: flags.and(Flags::SEARCH),
         acl: Acl::SEARCH,
         docs,
         run,
@@ -134,7 +131,7 @@ pub(super) const fn command(
     }
 }
 
-pub(super) const fn docs(
+const fn docs(
     since: &'static str,
     complexity: &'static str,
     summary: &'static str,

@@ -20,6 +20,7 @@ use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_search::aggregate::MemoryLimit;
 use slotwise_search::arguments::Arguments;
 use slotwise_search::catalog::{Definition, tagged_slot};
+use slotwise_search::error_texts;
 use slotwise_search::schema::{FIELDS_MAX, Schema};
 use slotwise_search::{
     Index, MinLengths, Query, QueryOptions, Scorer, Statistics, Survey, TagScoring,
@@ -51,7 +52,7 @@ pub(super) fn find_index(
     if let Some(slot) = tagged_slot(name).filter(|_| !shard.shares_catalog()) {
         require_whole_slots(shard, Some(slot), &args.caller)?;
     }
-    Err(ErrorReply::no_such_index(name))
+    Err(error_texts::no_such_index(name))
 }
 
 /// Fails unless the user may access every key that an index can cover.
@@ -64,13 +65,13 @@ pub(super) fn require_access(
         .prefixes
         .iter()
         .all(|prefix| reader.may_use_prefix(prefix, need));
-    is_allowed.then_some(()).ok_or(ErrorReply::INDEX_DENIED)
+    is_allowed.then_some(()).ok_or(error_texts::INDEX_DENIED)
 }
 
 /// Adds the way out to the error for a node that lacks slots.
 pub(super) fn explain_missing_slots(error: ErrorReply) -> ErrorReply {
     match error == ErrorReply::QUERY_LACKS_SLOTS {
-        true => ErrorReply::INDEX_LACKS_SLOTS,
+        true => error_texts::INDEX_LACKS_SLOTS,
         false => error,
     }
 }
@@ -109,7 +110,7 @@ pub(super) fn refresh(
     slice: &Slice,
 ) -> Result<bool, ErrorReply> {
     if shard.is_purging(definition) {
-        return Err(ErrorReply::INDEX_DROPPED);
+        return Err(error_texts::INDEX_DROPPED);
     }
     let freshness = if slice.can_yield() {
         Freshness::Wait
@@ -194,11 +195,11 @@ impl MatchOptions {
             b"BM25STD_TANH_FACTOR" => query.tanh_factor = words.float(1.0..=10_000.0)?,
             b"TIMEOUT" => self.timeout_ms = words.count()? as u64,
             b"DIALECT" if words.is_empty() => {
-                return Err(ErrorReply::search_argument("Need an argument for DIALECT"));
+                return Err(error_texts::search_argument("Need an argument for DIALECT"));
             }
             b"DIALECT" => {
                 let error = |_| {
-                    ErrorReply::search_argument(
+                    error_texts::search_argument(
                         "DIALECT requires a non negative integer >=1 and <= 4",
                     )
                 };
@@ -213,7 +214,7 @@ impl MatchOptions {
 
 fn parse_scorer(name: &[u8]) -> Result<Scorer, ErrorReply> {
     Scorer::parse(name).ok_or_else(|| {
-        ErrorReply::search_argument(format_args!("No such scorer {}", ErrorReply::excerpt(name)))
+        error_texts::search_argument(format_args!("No such scorer {}", ErrorReply::excerpt(name)))
     })
 }
 
@@ -223,19 +224,19 @@ fn parse_params(
 ) -> Result<(), ErrorReply> {
     let mut list = words.list(LIST_MAX)?.into_iter();
     if !params.is_empty() {
-        return Err(ErrorReply::search_argument(
+        return Err(error_texts::search_argument(
             "Multiple PARAMS are not allowed. Parameters can be defined only once",
         ));
     }
     if !list.len().is_multiple_of(2) {
-        return Err(ErrorReply::search_argument(
+        return Err(error_texts::search_argument(
             "Parameters must be specified in PARAM VALUE pairs",
         ));
     }
     params.extend(std::iter::from_fn(|| list.next().zip(list.next())));
     params.sort_unstable();
     match params.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-        Some(pair) => Err(ErrorReply::search_argument(format_args!(
+        Some(pair) => Err(error_texts::search_argument(format_args!(
             "Duplicate parameter `{}`",
             ErrorReply::excerpt(&pair[0].0)
         ))),
@@ -320,13 +321,13 @@ impl<E: Evaluation> Task for Evaluating<E> {
         slice: &Slice,
     ) -> Result<Option<Self::Output>, ErrorReply> {
         if shard.config.search_on_oom == OnOom::Fail && shard.are_backfills_paused() {
-            return Err(ErrorReply::SEARCH_OUT_OF_MEMORY);
+            return Err(error_texts::SEARCH_OUT_OF_MEMORY);
         }
         if !refresh(shard, &self.definition, slice)? {
             return Ok(None);
         }
         if *self.epoch.get_or_insert(shard.index_epoch) != shard.index_epoch {
-            return Err(ErrorReply::INDEX_DROPPED);
+            return Err(error_texts::INDEX_DROPPED);
         }
         let (local, documents) = shard.local_index(&self.definition)?;
         let evaluation = self
@@ -512,15 +513,7 @@ impl Matching {
         }
         (self.on_timeout != OnTimeout::Fail)
             .then_some(())
-            .ok_or(ErrorReply::SEARCH_TIMEOUT)
-    }
-}
-
-impl Part for Statistics {
-    fn summary(parts: &[&Self]) -> Option<Self> {
-        let mut sum = Statistics::default();
-        parts.iter().for_each(|part| sum.merge((*part).clone()));
-        Some(sum)
+            .ok_or(error_texts::SEARCH_TIMEOUT)
     }
 }
 

@@ -8,6 +8,7 @@ use slotwise_dispatch::query::Slice;
 use slotwise_foundation::base::budget::Budget;
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_search::aggregate::MemoryLimit;
+use slotwise_search::error_texts;
 
 /// Smaller changes of a task's size are not published, so small queries never write the shared counter.
 const UNIT_BYTES: usize = 64 << 10;
@@ -50,7 +51,7 @@ impl Meter {
     /// Fails if the current step alone has outlasted the timeout.
     pub fn check_time(&self, slice: &Slice) -> Result<(), ErrorReply> {
         if self.step_time(slice) > self.stall_max {
-            return Err(ErrorReply::SEARCH_TIMEOUT);
+            return Err(error_texts::SEARCH_TIMEOUT);
         }
         Ok(())
     }

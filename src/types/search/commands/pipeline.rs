@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use super::matching::{Evaluation, Matching, STEP_NS};
 use super::meter::{Meter, STALL_MIN};
-use slotwise_dispatch::query::{Outcome, Part, Phase, Slice};
+use slotwise_dispatch::query::{Outcome, Phase, Slice};
 use slotwise_foundation::base::background_drop::BackgroundDrop;
 use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_search::aggregate::{MemoryLimit, Merge, Partial, Plan, Results, Source, Stage};
+use slotwise_search::error_texts;
 use slotwise_search::expression::MATCHED_TERMS_MAX;
 use slotwise_search::schema::{FieldKind, KeyType, Schema};
 use slotwise_search::selector::Selector;
@@ -23,7 +24,7 @@ use slotwise_shard::search::{Document, Documents};
 const MERGE_BYTES_PER_TIMEOUT: usize = 2 << 20;
 
 /// The limit for all aggregations and cursors of the server.
-pub(crate) fn memory_limit(config: &Config) -> MemoryLimit {
+pub fn memory_limit(config: &Config) -> MemoryLimit {
     static USED: AtomicUsize = AtomicUsize::new(0);
     let bytes_max: usize = match config.maxmemory as usize {
         0 => 4 << 30,
@@ -227,8 +228,6 @@ struct Aggregating {
     rows: usize,
 }
 
-impl Part for (BackgroundDrop<Partial>, Profile) {}
-
 impl Evaluation for Aggregating {
     type Output = (BackgroundDrop<Partial>, Profile);
 
@@ -387,7 +386,7 @@ fn continue_merge(
         }
         let time_left = deadline
             .checked_sub(slice.elapsed())
-            .ok_or(ErrorReply::SEARCH_TIMEOUT)?;
+            .ok_or(error_texts::SEARCH_TIMEOUT)?;
         if slice.can_yield() {
             return Ok(Phase::resume(move |slice, reply| {
                 continue_merge(merge, time_left, then, slice, reply)

@@ -6,10 +6,11 @@ use super::describe::Entries;
 use super::{INDEX, aggregate, command, docs, find, hybrid};
 use slotwise_dispatch::query::{Origin, Outcome, Phase};
 use slotwise_dispatch::spec::{Argument, Arity, Command, Flags, Run};
+use slotwise_foundation::resp::Reply;
 use slotwise_foundation::resp::request::{Args, OwnedArgs};
-use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_search::Profile;
 use slotwise_search::arguments::Arguments;
+use slotwise_search::error_texts;
 
 pub(super) const PROFILE: Command = command(
     "FT.PROFILE",
@@ -41,7 +42,9 @@ fn profile(origin: &mut Origin<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> O
     let mut words = Arguments::new(args, 2);
     let (kind, is_limited) = (words.keyword().unwrap_or_default(), words.accept("LIMITED"));
     if !words.accept("QUERY") || words.is_empty() {
-        return Err(ErrorReply::search_argument("The QUERY keyword is expected"));
+        return Err(error_texts::search_argument(
+            "The QUERY keyword is expected",
+        ));
     }
     let request: OwnedArgs = args
         .iter_from(0)
@@ -66,7 +69,7 @@ fn profile(origin: &mut Origin<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> O
         b"SEARCH" => find::begin(origin, &request, report),
         b"AGGREGATE" => aggregate::begin(origin, &request, report),
         b"HYBRID" => hybrid::begin(origin, &request, report),
-        _ => Err(ErrorReply::search_argument(
+        _ => Err(error_texts::search_argument(
             "No `SEARCH`, `AGGREGATE`, or `HYBRID` provided",
         )),
     }

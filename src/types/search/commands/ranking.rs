@@ -270,8 +270,6 @@ struct RankingAndLoading<C: Content> {
     content: Arc<C>,
 }
 
-impl<R: Wire + Send + 'static> Part for Hits<R> {}
-
 impl<C: Content> Evaluation for RankingAndLoading<C> {
     type Output = Hits<C::Row>;
 

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::define::{edit_catalog, install, record, uninstall};
 use super::equivalent::{self, Request};
 use super::{command, docs};
-use slotwise_dispatch::spec::{Argument, Arity, Command, Flags, Run};
+use slotwise_dispatch::spec::{Argument, Arity, Behavior, Command, Flags, Run};
 use slotwise_foundation::base::wire::{decode, encode, wire_struct};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
@@ -21,30 +21,33 @@ use slotwise_shard::{Shard, Shards};
 use slotwise_store::persistence::rdb::{Event, Limits, Newer, Reader, Writer};
 
 /// The command and the format number that precede encoded entries.
-pub(crate) const MERGE_WORDS: [&[u8]; 2] = [b"FT._MERGE", b"1"];
+pub const MERGE_WORDS: [&[u8]; 2] = [b"FT._MERGE", b"1"];
 /// A node that learns of a drop later than this keeps its documents, which may be newer.
 const DELETION_AGE_MS_MAX: i64 = 60_000;
 /// An older index may be complete on the other nodes, so queries wait for its backfill.
 const NEW_INDEX_AGE_MS_MAX: i64 = 5000;
 
-pub(super) const MERGE: Command = command(
-    "FT._MERGE",
-    Arity::Exactly(3),
-    Flags::WRITE
-        .and(Flags::ADMIN)
-        .and(Flags::SYSTEM)
-        .and(Flags::NOSCRIPT),
-    Run::whole(merge),
-    docs(
-        "8.8.0",
-        "O(N) in the size of the entries",
-        "An internal command that copies index definitions between cluster nodes.",
-        &[Argument::integer("format"), Argument::string("entries")],
-    ),
-);
+pub(super) const MERGE: Command = Command {
+    behavior: Behavior::MergesCatalog,
+    ..command(
+        "FT._MERGE",
+        Arity::Exactly(3),
+        Flags::WRITE
+            .and(Flags::ADMIN)
+            .and(Flags::SYSTEM)
+            .and(Flags::NOSCRIPT),
+        Run::whole(merge),
+        docs(
+            "8.8.0",
+            "O(N) in the size of the entries",
+            "An internal command that copies index definitions between cluster nodes.",
+            &[Argument::integer("format"), Argument::string("entries")],
+        ),
+    )
+};
 
 /// One version of an entry of the catalog.
-pub(crate) struct Entry {
+pub struct Entry {
     pub name: Name,
     pub stamp: Stamp,
     /// An index as a snapshot, the target of an alias, or the terms of a dictionary; empty for a tombstone.
@@ -162,7 +165,7 @@ fn record_for_redis(shards: &mut Shards<'_>, requests: impl FnOnce(&Catalog) -> 
 }
 
 /// Keeps what must outlast a flush of the catalog `old`. A node without slots keeps nothing, so that it can be emptied before its removal.
-pub(crate) fn note_flush(shards: &mut Shards<'_>, old: &Catalog) {
+pub fn note_flush(shards: &mut Shards<'_>, old: &Catalog) {
     let any = shards.any();
     let has_slots = any
         .slot_map
@@ -214,7 +217,7 @@ fn is_alone(shard: &Shard) -> bool {
 }
 
 /// The indexes that an FT._MERGE would drop with their documents.
-pub(crate) fn purged_by_merge(shard: &Shard, args: &Args<'_>) -> Vec<Arc<Definition>> {
+pub fn purged_by_merge(shard: &Shard, args: &Args<'_>) -> Vec<Arc<Definition>> {
     let purged = |entry: Entry| {
         let old = shard.catalog().stamp(&entry.name);
         let is_drop = entry.name.0 == Kind::Index && entry.content.as_ref()?.is_empty();

@@ -13,11 +13,13 @@ use super::pipeline::repeat;
 use super::suggestions::limited;
 use super::{GROWS, INDEX, command, docs};
 use slotwise_dispatch::query::{Origin, Outcome, Part, Phase, Slice, Task};
-use slotwise_dispatch::spec::{Argument, Arity, Command, Flags, Run};
+use slotwise_dispatch::spec::{Argument, Arity, Behavior, Command, Flags, Run};
+use slotwise_foundation::base::wire::wire_struct;
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_search::arguments::Arguments;
 use slotwise_search::catalog::Definition;
+use slotwise_search::error_texts;
 use slotwise_search::{FieldMask, Query, VisibleCount, edit_distance, fold};
 use slotwise_shard::{Shard, Shards};
 
@@ -29,18 +31,21 @@ const DISTANCE_MAX: usize = 4;
 const DICT: Argument = Argument::string("dict");
 const DICT_AND_TERMS: &[Argument] = &[DICT, Argument::string("term").multiple()];
 
-pub(super) const DICTADD: Command = command(
-    "FT.DICTADD",
-    Arity::AtLeast(3),
-    GROWS,
-    Run::whole(dictadd),
-    docs(
-        "1.4.0",
-        "O(log N) per term",
-        "Adds terms to a spelling dictionary.",
-        DICT_AND_TERMS,
-    ),
-);
+pub(super) const DICTADD: Command = Command {
+    behavior: Behavior::PrecedesImportedKeys,
+    ..command(
+        "FT.DICTADD",
+        Arity::AtLeast(3),
+        GROWS,
+        Run::whole(dictadd),
+        docs(
+            "1.4.0",
+            "O(log N) per term",
+            "Adds terms to a spelling dictionary.",
+            DICT_AND_TERMS,
+        ),
+    )
+};
 
 pub(super) const DICTDEL: Command = command(
     "FT.DICTDEL",
@@ -189,12 +194,12 @@ impl Check {
             if words.accept("DISTANCE") {
                 distance = words
                     .integer(1..=DISTANCE_MAX)
-                    .map_err(|_| ErrorReply::SPELLCHECK_DISTANCE)?;
+                    .map_err(|_| error_texts::SPELLCHECK_DISTANCE)?;
             } else if words.accept("TERMS") {
                 let list = match words.keyword().as_deref() {
                     Some(b"INCLUDE") => &mut included,
                     Some(b"EXCLUDE") => &mut excluded,
-                    _ => return Err(ErrorReply::SPELLCHECK_TERMS),
+                    _ => return Err(error_texts::SPELLCHECK_TERMS),
                 };
                 let name = words.value()?;
                 list.push(
@@ -202,7 +207,7 @@ impl Check {
                         .shard
                         .dictionaries()
                         .get(name)
-                        .ok_or_else(|| ErrorReply::dictionary_unknown(name))?
+                        .ok_or_else(|| error_texts::dictionary_unknown(name))?
                         .clone(),
                 );
                 at_most(
@@ -236,16 +241,25 @@ impl Check {
 fn at_most(count: usize, limit: usize, what: &str) -> Result<(), ErrorReply> {
     (count <= limit)
         .then_some(())
-        .ok_or_else(|| ErrorReply::aggregate_limit(what, limit))
+        .ok_or_else(|| error_texts::aggregate_limit(what, limit))
 }
 
-/// The number of documents, and the terms that occur in them.
-impl Part for (usize, BTreeSet<Vec<u8>>) {
+/// The terms of a query that occur in the documents of one shard.
+struct KnownTerms {
+    /// The number of the shard's documents.
+    documents: usize,
+    terms: BTreeSet<Vec<u8>>,
+}
+
+wire_struct!(KnownTerms { documents, terms });
+
+impl Part for KnownTerms {
     fn summary(parts: &[&Self]) -> Option<Self> {
-        Some((
-            0,
-            parts.iter().flat_map(|(_, known)| known).cloned().collect(),
-        ))
+        let terms = parts.iter().flat_map(|part| &part.terms).cloned().collect();
+        Some(KnownTerms {
+            documents: 0,
+            terms,
+        })
     }
 }
 
@@ -271,20 +285,20 @@ fn spellcheck(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Ou
                 return Ok(None);
             }
         }
-        Ok(Some((
-            index.len() - documents.hidden_totals().0 as usize,
-            std::mem::take(&mut known),
-        )))
+        Ok(Some(KnownTerms {
+            documents: index.len() - documents.hidden_totals().0 as usize,
+            terms: std::mem::take(&mut known),
+        }))
     };
     Ok(Phase::scatter(
         move || find_known.clone(),
         move |parts, _, _| {
             check
                 .terms
-                .retain(|(term, _)| !parts.iter().any(|(_, known)| known.contains(term)));
+                .retain(|(term, _)| !parts.iter().any(|part| part.terms.contains(term)));
             Ok(correct(
                 check,
-                parts.iter().map(|(documents, _)| documents).sum(),
+                parts.iter().map(|part| part.documents).sum(),
             ))
         },
     ))
@@ -292,8 +306,6 @@ fn spellcheck(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Ou
 
 /// The number of a term, a word near it, and the documents that have the word.
 type Correction = (usize, Box<[u8]>, u64);
-
-impl Part for Vec<Correction> {}
 
 /// Finds the corrections of one shard.
 #[derive(Clone)]

@@ -6,6 +6,7 @@ use slotwise_foundation::base::number::parse_f64;
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_search::arguments::Arguments;
+use slotwise_search::error_texts;
 use slotwise_search::suggestions::{Completion, Suggestion, Suggestions, TEXT_BYTES_MAX};
 use slotwise_shard::Shard;
 use slotwise_shard::job::{Handled, Job, long};
@@ -96,12 +97,12 @@ pub(super) const LEN: Command = Command {
 pub(super) fn limited(text: &[u8]) -> Result<&[u8], ErrorReply> {
     (text.len() <= TEXT_BYTES_MAX)
         .then_some(text)
-        .ok_or_else(|| ErrorReply::aggregate_limit("bytes in a term", TEXT_BYTES_MAX))
+        .ok_or_else(|| error_texts::aggregate_limit("bytes in a term", TEXT_BYTES_MAX))
 }
 
 fn add(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let (key, text) = (args.key(1), limited(args.get(2))?);
-    let score = parse_f64(args.get(3)).ok_or(ErrorReply::SUGGESTION_SCORE)? as f32;
+    let score = parse_f64(args.get(3)).ok_or(error_texts::SUGGESTION_SCORE)? as f32;
     let (mut words, mut increments, mut payload) = (Arguments::new(args, 4), false, &[][..]);
     while let Some(keyword) = words.keyword() {
         match &keyword[..] {
@@ -120,7 +121,7 @@ fn add(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), 
         suggestion.payload = suggestion.payload.or_else(|| old.payload.clone());
         suggestion.score += if increments { old.score } else { 0.0 };
         if suggestion.score.is_nan() {
-            return Err(ErrorReply::SUGGESTION_SCORE);
+            return Err(error_texts::SUGGESTION_SCORE);
         }
     }
     dictionary.insert(suggestion);

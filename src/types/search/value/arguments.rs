@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 
 use smallvec::SmallVec;
 
+use crate::error_texts;
 use slotwise_foundation::base::number::{parse_f64, parse_i64};
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::Args;
@@ -96,7 +97,7 @@ impl<'a> Arguments<'a> {
         }
         if count > most {
             let option = ErrorReply::excerpt(self.option);
-            return Err(ErrorReply::search_limit(format_args!(
+            return Err(error_texts::search_limit(format_args!(
                 "{option} is limited to {most} arguments"
             )));
         }
@@ -121,13 +122,13 @@ impl<'a> Arguments<'a> {
     /// The error for a value of the last keyword.
     pub fn invalid(&self, reason: impl Display) -> ErrorReply {
         let option = ErrorReply::excerpt(self.option).to_ascii_uppercase();
-        ErrorReply::search_argument(format_args!("Bad arguments for {option}: {reason}"))
+        error_texts::search_argument(format_args!("Bad arguments for {option}: {reason}"))
     }
 
     /// The error for the last keyword itself.
     pub fn unknown(&self) -> ErrorReply {
         let option = ErrorReply::excerpt(self.option);
-        ErrorReply::search(
+        error_texts::search(
             "SEARCH_ARG_UNRECOGNIZED",
             format_args!("Unknown argument `{option}`"),
         )
@@ -136,7 +137,7 @@ impl<'a> Arguments<'a> {
     /// The same within a clause.
     pub fn unknown_in(&self, clause: &str) -> ErrorReply {
         let option = ErrorReply::excerpt(self.option);
-        ErrorReply::search(
+        error_texts::search(
             "SEARCH_ARG_UNRECOGNIZED",
             format_args!("Unknown argument `{option}` in {clause}"),
         )
@@ -145,7 +146,7 @@ impl<'a> Arguments<'a> {
     /// The error for a keyword that belongs to another command.
     pub fn unsupported(&self, command: &str) -> ErrorReply {
         let option = ErrorReply::excerpt(self.option).to_ascii_uppercase();
-        ErrorReply::search_argument(format_args!("{option} is not supported on {command}"))
+        error_texts::search_argument(format_args!("{option} is not supported on {command}"))
     }
 
     fn missing(&self) -> ErrorReply {

@@ -13,6 +13,7 @@ use super::expression::Expression;
 use super::schema::{Field, FieldKind, KeyType, Schema};
 use super::selector::Selector;
 use super::stamps::{Flushed, Kind, Stamps};
+use crate::error_texts;
 use slotwise_foundation::base::slot::{Slot, hash_tag, key_slot};
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_vector::{Algorithm, EF_MAX, M_MAX};
@@ -159,7 +160,7 @@ impl Definition {
             let (path, name, index) = (text(&field.path), text(&field.name), text(&schema.name));
             let message =
                 format!("Invalid JSONPath '{path}' in attribute '{name}' in index '{index}'");
-            return Err(ErrorReply::search("SEARCH_PATH_BAD", message));
+            return Err(error_texts::search("SEARCH_PATH_BAD", message));
         }
         let filter = schema
             .filter
@@ -260,7 +261,7 @@ fn validate_graph(field: &Field) -> Result<(), ErrorReply> {
                 .all(|ef| (1..=EF_MAX).contains(ef))
             && it.epsilon >= 0.0)
     {
-        return Err(ErrorReply::search_argument(
+        return Err(error_texts::search_argument(
             "Invalid parameters of a vector index",
         ));
     }
@@ -269,6 +270,6 @@ fn validate_graph(field: &Field) -> Result<(), ErrorReply> {
 
 impl From<super::Error> for ErrorReply {
     fn from(error: super::Error) -> Self {
-        ErrorReply::search(error.code, error.message)
+        error_texts::search(error.code, error.message)
     }
 }

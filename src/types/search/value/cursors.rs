@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use crate::error_texts;
 use slotwise_foundation::base::hash::hash;
 use slotwise_foundation::resp::ErrorReply;
 
@@ -51,7 +52,7 @@ impl Cursors {
         self.expire(now_ms);
         let limit = self.limit.load(Relaxed);
         if self.count() >= limit {
-            return Err(ErrorReply::search_limit(format_args!(
+            return Err(error_texts::search_limit(format_args!(
                 "INDEX_CURSOR_LIMIT of {limit} has been reached for an index"
             )));
         }

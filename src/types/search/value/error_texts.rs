@@ -1,13 +1,16 @@
 //! The errors of search indexes and FT.SEARCH. As in Redis 8.8, most begin with a code of their own.
 
+mod aggregate;
+mod suggestion;
+
+pub use aggregate::*;
+pub use suggestion::*;
+
 use std::fmt::Display;
 
-use slotwise_foundation::resp::error::ErrorReply;
+use slotwise_foundation::resp::ErrorReply;
 
-/// The bytes of a name or argument that an error repeats.
-const EXCERPT_MAX: usize = 128;
-
-texts! {
+slotwise_foundation::error_texts! {
     /// FT.CREATE with a name that is taken.
     INDEX_EXISTS = "SEARCH_INDEX_EXISTS Index already exists";
     /// FT.CREATE in another database than 0.
@@ -50,43 +53,36 @@ texts! {
     SEARCH_OPTION = "SEARCH_OPTION_INVALID Invalid option";
 }
 
-impl ErrorReply {
-    /// An error of search with its code.
-    pub fn search(code: &str, message: impl Display) -> Self {
-        Self::text(format!("{code} {message}"))
-    }
+/// An error of search with its code.
+pub fn search(code: &str, message: impl Display) -> ErrorReply {
+    ErrorReply::text(format!("{code} {message}"))
+}
 
-    /// An invalid argument of a search command.
-    pub fn search_argument(message: impl Display) -> Self {
-        Self::search("SEARCH_PARSE_ARGS", message)
-    }
+/// An invalid argument of a search command.
+pub fn search_argument(message: impl Display) -> ErrorReply {
+    search("SEARCH_PARSE_ARGS", message)
+}
 
-    /// A request exceeds a limit of search.
-    pub fn search_limit(message: impl Display) -> Self {
-        Self::search("SEARCH_LIMIT_OVER", message)
-    }
+/// A request exceeds a limit of search.
+pub fn search_limit(message: impl Display) -> ErrorReply {
+    search("SEARCH_LIMIT_OVER", message)
+}
 
-    /// There is no index or alias of this name.
-    pub fn no_such_index(name: &[u8]) -> Self {
-        Self::search(
-            "SEARCH_INDEX_NOT_FOUND",
-            format_args!("Index not found: {}", Self::excerpt(name)),
-        )
-    }
+/// There is no index or alias of this name.
+pub fn no_such_index(name: &[u8]) -> ErrorReply {
+    search(
+        "SEARCH_INDEX_NOT_FOUND",
+        format_args!("Index not found: {}", ErrorReply::excerpt(name)),
+    )
+}
 
-    /// An option names a field that the index does not have.
-    pub fn no_such_property(name: &[u8]) -> Self {
-        Self::search(
-            "SEARCH_PROP_NOT_FOUND",
-            format_args!(
-                "Property `{}` not loaded nor in schema",
-                Self::excerpt(name)
-            ),
-        )
-    }
-
-    /// The beginning of an argument, as text.
-    pub fn excerpt(argument: &[u8]) -> std::borrow::Cow<'_, str> {
-        String::from_utf8_lossy(&argument[..argument.len().min(EXCERPT_MAX)])
-    }
+/// An option names a field that the index does not have.
+pub fn no_such_property(name: &[u8]) -> ErrorReply {
+    search(
+        "SEARCH_PROP_NOT_FOUND",
+        format_args!(
+            "Property `{}` not loaded nor in schema",
+            ErrorReply::excerpt(name)
+        ),
+    )
 }

@@ -4,6 +4,9 @@
 //! the merged statistics ([`Search`] or [`Scan`]), so results and scores do not depend on the shard count. All phases run in
 //! bounded steps, between which the index may change. docs/reference/search-queries.md describes the language.
 //!
+//! This crate uses the foundation and the values of JSON and vectors. `shard/search/` keeps the indexes of a shard current, and the
+//! commands are in `../commands/`. Start reading at `schema.rs`, and continue with `index/` and `eval/`.
+//!
 //! - `schema.rs`: the definition of an index
 //! - `catalog.rs`: all definitions, aliases and spelling dictionaries
 //! - `aliases.rs`: the aliases, by their own names and by their indexes
@@ -23,14 +26,19 @@
 //! - `aggregate/`: the pipeline of FT.AGGREGATE and FT.HYBRID
 //! - `value.rs`: the values of expressions and aggregation rows
 //! - `expression/`: the language of APPLY and FILTER
+//! - `suggestions/`: suggestion dictionaries, which are values of their own
+//! - `codec/`: the RDB encoding of index definitions
+//! - `error_texts.rs`: the errors that clients see
 
 pub mod aggregate;
 pub mod aliases;
 pub mod arguments;
 pub mod catalog;
+pub mod codec;
 pub mod cursors;
 mod document;
 mod error;
+pub mod error_texts;
 mod eval;
 pub mod expression;
 mod geometry;
@@ -41,12 +49,11 @@ pub mod schema;
 pub mod selector;
 mod shape;
 pub mod stamps;
+pub mod suggestions;
 #[cfg(test)]
 mod tests;
 mod text;
 pub mod value;
-
-use slotwise_foundation::{base, config, resp, structures};
 
 pub use document::{ARRAY_AS_SHAPE, DocId, Document, FieldValue, SortValue, Source, compare_keys};
 pub use error::{Error, IndexingError};
@@ -61,6 +68,5 @@ pub use query::{Filter, Knn, Query, QueryOptions, Scorer, TagScoring};
 pub use schema::{Language, Schema};
 pub use text::{DEFAULT_STOP_WORDS, MinLengths, edit_distance, fold};
 
-#[cfg(all(test, not(asan), not(miri)))]
-#[global_allocator]
-static ALLOCATOR: base::allocator::Jemalloc = base::allocator::Jemalloc;
+#[cfg(test)]
+slotwise_foundation::prepare_unit_tests!();

@@ -12,6 +12,7 @@ use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_foundation::structures::entry::NewValue;
 use slotwise_shard::{Class, Shard, Shards};
 use slotwise_store::keyspace::{Downcast, series_in_mut};
+use slotwise_timeseries::error_texts;
 use slotwise_timeseries::{CHUNK_BYTES, DuplicatePolicy, LABELS_MAX, Labels, Options, Series};
 
 /// The options of a request, on top of the defaults or the current ones.
@@ -22,7 +23,8 @@ struct Settings {
 }
 
 pub(super) fn duplicate_policy(name: Option<&[u8]>) -> Result<DuplicatePolicy, ErrorReply> {
-    DuplicatePolicy::named(name.ok_or(ErrorReply::TS_POLICY_MISSING)?).ok_or(ErrorReply::TS_POLICY)
+    DuplicatePolicy::named(name.ok_or(error_texts::TS_POLICY_MISSING)?)
+        .ok_or(error_texts::TS_POLICY)
 }
 
 /// Parses labels from `at` on, and returns where they end.
@@ -33,10 +35,10 @@ fn parse_labels(args: &Args<'_>, mut at: usize) -> Result<(Labels, usize), Error
         let (name, value) = (args.get(at), args.get(at + 1));
         if name.is_empty() || value.is_empty() || memchr::memchr3(b'(', b')', b',', value).is_some()
         {
-            return Err(ErrorReply::TS_LABELS);
+            return Err(error_texts::TS_LABELS);
         }
         if pairs.len() == LABELS_MAX {
-            return Err(ErrorReply::TS_TOO_MANY_LABELS);
+            return Err(error_texts::TS_TOO_MANY_LABELS);
         }
         pairs.push((name, value));
         at += 2;
@@ -94,10 +96,10 @@ impl<'a> Keywords<'a> {
 fn chunk_bytes(operand: Option<&[u8]>) -> Result<u32, ErrorReply> {
     match operand
         .and_then(parse_i64)
-        .ok_or(ErrorReply::TS_CHUNK_SIZE)?
+        .ok_or(error_texts::TS_CHUNK_SIZE)?
     {
         bytes if CHUNK_BYTES.contains(&bytes) && bytes % 8 == 0 => Ok(bytes as u32),
-        _ => Err(ErrorReply::TS_CHUNK_SIZE_RANGE),
+        _ => Err(error_texts::TS_CHUNK_SIZE_RANGE),
     }
 }
 
@@ -108,8 +110,8 @@ fn ignore_limits(args: &Args<'_>, at: usize) -> Result<(i64, f64), ErrorReply> {
         .zip(args.opt(at + 1).and_then(parse_f64))
     {
         Some(limits @ (0.., 0.0..)) => Ok(limits),
-        Some(_) => Err(ErrorReply::TS_IGNORE_NEGATIVE),
-        None => Err(ErrorReply::TS_IGNORE),
+        Some(_) => Err(error_texts::TS_IGNORE_NEGATIVE),
+        None => Err(error_texts::TS_IGNORE),
     }
 }
 
@@ -117,7 +119,7 @@ fn is_compressed(encoding: Option<&[u8]>) -> Result<bool, ErrorReply> {
     match &encoding.unwrap_or_default().to_ascii_uppercase()[..] {
         b"COMPRESSED" => Ok(true),
         b"UNCOMPRESSED" => Ok(false),
-        _ => Err(ErrorReply::TS_ENCODING),
+        _ => Err(error_texts::TS_ENCODING),
     }
 }
 
@@ -148,7 +150,7 @@ impl Settings {
             }
         }
         let old = self.options;
-        let retention = |at| args.opt(at).and_then(time).ok_or(ErrorReply::TS_RETENTION);
+        let retention = |at| args.opt(at).and_then(time).ok_or(error_texts::TS_RETENTION);
         self.options = Options {
             retention: keywords
                 .get("RETENTION", retention)?
@@ -231,7 +233,7 @@ pub(super) fn create(
         args.key(1),
     );
     if shard.peek(args.db(), &key).is_some() {
-        return Err(ErrorReply::TS_KEY_EXISTS);
+        return Err(error_texts::TS_KEY_EXISTS);
     }
     settings.store(shard, &args.caller, &key);
     shard.changed(args.db(), &key, Class::Module, "ts.create");

@@ -9,6 +9,7 @@ use slotwise_foundation::resp::request::{Args, OwnedArgs};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::Shards;
 use slotwise_store::keyspace::blocked::{Awaits, Wait};
+use slotwise_timeseries::error_texts;
 use slotwise_timeseries::{RangeQuery, Series};
 
 /// The last argument of a retry if the series existed when the client blocked. Its deletion then ends the wait.
@@ -36,11 +37,11 @@ impl Options {
         let mut at = 3;
         while at < args.len() {
             if args.is(at, "BLOCK") && at + 2 < args.len() {
-                options.deadline = time(args.get(at + 1)).ok_or(ErrorReply::TS_BLOCK_TIMEOUT)?;
-                options.count_min = positive(at + 2).ok_or(ErrorReply::TS_MIN_COUNT)?;
+                options.deadline = time(args.get(at + 1)).ok_or(error_texts::TS_BLOCK_TIMEOUT)?;
+                options.count_min = positive(at + 2).ok_or(error_texts::TS_MIN_COUNT)?;
                 at += 3;
             } else if args.is(at, "MAX_COUNT") && at + 1 < args.len() {
-                options.count_max = positive(at + 1).ok_or(ErrorReply::TS_MAX_COUNT)?;
+                options.count_max = positive(at + 1).ok_or(error_texts::TS_MAX_COUNT)?;
                 at += 2;
             } else if is_retry && args.get(at) == EXISTED {
                 (options.existed, at) = (true, at + 1);
@@ -56,7 +57,7 @@ impl Options {
         }
         (options.count_min <= options.count_max)
             .then_some(options)
-            .ok_or(ErrorReply::TS_MIN_ABOVE_MAX)
+            .ok_or(error_texts::TS_MIN_ABOVE_MAX)
     }
 
     fn wait(&self, args: &Args<'_>, from: i64, exists: bool) -> Wait {
@@ -101,7 +102,7 @@ pub(super) fn read(
         b"-" => Some(0),
         b"+" => Some(newest.unwrap_or(0)),
         b"$" => newest.unwrap_or(-1).checked_add(1),
-        other => Some(time(other).ok_or(ErrorReply::TS_TIMESTAMP)?),
+        other => Some(time(other).ok_or(error_texts::TS_TIMESTAMP)?),
     };
     let Some(from) = from.filter(|_| series.is_some() || !options.existed) else {
         reply.array(0);
@@ -112,7 +113,7 @@ pub(super) fn read(
     });
     if (available as i64) < options.count_min && !(1..=now).contains(&options.deadline) {
         if args.caller.deny_blocking {
-            return Err(ErrorReply::TS_CANNOT_BLOCK);
+            return Err(error_texts::TS_CANNOT_BLOCK);
         }
         let wait = options.wait(args, from, series.is_some());
         shards.block(wait);

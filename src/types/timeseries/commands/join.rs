@@ -9,6 +9,7 @@ use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::resp::request::{Args, OwnedArgs};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::Shards;
+use slotwise_timeseries::error_texts;
 use slotwise_timeseries::{Aggregator, EMPTY_BUCKETS_MAX, RangeQuery, Rows, Scan};
 
 /// Each key holds a decoded chunk while the reply is written.
@@ -46,7 +47,7 @@ impl Column {
             let step = self
                 .scan
                 .step(with_aggregators(query, &self.aggregators), &mut self.rows);
-            step.map_err(|_| ErrorReply::TS_TOO_MANY_BUCKETS)?;
+            step.map_err(|_| error_texts::TS_TOO_MANY_BUCKETS)?;
         }
         Ok(())
     }
@@ -70,7 +71,7 @@ impl Column {
 /// Returns the query, and the aggregators of each key.
 fn parse(args: &Args<'_>, is_reverse: bool) -> Result<(Request, Vec<Vec<Aggregator>>), ErrorReply> {
     let keys = match time(args.get(1)).unwrap_or(0) as usize {
-        0 => return Err(ErrorReply::TS_NUMKEYS),
+        0 => return Err(error_texts::TS_NUMKEYS),
         keys if keys > args.len() - 4 => {
             return Err(ErrorReply::wrong_arity(if is_reverse {
                 "ts.nrevrange"
@@ -78,7 +79,7 @@ fn parse(args: &Args<'_>, is_reverse: bool) -> Result<(Request, Vec<Vec<Aggregat
                 "ts.nrange"
             }));
         }
-        keys if keys > KEYS_MAX => return Err(ErrorReply::TS_TOO_MANY_KEYS),
+        keys if keys > KEYS_MAX => return Err(error_texts::TS_TOO_MANY_KEYS),
         keys => keys,
     };
     let Some(at) = find_option(args, keys + 4, "AGGREGATION") else {
@@ -91,7 +92,7 @@ fn parse(args: &Args<'_>, is_reverse: bool) -> Result<(Request, Vec<Vec<Aggregat
         .iter_from(at + 1)
         .take_while(|it| parse_i64(it).is_none());
     if lists.clone().count() != keys {
-        return Err(ErrorReply::TS_AGGREGATORS_PER_KEY);
+        return Err(error_texts::TS_AGGREGATORS_PER_KEY);
     }
     // With only the first list, the clauses are those of TS.RANGE.
     let clauses: OwnedArgs = (keys + 2..at + 2)

@@ -1,5 +1,7 @@
 //! Time series commands: `TS.*`.
 //!
+//! This crate uses the dispatch crate and what lies below it, including the values in `../value/`. Start reading at `table.rs`.
+//!
 //! - `table.rs`: the declarations, which share most of their arguments
 //! - `create.rs`: creating and altering a series; `write.rs`: adding and removing samples
 //! - `rules.rs`: creating and deleting compaction rules, and RENAME of a series that has some
@@ -21,6 +23,6 @@ mod select;
 mod table;
 mod write;
 
-pub(crate) use links::{apply_deferred, linked_shards, policy_destinations, resume_deferred};
-pub(super) use rules::{Renaming, check_rule_access};
-pub(super) use table::{COMMANDS, handler_across_shards};
+pub use links::{apply_deferred, linked_shards, resume_deferred};
+pub use rules::{Renaming, check_rule_access};
+pub use table::COMMANDS;

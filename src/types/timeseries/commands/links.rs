@@ -5,6 +5,7 @@
 
 use slotwise_dispatch::handlers::module_types::find_option;
 use slotwise_dispatch::keys::key_places;
+use slotwise_dispatch::keys::policy_destinations;
 use slotwise_dispatch::spec::Flags;
 use slotwise_dispatch::table::Registered;
 use slotwise_foundation::base::key_link::linked_slots;
@@ -17,6 +18,7 @@ use slotwise_shard::{Class, Shard, Shards};
 use slotwise_store::effect::Audience;
 use slotwise_store::keyspace::blocked::DeferredWrite;
 use slotwise_store::keyspace::{series_in, series_in_mut};
+use slotwise_timeseries::error_texts;
 use slotwise_timeseries::{Aggregator, Buckets, Compacted, DuplicatePolicy, Link, Sample, Series};
 
 const APPLY: &[u8] = b"TS._APPLY";
@@ -250,7 +252,7 @@ fn enqueue(shard: &mut Shard, caller: Caller, command: OwnedArgs) {
 }
 
 /// Takes over the deferred edits that recovery has found unfinished.
-pub(crate) fn resume_deferred(shard: &mut Shard) {
+pub fn resume_deferred(shard: &mut Shard) {
     for (_, db, command) in std::mem::take(&mut shard.keyspace.deferred) {
         enqueue(
             shard,
@@ -264,7 +266,7 @@ pub(crate) fn resume_deferred(shard: &mut Shard) {
 }
 
 /// Applies an edit that `held[origin]` has deferred to `held[target]`. The caller makes this one unit.
-pub(crate) fn apply_deferred(
+pub fn apply_deferred(
     held: &mut [&mut Shard],
     [origin, target]: [usize; 2],
     write: &DeferredWrite,
@@ -288,7 +290,7 @@ pub(super) fn apply_logged(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     if !replays_log(shard, &args.caller) {
-        return Err(ErrorReply::TS_ONLY_IN_AOF);
+        return Err(error_texts::TS_ONLY_IN_AOF);
     }
     let (deferred, db) = (&mut shard.keyspace.deferred, args.caller.db);
     match args.get(3) {
@@ -317,7 +319,7 @@ pub(super) fn apply_logged(
 }
 
 /// For the planner: visits the shard at the other end of each cross-shard link that a request may follow or create.
-pub(crate) fn linked_shards(
+pub fn linked_shards(
     config: &Config,
     shards: usize,
     command: &Registered,
@@ -349,17 +351,4 @@ pub(crate) fn linked_shards(
                 .for_each(|name| visit(&key, key_slot(&name)));
         }
     }
-}
-
-/// The keys that `ts-compaction-policy` makes a request create, if its series is missing.
-pub(crate) fn policy_destinations(
-    config: &Config,
-    command: &Registered,
-    args: &Args<'_>,
-) -> impl Iterator<Item = Vec<u8>> {
-    let flags = command.spec.flags;
-    // The commands that need memory are those that create a missing series.
-    let creates = flags.has(Flags::LINKED) && flags.has(Flags::DENYOOM) && command.has_one_key();
-    let rules = config.ts_compaction_policy.iter().filter(move |_| creates);
-    rules.map(move |rule| rule.destination_of(args.get(1)))
 }

@@ -8,6 +8,7 @@ use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::job::{Handled, Job};
 use slotwise_shard::{Shard, Shards};
 use slotwise_store::keyspace::series_in;
+use slotwise_timeseries::error_texts;
 use slotwise_timeseries::{RangeQuery, Rows, Rule, Sample, Samples, Scan, Series};
 
 /// The work after which a worker continues a reply, in decoded samples. Writing a row counts as `ROW_COST` of them.
@@ -52,7 +53,7 @@ pub(super) fn get(
     let latest = match args.len() {
         2 => None,
         3 if args.is(2, "LATEST") => latest(shards, args, 1),
-        3 => return Err(ErrorReply::TS_GET_OPTION),
+        3 => return Err(error_texts::TS_GET_OPTION),
         _ => return Err(ErrorReply::wrong_arity("ts.get")),
     };
     let key = args.key(1);
@@ -92,7 +93,7 @@ impl RangeReply {
             let step = self
                 .scan
                 .step(&self.query, &mut rows)
-                .map_err(|_| ErrorReply::TS_TOO_MANY_BUCKETS);
+                .map_err(|_| error_texts::TS_TOO_MANY_BUCKETS);
             write_rows(reply, &rows, 0..rows.times.len());
             work += step.as_ref().unwrap_or(&0) + ROW_COST * rows.values.len();
             self.count = step

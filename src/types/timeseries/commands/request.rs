@@ -3,6 +3,7 @@
 use slotwise_foundation::base::number::{parse_f64, parse_i64};
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::Args;
+use slotwise_timeseries::error_texts;
 use slotwise_timeseries::{Aggregation, Aggregator, Buckets, LABELS_MAX, Matcher, RangeQuery};
 
 const AGGREGATORS_MAX: usize = 16;
@@ -48,10 +49,12 @@ pub(super) fn time(text: &[u8]) -> Option<i64> {
 }
 
 pub(super) fn bucket_duration(text: Option<&[u8]>) -> Result<i64, ErrorReply> {
-    let duration = text.and_then(parse_i64).ok_or(ErrorReply::TS_AGGREGATION)?;
+    let duration = text
+        .and_then(parse_i64)
+        .ok_or(error_texts::TS_AGGREGATION)?;
     (duration > 0)
         .then_some(duration)
-        .ok_or(ErrorReply::TS_BUCKET_DURATION)
+        .ok_or(error_texts::TS_BUCKET_DURATION)
 }
 
 /// The range in the arguments `at` and `at + 1`.
@@ -64,8 +67,8 @@ pub(super) fn bounds(args: &Args<'_>, at: usize) -> Result<(i64, i64), ErrorRepl
         }
     };
     Ok((
-        bound(at, "-", 0).ok_or(ErrorReply::TS_FROM)?,
-        bound(at + 1, "+", i64::MAX).ok_or(ErrorReply::TS_TO)?,
+        bound(at, "-", 0).ok_or(error_texts::TS_FROM)?,
+        bound(at + 1, "+", i64::MAX).ok_or(error_texts::TS_TO)?,
     ))
 }
 
@@ -79,19 +82,19 @@ fn list<'a>(args: &Args<'a>, at: usize) -> Result<Vec<&'a [u8]>, ErrorReply> {
         .collect();
     (items.len() <= LABELS_MAX)
         .then_some(items)
-        .ok_or(ErrorReply::TS_TOO_MANY_LABELS)
+        .ok_or(error_texts::TS_TOO_MANY_LABELS)
 }
 
 pub(super) fn parse_matchers(texts: &[&[u8]]) -> Result<Vec<Matcher>, ErrorReply> {
     if texts.len() > LABELS_MAX || texts.iter().map(|it| it.len()).sum::<usize>() > FILTER_BYTES_MAX
     {
-        return Err(ErrorReply::TS_FILTER_TOO_LONG);
+        return Err(error_texts::TS_FILTER_TOO_LONG);
     }
     let matchers: Option<Vec<_>> = texts.iter().map(|it| Matcher::parse(it)).collect();
-    match matchers.ok_or(ErrorReply::TS_FILTER)? {
-        matchers if matchers.is_empty() => Err(ErrorReply::TS_FILTER_EMPTY),
+    match matchers.ok_or(error_texts::TS_FILTER)? {
+        matchers if matchers.is_empty() => Err(error_texts::TS_FILTER_EMPTY),
         matchers if matchers.iter().any(Matcher::requires_value) => Ok(matchers),
-        _ => Err(ErrorReply::TS_NO_MATCHER),
+        _ => Err(error_texts::TS_NO_MATCHER),
     }
 }
 
@@ -100,9 +103,9 @@ pub(super) fn parse_aggregators(list: &[u8]) -> Result<Vec<Aggregator>, ErrorRep
     let names = list.split(|byte| *byte == b',').enumerate();
     names
         .map(|(index, name)| match name {
-            _ if index == AGGREGATORS_MAX => Err(ErrorReply::TS_TOO_MANY_AGGREGATORS),
-            b"" => Err(ErrorReply::TS_AGGREGATOR_EMPTY),
-            _ => Aggregator::named(name).ok_or(ErrorReply::TS_AGGREGATOR),
+            _ if index == AGGREGATORS_MAX => Err(error_texts::TS_TOO_MANY_AGGREGATORS),
+            b"" => Err(error_texts::TS_AGGREGATOR_EMPTY),
+            _ => Aggregator::named(name).ok_or(error_texts::TS_AGGREGATOR),
         })
         .collect()
 }
@@ -127,9 +130,9 @@ fn parse_times(args: &Args<'_>, at: usize) -> Result<Vec<i64>, ErrorReply> {
         .collect();
     times.sort_unstable();
     match times.len() {
-        0 => Err(ErrorReply::TS_TIMES_MISSING),
+        0 => Err(error_texts::TS_TIMES_MISSING),
         1..=TIMES_MAX => Ok(times),
-        _ => Err(ErrorReply::TS_FILTER_TOO_LONG),
+        _ => Err(error_texts::TS_FILTER_TOO_LONG),
     }
 }
 
@@ -149,24 +152,24 @@ impl Request {
         };
         let modifiers = request.parse_clauses(args, at + 2)?;
         if request.group_by.is_some() && request.range.aggregators().len() > 1 {
-            return Err(ErrorReply::TS_GROUPED_AGGREGATORS);
+            return Err(error_texts::TS_GROUPED_AGGREGATORS);
         }
         if request.group_by.is_some() && request.excludes_empty {
-            return Err(ErrorReply::TS_GROUPED_EXCLUDE_EMPTY);
+            return Err(error_texts::TS_GROUPED_EXCLUDE_EMPTY);
         }
         let Some(aggregation) = &mut request.range.aggregation else {
             return modifiers
                 .align
-                .map_or(Ok(request), |_| Err(ErrorReply::TS_ALIGN_ALONE));
+                .map_or(Ok(request), |_| Err(error_texts::TS_ALIGN_ALONE));
         };
         aggregation.reports_empty = modifiers.reports_empty;
         aggregation.buckets.alignment =
             match &modifiers.align.unwrap_or(b"0").to_ascii_lowercase()[..] {
-                b"start" | b"-" if args.is(at, "-") => return Err(ErrorReply::TS_ALIGN_START),
-                b"end" | b"+" if args.is(at + 1, "+") => return Err(ErrorReply::TS_ALIGN_END),
+                b"start" | b"-" if args.is(at, "-") => return Err(error_texts::TS_ALIGN_START),
+                b"end" | b"+" if args.is(at + 1, "+") => return Err(error_texts::TS_ALIGN_END),
                 b"start" | b"-" => from,
                 b"end" | b"+" => to,
-                other => time(other).ok_or(ErrorReply::TS_ALIGN)?,
+                other => time(other).ok_or(error_texts::TS_ALIGN)?,
             };
         aggregation.time_offset = match &modifiers
             .bucket_timestamp
@@ -176,7 +179,7 @@ impl Request {
             b"start" | b"low" | b"-" => 0,
             b"mid" | b"~" => aggregation.buckets.duration / 2,
             b"end" | b"high" | b"+" => aggregation.buckets.duration,
-            _ => return Err(ErrorReply::TS_BUCKET_TIMESTAMP),
+            _ => return Err(error_texts::TS_BUCKET_TIMESTAMP),
         };
         Ok(request)
     }
@@ -212,16 +215,16 @@ impl Request {
                 }
                 b"FILTER_BY_TS" => at += range.times.insert(parse_times(args, at)?).len(),
                 b"FILTER_BY_VALUE" => {
-                    let max = args.opt(at + 1).ok_or(ErrorReply::TS_VALUES_MISSING)?;
+                    let max = args.opt(at + 1).ok_or(error_texts::TS_VALUES_MISSING)?;
                     range.values = Some(
-                        parse_f64(operand).ok_or(ErrorReply::TS_MIN)?
-                            ..=parse_f64(max).ok_or(ErrorReply::TS_MAX)?,
+                        parse_f64(operand).ok_or(error_texts::TS_MIN)?
+                            ..=parse_f64(max).ok_or(error_texts::TS_MAX)?,
                     );
                 }
-                b"COUNT" if at == args.len() => return Err(ErrorReply::TS_COUNT_MISSING),
-                b"COUNT" => match parse_i64(operand).ok_or(ErrorReply::TS_COUNT)? {
+                b"COUNT" if at == args.len() => return Err(error_texts::TS_COUNT_MISSING),
+                b"COUNT" => match parse_i64(operand).ok_or(error_texts::TS_COUNT)? {
                     count @ 1.. => range.count = Some(count as usize),
-                    _ => return Err(ErrorReply::TS_COUNT_RANGE),
+                    _ => return Err(error_texts::TS_COUNT_RANGE),
                 },
                 other => at += self.parse_label_clause(other, args, at)?,
             }
@@ -238,7 +241,7 @@ impl Request {
     ) -> Result<usize, ErrorReply> {
         match (keyword, &self.shown) {
             (b"WITHLABELS", Shown::Selected(_)) | (b"SELECTED_LABELS", Shown::All) => {
-                Err(ErrorReply::TS_BOTH_LABEL_OPTIONS)
+                Err(error_texts::TS_BOTH_LABEL_OPTIONS)
             }
             (b"WITHLABELS", _) => {
                 self.shown = Shown::All;
@@ -249,7 +252,7 @@ impl Request {
                 self.shown = Shown::Selected(names.iter().map(|it| Box::from(*it)).collect());
                 (!names.is_empty())
                     .then_some(names.len())
-                    .ok_or(ErrorReply::TS_SELECTED_LABELS)
+                    .ok_or(error_texts::TS_SELECTED_LABELS)
             }
             (b"FILTER", _) => {
                 self.matchers = parse_matchers(&list(args, at)?)?;
@@ -259,11 +262,12 @@ impl Request {
                 let name = args
                     .opt(at + 2)
                     .filter(|_| args.is(at + 1, "REDUCE"))
-                    .ok_or(ErrorReply::TS_GROUP_BY)?;
+                    .ok_or(error_texts::TS_GROUP_BY)?;
                 let reducer = Aggregator::named(name).filter(|it| {
                     !matches!(it, Aggregator::First | Aggregator::Last | Aggregator::Twa)
                 });
-                self.group_by = Some((args.get(at).into(), reducer.ok_or(ErrorReply::TS_REDUCER)?));
+                self.group_by =
+                    Some((args.get(at).into(), reducer.ok_or(error_texts::TS_REDUCER)?));
                 Ok(3)
             }
             _ => Ok(0),

@@ -7,11 +7,12 @@ use slotwise_foundation::resp::request::{Args, Caller, Key};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::{Class, Shards};
 use slotwise_store::keyspace::{Downcast, KeyEntry, Value, series_in, series_in_mut};
+use slotwise_timeseries::error_texts;
 use slotwise_timeseries::{Aggregator, Buckets, Link, RULES_MAX, Rule, Series};
 
 /// The series that a lookup has found.
 pub(super) fn required(entry: Option<&KeyEntry>) -> Result<&Series, ErrorReply> {
-    series_in(entry.ok_or(ErrorReply::TS_NO_KEY)?).ok_or(ErrorReply::WRONG_TYPE)
+    series_in(entry.ok_or(error_texts::TS_NO_KEY)?).ok_or(ErrorReply::WRONG_TYPE)
 }
 
 /// The source and the rules of a series, without those whose other end is known to be gone.
@@ -50,12 +51,12 @@ fn check_ends(
         live_links(shards, db, destination)?,
     );
     match () {
-        () if of_source.1.len() >= RULES_MAX => Err(ErrorReply::TS_TOO_MANY_RULES),
+        () if of_source.1.len() >= RULES_MAX => Err(error_texts::TS_TOO_MANY_RULES),
         // It has been checked when it first ran, with shards that may be missing now.
         () if shards.any().replaying => Ok(()),
-        () if of_source.0.is_some() => Err(ErrorReply::TS_SOURCE_HAS_SOURCE),
-        () if !of_destination.1.is_empty() => Err(ErrorReply::TS_DESTINATION_HAS_RULE),
-        () if of_destination.0.is_some() => Err(ErrorReply::TS_DESTINATION_HAS_SOURCE),
+        () if of_source.0.is_some() => Err(error_texts::TS_SOURCE_HAS_SOURCE),
+        () if !of_destination.1.is_empty() => Err(error_texts::TS_DESTINATION_HAS_RULE),
+        () if of_destination.0.is_some() => Err(error_texts::TS_DESTINATION_HAS_SOURCE),
         () => Ok(()),
     }
 }
@@ -89,17 +90,17 @@ pub(super) fn createrule(
         return Err(ErrorReply::wrong_arity("ts.createrule"));
     }
     if args.get(4).contains(&b',') {
-        return Err(ErrorReply::TS_RULE_AGGREGATORS);
+        return Err(error_texts::TS_RULE_AGGREGATORS);
     }
-    let aggregator = Aggregator::named(args.get(4)).ok_or(ErrorReply::TS_AGGREGATOR)?;
+    let aggregator = Aggregator::named(args.get(4)).ok_or(error_texts::TS_AGGREGATOR)?;
     let duration = bucket_duration(args.opt(5))?;
     let alignment = args
         .opt(6)
         .map_or(Some(0), time)
-        .ok_or(ErrorReply::TS_RULE_ALIGNMENT)?;
+        .ok_or(error_texts::TS_RULE_ALIGNMENT)?;
     let (source, destination) = (args.key(1), args.key(2));
     if source.bytes == destination.bytes {
-        return Err(ErrorReply::TS_SAME_KEYS);
+        return Err(error_texts::TS_SAME_KEYS);
     }
     check_ends(shards, args.db(), &source, &destination)?;
     drop_ended_rules(shards, &args.caller, [&source, &destination])?;
@@ -174,7 +175,7 @@ pub(super) fn deleterule(
         .iter()
         .any(|rule| rule.destination.target() == destination.bytes)
     {
-        return Err(ErrorReply::TS_NO_RULE);
+        return Err(error_texts::TS_NO_RULE);
     }
     let request = [b"TS.DELETERULE", source.bytes, destination.bytes];
     let changes = [
@@ -197,7 +198,7 @@ pub(super) fn deleterule(
 pub fn check_rule_access(caller: &Caller, value: &Value) -> Result<(), ErrorReply> {
     let is_restricted = caller.has_write_only_keys && !caller.primary;
     match is_restricted && Series::of(value).is_some_and(|it| !it.rules().is_empty()) {
-        true => Err(ErrorReply::TS_RULES_DENIED),
+        true => Err(error_texts::TS_RULES_DENIED),
         false => Ok(()),
     }
 }

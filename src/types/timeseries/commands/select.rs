@@ -9,12 +9,13 @@ use std::sync::Arc;
 use super::merge::Merger;
 use super::read::{newest, open_bucket};
 use super::request::{Request, Shown, parse_matchers};
-use slotwise_dispatch::query::{Origin, Outcome, Part, Phase, Reader, Slice, Task};
+use slotwise_dispatch::query::{Origin, Outcome, Phase, Reader, Slice, Task};
 use slotwise_foundation::base::wire::wire_struct;
 use slotwise_foundation::resp::request::{Args, Key};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::Shard;
 use slotwise_store::keyspace::{Candidates, series_in};
+use slotwise_timeseries::error_texts;
 use slotwise_timeseries::{EMPTY_BUCKETS_MAX, Labels, Rows, Sample, Scan, Series};
 
 /// What is wanted of each series.
@@ -41,7 +42,7 @@ impl Selection {
     pub fn admits(&self, name: &[u8]) -> Result<bool, ErrorReply> {
         match self.reader.may_read(name) {
             false if !matches!(self.wanted, Wanted::Name | Wanted::Labels) => {
-                Err(ErrorReply::TS_NO_PERMISSION)
+                Err(error_texts::TS_NO_PERMISSION)
             }
             is_allowed => Ok(is_allowed),
         }
@@ -66,8 +67,6 @@ wire_struct!(Found {
     newest,
     rows
 });
-
-impl Part for Vec<Found> {}
 
 /// One shard's open buckets, by destination.
 type OpenBuckets = BTreeMap<Box<[u8]>, Sample>;
@@ -158,7 +157,7 @@ impl Select {
                 |rows: &Rows| size_of_val(&rows.times[..]) + size_of_val(&rows.values[..]);
             self.row_bytes -= bytes_of(&found.rows);
             scan.step(&request.range, &mut found.rows)
-                .map_err(|_| ErrorReply::TS_TOO_MANY_BUCKETS)?;
+                .map_err(|_| error_texts::TS_TOO_MANY_BUCKETS)?;
             self.row_bytes += bytes_of(&found.rows);
             shard.budget().check(self.row_bytes)?;
             self.empty_budget = scan.empty_budget;
@@ -227,7 +226,7 @@ fn read_series(selection: Arc<Selection>, open: Vec<OpenBuckets>) -> Phase {
 
 fn begin(origin: &mut Origin<'_>, args: &Args<'_>, request: Request, wanted: Wanted) -> Outcome {
     if request.matchers.is_empty() && wanted != Wanted::Labels {
-        return Err(ErrorReply::TS_FILTER_MISSING);
+        return Err(error_texts::TS_FILTER_MISSING);
     }
     origin.require_slots(None)?;
     let db = args.db();
@@ -271,14 +270,14 @@ pub(super) fn querylabels(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Repl
         (b"LABELS", _) => (Shown::All, 2),
         (b"VALUES", Some(label)) => (Shown::Selected(vec![label.into()]), 3),
         (b"VALUES", None) => return Err(ErrorReply::wrong_arity("ts.querylabels")),
-        _ => return Err(ErrorReply::TS_LABELS_SUBTYPE),
+        _ => return Err(error_texts::TS_LABELS_SUBTYPE),
     };
     let matchers = match args.opt(at) {
         None => Vec::new(),
         Some(_) if args.is(at, "FILTER") => {
             parse_matchers(&args.iter_from(at + 1).collect::<Vec<_>>())?
         }
-        Some(_) => return Err(ErrorReply::TS_FILTER_EXPECTED),
+        Some(_) => return Err(error_texts::TS_FILTER_EXPECTED),
     };
     begin(
         origin,

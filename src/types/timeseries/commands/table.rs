@@ -9,21 +9,6 @@ use slotwise_dispatch::spec::{
 use slotwise_shard::Shards;
 use slotwise_shard::job::long;
 
-/// The handler of a command that has one key and [`Flags::LINKED`], for when the shards of its links are held too.
-pub fn handler_across_shards(name: &str) -> Option<PlanFn> {
-    Some(match name {
-        "TS.ADD" => write::add,
-        "TS.INCRBY" => write::incrby,
-        "TS.DECRBY" => write::decrby,
-        "TS.DEL" => write::del,
-        "TS.GET" => read::get,
-        "TS.RANGE" => long!(read::range),
-        "TS.REVRANGE" => long!(read::revrange),
-        "TS.INFO" => read::info,
-        _ => return None,
-    })
-}
-
 /// Runs such a handler with only the shard of its key.
 macro_rules! on_one_shard {
     ($handler:expr) => {
@@ -161,6 +146,7 @@ const OF_NRANGE: &[Argument] = &[
     .optional(),
 ];
 
+/// The declarations of this crate's commands.
 pub const COMMANDS: &[Command] = &[
     Command {
         name: "TS.CREATE",
@@ -224,6 +210,7 @@ pub const COMMANDS: &[Command] = &[
             ..Docs::PLAIN
         },
         run: on_one_shard!(write::add),
+        across_shards: Some(write::add),
         ..Command::PLAIN
     },
     Command {
@@ -262,6 +249,7 @@ pub const COMMANDS: &[Command] = &[
             ..Docs::PLAIN
         },
         run: on_one_shard!(write::incrby),
+        across_shards: Some(write::incrby),
         ..Command::PLAIN
     },
     Command {
@@ -279,6 +267,7 @@ pub const COMMANDS: &[Command] = &[
             ..Docs::PLAIN
         },
         run: on_one_shard!(write::decrby),
+        across_shards: Some(write::decrby),
         ..Command::PLAIN
     },
     Command {
@@ -296,6 +285,7 @@ pub const COMMANDS: &[Command] = &[
             ..Docs::PLAIN
         },
         run: on_one_shard!(write::del),
+        across_shards: Some(write::del),
         ..Command::PLAIN
     },
     Command {
@@ -357,6 +347,7 @@ pub const COMMANDS: &[Command] = &[
             ..Docs::PLAIN
         },
         run: on_one_shard!(read::get),
+        across_shards: Some(read::get),
         ..Command::PLAIN
     },
     Command {
@@ -374,6 +365,7 @@ pub const COMMANDS: &[Command] = &[
             ..Docs::PLAIN
         },
         run: on_one_shard!(long!(read::range)),
+        across_shards: Some(long!(read::range)),
         ..Command::PLAIN
     },
     Command {
@@ -391,6 +383,7 @@ pub const COMMANDS: &[Command] = &[
             ..Docs::PLAIN
         },
         run: on_one_shard!(long!(read::revrange)),
+        across_shards: Some(long!(read::revrange)),
         ..Command::PLAIN
     },
     Command {
@@ -460,7 +453,7 @@ pub const COMMANDS: &[Command] = &[
     Command {
         name: "TS.QUERYLABELS",
         arity: Arity::AtLeast(2),
-        flags: Flags::READONLY,
+        flags: Flags::READONLY.and(Flags::ANY_NODE),
         acl: Acl::TIMESERIES,
         keys: &[],
         docs: Docs {
@@ -498,12 +491,13 @@ pub const COMMANDS: &[Command] = &[
             ..Docs::PLAIN
         },
         run: on_one_shard!(read::info),
+        across_shards: Some(read::info),
         ..Command::PLAIN
     },
     Command {
         name: "TS.QUERYINDEX",
         arity: Arity::AtLeast(2),
-        flags: Flags::READONLY,
+        flags: Flags::READONLY.and(Flags::ANY_NODE),
         acl: Acl::TIMESERIES,
         keys: &[],
         docs: Docs {
@@ -520,7 +514,7 @@ pub const COMMANDS: &[Command] = &[
     Command {
         name: "TS.MGET",
         arity: Arity::AtLeast(3),
-        flags: Flags::READONLY,
+        flags: Flags::READONLY.and(Flags::ANY_NODE),
         acl: Acl::TIMESERIES,
         keys: &[],
         docs: Docs {
@@ -537,7 +531,7 @@ pub const COMMANDS: &[Command] = &[
     Command {
         name: "TS.MRANGE",
         arity: Arity::AtLeast(4),
-        flags: Flags::READONLY,
+        flags: Flags::READONLY.and(Flags::ANY_NODE),
         acl: Acl::TIMESERIES,
         keys: &[],
         docs: Docs {
@@ -554,7 +548,7 @@ pub const COMMANDS: &[Command] = &[
     Command {
         name: "TS.MREVRANGE",
         arity: Arity::AtLeast(4),
-        flags: Flags::READONLY,
+        flags: Flags::READONLY.and(Flags::ANY_NODE),
         acl: Acl::TIMESERIES,
         keys: &[],
         docs: Docs {

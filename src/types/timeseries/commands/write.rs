@@ -9,6 +9,7 @@ use slotwise_foundation::resp::request::{Args, Caller, Key};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::{Class, Shard, Shards};
 use slotwise_store::keyspace::series_in_mut;
+use slotwise_timeseries::error_texts;
 use slotwise_timeseries::{Added, Compacted, DuplicatePolicy, Link, Refusal, Sample, Series};
 
 /// What became of a sample.
@@ -47,16 +48,16 @@ fn parse_sample(time: &[u8], value: &[u8], shard: &Shard) -> Result<Sample, Erro
         {
             f64::NAN
         }
-        _ => return Err(ErrorReply::TS_VALUE),
+        _ => return Err(error_texts::TS_VALUE),
     };
     match parse_i64(time) {
         Some(time @ 0..) => Ok(Sample { time, value }),
-        Some(_) => Err(ErrorReply::TS_TIMESTAMP_NEGATIVE),
+        Some(_) => Err(error_texts::TS_TIMESTAMP_NEGATIVE),
         None if time == b"*" => Ok(Sample {
             time: shard.now,
             value,
         }),
-        None => Err(ErrorReply::TS_TIMESTAMP),
+        None => Err(error_texts::TS_TIMESTAMP),
     }
 }
 
@@ -71,7 +72,7 @@ fn store(
 ) -> Option<Result<Stored, ErrorReply>> {
     let (default, was_stored) = (shard.config.ts_duplicate_policy, shard.replays_own_log);
     shard.update(caller, key, |entry| {
-        let series = series_in_mut(entry).ok_or(ErrorReply::TS_NOT_SERIES)?;
+        let series = series_in_mut(entry).ok_or(error_texts::TS_NOT_SERIES)?;
         let (sample, own) = (
             make(series.samples().last())?,
             series.options.duplicate_policy,
@@ -87,9 +88,9 @@ fn store(
         let added = series
             .add(sample, policy)
             .map_err(|refusal| match refusal {
-                Refusal::TooOld => ErrorReply::TS_TOO_OLD,
-                Refusal::Duplicate => ErrorReply::TS_DUPLICATE,
-                Refusal::MixedNan => ErrorReply::TS_MIXED_NAN,
+                Refusal::TooOld => error_texts::TS_TOO_OLD,
+                Refusal::Duplicate => error_texts::TS_DUPLICATE,
+                Refusal::MixedNan => error_texts::TS_MIXED_NAN,
             })?;
         Ok(Stored {
             time: sample.time,
@@ -221,7 +222,7 @@ pub(super) fn madd(
         let sample = parse_sample(args.get(at + 1), value, shard);
         let stored = sample.and_then(|it| {
             store(shard, &args.caller, &key, None, |_| Ok(it))
-                .unwrap_or(Err(ErrorReply::TS_NOT_SERIES))
+                .unwrap_or(Err(error_texts::TS_NOT_SERIES))
         });
         match &stored {
             Ok(stored) => reply.integer(stored.time),
@@ -270,14 +271,14 @@ fn increment(
     let (key, caller) = (args.key(1), &args.caller);
     let amount = parse_f64(args.get(2))
         .filter(|it| it.is_finite())
-        .ok_or(ErrorReply::TS_INCREMENT)?;
+        .ok_or(error_texts::TS_INCREMENT)?;
     let given = Keywords::new(shards.any(), args, 3)
         .get("TIMESTAMP", |at| match args.opt(at) {
             Some(b"*") => Ok(None),
             other => other
                 .and_then(time)
                 .map(Some)
-                .ok_or(ErrorReply::TS_TIMESTAMP),
+                .ok_or(error_texts::TS_TIMESTAMP),
         })?
         .flatten();
     let (now, is_replayed) = (shards.any().now, shards.any().replaying);
@@ -286,8 +287,8 @@ fn increment(
         // Before 8.10, Redis does not propagate the time, and our clock may be behind its own.
         let time = given.unwrap_or(if is_replayed { now.max(last.time) } else { now });
         match last.value + sign * amount {
-            _ if time < last.time => Err(ErrorReply::TS_INCREMENT_TOO_OLD),
-            value if value.is_nan() => Err(ErrorReply::TS_INCREMENT_NAN),
+            _ if time < last.time => Err(error_texts::TS_INCREMENT_TOO_OLD),
+            value if value.is_nan() => Err(error_texts::TS_INCREMENT_NAN),
             value => Ok(Sample { time, value }),
         }
     };
@@ -332,7 +333,7 @@ pub(super) fn del(
     let series: &mut Series = shards
         .of(&key)
         .write_as(&args.caller, &key)?
-        .ok_or(ErrorReply::TS_NO_KEY)?;
+        .ok_or(error_texts::TS_NO_KEY)?;
     // Such a bucket could not be recomputed.
     if !is_replayed
         && series
@@ -340,7 +341,7 @@ pub(super) fn del(
             .iter()
             .any(|rule| rule.buckets.start(from).max(0) < series.oldest_retained())
     {
-        return Err(ErrorReply::TS_DELETE_BEYOND_RETENTION);
+        return Err(error_texts::TS_DELETE_BEYOND_RETENTION);
     }
     let removed = series.remove(from, to);
     if removed > 0 {

@@ -1,13 +1,13 @@
 //! Errors of the `TS.*` commands.
 
-use slotwise_foundation::resp::error::ErrorReply;
+use slotwise_foundation::resp::ErrorReply;
 
 macro_rules! errors {
     ($($name:ident = $text:literal;)*) => {
-        impl ErrorReply {$(
+        $(
             #[doc = concat!("`", $text, "`")]
             pub const $name: ErrorReply = ErrorReply::fixed(concat!("ERR TSDB: ", $text));
-        )*}
+        )*
     };
 }
 
@@ -88,17 +88,15 @@ errors! {
     TS_CANNOT_BLOCK = "blocking TS.READ (with BLOCK) is not allowed inside MULTI, EVAL, or a deny-blocking context";
 }
 
-impl ErrorReply {
-    /// A query by labels matches a series that the user may not read.
-    pub const TS_NO_PERMISSION: ErrorReply = ErrorReply::fixed(
-        "NOPERM TSDB: current user doesn't have read permission to one or more keys that match the specified filter",
-    );
-    /// RENAME or RESTORE of a source by a user with a `%W~` pattern.
-    pub const TS_RULES_DENIED: ErrorReply = ErrorReply::fixed(
-        "NOPERM A user with write-only keys cannot rename or restore a series that has compaction rules. Delete the rules first",
-    );
-    /// The user may not write a destination of `ts-compaction-policy`.
-    pub const TS_POLICY_DENIED: ErrorReply = ErrorReply::fixed(
-        "NOPERM TSDB: current user doesn't have write permission to the keys that ts-compaction-policy derives from this key",
-    );
-}
+/// A query by labels matches a series that the user may not read.
+pub const TS_NO_PERMISSION: ErrorReply = ErrorReply::fixed(
+    "NOPERM TSDB: current user doesn't have read permission to one or more keys that match the specified filter",
+);
+/// RENAME or RESTORE of a source by a user with a `%W~` pattern.
+pub const TS_RULES_DENIED: ErrorReply = ErrorReply::fixed(
+    "NOPERM A user with write-only keys cannot rename or restore a series that has compaction rules. Delete the rules first",
+);
+/// The user may not write a destination of `ts-compaction-policy`.
+pub const TS_POLICY_DENIED: ErrorReply = ErrorReply::fixed(
+    "NOPERM TSDB: current user doesn't have write permission to the keys that ts-compaction-policy derives from this key",
+);

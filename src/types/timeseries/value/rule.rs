@@ -1,12 +1,11 @@
 //! A compaction rule. It lives in its source, summarizes the bucket of the newest sample, and returns what its destination must store.
 
 use super::Link;
-use super::aggregate::{Aggregator, Buckets, Summary};
+use super::aggregate::Summary;
 use super::chunk::Sample;
 use super::samples::Samples;
+use super::{Aggregator, Buckets};
 
-/// The most rules of one series.
-pub const RULES_MAX: usize = 1024;
 /// The most chunks with a checkpoint, per rule.
 const CHECKPOINTS_MAX: usize = 4;
 

@@ -2,10 +2,11 @@
 
 use std::ops::RangeInclusive;
 
-use super::aggregate::{Aggregator, Buckets, Summary};
+use super::aggregate::Summary;
 use super::chunk::Sample;
 use super::samples::Samples;
 use super::value::Series;
+use super::{Aggregator, Buckets};
 use slotwise_foundation::base::wire::wire_struct;
 
 /// The most values that EMPTY may add to a reply. Two samples can be 2^63 buckets apart.

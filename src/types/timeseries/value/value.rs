@@ -1,67 +1,14 @@
 //! A series: its samples, options, labels and links. Retention is measured from the newest sample, so nothing here needs a clock.
 
-use std::ops::RangeInclusive;
-
+use super::DuplicatePolicy;
 use super::Link;
-use super::aggregate::{Aggregator, Buckets};
 use super::chunk::{Chunk, Sample};
 use super::labels::Labels;
 use super::rule::{Compacted, Rule};
 use super::samples::Samples;
+use super::{Aggregator, Buckets};
 use slotwise_foundation::base::relocate::{Cursor, Relocate, Relocator};
 use slotwise_foundation::structures::thin::Packed;
-
-/// The valid chunk sizes, which must also be multiples of 8.
-pub const CHUNK_BYTES: RangeInclusive<i64> = 48..=1 << 20;
-
-/// What happens to a sample whose time is taken, with its number in RDB files.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)] // the names are Redis's
-pub enum DuplicatePolicy {
-    Block = 1,
-    Last,
-    First,
-    Min,
-    Max,
-    Sum,
-}
-
-impl DuplicatePolicy {
-    /// All of them with their names, in the order of their numbers.
-    pub const ALL: [(DuplicatePolicy, &'static str); 6] = [
-        (Self::Block, "block"),
-        (Self::Last, "last"),
-        (Self::First, "first"),
-        (Self::Min, "min"),
-        (Self::Max, "max"),
-        (Self::Sum, "sum"),
-    ];
-
-    /// The one with this name, in any case.
-    pub fn named(name: &[u8]) -> Option<Self> {
-        let found = Self::ALL
-            .iter()
-            .find(|it| name.eq_ignore_ascii_case(it.1.as_bytes()));
-        found.map(|it| it.0)
-    }
-
-    /// Its name in lower case.
-    pub fn name(self) -> &'static str {
-        Self::ALL[self as usize - 1].1
-    }
-
-    fn resolve(self, old: f64, new: f64) -> Result<f64, Refusal> {
-        match self {
-            Self::Block => Err(Refusal::Duplicate),
-            Self::First => Ok(old),
-            Self::Last => Ok(new),
-            _ if old.is_nan() != new.is_nan() => Err(Refusal::MixedNan),
-            Self::Min => Ok(old.min(new)),
-            Self::Max => Ok(old.max(new)),
-            Self::Sum => Ok(old + new),
-        }
-    }
-}
 
 /// The options that TS.ALTER can change, apart from the labels.
 #[derive(Clone, Copy, Debug)]
@@ -212,8 +159,9 @@ impl Series {
             return Err(Refusal::TooOld);
         } else {
             let chunks = self.samples.count_chunks();
-            self.samples
-                .upsert(sample, chunk_bytes, |old| policy.resolve(old, sample.value))?;
+            self.samples.upsert(sample, chunk_bytes, |old| {
+                resolve_duplicate(policy, old, sample.value)
+            })?;
             if self.samples.count_chunks() > chunks {
                 self.trim();
             }
@@ -390,3 +338,16 @@ impl Relocate for Series {
 }
 
 impl Packed for Series {}
+
+/// The value that remains when a sample is added at the time of an older one.
+fn resolve_duplicate(policy: DuplicatePolicy, old: f64, new: f64) -> Result<f64, Refusal> {
+    match policy {
+        DuplicatePolicy::Block => Err(Refusal::Duplicate),
+        DuplicatePolicy::First => Ok(old),
+        DuplicatePolicy::Last => Ok(new),
+        _ if old.is_nan() != new.is_nan() => Err(Refusal::MixedNan),
+        DuplicatePolicy::Min => Ok(old.min(new)),
+        DuplicatePolicy::Max => Ok(old.max(new)),
+        DuplicatePolicy::Sum => Ok(old + new),
+    }
+}

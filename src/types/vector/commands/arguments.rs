@@ -6,6 +6,7 @@ use slotwise_foundation::base::number::{parse_f64, parse_i64};
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::request::Args;
 use slotwise_vector::DIMENSION_MAX;
+use slotwise_vector::error_texts;
 use slotwise_vector::set::Projection;
 
 fn size_in(argument: &[u8], range: RangeInclusive<usize>) -> Option<usize> {
@@ -20,37 +21,37 @@ pub(super) fn option_value(
     argument: &[u8],
     range: RangeInclusive<usize>,
 ) -> Result<usize, ErrorReply> {
-    size_in(argument, range).ok_or_else(|| ErrorReply::vector_argument(name))
+    size_in(argument, range).ok_or_else(|| error_texts::vector_argument(name))
 }
 
 /// A dimension.
 pub(super) fn dimension(argument: &[u8]) -> Result<usize, ErrorReply> {
-    size_in(argument, 1..=DIMENSION_MAX).ok_or(ErrorReply::VECTOR_SPECIFICATION)
+    size_in(argument, 1..=DIMENSION_MAX).ok_or(error_texts::VECTOR_SPECIFICATION)
 }
 
 /// Parses `FP32 blob` or `VALUES count value...` at `at`. Returns the vector and the index of the next argument.
 pub(super) fn vector(args: &Args<'_>, at: usize) -> Result<(Vec<f32>, usize), ErrorReply> {
-    let operand = args.opt(at + 1).ok_or(ErrorReply::VECTOR_SPECIFICATION)?;
+    let operand = args.opt(at + 1).ok_or(error_texts::VECTOR_SPECIFICATION)?;
     if args.is(at, "VALUES") {
         let end = at + 2 + dimension(operand)?;
         let values: Option<_> = (at + 2..end)
             .map(|at| Some(parse_f64(args.opt(at)?)? as f32))
             .collect();
-        return Ok((values.ok_or(ErrorReply::VECTOR_SPECIFICATION)?, end));
+        return Ok((values.ok_or(error_texts::VECTOR_SPECIFICATION)?, end));
     }
     match operand.as_chunks() {
         (values, []) if args.is(at, "FP32") && (1..=DIMENSION_MAX).contains(&values.len()) => Ok((
             values.iter().map(|it| f32::from_le_bytes(*it)).collect(),
             at + 2,
         )),
-        _ => Err(ErrorReply::VECTOR_SPECIFICATION),
+        _ => Err(error_texts::VECTOR_SPECIFICATION),
     }
 }
 
 /// Reduces the dimension of a client's vector.
 pub(super) fn project(projection: &Projection, vector: &[f32]) -> Result<Vec<f32>, ErrorReply> {
     if vector.len() != projection.input_dimension {
-        return Err(ErrorReply::vector_input_dimension(
+        return Err(error_texts::vector_input_dimension(
             vector.len(),
             projection.input_dimension,
         ));

@@ -6,6 +6,7 @@ use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group,
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::Shard;
+use slotwise_vector::error_texts;
 use slotwise_vector::set::{Element, Quantization, VectorSet};
 
 /// The most that VLINKS spends on linking its element.
@@ -182,7 +183,7 @@ fn vcard(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
 }
 
 fn vdim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let set = read(shard, args)?.ok_or(ErrorReply::VECTOR_NO_KEY)?;
+    let set = read(shard, args)?.ok_or(error_texts::VECTOR_NO_KEY)?;
     reply.count(set.shape().dimension);
     Ok(())
 }
@@ -229,7 +230,7 @@ fn vgetattr(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
 
 fn vemb(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     if !(3..args.len()).all(|at| args.is(at, "RAW")) {
-        return Err(ErrorReply::vector_argument("option"));
+        return Err(error_texts::vector_argument("option"));
     }
     match read_node(shard, args)? {
         None => reply.null(),

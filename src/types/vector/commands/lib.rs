@@ -1,5 +1,7 @@
 //! Vector set commands. As in Redis, writes are propagated verbatim and have no keyspace events of their own.
 //!
+//! This crate uses the dispatch crate and what lies below it, including the values in `../value/`. Start reading at `write.rs`.
+//!
 //! - `write.rs`: VADD, VREM and VSETATTR
 //! - `similar.rs`: VSIM
 //! - `inspect.rs`: the commands about the set or one element
@@ -16,7 +18,8 @@ mod write;
 
 use slotwise_dispatch::spec::Command;
 
-pub(super) const COMMANDS: &[Command] = &[
+/// The declarations of this crate's commands.
+pub const COMMANDS: &[Command] = &[
     write::VADD,
     write::VREM,
     write::VSETATTR,

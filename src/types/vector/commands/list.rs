@@ -13,6 +13,7 @@ use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_foundation::structures::listpack::Item;
 use slotwise_shard::Shard;
 use slotwise_shard::job::{self, Handled, long};
+use slotwise_vector::error_texts;
 
 pub(super) const VRANGE: Command = Command {
     name: "VRANGE",
@@ -60,7 +61,7 @@ fn bound<'a>(argument: &'a [u8], what: &str) -> Result<Bound<&'a [u8]>, ErrorRep
         b"-" | b"+" => Ok(Bound::Unbounded),
         [b'[', _, ..] => Ok(Bound::Included(&argument[1..])),
         [b'(', _, ..] => Ok(Bound::Excluded(&argument[1..])),
-        _ => Err(ErrorReply::vector_argument(what)),
+        _ => Err(error_texts::vector_argument(what)),
     }
 }
 
@@ -71,12 +72,12 @@ fn vrange(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Handled 
     let count = args
         .opt(4)
         .map_or(Some(-1), parse_i64)
-        .ok_or_else(|| ErrorReply::vector_argument("COUNT value"))?;
+        .ok_or_else(|| error_texts::vector_argument("COUNT value"))?;
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     let start = bound(args.get(2), "start range format")?;
     let end = bound(args.get(3), "end range format")?;
     if args.get(2) == b"+" || args.get(3) == b"-" {
-        return Err(ErrorReply::VECTOR_RANGE_ORDER);
+        return Err(error_texts::VECTOR_RANGE_ORDER);
     }
     let Some(set) = read(shard, args)? else {
         reply.array(0);
@@ -106,7 +107,7 @@ fn vrandmember(
     }
     let count = args
         .opt(2)
-        .map(|it| parse_i64(it).ok_or(ErrorReply::VECTOR_RANDOM_COUNT))
+        .map(|it| parse_i64(it).ok_or(error_texts::VECTOR_RANDOM_COUNT))
         .transpose()?;
     let random = &mut Random::new(shard.random.next_u64());
     let limits = draw::Limits::of(shard, &args.caller);

@@ -11,6 +11,7 @@ use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::Shard;
 use slotwise_shard::job::{Handled, Job, long};
 use slotwise_vector::EF_MAX;
+use slotwise_vector::error_texts;
 use slotwise_vector::set::{Filter, Similar, SimilarOptions, VectorSet};
 
 /// The budget on the shard, which is enough for a usual search.
@@ -68,14 +69,16 @@ struct Query {
 /// The query vector in the set's dimension, and the index of the first option.
 fn query_vector(set: &VectorSet, args: &Args<'_>) -> Result<(Vec<f32>, usize), ErrorReply> {
     if args.is(2, "ELE") {
-        let node = set.find(args.get(3)).ok_or(ErrorReply::VECTOR_NO_ELEMENT)?;
+        let node = set
+            .find(args.get(3))
+            .ok_or(error_texts::VECTOR_NO_ELEMENT)?;
         return Ok((set.vector(node), 4));
     }
     let ((vector, next), shape) = (arguments::vector(args, 2)?, set.shape());
     match &shape.projection {
         _ if vector.len() == shape.dimension => Ok((vector, next)),
         Some(projection) => Ok((arguments::project(projection, &vector)?, next)),
-        None => Err(ErrorReply::vector_dimension(vector.len(), shape.dimension)),
+        None => Err(error_texts::vector_dimension(vector.len(), shape.dimension)),
     }
 }
 
@@ -86,7 +89,7 @@ impl Query {
             (SimilarOptions::default(), false, false);
         let mut rest = args.iter_from(at);
         while let Some(option) = rest.next() {
-            let mut value = || rest.next().ok_or(ErrorReply::VECTOR_SIM_OPTION);
+            let mut value = || rest.next().ok_or(error_texts::VECTOR_SIM_OPTION);
             match &option.to_ascii_uppercase()[..] {
                 b"WITHSCORES" => with_scores = true,
                 b"WITHATTRIBS" => with_attributes = true,
@@ -100,15 +103,15 @@ impl Query {
                 b"EPSILON" => {
                     let epsilon = parse_f64(value()?).filter(|it| *it > 0.0);
                     options.epsilon =
-                        epsilon.ok_or_else(|| ErrorReply::vector_argument("EPSILON"))?;
+                        epsilon.ok_or_else(|| error_texts::vector_argument("EPSILON"))?;
                 }
                 b"FILTER" => {
                     let text = value()?;
                     options.filter = Some(
-                        Filter::parse(text).map_err(|it| ErrorReply::vector_filter(it, text))?,
+                        Filter::parse(text).map_err(|it| error_texts::vector_filter(it, text))?,
                     );
                 }
-                _ => return Err(ErrorReply::VECTOR_SIM_OPTION),
+                _ => return Err(error_texts::VECTOR_SIM_OPTION),
             }
         }
         Ok(Query {

@@ -7,6 +7,7 @@ use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group,
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::Shard;
+use slotwise_vector::error_texts;
 use slotwise_vector::set::{
     DEFAULT_EF, PROJECTION_ENTRIES_MAX, Projection, Quantization, Shape, VectorSet,
 };
@@ -124,7 +125,7 @@ impl<'a> Addition<'a> {
             .transpose()?;
         let (vector, at) = arguments::vector(args, if reduce.is_some() { 4 } else { 2 })?;
         if reduce > Some(vector.len()) {
-            return Err(ErrorReply::VECTOR_SPECIFICATION);
+            return Err(error_texts::VECTOR_SPECIFICATION);
         }
         let name = args
             .opt(at)
@@ -140,7 +141,7 @@ impl<'a> Addition<'a> {
         };
         let mut rest = args.iter_from(at + 1);
         while let Some(option) = rest.next() {
-            let mut value = || rest.next().ok_or(ErrorReply::VECTOR_ADD_OPTION);
+            let mut value = || rest.next().ok_or(error_texts::VECTOR_ADD_OPTION);
             match &option.to_ascii_uppercase()[..] {
                 b"CAS" => {} // linking is always deferred
                 b"NOQUANT" => addition.quantization = Quantization::F32,
@@ -149,7 +150,7 @@ impl<'a> Addition<'a> {
                 b"M" => addition.m = option_value("M", value()?, M_MIN..=M_MAX)?,
                 b"EF" => addition.ef = option_value("EF", value()?, 1..=EF_MAX)?,
                 b"SETATTR" => addition.attributes = Some(value()?),
-                _ => return Err(ErrorReply::VECTOR_ADD_OPTION),
+                _ => return Err(error_texts::VECTOR_ADD_OPTION),
             }
         }
         Ok(addition)
@@ -162,7 +163,7 @@ impl<'a> Addition<'a> {
             .reduce
             .is_some_and(|it| it * input > PROJECTION_ENTRIES_MAX)
         {
-            return Err(ErrorReply::vector_projection_size());
+            return Err(error_texts::vector_projection_size());
         }
         shard.check_value_size(self.reduce.unwrap_or(0) * input * size_of::<f32>())?;
         Ok(Shape {
@@ -178,17 +179,17 @@ impl<'a> Addition<'a> {
         let (shape, input) = (set.shape(), self.vector.len());
         let vector = match (&shape.projection, self.reduce) {
             _ if self.quantization != shape.quantization => {
-                return Err(ErrorReply::VECTOR_QUANTIZATION);
+                return Err(error_texts::VECTOR_QUANTIZATION);
             }
-            _ if self.m != shape.m => return Err(ErrorReply::VECTOR_M),
+            _ if self.m != shape.m => return Err(error_texts::VECTOR_M),
             (None, None) if input == shape.dimension => &self.vector,
             (None, Some(_)) if input == shape.dimension => {
-                return Err(ErrorReply::VECTOR_NO_PROJECTION);
+                return Err(error_texts::VECTOR_NO_PROJECTION);
             }
             (Some(projection), Some(reduced)) if reduced == shape.dimension => {
                 &arguments::project(projection, &self.vector)?
             }
-            _ => return Err(ErrorReply::vector_dimension(input, shape.dimension)),
+            _ => return Err(error_texts::vector_dimension(input, shape.dimension)),
         };
         let is_new = set.insert(self.name, vector, self.ef);
         if let Some(attributes) = self.attributes {

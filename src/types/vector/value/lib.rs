@@ -2,6 +2,9 @@
 //!
 //! Long operations take a *budget* in estimated nanoseconds and reduce it. Every call makes progress, even without budget.
 //!
+//! This crate uses only the foundation, and knows no keyspace. The commands are in `../commands/`. Start reading at `index.rs` for indexes,
+//! and at `set/value.rs` for vector sets.
+//!
 //! - `kernels.rs`: the SIMD loops
 //! - `space.rs`: element types, metrics and exact distances
 //! - `row.rs`: the stored, usually quantized form of a vector
@@ -13,8 +16,12 @@
 //! - `traversal.rs`: the resumable search of one layer
 //! - `index.rs`, `index_search.rs`: the index of a vector field, and its queries
 //! - `set/`: vector sets
+//! - `codec.rs`: the RDB encoding of vector sets
+//! - `error_texts.rs`: the errors that clients see
 
 mod chunks;
+mod codec;
+pub mod error_texts;
 mod graph;
 mod index;
 mod index_search;
@@ -39,3 +46,6 @@ pub const DIMENSION_MAX: usize = 65_536;
 pub const M_MAX: usize = 4096;
 /// The largest accepted search or construction effort.
 pub const EF_MAX: usize = 1_000_000;
+
+#[cfg(test)]
+slotwise_foundation::prepare_unit_tests!();

@@ -362,7 +362,7 @@ impl Journal {
 
     fn wait_for(&self, position: u64) -> io::Result<()> {
         while self.watermark() < position {
-            #[cfg(test)]
+            #[cfg(any(test, debug_assertions))]
             slotwise_foundation::base::sim_scheduler::give_way(1000);
             if self.is_blocked.load(SeqCst) {
                 return Err(io::Error::other("the AOF journal cannot be written"));
@@ -373,7 +373,7 @@ impl Journal {
     }
 
     /// Whether the committer has work.
-    #[cfg(test)]
+    #[cfg(any(test, debug_assertions))]
     pub fn is_submitted(&self) -> bool {
         self.queue().is_submitted
     }

@@ -22,6 +22,7 @@ use crate::persistence::file::{Disk, directory_of};
 use slotwise_foundation::base::accounting::InFlight;
 use slotwise_foundation::base::affinity::Helper;
 use slotwise_foundation::base::in_flight::allocated;
+use slotwise_foundation::base::test_mode;
 
 /// The step of a log's incremental writeback. Without that, commits would queue behind a whole segment at each checkpoint.
 const WRITEBACK_BYTES: u64 = 128 << 10;
@@ -346,7 +347,7 @@ impl OpenJournal {
             files.push(log.file.clone());
         }
         self.checkpoint = Checkpoint::Pending(files.clone());
-        if !(cfg!(test) || files.is_empty())
+        if !(test_mode::is_on() || files.is_empty())
             && let Ok(thread) = Helper::named("aof-checkpoint").spawn(move || sync_all(&files))
         {
             self.checkpoint = Checkpoint::Running(thread);

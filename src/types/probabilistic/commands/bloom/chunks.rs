@@ -8,6 +8,7 @@ use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group,
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_probabilistic::error_texts;
 use slotwise_probabilistic::{Bloom, ChunkError};
 use slotwise_shard::Shard;
 
@@ -52,8 +53,8 @@ pub(super) const LOADCHUNK: Command = Command {
 };
 
 fn scandump(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let filter: &Bloom = sketch::existing(shard, args, ErrorReply::FILTER_NOT_FOUND)?;
-    let iterator = parse_i64(args.get(2)).ok_or(ErrorReply::BF_SCANDUMP_ITERATOR)?;
+    let filter: &Bloom = sketch::existing(shard, args, error_texts::FILTER_NOT_FOUND)?;
+    let iterator = parse_i64(args.get(2)).ok_or(error_texts::BF_SCANDUMP_ITERATOR)?;
     reply.array(2);
     if iterator == 0 {
         reply.integer(1);
@@ -69,31 +70,31 @@ fn scandump(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
 }
 
 fn loadchunk(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let iterator = parse_i64(args.get(2)).ok_or(ErrorReply::BF_LOADCHUNK_ITERATOR)?;
+    let iterator = parse_i64(args.get(2)).ok_or(error_texts::BF_LOADCHUNK_ITERATOR)?;
     let chunk = args.get(3);
     let loaded = sketch::update(shard, args, |filter: &mut Bloom| {
         if iterator < (chunk.len() as i64).max(1) {
-            return Err(ErrorReply::BF_CHUNK_CORRUPT);
+            return Err(error_texts::BF_CHUNK_CORRUPT);
         }
         let offset = u64::try_from(iterator - 1 - chunk.len() as i64);
-        let offset = offset.map_err(|_| ErrorReply::BF_CHUNK_OFFSET)?;
+        let offset = offset.map_err(|_| error_texts::BF_CHUNK_OFFSET)?;
         filter
             .load_chunk(offset, chunk)
             .map_err(|error| match error {
-                ChunkError::Offset => ErrorReply::BF_CHUNK_OFFSET,
-                ChunkError::Length => ErrorReply::BF_CHUNK_LENGTH,
+                ChunkError::Offset => error_texts::BF_CHUNK_OFFSET,
+                ChunkError::Length => error_texts::BF_CHUNK_LENGTH,
             })
     })?;
     match loaded {
         Some(()) => sketch::changed(shard, args),
         None if iterator == 1 => {
-            let filter = Bloom::from_header(chunk).ok_or(ErrorReply::BF_CHUNK_CORRUPT)?;
+            let filter = Bloom::from_header(chunk).ok_or(error_texts::BF_CHUNK_CORRUPT)?;
             if !sketch::fits_maxmemory(shard, &filter) {
-                return Err(ErrorReply::FILTER_TOO_LARGE);
+                return Err(error_texts::FILTER_TOO_LARGE);
             }
             sketch::store(shard, args, filter);
         }
-        None => return Err(ErrorReply::FILTER_NOT_FOUND),
+        None => return Err(error_texts::FILTER_NOT_FOUND),
     }
     reply.ok();
     Ok(())

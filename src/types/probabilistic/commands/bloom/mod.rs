@@ -10,7 +10,8 @@ mod chunks;
 mod read;
 mod write;
 
-pub(super) const COMMANDS: &[Command] = &[
+/// The declarations of the `BF.*` commands.
+pub const COMMANDS: &[Command] = &[
     write::RESERVE,
     write::ADD,
     write::MADD,

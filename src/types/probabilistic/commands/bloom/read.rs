@@ -5,6 +5,7 @@ use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group,
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_probabilistic::Bloom;
+use slotwise_probabilistic::error_texts;
 use slotwise_shard::Shard;
 
 /// The fixed sizes of a filter and of a sub-filter in Redis. BF.INFO reports the same size as Redis; MEMORY USAGE has the real one.
@@ -129,7 +130,7 @@ fn info(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
     if args.len() > 3 {
         return Err(ErrorReply::wrong_arity("bf.info"));
     }
-    let filter: &Bloom = existing(shard, args, ErrorReply::FILTER_NOT_FOUND)?;
+    let filter: &Bloom = existing(shard, args, error_texts::FILTER_NOT_FOUND)?;
     let state = filter.state();
     let count = state.filters.len();
     let size = REPORTED_HEADER_BYTES + count * REPORTED_SUB_FILTER_BYTES + filter.array_bytes();
@@ -145,7 +146,7 @@ fn info(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
         2 => &all[..],
         _ => {
             let field = all.iter().find(|(option, ..)| args.is(2, option));
-            std::slice::from_ref(field.ok_or(ErrorReply::BF_INFO_FIELD)?)
+            std::slice::from_ref(field.ok_or(error_texts::BF_INFO_FIELD)?)
         }
     };
     let has_names = args.len() == 2 || reply.is_resp3();
@@ -166,7 +167,7 @@ fn info(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
 }
 
 fn debug(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let state = existing::<Bloom>(shard, args, ErrorReply::FILTER_NOT_FOUND)?.state();
+    let state = existing::<Bloom>(shard, args, error_texts::FILTER_NOT_FOUND)?.state();
     reply.array(1 + state.filters.len());
     reply.bulk(format!("size:{}", state.items).as_bytes());
     for filter in &state.filters {

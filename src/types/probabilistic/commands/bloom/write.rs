@@ -9,6 +9,7 @@ use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_probabilistic::Bloom;
 use slotwise_probabilistic::bloom::AddError;
+use slotwise_probabilistic::error_texts;
 use slotwise_shard::Shard;
 
 pub(super) const RESERVE: Command = Command {
@@ -120,7 +121,7 @@ impl Parameters {
         let error_rate = self.error_rate.min(ERROR_RATE_CAP);
         let filter = Bloom::new(self.capacity, error_rate, self.expansion, is_scaling).ok();
         let filter = filter.filter(|it| sketch::fits_maxmemory(shard, it));
-        let filter = filter.ok_or(ErrorReply::FILTER_TOO_LARGE)?;
+        let filter = filter.ok_or(error_texts::FILTER_TOO_LARGE)?;
         let header = filter.header();
         sketch::store(shard, args, filter);
         sketch::record_creation(shard, args, b"BF.LOADCHUNK", &header);
@@ -137,13 +138,13 @@ fn reserve(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
         return Err(ErrorReply::wrong_arity("bf.reserve"));
     }
     let mut parameters = Parameters::defaults(&shard.config);
-    parameters.error_rate = parse_f64(args.get(2)).ok_or(ErrorReply::BF_RESERVE_RATE)?;
+    parameters.error_rate = parse_f64(args.get(2)).ok_or(error_texts::BF_RESERVE_RATE)?;
     if !is_error_rate(&parameters.error_rate) {
-        return Err(ErrorReply::BF_RESERVE_RATE_RANGE);
+        return Err(error_texts::BF_RESERVE_RATE_RANGE);
     }
-    let capacity = parse_i64(args.get(3)).ok_or(ErrorReply::BF_RESERVE_CAPACITY)?;
+    let capacity = parse_i64(args.get(3)).ok_or(error_texts::BF_RESERVE_CAPACITY)?;
     if !(1..=CAPACITY_MAX).contains(&capacity) {
-        return Err(ErrorReply::bf_range("capacity", &(1..=CAPACITY_MAX)));
+        return Err(error_texts::bf_range("capacity", &(1..=CAPACITY_MAX)));
     }
     parameters.capacity = capacity as u64;
     // Redis ignores other arguments.
@@ -151,17 +152,17 @@ fn reserve(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
     if let Some(at) = find_option(args, 4, "EXPANSION") {
         let expansion = args
             .opt(at + 1)
-            .ok_or(ErrorReply::BF_RESERVE_NO_EXPANSION)?;
-        let expansion = parse_i64(expansion).ok_or(ErrorReply::BF_RESERVE_EXPANSION)?;
+            .ok_or(error_texts::BF_RESERVE_NO_EXPANSION)?;
+        let expansion = parse_i64(expansion).ok_or(error_texts::BF_RESERVE_EXPANSION)?;
         if expansion != 0 && !parameters.is_scaling {
-            return Err(ErrorReply::BF_NONSCALING_EXPANSION);
+            return Err(error_texts::BF_NONSCALING_EXPANSION);
         }
         if !EXPANSIONS.contains(&expansion) {
-            return Err(ErrorReply::bf_range("expansion", &EXPANSIONS));
+            return Err(error_texts::bf_range("expansion", &EXPANSIONS));
         }
         parameters.expansion = expansion as u32;
     }
-    sketch::check_absent::<Bloom>(shard, args, ErrorReply::FILTER_EXISTS)?;
+    sketch::check_absent::<Bloom>(shard, args, error_texts::FILTER_EXISTS)?;
     parameters.create(shard, args)?;
     reply.ok();
     Ok(())
@@ -181,7 +182,7 @@ fn add_with(
         Some(true) => additions.changed(shard, args),
         Some(false) => {}
         None => {
-            let parameters = parameters(&shard.config).ok_or(ErrorReply::FILTER_NOT_FOUND)?;
+            let parameters = parameters(&shard.config).ok_or(error_texts::FILTER_NOT_FOUND)?;
             parameters.create(shard, args)?;
             sketch::update(shard, args, add)?;
             additions.record(shard, args);
@@ -252,19 +253,19 @@ fn insert(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
             [b'I', ..] => break,
             [b'E', b'R', _] => {
                 let rate = parse_f64(value()?).filter(is_error_rate);
-                parameters.error_rate = rate.ok_or(ErrorReply::BF_INSERT_RATE)?;
+                parameters.error_rate = rate.ok_or(error_texts::BF_INSERT_RATE)?;
             }
             [b'E', ..] => {
                 let expansion = integer_in(value()?, EXPANSIONS);
-                parameters.expansion = expansion.ok_or(ErrorReply::BF_INSERT_EXPANSION)? as u32;
+                parameters.expansion = expansion.ok_or(error_texts::BF_INSERT_EXPANSION)? as u32;
             }
             [b'C', ..] => {
                 let capacity = integer_in(value()?, 1..=CAPACITY_MAX);
-                parameters.capacity = capacity.ok_or(ErrorReply::FILTER_CAPACITY)? as u64;
+                parameters.capacity = capacity.ok_or(error_texts::FILTER_CAPACITY)? as u64;
             }
             [b'N', _, b'C'] => may_create = false,
             [b'N', ..] => parameters.is_scaling = false,
-            _ => return Err(ErrorReply::FILTER_UNKNOWN_OPTION),
+            _ => return Err(error_texts::FILTER_UNKNOWN_OPTION),
         }
     }
     if rest.len() == 0 {

@@ -7,11 +7,13 @@ use slotwise_foundation::base::number::{parse_f64, parse_i64};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_probabilistic::CountMin;
+use slotwise_probabilistic::error_texts;
 use slotwise_shard::job::{self, Handled, long};
 use slotwise_shard::{Shard, Shards};
 use slotwise_store::keyspace::{Downcast, KeyEntry};
 
-pub(super) const COMMANDS: &[Command] = &[INITBYDIM, INITBYPROB, INCRBY, QUERY, MERGE, INFO];
+/// The declarations of the `CMS.*` commands.
+pub const COMMANDS: &[Command] = &[INITBYDIM, INITBYPROB, INCRBY, QUERY, MERGE, INFO];
 
 const INITBYDIM: Command = Command {
     name: "CMS.INITBYDIM",
@@ -143,15 +145,15 @@ fn create(
     dimensions: impl FnOnce() -> Result<(u64, u64), ErrorReply>,
 ) -> Result<(), ErrorReply> {
     if shard.peek(args.db(), &args.key(1)).is_some() {
-        return Err(ErrorReply::CMS_KEY_EXISTS);
+        return Err(error_texts::CMS_KEY_EXISTS);
     }
     let (width, depth) = dimensions()?;
     if !(1..=i64::MAX as u64).contains(&width.saturating_mul(depth)) {
-        return Err(ErrorReply::CMS_DIMENSIONS);
+        return Err(error_texts::CMS_DIMENSIONS);
     }
     let value = CountMin::new(width, depth).ok();
     let value = value.filter(|it| sketch::fits_maxmemory(shard, it));
-    sketch::store(shard, args, value.ok_or(ErrorReply::CMS_TOO_LARGE)?);
+    sketch::store(shard, args, value.ok_or(error_texts::CMS_TOO_LARGE)?);
     reply.ok();
     Ok(())
 }
@@ -159,16 +161,16 @@ fn create(
 fn initbydim(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     create(shard, args, reply, || {
         let positive = |at| integer_in(args.get(at), 1..=i64::MAX).map(|it| it as u64);
-        let width = positive(2).ok_or(ErrorReply::CMS_WIDTH)?;
-        Ok((width, positive(3).ok_or(ErrorReply::CMS_DEPTH)?))
+        let width = positive(2).ok_or(error_texts::CMS_WIDTH)?;
+        Ok((width, positive(3).ok_or(error_texts::CMS_DEPTH)?))
     })
 }
 
 fn initbyprob(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     create(shard, args, reply, || {
         let fraction = |at| parse_f64(args.get(at)).filter(|it| *it > 0.0 && *it < 1.0);
-        let error = fraction(2).ok_or(ErrorReply::CMS_ERROR)?;
-        let probability = fraction(3).ok_or(ErrorReply::CMS_PROBABILITY)?;
+        let error = fraction(2).ok_or(error_texts::CMS_ERROR)?;
+        let probability = fraction(3).ok_or(error_texts::CMS_PROBABILITY)?;
         // Redis computes the depth in single precision, which matters near powers of two.
         let depth = (probability as f32).log10() / 0.5_f32.log10();
         Ok(((2.0 / error).ceil() as u64, depth.ceil() as u64))
@@ -181,27 +183,27 @@ fn incrby(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     }
     let items = (2..args.len()).step_by(2);
     let amount = |item: usize| {
-        let amount = parse_i64(args.get(item + 1)).ok_or(ErrorReply::CMS_INCREMENT)?;
-        u64::try_from(amount).map_err(|_| ErrorReply::CMS_INCREMENT_NEGATIVE)
+        let amount = parse_i64(args.get(item + 1)).ok_or(error_texts::CMS_INCREMENT)?;
+        u64::try_from(amount).map_err(|_| error_texts::CMS_INCREMENT_NEGATIVE)
     };
     let updated = sketch::update(shard, args, |value: &mut CountMin| {
         items.clone().try_for_each(|item| amount(item).map(drop))?;
         reply.array(items.len());
         for item in items {
             match value.increment(args.get(item), amount(item)?) {
-                u32::MAX => reply.error(&ErrorReply::CMS_INCREMENT_OVERFLOW),
+                u32::MAX => reply.error(&error_texts::CMS_INCREMENT_OVERFLOW),
                 estimate => reply.integer(estimate.into()),
             }
         }
         Ok(())
     })?;
-    updated.ok_or(ErrorReply::CMS_NO_KEY)?;
+    updated.ok_or(error_texts::CMS_NO_KEY)?;
     sketch::changed(shard, args);
     Ok(())
 }
 
 fn query(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let value: &CountMin = sketch::existing(shard, args, ErrorReply::CMS_NO_KEY)?;
+    let value: &CountMin = sketch::existing(shard, args, error_texts::CMS_NO_KEY)?;
     reply.array(args.len() - 2);
     for item in args.iter_from(2) {
         reply.integer(value.estimate(item).into());
@@ -214,14 +216,14 @@ const COUNTERS_PER_ELEMENT: usize = 32;
 
 /// The number of sources, and whether weights follow them.
 fn merge_sources(args: &Args<'_>) -> Result<(usize, bool), ErrorReply> {
-    let count = parse_i64(args.get(2)).ok_or(ErrorReply::CMS_NUMKEYS)?;
+    let count = parse_i64(args.get(2)).ok_or(error_texts::CMS_NUMKEYS)?;
     let count = usize::try_from(count).ok().filter(|it| *it > 0);
-    let count = count.ok_or(ErrorReply::CMS_NUMKEYS_POSITIVE)?;
+    let count = count.ok_or(error_texts::CMS_NUMKEYS_POSITIVE)?;
     match find_option(args, 3, "WEIGHTS") {
         None if args.len() - 3 == count => Ok((count, false)),
-        None => Err(ErrorReply::CMS_KEY_COUNT),
+        None => Err(error_texts::CMS_KEY_COUNT),
         Some(at) if at - 3 == count && args.len() - at - 1 == count => Ok((count, true)),
-        Some(_) => Err(ErrorReply::CMS_WEIGHT_COUNT),
+        Some(_) => Err(error_texts::CMS_WEIGHT_COUNT),
     }
 }
 
@@ -231,20 +233,20 @@ fn merge(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Han
     let key = args.key(1);
     let destination = shards.of(&key).write(&args.caller, &key);
     let destination = destination
-        .ok_or(ErrorReply::CMS_NO_KEY)?
+        .ok_or(error_texts::CMS_NO_KEY)?
         .boxed()
         .and_then(CountMin::of);
     let dimensions = destination.ok_or(ErrorReply::WRONG_TYPE)?.dimensions();
     let mut weights = Vec::with_capacity(count);
     for at in 3..3 + count {
         weights.push(match has_weights {
-            true => parse_i64(args.get(at + count + 1)).ok_or(ErrorReply::CMS_WEIGHT)?,
+            true => parse_i64(args.get(at + count + 1)).ok_or(error_texts::CMS_WEIGHT)?,
             false => 1,
         });
         let key = args.key(at);
         let source = shards.of(&key).read_as::<CountMin>(&args.caller, &key)?;
-        if source.ok_or(ErrorReply::CMS_NO_KEY)?.dimensions() != dimensions {
-            return Err(ErrorReply::CMS_UNEQUAL);
+        if source.ok_or(error_texts::CMS_NO_KEY)?.dimensions() != dimensions {
+            return Err(error_texts::CMS_UNEQUAL);
         }
     }
     let counters = count * dimensions.0 as usize * dimensions.1 as usize;
@@ -264,7 +266,7 @@ fn merge(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Han
         },
         move |shards, args, reply, sum| {
             let key = args.key(1);
-            let sum = sum.map_err(|_| ErrorReply::CMS_MERGE_OVERFLOW)?;
+            let sum = sum.map_err(|_| error_texts::CMS_MERGE_OVERFLOW)?;
 
             let shard = shards.of(&key);
             let destination = shard.edit(args.db(), &key).and_then(KeyEntry::boxed_mut);
@@ -279,7 +281,7 @@ fn merge(shards: &mut Shards<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Han
 }
 
 fn info(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let state = sketch::existing::<CountMin>(shard, args, ErrorReply::CMS_NO_KEY)?.state();
+    let state = sketch::existing::<CountMin>(shard, args, error_texts::CMS_NO_KEY)?.state();
     let (width, depth) = (state.width.into(), state.depth.into());
     sketch::reply_counters(
         reply,

@@ -7,6 +7,7 @@ use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_probabilistic::Cuckoo;
 use slotwise_probabilistic::cuckoo::HEADER_BYTES;
+use slotwise_probabilistic::error_texts;
 use slotwise_shard::Shard;
 
 pub(super) const SCANDUMP: Command = Command {
@@ -50,8 +51,8 @@ pub(super) const LOADCHUNK: Command = Command {
 };
 
 fn scandump(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let iterator = integer_in(args.get(2), 0..=i64::MAX).ok_or(ErrorReply::CF_POSITION)?;
-    let filter: &Cuckoo = sketch::existing(shard, args, ErrorReply::FILTER_NOT_FOUND)?;
+    let iterator = integer_in(args.get(2), 0..=i64::MAX).ok_or(error_texts::CF_POSITION)?;
+    let filter: &Cuckoo = sketch::existing(shard, args, error_texts::FILTER_NOT_FOUND)?;
     let header = filter.header();
     // As in Redis, an empty filter has no chunks, not even a header.
     let next = match iterator {
@@ -72,7 +73,7 @@ fn scandump(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
 
 fn loadchunk(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let iterator = parse_i64(args.get(2)).filter(|it| *it != 0);
-    match iterator.ok_or(ErrorReply::CF_POSITION)? {
+    match iterator.ok_or(error_texts::CF_POSITION)? {
         1 => loadchunk_header(shard, args)?,
         iterator => loadchunk_slots(shard, args, iterator)?,
     }
@@ -81,13 +82,13 @@ fn loadchunk(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Resul
 }
 
 fn loadchunk_header(shard: &mut Shard, args: &Args<'_>) -> Result<(), ErrorReply> {
-    sketch::check_absent::<Cuckoo>(shard, args, ErrorReply::FILTER_EXISTS)?;
+    sketch::check_absent::<Cuckoo>(shard, args, error_texts::FILTER_EXISTS)?;
     if args.get(3).len() != HEADER_BYTES {
-        return Err(ErrorReply::CF_HEADER_LENGTH);
+        return Err(error_texts::CF_HEADER_LENGTH);
     }
-    let filter = Cuckoo::from_header(args.get(3)).ok_or(ErrorReply::CF_HEADER_CORRUPT)?;
+    let filter = Cuckoo::from_header(args.get(3)).ok_or(error_texts::CF_HEADER_CORRUPT)?;
     if !sketch::fits_maxmemory(shard, &filter) {
-        return Err(ErrorReply::FILTER_TOO_LARGE);
+        return Err(error_texts::FILTER_TOO_LARGE);
     }
     sketch::store(shard, args, filter);
     Ok(())
@@ -99,9 +100,9 @@ fn loadchunk_slots(shard: &mut Shard, args: &Args<'_>, iterator: i64) -> Result<
     let loaded = sketch::update(shard, args, |filter: &mut Cuckoo| {
         let offset = offset.ok().filter(|_| !chunk.is_empty());
         let loaded = offset.and_then(|offset| filter.load_chunk(offset, chunk).ok());
-        loaded.ok_or(ErrorReply::CF_CHUNK)
+        loaded.ok_or(error_texts::CF_CHUNK)
     })?;
-    loaded.ok_or(ErrorReply::FILTER_NOT_FOUND)?;
+    loaded.ok_or(error_texts::FILTER_NOT_FOUND)?;
     sketch::changed(shard, args);
     Ok(())
 }

@@ -5,6 +5,7 @@ use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group,
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_probabilistic::Cuckoo;
+use slotwise_probabilistic::error_texts;
 use slotwise_shard::Shard;
 
 /// The fixed sizes of a filter and of a sub-filter in Redis. CF.INFO reports the same size as Redis; MEMORY USAGE has the real one.
@@ -109,7 +110,7 @@ fn count(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
 }
 
 fn info(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let filter: &Cuckoo = existing(shard, args, ErrorReply::FILTER_NOT_FOUND)?;
+    let filter: &Cuckoo = existing(shard, args, error_texts::FILTER_NOT_FOUND)?;
     let (state, count) = (filter.state(), filter.arrays().len());
     let size = REPORTED_HEADER_BYTES + count * REPORTED_SUB_FILTER_BYTES + filter.array_bytes();
     let counters = [
@@ -127,7 +128,7 @@ fn info(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
 }
 
 fn debug(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let filter: &Cuckoo = existing(shard, args, ErrorReply::FILTER_NOT_FOUND)?;
+    let filter: &Cuckoo = existing(shard, args, error_texts::FILTER_NOT_FOUND)?;
     let state = filter.state();
     let line = format!(
         "bktsize:{} buckets:{} items:{} deletes:{} filters:{} max_iterations:{} expansion:{}",

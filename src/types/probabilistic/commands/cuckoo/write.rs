@@ -14,6 +14,7 @@ use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_probabilistic::Cuckoo;
 use slotwise_probabilistic::cuckoo::InsertError;
+use slotwise_probabilistic::error_texts;
 use slotwise_shard::Shard;
 
 pub(super) const RESERVE: Command = Command {
@@ -169,7 +170,7 @@ impl Parameters {
             self.expansion,
         );
         let filter = filter.ok().filter(|it| sketch::fits_maxmemory(shard, it));
-        let filter = filter.ok_or(ErrorReply::FILTER_TOO_LARGE)?;
+        let filter = filter.ok_or(error_texts::FILTER_TOO_LARGE)?;
         let header = filter.header();
         sketch::store(shard, args, filter);
         sketch::record_creation(shard, args, b"CF.LOADCHUNK", &header);
@@ -188,8 +189,8 @@ fn reserve_option(
     };
     match args.opt(at + 1).and_then(parse_i64) {
         Some(value) if range.contains(&value) => Ok(Some(value as u16)),
-        Some(_) => Err(ErrorReply::cf_option_range(option, &range)),
-        None => Err(ErrorReply::cf_option_not_integer(option)),
+        Some(_) => Err(error_texts::cf_option_range(option, &range)),
+        None => Err(error_texts::cf_option_not_integer(option)),
     }
 }
 
@@ -197,7 +198,7 @@ fn reserve(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
     if args.len().is_multiple_of(2) {
         return Err(ErrorReply::wrong_arity("cf.reserve"));
     }
-    let capacity = parse_i64(args.get(2)).ok_or(ErrorReply::FILTER_CAPACITY)?;
+    let capacity = parse_i64(args.get(2)).ok_or(error_texts::FILTER_CAPACITY)?;
     let bucket_sizes = match shard.replaying {
         true => 1..=u8::MAX.into(),
         false => shard.config.cuckoo_bucket_sizes(),
@@ -213,9 +214,9 @@ fn reserve(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
         expansion: expansion.unwrap_or(defaults.expansion),
     };
     if !(2 * i64::from(parameters.bucket_size)..=CAPACITY_MAX).contains(&capacity) {
-        return Err(ErrorReply::CF_RESERVE_CAPACITY);
+        return Err(error_texts::CF_RESERVE_CAPACITY);
     }
-    sketch::check_absent::<Cuckoo>(shard, args, ErrorReply::FILTER_EXISTS)?;
+    sketch::check_absent::<Cuckoo>(shard, args, error_texts::FILTER_EXISTS)?;
     parameters.create(shard, args)?;
     reply.ok();
     Ok(())
@@ -231,7 +232,7 @@ fn insert_with(
     let limit = Some(shard.config.cf_max_expansions).filter(|_| !shard.replaying);
     let mut additions = Additions::new(shard);
     let mut insert = |filter: &mut Cuckoo| match limit {
-        Some(limit) if filter.arrays().len() >= limit => Err(ErrorReply::CF_MAX_EXPANSIONS),
+        Some(limit) if filter.arrays().len() >= limit => Err(error_texts::CF_MAX_EXPANSIONS),
         _ => insert(filter, &mut additions),
     };
     match sketch::update(shard, args, &mut insert)? {
@@ -239,7 +240,7 @@ fn insert_with(
         Some(false) => {}
         None => {
             parameters
-                .ok_or(ErrorReply::FILTER_NOT_FOUND)?
+                .ok_or(error_texts::FILTER_NOT_FOUND)?
                 .create(shard, args)?;
             sketch::update(shard, args, insert)?;
             additions.record(shard, args);
@@ -293,13 +294,13 @@ fn insert<const NX: bool>(
             Some(b'N') => may_create = false,
             Some(b'C') => {
                 let capacity = parse_i64(rest.next().ok_or_else(wrong_arity)?);
-                let capacity = capacity.ok_or(ErrorReply::FILTER_CAPACITY)?;
+                let capacity = capacity.ok_or(error_texts::FILTER_CAPACITY)?;
                 if !capacities.contains(&capacity) {
-                    return Err(ErrorReply::CF_INSERT_CAPACITY);
+                    return Err(error_texts::CF_INSERT_CAPACITY);
                 }
                 parameters.capacity = capacity as u64;
             }
-            _ => return Err(ErrorReply::FILTER_UNKNOWN_OPTION),
+            _ => return Err(error_texts::FILTER_UNKNOWN_OPTION),
         }
     }
     if rest.len() == 0 {
@@ -332,7 +333,7 @@ fn del(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), 
     let deleted = sketch::update(shard, args, |it: &mut Cuckoo| Ok(it.delete(args.get(2))));
     let is_deleted = deleted
         .unwrap_or(None)
-        .ok_or(ErrorReply::CF_DEL_NOT_FOUND)?;
+        .ok_or(error_texts::CF_DEL_NOT_FOUND)?;
     if is_deleted {
         sketch::changed(shard, args);
     }
@@ -344,7 +345,7 @@ fn compact(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
     let filter = shard.write_as::<Cuckoo>(&args.caller, &args.key(1));
     filter
         .unwrap_or(None)
-        .ok_or(ErrorReply::CF_COMPACT_NOT_FOUND)?
+        .ok_or(error_texts::CF_COMPACT_NOT_FOUND)?
         .compact();
     sketch::changed(shard, args);
     reply.ok();

@@ -8,7 +8,8 @@ use slotwise_dispatch::spec::Command;
 mod read;
 mod write;
 
-pub(super) const COMMANDS: &[Command] = &[
+/// The declarations of the `TDIGEST.*` commands.
+pub const COMMANDS: &[Command] = &[
     write::CREATE,
     write::ADD,
     write::RESET,

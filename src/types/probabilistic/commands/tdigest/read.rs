@@ -5,6 +5,7 @@ use slotwise_dispatch::spec::{Acl, Argument, Arity, Command, Docs, Flags, Group,
 use slotwise_foundation::base::number::{parse_f64, parse_i64};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_probabilistic::error_texts;
 use slotwise_probabilistic::t_digest::capacity_for;
 use slotwise_probabilistic::{Distribution, TDigest};
 use slotwise_shard::Shard;
@@ -183,7 +184,7 @@ pub(super) const INFO: Command = Command {
 };
 
 fn digest<'a>(shard: &'a mut Shard, args: &Args<'_>) -> Result<&'a TDigest, ErrorReply> {
-    existing(shard, args, ErrorReply::TDIGEST_NO_KEY)
+    existing(shard, args, error_texts::TDIGEST_NO_KEY)
 }
 
 /// The smallest and the largest observation, or NaN.
@@ -224,9 +225,9 @@ fn answer_each<T>(
 }
 
 fn quantile(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let parse = |text: &[u8]| match parse_f64(text).ok_or(ErrorReply::TDIGEST_QUANTILE)? {
+    let parse = |text: &[u8]| match parse_f64(text).ok_or(error_texts::TDIGEST_QUANTILE)? {
         fraction @ 0.0..=1.0 => Ok(fraction),
-        _ => Err(ErrorReply::TDIGEST_QUANTILE_RANGE),
+        _ => Err(error_texts::TDIGEST_QUANTILE_RANGE),
     };
     answer_each(
         shard,
@@ -240,14 +241,14 @@ fn quantile(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result
 }
 
 fn cdf(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let parse = |text: &[u8]| parse_f64(text).ok_or(ErrorReply::TDIGEST_CDF);
+    let parse = |text: &[u8]| parse_f64(text).ok_or(error_texts::TDIGEST_CDF);
     answer_each(shard, args, reply, parse, |distribution, value, reply| {
         reply.double(distribution.map_or(f64::NAN, |it| it.cdf(value)));
     })
 }
 
 fn parse_value(text: &[u8]) -> Result<f64, ErrorReply> {
-    parse_f64(text).ok_or(ErrorReply::TDIGEST_VALUE)
+    parse_f64(text).ok_or(error_texts::TDIGEST_VALUE)
 }
 
 fn rank(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
@@ -275,8 +276,8 @@ fn revrank(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
 }
 
 fn parse_rank(text: &[u8]) -> Result<u64, ErrorReply> {
-    let rank = parse_i64(text).ok_or(ErrorReply::TDIGEST_RANK)?;
-    u64::try_from(rank).map_err(|_| ErrorReply::TDIGEST_RANK_NEGATIVE)
+    let rank = parse_i64(text).ok_or(error_texts::TDIGEST_RANK)?;
+    u64::try_from(rank).map_err(|_| error_texts::TDIGEST_RANK_NEGATIVE)
 }
 
 fn byrank(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
@@ -309,13 +310,13 @@ fn trimmed_mean(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     let digest = digest(shard, args)?;
-    let low = parse_f64(args.get(2)).ok_or(ErrorReply::TDIGEST_LOW_CUT)?;
-    let high = parse_f64(args.get(3)).ok_or(ErrorReply::TDIGEST_HIGH_CUT)?;
+    let low = parse_f64(args.get(2)).ok_or(error_texts::TDIGEST_LOW_CUT)?;
+    let high = parse_f64(args.get(3)).ok_or(error_texts::TDIGEST_HIGH_CUT)?;
     if !(0.0..=1.0).contains(&low) || !(0.0..=1.0).contains(&high) {
-        return Err(ErrorReply::TDIGEST_CUT_RANGE);
+        return Err(error_texts::TDIGEST_CUT_RANGE);
     }
     if low >= high {
-        return Err(ErrorReply::TDIGEST_CUT_ORDER);
+        return Err(error_texts::TDIGEST_CUT_ORDER);
     }
     let distribution = digest.distribution();
     reply.double(distribution.map_or(f64::NAN, |it| it.trimmed_mean(low, high)));

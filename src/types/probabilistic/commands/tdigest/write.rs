@@ -13,6 +13,7 @@ use slotwise_foundation::base::number::{format_i64, parse_f64, parse_i64};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_probabilistic::TDigest;
+use slotwise_probabilistic::error_texts;
 use slotwise_shard::{Shard, Shards};
 use slotwise_store::keyspace::{Downcast, KeyEntry};
 
@@ -104,9 +105,9 @@ pub(super) const MERGE: Command = Command {
 };
 
 fn parse_compression(argument: &[u8]) -> Result<u64, ErrorReply> {
-    match parse_i64(argument).ok_or(ErrorReply::TDIGEST_COMPRESSION)? {
+    match parse_i64(argument).ok_or(error_texts::TDIGEST_COMPRESSION)? {
         compression @ 1.. => Ok(compression as u64),
-        _ => Err(ErrorReply::TDIGEST_COMPRESSION_POSITIVE),
+        _ => Err(error_texts::TDIGEST_COMPRESSION_POSITIVE),
     }
 }
 
@@ -114,13 +115,13 @@ fn create(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
     if args.len() != 2 && args.len() != 4 {
         return Err(ErrorReply::wrong_arity("tdigest.create"));
     }
-    sketch::check_absent::<TDigest>(shard, args, ErrorReply::TDIGEST_KEY_EXISTS)?;
+    sketch::check_absent::<TDigest>(shard, args, error_texts::TDIGEST_KEY_EXISTS)?;
     let compression = match args.opt(3) {
         None => DEFAULT_COMPRESSION,
         Some(value) if find_option(args, 2, "COMPRESSION").is_some() => parse_compression(value)?,
-        Some(_) => return Err(ErrorReply::TDIGEST_KEYWORD),
+        Some(_) => return Err(error_texts::TDIGEST_KEYWORD),
     };
-    let digest = TDigest::new(compression).map_err(|_| ErrorReply::TDIGEST_TOO_LARGE)?;
+    let digest = TDigest::new(compression).map_err(|_| error_texts::TDIGEST_TOO_LARGE)?;
     sketch::store(shard, args, digest);
     reply.ok();
     Ok(())
@@ -142,8 +143,8 @@ fn record_compression(shard: &mut Shard, args: &Args<'_>) {
 fn add(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let parse = |argument| match parse_f64(argument) {
         Some(value) if value.is_finite() => Ok(value),
-        Some(_) => Err(ErrorReply::TDIGEST_OBSERVATION_INFINITE),
-        None => Err(ErrorReply::TDIGEST_OBSERVATION),
+        Some(_) => Err(error_texts::TDIGEST_OBSERVATION_INFINITE),
+        None => Err(error_texts::TDIGEST_OBSERVATION),
     };
     // A replica compresses when its primary has, not when its own clients read.
     let is_replaying = shard.replaying;
@@ -154,7 +155,7 @@ fn add(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), 
         digest.set_replayed(is_replaying);
         Ok(compresses)
     })?;
-    if compressed.ok_or(ErrorReply::TDIGEST_NO_KEY)? {
+    if compressed.ok_or(error_texts::TDIGEST_NO_KEY)? {
         record_compression(shard, args);
         sketch::record_request(shard, args);
     }
@@ -165,7 +166,7 @@ fn add(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), 
 
 fn reset(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
     let digest = shard.write_as::<TDigest>(&args.caller, &args.key(1))?;
-    digest.ok_or(ErrorReply::TDIGEST_NO_KEY)?.reset();
+    digest.ok_or(error_texts::TDIGEST_NO_KEY)?.reset();
     sketch::changed(shard, args);
     reply.ok();
     Ok(())
@@ -179,7 +180,7 @@ fn merge_options(args: &Args<'_>, from: usize) -> Result<(Option<u64>, bool), Er
     });
     let overrides = find_option(args, from, "OVERRIDE").is_some();
     if from < args.len() && compression.is_none() && !overrides {
-        return Err(ErrorReply::TDIGEST_KEYWORD);
+        return Err(error_texts::TDIGEST_KEYWORD);
     }
     Ok((compression.transpose()?, overrides))
 }
@@ -187,7 +188,7 @@ fn merge_options(args: &Args<'_>, from: usize) -> Result<(Option<u64>, bool), Er
 /// Applies what [`record_compression`] has recorded.
 fn merge_in_place(shard: &mut Shard, args: &Args<'_>) -> Result<(), ErrorReply> {
     let digest = shard.write_as::<TDigest>(&args.caller, &args.key(1))?;
-    digest.ok_or(ErrorReply::TDIGEST_NO_KEY)?.compress();
+    digest.ok_or(error_texts::TDIGEST_NO_KEY)?.compress();
     sketch::changed(shard, args);
     record_compression(shard, args);
     Ok(())
@@ -199,8 +200,8 @@ fn merge(
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
     // With an invalid key count the request is not routed by its keys, so that error comes first.
-    let count = match parse_i64(args.get(2)).ok_or(ErrorReply::TDIGEST_NUMKEYS)? {
-        ..=0 => return Err(ErrorReply::TDIGEST_NUMKEYS_POSITIVE),
+    let count = match parse_i64(args.get(2)).ok_or(error_texts::TDIGEST_NUMKEYS)? {
+        ..=0 => return Err(error_texts::TDIGEST_NUMKEYS_POSITIVE),
         count if count as usize > args.len() - 3 => {
             return Err(ErrorReply::wrong_arity("tdigest.merge"));
         }
@@ -226,7 +227,7 @@ fn merge_sources(shards: &mut Shards<'_>, args: &Args<'_>, count: usize) -> Resu
     let (compression, overrides) = merge_options(args, 3 + count)?;
     for key in (3..3 + count).map(|at| args.key(at)) {
         let source = shards.of(&key).read_as::<TDigest>(&args.caller, &key)?;
-        source.ok_or(ErrorReply::TDIGEST_NO_KEY)?;
+        source.ok_or(error_texts::TDIGEST_NO_KEY)?;
     }
     let digest_at = |at| {
         let key = args.key(at);
@@ -240,7 +241,7 @@ fn merge_sources(shards: &mut Shards<'_>, args: &Args<'_>, count: usize) -> Resu
     let compression = compression.or(old.map(compression_of));
     let compression = compression.or_else(|| sources.clone().map(compression_of).max());
     let merged = compression.and_then(|it| TDigest::new(it).ok());
-    let mut merged = merged.ok_or(ErrorReply::TDIGEST_MERGE_TOO_LARGE)?;
+    let mut merged = merged.ok_or(error_texts::TDIGEST_MERGE_TOO_LARGE)?;
     old.into_iter()
         .chain(sources)
         .try_for_each(|it| merged.merge(it))?;

@@ -6,6 +6,7 @@ use slotwise_foundation::base::number::parse_f64;
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_probabilistic::TopK;
+use slotwise_probabilistic::error_texts;
 use slotwise_probabilistic::top_k::Name;
 use slotwise_shard::Shard;
 
@@ -14,7 +15,8 @@ const DEFAULT_DEPTH: u32 = 7;
 const DEFAULT_DECAY: f64 = 0.9;
 const INCREMENT_MAX: i64 = 100_000;
 
-pub(super) const COMMANDS: &[Command] = &[RESERVE, ADD, INCRBY, QUERY, COUNT, LIST, INFO];
+/// The declarations of the `TOPK.*` commands.
+pub const COMMANDS: &[Command] = &[RESERVE, ADD, INCRBY, QUERY, COUNT, LIST, INFO];
 
 const RESERVE: Command = Command {
     name: "TOPK.RESERVE",
@@ -169,20 +171,20 @@ fn reserve(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<
         return Err(ErrorReply::wrong_arity("topk.reserve"));
     }
     if shard.peek(args.db(), &args.key(1)).is_some() {
-        return Err(ErrorReply::TOPK_KEY_EXISTS);
+        return Err(error_texts::TOPK_KEY_EXISTS);
     }
     let positive = |at| integer_in(args.get(at), 1..=u32::MAX.into()).map(|it| it as u32);
-    let k = positive(2).ok_or(ErrorReply::TOPK_K)?;
+    let k = positive(2).ok_or(error_texts::TOPK_K)?;
     let value = if args.len() == 3 {
         TopK::new(k, DEFAULT_WIDTH, DEFAULT_DEPTH, DEFAULT_DECAY)
     } else {
-        let width = positive(3).ok_or(ErrorReply::TOPK_WIDTH)?;
-        let depth = positive(4).ok_or(ErrorReply::TOPK_DEPTH)?;
+        let width = positive(3).ok_or(error_texts::TOPK_WIDTH)?;
+        let depth = positive(4).ok_or(error_texts::TOPK_DEPTH)?;
         let decay = parse_f64(args.get(5)).filter(|it| *it > 0.0 && *it <= 1.0);
-        TopK::new(k, width, depth, decay.ok_or(ErrorReply::TOPK_DECAY)?)
+        TopK::new(k, width, depth, decay.ok_or(error_texts::TOPK_DECAY)?)
     };
     let value = value.ok().filter(|it| sketch::fits_maxmemory(shard, it));
-    sketch::store(shard, args, value.ok_or(ErrorReply::TOPK_TOO_LARGE)?);
+    sketch::store(shard, args, value.ok_or(error_texts::TOPK_TOO_LARGE)?);
     reply.ok();
     Ok(())
 }
@@ -202,7 +204,7 @@ fn add(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), 
         }
         Ok(())
     })?;
-    updated.ok_or(ErrorReply::TOPK_NO_KEY)?;
+    updated.ok_or(error_texts::TOPK_NO_KEY)?;
     sketch::changed(shard, args);
     Ok(())
 }
@@ -222,11 +224,11 @@ fn incrby(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
         reply.array(valid + usize::from(has_error));
         pairs.for_each(|(item, amount)| reply_expelled(reply, value.add(item, amount)));
         if has_error {
-            reply.error(&ErrorReply::TOPK_INCREMENT);
+            reply.error(&error_texts::TOPK_INCREMENT);
         }
         Ok(())
     })?;
-    updated.ok_or(ErrorReply::TOPK_NO_KEY)?;
+    updated.ok_or(error_texts::TOPK_NO_KEY)?;
     if valid > 0 {
         sketch::changed(shard, args);
     }
@@ -234,7 +236,7 @@ fn incrby(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(
 }
 
 fn query(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let value: &TopK = sketch::existing(shard, args, ErrorReply::TOPK_NO_KEY)?;
+    let value: &TopK = sketch::existing(shard, args, error_texts::TOPK_NO_KEY)?;
     reply.array(args.len() - 2);
     for item in args.iter_from(2) {
         reply.boolean(value.contains(item));
@@ -243,7 +245,7 @@ fn query(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<()
 }
 
 fn count(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let value: &TopK = sketch::existing(shard, args, ErrorReply::TOPK_NO_KEY)?;
+    let value: &TopK = sketch::existing(shard, args, error_texts::TOPK_NO_KEY)?;
     reply.array(args.len() - 2);
     for item in args.iter_from(2) {
         reply.integer(value.estimate(item).into());
@@ -258,11 +260,11 @@ fn list(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
     // Redis accepts any prefix of the option.
     let with_counts = match args.opt(2).map(<[u8]>::to_ascii_uppercase) {
         Some(option) if !b"WITHCOUNT".starts_with(&option) => {
-            return Err(ErrorReply::TOPK_LIST_OPTION);
+            return Err(error_texts::TOPK_LIST_OPTION);
         }
         option => option.is_some(),
     };
-    let items = sketch::existing::<TopK>(shard, args, ErrorReply::TOPK_NO_KEY)?.list();
+    let items = sketch::existing::<TopK>(shard, args, error_texts::TOPK_NO_KEY)?.list();
     reply.array(items.len() * (1 + usize::from(with_counts)));
     for (name, count) in items {
         reply.bulk(name);
@@ -274,7 +276,7 @@ fn list(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(),
 }
 
 fn info(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Result<(), ErrorReply> {
-    let state = sketch::existing::<TopK>(shard, args, ErrorReply::TOPK_NO_KEY)?.state();
+    let state = sketch::existing::<TopK>(shard, args, error_texts::TOPK_NO_KEY)?.state();
     let k = state.heap.len() as u32;
     reply.map(4);
     for (name, number) in [("k", k), ("width", state.width), ("depth", state.depth)] {

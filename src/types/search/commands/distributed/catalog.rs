@@ -8,23 +8,26 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use super::flushes;
-use crate::{Entry, MERGE_WORDS, is_permitted, will_delete_documents};
+use crate::sharing::Entry;
+use crate::{MERGE_WORDS, is_permitted, will_delete_documents};
 use slotwise_cluster::members::{Access, Member};
 use slotwise_cluster::{NodeId, SlotMap};
 use slotwise_dispatch::client::Client;
 use slotwise_dispatch::distributed::links::{
     Network, decoded, is_transient, node_request, with_retries,
 };
+use slotwise_dispatch::distributed::request::stamps_of;
 use slotwise_dispatch::distributed::request::words_of;
 use slotwise_dispatch::distributed::workers::{CATALOG, REQUESTS};
 use slotwise_dispatch::query::{Origin, Outcome, Phase};
-use slotwise_dispatch::spec::Group;
+use slotwise_dispatch::spec::Behavior;
 use slotwise_dispatch::table::Registered;
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::base::wire::{encode, wire_struct};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply, encode_command};
 use slotwise_search::catalog::{Catalog, Definition};
+use slotwise_search::error_texts;
 use slotwise_search::stamps::{Kind, Name, Stamps};
 use slotwise_shard::Shard;
 use slotwise_shard::mesh::sync::lock;
@@ -92,31 +95,22 @@ pub(super) fn scope(catalog: &Catalog, words: &[Vec<u8>]) -> Vec<u8> {
 }
 
 /// Whether a command has to go through [`forward_change`].
-pub(crate) fn is_shared_change(
-    map: Option<&Arc<SlotMap>>,
-    client: &Client,
-    command: &Registered,
-) -> bool {
-    command.is_global()
-        && command.spec.docs.group == Group::Search
-        && command.spec.name.as_bytes() != MERGE_WORDS[0]
+pub fn is_shared_change(map: Option<&Arc<SlotMap>>, client: &Client, command: &Registered) -> bool {
+    command.changes_search_catalog()
+        && !command.is(Behavior::MergesCatalog)
         && map.is_some_and(|map| map.shares_catalog())
         && !(client.primary || client.is_node())
 }
 
 /// Has the leader run a command.
-pub(crate) fn forward_change(
-    origin: &mut Origin<'_>,
-    args: &Args<'_>,
-    _: &mut Reply<'_>,
-) -> Outcome {
+pub fn forward_change(origin: &mut Origin<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
     let (shard, reader) = (&*origin.shard, &origin.reader);
     let map = shard
         .slot_map
         .as_ref()
         .ok_or(ErrorReply::CLUSTER_DISABLED)?;
     if !is_permitted(shard, reader, args) {
-        return Err(ErrorReply::INDEX_DENIED);
+        return Err(error_texts::INDEX_DENIED);
     }
     let words = words_of(reader.command, args);
     let change = encode(&Change {
@@ -170,7 +164,7 @@ fn prepare(network: &Network, change: &Change) -> Result<(), ErrorReply> {
         return Err(ErrorReply::CLUSTER_DOWN);
     }
     if map.prevents_sharing() {
-        return Err(ErrorReply::INDEX_LACKS_SLOTS);
+        return Err(error_texts::INDEX_LACKS_SLOTS);
     }
     let is_joining =
         |it: &Member| matches!(it.access, Access::Unknown(_)) && it.id == change.origin;
@@ -304,14 +298,6 @@ fn summary_of(network: &Network, node: NodeId) -> Result<Summary, ErrorReply> {
     decoded(&network.call(node, node_request("SUMMARY", b""))?)
 }
 
-pub(super) fn stamps_of(
-    network: &Network,
-    node: NodeId,
-    names: Vec<Name>,
-) -> Result<Stamps, ErrorReply> {
-    decoded(&network.call(node, node_request("STAMPS", &encode(&names)))?)
-}
-
 /// Gives the selected primaries the newest version of each entry, and returns their earlier summaries. A node that fails is skipped,
 /// unless it has slots and the caller `needs_owners`.
 fn reconcile(
@@ -397,7 +383,7 @@ fn update(
 }
 
 /// Starts a reconciliation each second, and when the nodes change: the leader with all primaries, any other with the leader.
-pub(crate) fn tick(shard: &Shard) {
+pub fn tick(shard: &Shard) {
     static LAST: Mutex<(i64, Vec<Member>)> = Mutex::new((0, Vec::new()));
     let is_urgent = flushes::is_urgent(shard);
     let takes_part = |map: &&Arc<SlotMap>| {

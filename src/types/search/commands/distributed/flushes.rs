@@ -3,10 +3,11 @@
 //! An entry is needed while another owner of slots has both the entry and keys. The reconciliation then restores it on the flushed
 //! node. Otherwise it is deleted in the whole cluster.
 
-use super::catalog::{merge_request, stamps_of};
-use crate::Entry;
+use super::catalog::merge_request;
+use crate::sharing::Entry;
 use slotwise_cluster::NodeId;
 use slotwise_dispatch::distributed::links::{Network, decoded, node_request};
+use slotwise_dispatch::distributed::request::stamps_of;
 use slotwise_dispatch::query::{Phase, Slice};
 use slotwise_foundation::base::wire::{encode, wire_struct};
 use slotwise_foundation::resp::ErrorReply;

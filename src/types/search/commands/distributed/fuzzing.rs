@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use super::participant::parse;
-use crate::{Entry, MERGE_WORDS};
+use crate::MERGE_WORDS;
+use crate::sharing::Entry;
 use slotwise_dispatch::distributed::links::decoded;
 use slotwise_dispatch::distributed::request::{Request, Settings};
 use slotwise_dispatch::query::{Origin, Pending, Reader, Slice, Work};

@@ -15,7 +15,7 @@ use slotwise_shard::Shard;
 const TERMS_MAX: usize = 1000;
 
 /// Called by one shard, before it joins the transfer.
-pub(crate) fn send_definitions(shard: &Shard, transfer: &Arc<Transfer>) {
+pub fn send_definitions(shard: &Shard, transfer: &Arc<Transfer>) {
     let Some(target) = transfer
         .definitions_to()
         .filter(|_| shard.catalog().has_entries())

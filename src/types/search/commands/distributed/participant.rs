@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use super::catalog::{self, Summary};
 use super::flushes;
-use crate::{Entry, command, docs};
+use crate::sharing::Entry;
+use crate::{command, docs};
 use slotwise_dispatch::distributed::coverage::{Claim, Expectation};
 use slotwise_dispatch::distributed::key_moves;
 use slotwise_dispatch::distributed::links::{PROTOCOL, decoded};

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use crate::error_texts;
 use slotwise_foundation::resp::ErrorReply;
 
 /// Memory is reserved in these units, rounded down. Small queries therefore never touch the shared counter, and never fail.
@@ -19,7 +20,7 @@ pub struct MemoryLimit {
 impl MemoryLimit {
     /// The error of a query that exceeds it.
     pub fn error(&self) -> ErrorReply {
-        ErrorReply::aggregate_limit("bytes in aggregations and cursors", self.bytes_max)
+        error_texts::aggregate_limit("bytes in aggregations and cursors", self.bytes_max)
     }
 }
 

@@ -8,6 +8,7 @@ use super::plan::{Barrier, Column, Grouping, KEY, Plan, RowStep, SCORE, Segment,
 use super::reducer::Function;
 use super::scope::Scope;
 use crate::arguments::Arguments;
+use crate::error_texts;
 use crate::expression::MATCHED_TERMS;
 use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::base::sort::ColdSort;
@@ -108,7 +109,7 @@ impl Builder {
         };
         self.clauses += 1;
         if self.clauses > CLAUSES_MAX {
-            return Err(ErrorReply::aggregate_limit("steps", CLAUSES_MAX));
+            return Err(error_texts::aggregate_limit("steps", CLAUSES_MAX));
         }
         self.charged_until = args.at;
         parse(self, args)?;
@@ -124,13 +125,13 @@ impl Builder {
             self.bytes += read.value()?.len();
         }
         if self.arguments > PIPELINE_ARGUMENTS_MAX {
-            return Err(ErrorReply::aggregate_limit(
+            return Err(error_texts::aggregate_limit(
                 "arguments in a pipeline",
                 PIPELINE_ARGUMENTS_MAX,
             ));
         }
         if self.bytes > PIPELINE_BYTES_MAX {
-            return Err(ErrorReply::aggregate_limit(
+            return Err(error_texts::aggregate_limit(
                 "bytes in a pipeline",
                 PIPELINE_BYTES_MAX,
             ));
@@ -140,7 +141,7 @@ impl Builder {
 
     fn load(&mut self, args: &mut Arguments<'_>) -> Result<(), ErrorReply> {
         if self.scope.is_grouped {
-            return Err(ErrorReply::LOAD_AFTER_GROUPBY);
+            return Err(error_texts::LOAD_AFTER_GROUPBY);
         }
         self.has_load = true;
         if args.accept("*") {
@@ -235,10 +236,10 @@ impl Builder {
     fn limit(&mut self, args: &mut Arguments<'_>) -> Result<(), ErrorReply> {
         let (offset, count) = (args.count()?, args.count()?);
         if count == 0 && offset > 0 {
-            return Err(ErrorReply::LIMIT_OFFSET_WITHOUT_COUNT);
+            return Err(error_texts::LIMIT_OFFSET_WITHOUT_COUNT);
         }
         if count.max(offset) > self.rows_max {
-            return Err(ErrorReply::aggregate_rows(self.rows_max));
+            return Err(error_texts::aggregate_rows(self.rows_max));
         }
         let sort = self.final_sort();
         (sort.offset, sort.count) = (offset, Some(count));
@@ -358,7 +359,7 @@ fn resolve(inputs: &mut Scope, environment: &Environment<'_>) -> Result<(), Erro
             column.source = Source::Loaded(name.clone());
         } else if matches!(column.source, Source::Attribute(_)) && !(environment.is_attribute)(name)
         {
-            return Err(ErrorReply::property_unknown(name));
+            return Err(error_texts::property_unknown(name));
         }
     }
     Ok(())

@@ -5,6 +5,7 @@ use super::plan::Sort;
 use super::reducer::{Collect, Function, Reducer, Statistic};
 use super::scope::Scope;
 use crate::arguments::Arguments;
+use crate::error_texts;
 use crate::value::Value;
 use slotwise_foundation::resp::ErrorReply;
 
@@ -49,7 +50,7 @@ fn reducer(
     };
     let function = match &*upper {
         b"COUNT" if !list.is_empty() => {
-            return Err(ErrorReply::search_argument("Count accepts 0 values only"));
+            return Err(error_texts::search_argument("Count accepts 0 values only"));
         }
         b"COUNT" => Function::Count,
         b"SUM" => Function::Statistic(Statistic::Sum),
@@ -66,14 +67,14 @@ fn reducer(
         b"RANDOM_SAMPLE" => match list.count()? {
             size @ ..=SAMPLE_MAX => Function::Sample { size, seed },
             _ => {
-                return Err(ErrorReply::aggregate_limit(
+                return Err(error_texts::aggregate_limit(
                     "values in a sample",
                     SAMPLE_MAX,
                 ));
             }
         },
         b"COLLECT" => Function::Collect(collect(list, scope)?),
-        _ => return Err(ErrorReply::reducer_unknown(name)),
+        _ => return Err(error_texts::reducer_unknown(name)),
     };
     Ok(Reducer {
         function,

@@ -3,6 +3,7 @@
 use super::memory::MemoryLimit;
 use super::order::SortKey;
 use super::reducer::Reducer;
+use crate::error_texts;
 use crate::expression::Expression;
 use crate::value::Value;
 use slotwise_foundation::resp::ErrorReply;
@@ -186,7 +187,7 @@ impl Plan {
     /// Adds the output of EXPLAINSCORE.
     pub fn explain_scores(&mut self) -> Result<(), ErrorReply> {
         if self.is_grouped() {
-            return Err(ErrorReply::search_argument(
+            return Err(error_texts::search_argument(
                 "EXPLAINSCORE is not supported with GROUPBY",
             ));
         }
@@ -196,7 +197,7 @@ impl Plan {
             is_used: false,
         };
         if self.inputs.iter().any(|it| it.name == column.name) {
-            return Err(ErrorReply::property_repeated(&column.name));
+            return Err(error_texts::property_repeated(&column.name));
         }
         self.outputs.insert(0, (self.inputs.len(), column.clone()));
         self.inputs.push(column);

@@ -6,6 +6,7 @@
 use super::order::SortKey;
 use super::plan::{Column, Formula, Source};
 use crate::arguments::Arguments;
+use crate::error_texts;
 use crate::expression::Expression;
 use slotwise_foundation::resp::ErrorReply;
 
@@ -26,16 +27,16 @@ impl Scope {
 
     pub fn add(&mut self, name: &[u8], source: Source) -> Result<usize, ErrorReply> {
         if self.columns.len() == COLUMNS_MAX {
-            return Err(ErrorReply::aggregate_limit("properties", COLUMNS_MAX));
+            return Err(error_texts::aggregate_limit("properties", COLUMNS_MAX));
         }
         if name.len() > NAME_BYTES_MAX {
-            return Err(ErrorReply::aggregate_limit(
+            return Err(error_texts::aggregate_limit(
                 "bytes in a property name",
                 NAME_BYTES_MAX,
             ));
         }
         if self.find(name).is_some() {
-            return Err(ErrorReply::property_repeated(name));
+            return Err(error_texts::property_repeated(name));
         }
         self.columns.push(Column {
             name: name.into(),
@@ -56,7 +57,7 @@ impl Scope {
         if self.is_grouped {
             return self
                 .find(name)
-                .ok_or_else(|| ErrorReply::property_unknown(name));
+                .ok_or_else(|| error_texts::property_unknown(name));
         }
         self.use_or_add(name, Source::Attribute(name.into()))
     }
@@ -90,7 +91,7 @@ impl Scope {
         let mut keys = Vec::new();
         while !list.is_empty() {
             if keys.len() == SORT_KEYS_MAX {
-                return Err(ErrorReply::search_limit(format_args!(
+                return Err(error_texts::search_limit(format_args!(
                     "SORTBY exceeds maximum of {SORT_KEYS_MAX} fields"
                 )));
             }

@@ -13,6 +13,7 @@ use super::memory::Reservation;
 use super::order::{Position, Row, encode, key_position};
 use super::plan::{Barrier, Grouping, Plan, RowStep, Sort};
 use super::reducer::{Progress, State};
+use crate::error_texts;
 use crate::value::{Value, total_bytes};
 use slotwise_foundation::base::wire::wire_struct;
 use slotwise_foundation::resp::ErrorReply;
@@ -304,7 +305,7 @@ impl Plan {
 fn charge_row(total: &mut usize, bytes: usize) -> Result<(), ErrorReply> {
     *total += bytes;
     if *total > ROW_BYTES_MAX {
-        return Err(ErrorReply::aggregate_limit(
+        return Err(error_texts::aggregate_limit(
             "bytes processed for one row",
             ROW_BYTES_MAX,
         ));
@@ -429,7 +430,7 @@ impl Partial {
             .iter()
             .map(|it| it.column.as_ref().map_or(1, |it| elements(it).len()));
         if combinations.saturating_mul(inputs.sum::<usize>().max(1)) > ROW_UPDATES_MAX {
-            return Err(ErrorReply::aggregate_limit(
+            return Err(error_texts::aggregate_limit(
                 "group updates for one row",
                 ROW_UPDATES_MAX,
             ));
@@ -474,7 +475,7 @@ impl Partial {
         let is_full = self.groups.len() >= grouping.groups_max;
         let group = match self.groups.entry(position) {
             Entry::Vacant(_) if is_full => {
-                return Err(ErrorReply::aggregate_limit(
+                return Err(error_texts::aggregate_limit(
                     "groups (MAX_AGGREGATE_GROUPS)",
                     grouping.groups_max,
                 ));

@@ -7,6 +7,7 @@ use super::exact_sum::ExactSum;
 use super::order::encoded;
 use super::*;
 use crate::arguments::Arguments;
+use crate::error_texts;
 use crate::value::Value;
 use slotwise_foundation::base::random::Random;
 use slotwise_foundation::resp::ErrorReply;
@@ -135,7 +136,7 @@ fn a_long_list_of_reducers_is_refused_before_all_of_it_is_parsed() {
         )
     };
     let pipeline = format!("GROUPBY 0 {}REDUCE", [1, 2, 3].map(reducer).concat());
-    let expected = ErrorReply::aggregate_limit("arguments in a pipeline", 8192);
+    let expected = error_texts::aggregate_limit("arguments in a pipeline", 8192);
     assert_eq!(run(&pipeline, 0, 1, UNLIMITED), Err(expected));
 }
 

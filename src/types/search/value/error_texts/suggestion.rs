@@ -2,7 +2,7 @@
 
 use slotwise_foundation::resp::error::{ErrorReply, printed};
 
-texts! {
+slotwise_foundation::error_texts! {
     /// FT.SUGADD with a score that is not a number, or that INCR would make NaN.
     SUGGESTION_SCORE = "ERR invalid score";
     /// FT.SPELLCHECK DISTANCE.
@@ -11,9 +11,7 @@ texts! {
     SPELLCHECK_TERMS = "ERR bad format, exclude/include operation was not given";
 }
 
-impl ErrorReply {
-    /// FT.SPELLCHECK names a dictionary without terms.
-    pub fn dictionary_unknown(name: &[u8]) -> Self {
-        Self::text([b"Dict does not exist: ", printed(name, 128)].concat())
-    }
+/// FT.SPELLCHECK names a dictionary without terms.
+pub fn dictionary_unknown(name: &[u8]) -> ErrorReply {
+    ErrorReply::text([b"Dict does not exist: ", printed(name, 128)].concat())
 }

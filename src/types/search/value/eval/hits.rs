@@ -10,6 +10,7 @@ use super::{Explanation, Profile};
 use crate::index::numeric::{ABSENT, encode};
 use crate::{DocId, Knn, Query, Scorer, SortValue, compare_keys};
 use slotwise_foundation::base::wire::wire_struct;
+use slotwise_foundation::base::wire::{Part, Wire};
 
 /// The order of results. Ties are broken by the KNN distance, then by [`compare_keys`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -339,3 +340,5 @@ fn merge_sorted<T>(mut lists: Vec<Vec<(Hit, T)>>, selection: &Selection) -> Vec<
 }
 
 slotwise_foundation::base::wire::wire_struct!(impl<T> Hits<T> { total, max_score, hits, profile });
+
+impl<R: Wire + Send + 'static> Part for Hits<R> {}

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::{LOOKUP_COST, spend};
 use crate::text::Pattern;
 use crate::{FieldMask, Index, Query, Source, VisibleCount};
+use slotwise_foundation::base::wire::Part;
 use slotwise_foundation::base::wire::wire_struct;
 
 /// The size of an expansion in its tree, without its text.
@@ -265,5 +266,13 @@ impl Survey {
             .lookups
             .resize_with(self.query.lookups.len(), Counts::default);
         self.statistics
+    }
+}
+
+impl Part for Statistics {
+    fn summary(parts: &[&Self]) -> Option<Self> {
+        let mut sum = Statistics::default();
+        parts.iter().for_each(|part| sum.merge((*part).clone()));
+        Some(sum)
     }
 }

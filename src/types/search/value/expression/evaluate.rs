@@ -8,6 +8,7 @@ use std::cmp::Ordering;
 use smallvec::SmallVec;
 
 use super::functions::{Body, Function};
+use crate::error_texts;
 use crate::value::{Value, total_bytes};
 use slotwise_foundation::resp::ErrorReply;
 
@@ -101,7 +102,7 @@ impl Evaluation<'_> {
     fn charge(&mut self, bytes: usize) -> Result<(), ErrorReply> {
         self.bytes += bytes;
         if self.bytes > EVALUATION_BYTES_MAX {
-            return Err(ErrorReply::aggregate_limit(
+            return Err(error_texts::aggregate_limit(
                 "bytes processed by an expression",
                 EVALUATION_BYTES_MAX,
             ));
@@ -183,7 +184,7 @@ impl Evaluation<'_> {
             }
             Body::Eager(body) => body(&self.values(arguments)?).unwrap_or_default(),
             Body::Fallible(body) => {
-                body(&self.values(arguments)?).map_err(ErrorReply::search_argument)?
+                body(&self.values(arguments)?).map_err(error_texts::search_argument)?
             }
         };
         self.has_missed |= result.is_null();

@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 
 use super::evaluate::{Expression, Node, Operator};
 use super::functions;
+use crate::error_texts;
 use crate::value::Value;
 use slotwise_foundation::base::number::parse_f64;
 use slotwise_foundation::resp::ErrorReply;
@@ -43,7 +44,7 @@ impl Expression {
     /// Parses all of `text`.
     pub fn parse(text: &[u8]) -> Result<Expression, ErrorReply> {
         if text.len() > LENGTH_MAX {
-            return Err(ErrorReply::aggregate_limit(
+            return Err(error_texts::aggregate_limit(
                 "bytes in an expression",
                 LENGTH_MAX,
             ));
@@ -78,7 +79,7 @@ fn is_name_byte(byte: u8) -> bool {
 
 impl Parser<'_> {
     fn syntax_error(&self) -> ErrorReply {
-        ErrorReply::expression_syntax(self.length - self.rest.len(), self.rest)
+        error_texts::expression_syntax(self.length - self.rest.len(), self.rest)
     }
 
     /// Skips white space.
@@ -121,7 +122,7 @@ impl Parser<'_> {
 
     fn expression(&mut self, precedence_min: u8) -> Result<Node, ErrorReply> {
         if self.depth == DEPTH_MAX {
-            return Err(ErrorReply::aggregate_limit(
+            return Err(error_texts::aggregate_limit(
                 "nesting levels in an expression",
                 DEPTH_MAX,
             ));
@@ -204,7 +205,7 @@ impl Parser<'_> {
             return Ok(Node::Field(index));
         }
         if self.fields.len() == FIELDS_MAX {
-            return Err(ErrorReply::aggregate_limit(
+            return Err(error_texts::aggregate_limit(
                 "fields in an expression",
                 FIELDS_MAX,
             ));
@@ -224,13 +225,13 @@ impl Parser<'_> {
         } else if self.peek().is_some_and(is_name_byte) {
             Err(self.syntax_error())
         } else {
-            Err(ErrorReply::expression_unknown("symbol", &name))
+            Err(error_texts::expression_unknown("symbol", &name))
         }
     }
 
     fn call(&mut self, name: &[u8]) -> Result<Node, ErrorReply> {
         let function = functions::find(name)
-            .ok_or_else(|| ErrorReply::expression_unknown("function name", name))?;
+            .ok_or_else(|| error_texts::expression_unknown("function name", name))?;
         let mut arguments = Vec::new();
         while !self.accept(b')') {
             if !arguments.is_empty() {
@@ -239,7 +240,7 @@ impl Parser<'_> {
             arguments.push(self.expression(0)?);
         }
         if !function.arity.contains(&arguments.len()) {
-            return Err(ErrorReply::expression_arity(
+            return Err(error_texts::expression_arity(
                 function.name,
                 &function.arity,
                 arguments.len(),

@@ -4,6 +4,7 @@
 //! - `dictionary.rs`: the value, with snapshots, undo, lazy free and defragmentation
 //! - `completion.rs`: the best matches of a prefix
 
+mod codec;
 mod completion;
 mod dictionary;
 #[cfg(test)]

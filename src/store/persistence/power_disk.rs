@@ -11,10 +11,10 @@ use std::os::fd::RawFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use crate::persistence::aof::log::Growing;
+use crate::persistence::file::{Disk, Output, RandomAccess};
 use slotwise_foundation::base::allocator::Allocation;
 use slotwise_foundation::base::random::Random;
-use slotwise_store::persistence::aof::log::Growing;
-use slotwise_store::persistence::file::{Disk, Output, RandomAccess};
 
 const SECTOR: usize = 512;
 

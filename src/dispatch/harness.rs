@@ -1,4 +1,4 @@
-//! Runs commands against shards without sockets, for the unit tests of the command groups.
+//! Runs commands against shards without sockets, for the unit tests of the crates above this one.
 
 use std::sync::Arc;
 
@@ -7,12 +7,13 @@ use slotwise_foundation::resp::parser::{Limits, Parsed, Parser};
 use slotwise_foundation::resp::request::{Args, Caller, Key, OwnedArgs};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_shard::{Shard, Shards};
+use slotwise_store::keyspace::Keyspace;
 
-use slotwise_dispatch::admit;
-use slotwise_dispatch::client::ShardFn;
-use slotwise_dispatch::query::{Query, Reader};
-use slotwise_dispatch::spec::{Merge, Run};
-use slotwise_dispatch::table::commands;
+use crate::admit;
+use crate::client::ShardFn;
+use crate::query::{Query, Reader};
+use crate::spec::{Merge, Run};
+use crate::table::commands;
 
 /// Runs a part on every shard and puts the replies together.
 fn every(
@@ -26,7 +27,7 @@ fn every(
     for (shard, out) in shards.iter_mut().zip(&mut parts) {
         part(shard, args, &mut Reply::new(out, args.caller.resp3))?;
     }
-    slotwise_dispatch::merge::merge(merge, args, &parts, reply);
+    crate::merge::merge(merge, args, &parts, reply);
     Ok(())
 }
 
@@ -131,19 +132,9 @@ impl Harness {
         out
     }
 
-    /// One number for all data: DEBUG DIGEST.
-    pub fn digest(&mut self) -> String {
-        let total = self.shards.len();
-        let mut held: Vec<&mut Shard> = self.shards.iter_mut().collect();
-        let owned: OwnedArgs = [&b"DEBUG"[..], b"DIGEST"].into_iter().collect();
-        let mut out = Vec::new();
-        let outcome = crate::server::admin::digest::digest(
-            &mut Shards::new(&mut held, total),
-            &owned.args(self.caller),
-            &mut Reply::new(&mut out, false),
-        );
-        assert!(outcome.is_ok(), "a digest has no error");
-        String::from_utf8_lossy(&out).into_owned()
+    /// The keyspaces of all shards.
+    pub fn keyspaces(&self) -> Vec<&Keyspace> {
+        self.shards.iter().map(|shard| &shard.keyspace).collect()
     }
 
     /// Changes one directive's field on all shards.
