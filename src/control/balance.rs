@@ -14,8 +14,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use slotwise_foundation::base::clock::steady_ms;
 use slotwise_foundation::base::pool::Pending;
 use slotwise_foundation::base::{control_group, niced, sys};
+use slotwise_shard::ServerState;
 use slotwise_shard::mesh::message::CoreMessage;
-use slotwise_shard::observe::{Observatory, Path, PathTotals};
+use slotwise_shard::observe::{Path, PathTotals};
 
 use super::context::Context;
 use rule::{Load, Rule};
@@ -159,10 +160,11 @@ impl Balance {
 
 impl Sample {
     /// Reads files, so it does not run on a core.
-    fn read(cpus: &[usize], observatory: &Observatory, last: Option<Sample>) -> Self {
-        let paths = PathTotals::of(observatory).paths;
-        let command_ticks =
-            observatory.sum(|core| core.commands.used().map(|it| it.1.ticks.get()).sum());
+    fn read(cpus: &[usize], server: &ServerState, last: Option<Sample>) -> Self {
+        let paths = PathTotals::of(&server.observatory).paths;
+        let command_ticks = server
+            .observatory
+            .sum(|core| core.commands.used().map(|it| it.1.ticks.get()).sum());
         let mut sample = Sample {
             time_ms: steady_ms(),
             own_ns: sys::process_cpu_ns(),
@@ -173,9 +175,9 @@ impl Sample {
             reserved_cpus: *RESERVED_CPUS,
             requests: paths.iter().sum(),
             contending: paths[Path::Exclusive as usize]
-                + observatory.sum(|core| core.journal_waits.get()),
-            command_ns: observatory.scale.ns(command_ticks),
-            reads: observatory.sum(|core| core.reads.get()),
+                + server.observatory.sum(|core| core.journal_waits.get()),
+            command_ns: server.observatory.scale.ns(command_ticks),
+            reads: server.observatory.sum(|core| core.reads.get()),
         };
         if let Some(last) = last {
             sample.update_yielding(&last, niced::yielding_threads);
@@ -279,22 +281,22 @@ fn cpu_times(text: &str, cpus: &[usize]) -> CpuTimes {
 impl Balance {
     /// Samples the CPUs now and then, and moves clients where that serves them faster. To be called regularly.
     pub(super) fn balance_clients(&mut self, cx: &Context, now_ms: i64) {
-        if cx.observatory.clients_wander.load(Relaxed) {
+        if cx.server.clients_wander.load(Relaxed) {
             move_all_clients(cx);
         }
         if !cx.config.move_clients {
             self.rule.serving = self.shards;
             return;
         }
-        let commands = cx.observatory.sum(|core| core.processed.get());
+        let commands = cx.server.observatory.sum(|core| core.processed.get());
         let sample = self.next.as_ref().and_then(Pending::take);
         let is_compared = sample.is_some_and(|sample| self.take(sample));
         if !self.cpus.is_empty() && self.is_due(now_ms, commands) {
-            let (cpus, observatory) = (self.cpus.clone(), cx.observatory.clone());
+            let (cpus, server) = (self.cpus.clone(), cx.server.clone());
             let last = self.last;
             self.next = Some(
                 cx.sampler
-                    .compute(move || Sample::read(&cpus, &observatory, last)),
+                    .compute(move || Sample::read(&cpus, &server, last)),
             );
         }
         if !is_compared {

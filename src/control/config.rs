@@ -8,8 +8,8 @@ use slotwise_cluster::address::IpText;
 use slotwise_foundation::base::{allocator, sys};
 use slotwise_foundation::config::{Changed, Config, SetContext, SetError};
 use slotwise_foundation::resp::ErrorReply;
+use slotwise_shard::ServerState;
 use slotwise_shard::mesh::message::{CoreAnswer, CoreAsk};
-use slotwise_shard::observe::Observatory;
 use slotwise_store::persistence::aof::manifest::Durability;
 use slotwise_store::persistence::aof::rewrite::durability;
 use slotwise_store::persistence::aof::set;
@@ -99,8 +99,8 @@ impl Control {
         if before == now {
             return self.commit_config(asker, config);
         }
-        let observatory = self.cx.observatory.clone();
-        let record = move || note_durability(&observatory, now);
+        let server = self.cx.server.clone();
+        let record = move || note_durability(&server, now);
         self.admin.offload(&self.cx, record, move |control, ()| {
             control.commit_config(asker, config)
         });
@@ -205,8 +205,7 @@ fn validate(
     for warning in &changed.warnings {
         log::warn!("{warning}");
     }
-    let budget =
-        |config| Budget::of_server(config, cx.links.shards(), cx.observatory.about.io_backend);
+    let budget = |config| Budget::of_server(config, cx.links.shards(), cx.server.about.io_backend);
     if let Err(reason) = budget(&changed.config).replace(&budget(&cx.config)) {
         let name = changed.names.iter().find(|name| **name == "maxclients");
         return Err(SetError::failed(name.unwrap_or(&changed.names[0]), reason));
@@ -250,7 +249,7 @@ fn prepare(changed: Changed) -> Result<Prepared, SetError> {
 /// CONFIG REWRITE.
 pub(super) fn rewrite_config(cx: &Context, admin: &Admin, asker: Asker, all: bool) {
     let (path, users) = (admin.config_file(), user_lines(cx));
-    let (observatory, config) = (cx.observatory.clone(), cx.config.clone());
+    let (server, config) = (cx.server.clone(), cx.config.clone());
     admin.save(cx, asker, move || {
         let path = path.ok_or("ERR The server is running without a config file")?;
         let failed = |error: &dyn std::fmt::Display| format!("ERR Rewriting config file: {error}");
@@ -259,11 +258,11 @@ pub(super) fn rewrite_config(cx: &Context, admin: &Admin, asker: Asker, all: boo
             read => read.map_err(|error| failed(&error))?,
         };
         // Before the file names the new `dir`: the next start reads only what it finds there.
-        let has_moved = relocate_aof(&observatory, &config).map_err(|error| failed(&error))?;
+        let has_moved = relocate_aof(&server, &config).map_err(|error| failed(&error))?;
         let text = slotwise_foundation::config::rewrite(&old, &config, &users, all);
         sys::replace_file(&path, &text).map_err(|error| failed(&error))?;
         if has_moved {
-            let status = &observatory.snapshots;
+            let status = &server.persistence;
             status.log.rewrites.want(status.saves.under_way().is_some());
         }
         Ok(())
@@ -273,8 +272,8 @@ pub(super) fn rewrite_config(cx: &Context, admin: &Admin, asker: Asker, all: boo
 /// `dir` has changed while the server runs, and the next start may look there: makes the append-only files known in
 /// the new directory, into which the next rewrite brings them. True if they lie elsewhere now; an error if that start
 /// would not find them.
-pub(super) fn relocate_aof(observatory: &Observatory, config: &Config) -> Result<bool, String> {
-    let status = &observatory.snapshots;
+pub(super) fn relocate_aof(server: &ServerState, config: &Config) -> Result<bool, String> {
+    let status = &server.persistence;
     let place = set::directory(&config.dir, &config.appenddirname);
     let mut set = status.log.lock_set();
     let Some(set) = set.as_mut().filter(|set| set.directory() != place) else {
@@ -293,8 +292,8 @@ pub(super) fn relocate_aof(observatory: &Observatory, config: &Config) -> Result
 }
 
 /// Tells a startup that is still loading which policy the logs begin with. Later the first core applies a change.
-fn note_durability(observatory: &Observatory, durability: Durability) {
-    let log = &observatory.snapshots.log;
+fn note_durability(server: &ServerState, durability: Durability) {
+    let log = &server.persistence.log;
     let _set = log.lock_set(); // startup reads `always` under this lock
     log.always
         .store(durability == Durability::Always, Ordering::Relaxed);

@@ -13,11 +13,12 @@ use slotwise_foundation::base::sys;
 use slotwise_foundation::config::Config;
 use slotwise_io::ring::Ring;
 use slotwise_io::tls::Handshakes;
+use slotwise_shard::ServerState;
 use slotwise_shard::acl::Users;
 use slotwise_shard::mesh::control_message::ControlMessage;
 use slotwise_shard::mesh::message::{CoreAnswer, CoreAsk, CoreMessage};
 use slotwise_shard::mesh::sync::lock;
-use slotwise_shard::observe::{CoreCounters, Observatory};
+use slotwise_shard::observe::CoreCounters;
 use slotwise_shard::replication::Replid;
 use slotwise_shard::transaction::SharedLinks;
 
@@ -58,7 +59,7 @@ impl Waker {
 /// The state that every part of the control core may use.
 pub(super) struct Context {
     pub links: Arc<SharedLinks>,
-    pub observatory: Arc<Observatory>,
+    pub server: Arc<ServerState>,
     pub config: Arc<Config>,
     pub users: Arc<Users>,
     pub ring: Ring,
@@ -102,7 +103,7 @@ pub(super) struct Context {
 impl Context {
     pub(super) fn new(
         links: Arc<SharedLinks>,
-        observatory: Arc<Observatory>,
+        server: Arc<ServerState>,
         config: Arc<Config>,
         users: Arc<Users>,
         oom_score: OomScore,
@@ -117,7 +118,7 @@ impl Context {
                 is_requested: Arc::default(),
             },
             links,
-            observatory,
+            server,
             config,
             users,
             ring,
@@ -166,7 +167,7 @@ impl Context {
     }
 
     pub(super) fn counters(&self) -> &CoreCounters {
-        self.observatory.core(self.links.shards())
+        self.server.observatory.core(self.links.shards())
     }
 
     /// Restarts the accept of a listener after it has ended with `result`. If the system lacks descriptors or memory,
@@ -334,7 +335,7 @@ impl Context {
         if !self.config.has_bus() {
             return Replid::new(&mut self.random);
         }
-        let current = self.observatory.snapshots.position.current().id;
+        let current = self.server.persistence.position.current().id;
         let date = current.and_then(|id| Replid::parse(&id)?.date());
         let now_ms = slotwise_foundation::base::clock::unix_ms().max(1) as u64;
         Replid::dated(&mut self.random, now_ms.max(date.unwrap_or(0) + 1))

@@ -14,10 +14,10 @@ use slotwise_foundation::base::sys;
 use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_io::ring::{Operation, Ring};
+use slotwise_shard::ServerState;
 use slotwise_shard::acl::Users;
 use slotwise_shard::mesh::control_message::{Candidate, ControlAsk, ControlMessage, FailoverOrder};
 use slotwise_shard::mesh::message::{ClientsAsk, CoreAnswer, CoreAsk, CoreMessage};
-use slotwise_shard::observe::Observatory;
 use slotwise_shard::replication::SyncRequest;
 use slotwise_shard::replication::link::LinkEvent;
 use slotwise_shard::transaction::SharedLinks;
@@ -58,7 +58,7 @@ pub struct ControlParts {
     /// The links to all cores.
     pub links: Arc<SharedLinks>,
     /// Counters.
-    pub observatory: Arc<Observatory>,
+    pub server: Arc<ServerState>,
     /// The configuration.
     pub config: Arc<Config>,
     /// All users.
@@ -114,7 +114,7 @@ impl Control {
         parts.links.control().set_wake(ring.wake_handle());
         let mut cx = Context::new(
             parts.links,
-            parts.observatory,
+            parts.server,
             parts.config,
             parts.users,
             parts.oom_score,
@@ -155,7 +155,7 @@ impl Control {
         self.held_before = self.cx.counters().end_startup(self.cx.ring.memory());
         logging::begin_offload();
         while !self.cx.stopping {
-            self.cx.observatory.replication.set_steady_report(None);
+            self.cx.server.replication.set_steady_report(None);
             self.turn();
             self.replication.publish_steady_report(&mut self.cx);
             self.replication.stream.yield_processor();
@@ -181,7 +181,7 @@ impl Control {
         self.admin.flush();
         self.cx.files.flush();
         logging::end_offload();
-        let _ = relocate_aof(&self.cx.observatory, &self.cx.config); // it logs its error
+        let _ = relocate_aof(&self.cx.server, &self.cx.config); // it logs its error
         self.bus?
             .finish(&self.cx, &self.replication, self.shutdown.has_snapshot())
     }
@@ -251,12 +251,12 @@ impl Control {
             let begun = ticks();
             self.next_cron_ms = now + CRON.as_millis() as i64;
             self.follow_clock();
-            if let Some(due) = self.cx.observatory.look(now)
+            if let Some(due) = self.cx.server.look(now)
                 && self.cx.sampler.unfinished() == 0
             {
-                let observatory = self.cx.observatory.clone();
+                let server = self.cx.server.clone();
                 self.cx.sampler.submit(move || {
-                    observatory.allocator.measure(due);
+                    server.observatory.allocator.measure(due);
                 });
             }
             self.balance.balance_clients(&self.cx, now);
@@ -278,7 +278,7 @@ impl Control {
             }
             self.backup.expire(&self.cx);
             self.pruning.prune_retained(&self.cx, now);
-            self.cx.observatory.snapshots.set_key_delay(&self.cx.config);
+            self.cx.server.persistence.set_key_delay(&self.cx.config);
             self.update_window();
             self.cx.end_expired_read_pause(now);
             self.replication.upstream.link_cron(&self.cx);
@@ -286,8 +286,14 @@ impl Control {
             if let Some(bus) = &mut self.bus {
                 bus.cron(&mut self.cx, &mut self.replication, now);
             }
-            let ns = self.cx.observatory.scale.ns(ticks().wrapping_sub(begun));
+            let ns = self
+                .cx
+                .server
+                .observatory
+                .scale
+                .ns(ticks().wrapping_sub(begun));
             self.cx
+                .server
                 .observatory
                 .core(self.cx.links.shards())
                 .cron_ns
@@ -299,9 +305,10 @@ impl Control {
         self.replication.replicas_turn(&mut self.cx);
         let held = self.allocation.balance().wrapping_sub(self.held_before);
         self.cx
+            .server
             .observatory
             .set_allocated(self.cx.links.shards(), held);
-        let replication = &self.cx.observatory.replication;
+        let replication = &self.cx.server.replication;
         replication.update_backlog_excess(self.cx.config.repl_backlog_size);
         if self.terminate.load(Ordering::Relaxed) {
             stop(&mut self.cx, &self.acceptor, &mut self.replication);

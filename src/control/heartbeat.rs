@@ -89,7 +89,7 @@ impl Heartbeat {
         self.pulses.resize(shards, Pulse::default());
         self.rotation = (self.rotation + 1) % shards;
         for core in 0..shards {
-            let turns = cx.observatory.core(core).turns.get();
+            let turns = cx.server.observatory.core(core).turns.get();
             let pulse = &mut self.pulses[core];
             // Any wakeup ends `is_asleep`, so time counts for a core that has been given work.
             let is_spared = core != self.rotation && cx.links.core(core).sleep.is_asleep();

@@ -30,7 +30,7 @@ impl Linger {
         now_ms: i64,
     ) {
         let others = askers + usize::from(replication.upstream.is_linked());
-        let has_clients = cx.observatory.connected_clients() > others as u64;
+        let has_clients = cx.server.observatory.connected_clients() > others as u64;
         if has_clients {
             self.clients_seen_ms = now_ms;
         }

@@ -11,8 +11,8 @@ use slotwise_foundation::base::clock::steady_ms;
 use slotwise_foundation::base::pool::Pending;
 use slotwise_foundation::base::{budget, control_group, system};
 use slotwise_foundation::config::Config;
+use slotwise_shard::ServerState;
 use slotwise_shard::mesh::message::CoreAsk;
-use slotwise_shard::observe::Observatory;
 
 use super::context::Context;
 
@@ -48,14 +48,14 @@ impl MemoryLimit {
         };
         self.reading = None;
         self.due_ms = now_ms + INTERVAL_MS;
-        let before = cx.observatory.cgroup_memory_limit.load(Relaxed);
+        let before = cx.server.cgroup_memory_limit.load(Relaxed);
         if let Ok(limit) = outcome
             && limit != before
         {
             log::info!(
                 "The cgroup memory limit has changed from {before} to {limit} bytes (0 means no limit)."
             );
-            apply_memory_limit(&cx.config, &cx.observatory, limit);
+            apply_memory_limit(&cx.config, &cx.server, limit);
             // Cores and shards compute their budgets when they get another configuration, which they recognize by its address.
             cx.config = Arc::new(Config::clone(&cx.config));
             cx.ask_all(CoreAsk::Configure(cx.config.clone()), None);
@@ -64,13 +64,13 @@ impl MemoryLimit {
 }
 
 /// Makes `limit` the cgroup memory limit of this process. Zero stands for no limit.
-pub fn apply_memory_limit(config: &Config, observatory: &Observatory, limit: u64) {
+pub fn apply_memory_limit(config: &Config, server: &ServerState, limit: u64) {
     budget::set_process_limits(&[
         limit,
         system::machine_bytes(),
         system::address_space_bytes(),
     ]);
-    observatory.cgroup_memory_limit.store(limit, Relaxed);
+    server.cgroup_memory_limit.store(limit, Relaxed);
     // The kernel ends a server that outgrows its control group, with all its data in memory, before `maxmemory` evicts a key.
     let advised = limit.saturating_sub(40 << 20) / 5 * 3; // the rule of docs/memory.md
     if limit > 0 && config.maxmemory > advised {

@@ -42,7 +42,7 @@ impl Pruning {
 
     /// Starts a check if one is due. Called ten times a second.
     pub(super) fn prune_retained(&mut self, cx: &Context, now_ms: i64) {
-        let log = &cx.observatory.snapshots.log;
+        let log = &cx.server.persistence.log;
         // Only a server that writes the AOF holds its lock.
         if !log.on.load(Relaxed) {
             self.seen = None;
@@ -55,7 +55,7 @@ impl Pruning {
             rewrites.is_under_way(),
         ));
         let aof_bytes = cx
-            .observatory
+            .server
             .aof_bytes()
             .saturating_sub(log.journal.memory() as u64);
         let elapsed_ms = now_ms - self.checked_ms;
@@ -70,7 +70,7 @@ impl Pruning {
         (self.seen, self.checked_ms, self.aof_bytes) = (state, now_ms, aof_bytes);
         let directory = cx.config.dir.join(&cx.config.appenddirname);
         let prefix = cx.config.appendfilename.clone();
-        let (status, retained) = (cx.observatory.snapshots.clone(), self.retained.clone());
+        let (status, retained) = (cx.server.persistence.clone(), self.retained.clone());
         self.worker.submit(move || {
             let count = prune(&directory, &prefix, limits);
             if retained.swap(count, Relaxed) != count || has_changed {

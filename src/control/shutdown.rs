@@ -111,7 +111,7 @@ impl Shutdown {
             && let Some((from, ticket)) = asker
         {
             // The changes of a script that runs too long would be lost. The client has to accept that with NOSAVE (7.2).
-            let busy = cx.observatory.scripts.busy_ones();
+            let busy = cx.server.scripts.busy_ones();
             if let Some(running) = busy.first() {
                 let error = match running.is_eval {
                     true => ErrorReply::BUSY_SCRIPT,
@@ -147,7 +147,7 @@ impl Shutdown {
             askers,
             until_ms,
         });
-        let status = &cx.observatory.replication;
+        let status = &cx.server.replication;
         status
             .stop_waits_until_ms
             .store(until_ms, Ordering::Relaxed);
@@ -161,7 +161,7 @@ impl Shutdown {
     /// Whether a stop that is under way, asked for by a signal, cannot save before a script ends that runs too long.
     /// SHUTDOWN NOSAVE, which clients are told to send then, does not wait for the script.
     fn waits_for_script(&self, cx: &Context) -> bool {
-        self.is_under_way() && !cx.observatory.scripts.busy_ones().is_empty()
+        self.is_under_way() && !cx.server.scripts.busy_ones().is_empty()
     }
 
     pub(super) fn is_under_way(&self) -> bool {
@@ -243,7 +243,7 @@ impl Shutdown {
         acceptor: &Acceptor,
         replication: &mut Replication,
     ) {
-        if cx.observatory.cron_paused.load(Ordering::Relaxed) {
+        if cx.server.cron_paused.load(Ordering::Relaxed) {
             return;
         }
         for at in 0..self.signals.len() {
@@ -300,7 +300,7 @@ impl Shutdown {
         force: bool,
         askers: Vec<(u16, u64)>,
     ) {
-        let status = &cx.observatory.snapshots;
+        let status = &cx.server.persistence;
         let loading = status.loading.blocks_data();
         let log = &status.log;
         let is_beginning =
@@ -356,7 +356,7 @@ impl Shutdown {
 
 fn saves_at_end(cx: &Context, save: Option<bool>) -> bool {
     // Data that are only half loaded must not replace the file they come from.
-    let loading = cx.observatory.snapshots.loading.blocks_data();
+    let loading = cx.server.persistence.loading.blocks_data();
     !loading && save.unwrap_or(!cx.config.save.is_empty())
 }
 
@@ -406,7 +406,7 @@ fn fail_shutdown(cx: &Context, askers: Vec<(u16, u64)>) {
 }
 
 fn refuse_shutdown(cx: &Context, askers: Vec<(u16, u64)>) {
-    let status = &cx.observatory.replication;
+    let status = &cx.server.replication;
     status.stop_waits_until_ms.store(0, Ordering::Relaxed);
     for (core, ticket) in askers {
         let text = ErrorReply::SHUTDOWN_FAILED.as_bytes().to_vec();
@@ -416,8 +416,8 @@ fn refuse_shutdown(cx: &Context, askers: Vec<(u16, u64)>) {
 
 /// Whether the server has changes that neither a snapshot nor the AOF has, because the first files of the AOF could not be written.
 fn has_changes_without_files(cx: &Context) -> bool {
-    let status = &cx.observatory.snapshots;
-    let changes = cx.observatory.sum(|core| core.changes.get());
+    let status = &cx.server.persistence;
+    let changes = cx.server.observatory.sum(|core| core.changes.get());
     cx.config.appendonly
         && !status.log.complete.load(Ordering::Relaxed)
         && status.log.health.has_last_rewrite_failed()
@@ -427,11 +427,11 @@ fn has_changes_without_files(cx: &Context) -> bool {
 pub(super) fn stop(cx: &mut Context, acceptor: &Acceptor, replication: &mut Replication) {
     cx.stopping = true;
     if has_changes_without_files(cx) {
-        let health = &cx.observatory.snapshots.log.health;
+        let health = &cx.server.persistence.log.health;
         health.report(Event::StoppedWithoutFiles);
     }
     replication.replicas.cancel_full_sync(cx);
-    let saves = &cx.observatory.snapshots.saves;
+    let saves = &cx.server.persistence.saves;
     if saves.cancel(Purpose::Rewrite) {
         log::warn!("There is a child rewriting the AOF. Killing it!");
     }
@@ -440,11 +440,11 @@ pub(super) fn stop(cx: &mut Context, acceptor: &Acceptor, replication: &mut Repl
     }
     // Close the listeners before the first client is disconnected, so that clients cannot connect again.
     acceptor.stop_listening();
-    cx.observatory
-        .snapshots
+    cx.server
+        .persistence
         .stopping
         .store(true, Ordering::Relaxed);
-    let uptime = steady_ms() - cx.observatory.started_ms;
+    let uptime = steady_ms() - cx.server.started_ms;
     log::info!("Shutting down after {} seconds of uptime", uptime / 1000);
     for core in cx.links.shard_cores() {
         core.mail(CoreMessage::Stop);

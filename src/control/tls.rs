@@ -29,14 +29,14 @@ impl Context {
     /// Takes a new context into use.
     pub(super) fn use_tls(&mut self, renewed: Option<Renewed>) {
         if let Some(Renewed(context)) = renewed {
-            self.observatory.tls.set(context);
+            self.server.tls.set(context);
             self.start_handshakes();
         }
     }
 
     /// Starts the threads for handshakes when they are first needed.
     pub(super) fn start_handshakes(&mut self) {
-        let context = &self.observatory.tls;
+        let context = &self.server.tls;
         if self.handshakes.are_there() || context.get().is_none() {
             return;
         }
@@ -53,7 +53,7 @@ impl Context {
 
     /// Begins the handshake with a client of the TLS port. Its core gets the client afterwards.
     pub(super) fn begin_handshake(&mut self, socket: OwnedFd, newcomer: Newcomer) {
-        let Some(context) = self.observatory.tls.get() else {
+        let Some(context) = self.server.tls.get() else {
             self.links
                 .core(newcomer.core)
                 .connections
@@ -61,10 +61,10 @@ impl Context {
             return; // tls-port is being closed
         };
         self.start_handshakes(); // an earlier attempt may have hit the thread limit
-        let (links, refused) = (self.links.clone(), self.observatory.clone());
+        let (links, refused) = (self.links.clone(), self.server.clone());
         let then = move |secured| {
             if deliver(&links, newcomer, secured).is_err() {
-                refused.core(links.shards()).refused.add(1);
+                refused.observatory.core(links.shards()).refused.add(1);
             }
         };
         // A client that says nothing is an idle one, over TLS too.

@@ -21,12 +21,12 @@ impl Control {
         if self.cx.config.http_port == 0 {
             return;
         }
-        for connection in self.cx.observatory.window.take_connections() {
+        for connection in self.cx.server.window.take_connections() {
             on_accepted(&mut self.cx, &self.balance, None, connection, true, false);
         }
-        let (last, now_ms) = (self.cx.observatory.window.look(), steady_ms());
+        let (last, now_ms) = (self.cx.server.window.look(), steady_ms());
         let report = self.replication.report(&mut self.cx);
-        let group = self.cx.observatory.group.view();
+        let group = self.cx.server.group.view();
         // A group is built on a cluster, but has no slots to show and refuses CLUSTER commands.
         let cluster_bus = self.bus.as_ref().filter(|_| group.is_none());
         let mut cluster_info = self.bus.as_ref().map(|bus| bus.info(&self.replication));
@@ -53,6 +53,6 @@ impl Control {
             lost_replicas,
             sentinel: None,
         };
-        self.cx.observatory.window.show(shown);
+        self.cx.server.window.show(shown);
     }
 }

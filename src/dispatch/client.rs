@@ -9,10 +9,10 @@ use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::request::{Args, Caller, KeyHash, OwnedArgs};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_script::CoreScripts;
+use slotwise_shard::ServerState;
 use slotwise_shard::acl::{ChannelNeed, User, Users};
 use slotwise_shard::mesh::message::{Ask, ClientKind, CoreAnswer};
 use slotwise_shard::mesh::sync::lock;
-use slotwise_shard::observe::Observatory;
 use slotwise_shard::pubsub::{Subscriptions, Topic, Whereabouts};
 use slotwise_shard::replication::{PeerFacts, SyncRequest};
 use slotwise_shard::{Shard, Shards};
@@ -55,7 +55,7 @@ pub struct CoreView<'a> {
     /// All users.
     pub users: &'a Arc<Users>,
     /// Counters of all cores and the logs they share.
-    pub observatory: &'a Observatory,
+    pub server: &'a ServerState,
     /// Scripts: this core's and what all share.
     pub scripting: &'a CoreScripts,
 }

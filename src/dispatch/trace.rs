@@ -6,6 +6,7 @@ use std::io::Write;
 use crate::secrets;
 use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::request::Args;
+use slotwise_shard::ServerState;
 use slotwise_shard::mesh::fragment::Cause;
 use slotwise_shard::observe::Observatory;
 use slotwise_shard::observe::slowlog::{REDACTED, shortened};
@@ -32,7 +33,7 @@ pub fn logged_words(command: &Registered, args: &Args<'_>, config: &Config) -> V
 /// threshold.
 #[cold]
 pub fn log(
-    observatory: &Observatory,
+    server: &ServerState,
     config: &Config,
     (command, words): (&Registered, Vec<Vec<u8>>),
     (peer, name): (&str, &[u8]),
@@ -42,17 +43,21 @@ pub fn log(
     let flags = command.spec.flags;
     let (log, threshold, entries_max) = match cause {
         Cause::Slow => {
-            note_latency(observatory, config, flags, amount, now_ms);
+            note_latency(&server.observatory, config, flags, amount, now_ms);
             let threshold = config.slowlog_log_slower_than_us;
-            (&observatory.slow_log, threshold, config.slowlog_max_len)
+            (
+                &server.observatory.slow_log,
+                threshold,
+                config.slowlog_max_len,
+            )
         }
         Cause::LargeRequest => (
-            &observatory.large_requests,
+            &server.observatory.large_requests,
             config.commandlog_request_larger_than,
             config.commandlog_large_request_max_len,
         ),
         Cause::LargeReply => (
-            &observatory.large_replies,
+            &server.observatory.large_replies,
             config.commandlog_reply_larger_than,
             config.commandlog_large_reply_max_len,
         ),

@@ -15,15 +15,15 @@ use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::request::{Args, Caller, OwnedArgs};
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_script::{Call, CoreScripts, Host, Kind, Pulse, Sha};
+use slotwise_shard::ServerState;
 use slotwise_shard::acl::Users;
-use slotwise_shard::observe::Observatory;
 
 use super::executor::{Executor, Fault};
 
 /// The environment for scripts beside the shard: an interpreter, and a client to run as.
 pub(super) struct Stage {
     scripting: CoreScripts,
-    observatory: Observatory,
+    server: ServerState,
     users: Arc<Users>,
     client: Client,
 }
@@ -31,13 +31,12 @@ pub(super) struct Stage {
 impl Stage {
     pub fn new(config: &Config, now: i64) -> Self {
         let databases = config.databases as usize;
-        let observatory =
-            Observatory::new(1, commands().all().len(), databases, now, String::new());
+        let server = ServerState::new(1, commands().all().len(), databases, now, String::new());
         let users = Arc::new(Users::new(b"", catalog()));
         Stage {
-            scripting: CoreScripts::new(observatory.scripts.clone()),
+            scripting: CoreScripts::new(server.scripts.clone()),
             client: Client::new(0, String::new(), String::new(), false, -1, now, &users),
-            observatory,
+            server,
             users,
         }
     }
@@ -67,7 +66,7 @@ impl Stage {
             steady_ms: now,
             config,
             users: &self.users,
-            observatory: &self.observatory,
+            server: &self.server,
             scripting: &self.scripting,
         };
         let mut context = Context {

@@ -30,10 +30,12 @@ use slotwise_foundation::config::{
     Surroundings,
 };
 use slotwise_io::ring::Backend;
+use slotwise_shard::About;
+use slotwise_shard::ServerState;
 use slotwise_shard::Shard;
 use slotwise_shard::acl::{RoleLineError, UserLineError, Users};
 use slotwise_shard::mesh::Links;
-use slotwise_shard::observe::{About, Observatory};
+use slotwise_shard::observe::Observatory;
 use slotwise_shard::pubsub::Tracking;
 use slotwise_shard::transaction::SharedLinks;
 use slotwise_store::persistence::aof::journal::Committer;
@@ -464,14 +466,14 @@ fn run(
     let users = Arc::new(users);
     let links: Arc<SharedLinks> = Arc::new(Links::new(shards));
     let run_id = random_id();
-    let mut observatory = Observatory::new(
+    let mut server = ServerState::new(
         shards,
         table::commands().all().len(),
         config.databases as usize,
         clock::unix_ms(),
         run_id,
     );
-    observatory.about = About {
+    server.about = About {
         executable: std::env::current_exe()
             .map(|path| path.display().to_string())
             .unwrap_or_default(),
@@ -483,11 +485,11 @@ fn run(
         replid: random_id(),
         is_sentinel: false,
     };
-    apply_memory_limit(&config, &observatory, control_group::memory_bytes());
-    observatory.scripts.tell_version(config.compat_version);
-    observatory.tls.set(tls);
-    let observatory = Arc::new(observatory);
-    let (tiers, measured) = (&observatory.snapshots.tiers, Arc::downgrade(&observatory));
+    apply_memory_limit(&config, &server, control_group::memory_bytes());
+    server.scripts.tell_version(config.compat_version);
+    server.tls.set(tls);
+    let server = Arc::new(server);
+    let (tiers, measured) = (&server.persistence.tiers, Arc::downgrade(&server));
     _ = tiers.used_memory.set(Box::new(move || {
         measured.upgrade().map_or(0, |it| {
             it.settled_memory().saturating_sub(it.uncounted_memory())
@@ -499,12 +501,12 @@ fn run(
     // Before a core lets anybody in.
     let is_replica =
         config.replicaof.is_some() || cluster.as_ref().is_some_and(|it| it.is_replica());
-    observatory
+    server
         .replication
         .is_replica
         .store(is_replica, Ordering::Relaxed);
-    let scripts = observatory.scripts.clone();
-    observatory.snapshots.functions.set(move || {
+    let scripts = server.scripts.clone();
+    server.persistence.functions.set(move || {
         let libraries = scripts.libraries();
         libraries.codes().map(<[u8]>::to_vec).collect()
     });
@@ -512,10 +514,10 @@ fn run(
         true => Vec::new(),
         false => start::snapshot_files(&config)?,
     };
-    observatory.snapshots.loading.begin_startup();
+    server.persistence.loading.begin_startup();
     let is_always = durability(&config) == Durability::Always;
-    observatory
-        .snapshots
+    server
+        .persistence
         .log
         .always
         .store(is_always, Ordering::Relaxed);
@@ -536,7 +538,7 @@ fn run(
 
     if config.http_port != 0 {
         // The data matter more than the view of them: another server of this machine may have the port.
-        if let Err(error) = web::start(observatory.clone(), &config) {
+        if let Err(error) = web::start(server.clone(), &config) {
             log::warn!("{error}");
         }
     }
@@ -545,20 +547,20 @@ fn run(
     let seed = sys::entropy();
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     for (index, thread) in cores.into_iter().enumerate() {
-        let (links, observatory) = (links.clone(), observatory.clone());
+        let (links, server) = (links.clone(), server.clone());
         let (config, users) = (config.clone(), users.clone());
         let tracked_keys = Arc::clone(&tracked_keys);
         serving.push(thread.run(move |ring| {
             // Built on the core's thread, so that its memory is on the core's NUMA node.
             let mut shard = Box::new(Shard::new(index, shards, config.clone(), seed));
-            shard.snapshots = observatory.snapshots.clone();
-            shard.scripts = observatory.scripts.clone();
-            shard.hottest = observatory.hottest.clone();
+            shard.snapshots = server.persistence.clone();
+            shard.scripts = server.scripts.clone();
+            shard.hottest = server.observatory.hottest.clone();
             shard.pushes.tracking = Tracking::new(tracked_keys);
             let parts = CoreParts {
                 shard,
                 links,
-                observatory,
+                server,
                 config,
                 users,
                 cpus,
@@ -567,18 +569,18 @@ fn run(
         })?);
     }
     let woken = links.clone();
-    observatory
-        .snapshots
+    server
+        .persistence
         .saves
         .set_wake(Arc::new(move |core| match core == woken.shards() {
             true => woken.control().wake_by_event(),
             false => woken.core(core).wake_by_event(),
         }));
     // In advance, so that `appendfsync` can be changed at the thread limit. A failure is reported when the thread is needed.
-    let _ = Committer::start(&observatory.snapshots);
+    let _ = Committer::start(&server.persistence);
     let parts = ControlParts {
         links: links.clone(),
-        observatory: observatory.clone(),
+        server: server.clone(),
         config: config.clone(),
         users,
         listeners,
@@ -614,14 +616,14 @@ fn run(
     let mut outcome = Ok(());
     log::info!("Server initialized");
     if !snapshot.is_empty() {
-        outcome = start::load(&snapshot, &config, &links, &observatory);
+        outcome = start::load(&snapshot, &config, &links, &server);
     }
     if let Some(choice) = choice {
-        outcome = choice.and_then(|choice| logs::start(choice, &config, &links, &observatory));
+        outcome = choice.and_then(|choice| logs::start(choice, &config, &links, &server));
     }
     // Told to stop meanwhile, it has not got all of the data, and nobody may see that.
-    if outcome.is_ok() && !observatory.snapshots.stopping.load(Ordering::Relaxed) {
-        start::open_gates(&links, &observatory.snapshots);
+    if outcome.is_ok() && !server.persistence.stopping.load(Ordering::Relaxed) {
+        start::open_gates(&links, &server.persistence);
     }
     if outcome.is_ok() {
         logs::tell_way_back(&config);
@@ -646,15 +648,15 @@ fn run(
     for core in serving {
         core.join()?;
     }
-    observatory.snapshots.saves.wait_for_writers(WRITERS_WAIT);
-    let has_complete_aof = logs::end(&observatory);
+    server.persistence.saves.wait_for_writers(WRITERS_WAIT);
+    let has_complete_aof = logs::end(&server);
     if let Ok(Some(state)) = final_state.try_recv() {
         state.save(has_complete_aof);
     }
     if outcome.is_ok() {
         logs::tell_way_back(&config);
     }
-    outcome.and_then(|()| logs::check_nothing_is_lost(&observatory))
+    outcome.and_then(|()| logs::check_nothing_is_lost(&server))
 }
 
 /// How long the end waits for snapshots that were given up to be cleared away.

@@ -14,6 +14,7 @@ use slotwise_recovery::choice::Places;
 use slotwise_recovery::{
     self as recovery, Choice, Recovered, Skipped, checkpoints, export, markers,
 };
+use slotwise_shard::ServerState;
 use slotwise_shard::mesh::message::CoreMessage;
 use slotwise_shard::observe::Observatory;
 use slotwise_shard::transaction::SharedLinks;
@@ -96,7 +97,7 @@ pub(super) fn start(
     Chosen { choice, held }: Chosen,
     config: &Arc<Config>,
     links: &SharedLinks,
-    observatory: &Observatory,
+    server: &ServerState,
 ) -> Result<(), String> {
     let shards = links.shards();
     let directory = config.dir.join(&config.appenddirname);
@@ -126,19 +127,19 @@ pub(super) fn start(
         markers::mark_incomplete(&manifest_path);
     }
     let is_own = matches!(choice, Choice::Own { .. });
-    let Some(recovered) = recover::bring_back(choice, config, shards, observatory)? else {
+    let Some(recovered) = recover::bring_back(choice, config, shards, server)? else {
         return Ok(()); // told to stop meanwhile
     };
     let was_repaired = repair_marker(&manifest_path).exists();
-    let had_lost_appends = observatory.snapshots.log.had_lost_appends.load(Relaxed);
-    let was_truncated = observatory.snapshots.log.was_truncated.load(Relaxed);
+    let had_lost_appends = server.persistence.log.had_lost_appends.load(Relaxed);
+    let was_truncated = server.persistence.log.was_truncated.load(Relaxed);
     if was_repaired || had_lost_appends || may_lose_writes && was_truncated {
         skipped.preserve_superseded();
     }
-    let (mut position, tracker) = (recovered.position, &observatory.snapshots.position);
+    let (mut position, tracker) = (recovered.position, &server.persistence.position);
     if config.has_bus() {
         // A crash of the process leaves whole appends, so something else has shortened the log.
-        if is_complete && (had_lost_appends || observatory.snapshots.log.was_torn.load(Relaxed)) {
+        if is_complete && (had_lost_appends || server.persistence.log.was_torn.load(Relaxed)) {
             is_complete = false;
             markers::mark_incomplete(&manifest_path);
         }
@@ -154,7 +155,7 @@ pub(super) fn start(
         true => StartupData::Repaired,
         false => StartupData::of(position, recovered.keys, is_complete),
     };
-    observatory.snapshots.set_startup_data(data, recovered.keys);
+    server.persistence.set_startup_data(data, recovered.keys);
     let Recovered {
         manifest,
         mut keyspaces,
@@ -162,7 +163,7 @@ pub(super) fn start(
         pending,
         ..
     } = recovered;
-    let status = &observatory.snapshots.log;
+    let status = &server.persistence.log;
     let first = manifest.next_number.max(1);
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     set_aside_unlisted(&directory, prefix, &manifest).map_err(failed)?;
@@ -176,7 +177,7 @@ pub(super) fn start(
     let mut write_first = |set: &mut Set| {
         let mut rewrite = set.begin_anew(shards)?;
         let bases = &rewrite.bases;
-        let written = recover::write_bases(&*disk, bases, &mut keyspaces, config, observatory);
+        let written = recover::write_bases(&*disk, bases, &mut keyspaces, config, server);
         written.inspect_err(|_| set.abandon(&rewrite))?;
         let files = std::mem::take(&mut rewrite.logs);
         set.finish(rewrite)?;
@@ -231,7 +232,7 @@ pub(super) fn start(
         }
     }
     if status.always.load(Relaxed) && !is_full {
-        Committer::start(&observatory.snapshots).map_err(|error| {
+        Committer::start(&server.persistence).map_err(|error| {
             format!("Can't start the thread for 'appendfsync always': {error}. Raise 'ulimit -u' or TasksMax.")
         })?;
         status.journal.open(logs.iter_mut());
@@ -249,7 +250,7 @@ pub(super) fn start(
     let _ = status.journal.flush(); // after a failure, writes are refused until its thread succeeds
     hand_out(logs, links);
     if is_late {
-        await_room(observatory.snapshots.clone())?;
+        await_room(server.persistence.clone())?;
     }
     Ok(())
 }
@@ -291,8 +292,8 @@ pub(super) fn tell_way_back(config: &Config) {
 /// Marks the AOF as complete after the cores have ended, so that a start after a power loss keeps all of it. It syncs the logs
 /// first, because a core cannot sync a shard that is held elsewhere, as all are after the final snapshot.
 /// Returns whether the files are complete.
-pub(super) fn end(observatory: &Observatory) -> bool {
-    let log = &observatory.snapshots.log;
+pub(super) fn end(server: &ServerState) -> bool {
+    let log = &server.persistence.log;
     if log.journal.flush().is_err() || !log.complete.load(Relaxed) {
         return false;
     }
@@ -316,8 +317,8 @@ pub(super) fn end(observatory: &Observatory) -> bool {
 }
 
 /// After [`end`]: an error if acknowledged writes may be missing from the AOF. Its text is for the operator.
-pub(super) fn check_nothing_is_lost(observatory: &Observatory) -> Result<(), String> {
-    let status = &observatory.snapshots;
+pub(super) fn check_nothing_is_lost(server: &ServerState) -> Result<(), String> {
+    let status = &server.persistence;
     let problem = match status.log.health.loss() {
         None => return Ok(()),
         Some(Loss::Unwritten(errno)) => format!(
@@ -332,7 +333,7 @@ pub(super) fn check_nothing_is_lost(observatory: &Observatory) -> Result<(), Str
             "Acknowledged writes are not stored, because the AOF could not be created".to_owned()
         }
     };
-    let changes = observatory.sum(|core| core.changes.get());
+    let changes = server.observatory.sum(|core| core.changes.get());
     let advice = match status.unsaved(changes) {
         0 => "The snapshot has them. To start from it, move the AOF directory away",
         _ => "Check the disk before you restart, and prefer the data of a replica if there is one",

@@ -11,6 +11,7 @@ use slotwise_foundation::base::affinity::Helper;
 use slotwise_foundation::base::clock::unix_ms;
 use slotwise_foundation::config::Config;
 use slotwise_recovery::{self as recovery, Choice, Recovered};
+use slotwise_shard::ServerState;
 use slotwise_shard::mesh::message::CoreMessage;
 use slotwise_shard::observe::Observatory;
 use slotwise_shard::transaction::SharedLinks;
@@ -26,13 +27,13 @@ pub(super) fn bring_back(
     choice: Choice,
     config: &Arc<Config>,
     shards: usize,
-    observatory: &Observatory,
+    server: &ServerState,
 ) -> Result<Option<Recovered>, String> {
-    let status = &observatory.snapshots;
+    let status = &server.persistence;
     let Some(recovered) = recovery::recover(choice, config, shards, status)? else {
         return Ok(None);
     };
-    recovery::functions::apply(&recovered.functions, &observatory.scripts)?;
+    recovery::functions::apply(&recovered.functions, &server.scripts)?;
     Ok(Some(recovered))
 }
 
@@ -43,10 +44,10 @@ pub(super) fn write_bases(
     bases: &[PathBuf],
     keyspaces: &mut [Keyspace],
     config: &Config,
-    observatory: &Observatory,
+    server: &ServerState,
 ) -> io::Result<()> {
-    let functions = observatory.snapshots.functions.sources();
-    let (used_memory, now) = (observatory.used_memory(), unix_ms());
+    let functions = server.persistence.functions.sources();
+    let (used_memory, now) = (server.observatory.used_memory(), unix_ms());
     let write = |shard: usize, path: &Path, keyspace: &Keyspace| {
         let about = About {
             header: Header {
@@ -61,7 +62,7 @@ pub(super) fn write_bases(
                     Vec::new()
                 },
                 stream: None,
-                position: observatory.snapshots.position.known(),
+                position: server.persistence.position.known(),
                 upstream: None,
             },
             dialect: Dialect::Redis,

@@ -16,7 +16,9 @@ use slotwise_foundation::config::{
     AclLines, CommandLine, Config, LoadError, Origin, Source, Supervised, load,
 };
 use slotwise_sentinel::{Sentinel, declare_the_same, host_names, is_sentinel_line, text};
-use slotwise_shard::observe::{About, Observatory};
+use slotwise_shard::About;
+use slotwise_shard::ServerState;
+use slotwise_shard::observe::Observatory;
 
 use super::boot::{
     System, crash_reports, enter_directory, initial_users, pid_file, random_id, report_faults,
@@ -224,14 +226,14 @@ pub(super) fn serve(line: &CommandLine) -> Result<(), String> {
     );
     crash_reports(&config);
     report_faults(&config);
-    let mut observatory = Observatory::new(
+    let mut server = ServerState::new(
         1,
         table::commands().all().len(),
         config.databases as usize,
         now,
         random_id(),
     );
-    observatory.about = About {
+    server.about = About {
         executable: std::env::current_exe()
             .map(|path| path.display().to_string())
             .unwrap_or_default(),
@@ -239,14 +241,14 @@ pub(super) fn serve(line: &CommandLine) -> Result<(), String> {
         is_sentinel: true,
         ..About::default()
     };
-    observatory.tls.set(tls);
+    server.tls.set(tls);
     let process = SentinelProcess::new(SentinelParts {
         sentinel,
         file: SentinelFile { path: read.path },
         config: config.clone(),
         users,
         listeners,
-        observatory,
+        server,
         signals,
     })?;
     if supervised == Supervised::Systemd {

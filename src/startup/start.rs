@@ -15,6 +15,7 @@ use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::request::write_command;
 use slotwise_recovery::Skipped;
 use slotwise_script::{CoreScripts, Scripts};
+use slotwise_shard::ServerState;
 use slotwise_shard::mesh::control_message::ControlMessage;
 use slotwise_shard::mesh::message::CoreMessage;
 use slotwise_shard::observe::Observatory;
@@ -44,13 +45,13 @@ pub(super) fn load(
     files: &[PathBuf],
     config: &Config,
     links: &SharedLinks,
-    observatory: &Observatory,
+    server: &ServerState,
 ) -> Result<(), String> {
-    let status = &observatory.snapshots;
+    let status = &server.persistence;
     let started = Instant::now();
     let (mut keys, mut functions) = (0, Vec::new());
     let mut stream = StreamFacts::default();
-    let is_replica = observatory.replication.is_replica.load(Relaxed);
+    let is_replica = server.replication.is_replica.load(Relaxed);
     let mut ends = Ends::new(config, is_replica);
     for path in files {
         match load_one(path, config, links, status, &mut ends)? {
@@ -61,7 +62,7 @@ pub(super) fn load(
             None => return Ok(()),
         }
     }
-    add_libraries(&functions, &observatory.scripts)?;
+    add_libraries(&functions, &server.scripts)?;
     let position = stream.position();
     if config.has_bus() {
         status.position.set(position, 0);

@@ -6,9 +6,9 @@ use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::request::OwnedArgs;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_script::CoreScripts;
+use slotwise_shard::ServerState;
 use slotwise_shard::acl::Users;
 use slotwise_shard::mesh::message::{Ask, CoreAnswer};
-use slotwise_shard::observe::Observatory;
 use slotwise_shard::{Shard, Shards};
 
 use slotwise_dispatch::admit;
@@ -25,7 +25,7 @@ pub struct Desk {
     /// All users.
     pub users: Arc<Users>,
     /// Counters.
-    pub observatory: Observatory,
+    pub server: ServerState,
     /// Unix milliseconds.
     pub now: i64,
     /// The answers to every question.
@@ -59,7 +59,7 @@ impl Desk {
                 &users,
             ),
             users,
-            observatory: Observatory::new(1, count, 16, now, "a".repeat(40)),
+            server: ServerState::new(1, count, 16, now, "a".repeat(40)),
             scripting: CoreScripts::new(Default::default()),
             config,
             now,
@@ -115,7 +115,7 @@ impl Desk {
             steady_ms: self.now,
             config: &self.config,
             users: &self.users,
-            observatory: &self.observatory,
+            server: &self.server,
             scripting: &self.scripting,
         };
         let resp3 = self.client.resp3;
@@ -162,7 +162,7 @@ impl Desk {
                     steady_ms: self.now,
                     config: &self.config,
                     users: &self.users,
-                    observatory: &self.observatory,
+                    server: &self.server,
                     scripting: &self.scripting,
                 };
                 let mut context = Context {

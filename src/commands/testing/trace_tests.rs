@@ -48,7 +48,7 @@ fn slow_commands_enter_the_log_and_the_events_each_by_its_threshold() {
     assert!(!is_slow(&desk.config, 9_999) && is_slow(&desk.config, 10_000));
     for us in [20_000, 60_000] {
         log(
-            &desk.observatory,
+            &desk.server,
             &desk.config,
             (command, logged_words(command, &args, &desk.config)),
             (&desk.client.peer, &desk.client.name),
@@ -56,11 +56,12 @@ fn slow_commands_enter_the_log_and_the_events_each_by_its_threshold() {
             desk.now,
         );
     }
-    let newest = &desk.observatory.slow_log.newest(9)[0];
+    let newest = &desk.server.observatory.slow_log.newest(9)[0];
     assert_eq!((newest.amount, &newest.args[1][..]), (60_000, REDACTED));
-    assert_eq!(desk.observatory.slow_log.len(), 2);
+    assert_eq!(desk.server.observatory.slow_log.len(), 2);
     assert_eq!(
-        desk.observatory
+        desk.server
+            .observatory
             .latency
             .series(b"fast-command")
             .unwrap()

@@ -42,7 +42,7 @@ impl Backup {
         asker: Asker,
         order: BackupOrder,
     ) {
-        let state = cx.observatory.snapshots.backup().state;
+        let state = cx.server.persistence.backup().state;
         let result =
             self.worker()
                 .map_err(ErrorReply::backup_failed)
@@ -101,7 +101,7 @@ impl Backup {
         let (Some(worker), ttl_s @ 1..) = (&self.worker, cx.config.backup_sealed_ttl_s) else {
             return;
         };
-        let status = cx.observatory.snapshots.backup().clone();
+        let status = cx.server.persistence.backup().clone();
         if status.state == BackupState::Sealed && (unix_ms() - status.end_ms) / 1000 >= ttl_s {
             let files = forget(cx);
             worker.submit(move || {
@@ -136,9 +136,9 @@ impl Backup {
             theirs,
             files.clone(),
             self.ending.clone(),
-            cx.observatory.clone(),
+            cx.server.clone(),
         )?;
-        *cx.observatory.snapshots.backup() = BackupStatus {
+        *cx.server.persistence.backup() = BackupStatus {
             state: BackupState::Pending,
             start_ms: unix_ms(),
             files: Some(files),
@@ -187,7 +187,7 @@ impl Backup {
 
 /// Returns to the idle state. Returns the files of the last backup, which may be from before a restart.
 fn forget(cx: &Context) -> BackupFiles {
-    let status = std::mem::take(&mut *cx.observatory.snapshots.backup());
+    let status = std::mem::take(&mut *cx.server.persistence.backup());
     status.files.unwrap_or_else(|| BackupFiles::of(&cx.config))
 }
 

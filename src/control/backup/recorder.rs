@@ -12,7 +12,7 @@ use slotwise_foundation::base::clock::unix_ms;
 use slotwise_foundation::resp::ErrorReply;
 use slotwise_foundation::resp::parser::{Limits, Parsed, Parser};
 use slotwise_foundation::resp::request::Args;
-use slotwise_shard::observe::Observatory;
+use slotwise_shard::ServerState;
 use slotwise_store::persistence::backup::{BackupFiles, BackupState, BackupStatus};
 use slotwise_store::persistence::file::{self, Disk, RealDisk, opened};
 use slotwise_store::persistence::parts::Origin;
@@ -50,7 +50,7 @@ pub(super) struct Recorder {
     input: Vec<u8>,
     files: BackupFiles,
     ending: Arc<Ending>,
-    observatory: Arc<Observatory>,
+    server: Arc<ServerState>,
 }
 
 impl Recorder {
@@ -58,7 +58,7 @@ impl Recorder {
         socket: UnixStream,
         files: BackupFiles,
         ending: Arc<Ending>,
-        observatory: Arc<Observatory>,
+        server: Arc<ServerState>,
     ) -> io::Result<Recorder> {
         socket.set_read_timeout(Some(POLL))?;
         Ok(Recorder {
@@ -66,14 +66,14 @@ impl Recorder {
             input: Vec::new(),
             files,
             ending,
-            observatory,
+            server,
         })
     }
 
     /// Replies to START once the directory is ready, and records until the backup is sealed or fails.
     pub fn run(mut self, reply: impl FnOnce(Result<(), ErrorReply>)) {
         if let Err(error) = prepare(&self.files.directory) {
-            *self.observatory.snapshots.backup() = BackupStatus::default();
+            *self.server.persistence.backup() = BackupStatus::default();
             return reply(Err(ErrorReply::backup_failed(error)));
         }
         reply(Ok(()));
@@ -93,20 +93,20 @@ impl Recorder {
                 )
             }
         };
-        let mut status = self.observatory.snapshots.backup();
+        let mut status = self.server.persistence.backup();
         (status.state, status.error, status.end_ms) = (state, error, unix_ms());
     }
 
     fn record(&mut self) -> io::Result<()> {
         let [base, incremental, manifest] = self.files.paths();
         let mark = self.read_mark()?;
-        self.observatory.snapshots.backup().state = BackupState::Snapshotting;
+        self.server.persistence.backup().state = BackupState::Snapshotting;
         self.write_base(&base, &mark)?;
         self.socket.write_all(ACK)?;
         let origin = Origin::of(&RealDisk, &base);
         let start = origin.stream_offset.zip(origin.stream_db);
         let start = start.ok_or_else(|| io::Error::other("can't read the base file"))?;
-        self.observatory.snapshots.backup().state = BackupState::Incrementing;
+        self.server.persistence.backup().state = BackupState::Incrementing;
         self.write_stream(&incremental, start)?;
         file::replace(&RealDisk, &manifest, false, |out| {
             out.append(&self.files.manifest()?)

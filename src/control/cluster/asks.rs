@@ -435,7 +435,7 @@ impl Bus {
                 if cluster.me().is_replica() {
                     return Err(ErrorReply::SETSLOT_ON_REPLICA);
                 }
-                if cx.observatory.snapshots.loading.blocks_data() {
+                if cx.server.persistence.loading.blocks_data() {
                     return Err(ErrorReply::LOADING);
                 }
                 let request = setslot::parse(ask, keys)?;
@@ -541,7 +541,7 @@ impl Bus {
 
 pub(super) fn published_keys(cx: &Context) -> usize {
     let cores = 0..cx.links.shards();
-    let keys = cores.map(|core| cx.observatory.core(core).keys[0].get() as usize);
+    let keys = cores.map(|core| cx.server.observatory.core(core).keys[0].get() as usize);
     keys.sum()
 }
 

@@ -35,7 +35,7 @@ impl Departure {
     pub fn begin(cx: &Context, wants_failover: bool) -> Option<Self> {
         let is_wanted = cx.config.has_bus() && (wants_failover || cx.config.wants_lossless());
         // A script that is over its time limit keeps writes from being paused.
-        (is_wanted && cx.observatory.scripts.busy_ones().is_empty()).then(|| Departure {
+        (is_wanted && cx.server.scripts.busy_ones().is_empty()).then(|| Departure {
             until_ms: steady_ms().saturating_add(cx.config.cluster_manual_failover_timeout_ms),
             wants_failover,
             acks_requested: None,

@@ -56,7 +56,7 @@ pub(super) struct DiskMonitor {
 impl DiskMonitor {
     /// `raft_save` is the running save of the Raft file, and `held_ms` the stall of nodes.conf.
     fn tick(&mut self, cx: &Context, raft_save: Option<u64>, held_ms: i64) -> NodeHealth {
-        let (config, status) = (&cx.config, &cx.observatory.snapshots);
+        let (config, status) = (&cx.config, &cx.server.persistence);
         let log = &status.log;
         let awaits_write = log.queued_memory.load(Relaxed) > 0;
         let awaits_sync =
@@ -84,7 +84,7 @@ impl DiskMonitor {
     /// Whether writes have been stuck before the replication stream for too long. Delays after it are the fault of a replica.
     fn are_commits_stalled(&mut self, cx: &Context, replication: &Replication) -> bool {
         // In a cluster a script may run for any time, and later commits wait for it. A group gives up on it, as Sentinel does.
-        let is_busy = !cx.observatory.scripts.busy_ones().is_empty();
+        let is_busy = !cx.server.scripts.busy_ones().is_empty();
         let busy_ms = (self.script).tick((is_busy && cx.config.is_group()).then_some(0));
         let awaited = replication.unmerged_stamp(cx).filter(|_| !is_busy);
         let slow_ms = SLOW_LEASES * cx.config.cluster_lossless_timeout_ms;
@@ -105,7 +105,7 @@ struct TierMonitor {
 
 impl TierMonitor {
     fn tick(&mut self, cx: &Context) -> NodeHealth {
-        let tiers = &cx.observatory.snapshots.tiers;
+        let tiers = &cx.server.persistence.tiers;
         let Some(disk) = tiers.disk.get() else {
             return NodeHealth::Ok;
         };
@@ -161,7 +161,7 @@ impl Bus {
         self.cluster
             .with_lossless(|it, cx| it.observe_health(cx, health));
 
-        let log = &cx.observatory.snapshots.log;
+        let log = &cx.server.persistence.log;
         log.is_stalled
             .store(files == NodeHealth::DiskStalled, Relaxed);
         let cannot_log = log.health.summary().appends_fail();

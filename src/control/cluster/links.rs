@@ -409,12 +409,12 @@ impl Bus {
             return;
         }
         // A primary that is loading accepts no links, since it cannot say whether it works. Other nodes try again.
-        let is_loading = cx.observatory.snapshots.loading.blocks_data();
+        let is_loading = cx.server.persistence.loading.blocks_data();
         if is_loading && !self.cluster.me().is_replica() {
             return;
         }
         if cx.config.tls_cluster {
-            let Some(context) = cx.observatory.tls.get() else {
+            let Some(context) = cx.server.tls.get() else {
                 return;
             };
             let links = cx.links.clone();
@@ -492,7 +492,7 @@ impl Bus {
                 return;
             }
             wire.is_awaited = true; // nothing is sent before the handshake is over
-            let (context, socket) = (cx.observatory.tls.get(), wire.socket.try_clone());
+            let (context, socket) = (cx.server.tls.get(), wire.socket.try_clone());
             let (Some(context), Ok(socket)) = (context, socket) else {
                 self.broken.push(link);
                 return;

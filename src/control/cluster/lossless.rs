@@ -101,7 +101,7 @@ impl Driver {
         self.releases_output = policy == Policy::Asynchronous;
         // The mode overrides the directives that let a replica change its data.
         let is_on = !self.releases_output;
-        if cx.observatory.replication.is_lossless.swap(is_on, Relaxed) != is_on {
+        if cx.server.replication.is_lossless.swap(is_on, Relaxed) != is_on {
             cx.ask_all(CoreAsk::Configure(cx.config.clone()), None);
         }
         if !self.releases_output {
@@ -111,7 +111,7 @@ impl Driver {
 
     /// Why this node would have all its writes after a crash at this moment.
     fn proof(&mut self, cx: &Context, replication: &Replication, now_ms: i64) -> Proof {
-        let (config, log) = (&cx.config, &cx.observatory.snapshots.log);
+        let (config, log) = (&cx.config, &cx.server.persistence.log);
         if now_ms < self.unproven_until_ms && log.trouble().is_some() {
             self.unproven_until_ms = now_ms + SETTLE_MS; // the writes under the earlier settings are still missing
         }

@@ -28,7 +28,7 @@ struct BusyTimes {
 
 impl BusyTimes {
     fn read(cx: &Context) -> Self {
-        let ns = (0..cx.links.shards()).map(|core| cx.observatory.core(core).busy_ns.get());
+        let ns = (0..cx.links.shards()).map(|core| cx.server.observatory.core(core).busy_ns.get());
         BusyTimes {
             at_ms: steady_ms(),
             ns: ns.collect(),
@@ -146,15 +146,15 @@ impl Bus {
                 meter.since_sweep = BusyTimes::read(cx); // the shards are not sampling
             }
         }
-        let tiers = &cx.observatory.snapshots.tiers;
+        let tiers = &cx.server.persistence.tiers;
         let disk_bytes = tiers.disk.get().map_or(0, |disk| disk.usable_bytes());
-        let cgroup_bytes = cx.observatory.cgroup_memory_limit.load(Relaxed);
+        let cgroup_bytes = cx.server.cgroup_memory_limit.load(Relaxed);
         let available_bytes = lower_limit(meter.host_bytes, cgroup_bytes);
         let resources = Resources {
             cores: cx.links.shards() as u16,
             cpu_percent: meter.utilization.0,
             busiest_core_percent: meter.utilization.1,
-            used_bytes: cx.observatory.used_memory()
+            used_bytes: cx.server.observatory.used_memory()
                 + tiers.stats.sum(Tier::Disk, Stat::ValueBytes),
             limit_bytes: lower_limit(available_bytes, cx.config.maxmemory) + disk_bytes,
             keys: super::asks::published_keys(cx) as u64,

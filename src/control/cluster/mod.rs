@@ -393,7 +393,7 @@ impl Bus {
         if !self.saves.is_stalled() {
             self.cluster.tick(now);
         }
-        let links = &cx.observatory.replication.cluster_links;
+        let links = &cx.server.replication.cluster_links;
         links.store(self.wires.len() as u32, Relaxed);
         self.count_wire_bytes(cx);
         self.cache.clear();
@@ -402,7 +402,7 @@ impl Bus {
     /// Tells the state machine the state of replication, if that has changed.
     fn observe_for(&mut self, cx: &mut Context, replication: &mut Replication) {
         // Read first: if the load ends in between, a replica must not appear to have finished it without data.
-        let startup = match cx.observatory.snapshots.startup_data() {
+        let startup = match cx.server.persistence.startup_data() {
             StartupData::UpTo(_) if self.has_final_snapshot => StartupData::Complete,
             startup => startup,
         };
@@ -448,7 +448,7 @@ impl Bus {
 
     /// Once the data are loaded: this node takes over slots that have keys here and no owner.
     fn adopt_keys(&mut self, cx: &mut Context) {
-        let is_loading = cx.observatory.snapshots.loading.blocks_data();
+        let is_loading = cx.server.persistence.loading.blocks_data();
         if is_loading
             || self.has_adopted
             || self
@@ -522,7 +522,7 @@ impl Bus {
 
     /// Gives replication the IDs by which a replica recognizes its primary.
     fn share_node_ids(&self, cx: &Context, replication: &mut Replication) {
-        cx.observatory.replication.set_node_id(self.cluster.my_id());
+        cx.server.replication.set_node_id(self.cluster.my_id());
         if let Some(key) = self.cluster.me().primary {
             replication.upstream.node = Some(ExpectedNode {
                 id: self.cluster.nodes()[key].id,
@@ -532,7 +532,7 @@ impl Bus {
     }
 
     fn count_wire_bytes(&self, cx: &Context) {
-        let bytes = &cx.observatory.replication.cluster_link_bytes;
+        let bytes = &cx.server.replication.cluster_link_bytes;
         bytes.store(self.wire_bytes(), Relaxed);
     }
 

@@ -53,7 +53,7 @@ impl Positions {
             Some(last) => last,
             None => replication.continue_from_files(cx, !cluster.is_lossless()),
         };
-        let (tracker, stream) = (&cx.observatory.snapshots.position, &mut replication.stream);
+        let (tracker, stream) = (&cx.server.persistence.position, &mut replication.stream);
         let counted = stream.merged_count().unwrap_or_else(|| tracker.counted());
         let growth = counted - std::mem::replace(&mut self.counted, counted);
         let is_primary = !replication.upstream.is_replica();
@@ -84,7 +84,7 @@ impl Positions {
 
     /// Called ten times a second. Once this node has compared its data with its replicas', the AOF is marked only while it lacks writes.
     pub fn tick(&mut self, cx: &Context, cluster: &Cluster, worker: &Pool) {
-        let log = &cx.observatory.snapshots.log;
+        let log = &cx.server.persistence.log;
         let manifest = Places::of(&cx.config).manifest();
         let marker = &log.incomplete_marker;
         marker.set_path(markers::incomplete_marker(&manifest));
@@ -102,7 +102,7 @@ impl Positions {
         if self.is_aof_complete.replace(is_complete) == Some(is_complete) {
             return;
         }
-        let status = cx.observatory.snapshots.clone();
+        let status = cx.server.persistence.clone();
         worker.submit(move || match is_complete {
             true => {
                 markers::remove(&manifest);

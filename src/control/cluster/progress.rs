@@ -61,7 +61,7 @@ impl Progress {
 
     /// Tells the state machine how new this node's copy is.
     fn describe_copy(&mut self, cx: &Context, replication: &Replication, cluster: &mut Cluster) {
-        let status = &cx.observatory.snapshots;
+        let status = &cx.server.persistence;
         let startup = status.startup_data();
         if startup != StartupData::Loading && !std::mem::replace(&mut self.has_reported_load, true)
         {
@@ -83,7 +83,7 @@ impl Progress {
         now_ms: i64,
     ) {
         // A crash is the usual cause of an incomplete log, but not the only one, so members with intact files go first.
-        if cx.observatory.snapshots.log.was_truncated.load(Relaxed) {
+        if cx.server.persistence.log.was_truncated.load(Relaxed) {
             self.loaded = DataPosition::default();
         }
         self.streamed = replication.data_position().or(self.streamed);

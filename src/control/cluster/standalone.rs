@@ -79,12 +79,12 @@ impl Bus {
         else {
             return;
         };
-        let observatory = &cx.observatory;
+        let server = &cx.server;
         self.cluster.observe_data(
-            observatory.snapshots.startup_keys() + observatory.keys() > 0
-                || observatory.scripts.libraries().codes().next().is_some(),
+            server.persistence.startup_keys() + server.observatory.keys() > 0
+                || server.scripts.libraries().codes().next().is_some(),
         );
-        let view = observatory.group.view();
+        let view = server.group.view();
         let interval_ms = match view.is_some_and(|it| it.members.iter().all(|it| it.is_up)) {
             true => RESOLVE_MS.0,
             false => RESOLVE_MS.1,
@@ -131,7 +131,7 @@ impl Bus {
         });
         let view = self.cluster.group_view(source, boot_ms());
         let view = Arc::new(view.expect("a member has a group"));
-        cx.observatory.group.publish(view.clone());
+        cx.server.group.publish(view.clone());
         self.publish_lease(cx);
         driver.discovery.update(view, &cx.config, &cx.users);
     }
@@ -157,7 +157,7 @@ impl Bus {
     pub(super) fn publish_lease(&self, cx: &Context) {
         if self.standalone.is_some() {
             let until_ms = self.cluster.serves_until_ms();
-            cx.observatory.group.set_lease(until_ms);
+            cx.server.group.set_lease(until_ms);
         }
     }
 

@@ -20,8 +20,9 @@ use slotwise_dispatch::{admit, permit};
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_sentinel::member::{self, Query};
+use slotwise_shard::About;
+use slotwise_shard::ServerState;
 use slotwise_shard::acl::User;
-use slotwise_shard::observe::{About, Observatory};
 
 /// The commands that libraries send to a Sentinel besides SENTINEL. They reveal and change nothing but the state of the group and of
 /// their own connection, so they need no permission.
@@ -54,23 +55,24 @@ const PERMITTED: [&str; 4] = ["client|help", "client|kill", "client|list", "comm
 
 /// What the thread needs of the server.
 pub(super) struct Start {
-    /// The port's own counters.
-    observatory: Observatory,
+    /// The port's own state, with counters of its own.
+    server: ServerState,
     control: Waker,
 }
 
 impl Start {
     pub fn of(cx: &Context) -> Self {
-        let (server, commands) = (&cx.observatory, commands().all().len());
-        let run_id = server.run_id.clone();
-        let mut observatory = Observatory::new(1, commands, 1, server.started_ms, run_id);
-        observatory.about = About {
+        let member = &cx.server;
+        let commands = commands().all().len();
+        let run_id = member.run_id.clone();
+        let mut server = ServerState::new(1, commands, 1, member.started_ms, run_id);
+        server.about = About {
             is_sentinel: true,
             ..About::default()
         };
-        observatory.tls = server.tls.clone();
+        server.tls = member.tls.clone();
         Start {
-            observatory,
+            server,
             control: cx.waker.clone(),
         }
     }
@@ -102,7 +104,7 @@ pub(super) fn run(
         control: start.control,
         failovers: HashMap::new(),
     };
-    let port = Port::new(poll, listeners, (config, users), start.observatory.into());
+    let port = Port::new(poll, listeners, (config, users), start.server.into());
     if let Err(error) = port.and_then(|mut port| member.serve(&mut port, inbox)) {
         log::error!("The Sentinel port has failed: {error}. Restart this member.");
     }

@@ -39,7 +39,7 @@ impl Replication {
     /// In a cluster, when startup has loaded the files: returns their position. With `keeps_offset`, this node's offset continues
     /// from theirs, so that the offsets of a group rank its copies.
     pub fn continue_from_files(&mut self, cx: &mut Context, keeps_offset: bool) -> Position {
-        let tracker = cx.observatory.snapshots.position.clone();
+        let tracker = cx.server.persistence.position.clone();
         let loaded = tracker.current();
         if keeps_offset && self.stream.backlog.is_none() {
             self.stream.history.offset = loaded.offset;

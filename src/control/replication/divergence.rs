@@ -55,7 +55,7 @@ impl Marker {
     /// At startup: restores the flag from the file. The first `track_divergence` then acts on it.
     pub(super) fn restore(cx: &Context) -> Self {
         if marker_path(cx).exists() {
-            cx.observatory.replication.diverged.store(true, Relaxed);
+            cx.server.replication.diverged.store(true, Relaxed);
         }
         Marker::Absent
     }
@@ -64,7 +64,7 @@ impl Marker {
 impl Context {
     /// Whether this replica failed to apply a write and has not completed a full sync since.
     pub fn has_diverged(&self) -> bool {
-        self.observatory.replication.diverged.load(Relaxed)
+        self.server.replication.diverged.load(Relaxed)
     }
 }
 
@@ -80,7 +80,7 @@ impl Replication {
                 "The data of this primary differs from its replication stream. Its replicas will need a full sync."
             );
             self.discard_history(cx);
-            cx.observatory.replication.diverged.store(false, Relaxed);
+            cx.server.replication.diverged.store(false, Relaxed);
         }
         if !cx.has_diverged()
             && let Marker::At(path) = &self.marker

@@ -89,7 +89,7 @@ impl Replication {
             in_progress: false,
             is_aborted: false,
         });
-        cx.observatory.replication.failing_over.store(true, Relaxed);
+        cx.server.replication.failing_over.store(true, Relaxed);
         cx.spread_pause();
         Ok(())
     }
@@ -193,10 +193,7 @@ impl Replication {
         if self.failover.take().is_some() {
             cx.release_write_hold();
         }
-        cx.observatory
-            .replication
-            .failing_over
-            .store(false, Relaxed);
+        cx.server.replication.failing_over.store(false, Relaxed);
         cx.spread_pause();
     }
 }

@@ -51,7 +51,7 @@ pub(crate) struct Replication {
 impl Replication {
     /// Starts in the configured role, without replicas.
     pub fn new(cx: &Context) -> Self {
-        let id = Replid::parse(cx.observatory.about.replid.as_bytes()).unwrap_or(Replid::NONE);
+        let id = Replid::parse(cx.server.about.replid.as_bytes()).unwrap_or(Replid::NONE);
         let mut upstream = Upstream::default();
         upstream.begin_role(cx);
         Replication {

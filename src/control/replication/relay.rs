@@ -60,7 +60,7 @@ impl Replication {
             let empty = ReplicationStream::new(self.stream.history);
             *lock(&cx.links.relay) = Some(Box::new(Parked {
                 links: cx.links.clone(),
-                status: cx.observatory.replication.clone(),
+                status: cx.server.replication.clone(),
                 backlog_size: cx.config.repl_backlog_size,
                 offset: self.stream.history.offset,
                 full_sockets: self.replicas.full_sockets(),

@@ -100,24 +100,24 @@ impl Upstream {
     pub fn begin_role(&mut self, cx: &Context) {
         self.primary = cx.config.replicaof.clone();
         self.standing = Standing::at_start();
-        let is_replica = cx.observatory.replication.is_replica.load(Relaxed);
+        let is_replica = cx.server.replication.is_replica.load(Relaxed);
         crate::logging::set_role(is_replica);
     }
 
     /// At start: nodes.conf says that this node is a replica.
     pub fn begin_as_replica(&mut self, cx: &mut Context, host: String, port: u16) {
         self.primary = Some((host.into_bytes(), port));
-        cx.observatory.replication.is_replica.store(true, Relaxed);
+        cx.server.replication.is_replica.store(true, Relaxed);
         cx.update_oom_score(true);
     }
 
     /// Called ten times a second.
     pub fn link_cron(&mut self, cx: &Context) {
-        let status = &cx.observatory.replication;
+        let status = &cx.server.replication;
         status.set_timeout(cx.config.repl_timeout_s);
         self.cannot_link = false;
         // What a replica applies but cannot log would pile up in memory.
-        let suspends = cx.observatory.snapshots.log.health.summary().appends_fail()
+        let suspends = cx.server.persistence.log.health.summary().appends_fail()
             && (status.is_lossless() || !cx.config.replica_ignore_disk_write_errors);
         if suspends && !self.is_suspended && self.is_replica() {
             log::warn!(
@@ -129,7 +129,7 @@ impl Upstream {
 
     /// Whether the data set is being loaded, or a full sync is about to replace it.
     pub fn is_loading(&self, cx: &Context) -> bool {
-        self.loading || cx.observatory.snapshots.loading.current().is_some()
+        self.loading || cx.server.persistence.loading.current().is_some()
     }
 
     /// Makes the pending role change delete what the old link applies or loads until it has ended.
@@ -243,11 +243,11 @@ impl Upstream {
             link_is_up: self.standing.is_up(),
             has_become_replica,
         };
-        let status = &cx.observatory.replication;
+        let status = &cx.server.replication;
         if status.is_replica.swap(role.is_replica, Relaxed) != role.is_replica {
             cx.update_oom_score(role.is_replica);
         }
-        let status = &cx.observatory.replication;
+        let status = &cx.server.replication;
         crate::logging::set_role(role.is_replica);
         status.link_is_up.store(role.link_is_up, Relaxed);
         cx.ask_all(CoreAsk::SetRole(role), None)
@@ -281,13 +281,13 @@ impl Upstream {
         };
         self.generation += 1;
         let link = Arc::new(PrimaryLink::new(self.generation, token));
-        let status = &cx.observatory.replication;
+        let status = &cx.server.replication;
         status.set_timeout(cx.config.repl_timeout_s);
         self.link = Some(link.clone());
         let thread = Thread {
             link,
             links: cx.links.clone(),
-            observatory: cx.observatory.clone(),
+            server: cx.server.clone(),
             host: String::from_utf8_lossy(&host).into_owned(),
             port,
         };
@@ -315,7 +315,7 @@ impl Upstream {
             self.unlink(cx);
         }
         if self.standing.lose(steady_ms()) {
-            cx.observatory.primary_link().on_down(steady_ms());
+            cx.server.observatory.primary_link().on_down(steady_ms());
             self.announce_role(cx, false);
         }
         if !self.feed {
@@ -353,7 +353,7 @@ impl Upstream {
         let has_ended =
             self.standing.is_up() && self.link.as_ref().is_some_and(|link| link.has_ended());
         if has_ended && self.standing.lose(steady_ms()) {
-            cx.observatory.primary_link().on_down(steady_ms());
+            cx.server.observatory.primary_link().on_down(steady_ms());
             self.announce_role(cx, false);
         }
     }
@@ -436,7 +436,7 @@ impl Upstream {
     /// Whether a replica holds data of its primary, of whatever age.
     pub fn has_primary_data(&self, cx: &Context) -> bool {
         let standing = &self.standing;
-        standing.has_data(cx.observatory.snapshots.keys_loaded.load(Relaxed))
+        standing.has_data(cx.server.persistence.keys_loaded.load(Relaxed))
     }
 
     /// Whether this replica has followed its primary, and its data still matches its offset.
@@ -575,7 +575,7 @@ impl Replication {
     /// called in every turn, since a load may have ended.
     pub fn continue_role(&mut self, cx: &mut Context) {
         loop {
-            let is_loading_files = cx.observatory.snapshots.loading.is_local();
+            let is_loading_files = cx.server.persistence.loading.is_local();
             let Some(change) = self.upstream.changes.front_mut() else {
                 self.upstream.end_outdated_link(cx);
                 if self.upstream.link.is_none() && !self.upstream.cannot_link && !is_loading_files {
@@ -619,9 +619,9 @@ impl Replication {
         let has_its_data = was_replica && new.is_some() && change.has_its_data;
         self.upstream.previous = std::mem::replace(&mut self.upstream.primary, new.clone());
         self.upstream.standing.turn_to(steady_ms(), has_its_data);
-        cx.observatory.primary_link().reset();
+        cx.server.observatory.primary_link().reset();
         self.upstream.failover = failover;
-        let load = cx.observatory.snapshots.loading.current();
+        let load = cx.server.persistence.loading.current();
         // A reload may have begun since the change did. It holds all shards, which serializes it with the remaining steps.
         assert!(
             matches!(load, None | Some(Load::Reload)) || cx.stopping,
@@ -752,7 +752,7 @@ impl Replication {
             }
             _ if link.is_stopped() => {}
             LinkEvent::Attempt(answer) => {
-                cx.observatory.primary_link().on_attempt();
+                cx.server.observatory.primary_link().on_attempt();
                 self.upstream.attempt_waits = Some(answer);
                 self.upstream.allow_attempt(cx, &self.stream);
             }
@@ -819,7 +819,7 @@ impl Replication {
         self.upstream.feed = true;
         self.upstream.cached_db = Some(db);
         self.upstream.standing.follow();
-        cx.observatory.primary_link().on_up(steady_ms());
+        cx.server.observatory.primary_link().on_up(steady_ms());
         let failed_over = std::mem::take(&mut self.upstream.failover);
         self.upstream.announce_role(cx, false);
         if failed_over {
@@ -865,7 +865,7 @@ impl Replication {
             cx.tell_core(0, CoreMessage::Feed(FeedMessage::End(link.generation)));
         }
         if self.upstream.standing.lose(since_ms) {
-            cx.observatory.primary_link().on_down(since_ms);
+            cx.server.observatory.primary_link().on_down(since_ms);
             self.upstream.announce_role(cx, false);
         }
         self.continue_role(cx);

@@ -20,8 +20,8 @@ use slotwise_foundation::resp::{ErrorReply, Reply};
 use slotwise_io::remote::{Input, Polled};
 use slotwise_io::tls::Handshake;
 use slotwise_script::CoreScripts;
+use slotwise_shard::ServerState;
 use slotwise_shard::acl::Users;
-use slotwise_shard::observe::Observatory;
 
 use super::clients::Clients;
 
@@ -56,7 +56,7 @@ pub(crate) trait Service {
 pub(crate) struct Port {
     pub config: Arc<Config>,
     pub users: Arc<Users>,
-    pub observatory: Arc<Observatory>,
+    pub server: Arc<ServerState>,
     pub(super) scripting: CoreScripts,
     pub clients: Clients,
     /// The time of this turn.
@@ -78,7 +78,7 @@ impl Port {
         poll: Poll,
         listeners: Vec<Listener>,
         (config, users): (Arc<Config>, Arc<Users>),
-        observatory: Arc<Observatory>,
+        server: Arc<ServerState>,
     ) -> io::Result<Self> {
         for (token, listener) in listeners.iter().enumerate() {
             // A blocking accept would stop the whole loop.
@@ -89,8 +89,8 @@ impl Port {
         Ok(Port {
             config,
             users,
-            scripting: CoreScripts::new(observatory.scripts.clone()),
-            observatory,
+            scripting: CoreScripts::new(server.scripts.clone()),
+            server,
             clients: Clients::default(),
             now: Moment::now(),
             stops: false,
@@ -149,7 +149,7 @@ impl Port {
 
     /// Sends the waiting replies.
     pub fn flush(&mut self) {
-        self.clients.flush(self.observatory.core(0));
+        self.clients.flush(self.server.observatory.core(0));
     }
 
     fn on_client(&mut self, token: usize, service: &mut dyn Service) {
@@ -158,7 +158,7 @@ impl Port {
         };
         let input = match served.deferred {
             Some(_) => Ok(Input::More),
-            None => served.read(self.observatory.core(0)),
+            None => served.read(self.server.observatory.core(0)),
         };
         let Ok(input) = input else {
             self.clients.remove(token);
@@ -190,17 +190,17 @@ impl Port {
             if !tls {
                 refuse(&socket, text);
             }
-            self.observatory.core(0).refused.add(1);
+            self.server.observatory.core(0).refused.add(1);
             return;
         }
-        self.observatory.core(0).accepted.add(1);
+        self.server.observatory.core(0).accepted.add(1);
         let (peer, local) = names(&socket, unix);
         self.last_client += 1;
         let (id, fd, now_ms) = (self.last_client, socket.as_raw_fd(), self.now.steady_ms);
         let client = Client::new(id, peer, local, unix, fd, now_ms, &self.users);
         self.next_token += 1;
         let registry = self.poll.registry();
-        let context = self.observatory.tls.get().filter(|_| tls);
+        let context = self.server.tls.get().filter(|_| tls);
         let handshake = context.map(|it| Handshake::of_server(it.clients.clone()));
         let link = match handshake.transpose() {
             Ok(handshake) => Polled::new(socket, handshake, registry, Token(self.next_token)),

@@ -17,8 +17,9 @@ use crate::web;
 use slotwise_foundation::config::Config;
 use slotwise_io::tls::Watcher;
 use slotwise_sentinel::{Action, Ending, Level, Sentinel, Turn};
+use slotwise_shard::ServerState;
 use slotwise_shard::acl::Users;
-use slotwise_shard::observe::{Observatory, Shown};
+use slotwise_shard::observe::Shown;
 
 use super::file::SentinelFile;
 use super::monitor::Monitor;
@@ -38,7 +39,7 @@ pub struct SentinelParts {
     /// Where it listens.
     pub listeners: Vec<Listener>,
     /// Counters, for INFO.
-    pub observatory: Observatory,
+    pub server: ServerState,
     /// Set by signals that ask for the end.
     pub signals: Vec<Arc<AtomicBool>>,
 }
@@ -68,8 +69,8 @@ impl SentinelProcess {
                 file: parts.file,
                 unsaved: false,
             },
-            certificates: Watcher::new(&parts.observatory.tls),
-            port: Port::new(poll, parts.listeners, settings, Arc::new(parts.observatory))
+            certificates: Watcher::new(&parts.server.tls),
+            port: Port::new(poll, parts.listeners, settings, Arc::new(parts.server))
                 .map_err(fails)?,
             servers: Servers::default(),
             signals: parts.signals,
@@ -85,7 +86,7 @@ impl SentinelProcess {
         process.carry_out();
         // Failover matters more than metrics: another process on this machine may have the port.
         if process.port.config.http_port != 0
-            && let Err(error) = web::start(process.port.observatory.clone(), &process.port.config)
+            && let Err(error) = web::start(process.port.server.clone(), &process.port.config)
         {
             log::warn!("{error}");
         }
@@ -113,11 +114,11 @@ impl SentinelProcess {
                 self.port.retry_deferred();
                 self.reap_scripts();
                 self.port.close_idle();
-                if let Some(due) = self.port.observatory.look(self.port.now.steady_ms) {
-                    self.port.observatory.allocator.measure(due);
+                if let Some(due) = self.port.server.look(self.port.now.steady_ms) {
+                    self.port.server.observatory.allocator.measure(due);
                 }
                 self.certificates.look();
-                for connection in self.port.observatory.window.take_connections() {
+                for connection in self.port.server.window.take_connections() {
                     self.port
                         .add_client(Socket::from(connection), None, true, false);
                 }
@@ -151,8 +152,10 @@ impl SentinelProcess {
         if self.port.config.http_port == 0 {
             return;
         }
-        self.port.clients.count(self.port.observatory.core(0));
-        self.port.observatory.window.show(Shown {
+        self.port
+            .clients
+            .count(self.port.server.observatory.core(0));
+        self.port.server.window.show(Shown {
             config: self.port.config.clone(),
             users: self.port.users.clone(),
             replication: None,
@@ -184,7 +187,7 @@ impl SentinelProcess {
                 port,
             } => {
                 let token = Token(OWN_TOKENS + connection as usize);
-                let (config, tls) = (&self.port.config, &self.port.observatory.tls);
+                let (config, tls) = (&self.port.config, &self.port.server.tls);
                 let registry = self.port.poll.registry();
                 let begun =
                     self.servers

@@ -104,7 +104,7 @@ impl Port {
         };
         let outcome = outcome.and(service.confirm(self, &args));
         if let Err(error) = outcome {
-            self.observatory.core(0).errors.add(1);
+            self.server.observatory.core(0).errors.add(1);
             out.clear();
             Reply::new(&mut out, resp3).error(&error);
         }
@@ -136,7 +136,7 @@ impl Port {
     /// Takes note of an admitted command.
     pub fn count(&self, command: &'static Registered, client: &mut Client) {
         client.last_command = Some(command);
-        self.observatory.core(0).processed.add(1);
+        self.server.observatory.core(0).processed.add(1);
     }
 
     /// Runs a command by its handler in the command table.
@@ -162,7 +162,7 @@ impl Port {
             steady_ms: self.now.steady_ms,
             config: &self.config,
             users: &self.users,
-            observatory: &self.observatory,
+            server: &self.server,
             scripting: &self.scripting,
         }
     }
@@ -174,12 +174,12 @@ impl Port {
         let every = asked(b"all") || asked(b"everything") || asked(b"default") || words.is_empty();
         let mut wanted = sections(args.iter_from(1));
         wanted.retain(|section| SECTIONS.contains(section));
-        let counters = self.observatory.core(0);
+        let counters = self.server.observatory.core(0);
         self.clients.count(counters);
         counters.connected.add(1); // the caller is not in the map while its command runs
         let names: Vec<&str> = Vec::new();
         let facts = Facts::now(
-            &self.observatory,
+            &self.server,
             &self.config,
             &names,
             (self.now.unix_ms * 1000, self.now.steady_ms),

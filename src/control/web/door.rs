@@ -16,8 +16,8 @@ use slotwise_dispatch::table::commands;
 use slotwise_foundation::resp::request::{Caller, OwnedArgs, encode_command};
 use slotwise_foundation::resp::value::Value;
 use slotwise_search::schema::Schema;
+use slotwise_shard::ServerState;
 use slotwise_shard::acl::{Need, User, Users};
-use slotwise_shard::observe::Observatory;
 use slotwise_shard::search::DB;
 
 /// How long the server may take to answer a command of the dashboard.
@@ -50,7 +50,7 @@ struct Visitor {
 
 /// Checks credentials and runs commands as their user.
 pub(super) struct Door {
-    observatory: Arc<Observatory>,
+    server: Arc<ServerState>,
     /// Locked while a command runs, which can take `PATIENCE` on a paused server. A permitted request that runs no command must
     /// not wait for this lock.
     connections: Mutex<Connections>,
@@ -58,18 +58,18 @@ pub(super) struct Door {
 
 /// The connections, by user.
 struct Connections {
-    observatory: Arc<Observatory>,
+    server: Arc<ServerState>,
     visitors: HashMap<Credentials, Visitor>,
 }
 
 impl Door {
-    pub fn new(observatory: Arc<Observatory>) -> Door {
+    pub fn new(server: Arc<ServerState>) -> Door {
         Door {
             connections: Mutex::new(Connections {
-                observatory: observatory.clone(),
+                server: server.clone(),
                 visitors: HashMap::new(),
             }),
-            observatory,
+            server,
         }
     }
 
@@ -101,7 +101,7 @@ impl Door {
 
     /// Like `authorize`, but a refusal is not logged as a denial.
     pub fn check(&self, who: &Credentials, command: &[&str]) -> Result<(), Refused> {
-        let shown = self.observatory.window.look().ok_or(Refused::Silence)?;
+        let shown = self.server.window.look().ok_or(Refused::Silence)?;
         check(&shown.users, who, command)
     }
 }
@@ -145,9 +145,7 @@ impl Connections {
         let pair = StdStream::pair().map_err(|_| Refused::Silence)?;
         let (ours, theirs) = pair;
         ours.set_nonblocking(true).map_err(|_| Refused::Silence)?;
-        self.observatory
-            .window
-            .pass_connection(OwnedFd::from(theirs));
+        self.server.window.pass_connection(OwnedFd::from(theirs));
         let stream = UnixStream::from_std(ours).map_err(|_| Refused::Silence)?;
         let mut visitor = Visitor {
             stream,

@@ -13,9 +13,10 @@ use slotwise_foundation::base::sort::ColdSort;
 use slotwise_foundation::base::sys;
 use slotwise_foundation::config::Config;
 use slotwise_sentinel::Status;
+use slotwise_shard::ServerState;
 use slotwise_shard::observe::info::human;
 use slotwise_shard::observe::{
-    ClusterView, GroupState, Health, LosslessInfo, LostReplicas, MemoryFacts, Observatory, Shown,
+    ClusterView, GroupState, Health, LosslessInfo, LostReplicas, MemoryFacts, Shown,
 };
 use slotwise_shard::replication::report::{LinkState, Report};
 use slotwise_store::tier::{Stat, Tier, Tiers};
@@ -60,14 +61,14 @@ struct Problems(Vec<Problem>);
 
 /// The present problems for the dashboard, the most urgent first. `shows_addresses` says whether the user may run CLUSTER NODES.
 pub(super) fn find(
-    observatory: &Observatory,
+    server: &ServerState,
     shown: &Shown,
     memory: &MemoryFacts,
     shows_addresses: bool,
 ) -> Json {
     let mut problems = Problems::default();
     let config = &*shown.config;
-    let mut clients = observatory.connected_clients();
+    let mut clients = server.observatory.connected_clients();
     let mut incident = None;
     if let (Some(info), Some(view)) = (&shown.cluster_info, &shown.cluster) {
         let lossless = LosslessInfo::parse(info);
@@ -98,13 +99,14 @@ pub(super) fn find(
     match &shown.sentinel {
         Some(status) => problems.check_sentinel(status),
         None => {
-            problems.check_availability(observatory);
-            problems.check_persistence(observatory, config);
-            let uncounted = observatory.replication.uncounted_bytes();
-            let tiers = &observatory.snapshots.tiers;
+            problems.check_availability(server);
+            problems.check_persistence(server, config);
+            let uncounted = server.replication.uncounted_bytes();
+            let tiers = &server.persistence.tiers;
             problems.check_disk_tier(tiers);
             // With a disk tier, memory is meant to be nearly full.
-            if tiers.disk.get().is_none() || !tiers.can_demote(observatory.cores().len() - 1) {
+            if tiers.disk.get().is_none() || !tiers.can_demote(server.observatory.cores().len() - 1)
+            {
                 problems.check_maxmemory(memory.used.saturating_sub(uncounted), config);
             }
             problems.check_fragmentation(memory.allocator.allocated, memory.allocator.active);
@@ -508,15 +510,15 @@ impl Problems {
         }
     }
 
-    fn check_availability(&mut self, observatory: &Observatory) {
-        if observatory.snapshots.loading.blocks_data() {
+    fn check_availability(&mut self, server: &ServerState) {
+        if server.persistence.loading.blocks_data() {
             self.add(
                 Warning,
                 "The data set is loading.",
                 "Wait for it to finish. Until then, commands fail with LOADING.",
             );
         }
-        if observatory.scripts.is_busy() {
+        if server.scripts.is_busy() {
             self.add(
                 Critical,
                 "A script is running past busy-reply-threshold. Commands fail with BUSY.",
@@ -525,8 +527,8 @@ impl Problems {
         }
     }
 
-    fn check_persistence(&mut self, observatory: &Observatory, config: &Config) {
-        let (saves, log) = (&observatory.snapshots.saves, &observatory.snapshots.log);
+    fn check_persistence(&mut self, server: &ServerState, config: &Config) {
+        let (saves, log) = (&server.persistence.saves, &server.persistence.log);
         if saves.has_failed() {
             let summary = match config.stop_writes_on_bgsave_error && !config.save.is_empty() {
                 true => "The last snapshot failed. Writes are refused.",

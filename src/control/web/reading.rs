@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use slotwise_dispatch::table::commands;
 use slotwise_foundation::base::sort::ColdSort;
 use slotwise_search::schema::Schema;
+use slotwise_shard::ServerState;
 use slotwise_shard::observe::RequestLatency;
 use slotwise_shard::observe::latencies::Durations;
 use slotwise_shard::observe::{
@@ -83,39 +84,39 @@ pub(super) struct Second {
 
 impl Reading {
     /// Reads the counters.
-    pub fn take(observatory: &Observatory, now_ms: i64) -> Reading {
-        let commands = observatory.command_totals();
+    pub fn take(server: &ServerState, now_ms: i64) -> Reading {
+        let commands = server.observatory.command_totals();
         let mut durations: Vec<u64> = Vec::new();
         let mut of_commands = Durations::new();
         let ran = commands.iter().enumerate().filter(|(_, one)| one.calls > 0);
         for (id, _) in ran {
-            let of_command = observatory.durations(id);
+            let of_command = server.observatory.durations(id);
             durations.resize(durations.len().max(of_command.len()), 0);
             for (sum, count) in durations.iter_mut().zip(&of_command) {
                 *sum += count;
             }
             of_commands.insert(id, of_command);
         }
-        let shards = observatory.cores().len().saturating_sub(1);
-        let cores = observatory.cores()[..shards].iter();
-        let (bytes_in, bytes_out) = observatory.net_bytes();
+        let shards = server.observatory.cores().len().saturating_sub(1);
+        let cores = server.observatory.cores()[..shards].iter();
+        let (bytes_in, bytes_out) = server.net_bytes();
         Reading {
             at_ms: now_ms,
-            stages: RequestLatency::totals(observatory),
+            stages: RequestLatency::totals(server),
             bytes_in,
             bytes_out,
-            hits: observatory.sum(|core| core.hits.get()),
-            misses: observatory.sum(|core| core.misses.get()),
-            expired: observatory.sum(|core| core.expired.get()),
-            evicted: observatory.sum(|core| core.evicted.get()),
-            errors: observatory.sum(|core| core.errors.get()),
+            hits: server.observatory.sum(|core| core.hits.get()),
+            misses: server.observatory.sum(|core| core.misses.get()),
+            expired: server.observatory.sum(|core| core.expired.get()),
+            evicted: server.observatory.sum(|core| core.evicted.get()),
+            errors: server.observatory.sum(|core| core.errors.get()),
             cores: cores
                 .map(|core| (core.processed.get(), core.busy_ns.get()))
                 .collect(),
             commands,
-            paths: PathTotals::of(observatory),
-            indexes: observatory.search_indexes(),
-            schemas: observatory.search_schemas(),
+            paths: PathTotals::of(&server.observatory),
+            indexes: server.observatory.search_indexes(),
+            schemas: server.observatory.search_schemas(),
             durations,
             of_commands: Arc::new(of_commands),
         }
@@ -126,7 +127,7 @@ impl Reading {
     }
 
     /// What has happened since `before`.
-    pub fn since(&self, before: &Reading, observatory: &Observatory) -> Second {
+    pub fn since(&self, before: &Reading, server: &ServerState) -> Second {
         let seconds = self.seconds_since(before);
         let rate = |now: u64, then: u64| now.saturating_sub(then) as f64 / seconds;
         let requests = |reading: &Reading| reading.cores.iter().map(|(count, _)| count).sum();
@@ -137,14 +138,14 @@ impl Reading {
         let latency = |percentile| percentile_us(&self.durations, &before.durations, percentile);
         let loads = self.loads_since(before);
         let mean_load = loads.iter().sum::<f64>() / loads.len().max(1) as f64;
-        let shown = observatory.window.look();
+        let shown = server.window.look();
         Second {
             at_s: self.at_ms / 1000,
             requests: rate(requests(self), requests(before)),
             hit_rate: (hits + misses > 0).then(|| hits as f64 / (hits + misses) as f64),
-            memory: observatory.used_memory(),
-            in_flight: observatory.in_flight_memory(),
-            clients: observatory.connected_clients(),
+            memory: server.observatory.used_memory(),
+            in_flight: server.observatory.in_flight_memory(),
+            clients: server.observatory.connected_clients(),
             latency_us: [latency(50.0), latency(99.0), latency(99.9)],
             stages_us: std::array::from_fn(|it| {
                 percentile_us(&self.stages[it], &before.stages[it], 99.0)
@@ -316,49 +317,53 @@ mod tests {
 
     #[test]
     fn a_second_is_the_difference_of_two_readings() {
-        let observatory = Observatory::new(2, commands().all().len(), 16, 0, String::new());
-        let before = Reading::take(&observatory, 10_000);
-        observatory.core(0).processed.add(300);
-        observatory.core(1).processed.add(100);
-        observatory.core(1).hits.add(3);
-        observatory.core(1).busy_ns.add(1_000_000_000);
-        observatory.core(0).misses.add(1);
+        let server = ServerState::new(2, commands().all().len(), 16, 0, String::new());
+        let before = Reading::take(&server, 10_000);
+        server.observatory.core(0).processed.add(300);
+        server.observatory.core(1).processed.add(100);
+        server.observatory.core(1).hits.add(3);
+        server.observatory.core(1).busy_ns.add(1_000_000_000);
+        server.observatory.core(0).misses.add(1);
         let get = commands().find(b"get").expect("there is GET").id;
-        let command = &observatory.core(0).commands[usize::from(get)];
+        let command = &server.observatory.core(0).commands[usize::from(get)];
         for _ in 0..10 {
-            command.ran(observatory.scale.ticks(5000), observatory.scale, true);
+            command.ran(
+                server.observatory.scale.ticks(5000),
+                server.observatory.scale,
+                true,
+            );
         }
-        let after = Reading::take(&observatory, 12_000);
-        let second = after.since(&before, &observatory);
+        let after = Reading::take(&server, 12_000);
+        let second = after.since(&before, &server);
         assert_eq!((second.at_s, second.requests), (12, 200.0));
         assert_eq!(second.hit_rate, Some(0.75));
         assert_eq!(second.load, [0.25, 0.5]);
         assert!((4.0..6.0).contains(&second.latency_us[1]), "{second:?}");
-        let cores = after.cores_since(&before, &observatory);
+        let cores = after.cores_since(&before, &server.observatory);
         assert_eq!(cores[0]["requests"], 150.0);
         assert_eq!(cores.as_array().map(Vec::len), Some(2));
-        let busiest = after.commands_since(&before, &observatory);
+        let busiest = after.commands_since(&before, &server.observatory);
         assert_eq!(busiest[0]["name"], "get");
         assert_eq!(busiest[0]["calls"], 5.0);
-        let quiet = after.since(&after.clone(), &observatory);
+        let quiet = after.since(&after.clone(), &server);
         assert_eq!((quiet.requests, quiet.hit_rate), (0.0, None));
     }
 
     #[test]
     fn execution_paths_show_only_what_happened_between_two_readings() {
-        let observatory = Observatory::new(2, commands().all().len(), 16, 0, String::new());
-        let core = observatory.core(1);
+        let server = ServerState::new(2, commands().all().len(), 16, 0, String::new());
+        let core = server.observatory.core(1);
         let command = |name: &[u8]| &core.commands[usize::from(commands().find(name).unwrap().id)];
         core.paths.count(Path::Local, 1000);
         core.paths.count_script("old", ScriptCause::DeclaredKeys);
         command(b"rename").cross_shard.add(1000);
-        let before = Reading::take(&observatory, 10_000);
+        let before = Reading::take(&server, 10_000);
         core.paths.count(Path::Local, 6);
         core.paths.count_exclusive(ExclusiveCause::CrossShard, 4);
         core.paths.count_script("new", ScriptCause::LibraryState);
         command(b"copy").cross_shard.add(2);
         assert_eq!(
-            Reading::take(&observatory, 12_000).execution_since(&before),
+            Reading::take(&server, 12_000).execution_since(&before),
             json!({
                 "paths": { "local": 3.0, "forward": 0.0, "split": 0.0, "exclusive": 2.0 },
                 "causes": { "cross_shard": 2.0, "repeated_slot": 0.0, "disk": 0.0, "hops": 0.0, "idle": 0.0 },

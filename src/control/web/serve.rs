@@ -31,12 +31,11 @@ use slotwise_foundation::base::clock::Moment;
 use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::value::Value;
 use slotwise_io::tls::{Failure, Serving, is_abandoned};
+use slotwise_shard::ServerState;
 use slotwise_shard::observe::info::{Facts, Section, every_section, render};
 use slotwise_shard::observe::latencies::Durations;
 use slotwise_shard::observe::metrics::{self, Beside, Form};
-use slotwise_shard::observe::{
-    GroupState, Histogram, LosslessInfo, MemoryFacts, Observatory, Shown,
-};
+use slotwise_shard::observe::{GroupState, Histogram, LosslessInfo, MemoryFacts, Shown};
 use slotwise_shard::replication::report::LinkState;
 
 use super::cluster::{self, Permitted};
@@ -149,7 +148,7 @@ struct Subscriber {
 }
 
 struct Site {
-    observatory: Arc<Observatory>,
+    server: Arc<ServerState>,
     door: Door,
     watched: Mutex<Watched>,
 }
@@ -169,7 +168,7 @@ pub fn descriptors(config: &Config) -> (usize, usize) {
 ///
 /// # Errors
 /// When nothing can be listened on.
-pub fn start(observatory: Arc<Observatory>, config: &Config) -> Result<(), String> {
+pub fn start(server: Arc<ServerState>, config: &Config) -> Result<(), String> {
     let mut listeners = Vec::new();
     for word in &config.http_bind {
         // As with `bind`: an address behind a minus sign may be missing on this machine.
@@ -205,8 +204,8 @@ pub fn start(observatory: Arc<Observatory>, config: &Config) -> Result<(), Strin
         listeners.extend(listen_on_all_ipv6(config.http_port).ok());
     }
     let site = Arc::new(Site {
-        door: Door::new(observatory.clone()),
-        observatory,
+        door: Door::new(server.clone()),
+        server,
         watched: Mutex::default(),
     });
     log_url(&listeners, config);
@@ -343,7 +342,7 @@ impl Site {
     async fn meet(self: Arc<Self>, stream: TcpStream, peer: SocketAddr) {
         let mut first = [0];
         let begun = tokio::time::timeout(HEAD_TIMEOUT, stream.peek(&mut first)).await;
-        let context = self.observatory.tls.get();
+        let context = self.server.tls.get();
         match (begun, context) {
             (Ok(Ok(1)), Some(context)) if first == HANDSHAKE => {
                 let secured =
@@ -379,9 +378,9 @@ impl Site {
 
     /// A second has passed: the history goes on, and open pages are told.
     fn look(&self) {
-        let reading = Reading::take(&self.observatory, Moment::now().unix_ms);
+        let reading = Reading::take(&self.server, Moment::now().unix_ms);
         let mut watched = self.watched();
-        if let Some(shown) = self.observatory.window.look() {
+        if let Some(shown) = self.server.window.look() {
             watched.pages.retain(|page| {
                 !is_protected(&shown, page.peer)
                     && door::check(&shown.users, &page.who, INFO).is_ok()
@@ -389,16 +388,16 @@ impl Site {
         }
         let watched = &mut *watched;
         let now_s = Moment::now().unix_ms / 1000;
-        watched.timeline.update(&self.observatory, now_s);
+        watched.timeline.update(&self.server, now_s);
         watched.previous = watched.last.replace(reading);
         let (Some(reading), Some(previous)) = (&watched.last, &watched.previous) else {
             return;
         };
-        let second = reading.since(previous, &self.observatory);
+        let second = reading.since(previous, &self.server);
         watched.history.add(second);
         watched.work = json!({
-            "cores": reading.cores_since(previous, &self.observatory),
-            "commands": reading.commands_since(previous, &self.observatory),
+            "cores": reading.cores_since(previous, &self.server.observatory),
+            "commands": reading.commands_since(previous, &self.server.observatory),
             "execution": reading.execution_since(previous),
         });
         let mut events = HashMap::new();
@@ -429,7 +428,7 @@ impl Site {
             .collect();
         let now = Moment::now();
         let times = (now.unix_ms * 1000, now.steady_ms);
-        let mut facts = Facts::now(&self.observatory, &shown.config, &names, times);
+        let mut facts = Facts::now(&self.server, &shown.config, &names, times);
         facts.replication = shown.replication.as_ref();
         facts.durations = durations;
         let sections = match shown.sentinel {
@@ -441,13 +440,13 @@ impl Site {
 
     /// The part of an event that describes the present, as far as this user may see it.
     fn state(&self, watched: &Watched, who: &Credentials) -> Json {
-        let Some(shown) = self.observatory.window.look() else {
+        let Some(shown) = self.server.window.look() else {
             return json!({ "work": null });
         };
         let mut work = watched.work.clone();
         if let (Some(last), Some(previous)) = (&watched.last, &watched.previous) {
             let user = door::log_in(&shown.users, who);
-            work["indexes"] = last.indexes_since(previous, &self.observatory, |schema| {
+            work["indexes"] = last.indexes_since(previous, &self.server.observatory, |schema| {
                 user.is_some_and(|user| door::may_see_index(user, schema))
             });
         }
@@ -461,7 +460,7 @@ impl Site {
             "work": work,
             "timeline": watched.timeline.json(shows_addresses),
             "info": fields.collect::<Map<_, _>>(),
-            "problems": problems::find(&self.observatory, &shown, &memory, shows_addresses),
+            "problems": problems::find(&self.server, &shown, &memory, shows_addresses),
             "lossless": cluster_info.filter(|_| shown.group.is_none()).map(details::lossless),
             "group": shown.group.as_ref().map(|view| group::render(view, &lossless)),
             "primaries": shown.sentinel.as_ref().map(details::primaries),
@@ -514,15 +513,21 @@ impl Site {
                 plain(StatusCode::NOT_FOUND, "Not available on a Sentinel.\n")
             }
             "/keys" => match self.authorize(&who, HOT_KEYS).await {
-                Ok(()) => json_reply(&details::keys(&self.observatory.hottest.of_all(KEYS_SHOWN))),
+                Ok(()) => json_reply(&details::keys(
+                    &self.server.observatory.hottest.of_all(KEYS_SHOWN),
+                )),
                 Err(reply) => reply,
             },
             "/tags" => match self.authorize(&who, HOT_KEYS).await {
-                Ok(()) => json_reply(&details::tags(&self.observatory.hot_tags.shared_tags())),
+                Ok(()) => json_reply(&details::tags(
+                    &self.server.observatory.hot_tags.shared_tags(),
+                )),
                 Err(reply) => reply,
             },
             "/slowlog" => match self.authorize(&who, &["SLOWLOG", "GET"]).await {
-                Ok(()) => json_reply(&details::slow_log(&self.observatory.slow_log.newest(50))),
+                Ok(()) => json_reply(&details::slow_log(
+                    &self.server.observatory.slow_log.newest(50),
+                )),
                 Err(reply) => reply,
             },
             "/clients" => match self.ask(&who, &["CLIENT", "LIST"]).await {
@@ -548,7 +553,7 @@ impl Site {
     /// The published state. Waits for it during startup.
     async fn started(&self) -> Arc<Shown> {
         loop {
-            match self.observatory.window.look() {
+            match self.server.window.look() {
                 Some(shown) => return shown,
                 None => tokio::time::sleep(Duration::from_millis(10)).await,
             }
@@ -558,11 +563,11 @@ impl Site {
     /// Whether a load balancer may send clients here.
     fn ready(&self) -> Reply {
         let no = |why: &'static str| plain(StatusCode::SERVICE_UNAVAILABLE, why);
-        let loading = &self.observatory.snapshots.loading;
+        let loading = &self.server.persistence.loading;
         if loading.blocks_data() {
             return no("The data set is loading.\n");
         }
-        let Some(shown) = self.observatory.window.look() else {
+        let Some(shown) = self.server.window.look() else {
             return no("The server is starting.\n");
         };
         if let Some(why) = shown
@@ -585,9 +590,9 @@ impl Site {
 
     /// Whether a load balancer may send writes here. In a group, this is true on at most one member at a time.
     fn primary(&self) -> Reply {
-        let observatory = &self.observatory;
-        let is_primary = match observatory.window.look() {
-            Some(shown) if shown.config.is_group() => observatory.group.is_serving(),
+        let server = &self.server;
+        let is_primary = match server.window.look() {
+            Some(shown) if shown.config.is_group() => server.group.is_serving(),
             Some(shown) => shown
                 .replication
                 .as_ref()
@@ -643,10 +648,10 @@ impl Site {
     }
 
     fn metrics(&self, open: bool) -> Reply {
-        let Some(shown) = self.observatory.window.look() else {
+        let Some(shown) = self.server.window.look() else {
             return plain(StatusCode::SERVICE_UNAVAILABLE, "The server is starting.\n");
         };
-        let slow_log = &self.observatory.slow_log;
+        let slow_log = &self.server.observatory.slow_log;
         let newest = slow_log.newest(1);
         let beside = Beside {
             slow_commands: slow_log.len() as u64,
@@ -654,7 +659,7 @@ impl Site {
             slow_last_us: newest.first().map_or(0, |entry| entry.amount),
             databases: shown.config.databases,
             cluster: shown.cluster.as_deref(),
-            group: shown.group.is_some().then_some(&self.observatory.group),
+            group: shown.group.is_some().then_some(&self.server.group),
             sentinel: shown.sentinel.as_ref(),
         };
         let last = self
@@ -680,7 +685,7 @@ impl Site {
             };
             match known.get(&id) {
                 Some(durations) => Histogram::by_power_of_two_us(durations),
-                None => Histogram::by_power_of_two_us(&self.observatory.durations(id)),
+                None => Histogram::by_power_of_two_us(&self.server.observatory.durations(id)),
             }
         });
         whole(StatusCode::OK, kind, text)

@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 
 use slotwise_cluster::standalone::GroupView;
 use slotwise_foundation::base::slot::Slot;
-use slotwise_shard::observe::{ClusterView, Health, Observatory, Shown};
+use slotwise_shard::ServerState;
+use slotwise_shard::observe::{ClusterView, Health, Shown};
 use slotwise_shard::replication::report::{LinkState, Report};
 
 use super::incident::name_nodes;
@@ -60,8 +61,8 @@ pub(super) struct Timeline {
 
 impl Timeline {
     /// Records what has changed since the previous call. `now_s` is Unix time.
-    pub fn update(&mut self, observatory: &Observatory, now_s: i64) {
-        let Some(now) = observatory.window.look() else {
+    pub fn update(&mut self, server: &ServerState, now_s: i64) {
+        let Some(now) = server.window.look() else {
             return;
         };
         let mut changes = Vec::new();
@@ -81,7 +82,7 @@ impl Timeline {
         }
         match advance(
             &mut self.full_syncs,
-            observatory.replication.syncs_full.load(Relaxed),
+            server.replication.syncs_full.load(Relaxed),
         ) {
             0 => {}
             1 => changes.push(Change::new(
@@ -95,7 +96,7 @@ impl Timeline {
         }
         if advance(
             &mut self.evicted,
-            observatory.sum(|core| core.evicted.get()),
+            server.observatory.sum(|core| core.evicted.get()),
         ) > 0
         {
             let previous_s = self.last_eviction_s.replace(now_s);

@@ -15,9 +15,9 @@ use slotwise_foundation::resp::value::Value;
 use slotwise_foundation::resp::{ErrorReply, encode_command};
 use slotwise_io::remote::{Client, auth_request, dial};
 use slotwise_io::tls::is_wait;
+use slotwise_shard::ServerState;
 use slotwise_shard::acl::User;
 use slotwise_shard::mesh::sync::lock;
-use slotwise_shard::observe::Observatory;
 
 /// The user of connections between nodes. ACL SETUSER refuses names with a space.
 pub const NODE_USER: &[u8] = b"internal query";
@@ -99,7 +99,7 @@ pub struct Network {
     /// The configuration.
     pub config: Arc<Config>,
     /// The state that all cores share.
-    pub observatory: Arc<Observatory>,
+    pub server: Arc<ServerState>,
 }
 
 impl Network {
@@ -175,7 +175,7 @@ impl Network {
         let node_timeout_ms = config.cluster_node_timeout_ms;
         let timeout =
             Duration::from_millis(node_timeout_ms.clamp(CONNECT_MS.0, CONNECT_MS.1) as u64);
-        let certificates = config.tls_cluster.then_some(&self.observatory.tls);
+        let certificates = config.tls_cluster.then_some(&self.server.tls);
         let mut client = Client::new(dial(self.address(member), config, certificates, timeout)?);
         client.stream.send_all(auth_request(NODE_USER, &secret.0))?;
         let time_left = timeout.saturating_sub(begun.elapsed());

@@ -10,6 +10,7 @@
 
 use std::time::Duration;
 
+use crate::ServerState;
 use crate::Shard;
 use crate::observe::{CoreCounters, Observatory};
 use slotwise_foundation::base::allocator::{self, Fragmentation};
@@ -71,10 +72,10 @@ impl Defrag {
         core: usize,
         shard: Option<&mut Shard>,
         config: &Config,
-        observatory: &Observatory,
+        server: &ServerState,
         now_ms: i64,
     ) {
-        let counters = observatory.core(core);
+        let counters = server.observatory.core(core);
         if self.policy.effort > 0 {
             let elapsed = (now_ms - self.counted_ms) as u64;
             counters.defrag_ms.add(elapsed);
@@ -86,14 +87,14 @@ impl Defrag {
             self.check_ms = now_ms + CHECK_MS;
         } else if now_ms >= self.check_ms {
             self.check_ms = now_ms + CHECK_MS;
-            self.check(config, observatory, now_ms);
+            self.check(config, &server.observatory, now_ms);
         }
         if let Some(pass) = &mut self.pass
             && pass.run_slice(
                 shard,
                 self.policy.effort,
                 config,
-                observatory.scale,
+                server.observatory.scale,
                 counters,
             )
         {

@@ -9,6 +9,7 @@
 
 use std::collections::VecDeque;
 
+use crate::ServerState;
 use crate::Shard;
 use crate::observe::{CoreCounters, Observatory};
 use slotwise_foundation::base::clock::ticks;
@@ -116,7 +117,7 @@ impl Expiry {
     pub fn expire_some(
         &mut self,
         shard: Option<&mut Shard>,
-        observatory: &Observatory,
+        server: &ServerState,
         may_delete: bool,
     ) {
         self.pressing = shard.is_none();
@@ -130,10 +131,10 @@ impl Expiry {
         if shard.is_replica {
             self.replica_until = shard.now;
         } else if may_delete && !shard.expiry_paused && shard.expires_actively {
-            self.expire_slice(shard, observatory);
+            self.expire_slice(shard, &server.observatory);
         }
         if is_first || !self.pressing {
-            self.publish(shard, observatory.core(shard.index));
+            self.publish(shard, server.observatory.core(shard.index));
         }
     }
 

@@ -82,7 +82,7 @@ impl AllocatorSampler {
     }
 
     /// The current conditions, if the statistics may be outdated. Defragmentation changes them before it changes the resident size.
-    pub(super) fn due(
+    pub(crate) fn due(
         &self,
         steady_ms: i64,
         used: u64,

@@ -4,7 +4,7 @@ use super::info::{Facts, Lines};
 
 /// Writes the section, which is empty if TLS is not in use.
 pub(super) fn write(lines: &mut Lines, facts: &Facts<'_>) {
-    let Some(context) = facts.observatory.tls.get() else {
+    let Some(context) = facts.server.tls.get() else {
         return;
     };
     let known = [

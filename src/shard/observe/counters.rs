@@ -1,14 +1,12 @@
 //! Counters with one writer: a plain load and store each, visible to every core.
 
-use slotwise_store::persistence::Status;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::Hottest;
 use crate::acl::DenialLog;
 use slotwise_foundation::base::clock::{TickScale, unix_ms};
-use slotwise_script::Scripts;
 
 use super::active_clients::ActiveClients;
 use super::allocator::AllocatorSampler;
@@ -18,10 +16,9 @@ use super::freeing::FreeingSum;
 use super::keyspace::Histograms;
 use super::latency::LatencyEvents;
 use super::primary_link::LinkStats;
-use super::rates::{Look, Rates};
+use super::rates::Rates;
 use super::slowlog::{SlowCommands, SlowLog, SlowTotals};
 use super::striped::StripedSum;
-use super::window::Window;
 
 /// A number that one core writes and any core may read.
 #[derive(Debug, Default)]
@@ -439,7 +436,7 @@ impl CoreCounters {
     }
 }
 
-/// The counters of all cores.
+/// The metrics of the server: the counters of all cores, and the logs of slow and denied commands.
 #[derive(Debug)]
 pub struct Observatory {
     cores: Vec<CoreCounters>,
@@ -457,14 +454,6 @@ pub struct Observatory {
     pub allocator: AllocatorSampler,
     /// Turns ticks into time.
     pub scale: TickScale,
-    /// Unix milliseconds of the start.
-    pub started_ms: i64,
-    /// Forty hexadecimal digits, new at each start.
-    pub run_id: String,
-    /// What is known at boot and never changes.
-    pub about: About,
-    /// The standalone group of which this server is a member.
-    pub group: super::group::GroupStatus,
     /// Slow commands.
     pub slow_log: SlowLog,
     /// Commands with a large request.
@@ -479,24 +468,6 @@ pub struct Observatory {
     pub hot_tags: Hottest,
     /// How much happens each second.
     pub rates: Rates,
-    /// Cached scripts, function libraries, and which of them run too long.
-    pub scripts: Arc<Scripts>,
-    /// Snapshots.
-    pub snapshots: Arc<Status>,
-    /// This server's part in replication.
-    pub replication: Arc<crate::replication::Status>,
-    /// The TLS certificates in use, if the server speaks TLS.
-    pub tls: slotwise_io::tls::Shared,
-    /// Set while signals have to wait (DEBUG PAUSE-CRON).
-    pub cron_paused: AtomicBool,
-    /// Until this time on the steady clock, indexing counts as behind on some shard.
-    pub indexing_behind_until_ms: std::sync::atomic::AtomicI64,
-    /// DEBUG MOVE-CLIENTS: clients move from core to core all the time.
-    pub clients_wander: AtomicBool,
-    /// Bytes of memory that the process's control groups allow it; zero without a limit.
-    pub cgroup_memory_limit: AtomicU64,
-    /// The settings and the role, as the control core publishes them for metrics and the dashboard.
-    pub window: Window,
     memory_peak: AtomicU64,
     /// When the peak was noticed, in Unix seconds.
     pub(super) memory_peak_time: AtomicI64,
@@ -504,24 +475,9 @@ pub struct Observatory {
     primary_link: Mutex<LinkStats>,
 }
 
-/// What INFO says of this process besides counters. Boot fills it in before the cores start.
-#[derive(Clone, Debug, Default)]
-pub struct About {
-    /// Absolute path of the program.
-    pub executable: String,
-    /// Absolute path of the configuration file, empty without one.
-    pub config_file: String,
-    /// The kernel interface for sockets and files: io_uring or epoll.
-    pub io_backend: &'static str,
-    /// Forty hexadecimal digits that name the history of the data.
-    pub replid: String,
-    /// This process is a Sentinel.
-    pub is_sentinel: bool,
-}
-
 impl Observatory {
     /// Counters of the cores of `shards` shards, and of the control core.
-    pub fn new(shards: usize, commands: usize, databases: usize, now: i64, run_id: String) -> Self {
+    pub fn new(shards: usize, commands: usize, databases: usize) -> Self {
         Observatory {
             cores: (0..=shards)
                 .map(|_| CoreCounters::new(commands, databases))
@@ -533,9 +489,6 @@ impl Observatory {
             freeing: FreeingSum::new(shards),
             allocator: AllocatorSampler::default(),
             scale: TickScale::measured(),
-            started_ms: now,
-            run_id,
-            about: About::default(),
             slow_log: SlowLog::default(),
             large_requests: SlowLog::default(),
             large_replies: SlowLog::default(),
@@ -543,16 +496,6 @@ impl Observatory {
             hottest: Arc::new(Hottest::new(shards)),
             hot_tags: Hottest::new(shards),
             rates: Rates::default(),
-            scripts: Arc::default(),
-            replication: Arc::default(),
-            tls: slotwise_io::tls::Shared::default(),
-            snapshots: Arc::new(Status::new(now)),
-            cron_paused: AtomicBool::new(false),
-            indexing_behind_until_ms: Default::default(),
-            clients_wander: AtomicBool::new(false),
-            cgroup_memory_limit: AtomicU64::new(0),
-            window: Window::default(),
-            group: Default::default(),
             memory_peak: AtomicU64::new(0),
             memory_peak_time: AtomicI64::new(unix_ms() / 1000),
             denials: Mutex::default(),
@@ -581,32 +524,9 @@ impl Observatory {
         clamped_sum(self.sum(|core| core.connected.get()))
     }
 
-    /// Size of all append-only files (`aof_current_size`).
-    pub fn aof_bytes(&self) -> u64 {
-        self.snapshots.log.earlier_bytes.load(Ordering::Relaxed)
-            + self.sum(|core| core.log_bytes.get())
-    }
-
     /// The highest value of a counter on any core.
     pub fn max(&self, of: impl Fn(&CoreCounters) -> u64) -> u64 {
         self.cores.iter().map(of).max().unwrap_or(0)
-    }
-
-    /// Bytes received and sent. As in Redis, replication is included and the cluster bus is not.
-    pub fn net_bytes(&self) -> (u64, u64) {
-        let (repl_in, repl_out) = self.repl_net_bytes();
-        (
-            self.sum(|core| core.bytes_in.get()).wrapping_add(repl_in),
-            self.sum(|core| core.bytes_out.get()).wrapping_add(repl_out),
-        )
-    }
-
-    /// Bytes received from the primary and sent to replicas.
-    pub fn repl_net_bytes(&self) -> (u64, u64) {
-        (
-            self.replication.bytes_in.load(Ordering::Relaxed),
-            self.replication.bytes_out.load(Ordering::Relaxed),
-        )
     }
 
     /// Keys in all databases, as the cores last said.
@@ -630,13 +550,6 @@ impl Observatory {
     pub fn denials(&self) -> MutexGuard<'_, DenialLog> {
         // The lock guards a plain list that is whole after every statement.
         self.denials.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The buffers of replication and persistence that do not count toward `maxmemory`.
-    pub fn uncounted_memory(&self) -> u64 {
-        self.replication.uncounted_bytes()
-            + self.snapshots.saves.buffered.load(Ordering::Relaxed) as u64
-            + self.snapshots.log.buffered_memory() as u64
     }
 
     /// Publishes what a core's thread has allocated; only that core may.
@@ -675,29 +588,6 @@ impl Observatory {
                 .store(unix_ms() / 1000, Ordering::Relaxed);
         }
         peak.max(used)
-    }
-
-    /// Records what rates and peaks are made of. The control core calls it every 100 milliseconds.
-    ///
-    /// Returns the conditions with which the caller is to measure the allocator, if that is due.
-    pub fn look(&self, now_ms: i64) -> Option<super::allocator::Conditions> {
-        self.memory_peak();
-        let is_defragmenting = self.max(|core| core.defrag_effort.get()) > 0;
-        let (used, shards) = (self.used_memory(), self.cores.len() - 1);
-        let due = self.allocator.due(now_ms, used, shards, is_defragmenting);
-        let (bytes_in, bytes_out) = self.net_bytes();
-        let (repl_bytes_in, repl_bytes_out) = self.repl_net_bytes();
-        self.rates.record(Look {
-            time_ms: now_ms,
-            commands: self.sum(|core| core.processed.get()),
-            bytes_in,
-            bytes_out,
-            repl_bytes_in,
-            repl_bytes_out,
-            turns: self.sum(|core| core.turns.get()),
-            busy_us: self.sum(|core| core.busy_ns.get()) / 1000,
-        });
-        due
     }
 
     /// One command's durations over all cores, as `Histogram` counts them; empty when it never ran.

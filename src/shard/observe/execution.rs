@@ -9,7 +9,7 @@ use super::paths::{ExclusiveCause, Path, PathTotals, ScriptCause, most_frequent}
 pub(super) const LISTED_MAX: usize = 10;
 
 pub(super) fn write(lines: &mut Lines, facts: &Facts<'_>) {
-    let totals = PathTotals::of(facts.observatory);
+    let totals = PathTotals::of(&facts.server.observatory);
     for (path, requests) in Path::NAMES.iter().zip(totals.paths) {
         lines.put_joined("requests_", path, requests);
     }
@@ -33,7 +33,13 @@ pub(super) fn write(lines: &mut Lines, facts: &Facts<'_>) {
         }
         lines.put_joined("cross_shard_script_", name, value);
     }
-    for (index, (shard, (tag, rate))) in facts.observatory.hot_tags.shared_tags().iter().enumerate()
+    for (index, (shard, (tag, rate))) in facts
+        .server
+        .observatory
+        .hot_tags
+        .shared_tags()
+        .iter()
+        .enumerate()
     {
         let mut value = format!("shard={shard},requests_per_sec={rate:.0}");
         if facts.shows_tags {
@@ -54,23 +60,20 @@ fn escaped(name: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Observatory;
+
     use super::*;
     use slotwise_foundation::config::Config;
 
-    fn section(observatory: &Observatory, commands: &[&str]) -> Vec<String> {
+    fn section(server: &ServerState, commands: &[&str]) -> Vec<String> {
         let (config, mut lines) = (Config::default(), Lines::default());
-        write(
-            &mut lines,
-            &Facts::now(observatory, &config, commands, (0, 0)),
-        );
+        write(&mut lines, &Facts::now(server, &config, commands, (0, 0)));
         lines.text().lines().map(String::from).collect()
     }
 
     #[test]
     fn the_section_adds_up_all_cores() {
-        let observatory = Observatory::new(2, 3, 1, 0, String::new());
-        for core in &observatory.cores()[..2] {
+        let server = ServerState::new(2, 3, 1, 0, String::new());
+        for core in &server.observatory.cores()[..2] {
             core.paths.count(Path::Local, 20);
             core.paths.count(Path::Forward, 15);
             core.paths.count(Path::Split, 5);
@@ -82,11 +85,11 @@ mod tests {
             core.commands[1].cross_shard.add(1);
             core.commands[2].cross_shard.add(3);
         }
-        let paths = &observatory.core(1).paths;
+        let paths = &server.observatory.core(1).paths;
         paths.count_script("job", ScriptCause::DeclaredKeys);
         paths.count_script("count", ScriptCause::LibraryState);
         assert_eq!(
-            section(&observatory, &["get", "copy", "fcall"]),
+            section(&server, &["get", "copy", "fcall"]),
             [
                 "requests_local:40",
                 "requests_forward:30",
@@ -113,17 +116,17 @@ mod tests {
     fn only_the_most_frequent_commands_and_scripts_are_listed() {
         let names: Vec<String> = (0..25).map(|number| format!("n{number}")).collect();
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        let observatory = Observatory::new(1, names.len(), 1, 0, String::new());
-        let empty = section(&observatory, &names);
+        let server = ServerState::new(1, names.len(), 1, 0, String::new());
+        let empty = section(&server, &names);
         assert_eq!(empty.last().unwrap(), "requests_exclusive_perc:0.00");
-        let core = observatory.core(0);
+        let core = server.observatory.core(0);
         for (number, name) in names.iter().enumerate() {
             for _ in 0..number {
                 core.commands[number].cross_shard.add(1);
                 core.paths.count_script(name, ScriptCause::DeclaredKeys);
             }
         }
-        let listed = section(&observatory, &names).split_off(empty.len());
+        let listed = section(&server, &names).split_off(empty.len());
         assert_eq!(listed.len(), 2 * LISTED_MAX);
         assert_eq!(listed[0], "cross_shard_cmd_n24:calls=24");
         assert!(listed[LISTED_MAX].starts_with("cross_shard_script_n24:calls=24,"));

@@ -107,7 +107,7 @@ impl GroupStatus {
 }
 
 pub(super) fn write(lines: &mut Lines, facts: &Facts<'_>) {
-    let Some(view) = facts.observatory.group.view() else {
+    let Some(view) = facts.server.group.view() else {
         return;
     };
     lines.put("group_name", format_args!("{}", view.name));

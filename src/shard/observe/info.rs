@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
 
+use crate::ServerState;
 use crate::replication::report::Report;
 use slotwise_foundation::base::system::{self, CpuTime, Whose};
 use slotwise_foundation::config::Config;
@@ -16,7 +17,7 @@ use slotwise_store::persistence::status::Purpose;
 
 use super::certificates;
 use super::commands::CommandTotals;
-use super::counters::{CoreCounters, Observatory, Totals, clamped_sum};
+use super::counters::{CoreCounters, Totals, clamped_sum};
 use super::keyspace::{keysizes, keyspace};
 use super::latencies::{self, Durations};
 pub(super) use super::lines::Lines;
@@ -113,7 +114,7 @@ pub fn every_section() -> Vec<Section> {
 /// What INFO shows besides counters.
 pub struct Facts<'a> {
     /// Counters of all cores.
-    pub observatory: &'a Observatory,
+    pub server: &'a ServerState,
     /// The configuration.
     pub config: &'a Config,
     /// Names of the commands by their place in the table.
@@ -143,7 +144,7 @@ pub struct Facts<'a> {
 impl<'a> Facts<'a> {
     /// Asks the system for its part.
     pub fn now(
-        observatory: &'a Observatory,
+        server: &'a ServerState,
         config: &'a Config,
         commands: &'a [&'a str],
         (now_us, steady_ms): (i64, i64),
@@ -151,13 +152,13 @@ impl<'a> Facts<'a> {
         static SYSTEM_NAME: LazyLock<String> = LazyLock::new(system::system_name);
         let sample = Sample::recent();
         Facts {
-            observatory,
+            server,
             config,
             commands,
             now_us,
             steady_ms,
             system: &SYSTEM_NAME,
-            memory: MemoryFacts::of(observatory, &sample),
+            memory: MemoryFacts::of(server, &sample),
             cpu: [sample.children_cpu, sample.main_thread_cpu],
             replication: None,
             durations: None,
@@ -169,15 +170,15 @@ impl<'a> Facts<'a> {
 
     pub(super) fn command_totals(&self) -> &[CommandTotals] {
         self.totals
-            .get_or_init(|| self.observatory.command_totals())
+            .get_or_init(|| self.server.observatory.command_totals())
     }
 
     fn sums(&self) -> &Totals {
-        self.sums.get_or_init(|| self.observatory.totals())
+        self.sums.get_or_init(|| self.server.observatory.totals())
     }
 
     fn rate(&self) -> Rate {
-        self.observatory.rates.now(self.steady_ms)
+        self.server.observatory.rates.now(self.steady_ms)
     }
 }
 
@@ -235,8 +236,8 @@ pub fn human(bytes: u64) -> String {
 }
 
 fn server(lines: &mut Lines, facts: &Facts<'_>) {
-    let (observatory, config) = (facts.observatory, facts.config);
-    let uptime_s = (facts.steady_ms - observatory.started_ms).max(0) / 1000;
+    let (server, config) = (facts.server, facts.config);
+    let uptime_s = (facts.steady_ms - server.started_ms).max(0) / 1000;
     lines.put("redis_version", facts.config.compat_version.in_full());
     lines.all(&[
         ("server_name", "slotwise"),
@@ -245,7 +246,7 @@ fn server(lines: &mut Lines, facts: &Facts<'_>) {
         ("redis_git_dirty", "0"),
         (
             "redis_mode",
-            match (observatory.about.is_sentinel, config.cluster_enabled) {
+            match (server.about.is_sentinel, config.cluster_enabled) {
                 (true, _) => "sentinel",
                 (_, true) => "cluster",
                 _ => "standalone",
@@ -255,13 +256,13 @@ fn server(lines: &mut Lines, facts: &Facts<'_>) {
     lines.put("os", facts.system);
     lines.put("arch_bits", usize::BITS);
     lines.all(&[
-        ("multiplexing_api", observatory.about.io_backend),
-        ("io_backend", observatory.about.io_backend),
+        ("multiplexing_api", server.about.io_backend),
+        ("io_backend", server.about.io_backend),
         ("atomicvar_api", "rust-builtin"),
     ]);
     lines.put("process_id", std::process::id());
     lines.put("process_supervised", config.supervised.name());
-    lines.put("run_id", &observatory.run_id);
+    lines.put("run_id", &server.run_id);
     lines.put("tcp_port", config.first_port());
     lines.put("server_time_usec", facts.now_us);
     lines.put("uptime_in_seconds", uptime_s);
@@ -272,10 +273,10 @@ fn server(lines: &mut Lines, facts: &Facts<'_>) {
     if !config.availability_zone.is_empty() {
         lines.put("availability_zone", &config.availability_zone);
     }
-    lines.put("executable", &observatory.about.executable);
-    lines.put("config_file", &observatory.about.config_file);
+    lines.put("executable", &server.about.executable);
+    lines.put("config_file", &server.about.config_file);
     lines.put("io_threads_active", 0);
-    let links = &observatory.replication;
+    let links = &server.replication;
     match links.stop_waits_until_ms.load(Relaxed) {
         0 => {}
         until => lines.put("shutdown_in_milliseconds", (until - facts.steady_ms).max(0)),
@@ -301,11 +302,12 @@ fn server(lines: &mut Lines, facts: &Facts<'_>) {
 }
 
 fn clients(lines: &mut Lines, facts: &Facts<'_>) {
-    let observatory = facts.observatory;
-    let largest =
-        |of: fn(&super::CoreCounters) -> u64| observatory.cores().iter().map(of).max().unwrap_or(0);
+    let server = facts.server;
+    let largest = |of: fn(&super::CoreCounters) -> u64| {
+        server.observatory.cores().iter().map(of).max().unwrap_or(0)
+    };
     lines.put("connected_clients", clamped_sum(facts.sums().connected));
-    let links = &observatory.replication.cluster_links;
+    let links = &server.replication.cluster_links;
     lines.put("cluster_connections", links.load(Relaxed));
     lines.put("maxclients", facts.config.maxclients);
     lines.put(
@@ -324,10 +326,12 @@ fn clients(lines: &mut Lines, facts: &Facts<'_>) {
     lines.put("pubsub_clients", clamped_sum(facts.sums().pubsub_clients));
     lines.put(
         "watching_clients",
-        observatory.sum(|core| Arc::strong_count(&core.watchers) as u64 - 1),
+        server
+            .observatory
+            .sum(|core| Arc::strong_count(&core.watchers) as u64 - 1),
     );
     lines.put("clients_in_timeout_table", facts.sums().timed);
-    let active = super::active_clients::active_clients(observatory, facts.steady_ms);
+    let active = super::active_clients::active_clients(&server.observatory, facts.steady_ms);
     lines.put("active_clients", active);
     lines.put("total_watched_keys", facts.sums().watched);
     lines.put("total_blocking_keys", facts.sums().blocking_keys);
@@ -339,9 +343,9 @@ fn clients(lines: &mut Lines, facts: &Facts<'_>) {
 
 /// Memory of scripts and functions: the interpreters of all cores, and the texts that all share.
 fn scripting(lines: &mut Lines, facts: &Facts<'_>) {
-    let scripts = &facts.observatory.scripts;
+    let scripts = &facts.server.scripts;
     let eval = facts.sums().lua_eval_bytes;
-    let functions = facts.sums().lua_function_bytes + facts.observatory.scripts.stateful_bytes();
+    let functions = facts.sums().lua_function_bytes + facts.server.scripts.stateful_bytes();
     let libraries = scripts.libraries();
     let library_bytes = libraries.bytes() as u64;
     lines.put("used_memory_lua", eval);
@@ -364,7 +368,7 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
     lines.bytes("used_memory", memory.used);
     lines.bytes("used_memory_rss", memory.resident);
     lines.bytes("used_memory_peak", memory.peak);
-    let peak_time = facts.observatory.memory_peak_time.load(Relaxed);
+    let peak_time = facts.server.observatory.memory_peak_time.load(Relaxed);
     lines.put("used_memory_peak_time", peak_time);
     lines.put(
         "used_memory_peak_perc",
@@ -384,7 +388,7 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
     lines.bytes("total_system_memory", memory.machine);
     lines.put(
         "cgroup_memory_limit",
-        facts.observatory.cgroup_memory_limit.load(Relaxed),
+        facts.server.cgroup_memory_limit.load(Relaxed),
     );
     scripting(lines, facts);
     lines.bytes("maxmemory", facts.config.maxmemory);
@@ -399,12 +403,9 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
         lines.put_joined(name, "_ratio", Fixed(times, 2));
         lines.put_joined(name, "_bytes", bytes);
     }
-    let links = &facts.observatory.replication;
+    let links = &facts.server.replication;
     let beyond = links.beyond_backlog_bytes.load(Relaxed);
-    lines.put(
-        "mem_not_counted_for_evict",
-        facts.observatory.uncounted_memory(),
-    );
+    lines.put("mem_not_counted_for_evict", facts.server.uncounted_memory());
     lines.put("mem_replication_backlog", memory.backlog);
     lines.put("mem_total_replication_buffers", memory.backlog + beyond);
     lines.put("mem_replica_full_sync_buffer", 0); // the primary buffers writes during a full sync
@@ -421,14 +422,17 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
     }
     let cluster_links = links.cluster_link_bytes.load(Relaxed);
     lines.put("mem_cluster_links", cluster_links);
-    let queued = facts.observatory.snapshots.log.buffered_memory();
+    let queued = facts.server.persistence.log.buffered_memory();
     lines.put("mem_aof_buffer", queued);
     lines.put(
         "mem_allocator",
         slotwise_foundation::base::allocator::name(),
     );
     lines.put("mem_overhead_db_hashtable_rehashing", 0); // tables grow without a second copy
-    let defrag_effort = facts.observatory.max(|core| core.defrag_effort.get());
+    let defrag_effort = facts
+        .server
+        .observatory
+        .max(|core| core.defrag_effort.get());
     lines.put("active_defrag_running", defrag_effort);
     lines.put("lazyfree_pending_objects", facts.sums().garbage);
     lines.put("lazyfreed_objects", facts.sums().lazy_freed);
@@ -436,7 +440,7 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
         "mem_replication_unmerged",
         links.unmerged_bytes.load(Relaxed),
     );
-    let in_flight = facts.observatory.in_flight_memory().min(memory.used);
+    let in_flight = facts.server.observatory.in_flight_memory().min(memory.used);
     lines.put("mem_stored", memory.used - in_flight);
     lines.put("mem_in_flight", in_flight);
     lines.put("mem_in_flight_limit", facts.config.in_flight_allowance());
@@ -447,7 +451,7 @@ fn memory(lines: &mut Lines, facts: &Facts<'_>) {
 }
 
 fn persistence(lines: &mut Lines, facts: &Facts<'_>) {
-    let snapshots = &*facts.observatory.snapshots;
+    let snapshots = &*facts.server.persistence;
     let loading = snapshots.loading.blocks_data();
     lines.put("loading", u8::from(loading));
     lines.put("async_loading", u8::from(snapshots.loading.is_async()));
@@ -501,7 +505,7 @@ fn persistence(lines: &mut Lines, facts: &Facts<'_>) {
     lines.put("aof_rewrite_scheduled", u8::from(rewrites.is_scheduled()));
     lines.put(
         "backup_in_progress",
-        u8::from(facts.observatory.snapshots.backup().state.is_running()),
+        u8::from(facts.server.persistence.backup().state.is_running()),
     );
     lines.put("aof_last_rewrite_time_sec", rewrites.last_seconds());
     lines.put(
@@ -527,7 +531,7 @@ fn persistence(lines: &mut Lines, facts: &Facts<'_>) {
         ("module_fork_last_cow_size", "0"),
     ]);
     if log.on.load(Relaxed) {
-        lines.put("aof_current_size", facts.observatory.aof_bytes());
+        lines.put("aof_current_size", facts.server.aof_bytes());
         lines.put("aof_base_size", log.base_bytes.load(Relaxed));
         lines.put("aof_pending_rewrite", u8::from(rewrites.is_scheduled()));
         lines.put(
@@ -570,15 +574,15 @@ fn loading_progress(lines: &mut Lines, facts: &Facts<'_>, snapshots: &Status) {
 }
 
 fn stats(lines: &mut Lines, facts: &Facts<'_>) {
-    let observatory = facts.observatory;
+    let server = facts.server;
     let rate = facts.rate();
     lines.put("total_connections_received", facts.sums().accepted);
     lines.put("total_commands_processed", facts.sums().processed);
     lines.put("instantaneous_ops_per_sec", rate.commands);
-    let (bytes_in, bytes_out) = observatory.net_bytes();
+    let (bytes_in, bytes_out) = server.net_bytes();
     lines.put("total_net_input_bytes", bytes_in);
     lines.put("total_net_output_bytes", bytes_out);
-    let links = &observatory.replication;
+    let links = &server.replication;
     lines.put("total_net_repl_input_bytes", links.bytes_in.load(Relaxed));
     lines.put("total_net_repl_output_bytes", links.bytes_out.load(Relaxed));
     for (name, kb) in [
@@ -601,7 +605,7 @@ fn stats(lines: &mut Lines, facts: &Facts<'_>) {
     lines.put("expired_keys", facts.sums().expired);
     lines.put("expired_keys_active", facts.sums().expired_active);
     // The control core expires nothing.
-    let shards = observatory.cores().len().saturating_sub(1).max(1);
+    let shards = server.observatory.cores().len().saturating_sub(1).max(1);
     let stale = facts.sums().expired_stale as f64 / 100.0 / shards as f64;
     lines.put("expired_stale_perc", Fixed(stale, 2));
     lines.put("expired_time_cap_reached_count", facts.sums().expire_capped);
@@ -609,12 +613,12 @@ fn stats(lines: &mut Lines, facts: &Facts<'_>) {
         "expire_cycle_cpu_milliseconds",
         facts.sums().expire_us / 1000,
     );
-    let lags = observatory.cores().iter();
+    let lags = server.observatory.cores().iter();
     let lag = lags.map(|core| core.expire_lag_ms.get()).max();
     lines.put("expire_lag_milliseconds", lag.unwrap_or(0));
     lines.put("evicted_keys", facts.sums().evicted);
     lines.put("evicted_clients", facts.sums().evicted_clients);
-    lines.put("evicted_scripts", observatory.scripts.evicted());
+    lines.put("evicted_scripts", server.scripts.evicted());
     lines.put(
         "client_query_buffer_limit_disconnections",
         facts.sums().input_limit_closed,
@@ -626,7 +630,8 @@ fn stats(lines: &mut Lines, facts: &Facts<'_>) {
     // Every core counts the time when it is awake; one that slept has missed some.
     let now_ms = facts.steady_ms;
     let exceeded = |of: fn(&CoreCounters, i64) -> u64| {
-        observatory
+        server
+            .observatory
             .cores()
             .iter()
             .map(|core| of(core, now_ms))
@@ -652,14 +657,14 @@ fn stats(lines: &mut Lines, facts: &Facts<'_>) {
     lines.put("keyspace_misses", facts.sums().misses);
     slow_stats(lines, facts);
     // Every core knows of all subscriptions.
-    let known = observatory.core(0);
+    let known = server.observatory.core(0);
     lines.put("pubsub_channels", known.pubsub_channels.get());
     lines.put("pubsub_patterns", known.pubsub_patterns.get());
     lines.put("pubsubshard_channels", known.pubsub_shard_channels.get());
     lines.all(&[("latest_fork_usec", "0"), ("total_forks", "0")]);
     lines.put("migrate_cached_sockets", facts.sums().migrate_links);
     lines.put("slave_expires_tracked_keys", 0);
-    for (name, value) in defrag_stats(observatory, facts.sums()) {
+    for (name, value) in defrag_stats(&server.observatory, facts.sums()) {
         lines.put(name, value);
     }
     lines.put("tracking_total_keys", facts.sums().tracking_keys);
@@ -683,7 +688,7 @@ fn stats(lines: &mut Lines, facts: &Facts<'_>) {
     let ticks = facts.sums().command_ticks;
     lines.put(
         "eventloop_duration_cmd_sum",
-        observatory.scale.ns(ticks) / 1000,
+        server.observatory.scale.ns(ticks) / 1000,
     );
     lines.put("instantaneous_eventloop_cycles_per_sec", rate.turns);
     lines.put("instantaneous_eventloop_duration_usec", rate.turn_us);
@@ -714,7 +719,7 @@ fn replication(lines: &mut Lines, facts: &Facts<'_>) {
         .replication
         .is_some_and(|report| report.link.is_some())
     {
-        let stats = *facts.observatory.primary_link();
+        let stats = *facts.server.observatory.primary_link();
         stats.write(lines, facts.steady_ms);
     }
 }
@@ -730,7 +735,7 @@ fn cpu(lines: &mut Lines, facts: &Facts<'_>) {
 
 fn slow_stats(lines: &mut Lines, facts: &Facts<'_>) {
     let mut all = super::slowlog::SlowTotals::default();
-    for slow in facts.observatory.slow_totals().values() {
+    for slow in facts.server.observatory.slow_totals().values() {
         all.merge(slow);
     }
     lines.put("slowlog_commands_count", all.count);
@@ -742,7 +747,7 @@ fn command_stats(lines: &mut Lines, facts: &Facts<'_>) {
     // Parsers that were written for earlier versions may expect exactly five values.
     let is_redis_8_8 =
         facts.config.compat_version == slotwise_foundation::config::CompatVersion::Redis8_8;
-    let slow_totals = facts.observatory.slow_totals();
+    let slow_totals = facts.server.observatory.slow_totals();
     for (index, (name, total)) in facts
         .commands
         .iter()
@@ -759,7 +764,7 @@ fn command_stats(lines: &mut Lines, facts: &Facts<'_>) {
         if calls == 0 && rejected == 0 && failed == 0 {
             continue;
         }
-        let us = facts.observatory.scale.ns(ticks) / 1000;
+        let us = facts.server.observatory.scale.ns(ticks) / 1000;
         let us_per_call = if calls == 0 {
             0.0
         } else {
@@ -788,7 +793,7 @@ pub(super) fn plain(name: &str) -> String {
 
 fn error_stats(lines: &mut Lines, facts: &Facts<'_>) {
     let mut total = BTreeMap::new();
-    for core in facts.observatory.cores() {
+    for core in facts.server.observatory.cores() {
         core.error_kinds.add_to(&mut total);
     }
     for (code, count) in total {
@@ -801,7 +806,7 @@ fn error_stats(lines: &mut Lines, facts: &Facts<'_>) {
 
 /// The core of each shard is an I/O thread: it serves its own clients.
 fn threads(lines: &mut Lines, facts: &Facts<'_>) {
-    let cores = facts.observatory.cores();
+    let cores = facts.server.observatory.cores();
     let rows = cores[..cores.len() - 1].iter().zip(0..);
     lines.table(
         ["io_thread_", ":clients=", ",reads=", ",writes="],
@@ -811,9 +816,9 @@ fn threads(lines: &mut Lines, facts: &Facts<'_>) {
 
 /// Not in Redis: one line for each shard, and one for the control core.
 fn debug(lines: &mut Lines, facts: &Facts<'_>) {
-    let observatory = facts.observatory;
+    let server = facts.server;
     let worst = |of: fn(&CoreCounters) -> u64| -> u64 {
-        observatory.cores().iter().map(of).max().unwrap_or(0)
+        server.observatory.cores().iter().map(of).max().unwrap_or(0)
     };
     lines.put("eventloop_duration_aof_sum", facts.sums().log_ns / 1000);
     lines.put("eventloop_duration_cron_sum", facts.sums().cron_ns / 1000);
@@ -828,7 +833,7 @@ fn debug(lines: &mut Lines, facts: &Facts<'_>) {
 }
 
 fn shards(lines: &mut Lines, facts: &Facts<'_>) {
-    let cores = facts.observatory.cores();
+    let cores = facts.server.observatory.cores();
     let shards = cores.len().saturating_sub(1);
     lines.put("shards", shards);
     for (index, core) in cores.iter().enumerate() {
@@ -906,23 +911,27 @@ mod tests {
 
     #[test]
     fn fields_come_from_the_counters_of_all_cores() {
-        let observatory = Observatory::new(2, 3, 16, 1_700_000_000_000, "f".repeat(40));
+        let server = ServerState::new(2, 3, 16, 1_700_000_000_000, "f".repeat(40));
         let config = Config::default();
         for index in 0..2 {
-            let core = observatory.core(index);
+            let core = server.observatory.core(index);
             core.processed.add(5);
             core.connected.set(2);
             core.keys[3].set(10);
             core.expires[3].set(4);
             core.databases_used.set(4);
             core.mean_expiry_ms[3].set(1_700_000_090_000 + 1000 * (index as u64 + 1));
-            observatory.set_allocated(index, 1024 * 1024);
-            core.commands[1].ran(observatory.scale.ticks(2_000_000), observatory.scale, true);
+            server.observatory.set_allocated(index, 1024 * 1024);
+            core.commands[1].ran(
+                server.observatory.scale.ticks(2_000_000),
+                server.observatory.scale,
+                true,
+            );
             core.error_kinds.count(b"WRONGTYPE");
         }
-        observatory.core(0).commands[2].rejected.add(1);
+        server.observatory.core(0).commands[2].rejected.add(1);
         let mut facts = Facts::now(
-            &observatory,
+            &server,
             &config,
             &["get", "set", "client|id"],
             (1_700_000_090_000_000, 1_700_000_090_000),

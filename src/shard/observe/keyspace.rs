@@ -100,9 +100,9 @@ impl CoreCounters {
 }
 
 pub(super) fn keyspace(lines: &mut Lines, facts: &Facts<'_>) {
-    let observatory = facts.observatory;
+    let server = facts.server;
     for (db, keys) in databases_in_use(facts) {
-        let expires = observatory.sum(|core| core.expires[db].get());
+        let expires = server.observatory.sum(|core| core.expires[db].get());
         // Each core's estimate is weighted by its keys with a TTL.
         let weighted = |core: &CoreCounters| {
             let ttl_ms = core.mean_expiry_ms[db]
@@ -110,7 +110,7 @@ pub(super) fn keyspace(lines: &mut Lines, facts: &Facts<'_>) {
                 .saturating_sub(facts.now_us as u64 / 1000);
             u128::from(ttl_ms) * u128::from(core.expires[db].get())
         };
-        let total_ttl: u128 = observatory.cores().iter().map(weighted).sum();
+        let total_ttl: u128 = server.observatory.cores().iter().map(weighted).sum();
         let avg_ttl = total_ttl.checked_div(u128::from(expires)).unwrap_or(0);
         let subexpiry: u64 = histograms(facts, db, [&[Group::ExpiringHashes]])[0]
             .iter()
@@ -140,9 +140,9 @@ pub(super) fn keysizes(lines: &mut Lines, facts: &Facts<'_>) {
 
 /// The index and number of keys of each database that is not empty.
 fn databases_in_use(facts: &Facts<'_>) -> impl Iterator<Item = (usize, u64)> {
-    let observatory = facts.observatory;
-    (0..observatory.max(|core| core.databases_used.get()) as usize)
-        .map(move |db| (db, observatory.sum(|core| core.keys[db].get())))
+    let server = facts.server;
+    (0..server.observatory.max(|core| core.databases_used.get()) as usize)
+        .map(move |db| (db, server.observatory.sum(|core| core.keys[db].get())))
         .filter(|(_, keys)| *keys > 0)
 }
 
@@ -153,7 +153,7 @@ fn histograms<const N: usize>(
     lists: [&[Group]; N],
 ) -> [[u64; BUCKETS]; N] {
     let mut totals = [[0; BUCKETS]; N];
-    let cores = facts.observatory.cores().iter();
+    let cores = facts.server.observatory.cores().iter();
     let cores = cores.filter(|core| core.keys[db].get() > 0);
     for published in cores.filter_map(|core| core.sizes[db].get()) {
         for (total, groups) in totals.iter_mut().zip(lists) {

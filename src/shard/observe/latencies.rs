@@ -18,7 +18,7 @@ pub(super) fn latency_stats(lines: &mut Lines, facts: &Facts<'_>) {
         let known = facts.durations.and_then(|known| known.get(&id));
         let durations = match known {
             Some(durations) => Cow::Borrowed(durations),
-            None => Cow::Owned(facts.observatory.durations(id)),
+            None => Cow::Owned(facts.server.observatory.durations(id)),
         };
         if durations.iter().all(|count| *count == 0) {
             continue;

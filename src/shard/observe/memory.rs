@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use crate::ServerState;
 use slotwise_foundation::base::{accounting, allocator};
 
 use super::counters::{Observatory, Totals};
@@ -40,27 +41,31 @@ pub struct MemoryFacts {
 
 impl MemoryFacts {
     /// Reads all counters, and asks the system.
-    pub fn now(observatory: &Observatory) -> Self {
-        Self::of(observatory, &Sample::now())
+    pub fn now(server: &ServerState) -> Self {
+        Self::of(server, &Sample::now())
     }
 
     /// Reads all counters, and takes the rest from a sample.
-    pub(super) fn of(observatory: &Observatory, sample: &Sample) -> Self {
-        let (used, shards) = (observatory.used_memory(), observatory.cores().len() - 1);
+    pub(super) fn of(server: &ServerState, sample: &Sample) -> Self {
+        let (used, shards) = (
+            server.observatory.used_memory(),
+            server.observatory.cores().len() - 1,
+        );
         MemoryFacts {
             used,
-            peak: observatory.memory_peak(),
-            clients: observatory.client_bytes.get(),
-            backlog: observatory.replication.backlog_bytes.load(Relaxed),
-            replicas: observatory.replication.replica_memory(),
-            tables: observatory.sum(|core| core.table_bytes.get()),
+            peak: server.observatory.memory_peak(),
+            clients: server.observatory.client_bytes.get(),
+            backlog: server.replication.backlog_bytes.load(Relaxed),
+            replicas: server.replication.replica_memory(),
+            tables: server.observatory.sum(|core| core.table_bytes.get()),
             resident: sample.resident_bytes,
             files: sample.file_bytes,
             machine: sample.machine_bytes,
-            allocator: observatory
+            allocator: server
+                .observatory
                 .allocator
                 .for_report(shards, used, sample.resident_bytes),
-            keys: observatory.keys(),
+            keys: server.observatory.keys(),
         }
     }
 

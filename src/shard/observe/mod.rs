@@ -72,7 +72,7 @@ mod window;
 
 pub use cluster::{ClusterView, Health, NodeView};
 pub use commands::{CommandCounters, CommandTotals};
-pub use counters::{About, CoreCounters, Counter, Observatory};
+pub use counters::{CoreCounters, Counter, Observatory};
 pub use group::GroupState;
 pub use histogram::Histogram;
 pub use local_time::local_time;
@@ -82,3 +82,4 @@ pub use memory::{MemoryFacts, STARTUP_BYTES, ratio};
 pub use paths::{ExclusiveCause, Path, PathCounters, PathTotals, ScriptCause, most_frequent};
 pub use request_latency::{RequestLatency, Timing};
 pub use window::Shown;
+pub(crate) use {allocator::Conditions, group::GroupStatus, rates::Look, window::Window};

@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     fn observatory() -> Observatory {
-        Observatory::new(2, 1, 1, 0, String::new())
+        Observatory::new(2, 1, 1)
     }
 
     #[test]

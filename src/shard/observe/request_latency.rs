@@ -2,9 +2,10 @@
 
 use std::fmt::Write;
 
+use crate::ServerState;
 use slotwise_foundation::base::clock::TickScale;
 
-use super::counters::{Counter, Observatory};
+use super::counters::Counter;
 use super::histogram::Histogram;
 use super::info::Facts;
 use super::lines::Lines;
@@ -75,10 +76,10 @@ impl RequestLatency {
     }
 
     /// The counts of all cores for each stage.
-    pub fn totals(observatory: &Observatory) -> [Vec<u64>; STAGES.len()] {
+    pub fn totals(server: &ServerState) -> [Vec<u64>; STAGES.len()] {
         std::array::from_fn(|stage| {
             let mut total = Vec::new();
-            for core in observatory.cores() {
+            for core in server.observatory.cores() {
                 core.request_latency.0[stage].0.add_to(&mut total);
             }
             total
@@ -87,8 +88,9 @@ impl RequestLatency {
 }
 
 pub(super) fn write(lines: &mut Lines, facts: &Facts<'_>) {
-    for (stage, counts) in RequestLatency::totals(facts.observatory).iter().enumerate() {
+    for (stage, counts) in RequestLatency::totals(facts.server).iter().enumerate() {
         let ns = facts
+            .server
             .observatory
             .sum(|core| core.request_latency.0[stage].1.get());
         let mut value = format!("count={},usec={}", counts.iter().sum::<u64>(), ns / 1000);

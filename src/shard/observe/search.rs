@@ -97,9 +97,12 @@ impl Observatory {
 
 /// INFO's section `search`.
 pub(super) fn write(lines: &mut Lines, facts: &Facts<'_>) {
-    let (indexes, mut sum) = (facts.observatory.search_indexes(), SearchStats::default());
+    let (indexes, mut sum) = (
+        facts.server.observatory.search_indexes(),
+        SearchStats::default(),
+    );
     indexes.values().for_each(|stats| sum.add(stats));
-    let shared = facts.observatory.core(0).indexes.get();
+    let shared = facts.server.observatory.core(0).indexes.get();
     let cursor_reads: u64 = shared
         .iter()
         .map(|it| it.usage.cursor_reads.load(Relaxed))
@@ -138,7 +141,7 @@ pub(super) fn write(lines: &mut Lines, facts: &Facts<'_>) {
             dialects >> dialect & 1,
         );
     }
-    write_fields(lines, facts.observatory, &shared);
+    write_fields(lines, &facts.server.observatory, &shared);
 }
 
 /// Writes a line for each type of field that is in use.

@@ -5,7 +5,7 @@ use super::lines::Lines;
 use slotwise_store::tier::{Stat, Tier};
 
 pub(super) fn write(lines: &mut Lines, facts: &Facts<'_>) {
-    let tiers = &facts.observatory.snapshots.tiers;
+    let tiers = &facts.server.persistence.tiers;
     let (stats, disk) = (&tiers.stats, tiers.disk.get());
     lines.put(
         "tier_compressed_enabled",

@@ -39,7 +39,7 @@ fn wait(
     args: &Args<'_>,
     reply: &mut Reply<'_>,
 ) -> Result<Step, ErrorReply> {
-    let status = &context.core.observatory.replication;
+    let status = &context.core.server.replication;
     if status.is_replica.load(Relaxed) {
         return Err(ErrorReply::WAIT_ON_REPLICA);
     }
@@ -128,7 +128,7 @@ fn waitaof(
     let replicas = parse::at_least(args, 2, 0, ErrorReply::NOT_POSITIVE)?;
     let until = parse::timeout_ms(args, 3, context.core.steady_ms)?;
     let core = context.core;
-    if core.observatory.replication.is_replica.load(Relaxed) {
+    if core.server.replication.is_replica.load(Relaxed) {
         return Err(ErrorReply::WAITAOF_ON_REPLICA);
     }
     if local > 0 && !core.config.appendonly {
@@ -155,7 +155,7 @@ fn counted_on_disk(
     answers: Vec<CoreAnswer>,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
-    let log = &context.core.observatory.snapshots.log;
+    let log = &context.core.server.persistence.log;
     let is_synced = log.on.load(Relaxed) && log.always.load(Relaxed);
     reply.array(2);
     reply.integer(is_synced.into());
@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn nobody_waits_for_replicas_of_a_replica() {
         let mut desk = Desk::new();
-        let status = desk.observatory.replication.clone();
+        let status = desk.server.replication.clone();
         status.is_replica.store(true, Relaxed);
         let wait = "-ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is configured to be writable (which is not the default) writes to replicas are just local and are not propagated.\r\n";
         assert_eq!(desk.line("WAIT 0 0"), wait);

@@ -10,10 +10,10 @@ use slotwise_foundation::base::number::parse_i64;
 use slotwise_foundation::base::sys;
 use slotwise_foundation::resp::request::Args;
 use slotwise_foundation::resp::{ErrorReply, Reply};
+use slotwise_shard::ServerState;
 use slotwise_shard::acl::{self, Category, Selector, User};
 use slotwise_shard::mesh::control_message::{AclChange, ControlAsk};
 use slotwise_shard::mesh::message::{Ask, CoreAnswer};
-use slotwise_shard::observe::Observatory;
 
 use slotwise_dispatch::client::{Context, Step, ok_or_failed};
 use slotwise_dispatch::permit;
@@ -533,18 +533,19 @@ fn changed(
 }
 
 fn acl_log(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let observatory: &Observatory = context.core.observatory;
+    let server: &ServerState = context.core.server;
     let count = match args.len() {
         2 => LOG_COUNT,
         3 if args.is(2, "RESET") => {
-            observatory.denials().reset();
+            server.observatory.denials().reset();
             reply.ok();
             return Ok(Step::Done);
         }
         3 => parse_i64(args.get(2)).ok_or(ErrorReply::NOT_INTEGER)?,
         _ => return Err(ErrorReply::subcommand_syntax(args.get(1), "ACL")),
     };
-    let entries = observatory
+    let entries = server
+        .observatory
         .denials()
         .newest(usize::try_from(count).unwrap_or(0));
     reply.array(entries.len());

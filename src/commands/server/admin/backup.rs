@@ -82,7 +82,7 @@ fn ask(order: BackupOrder) -> Outcome {
 }
 
 fn list(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let files = context.core.observatory.snapshots.backup().complete_files();
+    let files = context.core.server.persistence.backup().complete_files();
     reply.array(files.len());
     files
         .iter()
@@ -91,7 +91,7 @@ fn list(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outco
 }
 
 fn status(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let status = context.core.observatory.snapshots.backup();
+    let status = context.core.server.persistence.backup();
     reply.map(4);
     for text in ["state", status.state.name(), "error", &status.error] {
         reply.bulk(text.as_bytes());

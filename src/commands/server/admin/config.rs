@@ -122,7 +122,7 @@ fn config_set(context: &mut Context<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> 
 }
 
 fn config_rewrite(context: &mut Context<'_>, _: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
-    if context.core.observatory.about.config_file.is_empty() {
+    if context.core.server.about.config_file.is_empty() {
         return Err(ErrorReply::NO_CONFIG_FILE);
     }
     Ok(Step::Ask {

@@ -69,16 +69,16 @@ pub(super) fn debug(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Repl
     } else if is("PAUSE-CRON", 3) {
         // Of what Redis's cron does, signals are what others can tell apart from other times.
         let paused = parse_i64(args.get(2)).unwrap_or(0) != 0;
-        context.core.observatory.cron_paused.store(paused, Relaxed);
+        context.core.server.cron_paused.store(paused, Relaxed);
         reply.ok();
     } else if is("MOVE-CLIENTS", 3) {
         let on = parse_i64(args.get(2)).unwrap_or(0) != 0;
-        context.core.observatory.clients_wander.store(on, Relaxed);
+        context.core.server.clients_wander.store(on, Relaxed);
         reply.ok();
     } else if is("AOF-FLUSH-SLEEP", 3) {
         let us = parse_i64(args.get(2)).ok_or(ErrorReply::NOT_INTEGER)?;
         let us = us.clamp(0, (SLEEP_SECONDS_MAX * 1e6) as i64) as u64;
-        let log = &context.core.observatory.snapshots.log;
+        let log = &context.core.server.persistence.log;
         log.write_delay_us.store(us, Relaxed);
         reply.ok();
     } else if is("SET-DISABLE-DENY-SCRIPTS", 3) {
@@ -94,7 +94,7 @@ pub(super) fn debug(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Repl
         return Ok(Step::Whole(listpack));
     } else if is("SET-SKIP-CHECKSUM-VALIDATION", 3) {
         let skip = parse_i64(args.get(2)).unwrap_or(0) != 0;
-        let snapshots = &context.core.observatory.snapshots;
+        let snapshots = &context.core.server.persistence;
         snapshots.skip_checksums.store(skip, Relaxed);
         reply.ok();
     } else if args.is(1, "RELOAD") {

@@ -86,7 +86,7 @@ pub(super) fn run(
 /// DEBUG STALL-SHARD shard seconds: for tests of what becomes of a node with one shard that hangs.
 fn stall_shard(context: &Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let shard = parse_i64(args.get(2)).and_then(|shard| usize::try_from(shard).ok());
-    let shards = context.core.observatory.cores().len() - 1; // the last is the control core's
+    let shards = context.core.server.observatory.cores().len() - 1; // the last is the control core's
     let Some(shard) = shard.filter(|shard| *shard < shards) else {
         return Err(ErrorReply::NOT_INTEGER);
     };

@@ -19,7 +19,7 @@ pub(super) fn info(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply
     if wanted.contains(&Section::Replication) && !args.caller.from_script {
         // Within EXEC the answer must show a role that an earlier command has only requested.
         if !args.caller.deny_blocking
-            && let Some(report) = context.core.observatory.replication.steady_report()
+            && let Some(report) = context.core.server.replication.steady_report()
         {
             write(context, &wanted, Some(&report), reply);
             return Ok(Step::Done);
@@ -39,7 +39,7 @@ pub(super) fn info(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply
             then: with_answer,
         });
     }
-    let report = context.core.observatory.replication.last_report();
+    let report = context.core.server.replication.last_report();
     write(context, &wanted, report.as_deref(), reply);
     Ok(Step::Done)
 }
@@ -80,7 +80,7 @@ fn write(
     let core = context.core;
     let names: Vec<_> = commands().all().iter().map(|it| it.name.as_str()).collect();
     let now = (unix_us(), core.steady_ms);
-    let mut facts = Facts::now(core.observatory, core.config, &names, now);
+    let mut facts = Facts::now(core.server, core.config, &names, now);
     facts.replication = report;
     facts.shows_tags = sections.contains(&Section::Execution) && may_see_hot_keys(context.client);
     let text = render(sections, &facts);

@@ -149,6 +149,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
 fn latency_history(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let series = context
         .core
+        .server
         .observatory
         .latency
         .series(args.get(2))
@@ -163,7 +164,7 @@ fn latency_history(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply
 }
 
 fn latency_latest(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let all = context.core.observatory.latency.all();
+    let all = context.core.server.observatory.latency.all();
     reply.array(all.len());
     for (event, series) in all {
         let newest = series.samples.last();
@@ -177,7 +178,7 @@ fn latency_latest(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>
 }
 
 fn latency_reset(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let events = &context.core.observatory.latency;
+    let events = &context.core.server.observatory.latency;
     let forgotten = if args.len() == 2 {
         events.reset(None)
     } else {
@@ -191,7 +192,7 @@ fn latency_reset(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'
 
 fn latency_graph(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let event = args.get(2);
-    let Some(series) = context.core.observatory.latency.series(event) else {
+    let Some(series) = context.core.server.observatory.latency.series(event) else {
         return Err(ErrorReply::no_latency_samples(event));
     };
     let graph = series.graph(&String::from_utf8_lossy(event), context.core.now / 1000);
@@ -202,7 +203,7 @@ fn latency_graph(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'
 fn latency_doctor(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let core = context.core;
     let report = latency::doctor(
-        &core.observatory.latency.all(),
+        &core.server.observatory.latency.all(),
         core.config.latency_monitor_threshold_ms,
     );
     reply.verbatim("txt", report.as_bytes());
@@ -223,7 +224,7 @@ fn latency_histogram(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Rep
     }
     let mut found = Vec::new();
     for command in asked {
-        let durations = context.core.observatory.durations(command.id.into());
+        let durations = context.core.server.observatory.durations(command.id.into());
         if durations.iter().any(|count| *count > 0) {
             found.push((command, durations));
         }

@@ -164,14 +164,20 @@ fn memory_usage(shard: &mut Shard, args: &Args<'_>, reply: &mut Reply<'_>) -> Ha
 }
 
 fn memory_stats(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let observatory = context.core.observatory;
-    let memory = MemoryFacts::now(observatory);
+    let server = context.core.server;
+    let memory = MemoryFacts::now(server);
     let databases: Vec<usize> = (0..context.core.config.databases as usize)
-        .filter(|db| observatory.sum(|core| core.keys.get(*db).map_or(0, |keys| keys.get())) > 0)
+        .filter(|db| {
+            server
+                .observatory
+                .sum(|core| core.keys.get(*db).map_or(0, |keys| keys.get()))
+                > 0
+        })
         .collect();
-    let interpreters = observatory
+    let interpreters = server
+        .observatory
         .sum(|core| core.lua_eval_bytes.get() + core.lua_function_bytes.get())
-        + observatory.scripts.stateful_bytes();
+        + server.scripts.stateful_bytes();
     let mut newer = vec![
         (Redis7_4, "overhead.db.hashtable.lut", memory.tables),
         (Redis7_4, "overhead.db.hashtable.rehashing", 0),
@@ -182,12 +188,12 @@ fn memory_stats(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) 
         (
             Redis8_8,
             "clients.normal.shared",
-            observatory.sum(|core| core.output_shared.get()),
+            server.observatory.sum(|core| core.output_shared.get()),
         ),
         (
             Redis8_8,
             "clients.normal.unshared",
-            observatory.sum(|core| core.output_unshared.get()),
+            server.observatory.sum(|core| core.output_unshared.get()),
         ),
     ];
     newer.retain(|(since, ..)| context.core.config.compat_version.is_at_least(*since));
@@ -205,7 +211,9 @@ fn memory_stats(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) 
     put("functions.caches", 0);
     for db in databases {
         // Tables are counted together; each database answers for its part of the keys.
-        let keys = observatory.sum(|core| core.keys.get(db).map_or(0, |keys| keys.get()));
+        let keys = server
+            .observatory
+            .sum(|core| core.keys.get(db).map_or(0, |keys| keys.get()));
         let share = u128::from(memory.tables) * u128::from(keys) / u128::from(memory.keys.max(1));
         reply.bulk(format!("db.{db}").as_bytes());
         reply.map(3);
@@ -266,7 +274,7 @@ fn named_double(reply: &mut Reply<'_>, name: &str, value: f64) {
 }
 
 fn memory_doctor(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let memory = MemoryFacts::now(context.core.observatory);
+    let memory = MemoryFacts::now(context.core.server);
     let mut report = String::new();
     if memory.used < WORTH_A_LOOK_BYTES {
         report.push_str("There is too little data to diagnose memory usage.\n");
@@ -306,7 +314,7 @@ fn memory_malloc_stats(_: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>)
 
 fn memory_purge(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     slotwise_foundation::base::allocator::purge();
-    context.core.observatory.allocator.refresh();
+    context.core.server.observatory.allocator.refresh();
     reply.ok();
     Ok(Step::Done)
 }

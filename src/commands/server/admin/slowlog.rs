@@ -182,18 +182,18 @@ fn count(word: &[u8]) -> Result<usize, ErrorReply> {
 
 fn commandlog_get(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let count = count(args.get(2))?;
-    let log = log_of(context.core.observatory, args, 3)?;
+    let log = log_of(&context.core.server.observatory, args, 3)?;
     write_newest(log, count, reply);
     Ok(Step::Done)
 }
 
 fn commandlog_len(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.count(log_of(context.core.observatory, args, 2)?.len());
+    reply.count(log_of(&context.core.server.observatory, args, 2)?.len());
     Ok(Step::Done)
 }
 
 fn commandlog_reset(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    log_of(context.core.observatory, args, 2)?.reset();
+    log_of(&context.core.server.observatory, args, 2)?.reset();
     reply.ok();
     Ok(Step::Done)
 }
@@ -223,7 +223,7 @@ fn slowlog_get(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>
         3 => count(args.get(2))?,
         _ => return Err(ErrorReply::subcommand_syntax(args.get(1), "SLOWLOG")),
     };
-    write_newest(&context.core.observatory.slow_log, count, reply);
+    write_newest(&context.core.server.observatory.slow_log, count, reply);
     Ok(Step::Done)
 }
 
@@ -245,12 +245,12 @@ fn write_newest(log: &SlowLog, count: usize, reply: &mut Reply<'_>) {
 }
 
 fn slowlog_len(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    reply.count(context.core.observatory.slow_log.len());
+    reply.count(context.core.server.observatory.slow_log.len());
     Ok(Step::Done)
 }
 
 fn slowlog_reset(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    context.core.observatory.slow_log.reset();
+    context.core.server.observatory.slow_log.reset();
     reply.ok();
     Ok(Step::Done)
 }

@@ -93,7 +93,7 @@ pub(super) const BGREWRITEAOF: Command = Command {
 };
 
 fn bgrewriteaof(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let status = &context.core.observatory.snapshots;
+    let status = &context.core.server.persistence;
     let rewrites = &status.log.rewrites;
     let later = status.saves.is_saving();
     if rewrites.is_under_way() {
@@ -133,7 +133,7 @@ pub(super) const LASTSAVE: Command = Command {
 };
 
 fn lastsave(context: &mut Context<'_>, _: &Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let snapshots = &context.core.observatory.snapshots;
+    let snapshots = &context.core.server.persistence;
     reply.integer(snapshots.saved_at.load(Relaxed));
     Ok(Step::Done)
 }
@@ -157,7 +157,7 @@ fn bgsave(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> 
         return Ok(where_it_is_done(context, true, schedule, plan));
     }
     // Within EXEC a cut would go through the middle of a transaction.
-    let status = &context.core.observatory.snapshots;
+    let status = &context.core.server.persistence;
     if status.saves.is_saving() {
         return Err(ErrorReply::SAVING);
     }
@@ -168,13 +168,7 @@ fn bgsave(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -> 
 /// A primary saves as soon as all shards are at hand; a replica when its stream rests between two commands, so that the
 /// file can say how far it is.
 fn where_it_is_done(context: &Context<'_>, background: bool, schedule: bool, plan: PlanFn) -> Step {
-    if !context
-        .core
-        .observatory
-        .replication
-        .is_replica
-        .load(Relaxed)
-    {
+    if !context.core.server.replication.is_replica.load(Relaxed) {
         return Step::Whole(plan);
     }
     Step::Ask {

@@ -161,7 +161,7 @@ fn slowlog_and_latency_read_the_shared_logs() {
     let mut desk = Desk::new();
     assert_eq!(desk.line("SLOWLOG GET"), "*0\r\n");
     let args: [&[u8]; 2] = [b"GET", b"k"];
-    desk.observatory.slow_log.record(
+    desk.server.observatory.slow_log.record(
         desk.now,
         12,
         shortened(args.into_iter(), &desk.config),
@@ -186,7 +186,10 @@ fn slowlog_and_latency_read_the_shared_logs() {
     );
     assert_eq!(desk.line("SLOWLOG RESET"), "+OK\r\n");
     assert_eq!(desk.line("SLOWLOG LEN"), ":0\r\n");
-    desk.observatory.latency.record("command", desk.now, 20, 10);
+    desk.server
+        .observatory
+        .latency
+        .record("command", desk.now, 20, 10);
     assert_eq!(
         desk.line("LATENCY LATEST"),
         "*1\r\n*4\r\n$7\r\ncommand\r\n:1700000000\r\n:20\r\n:20\r\n"
@@ -206,8 +209,8 @@ fn slowlog_and_latency_read_the_shared_logs() {
     assert_eq!(desk.line("LATENCY RESET x command"), ":1\r\n");
     assert_eq!(desk.line("LATENCY HISTOGRAM get nosuch"), "*0\r\n");
     let get = slotwise_dispatch::table::commands().find(b"get").unwrap();
-    let scale = desk.observatory.scale;
-    let counters = &desk.observatory.core(0).commands[usize::from(get.id)];
+    let scale = desk.server.observatory.scale;
+    let counters = &desk.server.observatory.core(0).commands[usize::from(get.id)];
     counters.ran(scale.ticks(3000), scale, true);
     assert_eq!(
         desk.line("LATENCY HISTOGRAM GET"),
@@ -236,7 +239,7 @@ fn memory_usage_counts_what_a_key_takes() {
         desk.line("MEMORY USAGE k SAMPLES x"),
         "-ERR value is not an integer or out of range\r\n"
     );
-    desk.observatory.core(0).keys[2].set(1);
+    desk.server.observatory.core(0).keys[2].set(1);
     let stats = desk.line("MEMORY STATS");
     assert!(
         stats.starts_with("*72\r\n$14\r\npeak.allocated\r\n"),
@@ -253,7 +256,7 @@ fn memory_usage_counts_what_a_key_takes() {
 #[test]
 fn memory_stats_writes_as_many_pairs_as_it_says() {
     let mut desk = Desk::new();
-    desk.observatory.core(0).keys[2].set(1);
+    desk.server.observatory.core(0).keys[2].set(1);
     let stats = desk.line("MEMORY STATS");
     // Flat RESP2: 35 pairs and one database, whose value is three pairs more.
     let values = stats.matches("\r\n$").count()

@@ -557,7 +557,7 @@ fn client_list(context: &mut Context<'_>, args: &Args<'_>, _: &mut Reply<'_>) ->
 fn list(context: &Context<'_>, filter: ClientFilter) -> Step {
     let ask = ClientsAsk::List(filter);
     // The control core's only clients are replicas, and waking it costs more than the listing.
-    let ask = match context.core.observatory.replication.replicas.load(Relaxed) {
+    let ask = match context.core.server.replication.replicas.load(Relaxed) {
         0 => Ask::Cores(CoreAsk::Clients(ask)),
         _ => Ask::Clients(ask),
     };

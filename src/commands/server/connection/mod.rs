@@ -367,9 +367,8 @@ fn hello(
         authenticate(context, user, password)?;
     }
     let config = &context.core.config;
-    let is_public = context.core.observatory.about.is_sentinel
-        && config.is_group()
-        && config.group_sentinel_public;
+    let is_public =
+        context.core.server.about.is_sentinel && config.is_group() && config.group_sentinel_public;
     if !(context.client.has_proved() || is_public) {
         return Err(ErrorReply::HELLO_NO_AUTH);
     }
@@ -381,9 +380,9 @@ fn hello(
         context.client.refresh();
         reply.set_resp3(resp3);
     }
-    let observatory = &context.core.observatory;
-    let role = match observatory.replication.is_replica.load(Relaxed) {
-        _ if observatory.about.is_sentinel => None,
+    let server = &context.core.server;
+    let role = match server.replication.is_replica.load(Relaxed) {
+        _ if server.about.is_sentinel => None,
         true => Some("replica"),
         false => Some("master"),
     };

@@ -12,7 +12,7 @@ fn hello_tells_the_role() {
         desk.line("HELLO")
             .contains("$4\r\nrole\r\n$6\r\nmaster\r\n")
     );
-    let status = desk.observatory.replication.clone();
+    let status = desk.server.replication.clone();
     status.is_replica.store(true, Relaxed);
     assert!(
         desk.line("HELLO")

@@ -88,7 +88,7 @@ fn begin(context: &Context<'_>, args: &Args<'_>) -> Result<FailoverOrder, ErrorR
         }
     }
     // The control core checks what depends on the moment. In Redis's order a failover that is under way comes first.
-    let status = &context.core.observatory.replication;
+    let status = &context.core.server.replication;
     if status.failing_over.load(Relaxed) {
         return Err(ErrorReply::FAILOVER_UNDER_WAY);
     }

@@ -61,7 +61,7 @@ pub(super) const SYNC: Command = Command {
 };
 
 fn psync(context: &mut Context<'_>, args: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
-    let status = &context.core.observatory.replication;
+    let status = &context.core.server.replication;
     let takes_over = args.len() > 3 && args.is(3, "FAILOVER");
     if takes_over && !status.is_replica.load(Relaxed) {
         return Err(ErrorReply::FAILOVER_OF_PRIMARY);
@@ -89,7 +89,7 @@ fn sync(context: &mut Context<'_>, _: &Args<'_>, _: &mut Reply<'_>) -> Outcome {
 
 /// Whether a replica can be served now; the error says why not.
 fn may_sync(context: &Context<'_>) -> Result<(), ErrorReply> {
-    let status = &context.core.observatory.replication;
+    let status = &context.core.server.replication;
     if status.failing_over.load(Relaxed) {
         return Err(ErrorReply::SYNC_WHILE_FAILING_OVER);
     }

@@ -72,7 +72,7 @@ fn replconf(context: &mut Context<'_>, args: &Args<'_>, reply: &mut Reply<'_>) -
             if value == handshake::IDENTIFY {
                 status = handshake::IDENTITY.to_owned();
             } else if value == handshake::NODE_ID {
-                status = handshake::node_status(context.core.observatory.replication.node_id());
+                status = handshake::node_status(context.core.server.replication.node_id());
             }
             facts.is_slotwise |= value.starts_with(handshake::FLOWS);
         } else if args.is(at, "ack") || args.is(at, "getack") {

@@ -134,7 +134,7 @@ fn psync_hands_the_connection_over_unless_something_stands_against_it() {
     desk.line("REPLCONF rdb-filter-only functions");
     let error = "ERR Filtered replica requires EOF capability";
     refused(&mut desk, &[("PSYNC ? -1", error), ("SYNC", error)]);
-    let status = desk.observatory.replication.clone();
+    let status = desk.server.replication.clone();
     status.is_replica.store(true, Relaxed);
     let error = "NOMASTERLINK Can't SYNC while not connected with my master";
     refused(&mut desk, &[("PSYNC ? -1", error), ("SYNC", error)]);
@@ -188,7 +188,7 @@ fn failover_reads_its_words_and_leaves_the_rest_to_the_control_core() {
             ("FAILOVER FORCE FORCE", "ERR syntax error"),
         ],
     );
-    let status = desk.observatory.replication.clone();
+    let status = desk.server.replication.clone();
     status.is_replica.store(true, Relaxed);
     let error = "ERR FAILOVER is not valid when server is a replica.";
     refused(&mut desk, &[("FAILOVER", error)]);

@@ -13,7 +13,7 @@ use slotwise_foundation::config::Config;
 use slotwise_foundation::resp::value::Value;
 use slotwise_io::remote::{Client, auth_request, dial};
 use slotwise_io::tls::Stream;
-use slotwise_shard::observe::Observatory;
+use slotwise_shard::ServerState;
 use slotwise_shard::transaction::SharedLinks;
 
 /// Small chunks are joined up to this size for one system call.
@@ -25,7 +25,7 @@ const PACE: Duration = Duration::from_micros(300);
 #[derive(Clone)]
 pub(super) struct Surroundings {
     pub links: Arc<SharedLinks>,
-    pub observatory: Arc<Observatory>,
+    pub server: Arc<ServerState>,
     pub config: Arc<Config>,
 }
 
@@ -192,7 +192,7 @@ impl Channel {
 
 impl Surroundings {
     pub fn connect(&self, ip: &str, port: u16, timeout: Duration) -> io::Result<Client> {
-        let certificates = self.config.tls_replication.then_some(&self.observatory.tls);
+        let certificates = self.config.tls_replication.then_some(&self.server.tls);
         dial((ip, port), &self.config, certificates, timeout).map(Client::new)
     }
 

@@ -95,7 +95,7 @@ impl Driver {
 
     /// Publishes the memory of the transfers for INFO.
     pub(in crate::cluster) fn publish_buffers(&self, cx: &Context) {
-        let (status, mut unsent, mut unapplied) = (&cx.observatory.replication, 0, 0);
+        let (status, mut unsent, mut unapplied) = (&cx.server.replication, 0, 0);
         for transfer in self.transfers.values() {
             let (bytes, peak) = transfer.unapplied_bytes();
             unsent += transfer.unsent_bytes();
@@ -375,7 +375,7 @@ fn signals(cx: &Context) -> Arc<dyn Signals> {
 
 /// The command that gives a target this node's function libraries, if there are any.
 fn functions_command(cx: &Context) -> Option<Vec<u8>> {
-    restore_command(&cx.observatory.snapshots.functions.sources())
+    restore_command(&cx.server.persistence.functions.sources())
 }
 
 /// The FUNCTION RESTORE of these libraries, if there are any.
@@ -398,7 +398,7 @@ fn open_channel(cx: &Context, id: ChannelId, origin: Origin) -> Arc<Channel> {
 fn channel_surroundings(cx: &Context) -> Surroundings {
     Surroundings {
         links: cx.links.clone(),
-        observatory: cx.observatory.clone(),
+        server: cx.server.clone(),
         config: cx.config.clone(),
     }
 }

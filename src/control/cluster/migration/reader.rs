@@ -216,7 +216,7 @@ impl<'a> Reader<'a> {
             return None;
         }
         let name = |code: &Vec<u8>| Metadata::of_library(code).map(|it| it.name);
-        let own = self.around.observatory.snapshots.functions.sources();
+        let own = self.around.server.persistence.functions.sources();
         let names: Vec<_> = own.iter().map(name).collect();
         let mut libraries = rdb::restore_functions(args.opt(2)?).ok()?;
         libraries.retain(|code| !names.contains(&name(code)));

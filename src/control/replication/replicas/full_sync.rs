@@ -209,12 +209,12 @@ impl Replicas {
         start: Start,
     ) {
         let functions = match filter.functions {
-            true => cx.observatory.snapshots.functions.sources(),
+            true => cx.server.persistence.functions.sources(),
             false => Vec::new(),
         };
         let about = Header {
             now: unix_ms(),
-            used_memory: cx.observatory.used_memory(),
+            used_memory: cx.server.observatory.used_memory(),
             aof_base: false,
             aof_enabled: None,
             functions,
@@ -423,7 +423,7 @@ log::info!("Removing the RDB file {path} used to feed replicas in a persistence-
     pub fn cancel_full_sync(&mut self, cx: &Context) {
         self.full_syncs.running = None;
         for purpose in [Purpose::Sync, Purpose::Backup] {
-            cx.observatory.snapshots.saves.cancel(purpose);
+            cx.server.persistence.saves.cancel(purpose);
         }
     }
 
@@ -471,7 +471,7 @@ impl Replication {
         offset: u64,
         db: u32,
     ) {
-        let moments = &cx.observatory.snapshots.moments;
+        let moments = &cx.server.persistence.moments;
         let id = self.stream.history.id;
         let place = || StreamPlace {
             id: id.as_bytes().to_vec(),
@@ -608,7 +608,7 @@ fn reporter(cx: &Context, number: u64) -> Reporter {
     Reporter {
         links: cx.links.clone(),
         number,
-        status: cx.observatory.replication.clone(),
+        status: cx.server.replication.clone(),
     }
 }
 

@@ -60,7 +60,7 @@ fn unmerged_limit(config: &Config) -> usize {
 /// that stalls may hold up the others.
 fn has_stalled_in_full_sync(cx: &Context, replica: &Replica, now_ms: i64) -> bool {
     let is_silent = now_ms - replica.acked_ms >= STALLED_AFTER.as_millis() as i64;
-    let stalled_transfers = cx.observatory.replication.stalled_transfers.load(Relaxed);
+    let stalled_transfers = cx.server.replication.stalled_transfers.load(Relaxed);
     is_silent && (replica.stage == Stage::Silent || stalled_transfers > 0)
 }
 

@@ -123,7 +123,7 @@ impl Replication {
         if self.failover.is_some() {
             return Err(ErrorReply::SYNC_WHILE_FAILING_OVER);
         }
-        let status = cx.observatory.replication.clone();
+        let status = cx.server.replication.clone();
         if cx.may_be_stale {
             return Err(ErrorReply::SYNC_FROM_STALE);
         }

@@ -342,11 +342,7 @@ impl Replicas {
         cx: &Context,
         stream: &mut ReplicationStream,
     ) {
-        self.trim_backlog_to(
-            &cx.observatory.replication,
-            cx.config.repl_backlog_size,
-            stream,
-        );
+        self.trim_backlog_to(&cx.server.replication, cx.config.repl_backlog_size, stream);
     }
 
     pub(in crate::replication) fn trim_backlog_to(
@@ -370,7 +366,7 @@ impl Replicas {
         place: u32,
     ) {
         if let Some(replica) = self.get_mut(place) {
-            replica.send_more(&cx.observatory.replication, stream);
+            replica.send_more(&cx.server.replication, stream);
         }
     }
 
@@ -397,7 +393,7 @@ impl Replicas {
         let Ok(sent) = result else {
             return self.close_replica(cx, stream, place);
         };
-        stream.count_sent(&cx.observatory.replication, sent);
+        stream.count_sent(&cx.server.replication, sent);
         self.send_more(cx, stream, place);
         self.trim_backlog(cx, stream); // some of it may have been kept for this replica only
     }
@@ -540,8 +536,8 @@ impl Replication {
         } as u32;
         self.replicas.came += 1;
         let is_redis_node = facts.is_redis_8 && cx.config.cluster_enabled;
-        cx.observatory
-            .snapshots
+        cx.server
+            .persistence
             .has_redis_8_replica
             .fetch_or(is_redis_node, Relaxed);
         self.replicas.places[place as usize] = Some(Box::new(Replica {
@@ -632,7 +628,7 @@ impl Replication {
     /// Publishes the replication report for readers that cannot ask the control core, such as INFO in a script.
     fn publish_report(&mut self, cx: &mut Context) {
         let report = self.report(cx);
-        cx.observatory.replication.set_report(report);
+        cx.server.replication.set_report(report);
     }
 
     /// Appends bytes to the stream that change no data.

@@ -29,7 +29,7 @@ impl Replicas {
 
     /// Publishes the counts that every core reads.
     pub fn publish_replicas(&mut self, cx: &Context, stream: &ReplicationStream) {
-        let status = cx.observatory.replication.clone();
+        let status = cx.server.replication.clone();
         let now = steady_ms();
         status
             .good_replicas
@@ -116,7 +116,7 @@ impl Replication {
             && self.upstream.link_report(cx, &self.stream).is_none()
         {
             let report = self.report(cx);
-            cx.observatory.replication.set_steady_report(Some(report));
+            cx.server.replication.set_steady_report(Some(report));
         }
     }
 

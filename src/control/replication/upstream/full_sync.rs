@@ -166,7 +166,7 @@ impl Thread {
         let config = &attempt.config;
         let straight = match config.repl_diskless_load {
             DisklessLoad::Disabled => false,
-            DisklessLoad::OnEmptyDb => self.observatory.keys() == 0,
+            DisklessLoad::OnEmptyDb => self.server.observatory.keys() == 0,
             _ => true,
         };
         let to = if straight { "to parser" } else { "to disk" };
@@ -190,10 +190,7 @@ impl Thread {
                 "This replica lacks module data of its primary. To accept that, set 'rdb-skip-unsupported-module-data yes' and sync again"
             );
         }
-        self.observatory
-            .replication
-            .diverged
-            .store(diverged, Relaxed);
+        self.server.replication.diverged.store(diverged, Relaxed);
         let db = report.stream.db.unwrap_or(0);
         // What was applied is what the copy holds, for the acknowledgement that opens the stream.
         let offset = position.map_or(0, |(_, offset)| offset);
@@ -229,8 +226,8 @@ impl Thread {
         let libraries = self.look_into(&outline, config)?;
         // The append-only files are what a start reads: they are begun anew with the copy. Beside them it would be a second
         // data set after a crash.
-        let is_logged = config.appendonly || self.observatory.snapshots.log.on.load(Relaxed);
-        let saves = &self.observatory.snapshots.saves;
+        let is_logged = config.appendonly || self.server.persistence.log.on.load(Relaxed);
+        let saves = &self.server.persistence.saves;
         if saves.cancel(Purpose::Snapshot) {
             log::info!(
                 "Replica is about to load the RDB file received from the master, but there is a pending RDB child \
@@ -335,7 +332,7 @@ impl Thread {
                 config.databases
             )));
         }
-        functions::read(outline.libraries(), &self.observatory.scripts).map_err(Failure::Unusable)
+        functions::read(outline.libraries(), &self.server.scripts).map_err(Failure::Unusable)
     }
 
     /// Loads the copy from the socket.
@@ -371,7 +368,7 @@ impl Thread {
         });
         let outcome = match outcome {
             Ok((report, rest)) => check_end(&mut source, form, rest).and_then(|()| {
-                let libraries = functions::read(&report.functions, &self.observatory.scripts);
+                let libraries = functions::read(&report.functions, &self.server.scripts);
                 Ok((report, libraries.map_err(Failure::Unusable)?))
             }),
             Err(error) => {
@@ -412,7 +409,7 @@ impl Thread {
         outcome: Result<(Report, Libraries), Failure>,
     ) -> Result<Report, Failure> {
         let outcome = outcome.and_then(|(report, libraries)| {
-            let replaced = self.observatory.scripts.change_libraries(|all| {
+            let replaced = self.server.scripts.change_libraries(|all| {
                 *all = libraries;
                 Ok::<(), String>(())
             });
@@ -447,7 +444,7 @@ impl Thread {
         sign: &dyn Fn(),
     ) -> Result<(Report, Vec<u8>), LoadError> {
         let started = Instant::now();
-        let status = &self.observatory.snapshots;
+        let status = &self.server.persistence;
         let shards = self.links.shards();
         let plan = Plan {
             limits: Limits::of(config),

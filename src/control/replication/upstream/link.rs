@@ -14,9 +14,9 @@ use slotwise_foundation::base::affinity::Helper;
 use slotwise_foundation::base::clock::steady_ms;
 use slotwise_io::remote::{Client, dial};
 use slotwise_io::tls::{Stream, is_wait};
+use slotwise_shard::ServerState;
 use slotwise_shard::mesh::control_message::ControlMessage;
 use slotwise_shard::mesh::message::CoreMessage;
-use slotwise_shard::observe::Observatory;
 use slotwise_shard::replication::handshake::{Beginning, Handshake, Settings, step_level};
 use slotwise_shard::replication::link::{Attempt, FeedMessage, LinkEvent, PrimaryLink};
 use slotwise_shard::replication::report::LinkState;
@@ -74,7 +74,7 @@ enum Ended {
 pub(in crate::replication) struct Thread {
     pub link: Arc<PrimaryLink>,
     pub links: Arc<SharedLinks>,
-    pub observatory: Arc<Observatory>,
+    pub server: Arc<ServerState>,
     pub host: String,
     pub port: u16,
 }
@@ -103,7 +103,7 @@ impl Incoming {
         &mut self,
         mut read: impl FnMut(&mut Client) -> io::Result<usize>,
     ) -> Result<usize, Failure> {
-        let status = &self.thread.observatory.replication;
+        let status = &self.thread.server.replication;
         while !self.thread.is_over() {
             match read(&mut self.client) {
                 Ok(count) => {
@@ -195,7 +195,7 @@ impl Thread {
 
     /// Whether the link is to end.
     pub fn is_over(&self) -> bool {
-        self.link.is_stopped() || self.observatory.snapshots.stopping.load(Relaxed)
+        self.link.is_stopped() || self.server.persistence.stopping.load(Relaxed)
     }
 
     fn drop_connection(&self) {
@@ -227,7 +227,7 @@ impl Thread {
                 Ok(answer) => return Ok(answer),
                 Err(mpsc::RecvTimeoutError::Disconnected) => return Err(Failure::Stopped),
                 Err(mpsc::RecvTimeoutError::Timeout)
-                    if self.observatory.snapshots.stopping.load(Relaxed) =>
+                    if self.server.persistence.stopping.load(Relaxed) =>
                 {
                     return Err(Failure::Stopped);
                 }
@@ -244,7 +244,7 @@ impl Thread {
         };
         // Only a full sync repairs a diverged replica. If the primary's snapshot is unreadable too, following the stream is
         // better than requesting snapshots in a loop.
-        if self.observatory.replication.diverged.load(Relaxed) && previous != Ended::Unusable {
+        if self.server.replication.diverged.load(Relaxed) && previous != Ended::Unusable {
             attempt.position = None;
         }
         let mut was_up = false;
@@ -318,7 +318,7 @@ impl Thread {
     fn connect(&self, attempt: &Attempt) -> Result<Stream, Failure> {
         let config = &attempt.config;
         let timeout = Duration::from_secs(config.repl_timeout_s.max(1).into());
-        let certificates = config.tls_replication.then_some(&self.observatory.tls);
+        let certificates = config.tls_replication.then_some(&self.server.tls);
         dial(
             (self.host.as_str(), self.port),
             config,
@@ -390,7 +390,7 @@ impl Thread {
 
     /// Lets the first core read the stream, and acknowledges what has been applied once a second.
     fn stream(&self, incoming: &mut Incoming, offset: u64) -> Result<(), Failure> {
-        let (link, status) = (&self.link, &self.observatory.replication);
+        let (link, status) = (&self.link, &self.server.replication);
         link.received.store(offset, Relaxed);
         link.last_io_ms.store(steady_ms(), Relaxed);
         link.set_state(LinkState::Connected);
