@@ -26,9 +26,9 @@
 //! - `standalone/`: the values of a standalone group
 //! - `state/`: one node's part in the cluster, as a state machine
 
-pub mod action;
+mod action;
 pub mod address;
-pub mod flags;
+mod flags;
 pub mod lossless;
 pub mod members;
 pub mod migration;
@@ -39,7 +39,7 @@ pub mod packet;
 pub mod rebalance;
 pub mod render;
 pub mod route;
-pub mod settings;
+mod settings;
 pub mod slot_map;
 pub mod slots;
 pub mod standalone;
@@ -48,7 +48,7 @@ pub mod state;
 #[cfg(test)]
 mod simulation;
 
-pub use action::{Action, LinkId, Save, Turn};
+pub use action::{Action, LinkId, Save};
 pub use flags::NodeFlags;
 pub use node_id::NodeId;
 pub use settings::Settings;

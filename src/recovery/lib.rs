@@ -35,7 +35,7 @@ pub mod checkpoints;
 pub mod choice;
 mod damage;
 mod examiner;
-pub mod executor;
+mod executor;
 pub mod export;
 mod feed;
 mod foreign;
@@ -77,8 +77,8 @@ use slotwise_store::persistence::position::Position;
 
 use own::Files;
 
-pub use choice::{Choice, choose};
-pub use functions::FunctionChange;
+pub use choice::{Choice};
+use functions::{FunctionChange};
 pub use skipped::Skipped;
 
 /// How often progress is logged while files are read.

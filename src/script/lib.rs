@@ -62,14 +62,15 @@ mod stateful;
 mod store;
 mod structs;
 
-pub use analysis::{CallCheck, CallSite};
+pub use analysis::{CallSite};
 pub use core_scripts::{CoreScripts, Known};
 pub use flags::{Flags, Shebang};
 pub use host::{Host, Pulse};
-pub use interpreter::{Call, Interpreter, Kind};
-pub use libraries::{Function, Libraries, Library, Metadata};
+pub use interpreter::{Call, Kind};
+pub use libraries::{Libraries, Library, Metadata};
+use libraries::{Function};
 pub use reach::{Length, STORED_BYTES_MIN};
-pub use store::{Running, Script, Scripts, Sha};
+pub use store::{Running, Scripts, Sha};
 
 #[cfg(test)]
 slotwise_foundation::prepare_unit_tests!();

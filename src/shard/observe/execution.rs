@@ -62,6 +62,7 @@ fn escaped(name: &[u8]) -> String {
 mod tests {
 
     use super::*;
+    use crate::ServerState;
     use slotwise_foundation::config::Config;
 
     fn section(server: &ServerState, commands: &[&str]) -> Vec<String> {

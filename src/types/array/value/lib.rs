@@ -25,8 +25,8 @@ mod slice;
 mod span;
 mod value;
 
-pub use directory::Statistics;
-pub use element::{Content, Element, INLINE_MAX, with_point};
+pub use element::{Content, Element};
+use element::{INLINE_MAX, with_point};
 pub use number::Number;
 pub use posix::RegexError;
 pub use regex::Regex;

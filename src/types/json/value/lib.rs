@@ -62,14 +62,16 @@ pub use budget::Budget;
 pub use document::Document;
 pub use error::JsonError;
 pub use format::{Formatter, Style};
-pub use load::Loader;
+use load::{Loader};
 pub use number::{Arithmetic, Number, Precision};
-pub use parse::{BYTES_MAX, DEPTH_MAX, Parsed};
-pub use path::{Expected, Matches, Path, Projected, Projection};
-pub use serialize::Serializer;
-pub use text::{Escaped, write_string};
-pub use update::{Condition, Editor, Outcomes, PlannedSet, UpdateLimits, Updated, clamp_index};
-pub use view::{Children, Content, Equality, Json};
+pub use parse::{BYTES_MAX, Parsed};
+use parse::{DEPTH_MAX};
+pub use path::{Matches, Path, Projected, Projection};
+use path::{Expected};
+use serialize::{Serializer};
+use text::write_string;
+pub use update::{Condition, Editor, Outcomes, UpdateLimits, Updated, clamp_index};
+pub use view::{Content, Equality, Json};
 
 #[cfg(test)]
 slotwise_foundation::prepare_unit_tests!();

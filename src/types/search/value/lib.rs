@@ -31,7 +31,7 @@
 //! - `error_texts.rs`: the errors that clients see
 
 pub mod aggregate;
-pub mod aliases;
+mod aliases;
 pub mod arguments;
 pub mod catalog;
 pub mod codec;
@@ -56,17 +56,15 @@ mod text;
 pub mod value;
 
 pub use document::{ARRAY_AS_SHAPE, DocId, Document, FieldValue, SortValue, Source, compare_keys};
-pub use error::{Error, IndexingError};
-pub use eval::{
-    Explanation, Hit, Hits, Holdings, Loader, Match, Order, Profile, STEP_BUDGET, Scan, Search,
-    Selection, Statistics, Survey,
-};
+use error::{Error, IndexingError};
+pub use eval::{Explanation, Hit, Hits, Holdings, Loader, Match, Order, Profile, Scan, Search, Selection, Statistics, Survey};
 pub use highlight::Summary;
 pub use index::text::FieldMask;
 pub use index::{Index, IndexInfo, Revision, VisibleCount};
-pub use query::{Filter, Knn, Query, QueryOptions, Scorer, TagScoring};
-pub use schema::{Language, Schema};
-pub use text::{DEFAULT_STOP_WORDS, MinLengths, edit_distance, fold};
+pub use query::{Filter, Query, QueryOptions, Scorer, TagScoring};
+use query::{Knn};
+use schema::{Language, Schema};
+pub use text::{MinLengths, edit_distance, fold};
 
 #[cfg(test)]
 slotwise_foundation::prepare_unit_tests!();

@@ -24,11 +24,13 @@ mod tests;
 mod value;
 
 pub use aggregate::Summary;
-pub use chunk::{Chunk, ChunkState, Sample};
+pub use chunk::{Sample};
+use chunk::Chunk;
 pub use labels::{LABELS_MAX, Labels, Matcher};
-pub use rule::{Compacted, OpenBucket, Rule};
+pub use rule::{Compacted, Rule};
+use rule::{OpenBucket};
 pub use samples::Samples;
-pub use scan::{Aggregation, EMPTY_BUCKETS_MAX, RangeQuery, Rows, Scan, TooManyBuckets};
+pub use scan::{Aggregation, EMPTY_BUCKETS_MAX, RangeQuery, Rows, Scan};
 pub use slotwise_foundation::base::key_link::Link;
 pub use slotwise_foundation::config::timeseries::{
     Aggregator, Buckets, CHUNK_BYTES, DuplicatePolicy, RULES_MAX,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::scan::TooManyBuckets;
 use super::*;
 use slotwise_foundation::base::hash::hash;
 use slotwise_foundation::base::key_link::linked_slots;

@@ -36,7 +36,7 @@ mod space;
 mod tests;
 mod traversal;
 
-pub use index::{Algorithm, HnswOptions, Source, VectorIndex, VectorStats};
+pub use index::{Algorithm, HnswOptions, VectorIndex, VectorStats};
 pub use index_search::{Neighbor, Target, VectorQuery, VectorSearch};
 pub use space::{ElementType, Metric, Space, VectorError};
 
