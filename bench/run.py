@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs a benchmark, with the test harness (tests/client) on the import path. bench/README.md describes each."""
+"""Runs a benchmark, with the test harness (tests/blackbox/harness) on the import path. bench/README.md describes each."""
 
 import argparse
 import os
@@ -23,7 +23,7 @@ def main() -> None:
     parser.add_argument("arguments", nargs=argparse.REMAINDER, default=[], help="the benchmark's own; try --help")
     options = parser.parse_args(sys.argv[1:] or ["--help"])
     sys.argv = [f"bench/run.py {options.name}", *options.arguments]
-    sys.path[:1] = [str(ROOT), str(ROOT / "tests" / "client")]
+    sys.path[:1] = [str(ROOT), str(ROOT / "tests" / "blackbox" / "harness")]
     os.environ.setdefault("SLOTWISE", str(ROOT / "target" / "release" / "slotwise"))
     import support
 

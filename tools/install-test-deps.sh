@@ -40,7 +40,7 @@ python_packages() {
         cp "$2" "$1/requirements.txt"
 }
 
-# conda_program PROGRAM VERSION [DIRECTORY]: what Debian lacks. tests/client/programs.py knows the default directory.
+# conda_program PROGRAM VERSION [DIRECTORY]: what Debian lacks. tests/blackbox/harness/programs.py knows the default directory.
 conda_program() {
     directory=${3:-target/servers/$1-$2}
     [ ! -x "$directory/bin/$1" ] || return 0
@@ -50,10 +50,10 @@ conda_program() {
 }
 
 node_packages() {
-    cmp -s tests/client/libraries/node/package.json target/node/installed.json && return
+    cmp -s tests/blackbox/libraries/node/package.json target/node/installed.json && return
     install_missing node:nodejs npm:npm || return
     say "installing Node.js clients in target/node"
-    mkdir -p target/node && cp tests/client/libraries/node/package.json target/node/ &&
+    mkdir -p target/node && cp tests/blackbox/libraries/node/package.json target/node/ &&
         (cd target/node && timeout 300 npm install --no-audit --no-fund --silent && cp package.json installed.json)
 }
 

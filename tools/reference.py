@@ -16,7 +16,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import closing
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parent.parent / "tests" / "client"))
+sys.path.append(str(Path(__file__).resolve().parent.parent / "tests" / "blackbox" / "harness"))
 
 import support
 

@@ -14,9 +14,9 @@ STEP_TIMEOUT=36000
 workers=$(($(nproc) + 2))
 seed=$(($(date +%s) % 100000000 * 10000))
 release=${SLOTWISE:-${CARGO_TARGET_DIR:-target}/release/slotwise}
-image_build=tests/client/operations/test_image_build.py # a whole release build, so it does not run beside other tests
-lossless=tests/client/lossless/test_lossless_soak.py    # these control the machine's load themselves
-shared_values=tests/client/server/test_shared_values.py
+image_build=tests/blackbox/operations/test_image_build.py # a whole release build, so it does not run beside other tests
+lossless=tests/blackbox/lossless/test_lossless_soak.py    # these control the machine's load themselves
+shared_values=tests/blackbox/server/test_shared_values.py
 
 stages=${*:-client kills hogs outside image simulations servers fuzz asan tsan miri arm64}
 for stage in $stages; do
@@ -52,7 +52,7 @@ asan() (
     ASAN_OPTIONS="$ASAN_OPTIONS:detect_leaks=0" # the server does not free its data before it exits
     step asan-build cargo build --locked --bins &&
         step asan-client pytest -q -n "$workers" --seed random --slotwise "target/asan/$host/debug/slotwise" -m "not jemalloc" \
-            tests/client/commands tests/client/transaction tests/client/tls "$shared_values"
+            tests/blackbox/commands tests/blackbox/transaction tests/blackbox/tls "$shared_values"
 )
 
 # ThreadSanitizer has to see all synchronization, so it needs an instrumented standard library, and epoll in place of io_uring.
@@ -95,11 +95,11 @@ arm64() {
     for file in commands/test_every_command commands/test_differential commands/test_json commands/test_probabilistic \
         transaction/test_history transaction/test_script_numbers persistence/test_persistence persistence/test_crash \
         replication/test_replication_data cluster/test_cluster_replies tls/test_tls_verdicts; do
-        set -- "$@" "tests/client/$file.py"
+        set -- "$@" "tests/blackbox/$file.py"
     done
     step arm64-client tools/arm64.sh pytest -q -n "$workers" --seed random --shards=2-epoll "$@"
     # With 64 KB pages, the first slabs of a second core can outweigh what these tests release.
-    step arm64-defrag tools/arm64.sh pytest -q -n "$workers" --shards=1-epoll tests/client/memory/test_defragmentation.py
+    step arm64-defrag tools/arm64.sh pytest -q -n "$workers" --shards=1-epoll tests/blackbox/memory/test_defragmentation.py
 }
 
 for stage in $stages; do

@@ -4,7 +4,7 @@
 #   tools/test.sh                  a sample of every area's black-box tests, on the release build; installs only under target/
 #   tools/test.sh --all            linters, Rust tests, loom, the simulation and all black-box tests; installs system packages
 #   tools/test.sh --quick [ARG...] after an edit: formatting, an unoptimized build, and the basic tests or these; installs nothing
-#   tools/test.sh ARGUMENT...      builds the server and runs only pytest, with these arguments: -k acl, tests/client/cluster -n 6
+#   tools/test.sh ARGUMENT...      builds the server and runs only pytest, with these arguments: -k acl, tests/blackbox/cluster -n 6
 #
 # With CI=true a skip fails the run, except in the sample. Each step's output is in target/test-logs.
 set -u
@@ -21,7 +21,7 @@ quick() {
         echo "--quick installs nothing. Run this once: tools/install-test-deps.sh" >&2
         exit 1
     fi
-    [ $# -gt 0 ] || set -- tests/client/commands/test_every_command.py tests/client/operations/test_manual_pages.py
+    [ $# -gt 0 ] || set -- tests/blackbox/commands/test_every_command.py tests/blackbox/operations/test_manual_pages.py
     # A directory of its own, so that the unoptimized server does not replace that of a full run.
     export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}/edit" CARGO_INCREMENTAL=1
     mkdir -p "$CARGO_TARGET_DIR"

@@ -35,7 +35,7 @@ jobs:
       # What emulation cannot show: memory ordering and io_uring. The differential tests expect the long double of Redis on x86-64.
       - if: matrix.architecture == 'arm64'
         run: |
-          tools/test.sh -q -n 6 tests/client/transaction tests/client/persistence tests/client/replication
+          tools/test.sh -q -n 6 tests/blackbox/transaction tests/blackbox/persistence tests/blackbox/replication
           cargo test --locked --no-fail-fast
       - if: failure()
         uses: actions/upload-artifact@v4

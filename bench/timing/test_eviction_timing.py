@@ -1,4 +1,4 @@
-"""Time and CPU bounds of eviction and active expiry. tests/client/memory/test_eviction.py checks the behaviour."""
+"""Time and CPU bounds of eviction and active expiry. tests/blackbox/memory/test_eviction.py checks the behaviour."""
 
 import time
 

@@ -1,4 +1,4 @@
-"""Bounds on the latency and CPU time of the event loop. tests/client/server checks the same behavior without a clock."""
+"""Bounds on the latency and CPU time of the event loop. tests/blackbox/server checks the same behavior without a clock."""
 
 import signal
 import subprocess

@@ -1,4 +1,4 @@
-"""Time bounds of scripts. tests/client/transaction/test_scripting.py checks the behaviour."""
+"""Time bounds of scripts. tests/blackbox/transaction/test_scripting.py checks the behaviour."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""How promptly client-side caches are invalidated. tests/client/commands/test_pubsub.py checks the order."""
+"""How promptly client-side caches are invalidated. tests/blackbox/commands/test_pubsub.py checks the order."""
 
 import pytest
 from support import Server, readable

@@ -35,7 +35,7 @@ import time
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-sys.path.insert(0, str(HERE.parent / "client"))
+sys.path.insert(0, str(HERE.parent / "blackbox" / "harness"))
 
 from support import default_slotwise, free_port, is_redis, scratch_root, slotwise  # noqa: E402 (the path comes first)
 from tls_kit import arguments as tls_arguments  # noqa: E402

@@ -18,7 +18,7 @@ from cluster_kit import SLOTS, fail_over, key_in, reshard
 from support import wait_until
 
 NODE_HOME = support.ROOT / "target" / "node"
-SCRIPT = support.ROOT / "tests" / "client" / "libraries" / "node" / "cluster.js"
+SCRIPT = support.ROOT / "tests" / "blackbox" / "libraries" / "node" / "cluster.js"
 
 
 @pytest.fixture

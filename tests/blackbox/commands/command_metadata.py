@@ -2,7 +2,7 @@
 
 To regenerate the stored answers:
 
-    PYTHONPATH=tests/client python3 tests/client/commands/command_metadata.py PATH-OF-REDIS-SERVER
+    PYTHONPATH=tests/blackbox/harness python3 tests/blackbox/commands/command_metadata.py PATH-OF-REDIS-SERVER
 """
 
 import json
@@ -12,7 +12,7 @@ import sys
 
 from support import ROOT, redis
 
-REFERENCE = ROOT / "tests" / "client" / "stored" / "commands-7.2.4.json.xz"
+REFERENCE = ROOT / "tests" / "blackbox" / "stored" / "commands-7.2.4.json.xz"
 
 
 def pairs(value):

@@ -6,7 +6,7 @@ of the special checks for commands that answer at random. Only one step is under
 the same order. At the end of a round all keys are compared: type, encoding, time to live, content. A mismatch is
 replayed and shortened (prefix, then delta debugging), and reported as a history.
 
-What compares by more than bytes is stated in grammar/; differences between 7.0 and 7.2 in KNOWN_DIFFERENCES. A reference of
+What compares by more than bytes is stated in harness/grammar; differences between 7.0 and 7.2 in KNOWN_DIFFERENCES. A reference of
 Redis 8 gets the commands that have come since (grammar/newer.py). $DIFFERENTIAL_ONLY, such as "XADD,XTRIM", limits the commands drawn.
 """
 

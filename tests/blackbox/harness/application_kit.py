@@ -26,7 +26,7 @@ from process_kit import repeating
 from support import ROOT, wait_until
 
 PASSWORD = "secret"
-PROGRAMS = Path(__file__).with_name("libraries") / "applications"
+PROGRAMS = ROOT / "tests/blackbox/libraries/applications"
 PYTHON = ROOT / "target/venv-queues/bin/python"
 NODE_PACKAGES = Path(os.environ.get("NODE_MODULES_HOME", ROOT / "target/node"))
 PROBE = "Probe"

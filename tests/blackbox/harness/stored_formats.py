@@ -14,7 +14,7 @@ from pathlib import Path
 import support
 from support import ROOT, wait_until
 
-PINNED = ROOT / "tests/client/stored/formats.json"
+PINNED = ROOT / "tests/blackbox/stored/formats.json"
 FAR_FUTURE_MS = 4_000_000_000_000
 # Commands that create the key K. Their results depend on neither time nor chance.
 SAMPLES = {

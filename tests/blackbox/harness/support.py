@@ -21,7 +21,7 @@ from pathlib import Path
 
 from ports import free_port
 
-ROOT = Path(__file__).resolve().parent.parent.parent
+ROOT = Path(__file__).resolve().parents[3]
 CRASH = re.compile(rb"panicked at|ERROR: \w+Sanitizer")
 FATAL_SIGNALS = (signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGFPE, signal.SIGABRT)
 START_SECONDS_MAX = 60.0

@@ -1,6 +1,6 @@
 """Compares Slotwise with a Redis 8 that has its modules: replies in both protocols, the resulting data, and replication each way.
 
-    SLOTWISE=target/debug/slotwise PYTHONPATH=tests/client python3 tests/client/modules/compare_modules.py 127.0.0.1:6379
+    SLOTWISE=target/debug/slotwise PYTHONPATH=tests/blackbox/harness python3 tests/blackbox/modules/compare_modules.py 127.0.0.1:6379
 
 That Redis must be empty and disposable: it is flushed, reconfigured and made a replica. The exit status is 1 if anything differs.
 """
@@ -20,7 +20,7 @@ from module_replies import as_map, difference, intention
 from module_templates import CURSOR
 from support import ROOT, Client, slotwise, wait_until
 
-RECORDING = ROOT / "tests" / "client" / "stored" / "modules-8.8.0.json.xz"
+RECORDING = ROOT / "tests" / "blackbox" / "stored" / "modules-8.8.0.json.xz"
 FAMILIES = {it.__name__: it for it in (
     module_types.documents, module_types.bloom, module_types.cuckoo, module_types.count_min, module_types.top_k, module_types.t_digest,
     module_types.series, module_types.suggestions, module_search.matches, module_search.ranking, module_search.scorers, module_search.hybrid,

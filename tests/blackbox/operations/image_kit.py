@@ -20,7 +20,7 @@ import support
 from packaging_kit import Root, run
 from support import ROOT, WAIT_SECONDS_MIN, wait_until
 
-FILTERED = str(support.ROOT / "tests" / "client" / "server" / "filtered.py")
+FILTERED = str(support.ROOT / "tests" / "blackbox" / "server" / "filtered.py")
 # Calls that container runtimes refuse to a process without capabilities, as far as a server could want them.
 REFUSED = "io_uring_setup,io_uring_enter,io_uring_register,mbind,set_mempolicy,move_pages,migrate_pages,perf_event_open,bpf," \
           "keyctl,add_key,kexec_load,mount,umount2,pivot_root,ptrace,reboot,setns,unshare,userfaultfd,clock_settime"

@@ -83,7 +83,7 @@ def test_the_checks_report_what_is_broken(scratch):
     page = scratch / "page.md"
     page.write_text(
         "# The `I/O` backend\n[a](#the-io-backend) [b](page.md#comment) [c](gone.md) ![d](gone.png) [e](https://example.com/gone.rs)\n"
-        "`src/lib.rs`, `lib.rs`, `tests/client/*_kit.py`, `gone.rs`, `src/gone/`\n```sh\n# comment\ntools/gone.sh\n```\n"
+        "`src/lib.rs`, `lib.rs`, `tests/blackbox/harness/*_kit.py`, `gone.rs`, `src/gone/`\n```sh\n# comment\ntools/gone.sh\n```\n"
     )
     assert broken_links(page) == ["page.md#comment", "gone.md", "gone.png"]
     assert missing_sources(page) == ["gone.rs", "src/gone/", "tools/gone.sh"]

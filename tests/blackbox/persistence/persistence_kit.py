@@ -30,7 +30,7 @@ HOLD_US = 2_000_000_000  # a delay that outlasts any test
 def unpack_release(manifest_version, directory):
     """Unpacks the files that an earlier release wrote."""
     os.makedirs(directory, exist_ok=True)
-    with tarfile.open(ROOT / f"tests/client/stored/version-{manifest_version}.tar.xz") as archive:
+    with tarfile.open(ROOT / f"tests/blackbox/stored/version-{manifest_version}.tar.xz") as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has no filters
         archive.extractall(directory)
 

@@ -14,8 +14,8 @@ from support import ROOT, wait_until
 
 def test_a_stored_format_changes_only_with_the_version():
     pinned = json.loads(stored_formats.PINNED.read_text())
-    assert stored_formats.describe() == pinned["formats"], "raise the version in Cargo.toml, then run tests/client/stored_formats.py"
-    assert stored_formats.version() == pinned["version"], "run tests/client/stored_formats.py"
+    assert stored_formats.describe() == pinned["formats"], "raise the version in Cargo.toml, then run tests/blackbox/harness/stored_formats.py"
+    assert stored_formats.version() == pinned["version"], "run tests/blackbox/harness/stored_formats.py"
     assert f"\n## {pinned['version']}\n" in (ROOT / "docs/reference/changelog.md").read_text()
 
 

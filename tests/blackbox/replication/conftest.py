@@ -3,7 +3,7 @@
 A variant is PRIMARY:REPLICA, each a kind of node (sN, r, r8 or v; see replication_kit.py), optionally followed by
 -dual (Valkey's dual-channel replication) or -tls. To choose variants:
 
-    REPLICATION_ENDS=s2:s5,v:s4-dual tools/test.sh tests/client/replication
+    REPLICATION_ENDS=s2:s5,v:s4-dual tools/test.sh tests/blackbox/replication
 
 With r:r the tests check themselves: a test that Redis does not pass against itself is wrong.
 """

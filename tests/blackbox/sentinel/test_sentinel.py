@@ -266,7 +266,7 @@ def test_a_node_client_that_asks_the_sentinels_follows(deployment, library):
     node, home = programs.require("node"), support.ROOT / "target" / "node"
     if not (home / "node_modules" / library).is_dir():
         pytest.skip(f"{library} is not installed in target/node; run {programs.INSTALL}")
-    script = support.ROOT / "tests" / "client" / "libraries" / "node" / "sentinel.js"
+    script = support.ROOT / "tests" / "blackbox" / "libraries" / "node" / "sentinel.js"
     with Watched(deployment) as watched:
         ports = [str(server.port) for server in watched.sentinels]
         with subprocess.Popen([node, str(script), library, "mine", *ports], stdout=subprocess.PIPE, text=True,

@@ -1,6 +1,6 @@
 // Does a cluster client of JavaScript work against a cluster of the server? One script for two libraries.
 //
-// usage: node cluster.js LIBRARY KEYS PORT...     (started by a test in tests/client/cluster, which owns the nodes)
+// usage: node cluster.js LIBRARY KEYS PORT...     (started by a test in tests/blackbox/cluster, which owns the nodes)
 //
 // LIBRARY is ioredis or redis; KEYS is a file of keys in different slots. When the plain checks are done the script says
 // "moving" and writes and reads until a line comes, while its caller moves slots and primaries about; then it looks

@@ -1,6 +1,6 @@
 // Does a client of JavaScript find the primary through Sentinels, and the next one when the first is gone?
 //
-// usage: node sentinel.js LIBRARY NAME PORT...     (started by a test in tests/client/sentinel, which owns the servers and kills the primary)
+// usage: node sentinel.js LIBRARY NAME PORT...     (started by a test in tests/blackbox/sentinel, which owns the servers and kills the primary)
 //
 // LIBRARY is ioredis or redis-5; NAME is what the Sentinels call the primary, PORTs are theirs. The script says to which port
 // it writes, once at the start and once after that has changed, and then looks whether what two replicas had acknowledged is there.
