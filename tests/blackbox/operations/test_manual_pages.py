@@ -12,7 +12,8 @@ import support
 from manual_kit import FENCE, HEADING, prose
 from support import ROOT
 
-PAGES = ["README.md", "bench/README.md", *sorted(str(page.relative_to(ROOT)) for page in (ROOT / "docs").rglob("*.md"))]
+INDEXES = ["README.md", "bench/README.md", "tests/README.md", "tools/README.md"]
+PAGES = [*INDEXES, *sorted(str(page.relative_to(ROOT)) for page in (ROOT / "docs").rglob("*.md"))]
 SOURCE_FOLDERS = (".ci", "bench", "config", "deploy", "docs", "src", "tests", "tools")
 FOREIGN_PATHS = ("target/", "src/redis-server")  # build output, and a path in Redis's checkout
 LINK = re.compile(r"""\]\(([^)\s]+)[^)]*\)|^\[[^]]+\]: +(\S+)|\b(?:href|src|srcset)="([^"]+)\"""", re.M)
@@ -103,6 +104,11 @@ def test_the_guides_are_short():
 def test_every_page_is_in_its_index(index, pattern):
     folder, text = (ROOT / index).parent, (ROOT / index).read_text()
     assert [page.name for page in folder.glob(pattern) if f"]({page.relative_to(folder)})" not in text] == []
+
+
+def test_the_index_of_tools_lists_every_file():
+    listed = re.findall(r"^\| `([^`]+)` \|", (ROOT / "tools/README.md").read_text(), re.M)
+    assert sorted([*listed, "README.md"]) == sorted(path.name for path in (ROOT / "tools").glob("[!.]*") if path.is_file())
 
 
 def test_the_generated_references_are_current(scratch):
