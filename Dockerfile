@@ -3,7 +3,7 @@
 #   docker build -t slotwise .
 #   docker run -d --stop-timeout 120 -p 127.0.0.1:6379:6379 -v slotwise:/data slotwise
 
-FROM rust:1-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 # The build script of glommio runs git.
 RUN apt-get update && apt-get install -y --no-install-recommends git make pkg-config libssl-dev && rm -rf /var/lib/apt/lists/*
 WORKDIR /build

@@ -11,18 +11,19 @@ cd "$(dirname "$0")/.."
 . tools/setup.sh
 directory=${ARM64_DIR:-$PWD/target/arm64}
 triple=aarch64-unknown-linux-gnu
-conda_rust=1.94.0 # the compiler and the standard library must have the same version
+conda_rust=$directory/rust-$RUST_PINNED # named by version, so that an older one is never used
 libraries=$directory/openssl/usr/lib/aarch64-linux-gnu
 emulator="qemu-aarch64 -cpu neoverse-n1 -L /usr/aarch64-linux-gnu -E LD_LIBRARY_PATH=$libraries"
-PATH="$directory/rust/bin:$PWD/target/venv/bin:$PATH"
+PATH="$conda_rust/bin:$PWD/target/venv/bin:$PATH"
 
+# The compiler and the standard library must have the same version, so conda-forge supplies both or neither.
 install_rust() {
     [ ! -d "$(rustc --print target-libdir --target $triple)" ] || return 0
     if command -v micromamba >/dev/null 2>&1; then
-        micromamba create -q -y -p "$directory/rust" -c conda-forge "rust=$conda_rust" "rust-std-$triple=$conda_rust"
-    else
-        rustup target add $triple
+        micromamba create -q -y -p "$conda_rust" -c conda-forge "rust=$RUST_PINNED" "rust-std-$triple=$RUST_PINNED" && return
+        say "could not install Rust $RUST_PINNED for arm64 from conda-forge; trying rustup"
     fi
+    rustup target add $triple
 }
 
 # Unpacked instead of installed, which would add an architecture to the host and could upgrade its own OpenSSL.

@@ -6,7 +6,7 @@
 
 # The minor version of the oldest Rust 1.x that Cargo accepts. The caller sets $root, or runs in the root of the checkout.
 RUST_VERSION_MIN=$(sed -n 's/^rust-version = "1\.\([0-9]*\).*/\1/p' "${root:-.}/Cargo.toml")
-RUST_PINNED=1.95.0 # the toolchain of the workflows, and the one that is installed if the user's is too old
+RUST_PINNED=1.100.1 # the toolchain of the workflows, and the one that is installed if the user's is too old
 PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$PATH"
 export PATH
 

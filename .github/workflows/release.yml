@@ -22,7 +22,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged --init # for io_uring, mounts and network namespaces
     steps:
       - uses: actions/checkout@v4
@@ -60,7 +60,7 @@ jobs:
       - name: Build the packages on Debian 12, the image's base
         run: |
           # Docker's default seccomp profile forbids io_uring, so the training run would only use epoll.
-          docker run --rm --security-opt seccomp=unconfined --volume "$PWD:/source" --workdir /source rust:1.95.0-bookworm sh -ec '
+          docker run --rm --security-opt seccomp=unconfined --volume "$PWD:/source" --workdir /source rust:1.100.1-bookworm sh -ec '
             apt-get update
             apt-get install -y --no-install-recommends redis-tools
             rustup component add llvm-tools

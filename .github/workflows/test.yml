@@ -20,7 +20,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ github.event_name == 'schedule' && 360 || 90 }}
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --privileged --init # for io_uring, mounts and network namespaces
     steps:
       - uses: actions/checkout@v4

@@ -16,7 +16,7 @@ import pytest
 from packaging_kit import run
 from support import ROOT
 
-BASE_IMAGE = "rust:1-slim-bookworm"
+BASE_IMAGE = "rust:1.100-slim-bookworm"
 BASE_PACKAGES = ["ca-certificates", "gcc", "libc6-dev"]  # what that image adds to a minimal Debian, besides the toolchain
 BUILD_SECONDS = 4 * 3600
 
