@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs what the tests need: Debian packages, and Python packages, peers, Node.js clients and monitoring agents under target/.
+# Installs what the tests need: Debian packages, and Python packages, peers, Node.js and its clients, and monitoring agents under target/.
 # Only the Python packages are required. Tests that need something else that is missing are skipped, which fails the run in CI.
 #
 #   tools/install-test-deps.sh --python   only pytest and the other packages of target/venv
@@ -40,22 +40,33 @@ python_packages() {
         cp "$2" "$1/requirements.txt"
 }
 
-# conda_program PROGRAM VERSION [DIRECTORY]: what Debian lacks. tests/blackbox/harness/programs.py knows the default directory.
+# conda_program PROGRAM VERSION [DIRECTORY [PACKAGE]]: what Debian lacks. tests/blackbox/harness/programs.py knows the default directory.
 conda_program() {
     directory=${3:-target/servers/$1-$2}
     [ ! -x "$directory/bin/$1" ] || return 0
     command -v micromamba >/dev/null 2>&1 || { say "$1 $2 is not installed: it needs micromamba" && return; }
     say "installing $1 $2 in $directory"
-    timeout 300 micromamba create -q -y -p "$root/$directory" -c conda-forge "$1=$2"
+    timeout 300 micromamba create -q -y -p "$root/$directory" -c conda-forge "${4:-$1}=$2"
 }
 
-node_packages() {
-    cmp -s tests/blackbox/libraries/node/package.json target/node/installed.json && return
-    install_missing node:nodejs npm:npm || return
-    say "installing Node.js clients in target/node"
-    mkdir -p target/node && cp tests/blackbox/libraries/node/package.json target/node/ &&
-        (cd target/node && timeout 300 npm install --no-audit --no-fund --silent && cp package.json installed.json)
+# node_is_at_least MAJOR_VERSION
+node_is_at_least() {
+    major=$(node --version 2>/dev/null | sed -n 's/^v\([0-9]*\)\..*/\1/p')
+    [ "${major:-0}" -ge "$1" ] && command -v npm >/dev/null 2>&1
 }
+
+# Debian's Node.js is too old. tests/blackbox/harness/programs.py knows the directory of the one that replaces it.
+node_packages() (
+    manifest=tests/blackbox/libraries/node/package.json
+    version=$(sed -n 's/.*"node": ">=\([0-9]*\)".*/\1/p' "$manifest")
+    PATH="$root/target/nodejs-$version/bin:$PATH"
+    node_is_at_least "$version" || conda_program node "$version" "target/nodejs-$version" nodejs
+    node_is_at_least "$version" || { say "the Node.js clients are not installed: they need Node.js $version or newer, and npm" && return 1; }
+    cmp -s "$manifest" target/node/installed.json && return
+    say "installing Node.js clients in target/node"
+    mkdir -p target/node && cp "$manifest" target/node/ && cd target/node &&
+        timeout 300 npm install --no-audit --no-fund --silent && cp package.json installed.json
+)
 
 # Unpacked instead of installed, because some of these packages start a service.
 monitoring_agents() (

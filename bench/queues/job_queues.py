@@ -58,7 +58,7 @@ class Library:
 
 
 LIBRARIES = {
-    "bullmq": Library("BullMQ", "node", "bullmq_client.js", NODE_PACKAGES / "node_modules" / "bullmq", 1200),
+    "bullmq": Library("BullMQ", programs.NODE, "bullmq_client.js", NODE_PACKAGES / "node_modules" / "bullmq", 1200),
     "celery": Library("Celery", str(VENV / "bin" / "python"), "celery_client.py", VENV / "bin" / "celery", 250),
     "rq": Library("RQ", str(VENV / "bin" / "python"), "rq_client.py", VENV / "bin" / "rq", 50),
 }

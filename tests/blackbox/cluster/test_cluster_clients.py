@@ -60,7 +60,7 @@ def test_a_node_js_client_loses_nothing(nodes, move_about, keys, scratch, librar
         pytest.skip(f"{library} is not installed; run {programs.INSTALL}")
     path, errors = scratch / "keys", scratch / "errors"
     path.write_text("\n".join(keys))
-    command = [programs.require("node"), str(SCRIPT), library, str(path), *(str(node.port) for node in nodes)]
+    command = [programs.node(), str(SCRIPT), library, str(path), *(str(node.port) for node in nodes)]
     with errors.open("w") as file, subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=file, text=True,
                                                     env=dict(os.environ, NODE_MODULES_HOME=str(NODE_HOME))) as process:
         try:

@@ -170,8 +170,8 @@ class Process(Journal):
         self.journal.touch()
         if application.package and not (NODE_PACKAGES / "node_modules" / application.package).is_dir():
             programs.skip(f"{application.package} is not installed in {NODE_PACKAGES}; run {programs.INSTALL}")
-        interpreter, script = ("node", "clients.js") if application.package else (PYTHON, "clients.py")
-        self.command = [programs.require(interpreter), PROGRAMS / script, application.library, role]
+        interpreter, script = (programs.node(), "clients.js") if application.package else (programs.require(PYTHON), "clients.py")
+        self.command = [interpreter, PROGRAMS / script, application.library, role]
         settings |= {"password": PASSWORD, "db": application.db, "journal": str(self.journal)}
         # Nothing is inherited: $CELERY_BROKER_URL, for example, would redirect a client to another server.
         self.environment = {"SETTINGS": json.dumps(settings), "NODE_MODULES_HOME": str(NODE_PACKAGES)}

@@ -1,13 +1,20 @@
 """Finds the peers and tools that tests need, and creates servers from them. A test whose program is missing is skipped, with the reason."""
 
+import functools
+import json
 import os
 import shutil
+import subprocess
 
 import support
 from support import ROOT
 
 INSTALL = "tools/install-test-deps.sh"
 ALLOWED = None  # with --sample, the names of the only programs that tests may use
+
+NODE_VERSION_MIN = int(json.loads((ROOT / "tests/blackbox/libraries/node/package.json").read_text())["engines"]["node"].removeprefix(">="))
+# INSTALL puts a Node.js there if the machine's is missing or too old.
+NODE = shutil.which(f"{ROOT}/target/nodejs-{NODE_VERSION_MIN}/bin/node") or "node"
 
 # Kind of peer: its environment variable and where INSTALL puts it.
 PEERS = {
@@ -32,6 +39,19 @@ def require(program):
     """The path of a program, given by name or by path."""
     check_allowed(os.path.basename(program))
     return shutil.which(program) or skip(f"{program} is not installed; run {INSTALL}")
+
+
+@functools.cache
+def node_major_version(path):
+    return int(subprocess.check_output([path, "--version"], text=True).removeprefix("v").partition(".")[0])
+
+
+def node():
+    """The path of a Node.js that is new enough for the clients."""
+    path = require(NODE)
+    if node_major_version(path) < NODE_VERSION_MIN:
+        skip(f"{path} is older than Node.js {NODE_VERSION_MIN}; run {INSTALL}")
+    return path
 
 
 def monitor(name):

@@ -6,6 +6,7 @@ import subprocess
 import time
 from collections import Counter
 
+import programs
 from left_out import left_out
 
 NAMES_MAX = 200  # that --grep is given; above that all tests run again
@@ -25,7 +26,7 @@ def pattern(name):
 def mocha(words, directory, seconds, names=(), **environment):
     """Runs tests, or only those `names`: the names of those that have passed, and by name what the others have said."""
     places = (place / "node_modules" / ".bin" / "mocha" for place in (directory, *directory.parents))
-    command = [next(place for place in places if place.exists()), "--reporter", "tap", *words]
+    command = [programs.node(), next(place for place in places if place.exists()), "--reporter", "tap", *words]
     if 0 < len(names) <= NAMES_MAX:
         command += ["--grep", "|".join(map(pattern, names))]
     end, begun = "", time.monotonic()

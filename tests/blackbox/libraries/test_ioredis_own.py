@@ -73,7 +73,7 @@ def in_cluster(source, servers, kind, files, names):
 def test_what_passes_with_redis_passes_here(servers, form):
     source = library_kit.checkout("IOREDIS_SRC", "redis/ioredis")
     assert (source / "node_modules" / ".bin" / "mocha").exists(), f"run npm ci in {source}"
-    programs.require("node")
+    programs.node()
     programs.peer("r8")
     # The suite's mock servers listen on fixed ports, so only one variant runs at a time.
     with open(Path(tempfile.gettempdir(), f"slotwise-test-ioredis-{os.getuid()}"), "w") as lock:

@@ -19,7 +19,7 @@ def node(package, script, *arguments):
     """The output of a script that needs this package."""
     if not (PACKAGES / "node_modules" / package).is_dir():
         pytest.skip(f"{package} is not installed in {PACKAGES}; run {programs.INSTALL}")
-    done = subprocess.run([programs.require("node"), SCRIPTS / script, *map(str, arguments)], capture_output=True, text=True, timeout=300,
+    done = subprocess.run([programs.node(), SCRIPTS / script, *map(str, arguments)], capture_output=True, text=True, timeout=300,
                           env=dict(os.environ, NODE_MODULES_HOME=str(PACKAGES)))
     assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-2000:]
     return done.stdout

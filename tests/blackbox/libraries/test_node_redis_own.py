@@ -78,7 +78,7 @@ def run(source, binary, shards, files, version, names):
 def test_what_passes_with_redis_passes_here(shards):
     source = library_kit.checkout("NODE_REDIS_SRC", "redis/node-redis")
     assert (source / "packages" / "client" / "dist" / "index.js").exists(), f"run npm install and npm run build in {source}"
-    programs.require("node")
+    programs.node()
     binaries = {"s": default_slotwise(), "r8": programs.peer("r8")}
     files = library_kit.chosen_files() or ["./lib/**/*.spec.ts"]
     compare(lambda kind, names: run(source, binaries[kind], shards, files, os.environ.get("SUITE_VERSION", "8.2"), names))

@@ -263,7 +263,7 @@ def test_a_client_that_asks_the_sentinels_follows(deployment):
 @pytest.mark.parametrize("library", ["ioredis", "redis-5"])
 def test_a_node_client_that_asks_the_sentinels_follows(deployment, library):
     """node/sentinel.js writes by the name of the service, and the primary is killed meanwhile."""
-    node, home = programs.require("node"), support.ROOT / "target" / "node"
+    node, home = programs.node(), support.ROOT / "target" / "node"
     if not (home / "node_modules" / library).is_dir():
         pytest.skip(f"{library} is not installed in target/node; run {programs.INSTALL}")
     script = support.ROOT / "tests" / "blackbox" / "libraries" / "node" / "sentinel.js"
