@@ -79,8 +79,8 @@ def test_redis_py_loses_nothing(nodes, move_about, keys):
     from redis.retry import Retry
 
     start = [ClusterNode("127.0.0.1", node.port) for node in nodes]
-    client = RedisCluster(startup_nodes=start, decode_responses=True, cluster_error_retry_attempts=20,
-                          retry=Retry(ConstantBackoff(0.05), 5), socket_timeout=60)
+    client = RedisCluster(startup_nodes=start, decode_responses=True,
+                          retry=Retry(ConstantBackoff(0.05), 20), socket_timeout=60)
     pipe = client.pipeline()
     for key in keys:
         pipe.set(key, f"v:{key}")
