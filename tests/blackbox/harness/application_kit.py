@@ -53,7 +53,7 @@ def job_queue(library, package, db, interval, *stored):
 APPLICATIONS = (
     Application("redis-py", None, 1, 0.05),
     Application("ioredis", "ioredis", 2, 0.05),
-    Application("node-redis", "redis-5", 3, 0.05),
+    Application("node-redis", "redis", 3, 0.05),
     job_queue("Celery", None, 4, 0.2, "LRANGE celery 0 -1", "HVALS unacked"),
     # Celery's worker pops a job and then records it in a second request. A lost connection between the two drops the job with any server,
     # so only a queue without a worker shows whether the server keeps Celery's jobs.

@@ -25,11 +25,12 @@ def node(package, script, *arguments):
     return done.stdout
 
 
+@pytest.mark.parametrize("protocol", [2, 3], ids=["resp2", "resp3"])
 @pytest.mark.parametrize("transport", ["tcp", "tls"])
-def test_ioredis_runs_commands_pipelines_transactions_and_scans(servers, scratch, transport):
+def test_ioredis_runs_commands_pipelines_transactions_and_scans(servers, scratch, transport, protocol):
     certificates = library_kit.make_certificates(scratch) if transport == "tls" else ""
     server, port = library_kit.start(servers, certificates)
-    output = node("ioredis", "suite.js", port, server.socket_path, *filter(None, [certificates]))
+    output = node("ioredis", "suite.js", port, server.socket_path, protocol, *filter(None, [certificates]))
     assert re.search(r"^ioredis: [1-9]\d* passed, 0 failed$", output, re.M), output
 
 

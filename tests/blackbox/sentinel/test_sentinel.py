@@ -260,7 +260,7 @@ def test_a_client_that_asks_the_sentinels_follows(deployment):
         assert sentinel.discover_master("mine")[1] != watched.primary.port, "another address"
 
 
-@pytest.mark.parametrize("library", ["ioredis", "redis-5"])
+@pytest.mark.parametrize("library", ["ioredis", "redis"])
 def test_a_node_client_that_asks_the_sentinels_follows(deployment, library):
     """node/sentinel.js writes by the name of the service, and the primary is killed meanwhile."""
     node, home = programs.node(), support.ROOT / "target" / "node"

@@ -38,7 +38,7 @@ const applications = {
   },
   async "node-redis"() {
     const limits = timeout && { pingInterval: timeoutMs / 3, socket: { connectTimeout: timeoutMs, socketTimeout: timeoutMs, reconnectStrategy: false } };
-    const client = load("redis-5").createSentinel({
+    const client = load("redis").createSentinel({
       name, sentinelRootNodes: sentinels, nodeClientOptions: { password, database: db, ...limits }, sentinelClientOptions: { password, ...limits },
     });
     await client.on("error", console.error).connect();

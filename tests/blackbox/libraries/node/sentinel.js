@@ -2,7 +2,7 @@
 //
 // usage: node sentinel.js LIBRARY NAME PORT...     (started by a test in tests/blackbox/sentinel, which owns the servers and kills the primary)
 //
-// LIBRARY is ioredis or redis-5; NAME is what the Sentinels call the primary, PORTs are theirs. The script says to which port
+// LIBRARY is ioredis or redis; NAME is what the Sentinels call the primary, PORTs are theirs. The script says to which port
 // it writes, once at the start and once after that has changed, and then looks whether what two replicas had acknowledged is there.
 
 "use strict";
@@ -24,8 +24,8 @@ const makers = {
     client.on("error", () => {}); // a primary that goes is the test
     return (...words) => client.call(...words);
   },
-  async "redis-5"() {
-    const { createSentinel } = load("redis-5");
+  async redis() {
+    const { createSentinel } = load("redis");
     // By default it waits for ever where a Sentinel has not noticed yet that the primary is gone, and names it once more.
     const nodeClientOptions = { socket: { reconnectStrategy: false } };
     const client = createSentinel({ name, sentinelRootNodes: sentinels, scanInterval: 1000, nodeClientOptions });

@@ -1,6 +1,6 @@
 // Does ioredis work against the server as it does against Redis? One suite of a client in another language.
 //
-// usage: node suite.js PORT SOCKET [CERTIFICATES]      (started by ../test_node.py, which owns the server)
+// usage: node suite.js PORT SOCKET PROTOCOL [CERTIFICATES]      (started by ../test_node.py, which owns the server)
 
 "use strict";
 
@@ -14,7 +14,8 @@ const Redis = createRequire(path.join(process.env.NODE_MODULES_HOME, "index.js")
 
 const port = Number(process.argv[2]);
 const socketPath = process.argv[3];
-const certificates = process.argv[4]; // a directory; the server speaks TLS then
+const protocol = Number(process.argv[4]);
+const certificates = process.argv[5]; // a directory; the server speaks TLS then
 const read = (name) => fs.readFileSync(path.join(certificates, name));
 const tls = certificates && { ca: read("ca.crt"), cert: read("client.crt"), key: read("client.key") };
 
@@ -94,14 +95,14 @@ const tests = {
     assert.equal(await r.get("s"), "x");
   },
   async unixSocket() {
-    const r = new Redis({ path: socketPath });
+    const r = new Redis({ path: socketPath, protocol });
     assert.equal(await r.ping(), "PONG");
     await r.quit();
   },
 };
 
 async function main() {
-  const r = new Redis({ host: "127.0.0.1", port, tls, connectTimeout: 60000 });
+  const r = new Redis({ host: "127.0.0.1", port, tls, protocol, connectTimeout: 60000 });
   let failed = 0;
   for (const [name, test] of Object.entries(tests)) {
     await r.flushall();
