@@ -1,5 +1,5 @@
-//! The house rules that a machine can hold: the order of the rooms, file headers, where `unsafe` may stand, what the pure
-//! rooms leave alone, no stray output, no files that have grown past the point of looking for a second idea.
+//! The conventions that a test can check: file headers, where `unsafe` may be used, what pure modules must not use, stray output, and
+//! the length of files. Cargo enforces the layers.
 //!
 //! The rules read the source as text. Comments and the unit tests at the foot of a file are passed over where a rule
 //! is about the server itself.
@@ -7,24 +7,29 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Rooms that open no file or socket and read no clock or entropy: what they need comes in from outside.
+/// The folders whose code opens no file or socket and reads no clock or entropy: what it needs comes in from outside.
 const PURE: &[&str] = &[
-    "structures",
-    "resp",
-    "search",
-    "config",
-    "effect",
-    "codec",
-    "keyspace",
-    "acl",
-    "cluster",
-    "pubsub",
-    "sentinel",
-    "shard",
-    "transaction",
+    "cluster/",
+    "foundation/codec/",
+    "foundation/config/",
+    "foundation/resp/",
+    "foundation/structures/",
+    "sentinel/",
+    "shard/",
+    "store/effect/",
+    "store/keyspace/",
+    "types/array/value/",
+    "types/json/value/",
+    "types/probabilistic/value/",
+    "types/search/value/",
+    "types/timeseries/value/",
+    "types/vector/value/",
 ];
 
-/// What a pure room does not name.
+/// The parts of those folders to which that rule does not apply.
+const IMPURE_PARTS: &[&str] = &["shard/maintenance/", "shard/mesh/", "shard/observe/", "shard/replication/"];
+
+/// What a pure module does not name.
 const IMPURE: &[&str] = &[
     "std::fs",
     "TcpListener",
@@ -42,42 +47,43 @@ const IMPURE: &[&str] = &[
 
 /// Files in which `unsafe` may stand, each with its reason. All the rest is safe code.
 const UNSAFE: &[(&str, &str)] = &[
-    ("backup/memory.rs", "the global allocator of slotwise-dump"),
-    ("base/accounting.rs", "the global allocator"),
-    ("base/address_space.rs", "the allocator's options and hooks"),
-    ("base/allocator.rs", "the allocator's controls"),
-    ("base/clock.rs", "the processor's time stamp counter"),
-    ("base/collate.rs", "the C library's orders of texts"),
+    ("recovery/backup/memory.rs", "the global allocator of slotwise-dump"),
+    ("foundation/base/accounting.rs", "the global allocator"),
+    ("foundation/base/address_space.rs", "the allocator's options and hooks"),
+    ("foundation/base/allocator.rs", "the allocator's controls"),
+    ("foundation/base/clock.rs", "the processor's time stamp counter"),
+    ("foundation/base/collate.rs", "the C library's orders of texts"),
     (
-        "structures/entry/shared.rs",
+        "foundation/structures/entry/shared.rs",
         "the layout of entries whose value other threads read",
     ),
     (
-        "structures/entry/text.rs",
+        "foundation/structures/entry/text.rs",
         "a long string as the pointer that an entry stores",
     ),
-    ("base/fault.rs", "a handler of signals"),
-    ("base/relocate.rs", "moving allocations"),
-    ("base/simd.rs", "vector instructions, detected at run time"),
-    ("base/sys.rs", "system calls without a safe form"),
-    ("base/system.rs", "system calls without a safe form"),
-    ("base/title.rs", "the memory of the process's arguments"),
+    ("foundation/base/fault.rs", "a handler of signals"),
+    ("foundation/base/relocate.rs", "moving allocations"),
+    ("foundation/base/simd.rs", "vector instructions, detected at run time"),
+    ("foundation/base/sys.rs", "system calls without a safe form"),
+    ("foundation/base/system.rs", "system calls without a safe form"),
+    ("foundation/base/test_mode.rs", "a constructor that runs before the unit tests"),
+    ("foundation/base/title.rs", "the memory of the process's arguments"),
     ("bin/slotwise.rs", "a constructor that runs before `main`"),
-    ("mesh/inbox.rs", "a lock-free linked stack"),
-    ("mesh/parking.rs", "the cell in which a shard is lent"),
-    ("resp/encode.rs", "replies written into spare capacity"),
-    ("ring/arena.rs", "memory that is received to"),
-    ("ring/buffers.rs", "buffers that the kernel fills"),
-    ("ring/completion.rs", "bytes in the memory of a ring"),
-    ("ring/epoll.rs", "system calls without a safe form"),
+    ("shard/mesh/inbox.rs", "a lock-free linked stack"),
+    ("shard/mesh/parking.rs", "the cell in which a shard is lent"),
+    ("foundation/resp/encode.rs", "replies written into spare capacity"),
+    ("io/ring/arena.rs", "memory that is received to"),
+    ("io/ring/buffers.rs", "buffers that the kernel fills"),
+    ("io/ring/completion.rs", "bytes in the memory of a ring"),
+    ("io/ring/epoll.rs", "system calls without a safe form"),
     (
-        "ring/outgoing.rs",
+        "io/ring/outgoing.rs",
         "the description of a send for the kernel",
     ),
-    ("ring/readiness.rs", "system calls without a safe form"),
-    ("ring/syncs.rs", "system calls without a safe form"),
-    ("ring/uring.rs", "operations whose memory the kernel reads"),
-    ("ring/wake.rs", "system calls without a safe form"),
+    ("io/ring/readiness.rs", "system calls without a safe form"),
+    ("io/ring/syncs.rs", "system calls without a safe form"),
+    ("io/ring/uring.rs", "operations whose memory the kernel reads"),
+    ("io/ring/wake.rs", "system calls without a safe form"),
     (
         "script/environments.rs",
         "two functions of Lua's library, written anew in its terms",
@@ -93,39 +99,39 @@ const UNSAFE: &[(&str, &str)] = &[
     ),
     ("script/stack.rs", "Lua's stack, where every call passes"),
     ("script/stateful.rs", "an interpreter that changes threads"),
-    ("tls/ffi.rs", "OpenSSL functions without a safe wrapper"),
-    ("structures/array/element.rs", "a tagged pointer"),
-    ("structures/blob.rs", "packed bytes in one allocation"),
-    ("structures/entry.rs", "key and value in one allocation"),
-    ("structures/entry/cold.rs", "the stub in that allocation"),
+    ("io/tls/ffi.rs", "OpenSSL functions without a safe wrapper"),
+    ("types/array/value/element.rs", "a tagged pointer"),
+    ("foundation/structures/blob.rs", "packed bytes in one allocation"),
+    ("foundation/structures/entry.rs", "key and value in one allocation"),
+    ("foundation/structures/entry/cold.rs", "the stub in that allocation"),
     (
-        "structures/hyperloglog/dense.rs",
+        "foundation/structures/hyperloglog/dense.rs",
         "vector instructions, detected at run time",
     ),
     (
-        "structures/member.rs",
+        "foundation/structures/member.rs",
         "score and member in one allocation, two handles",
     ),
-    ("structures/table.rs", "buckets as raw memory"),
+    ("foundation/structures/table.rs", "buckets as raw memory"),
     (
-        "structures/table/bucket.rs",
+        "foundation/structures/table/bucket.rs",
         "tags compared together; chains of nodes",
     ),
-    ("structures/table/growth.rs", "the buckets' memory"),
-    ("structures/unaligned.rs", "a box without alignment"),
-    ("structures/vector/kernels.rs", "SIMD, detected at run time"),
-    ("structures/table/relocate.rs", "moving the buckets' memory"),
+    ("foundation/structures/table/growth.rs", "the buckets' memory"),
+    ("foundation/structures/unaligned.rs", "a box without alignment"),
+    ("types/vector/value/kernels.rs", "SIMD, detected at run time"),
+    ("foundation/structures/table/relocate.rs", "moving the buckets' memory"),
     (
-        "structures/thin.rs",
+        "foundation/structures/thin.rs",
         "a slice whose length lies before its bytes",
     ),
 ];
 
 /// Where the process speaks to whoever started it, before there is a log and after.
 const MAY_PRINT: &[&str] = &[
-    "server/boot.rs",
+    "startup/boot.rs",
     "cli/run.rs",
-    "base/program.rs",
+    "foundation/base/program.rs",
     "bin/slotwise.rs",
     "bin/slotwise-dump.rs",
 ];
@@ -137,7 +143,7 @@ const LINES_MAX: usize = 1000;
 const LONG: &[(&str, &str)] = &[];
 
 struct Source {
-    /// Below `src/`, or below `src/foundation/` for the modules of that crate.
+    /// Below `src/`.
     path: String,
     text: String,
     /// Without comments and unit tests, line by line.
@@ -147,8 +153,9 @@ struct Source {
 }
 
 impl Source {
-    fn room(&self) -> &str {
-        self.path.split('/').next().unwrap_or_default()
+    fn is_pure(&self) -> bool {
+        let is_below = |folder: &&str| self.path.starts_with(folder);
+        PURE.iter().any(is_below) && !IMPURE_PARTS.iter().any(is_below)
     }
 }
 
@@ -183,10 +190,6 @@ fn sources() -> Vec<Source> {
         .collect();
     for source in &mut read {
         source.is_test = for_tests.contains(&base.join(&source.path));
-        let in_foundation = source.path.strip_prefix("foundation/");
-        if let Some(path) = in_foundation.filter(|path| path.contains('/')) {
-            source.path = path.to_owned();
-        }
     }
     read
 }
@@ -277,53 +280,8 @@ fn has_word(line: &str, word: &str) -> bool {
     })
 }
 
-/// Rooms in the order of `lib.rs`.
-fn rooms() -> Vec<String> {
-    let text =
-        fs::read_to_string(root().join("src/lib.rs")).expect("the library has a table of contents");
-    text.lines()
-        .filter_map(|line| room(line)?.strip_suffix(';'))
-        .map(str::to_owned)
-        .collect()
-}
-
 fn none(problems: Vec<String>) {
     assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
-}
-
-/// What follows on a line of lib.rs that opens a room.
-fn room(line: &str) -> Option<&str> {
-    let open = line.strip_prefix("pub mod ");
-    open.or_else(|| line.strip_prefix("pub(crate) mod "))
-        .or_else(|| line.strip_prefix("pub use ")?.rsplit([':', ' ']).next())
-}
-
-#[test]
-fn the_table_of_contents_says_what_each_room_is() {
-    let text =
-        fs::read_to_string(root().join("src/lib.rs")).expect("the library has a table of contents");
-    let lines: Vec<&str> = text.lines().collect();
-    let mut problems = Vec::new();
-    for (at, line) in lines.iter().enumerate() {
-        if room(line).is_some() && (at == 0 || !lines[at - 1].starts_with("/// ")) {
-            problems.push(format!(
-                "lib.rs:{}: `{line}` without a sentence on it",
-                at + 1
-            ));
-        }
-    }
-    let listed = rooms();
-    for entry in fs::read_dir(root().join("src")).expect("src can be read") {
-        let name = entry
-            .expect("src can be read")
-            .file_name()
-            .to_string_lossy()
-            .into_owned();
-        if !["lib.rs", "bin", "foundation"].contains(&name.as_str()) && !listed.contains(&name) {
-            problems.push(format!("src/{name} is no room of lib.rs"));
-        }
-    }
-    none(problems);
 }
 
 #[test]
@@ -334,7 +292,7 @@ fn every_file_is_on_the_map_of_its_folder() {
         let (folder, name) = match source.path.strip_suffix("/mod.rs") {
             Some(folder) => match folder.rsplit_once('/') {
                 Some((above, name)) => (above, format!("{name}/")),
-                None => continue, // a room, which lib.rs tells of
+                None => continue, // a folder of the root crate
             },
             None => match source.path.rsplit_once('/') {
                 Some((folder, name)) => (folder, name.to_owned()),
@@ -349,50 +307,6 @@ fn every_file_is_on_the_map_of_its_folder() {
         let mut header = map.text.lines().take_while(|line| line.starts_with("//!"));
         if !header.any(|line| line.contains(&format!("`{name}`"))) {
             problems.push(format!("{}: `{name}` is missing from the header", map.path));
-        }
-    }
-    none(problems);
-}
-
-#[test]
-fn a_room_uses_only_rooms_listed_before_it() {
-    let rooms = rooms();
-    let place = |room: &str| rooms.iter().position(|one| one == room);
-    let mut problems = Vec::new();
-    for source in sources() {
-        let Some(here) = place(source.room()) else {
-            continue;
-        };
-        if source.is_test {
-            continue;
-        }
-        // In a module that is a crate by itself, `crate::{...}` lists its own items.
-        let is_crate = root()
-            .join("src")
-            .join(source.room())
-            .join("lib.rs")
-            .exists();
-        for (number, line) in &source.code {
-            for (at, _) in line.match_indices("crate::") {
-                let rest = &line[at + "crate::".len()..];
-                let end = rest
-                    .bytes()
-                    .position(|byte| !is_word_byte(byte))
-                    .unwrap_or(rest.len());
-                if rest.starts_with('{') && !is_crate {
-                    problems.push(format!(
-                        "{}:{number}: one `use` for each room, please",
-                        source.path
-                    ));
-                }
-                if place(&rest[..end]).is_some_and(|used| used > here) {
-                    problems.push(format!(
-                        "{}:{number}: uses {}, a room above",
-                        source.path,
-                        &rest[..end]
-                    ));
-                }
-            }
         }
     }
     none(problems);
@@ -461,7 +375,7 @@ fn the_list_of_unsafe_files_is_short_of_nothing_and_of_no_surplus() {
 
 #[test]
 fn no_thread_inherits_the_cpu_of_a_pinned_core() {
-    let exempt = ["base/affinity.rs", "server/threads.rs"];
+    let exempt = ["foundation/base/affinity.rs", "startup/threads.rs"];
     let mut problems = Vec::new();
     for source in sources() {
         if source.is_test || exempt.contains(&source.path.as_str()) {
@@ -480,16 +394,16 @@ fn no_thread_inherits_the_cpu_of_a_pinned_core() {
 }
 
 #[test]
-fn pure_rooms_read_no_clock_no_entropy_no_file_and_no_socket() {
+fn pure_modules_read_no_clock_no_entropy_no_file_and_no_socket() {
     let mut problems = Vec::new();
     for source in sources() {
-        if !PURE.contains(&source.room()) || source.is_test {
+        if !source.is_pure() || source.is_test {
             continue;
         }
         for (number, line) in &source.code {
             for impure in IMPURE {
                 if has_word(line, impure) {
-                    problems.push(format!("{}:{number}: {impure} in a pure room", source.path));
+                    problems.push(format!("{}:{number}: {impure} in a pure module", source.path));
                 }
             }
         }
