@@ -22,7 +22,7 @@ exec "$@" "$PGO_OPTION"
 END
 chmod +x "$work/rustc"
 build() {
-    cargo clean --release --locked --target-dir target -p slotwise -p slotwise-foundation -p slotwise-script -p slotwise-search
+    cargo clean --release --locked --target-dir target --workspace
     PGO_OPTION=$1 RUSTC_WORKSPACE_WRAPPER="$work/rustc" cargo build --release --locked --target-dir target --bins
 }
 

@@ -67,15 +67,27 @@ def commands() -> list[str]:
     ]
 
 
+def command_files() -> list[tuple[str, Path]]:
+    """The source files that can declare long commands, each with the name of its group."""
+    source = support.ROOT / "src"
+    in_folders = [*source.glob("commands/data/*/*.rs"), *source.glob("types/probabilistic/commands/*/*.rs")]
+    files = [(path.parent.name, path) for path in in_folders]
+    files += [("server", path) for path in source.glob("commands/server/admin/*.rs")]
+    for path in source.glob("types/*/commands/*.rs"):
+        type_name = path.parents[1].name
+        files.append(("vector_set" if type_name == "vector" else type_name, path))
+    return sorted(files)
+
+
 def with_long_commands(page: str) -> str:
     """Replaces a page's list of the commands whose declarations in the command table can return a job."""
     groups = defaultdict(list)
-    for path in sorted((support.ROOT / "src/command").glob("*/*.rs")):
+    for group, path in command_files():
         source = path.read_text()
         for found in re.finditer(r"long!\(([\w:]+)\)[),]+ ?(?:Extent.*)?\n(?! *[\"_])", source):
             name = re.findall(r'(?:name: |command\(\s*)"([A-Z_.]+)"', source[:found.start()])[-1]
             is_subcommand = found[1].upper().endswith(f"_{name}")
-            groups[path.parent.name].append(found[1].upper().replace("_", " ") if is_subcommand else name)
+            groups[group].append(found[1].upper().replace("_", " ") if is_subcommand else name)
     names = {**HEADINGS, "timeseries": "Time series"}
     rows = sorted([names.get(group, group.replace("_", " ").capitalize()), ", ".join(sorted(found))] for group, found in groups.items())
     return re.sub(r"(?<=Do not edit this table. -->\n\n)(\|.*\n)+", table(["Group", "Commands"], rows) + "\n", page)

@@ -74,7 +74,9 @@ tsan() (
 
 miri() {
     if cargo +nightly miri --version >/dev/null 2>&1; then
-        step miri cargo +nightly miri test --locked -p slotwise-foundation structures::
+        step miri cargo +nightly miri test --locked -p slotwise-foundation structures:: &&
+            step miri-types cargo +nightly miri test --locked -p slotwise-array -p slotwise-json -p slotwise-probabilistic \
+                -p slotwise-timeseries -p slotwise-vector
     else
         record miri "not run: it needs a nightly toolchain with the component miri"
     fi
@@ -109,7 +111,7 @@ for stage in $stages; do
     outside) release_pytest outside -m outside ;;
     image) release_pytest image "$image_build" ;;
     simulations)
-        step power-loss env SLOTWISE_POWER_SEEDS="$seed-$((seed + 3000))" cargo test --locked --lib recovery::power_tests
+        step power-loss env SLOTWISE_POWER_SEEDS="$seed-$((seed + 3000))" cargo test --locked -p slotwise-recovery power_tests
         step simulations env SLOTWISE_SIM_SEEDS="$seed-$((seed + 150))" cargo test --locked --lib -- simulation structures::table
         step more-seeds env SLOTWISE_SIM_SEEDS="$seed-$((seed + 2000))" cargo test --locked --lib -- a_fault_at_any_stage clients_that_mix a_scan_sees
         step loom env LOOM_MAX_PREEMPTIONS=3 RUSTFLAGS="--cfg loom" cargo test --locked --manifest-path tests/loom/Cargo.toml --target-dir target/loom

@@ -33,7 +33,8 @@ quick() {
         step tidy-build env CARGO_MANIFEST_DIR="$PWD" rustc --edition 2024 -O --test tests/tidy.rs -o "$CARGO_TARGET_DIR/tidy" &&
             step tidy "$CARGO_TARGET_DIR/tidy"
     } &
-    step build cargo build --locked --bins --config profile.dev.package.slotwise.opt-level=0 --config profile.dev.package.slotwise-search.opt-level=0 &&
+    step build cargo build --locked --bins --config profile.dev.opt-level=0 --config 'profile.dev.package."*".opt-level=1' \
+        --config profile.dev.package.slotwise-foundation.opt-level=1 &&
         step pytest env SLOTWISE="$CARGO_TARGET_DIR/debug/slotwise" pytest ${strict:+"$strict"} -q -n "$(nproc)" "$@"
     wait
     summary
