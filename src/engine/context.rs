@@ -4,8 +4,7 @@
 
 pub(crate) mod allowance;
 mod counters;
-mod gates;
-mod round;
+mod restrictions;
 mod shards;
 
 use std::cell::Cell;
@@ -33,8 +32,9 @@ use crate::clock::Clock;
 use crate::cluster::slots::Slots;
 use crate::core::Core;
 use crate::messages::{Mail, deregister};
-use crate::persistence::journal_gates::JournalGates;
-use crate::replication::commit_gates::CommitGates;
+use crate::output::commit_gates::CommitGates;
+use crate::output::journal_gates::JournalGates;
+use crate::output::round::Round;
 use crate::request::pause::Pause;
 use crate::transaction::pending::AllShardsTask;
 use crate::transaction::script::Scripting;
@@ -79,7 +79,7 @@ pub(crate) struct Context {
     pub mail: Mail,
     pub clock: Clock,
     pub cron: Cron,
-    pub round: round::Round,
+    pub round: Round,
     /// In lossless mode: what the replies of the running requests need, and the output that waits.
     pub dependency: Cell<Dependency>,
     pub commit_gates: CommitGates,
@@ -139,7 +139,7 @@ impl Context {
             mail: Mail::default(),
             clock: Clock::new(),
             cron: Cron::default(),
-            round: round::Round::default(),
+            round: Round::default(),
             dependency: Cell::default(),
             commit_gates: CommitGates::new(),
             journal_gates: JournalGates::default(),

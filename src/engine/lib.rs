@@ -9,6 +9,7 @@
 //!
 //! - `access.rs`: acquires and releases shards; `drain.rs` runs the work that is queued for one
 //! - `request/`: a request from its bytes to its reply, and the forward path
+//! - `output/`: when a reply may leave, and the code that sends it
 //! - `transaction/`: the split and exclusive paths, EXEC and scripts
 //! - `clients/`: connections, blocking, pub/sub, tracking and client limits
 //! - `eviction.rs`: enforces `maxmemory`; `purge.rs` returns freed pages during a burst
@@ -35,6 +36,7 @@ mod eviction;
 mod idle;
 mod messages;
 mod net;
+mod output;
 mod persistence;
 mod purge;
 mod questions;

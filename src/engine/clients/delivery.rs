@@ -14,8 +14,8 @@ use slotwise_shard::pubsub::{Form, Publication, Topic};
 
 use crate::clients::Clients;
 use crate::context::Context;
-use crate::persistence::journal_gates::{JournalWait, Waiting};
-use crate::replication::commit_gates::Gated;
+use crate::output::commit_gates::Gated;
+use crate::output::journal_gates::{JournalWait, Waiting};
 
 type Current<'a> = Option<&'a mut Connection>;
 

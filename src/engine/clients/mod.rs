@@ -12,7 +12,6 @@
 //! - `subscriptions.rs`: subscriptions and tracking; `outbox.rs` posts messages, keyspace events and invalidations
 //! - `delivery.rs`: writes such pushes to their clients
 //! - `publish_barrier.rs`: orders a PUBLISH after subscriptions on other cores
-//! - `push_acks.rs`: orders the reply to a write or PUBLISH after the pushes that it causes
 //! - `monitor.rs`: MONITOR, command statistics and the slow log
 //! - `permissions.rs`: ACL changes and the ACL log
 //! - `steps.rs`: what the handler of a client command leaves to its core
@@ -29,7 +28,6 @@ pub(crate) mod monitor;
 pub(crate) mod outbox;
 pub(crate) mod permissions;
 pub(crate) mod publish_barrier;
-pub(crate) mod push_acks;
 pub(crate) mod steps;
 pub(crate) mod subscriptions;
 #[cfg(test)]

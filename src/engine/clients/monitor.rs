@@ -24,7 +24,7 @@ use slotwise_shard::transaction::plan::merge;
 use crate::clients::Clients;
 use crate::clients::connections::Connections;
 use crate::context::Context;
-use crate::replication::commit_gates::Gated;
+use crate::output::commit_gates::Gated;
 
 /// The server's monitors, and this turn's slow commands.
 pub(crate) struct CommandLog {

@@ -19,9 +19,9 @@ use slotwise_shard::transaction::Announcement;
 use slotwise_shard::{Shard, ShardGuard, Shards};
 
 use crate::clients::delivery::write;
-use crate::clients::push_acks::{PushAcks, SEVERAL_WRITERS};
 use crate::context::Context;
 use crate::core::Core;
+use crate::output::push_acks::{PushAcks, SEVERAL_WRITERS};
 
 /// The order of a push from outside of a split transaction, until it is stamped.
 const UNSTAMPED: PushOrder = (u64::MAX, AFTER);

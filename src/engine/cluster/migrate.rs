@@ -1,7 +1,7 @@
 //! MIGRATE as a core performs it. Values are copied while the core holds the shards, sent while other requests run, and deleted
 //! in another step, unless they have changed since they were copied.
 //!
-//! `command/generic/key_copy.rs` copies and deletes the keys; `target_links.rs` has the connections to the other servers; `migrate_gate.rs`
+//! `command/generic/key_copy.rs` copies and deletes the keys; `target_links.rs` has the connections to the other servers; `migrate_wait.rs`
 //! explains the waits of lossless mode.
 
 use std::collections::HashMap;
@@ -23,12 +23,12 @@ use slotwise_shard::replication::commit::Dependency;
 use slotwise_shard::transaction::Owners;
 use slotwise_store::persistence::aof::journal::ShardMask;
 
-use crate::cluster::migrate_gate::lock_writers;
+use crate::cluster::migrate_wait::lock_writers;
 use crate::context::{Context, Held, begin_unit_on};
 use crate::core::{Core, TICK_MS};
-use crate::persistence::journal_gates::{JournalWait, Waiting};
+use crate::output::commit_gates::Gated;
+use crate::output::journal_gates::{JournalWait, Waiting};
 use crate::persistence::log::end_unit_on;
-use crate::replication::commit_gates::Gated;
 use crate::request::suspend::Continuation;
 use crate::transaction::multi::Exec;
 use crate::transaction::pending::ShardsTask;

@@ -112,7 +112,7 @@ pub struct Connection {
     pub unconfirmed: u32,
     /// The bytes of a subscriber's input that all earlier messages are known to precede.
     pub ordered_input: usize,
-    /// Number of cores that have still to tell their clients of this one's changes (`engine/clients/push_acks.rs`).
+    /// Number of cores that have still to tell their clients of this one's changes (`engine/output/push_acks.rs`).
     pub missing_acks: u32,
     /// Number of bytes of kept input that came before other cores were asked for their pending input
     /// (`engine/clients/publish_barrier.rs`).

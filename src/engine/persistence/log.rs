@@ -6,15 +6,14 @@
 //! shards is returned.
 //!
 //! Under a slow disk a turn's replies depend on *log positions* that must be written first. The replies are put behind a gate, which
-//! opens when all its positions are reached (`log/release.rs`). `log/epoch.rs` schedules the regular syncs.
+//! opens when all its positions are reached (`output/disk_gates.rs`). `log/epoch.rs` schedules the regular syncs.
 //!
-//! With `appendfsync always` the journal takes the appends instead, and `journal_gates.rs` holds the replies. `log/policy.rs` switches
+//! With `appendfsync always` the journal takes the appends instead, and `output/journal_gates.rs` holds the replies. `log/policy.rs` switches
 //! between the two.
 
 mod epoch;
 mod policy;
 mod position;
-mod release;
 
 use std::ops::DerefMut;
 use std::os::fd::RawFd;
@@ -42,7 +41,7 @@ use slotwise_store::persistence::aof::log::{
 use crate::clients::Clients;
 use crate::cluster::transfer;
 use crate::context::Context;
-use crate::persistence::gates::{Gate, Gates};
+use crate::output::gate_list::{Gate, Gates};
 use crate::persistence::reload::end_reload;
 use crate::persistence::slow_disk::defer_log;
 
@@ -53,29 +52,29 @@ const RETRY_MS: i64 = 100;
 pub(crate) type Outcomes = Vec<(Arc<Transaction>, Outcome)>;
 
 /// A transaction, one of its shards, and the outcome there.
-type Arrival = (Arc<Transaction>, usize, Outcome);
+pub(crate) type Arrival = (Arc<Transaction>, usize, Outcome);
 
 /// This core's view of the logs, and the replies that wait for them.
 #[derive(Default)]
 pub(crate) struct Aof {
     /// A reply of this core depends on data that a thread still has to write, or did a moment ago.
-    pub(super) slow: bool,
+    pub(crate) slow: bool,
     /// Log positions that this turn's replies depend on, except those in this core's own log.
-    positions: Vec<LogPosition>,
+    pub(crate) positions: Vec<LogPosition>,
     /// The same in this core's own log, as of the last time that the core had its shard.
-    own: Vec<LogPosition>,
+    pub(crate) own: Vec<LogPosition>,
     /// On a replica: the positions of earlier turns that may not be reached yet.
-    applied: Vec<LogPosition>,
+    pub(crate) applied: Vec<LogPosition>,
 
     /// Outcomes of fragments that have run on the home shard, until its next append.
-    unlogged: Outcomes,
+    pub(crate) unlogged: Outcomes,
     /// Outcomes of transaction parts that have run, to be handed in at the end of the turn.
-    arrivals: Vec<Arrival>,
+    pub(crate) arrivals: Vec<Arrival>,
     /// Answers for clients of other cores, to be sent at the end of the turn.
-    mails: Vec<(usize, CoreMessage)>,
-    pub(super) gates: Gates<Behind>,
+    pub(crate) mails: Vec<(usize, CoreMessage)>,
+    pub(crate) gates: Gates<Behind>,
     /// Replies to other cores' requests that gates have released in this turn.
-    released: Vec<Box<Fragment>>,
+    pub(crate) released: Vec<Box<Fragment>>,
     /// Syncs under way, by their number.
     syncs: Vec<Option<Sync>>,
     epochs: epoch::Epochs,
@@ -115,7 +114,7 @@ impl Aof {
     }
 
     /// Adds a gate that holds no connection's output.
-    fn await_positions(&mut self, rest: Behind) {
+    pub fn await_positions(&mut self, rest: Behind) {
         let outputs = Vec::new();
         self.gates.push(Gate { outputs, rest });
     }
@@ -453,14 +452,14 @@ fn sync_failed(cx: &Context, error: &std::io::Error) {
 
 /// What a gate holds beside the output of connections, released when the log positions are reached.
 #[derive(Default)]
-pub(super) struct Behind {
+pub(crate) struct Behind {
     pub positions: Vec<LogPosition>,
     /// A split transaction that must be committed too; zero for none.
-    commit: u64,
+    pub commit: u64,
     /// Replies to the requests of other cores.
-    replies: Vec<Box<Fragment>>,
-    arrivals: Vec<Arrival>,
-    mails: Vec<(usize, CoreMessage)>,
+    pub replies: Vec<Box<Fragment>>,
+    pub(crate) arrivals: Vec<Arrival>,
+    pub(crate) mails: Vec<(usize, CoreMessage)>,
 }
 
 /// A sync that is running.

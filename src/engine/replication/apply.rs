@@ -34,7 +34,7 @@ use crate::clients::connections::Connections;
 use crate::clients::monitor::show_on_arrival;
 use crate::context::{Context, Held};
 use crate::core::Core;
-use crate::persistence::journal_gates::JournalWait;
+use crate::output::journal_gates::JournalWait;
 use crate::persistence::log::Aof;
 use crate::request::long_input::resume_reading;
 use crate::transaction::pending::AllShardsTask;

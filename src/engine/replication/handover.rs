@@ -60,7 +60,7 @@ impl Clients {
             self.moving.await_shards(cx, &connection);
             return Some(connection);
         }
-        // Other cores that have still to tell their clients of its changes answer here (`clients/push_acks.rs`).
+        // Other cores that have still to tell their clients of its changes answer here (`output/push_acks.rs`).
         let awaits_answers = connection.held.has(Held::PUSHES);
         if connection.receiving || !connection.output.is_done() || awaits_answers {
             return Some(connection);

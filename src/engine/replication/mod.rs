@@ -2,17 +2,14 @@
 //!
 //! `role.rs` changes between primary and replica; `apply.rs` runs the primary's stream; `full_sync.rs` replaces our data by a
 //! copy of the primary's; `cuts.rs` marks the offset of a copy for our replicas in our own stream; `handover.rs` passes a
-//! replica's connection to the control core. In lossless mode, `dependencies.rs` finds out what output depends on, and
-//! `commit_gates.rs` holds it until that is committed.
+//! replica's connection to the control core.
 //! `member.rs` decides whether a member of a standalone group serves requests.
 //! `backpressure.rs` makes writers wait while the control core or a replica is behind with the stream.
 //! `relay.rs` sends it while that core sleeps.
 
 pub(crate) mod apply;
 pub(crate) mod backpressure;
-pub(crate) mod commit_gates;
 pub(crate) mod cuts;
-mod dependencies;
 pub(crate) mod full_sync;
 pub(crate) mod handover;
 pub(crate) mod member;

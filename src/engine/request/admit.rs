@@ -27,7 +27,7 @@ use crate::eviction::Room;
 use crate::persistence::load::check_loading;
 use crate::persistence::slow_disk::{note_read, note_refusal};
 use crate::replication::member::dismiss_misdirected_publisher;
-use crate::request::gate::{self, Obstacle};
+use crate::request::checks::{self, Obstacle};
 use crate::request::parse::{Found, Item, resolve_command};
 use crate::request::pipeline::Flow;
 use crate::request::reply_limit::Verdict;
@@ -151,7 +151,7 @@ impl Core {
         let reason = later.iter().find_map(|item| {
             let args = &mut item.hashed_args(all);
             let command = resolve_command(cx, args, item).ok()?.command;
-            if gate::is_throttled(cx, client, command, args)
+            if checks::is_throttled(cx, client, command, args)
                 || holds_back(cx, command, args, client)
             {
                 return Some(Awaited::Pause);
@@ -249,7 +249,7 @@ impl Core {
             && !(command.first_key > 0
                 && matches!(command.spec.run, Run::Shard(_))
                 && map.serves(found.slot))
-            && let Err(obstacle) = gate::check_slot(&self.cx, &connection.client, command, args)
+            && let Err(obstacle) = checks::check_slot(&self.cx, &connection.client, command, args)
         {
             return Err(self
                 .clients
@@ -305,7 +305,7 @@ impl Core {
         if self.cx.gates.loading {
             check_loading(&mut self.cx);
         }
-        if let Err(obstacle) = gate::check(&self.cx, &connection.client, command, args) {
+        if let Err(obstacle) = checks::check(&self.cx, &connection.client, command, args) {
             return Some(
                 self.clients
                     .stop_at(&mut self.cx, connection, (command, args), obstacle),

@@ -6,8 +6,8 @@
 //! - `preload.rs`: reads their values from the disk tier
 //! - `plan.rs`: decides how they run, as `window.rs` describes them
 //! - `dispatch.rs`: runs one request or adds it to a batch; `wide.rs` has those that are not for a single key
-//! - `grouped.rs`: asks other cores once for several requests
-//! - `admit.rs`: admits new requests; `gate.rs` has the checks, which a resumed batch passes again; `pause.rs` applies pauses
+//! - `combined.rs`: asks other cores once for several requests
+//! - `admit.rs`: admits new requests; `checks.rs` has the checks, which a resumed batch passes again; `pause.rs` applies pauses
 //! - `backpressure.rs`: makes requests wait while too much memory is in flight; `reply_limit.rs` refuses replies that do not fit
 //! - `dependent.rs`: finds the requests of a pipeline that wait together
 //! - `removals.rs`: finds the writes that need the memory of an earlier removal
@@ -24,6 +24,8 @@ pub(crate) mod admit;
 pub(crate) mod backpressure;
 pub(crate) mod batch;
 pub(crate) mod busy;
+mod checks;
+mod combined;
 mod dependent;
 mod dispatch;
 pub(crate) mod exchange;
@@ -31,8 +33,6 @@ pub(crate) mod execute;
 mod finish;
 pub(crate) mod forward;
 pub(crate) mod fragment;
-mod gate;
-mod grouped;
 pub(crate) mod input;
 mod launch;
 pub(crate) mod long_command;

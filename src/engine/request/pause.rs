@@ -3,7 +3,7 @@
 //!
 //! A core stops commands at once, but earlier ones may still be running on other cores. It reports the pause when these have
 //! run: then no paused command runs anywhere, and the offset of the replication stream is final. A suspended batch is not awaited,
-//! because it passes the gate again before it continues (`gate.rs`). A slot handoff drains the cores in the same way.
+//! because it passes the gate again before it continues (`checks.rs`). A slot handoff drains the cores in the same way.
 
 use std::sync::Arc;
 

@@ -26,7 +26,7 @@ use crate::clients::Clients;
 use crate::clients::monitor::{monitor_lines, send_to_monitors};
 use crate::clients::permissions::check_again;
 use crate::cluster::exec::needs_key_count;
-use crate::cluster::migrate_gate::{CommitWait, MigrateGate};
+use crate::cluster::migrate_wait::{CommitWait, MigrateGate};
 use crate::cluster::slots::redirection_on_held;
 use crate::context::{Context, Held, begin_unit_on, shard_for};
 use crate::core::Core;

@@ -20,7 +20,7 @@ use slotwise_store::persistence::aof::log::{LogPosition, Need};
 use super::{Aof, RETRY_MS, logs_of};
 use crate::context::{Context, Held};
 use crate::core::Core;
-use crate::persistence::journal_gates::JournalWait;
+use crate::output::journal_gates::JournalWait;
 use crate::persistence::slow_disk::defer_all;
 use crate::replication::apply::Following;
 

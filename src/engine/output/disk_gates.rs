@@ -10,11 +10,11 @@ use slotwise_shard::mesh::{Fragment, Place};
 use slotwise_shard::transaction::{Outcome, Transaction};
 use slotwise_store::persistence::aof::log::{LogPosition, last_of_each_file};
 
-use super::{Aof, Arrival, Behind, Outcomes};
 use crate::clients::Clients;
 use crate::clients::connections::Connections;
 use crate::context::Context;
-use crate::persistence::gates::{Gate, Opened};
+use crate::output::gate_list::{Gate, Opened};
+use crate::persistence::log::{Aof, Arrival, Behind, Outcomes};
 use crate::persistence::slow_disk::{are_unaffected, take_unaffected};
 use crate::request::exchange::Exchange;
 use crate::transaction::split::note_logged;
@@ -68,7 +68,7 @@ impl Aof {
     }
 
     /// Called after the home shard's append.
-    pub(super) fn submit_logged(&mut self, cx: &mut Context) {
+    pub fn submit_logged(&mut self, cx: &mut Context) {
         for (transaction, outcome) in std::mem::take(&mut self.unlogged) {
             self.submit_outcome(cx, transaction, cx.index, outcome);
         }

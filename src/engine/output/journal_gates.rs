@@ -20,8 +20,8 @@ use slotwise_store::persistence::aof::journal::{Journal, ShardMask, mask_of};
 
 use crate::context::Context;
 use crate::core::Core;
+use crate::output::commit_gates::Gated;
 use crate::persistence::slow_disk::{knows_no_data, read_slots};
-use crate::replication::commit_gates::Gated;
 
 /// What a gate waits for.
 #[derive(Clone, Copy, Debug)]

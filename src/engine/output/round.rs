@@ -1,7 +1,7 @@
 //! A round of log writes, and whether its replies may be sent when it ends.
 //!
 //! A core writes its logs once per round, before it sends replies. The replies are *gated* while they can depend on data that is not
-//! written or committed yet (`persistence/log/release.rs`).
+//! written or committed yet (`disk_gates.rs`).
 
 use crate::net::Connection;
 use slotwise_shard::mesh::Commits;

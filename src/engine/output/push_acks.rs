@@ -24,8 +24,8 @@ use slotwise_shard::pubsub::{Group, Tracker};
 use crate::clients::Clients;
 use crate::clients::outbox::Outbox;
 use crate::context::Context;
-use crate::persistence::journal_gates::Waiting;
-use crate::replication::commit_gates::Gated;
+use crate::output::commit_gates::Gated;
+use crate::output::journal_gates::Waiting;
 
 /// Cores by their numbers, each once.
 type Cores = SmallVec<[u16; 4]>;

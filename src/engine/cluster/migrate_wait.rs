@@ -20,8 +20,8 @@ use slotwise_store::keyspace::watch::WatchToken;
 
 use crate::context::{Context, Held, shard_for};
 use crate::core::Core;
+use crate::output::commit_gates::Gated;
 use crate::persistence::log::replicate;
-use crate::replication::commit_gates::Gated;
 use crate::request::suspend::Continuation;
 use crate::transaction::multi::{Exec, forget_watch};
 use crate::transaction::pending::ShardsTask;
